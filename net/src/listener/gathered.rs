@@ -14,8 +14,10 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// As much as a frame of HTTP/2 mostly has.
-const HELD_BYTES_MAX: usize = 16 << 10;
+/// Three frames of HTTP/2's usual 16 KiB, so that a long answer takes one system call for four of them.
+const HELD_BYTES_MAX: usize = 56 << 10;
+/// A larger buffer is freed when it is empty at the end of a turn, because most connections are idle.
+const KEPT_BYTES_MAX: usize = 16 << 10;
 
 /// A stream; clones share it.
 pub(super) struct Gathered<S>(Arc<Mutex<Held<S>>>);
@@ -27,6 +29,8 @@ struct Held<S> {
     bytes: Vec<u8>,
     /// How many of them are sent.
     sent: usize,
+    /// The stream may have a buffer of its own, as TLS does, which has taken bytes since it was last flushed.
+    unflushed: bool,
     /// Why nothing more can be sent. The connection's next read or write tells it.
     failed: Option<io::Error>,
 }
@@ -46,6 +50,7 @@ impl<S: AsyncWrite + Unpin> Gathered<S> {
             gathers: is_http2,
             bytes: Vec::new(),
             sent: 0,
+            unflushed: false,
             failed: None,
         })))
     }
@@ -53,14 +58,9 @@ impl<S: AsyncWrite + Unpin> Gathered<S> {
     /// Sends what is held.
     pub(super) fn flush(&self, context: &mut Context<'_>) {
         let mut held = self.held();
-        if held.bytes.is_empty() || held.failed.is_some() {
-            return;
-        }
-        let mut flushed = held.send(context, &[]).map_ok(|_| ());
-        if let Poll::Ready(Ok(())) = flushed {
-            flushed = Pin::new(&mut held.stream).poll_flush(context);
-        }
-        if let Poll::Ready(Err(error)) = flushed {
+        if held.failed.is_none()
+            && let Poll::Ready(Err(error)) = held.flush(context)
+        {
             held.failed = Some(error);
             context.waker().wake_by_ref();
         }
@@ -79,6 +79,21 @@ impl<S> Held<S> {
 }
 
 impl<S: AsyncWrite + Unpin> Held<S> {
+    /// Sends all that is held, and all that the stream has buffered.
+    fn flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if !self.bytes.is_empty() {
+            ready!(self.send(context, &[]))?;
+        }
+        if self.bytes.capacity() > KEPT_BYTES_MAX {
+            self.bytes = Vec::new();
+        }
+        if self.unflushed {
+            ready!(Pin::new(&mut self.stream).poll_flush(context))?;
+            self.unflushed = false;
+        }
+        Poll::Ready(Ok(()))
+    }
+
     /// Sends all that is held with as much of `more` as the stream takes; returns how much of `more` that was.
     fn send(&mut self, context: &mut Context<'_>, more: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
         loop {
@@ -90,6 +105,7 @@ impl<S: AsyncWrite + Unpin> Held<S> {
             if len == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
+            self.unflushed = true;
             if let Some(sent) = len.checked_sub(held.len()) {
                 self.bytes.clear();
                 self.sent = 0;
@@ -135,6 +151,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
                 return Poll::Ready(Ok(sent));
             }
         }
+        if held.bytes.len() + len > KEPT_BYTES_MAX {
+            let room = HELD_BYTES_MAX - held.bytes.len();
+            held.bytes.reserve_exact(room);
+        }
         slices.iter().for_each(|slice| held.bytes.extend_from_slice(slice));
         Poll::Ready(Ok(len))
     }
@@ -162,7 +182,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
 mod tests {
     use std::future::poll_fn;
 
-    use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+    use futures::FutureExt;
+    use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter, duplex};
 
     use super::*;
 
@@ -223,5 +244,22 @@ mod tests {
         let mut got = [0; 7];
         far.read_exact(&mut got).await.unwrap();
         assert_eq!(&got, b"at once");
+    }
+
+    /// TLS accepts bytes that the socket has no room for, and sends them when it is flushed.
+    #[tokio::test]
+    async fn a_stream_with_its_own_buffer_is_flushed_until_the_socket_has_everything() {
+        for len in [1000, 2 * HELD_BYTES_MAX] {
+            let (near, mut far) = duplex(100);
+            let mut stream = Gathered::new(BufWriter::with_capacity(2 * len, near), true);
+            stream.write_all(&vec![7; len]).await.unwrap();
+            let mut received = 0;
+            while received < len {
+                flush(&stream).await;
+                let read = far.read(&mut [0; 100]).now_or_never();
+                received += read.expect("the rest of the answer is sent").unwrap();
+                tokio::task::yield_now().await;
+            }
+        }
     }
 }

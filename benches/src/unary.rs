@@ -15,6 +15,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
 
+use bytes::{Buf, Bytes};
 use cairn_net::http2::hpack::{Decoder, Field};
 use http::{HeaderMap, HeaderName, HeaderValue};
 use prost::Message;
@@ -79,7 +80,7 @@ impl std::fmt::Debug for Unary {
     }
 }
 
-type Answer = Result<Vec<u8>, Status>;
+type Answer = Result<Bytes, Status>;
 
 struct Shared {
     /// The headers of each request, but for its path.
@@ -354,7 +355,7 @@ fn read(
 impl Incoming {
     /// Takes in all whole frames.
     fn take(&mut self, shared: &mut Shared) -> Result<(), String> {
-        let bytes = std::mem::take(&mut self.bytes);
+        let mut bytes = std::mem::take(&mut self.bytes);
         let mut rest = &bytes[..];
         while let Some((head, after)) = rest.split_first_chunk::<HEAD_BYTES>() {
             let [a, b, c, kind, flags, stream @ ..] = *head;
@@ -363,7 +364,8 @@ impl Incoming {
             self.frame(shared, kind, flags, u32::from_be_bytes(stream), payload)?;
             rest = after;
         }
-        self.bytes = rest.to_vec();
+        bytes.drain(..bytes.len() - rest.len());
+        self.bytes = bytes;
         Ok(())
     }
 
@@ -392,7 +394,13 @@ impl Incoming {
                     );
                 }
                 if let Some(waiting) = shared.waiting.get_mut(&stream) {
-                    waiting.message.extend_from_slice(unpadded(flags, payload)?);
+                    let data = unpadded(flags, payload)?;
+                    if let ([], &[_, a, b, c, d, ..]) = (&waiting.message[..], data) {
+                        waiting
+                            .message
+                            .reserve_exact(PREFIX_BYTES + u32::from_be_bytes([a, b, c, d]) as usize);
+                    }
+                    waiting.message.extend_from_slice(data);
                 }
             }
             HEADERS => {
@@ -464,9 +472,13 @@ impl Incoming {
             let answer = match waiting.message.len() {
                 _ if !ok => Err(refusal(&fields)),
                 ..PREFIX_BYTES => Err(Status::internal("the answer has no message")),
-                _ => Ok(waiting.message),
+                _ => {
+                    let mut message = Bytes::from(waiting.message);
+                    message.advance(PREFIX_BYTES);
+                    Ok(message)
+                }
             };
-            let _ = waiting.answer.send(answer.map(|mut message| message.split_off(PREFIX_BYTES)));
+            let _ = waiting.answer.send(answer);
         }
         Ok(())
     }

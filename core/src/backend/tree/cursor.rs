@@ -5,6 +5,7 @@ use std::ops::Bound;
 
 use super::node::Node;
 use super::pages::Pages;
+use super::read_ahead::ReadAhead;
 
 /// Shows the leaf in which a key is, if it is anywhere.
 pub(super) fn with_leaf<T>(
@@ -31,12 +32,13 @@ pub(super) struct Cursor<'a> {
     above: Vec<(Node, usize)>,
     /// The leaf that is next, and its first row that is.
     next: Option<(Node, usize)>,
+    ahead: ReadAhead,
 }
 
 impl<'a> Cursor<'a> {
     /// Before the first row that is not below `start`.
     pub(super) fn new(pages: &'a Pages, root: Option<&Node>, start: Bound<&[u8]>) -> io::Result<Self> {
-        let mut cursor = Self { pages, above: Vec::new(), next: None };
+        let mut cursor = Self { pages, above: Vec::new(), next: None, ahead: ReadAhead::default() };
         let Some(mut node) = root.cloned() else { return Ok(cursor) };
         let (key, after) = match start {
             Bound::Included(key) => (key, false),
@@ -66,7 +68,7 @@ impl<'a> Cursor<'a> {
                 self.above.pop();
                 continue;
             }
-            let child = self.pages.node(branch.pointer(*at))?;
+            let child = self.ahead.child(self.pages, branch, *at)?;
             *at += 1;
             if child.level() == 0 {
                 return Ok(Some((child, 0)));

@@ -27,6 +27,7 @@ mod edit;
 mod head;
 mod node;
 mod pages;
+mod read_ahead;
 mod space;
 #[cfg(test)]
 mod tests;

@@ -418,12 +418,13 @@ struct Faulty {
     full_from: Arc<AtomicU64>,
     /// The block here cannot be read.
     hidden: Arc<AtomicU64>,
+    reads: Arc<AtomicU64>,
 }
 
 impl Faulty {
     fn new(disk: &MemDisk) -> Self {
         let never = || Arc::new(AtomicU64::new(u64::MAX));
-        Self { file: disk.open(NAME).unwrap(), full_from: never(), hidden: never() }
+        Self { file: disk.open(NAME).unwrap(), full_from: never(), hidden: never(), reads: Arc::default() }
     }
 }
 
@@ -433,7 +434,9 @@ impl DiskFile for Faulty {
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
-        if offset / BLOCK as u64 * BLOCK as u64 == self.hidden.load(Ordering::Relaxed) {
+        self.reads.fetch_add(1, Ordering::Relaxed);
+        let blocks = offset / BLOCK as u64 * BLOCK as u64..offset + buf.len() as u64;
+        if blocks.contains(&self.hidden.load(Ordering::Relaxed)) {
             return Err(io::Error::other("input/output error"));
         }
         self.file.read_at(offset, buf)
@@ -550,4 +553,28 @@ fn the_blocks_of_a_view_are_used_again_when_it_is_gone() {
     };
     let before = rounds(16);
     assert_eq!(rounds(160), before);
+}
+
+#[test]
+fn a_long_scan_reads_adjacent_leaves_together_and_names_the_one_that_fails() {
+    let disk = MemDisk::new();
+    create(&disk);
+    let file = Faulty::new(&disk);
+    let (reads, hidden) = (file.reads.clone(), file.hidden.clone());
+    let backend = TreeBackend::open(file, options(0)).unwrap();
+    let row = |number: u32| {
+        (Table::History, number.to_be_bytes().to_vec().into(), Some(vec![number as u8; 1000].into()))
+    };
+    let (batch, mut model) = (Batch { changes: (0..2000).map(row).collect() }, Model::new());
+    backend.commit(&batch).unwrap();
+    change(&mut model, &batch);
+    let view = backend.view().unwrap();
+    reads.store(0, Ordering::Relaxed);
+    assert!(read_all(&*view).unwrap() == model);
+    assert!(reads.load(Ordering::Relaxed) < 60, "{reads:?} reads of 500 leaves");
+    for offset in [100 * BLOCK as u64, 101 * BLOCK as u64] {
+        hidden.store(offset, Ordering::Relaxed);
+        let error = read_all(&*view).map(drop).unwrap_err();
+        assert!(error.0.contains(&format!("at offset {offset}:")), "{error}");
+    }
 }

@@ -328,7 +328,11 @@ impl Lessor {
         let lease = entry.lease;
         let reset_checkpoint = lease.remaining_ttl > 0 || entry.checkpointed.is_some();
         entry.checkpointed = None;
-        self.run(id, lease.ttl, now);
+        work::add(10);
+        self.due.remove(&(entry.due_at, id));
+        entry.expiry = now + seconds(lease.ttl);
+        entry.due_at = entry.expiry;
+        self.due.insert((entry.due_at, id));
         // Clients renew after a third of the TTL. A checkpoint before that would only be taken back, which
         // costs an entry of the log for each renewal.
         let half = Duration::from_secs(lease.ttl.unsigned_abs() / 2);

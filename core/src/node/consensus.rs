@@ -252,6 +252,13 @@ impl Consensus {
         self.change(|raw| raw.read_index(context.to_bytes()));
     }
 
+    /// The read index of a leader that is the only voter: no other member has to confirm it.
+    pub(super) fn own_read_index(&self) -> Option<Index> {
+        let raft = &self.raw.raft;
+        let leads_alone = raft.state == StateRole::Leader && raft.prs().is_singleton() && raft.promotable();
+        (leads_alone && self.has_committed_in_term()).then(|| self.committed())
+    }
+
     /// Takes a message of a peer. Whatever is stale or comes from an unknown member is dropped.
     pub(super) fn step(&mut self, message: RaftMessage) {
         let Some(message) = message.into_raft() else { return };

@@ -3,7 +3,8 @@
 //! Reads that arrive while a round is under way share the next one. The leader mints a context that
 //! is never used again for each attempt; a follower asks the leader by a message of ours, never
 //! through the crate (etcd #20418). A read runs once the index that its round confirmed is applied;
-//! one that needs many rows runs on another thread over an immutable view.
+//! one that needs many rows runs on another thread over an immutable view. A leader that is the only
+//! voter is its own quorum, and needs no round while it has applied all that is committed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -127,8 +128,14 @@ impl ReadTask {
 }
 
 impl Node {
-    /// Queues a request that needs a read index.
+    /// Queues a request that needs a read index, or runs it if that index is known and applied.
     pub(super) fn read(&mut self, id: u64, pending: Pending) {
+        // A lease is renewed by a read: the lessor must have taken over before the first one runs.
+        if self.consensus.own_read_index() == Some(self.state.applied().index)
+            && self.state.lessor().is_primary()
+        {
+            return self.run_read(id, &pending.caller, pending.request);
+        }
         self.requests.insert(id, pending);
         if self.reads.local.len() > 2 * self.requests.len() + 1024 {
             // Nobody leads, and the time of most of them is over.

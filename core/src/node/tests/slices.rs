@@ -167,3 +167,28 @@ fn what_is_written_during_a_defragmentation_is_bounded() {
         assert!(pending.entries < 200, "{pending:?}");
     }
 }
+
+#[test]
+fn the_only_voter_answers_a_read_at_once_unless_committed_entries_wait() {
+    let (mut world, id) = single(|config| config.apply_rows_max = 10);
+    for i in 0..20 {
+        world.put(id, &format!("k/{i:02}"), "v").unwrap();
+    }
+    let get = Request::Range(RangeRequest { key: "k/00".into(), ..RangeRequest::default() });
+    let node = &mut world.members.get_mut(&id).unwrap().node;
+    node.handle(
+        world.now,
+        Input::Request { id: 1000, caller: Caller::Anonymous, request: get.clone(), timeout: None },
+    );
+    assert!(matches!(node.outputs.front(), Some(Output::Reply { id: 1000, result: Ok(_) })));
+
+    world.held = Some(Vec::new());
+    world.ask(id, delete("k"));
+    let read = world.ask(id, get);
+    assert!(!world.replies.contains_key(&(id, read)), "the deletion is committed and not applied");
+    for input in world.held.take().unwrap() {
+        world.input(id, input);
+    }
+    let answer = &world.replies[&(id, read)].as_ref().unwrap().body;
+    assert!(matches!(answer, ResponseBody::Range(range) if range.count == 0), "{answer:?}");
+}

@@ -334,7 +334,8 @@ impl Request {
 }
 
 impl TxnRequest {
-    fn bytes(&self) -> usize {
+    /// The keys and values that it holds.
+    pub(crate) fn bytes(&self) -> usize {
         let compare = |compare: &Compare| {
             let value = if let CompareTarget::Value(value) = &compare.target { value.len() } else { 0 };
             compare.key.len() + compare.range_end.len() + value

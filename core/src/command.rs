@@ -26,6 +26,8 @@ const FORMAT_CALLER: u8 = 2;
 const LEASE_REVOKE: u8 = 5;
 /// What a command without long texts usually takes.
 const ENCODED_BYTES: usize = 96;
+/// The same for a compare or an operation of a transaction.
+const STEP_BYTES: usize = 20;
 
 /// Names a proposal for the member that made it: unique over members and over restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -139,6 +141,9 @@ impl Command {
     pub fn encode(&self) -> Vec<u8> {
         let values = match &self.op {
             Op::Put(put) => put.key.len() + put.value.len(),
+            Op::Txn(txn) => {
+                txn.bytes() + STEP_BYTES * (txn.compare.len() + txn.success.len() + txn.failure.len())
+            }
             Op::Migrate(op) => op.bytes(),
             Op::V2(op) => op.command.bytes(),
             _ => 0,

@@ -37,6 +37,7 @@ impl Revision {
     }
 
     /// Big-endian bytes, so that byte order is revision order (revisions are never negative).
+    #[inline]
     pub fn to_bytes(self) -> [u8; Self::ENCODED_LEN] {
         let mut out = [0; Self::ENCODED_LEN];
         out[..8].copy_from_slice(&self.main.to_be_bytes());
@@ -112,6 +113,25 @@ pub struct KeyValue {
     pub value: Bytes,
     /// The attached lease, or 0.
     pub lease: LeaseId,
+}
+
+/// A [`KeyValue`] that borrows its key and value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs)]
+pub struct KeyValueRef<'a> {
+    pub key: &'a [u8],
+    pub create_revision: i64,
+    pub mod_revision: i64,
+    pub version: i64,
+    pub value: &'a [u8],
+    pub lease: LeaseId,
+}
+
+impl<'a> From<&'a KeyValue> for KeyValueRef<'a> {
+    fn from(kv: &'a KeyValue) -> Self {
+        let KeyValue { ref key, create_revision, mod_revision, version, ref value, lease } = *kv;
+        Self { key, create_revision, mod_revision, version, value, lease }
+    }
 }
 
 /// What happened to a key.

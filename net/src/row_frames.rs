@@ -19,10 +19,11 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{BufMut, Bytes};
 use cairn_core::api::Header;
+use cairn_core::bolt::message::put_varint;
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::{Selected, SelectedRow};
 use prost::Message;
-use prost::encoding::{encode_varint, encoded_len_varint};
+use prost::encoding::encoded_len_varint;
 use tokio::sync::mpsc;
 
 pub use self::shared::{Lists, SharedRows};
@@ -235,14 +236,24 @@ impl RowWriter<'_> {
     }
 }
 
+/// The numbers of neighbouring rows have similar sizes, so these branches are predicted.
+fn varint_len(number: u64) -> usize {
+    match number {
+        ..0x80 => 1,
+        0x80..0x4000 => 2,
+        0x4000..0x20_0000 => 3,
+        _ => encoded_len_varint(number),
+    }
+}
+
 /// What a field of so many bytes takes, with its number and length.
 fn bytes_len(len: usize) -> usize {
-    1 + encoded_len_varint(len as u64) + len
+    1 + varint_len(len as u64) + len
 }
 
 /// What a field of a number takes.
 fn number_len(number: i64) -> usize {
-    if number == 0 { 0 } else { 1 + encoded_len_varint(number as u64) }
+    if number == 0 { 0 } else { 1 + varint_len(number as u64) }
 }
 
 /// What a row takes in the message.
@@ -263,7 +274,7 @@ fn row_len(row: &SelectedRow<'_>) -> usize {
 /// Writes a row, with zeros for a value that is missing.
 fn put_row(frame: &mut Vec<u8>, row: &SelectedRow<'_>, value: Option<&[u8]>) {
     frame.push(ROW);
-    encode_varint(row_len(row) as u64, frame);
+    put_varint(frame, row_len(row) as u64);
     put_bytes_head(frame, KEY, row.key.len());
     frame.extend_from_slice(row.key);
     put_number(frame, CREATE_REVISION, row.create_revision);
@@ -281,14 +292,14 @@ fn put_row(frame: &mut Vec<u8>, row: &SelectedRow<'_>, value: Option<&[u8]>) {
 fn put_bytes_head(frame: &mut Vec<u8>, field: u8, len: usize) {
     if len > 0 {
         frame.push(field);
-        encode_varint(len as u64, frame);
+        put_varint(frame, len as u64);
     }
 }
 
 fn put_number(frame: &mut Vec<u8>, field: u8, number: i64) {
     if number != 0 {
         frame.push(field);
-        encode_varint(number as u64, frame);
+        put_varint(frame, number as u64);
     }
 }
 

@@ -15,6 +15,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Read};
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -28,11 +29,9 @@ use cairn_core::bolt::write::{EachLength, EachRow, Plan, Rows, WriteError};
 use cairn_core::cluster::decode_member;
 use cairn_core::error::{Error, Fatal};
 use cairn_core::lease::Lease;
-use cairn_core::mvcc::{
-    Groups, GroupsRequest, HistoryRow, KeyChange, META_COMPACTED, Ranged, Selected, StoreView,
-};
+use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, META_COMPACTED, Ranged, Selected, StoreView};
 use cairn_core::node::{applied_position, decode_alarms};
-use cairn_core::types::{KeyValue, MemberId, Revision};
+use cairn_core::types::{KeyValue, KeyValueRef, MemberId, Revision};
 use cairn_net::bulk;
 use cairn_net::services::{Export, Views};
 use tokio::sync::mpsc::{self, Receiver, Sender};
@@ -273,15 +272,20 @@ fn source(fatal: Fatal) -> WriteError {
     WriteError::Source(fatal.0)
 }
 
-/// The rows of a store's history as etcd has them.
-fn changes(view: &StoreView) -> Result<impl Iterator<Item = Result<HistoryRow, WriteError>>, WriteError> {
-    Ok(view.history().map_err(source)?.map(|row| {
-        let mut row = row.map_err(source)?;
-        if row.tombstone {
-            row.kv = KeyValue { key: row.kv.key, ..KeyValue::default() };
-        }
-        Ok(row)
-    }))
+/// Hands `each` the rows of a store's history as etcd has them: the key of bucket `key`, and the change.
+fn for_each_change(
+    view: &StoreView,
+    mut each: impl FnMut(&[u8], KeyValueRef<'_>) -> Result<(), WriteError>,
+) -> Result<(), WriteError> {
+    let (mut key, mut result) = (Vec::new(), Ok(()));
+    let scanned = view.scan_history(&mut |revision, tombstone, kv| {
+        key.clear();
+        rows::put_revision_key(&mut key, revision, tombstone);
+        result =
+            each(&key, if tombstone { KeyValueRef { key: kv.key, ..KeyValueRef::default() } } else { kv });
+        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
+    scanned.map_err(source).and(result)
 }
 
 impl Rows for Snapshot {
@@ -289,18 +293,19 @@ impl Rows for Snapshot {
         if bucket != "key" {
             return self.for_each(bucket, &mut |key, value| each(key, value.len()));
         }
-        changes(&self.view)?.try_for_each(|row| {
-            let row = row?;
-            each(&rows::revision_key(row.revision, row.tombstone), rows::key_value_len(&row.kv))
-        })
+        for_each_change(&self.view, |key, kv| each(key, rows::key_value_len(kv)))
     }
 
     fn for_each(&self, bucket: &str, each: &mut EachRow<'_>) -> Result<(), WriteError> {
         match bucket {
-            "key" => changes(&self.view)?.try_for_each(|row| {
-                let row = row?;
-                each(&rows::revision_key(row.revision, row.tombstone), &rows::encode_key_value(&row.kv))
-            }),
+            "key" => {
+                let mut value = Vec::new();
+                for_each_change(&self.view, |key, kv| {
+                    value.clear();
+                    rows::put_key_value(&mut value, kv);
+                    each(key, &value)
+                })
+            }
             "lease" => {
                 for row in self.view.rows(Some((Table::Leases, Bytes::new()))) {
                     let (table, key, value) = row.map_err(source)?;

@@ -15,8 +15,10 @@ use bytes::Bytes;
 
 use crate::error::Fatal;
 
+pub(crate) mod copies;
 pub mod mem;
 pub mod overlay;
+pub(crate) mod small_bytes;
 pub mod tree;
 
 /// The tables, by what their rows are. Keys order as bytes.

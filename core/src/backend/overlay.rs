@@ -23,6 +23,8 @@ use imbl::OrdMap;
 use imbl::ordmap::RangedIter;
 use imbl::shared_ptr::DefaultSharedPtr;
 
+use super::copies::Copies;
+use super::small_bytes::SmallBytes;
 use super::{Backend, Batch, Row, Table, View, Visit};
 use crate::error::Fatal;
 use crate::planted::{self, Bug};
@@ -33,7 +35,7 @@ const RECENT_BYTES_MAX: usize = 16 << 20;
 const FREED_ROWS_MAX: usize = 100_000;
 
 /// One table's changes; `None` hides a row of the layers below.
-type Changes = OrdMap<Bytes, Option<Bytes>>;
+type Changes = OrdMap<SmallBytes, Option<SmallBytes>>;
 type Layer = [Changes; Table::ALL.len()];
 
 /// An immutable view of the two layers over a snapshot of the backend.
@@ -74,16 +76,29 @@ impl OverlayView {
     /// # Errors
     /// As [`View::get`].
     pub fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
-        if let Some(change) = self.active[table as usize].get(key) {
-            return Ok(change.clone());
+        match self.change(table, key) {
+            Some(change) => Ok(change.as_ref().map(SmallBytes::to_bytes)),
+            None => self.base.get(table, key),
         }
-        if let Some(change) = self.frozen.as_ref().and_then(|layer| layer[table as usize].get(key)) {
-            return Ok(change.clone());
+    }
+
+    /// Decodes one row's value; a row in memory is not copied for it.
+    pub(crate) fn decode<T>(
+        &self,
+        table: Table,
+        key: &[u8],
+        decode: impl FnOnce(&[u8]) -> Result<T, Fatal>,
+    ) -> Result<Option<T>, Fatal> {
+        match self.change(table, key) {
+            Some(change) => change.as_deref().map(decode).transpose(),
+            None => self.base.get(table, key)?.as_deref().map(decode).transpose(),
         }
-        if let Some(change) = self.recent.as_ref().and_then(|layer| layer[table as usize].get(key)) {
-            return Ok(change.clone());
-        }
-        self.base.get(table, key)
+    }
+
+    /// The newest change of a row in any layer.
+    fn change(&self, table: Table, key: &[u8]) -> Option<&Option<SmallBytes>> {
+        let layers = [Some(&self.active), self.frozen.as_ref(), self.recent.as_ref()];
+        layers.into_iter().flatten().find_map(|layer| layer[table as usize].get(key))
     }
 
     /// Rows in ascending order of key.
@@ -156,7 +171,7 @@ impl OverlayView {
         let recent = self.recent.as_deref().filter(|_| table.grows_at_its_end())?;
         let (Bound::Included(start) | Bound::Excluded(start)) = start else { return None };
         let changes = &recent[table as usize];
-        changes.get_min().filter(|(first, _)| first.as_ref() <= start).map(|_| changes)
+        changes.get_min().filter(|(first, _)| **first <= *start).map(|_| changes)
     }
 
     /// The changes of both layers; there is a key between the bounds.
@@ -198,7 +213,7 @@ impl View for OverlayView {
     }
 }
 
-type LayerRows<'a> = Peekable<RangedIter<'a, Bytes, Option<Bytes>, DefaultSharedPtr>>;
+type LayerRows<'a> = Peekable<RangedIter<'a, SmallBytes, Option<SmallBytes>, DefaultSharedPtr>>;
 
 /// The changes of a range, merged from the two layers; the upper one decides.
 #[derive(Default)]
@@ -208,8 +223,8 @@ struct Merged<'a> {
 }
 
 /// The key at the head of a layer; an exhausted layer is dropped, so that later calls are cheap.
-fn head<'a>(layer: &mut Option<LayerRows<'a>>) -> Option<&'a Bytes> {
-    let key = layer.as_mut()?.peek().map(|(key, _)| *key);
+fn head<'a>(layer: &mut Option<LayerRows<'a>>) -> Option<&'a [u8]> {
+    let key = layer.as_mut()?.peek().map(|&(key, _)| &**key);
     if key.is_none() {
         *layer = None;
     }
@@ -218,7 +233,8 @@ fn head<'a>(layer: &mut Option<LayerRows<'a>>) -> Option<&'a Bytes> {
 
 impl<'a> Merged<'a> {
     /// The next change's key.
-    fn key(&mut self) -> Option<&'a Bytes> {
+    #[inline]
+    fn key(&mut self) -> Option<&'a [u8]> {
         match (head(&mut self.active), head(&mut self.frozen)) {
             (Some(active), Some(frozen)) => Some(active.min(frozen)),
             (key, None) | (None, key) => key,
@@ -226,7 +242,7 @@ impl<'a> Merged<'a> {
     }
 
     /// The next change.
-    fn next(&mut self) -> Option<(&'a Bytes, &'a Option<Bytes>)> {
+    fn next(&mut self) -> Option<(&'a SmallBytes, &'a Option<SmallBytes>)> {
         let key = self.key()?;
         let mut change = None;
         if head(&mut self.frozen) == Some(key) {
@@ -271,7 +287,7 @@ impl Iterator for Rows<'_> {
                 }
             }
             if let Some((key, Some(value))) = self.changes.next() {
-                return Some(Ok((key.clone(), value.clone())));
+                return Some(Ok((key.to_bytes(), value.to_bytes())));
             }
         }
     }
@@ -301,9 +317,14 @@ impl Flush {
     /// The rows.
     pub fn into_batch(self) -> Batch {
         let mut changes = Vec::with_capacity(self.rows());
+        let mut copies = Copies::default();
+        let mut bytes = |stored: &SmallBytes| match stored {
+            SmallBytes::Shared(bytes) => bytes.clone(),
+            SmallBytes::Inline { .. } => copies.copy(stored),
+        };
         for table in Table::ALL {
             let rows = self.frozen[table as usize].iter();
-            changes.extend(rows.map(|(key, value)| (table, key.clone(), value.clone())));
+            changes.extend(rows.map(|(key, value)| (table, bytes(key), value.as_ref().map(&mut bytes))));
         }
         if planted::on(Bug::AppliedAheadOfData) {
             let newest = changes.iter().rposition(|(table, ..)| *table == Table::Index);
@@ -350,7 +371,12 @@ impl Overlay {
 
     /// Writes a row, or deletes it with `None`.
     pub fn set(&mut self, table: Table, key: Bytes, value: Option<Bytes>) {
-        let length = |value: &Option<Bytes>| value.as_ref().map_or(0, Bytes::len);
+        self.insert(table, SmallBytes::share(&key), value.map(SmallBytes::Shared));
+    }
+
+    /// The same for callers that have not allocated their short bytes.
+    pub(crate) fn insert(&mut self, table: Table, key: SmallBytes, value: Option<SmallBytes>) {
+        let length = |value: &Option<SmallBytes>| value.as_deref().map_or(0, <[u8]>::len);
         let (key_len, value_len) = (key.len(), length(&value));
         match Arc::make_mut(&mut self.view.active)[table as usize].insert(key, value) {
             Some(old) => self.bytes = self.bytes + value_len - length(&old),

@@ -9,7 +9,9 @@ const WIRE_FIXED64: u64 = 1;
 const WIRE_BYTES: u64 = 2;
 const WIRE_FIXED32: u64 = 5;
 
-fn put_varint(out: &mut Vec<u8>, mut n: u64) {
+/// Appends a number without a field's tag.
+#[inline]
+pub fn put_varint(out: &mut Vec<u8>, mut n: u64) {
     while n >= 0x80 {
         out.push(n.to_le_bytes()[0] | 0x80);
         n >>= 7;

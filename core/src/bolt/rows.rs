@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::message::{Field, fields, put_bytes, put_int};
 use crate::api::{AlarmKind, Member};
-use crate::types::{KeyValue, LeaseId, MemberId, Revision};
+use crate::types::{KeyValue, KeyValueRef, LeaseId, MemberId, Revision};
 
 /// Every bucket of an etcd 3.4 database, ascending. All of them must exist, even if empty.
 pub const BUCKETS: [&str; 10] = [
@@ -47,13 +47,18 @@ pub const REMOVED: &[u8] = b"removed";
 /// deletion.
 pub fn revision_key(revision: Revision, tombstone: bool) -> Vec<u8> {
     let mut key = Vec::with_capacity(18);
+    put_revision_key(&mut key, revision, tombstone);
+    key
+}
+
+/// Appends what [`revision_key`] makes.
+pub fn put_revision_key(key: &mut Vec<u8>, revision: Revision, tombstone: bool) {
     key.extend_from_slice(&revision.main.to_be_bytes());
     key.push(b'_');
     key.extend_from_slice(&revision.sub.to_be_bytes());
     if tombstone {
         key.push(b't');
     }
-    key
 }
 
 /// The inverse of [`revision_key`]; `None` when the bytes are no such key.
@@ -72,22 +77,27 @@ pub fn parse_revision_key(key: &[u8]) -> Option<(Revision, bool)> {
 /// Value in bucket `key`. A deletion's value has the key alone: every other field zero.
 pub fn encode_key_value(kv: &KeyValue) -> Vec<u8> {
     let mut out = Vec::with_capacity(kv.key.len() + kv.value.len() + 40);
-    put_bytes(&mut out, 1, &kv.key);
-    put_int(&mut out, 2, kv.create_revision);
-    put_int(&mut out, 3, kv.mod_revision);
-    put_int(&mut out, 4, kv.version);
-    put_bytes(&mut out, 5, &kv.value);
-    put_int(&mut out, 6, kv.lease);
+    put_key_value(&mut out, kv.into());
     out
 }
 
+/// Appends what [`encode_key_value`] makes.
+pub fn put_key_value(out: &mut Vec<u8>, kv: KeyValueRef<'_>) {
+    put_bytes(out, 1, kv.key);
+    put_int(out, 2, kv.create_revision);
+    put_int(out, 3, kv.mod_revision);
+    put_int(out, 4, kv.version);
+    put_bytes(out, 5, kv.value);
+    put_int(out, 6, kv.lease);
+}
+
 /// The length of what [`encode_key_value`] makes.
-pub fn key_value_len(kv: &KeyValue) -> usize {
+pub fn key_value_len(kv: KeyValueRef<'_>) -> usize {
     let number = |number: i64| if number == 0 { 0 } else { 1 + varint_len(number as u64) };
     let bytes =
         |bytes: &[u8]| if bytes.is_empty() { 0 } else { 1 + varint_len(bytes.len() as u64) + bytes.len() };
     let numbers = [kv.create_revision, kv.mod_revision, kv.version, kv.lease];
-    bytes(&kv.key) + bytes(&kv.value) + numbers.into_iter().map(number).sum::<usize>()
+    bytes(kv.key) + bytes(kv.value) + numbers.into_iter().map(number).sum::<usize>()
 }
 
 fn varint_len(number: u64) -> usize {

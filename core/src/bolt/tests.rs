@@ -225,7 +225,7 @@ fn rows_have_the_bytes_that_etcd_stored() {
         (kv("gone", "", 0, 0, 0, 0), b"\n\x04gone"),
     ] {
         assert_eq!(rows::encode_key_value(&kv), bytes);
-        assert_eq!(rows::key_value_len(&kv), bytes.len());
+        assert_eq!(rows::key_value_len((&kv).into()), bytes.len());
         assert_eq!(rows::decode_key_value(&Bytes::copy_from_slice(bytes)), Ok(kv));
     }
 
@@ -299,7 +299,7 @@ fn the_length_of_a_row_is_that_of_its_bytes() {
                 lease: number,
                 ..KeyValue::default()
             };
-            assert_eq!(rows::key_value_len(&kv), rows::encode_key_value(&kv).len(), "{number}");
+            assert_eq!(rows::key_value_len((&kv).into()), rows::encode_key_value(&kv).len(), "{number}");
         }
     }
 }

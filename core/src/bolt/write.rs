@@ -197,9 +197,11 @@ impl<'a> Tree<'a> {
 
         let leaf = &self.levels[0];
         if !leaf.elements.is_empty() && leaf.size() + ELEMENT + key.len() + value.len() > PAGE_SIZE {
-            let full = std::mem::take(&mut self.levels[0]);
+            let mut full = std::mem::take(&mut self.levels[0]);
             let child = layout.emit(&full, FLAG_LEAF)?;
             self.push_child(layout, 1, full.first_key(), child)?;
+            full.clear();
+            self.levels[0] = full;
         }
         match value {
             Value::Bytes(value) => self.levels[0].push(key, value, u64::from(flags)),
@@ -282,6 +284,13 @@ struct Element {
 impl Node {
     fn size(&self) -> usize {
         PAGE_HEADER + self.elements.len() * ELEMENT + self.data.len() + self.counted_bytes
+    }
+
+    /// Empties the page and keeps its buffers for the next one.
+    fn clear(&mut self) {
+        self.elements.clear();
+        self.data.clear();
+        self.counted_bytes = 0;
     }
 
     /// Counts a row of a page that is not emitted; only the first key is asked for later.

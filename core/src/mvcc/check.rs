@@ -76,14 +76,14 @@ fn check_operations(request: &TxnRequest, budget: usize) -> Result<(), Error> {
 
 /// What a branch writes.
 #[derive(Default)]
-struct Writes {
-    puts: BTreeSet<Bytes>,
+struct Writes<'a> {
+    puts: BTreeSet<&'a [u8]>,
     deletes: Vec<KeyRange>,
 }
 
-impl Writes {
-    fn add_put(&mut self, key: &Bytes) -> Result<(), Error> {
-        if self.deletes.iter().any(|range| range.contains(key)) || !self.puts.insert(key.clone()) {
+impl<'a> Writes<'a> {
+    fn add_put(&mut self, key: &'a [u8]) -> Result<(), Error> {
+        if self.deletes.iter().any(|range| range.contains(key)) || !self.puts.insert(key) {
             return Err(Error::DuplicateKey);
         }
         Ok(())
@@ -93,7 +93,7 @@ impl Writes {
 /// Finds a key that a branch puts twice, or puts and deletes. As in etcd, a nested transaction's puts
 /// are held against the deletions of its parent and of its *earlier* siblings, and a deletion without
 /// an upper bound overlaps no put (3.4.23 accepts both, and applies them in order).
-fn check_duplicates(ops: &[RequestOp]) -> Result<Writes, Error> {
+fn check_duplicates(ops: &[RequestOp]) -> Result<Writes<'_>, Error> {
     let mut writes = Writes::default();
     for op in ops {
         if let RequestOp::DeleteRange(request) = op {

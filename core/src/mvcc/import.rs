@@ -111,7 +111,7 @@ impl<'a> KeyPass<'a> {
             if row.meta.lease != 0 {
                 leases.push(&lease_key(row.meta.lease, &key), &[])?;
             }
-            writer.add(Table::Index, key, row.encode())?;
+            writer.add(Table::Index, key, row.encode().to_bytes())?;
         }
         let mut leases = leases.finish()?;
         while let Some(row) = leases.next()? {
@@ -289,13 +289,11 @@ mod tests {
         let backend = Arc::new(MemBackend::new());
         let import = Import::new(&*backend, MemDisk::new().create("scratch").expect("a file"));
         let mut keys = import.keys();
-        for row in source.view().history().expect("readable") {
-            let row = row.expect("readable");
+        for row in source.view().history() {
             keys.change(row.revision, row.tombstone, &row.kv).expect("valid");
         }
         let mut history = keys.finish().expect("written");
-        for row in source.view().history().expect("readable") {
-            let row = row.expect("readable");
+        for row in source.view().history() {
             history.change(row.revision, row.tombstone, &row.kv).expect("valid");
         }
         assert_eq!(history.live_keys(), 2);

@@ -13,7 +13,6 @@
 mod browse;
 mod check;
 mod compact;
-mod copies;
 mod counts;
 mod hash;
 mod import;
@@ -40,7 +39,8 @@ pub use select::{Selected, SelectedRow};
 pub use slices::{Bounded, Measured, Planned};
 pub use store::{Change, META_COMPACT_REVISION, META_COMPACTED, META_REVISION, Outcome, Store};
 pub use view::{Changes, HistoryLimits, Ranged, StoreRow, StoreView};
-pub use whole::HistoryRow;
+#[cfg(test)]
+pub(crate) use whole::HistoryRow;
 
 pub use crate::backend::overlay::Pending;
 

@@ -10,6 +10,7 @@
 use bytes::Bytes;
 
 use crate::backend::Table;
+use crate::backend::small_bytes::SmallBytes;
 use crate::error::Fatal;
 use crate::types::{KeyValue, LeaseId, Revision};
 
@@ -70,35 +71,55 @@ pub(super) fn small(number: usize) -> u32 {
     u32::try_from(number).expect("an answer has less than four billion rows, and each less bytes")
 }
 
-fn put_number(out: &mut Vec<u8>, number: i64) {
-    let mut rest = number as u64;
-    while rest >= 0x80 {
-        out.push(rest as u8 | 0x80);
-        rest >>= 7;
-    }
-    out.push(rest as u8);
+/// The fields of a row without its key and value, encoded on the stack.
+struct Fields {
+    /// Format, flags, a lease and up to seven numbers.
+    bytes: [u8; 2 + 8 + 7 * NUMBER_BYTES_MAX],
+    len: usize,
 }
 
-fn put_revision(out: &mut Vec<u8>, revision: Revision) {
-    put_number(out, revision.main);
-    put_number(out, revision.sub);
-}
+impl Fields {
+    fn new(format: u8, meta: &Meta) -> Self {
+        let flag = |on: bool, flag| if on { flag } else { 0 };
+        let mut out = Self { bytes: [0; _], len: 0 };
+        out.byte(format);
+        out.byte(
+            flag(meta.tombstone, TOMBSTONE) | flag(meta.prev.is_some(), PREV) | flag(meta.lease != 0, LEASE),
+        );
+        if !meta.tombstone {
+            out.number(meta.create_revision);
+            out.number(meta.version);
+        }
+        if let Some(prev) = meta.prev {
+            out.revision(prev);
+        }
+        if meta.lease != 0 {
+            meta.lease.to_le_bytes().into_iter().for_each(|byte| out.byte(byte));
+        }
+        out
+    }
 
-fn put_meta(out: &mut Vec<u8>, format: u8, meta: &Meta) {
-    let flag = |on: bool, flag| if on { flag } else { 0 };
-    out.push(format);
-    out.push(
-        flag(meta.tombstone, TOMBSTONE) | flag(meta.prev.is_some(), PREV) | flag(meta.lease != 0, LEASE),
-    );
-    if !meta.tombstone {
-        put_number(out, meta.create_revision);
-        put_number(out, meta.version);
+    fn byte(&mut self, byte: u8) {
+        self.bytes[self.len] = byte;
+        self.len += 1;
     }
-    if let Some(prev) = meta.prev {
-        put_revision(out, prev);
+
+    fn number(&mut self, number: i64) {
+        let mut rest = number as u64;
+        while rest >= 0x80 {
+            self.byte(rest as u8 | 0x80);
+            rest >>= 7;
+        }
+        self.byte(rest as u8);
     }
-    if meta.lease != 0 {
-        out.extend_from_slice(&meta.lease.to_le_bytes());
+
+    fn revision(&mut self, revision: Revision) {
+        self.number(revision.main);
+        self.number(revision.sub);
+    }
+
+    fn as_slice(&self) -> &[u8] {
+        &self.bytes[..self.len]
     }
 }
 
@@ -119,8 +140,19 @@ impl<'a> Cursor<'a> {
         self.take(1).map(|bytes| bytes[0])
     }
 
-    #[inline]
+    /// A long range decodes a dozen numbers for each key, and most of them are short.
+    #[inline(always)]
     fn number(&mut self) -> Option<i64> {
+        let (number, rest) = match *self.0 {
+            [low @ ..0x80, ref rest @ ..] => (i64::from(low), rest),
+            [low, high @ ..0x80, ref rest @ ..] => (i64::from(low & 0x7f) | i64::from(high) << 7, rest),
+            _ => return self.long_number(),
+        };
+        self.0 = rest;
+        Some(number)
+    }
+
+    fn long_number(&mut self) -> Option<i64> {
         let mut number = 0_u64;
         for (at, byte) in self.0.iter().enumerate().take(NUMBER_BYTES_MAX) {
             number |= u64::from(byte & 0x7f) << (7 * at);
@@ -132,11 +164,13 @@ impl<'a> Cursor<'a> {
         None
     }
 
+    #[inline(always)]
     fn revision(&mut self) -> Option<Revision> {
         Some(Revision::new(self.number()?, self.number()?))
     }
 
     /// What follows the format byte.
+    #[inline(always)]
     fn meta(&mut self) -> Option<Meta> {
         let flags = self.byte()?;
         if flags & !FLAGS != 0 {
@@ -168,14 +202,11 @@ pub(super) fn corrupt(table: Table, key: &[u8], what: &str) -> Fatal {
 }
 
 impl Record {
-    /// A history row's bytes.
+    /// A history row's bytes, which end with the key and the value.
     pub(super) fn encode(key: &[u8], value: &[u8], meta: &Meta) -> Bytes {
-        let mut out = Vec::with_capacity(40 + key.len() + value.len());
-        put_meta(&mut out, FORMAT, meta);
-        put_number(&mut out, key.len() as i64);
-        out.extend_from_slice(key);
-        out.extend_from_slice(value);
-        Bytes::from(out)
+        let mut fields = Fields::new(FORMAT, meta);
+        fields.number(key.len() as i64);
+        [fields.as_slice(), key, value].concat().into()
     }
 
     /// The history row at `revision`.
@@ -199,6 +230,7 @@ impl Record {
 
 impl<'a> RecordRef<'a> {
     /// The history row at `revision`.
+    #[inline]
     pub(super) fn decode(revision: &[u8], row: &'a [u8]) -> Result<Self, Fatal> {
         let decode = || {
             let mut cursor = Cursor(row);
@@ -217,15 +249,15 @@ impl<'a> RecordRef<'a> {
 
 impl IndexRow {
     /// An index row's bytes.
-    pub(super) fn encode(&self) -> Bytes {
-        let mut out = Vec::with_capacity(40);
-        put_meta(&mut out, INDEX_FORMAT, &self.meta);
-        put_revision(&mut out, self.latest);
-        put_number(&mut out, i64::from(self.value_len));
-        Bytes::from(out)
+    pub(super) fn encode(&self) -> SmallBytes {
+        let mut fields = Fields::new(INDEX_FORMAT, &self.meta);
+        fields.revision(self.latest);
+        fields.number(i64::from(self.value_len));
+        SmallBytes::copy(fields.as_slice())
     }
 
     /// The index row of `key`.
+    #[inline]
     pub(super) fn decode(key: &[u8], row: &[u8]) -> Result<Self, Fatal> {
         let decode = || {
             let mut cursor = Cursor(row);

@@ -14,10 +14,10 @@ use std::ops::{Bound, ControlFlow, Range};
 
 use bytes::Bytes;
 
-use super::copies::Copies;
 use super::record::{RecordRef, corrupt, small};
 use super::view::{Looks, StoreView, Version, no_put};
 use crate::api::{RangeRequest, RangeResponse, SortOrder, SortTarget};
+use crate::backend::copies::Copies;
 use crate::backend::{Table, View};
 use crate::error::{Error, Fatal};
 use crate::types::{KeyRange, KeyValue, LeaseId, Revision};
@@ -98,6 +98,7 @@ impl RowBytes {
         small(self.values.len() - 1)
     }
 
+    #[inline]
     pub(super) fn add_row(&mut self, key: &[u8], version: Version) -> Row {
         let key_start = self.keys.len();
         if self.single.is_none() {
@@ -133,6 +134,7 @@ impl Row {
             && within(self.create_revision, request.min_create_revision, request.max_create_revision)
     }
 
+    #[inline]
     fn check(&self, value: &[u8]) -> Result<(), Fatal> {
         if self.value_len as usize == value.len() {
             return Ok(());
@@ -157,6 +159,7 @@ fn are_large(rows: &[Row], rows_max: Option<usize>) -> bool {
 }
 
 /// Whether the next value is likely to be a few rows behind this one.
+#[inline]
 fn near(at: Revision, next: &[Wanted]) -> bool {
     next.first().is_some_and(|(next, _)| next.main - at.main <= STEPS_MAX as i64)
 }
@@ -278,6 +281,7 @@ impl Selected<'_> {
     ///
     /// # Panics
     /// There are not so many rows.
+    #[inline]
     pub fn row(&self, place: usize) -> SelectedRow<'_> {
         let row = &self.rows[place];
         SelectedRow {
@@ -317,7 +321,7 @@ impl Selected<'_> {
             self.fetch_values()?;
         }
         let keys = Bytes::from(std::mem::take(&mut self.bytes.keys));
-        let key_value = |row: &Row| {
+        let key_value = |row: &Row| -> Result<KeyValue, Fatal> {
             Ok(KeyValue {
                 key: self.bytes.single.clone().unwrap_or_else(|| keys.slice(row.key_place())),
                 create_revision: row.create_revision,
@@ -330,7 +334,10 @@ impl Selected<'_> {
                 lease: row.lease,
             })
         };
-        let kvs = self.rows.iter().map(key_value).collect::<Result<_, Fatal>>()?;
+        let mut kvs = Vec::with_capacity(self.rows.len());
+        for row in &self.rows {
+            kvs.push(key_value(row)?);
+        }
         Ok(RangeResponse { kvs, more: self.more, count: self.count })
     }
 

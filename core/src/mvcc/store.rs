@@ -21,6 +21,7 @@ use super::record::{IndexRow, Meta, Record, corrupt, small};
 use super::view::{StoreView, Version};
 use crate::api::{DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, ResponseBody};
 use crate::backend::overlay::{Flush, Overlay, OverlayView, Pending, SpentRows};
+use crate::backend::small_bytes::SmallBytes;
 use crate::backend::{Backend, Table, View};
 use crate::error::{Error, Fatal};
 use crate::planted::{self, Bug};
@@ -232,8 +233,7 @@ impl Store {
 
     /// Where a key stands, without the cost of a view.
     pub(super) fn index(&self, key: &[u8]) -> Result<Option<IndexRow>, Fatal> {
-        let row = self.overlay.view().get(Table::Index, key)?;
-        row.map(|row| IndexRow::decode(key, &row)).transpose()
+        self.overlay.view().decode(Table::Index, key, |row| IndexRow::decode(key, row))
     }
 
     /// Writes a checked put over the key's present index row.
@@ -258,12 +258,14 @@ impl Store {
             _ => None,
         };
         let value = match &prev_kv {
-            Some(prev) if request.ignore_value => prev.value.clone(),
-            _ => request.value.clone(),
+            Some(prev) if request.ignore_value => &prev.value,
+            _ => &request.value,
         };
         let meta =
             Meta { create_revision, version, lease, tombstone: false, prev: row.map(|row| row.latest) };
-        self.write(&request.key, &value, at, meta);
+        // The change shares the row's memory, so the request's can be freed.
+        let mut key = self.write(&request.key, value, at, meta);
+        let value = key.split_off(request.key.len());
         self.keys += i64::from(live.is_none());
         self.writes.puts += 1;
         self.writes.put_bytes += (request.key.len() + value.len()) as u64;
@@ -273,25 +275,25 @@ impl Store {
                 self.overlay.set(Table::LeaseKeys, lease_key(lease, &request.key), Some(Bytes::new()));
             }
         }
-        let kv = KeyValue {
-            key: request.key.clone(),
-            create_revision,
-            mod_revision: at.main,
-            version,
-            value,
-            lease,
-        };
+        let kv = KeyValue { key, create_revision, mod_revision: at.main, version, value, lease };
         let prev = live.map(|row| row.latest);
         writing.changes.push(Change { revision: at, kind: EventKind::Put, kv, prev });
         Ok(PutResponse { prev_kv: prev_kv.filter(|_| request.prev_kv) })
     }
 
-    fn write(&mut self, key: &Bytes, value: &[u8], at: Revision, meta: Meta) {
+    /// Writes the history row and the index row of a change. Returns the stored key, followed by the value.
+    fn write(&mut self, key: &Bytes, value: &[u8], at: Revision, meta: Meta) -> Bytes {
         work::add(30 + value.len() / 512);
         let record = Record::encode(key, value, &meta);
         let row = IndexRow { latest: at, meta, value_len: small(value.len()) };
-        self.overlay.set(Table::History, Bytes::copy_from_slice(&at.to_bytes()), Some(record));
-        self.overlay.set(Table::Index, key.clone(), Some(row.encode()));
+        let stored = record.slice(record.len() - key.len() - value.len()..);
+        self.overlay.insert(
+            Table::History,
+            SmallBytes::copy(&at.to_bytes()),
+            Some(SmallBytes::Shared(record)),
+        );
+        self.overlay.insert(Table::Index, SmallBytes::share(key), Some(row.encode()));
+        stored
     }
 
     fn detach(&mut self, lease: LeaseId, key: &[u8]) {

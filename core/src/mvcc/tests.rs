@@ -656,7 +656,7 @@ fn change_index(fixture: &mut Fixture, keys: usize, change: impl Fn(&mut record:
         let (key, row) = row.unwrap();
         let mut row = record::IndexRow::decode(&key, &row).unwrap();
         change(&mut row);
-        changes.push((Table::Index, key, Some(row.encode())));
+        changes.push((Table::Index, key, Some(row.encode().to_bytes())));
     }
     fixture.backend.commit(&Batch { changes }).unwrap();
     fixture.store.refresh().unwrap();

@@ -96,15 +96,16 @@ impl StoreView {
             }
         }
         let branch = if succeeded { &request.success } else { &request.failure };
-        let step = |op: &'a RequestOp| {
-            Ok(match op {
+        let mut steps = Vec::with_capacity(branch.len());
+        for op in branch {
+            steps.push(match op {
                 RequestOp::Range(request) => Step::Range(request),
                 RequestOp::Put(request) => Step::Put(request),
                 RequestOp::DeleteRange(request) => Step::DeleteRange(request),
                 RequestOp::Txn(request) => Step::Txn(self.plan(request)?),
-            })
-        };
-        Ok(Plan { succeeded, steps: branch.iter().map(step).collect::<Result<_, Fatal>>()? })
+            });
+        }
+        Ok(Plan { succeeded, steps })
     }
 
     /// Checks the puts in order. `deleted` gathers the deletions that come before: a put that keeps
@@ -235,6 +236,7 @@ impl Store {
         drop(before);
         self.reads.txn(plan.operations());
         let mut writing = self.writing();
+        writing.changes.reserve(plan.steps.len());
         let mut response = self.execute(&plan, &mut writing)?;
         let revision = self.revision() + i64::from(!writing.changes.is_empty());
         set_revision(&mut response, revision);

@@ -148,7 +148,7 @@ impl StoreView {
 
     /// Where a key stands now, deleted or not.
     pub(super) fn index(&self, key: &[u8]) -> Result<Option<IndexRow>, Fatal> {
-        self.rows.get(Table::Index, key)?.map(|row| IndexRow::decode(key, &row)).transpose()
+        self.rows.decode(Table::Index, key, |row| IndexRow::decode(key, row))
     }
 
     pub(super) fn record(&self, revision: Revision) -> Result<Option<Record>, Fatal> {

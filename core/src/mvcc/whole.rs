@@ -1,22 +1,20 @@
 //! Questions about the store as a whole.
 
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 
-use super::record::{Record, corrupt};
+use super::record::{Meta, RecordRef, corrupt};
 use super::{Store, StoreView};
 use crate::backend::Table;
 use crate::error::Fatal;
-use crate::types::{KeyValue, Revision};
+use crate::types::{KeyValueRef, Revision};
 
 /// One stored change of the history: the key after it, or only the key if it was a deletion.
+#[cfg(test)]
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct HistoryRow {
-    /// Where it was made.
-    pub revision: Revision,
-    /// Whether it deleted the key.
-    pub tombstone: bool,
-    /// The key; of a deletion its name and revision.
-    pub kv: KeyValue,
+pub(crate) struct HistoryRow {
+    pub(crate) revision: Revision,
+    pub(crate) tombstone: bool,
+    pub(crate) kv: crate::types::KeyValue,
 }
 
 impl Store {
@@ -27,21 +25,39 @@ impl Store {
 }
 
 impl StoreView {
-    /// Every change that is still stored, in order: with those that the compact revision hides and
-    /// physical compaction has not removed yet.
+    /// Shows `visit` every change that is still stored, in order, until it breaks: its revision, whether it is a
+    /// deletion, and the key after it. That includes changes which the compact revision hides and physical compaction
+    /// has not removed yet.
     ///
     /// # Errors
-    /// The backend failed, at once or at any row, or a row is corrupt.
-    pub fn history(&self) -> Result<impl Iterator<Item = Result<HistoryRow, Fatal>> + '_, Fatal> {
-        let rows = self.rows.range(Table::History, Bound::Unbounded, Bound::Unbounded)?;
-        Ok(rows.map(|row| {
-            let (key, row) = row?;
-            let revision = Revision::from_bytes(&key)
-                .ok_or_else(|| corrupt(Table::History, &key, "the key is no revision"))?;
-            let record = Record::decode(&key, &row)?;
-            let tombstone = record.meta.tombstone;
-            Ok(HistoryRow { revision, tombstone, kv: record.into_key_value(revision.main) })
-        }))
+    /// The backend failed or a row is corrupt.
+    pub fn scan_history(
+        &self,
+        visit: &mut dyn FnMut(Revision, bool, KeyValueRef<'_>) -> ControlFlow<()>,
+    ) -> Result<(), Fatal> {
+        self.rows.scan(Table::History, Bound::Unbounded, Bound::Unbounded, |key, row| {
+            let revision = Revision::from_bytes(key)
+                .ok_or_else(|| corrupt(Table::History, key, "the key is no revision"))?;
+            let RecordRef { key, value, meta } = RecordRef::decode(key, row)?;
+            let Meta { create_revision, version, lease, tombstone, .. } = meta;
+            let kv = KeyValueRef { key, create_revision, mod_revision: revision.main, version, value, lease };
+            Ok(visit(revision, tombstone, kv))
+        })
+    }
+
+    /// A copy of all that [`StoreView::scan_history`] shows.
+    #[cfg(test)]
+    pub(crate) fn history(&self) -> Vec<HistoryRow> {
+        let mut rows = Vec::new();
+        let scanned = self.scan_history(&mut |revision, tombstone, kv| {
+            let KeyValueRef { key, create_revision, mod_revision, version, value, lease } = kv;
+            let (key, value) = (key.to_vec().into(), value.to_vec().into());
+            let kv = crate::types::KeyValue { key, create_revision, mod_revision, version, value, lease };
+            rows.push(HistoryRow { revision, tombstone, kv });
+            ControlFlow::Continue(())
+        });
+        scanned.expect("the history is readable");
+        rows
     }
 
     /// A checksum of every row: equal views have equal ones.

@@ -65,7 +65,8 @@ pub(super) struct Pending {
 /// All requests, by id and by deadline.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
-    pending: BTreeMap<u64, Pending>,
+    /// Boxed, because the map shifts its entries whenever the oldest one is removed.
+    pending: BTreeMap<u64, Box<Pending>>,
     deadlines: BTreeSet<(Time, u64)>,
     /// How many wait for [`Wait::Rest`]: looked at after each apply.
     resting: usize,
@@ -78,7 +79,7 @@ impl Requests {
         self.deadlines.insert((pending.deadline, id));
         self.resting += usize::from(pending.wait == Wait::Rest);
         self.bytes += pending.request.bytes();
-        let before = self.pending.insert(id, pending);
+        let before = self.pending.insert(id, Box::new(pending));
         assert!(before.is_none(), "request id {id} was used twice");
     }
 
@@ -87,15 +88,15 @@ impl Requests {
         self.deadlines.remove(&(pending.deadline, id));
         self.resting -= usize::from(pending.wait == Wait::Rest);
         self.bytes -= pending.request.bytes();
-        Some(pending)
+        Some(*pending)
     }
 
     pub(super) fn get(&self, id: u64) -> Option<&Pending> {
-        self.pending.get(&id)
+        self.pending.get(&id).map(Box::as_ref)
     }
 
     pub(super) fn get_mut(&mut self, id: u64) -> Option<&mut Pending> {
-        self.pending.get_mut(&id)
+        self.pending.get_mut(&id).map(Box::as_mut)
     }
 
     pub(super) fn len(&self) -> usize {
@@ -181,7 +182,7 @@ impl Node {
             Request::Range(_)
             | Request::MemberList { linearizable: true }
             | Request::Alarm(AlarmRequest { action: AlarmAction::Get, .. }) => {
-                self.read(id, pending(Wait::Read));
+                self.read(id, Pending { caller, request, wait: Wait::Read, deadline, leader });
             }
             Request::LeaseKeepAlive { .. } | Request::LeaseTimeToLive { .. } => {
                 let pending = pending(Wait::Read);
@@ -194,8 +195,7 @@ impl Node {
             | Request::LeaseGrant { .. }
             | Request::LeaseRevoke { .. }
             | Request::Alarm(AlarmRequest { alarm: Some(_), .. }) => {
-                let pending = pending(Wait::Apply);
-                self.write(id, pending);
+                self.write(id, Pending { caller, request, wait: Wait::Apply, deadline, leader });
             }
             // To raise or clear no alarm in particular does nothing.
             Request::Alarm(_) => self.answer(id, ResponseBody::Alarm { alarms: Vec::new() }),

@@ -37,7 +37,7 @@ fn compact(state: &mut Replicated, backend: &MemBackend) {
 }
 
 fn history(view: &StoreView) -> Vec<HistoryRow> {
-    view.history().unwrap().map(Result::unwrap).collect()
+    view.history()
 }
 
 fn changes(view: &StoreView, after: Revision) -> Vec<SourceChange> {

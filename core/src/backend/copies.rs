@@ -16,14 +16,14 @@ const SHORT_MAX: usize = BLOCK_MAX / 8;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Copies {
+pub(crate) struct Copies {
     /// What is left of the last block.
     free: BytesMut,
     block_bytes: usize,
 }
 
 impl Copies {
-    pub(super) fn copy(&mut self, bytes: &[u8]) -> Bytes {
+    pub(crate) fn copy(&mut self, bytes: &[u8]) -> Bytes {
         if bytes.is_empty() || bytes.len() > SHORT_MAX {
             return Bytes::copy_from_slice(bytes);
         }

@@ -1,0 +1,119 @@
+//! Keys and values of the overlay: short ones are stored inline, long ones are shared.
+//!
+//! Every revision, nearly every index row and many keys are short. Inline they need no allocation and no reference
+//! count, and a search compares them without following a pointer.
+//!
+//! **Invariant:** equality and order depend on the bytes alone, not on how they are stored.
+
+use std::borrow::Borrow;
+use std::cmp::Ordering;
+use std::ops::Deref;
+
+use bytes::Bytes;
+
+/// The most that fits, with its length, into the space of the shared variant.
+const INLINE_BYTES_MAX: usize = 38;
+
+/// An immutable byte string.
+#[derive(Clone, Debug)]
+pub(crate) enum SmallBytes {
+    Inline { len: u8, bytes: [u8; INLINE_BYTES_MAX] },
+    Shared(Bytes),
+}
+
+impl SmallBytes {
+    /// Copies the bytes.
+    pub(crate) fn copy(bytes: &[u8]) -> Self {
+        Self::inline(bytes).unwrap_or_else(|| Self::Shared(Bytes::copy_from_slice(bytes)))
+    }
+
+    /// Copies short bytes and shares long ones.
+    pub(crate) fn share(bytes: &Bytes) -> Self {
+        Self::inline(bytes).unwrap_or_else(|| Self::Shared(bytes.clone()))
+    }
+
+    /// The same bytes; inline ones are copied.
+    pub(crate) fn to_bytes(&self) -> Bytes {
+        match self {
+            Self::Inline { .. } => Bytes::copy_from_slice(self),
+            Self::Shared(bytes) => bytes.clone(),
+        }
+    }
+
+    fn inline(source: &[u8]) -> Option<Self> {
+        let mut bytes = [0; INLINE_BYTES_MAX];
+        bytes.get_mut(..source.len())?.copy_from_slice(source);
+        Some(Self::Inline { len: source.len() as u8, bytes })
+    }
+}
+
+impl Deref for SmallBytes {
+    type Target = [u8];
+
+    #[inline]
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Inline { len, bytes } => &bytes[..usize::from(*len)],
+            Self::Shared(bytes) => bytes,
+        }
+    }
+}
+
+impl Borrow<[u8]> for SmallBytes {
+    #[inline]
+    fn borrow(&self) -> &[u8] {
+        self
+    }
+}
+
+impl PartialEq for SmallBytes {
+    fn eq(&self, other: &Self) -> bool {
+        **self == **other
+    }
+}
+
+impl Eq for SmallBytes {}
+
+impl PartialOrd for SmallBytes {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl Ord for SmallBytes {
+    /// Two revisions always differ within 16 bytes, which compare as one number, without a call of `memcmp`.
+    #[inline]
+    fn cmp(&self, other: &Self) -> Ordering {
+        match (self.first_chunk(), other.first_chunk()) {
+            (Some(left), Some(right)) if left != right => {
+                u128::from_be_bytes(*left).cmp(&u128::from_be_bytes(*right))
+            }
+            _ => (**self).cmp(other),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn content_and_order_do_not_depend_on_the_representation() {
+        let mut texts = Vec::new();
+        for len in [0, 1, 15, 16, 17, INLINE_BYTES_MAX, INLINE_BYTES_MAX + 1, 300] {
+            texts.push(Bytes::from(vec![0; len]));
+            for at in [0, 7, 15, 16, INLINE_BYTES_MAX].into_iter().filter(|at| *at < len) {
+                texts.push((0..len).map(|place| if place == at { 0xff } else { 0 }).collect());
+            }
+        }
+        for left in &texts {
+            assert_eq!(SmallBytes::copy(left).to_bytes(), left);
+            for right in &texts {
+                for stored in [SmallBytes::share(right), SmallBytes::Shared(right.clone())] {
+                    assert_eq!(SmallBytes::copy(left).cmp(&stored), left.cmp(right), "{left:?} {right:?}");
+                    assert_eq!(SmallBytes::copy(left) == stored, left == right);
+                }
+            }
+        }
+    }
+}

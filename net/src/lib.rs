@@ -3,6 +3,7 @@
 pub mod audit;
 pub mod auth;
 pub mod budget;
+mod codec;
 pub mod connection_threads;
 pub mod convert;
 pub mod dial;
@@ -25,5 +26,6 @@ pub mod srv;
 pub mod stages;
 pub mod tls;
 pub mod trace;
+mod wake_flag;
 
 pub use cairn_background as bulk;

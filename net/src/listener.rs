@@ -11,6 +11,7 @@ mod bind;
 mod calls;
 mod gathered;
 mod keys;
+mod running;
 #[cfg(test)]
 mod tests;
 mod turns;
@@ -453,7 +454,7 @@ impl Serve {
                 let (serve, info, certificate) = (serve.clone(), info.clone(), certificate.clone());
                 let is_grpc = is_grpc(&request);
                 let method = serve.direct.as_ref().and(Direct::method(&request)).filter(|_| is_grpc);
-                executor.keep_next(method.is_some());
+                executor.keep_next(method.is_some() || is_grpc && Direct::renews_leases(&request));
                 async move { serve.respond(request, is_grpc, method, info, certificate).await }
             })
         };

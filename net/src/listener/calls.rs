@@ -8,13 +8,11 @@
 //! that it delays nothing else on its connection.
 
 use std::collections::VecDeque;
-use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 
-use futures::stream::{FuturesUnordered, StreamExt};
-
+use super::running::{Call, Running};
 use super::turns::{self, Rest};
 use crate::fair::Source;
 use crate::services::Direct;
@@ -23,8 +21,6 @@ use crate::services::Direct;
 const FINISHED_MAX: usize = 64;
 /// Calls that begin in one turn. Until the others have begun, nothing more is read.
 const BEGUN_MAX: usize = 256;
-
-type Call = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// hyper's executor of one connection.
 #[derive(Clone, Debug, Default)]
@@ -66,14 +62,14 @@ pub(super) struct Calls {
     direct: Option<Direct>,
     /// Those that have not begun.
     waiting: VecDeque<Call>,
-    running: FuturesUnordered<Call>,
+    running: Running,
     source: Source,
     rest: Arc<Rest>,
 }
 
 impl Calls {
     pub(super) fn new(executor: Executor, direct: Option<Direct>, source: Source) -> Self {
-        let (waiting, running) = (VecDeque::new(), FuturesUnordered::new());
+        let (waiting, running) = (VecDeque::new(), Running::new());
         Self { executor, direct, waiting, running, source, rest: Rest::new() }
     }
 
@@ -89,13 +85,13 @@ impl Calls {
         let source = self.source.clone();
         let (mut left, mut begin) = (FINISHED_MAX, BEGUN_MAX);
         let turn = || loop {
-            self.run(cx, &mut left);
+            self.run(&mut left);
             // While some of those that are ready had no turn, no more begin.
             let begun = if left > 0 { begin.min(self.waiting.len()) } else { 0 };
             if begun > 0 {
                 begin -= begun;
                 self.running.extend(self.waiting.drain(..begun));
-                self.run(cx, &mut left);
+                self.run(&mut left);
             }
             turns::set_waiting(self.waiting.len());
             let ended = connection(cx);
@@ -106,27 +102,22 @@ impl Calls {
         let (ended, used_up) = source.run(|| turns::take(turn));
         if ended.is_pending() && (used_up || left == 0 || !self.waiting.is_empty()) {
             self.rest.begin(cx);
+        } else {
+            self.running.wait(cx);
         }
         ended
     }
 
     /// Runs the calls until all of them wait, or until `left` more have finished.
-    fn run(&mut self, cx: &mut Context<'_>, left: &mut usize) {
-        if self.running.is_empty() {
-            return;
-        }
-        let running = &mut self.running;
-        let mut poll = || {
-            while *left > 0 && matches!(running.poll_next_unpin(cx), Poll::Ready(Some(()))) {
-                *left -= 1;
+    fn run(&mut self, left: &mut usize) {
+        // The second pass finishes the calls that the member has answered at once.
+        for _ in 0..2 {
+            match &self.direct {
+                _ if !self.running.is_ready() => return,
+                Some(direct) => direct.gather(&mut || self.running.poll(left)),
+                None => self.running.poll(left),
             }
-        };
-        match &self.direct {
-            Some(direct) => direct.gather(&mut poll),
-            None => poll(),
         }
-        // What the member has answered at once.
-        poll();
     }
 
     /// Takes over what the connection has brought; whether any call waits to begin.

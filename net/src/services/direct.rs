@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{BufMut, Bytes};
 use futures::future::{Either, FutureExt};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Request, Response, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
 use http_body_util::BodyExt;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use prost::Message;
@@ -36,6 +36,7 @@ use crate::stages::{self, Asked};
 
 /// A flag and a length stand before each message.
 const PREFIX_BYTES: usize = 5;
+static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const PATHS: [&str; 4] = [
     "/etcdserverpb.KV/Put",
     "/etcdserverpb.KV/Range",
@@ -96,9 +97,14 @@ impl Direct {
     /// Whether the request is one for [`Direct::answer`].
     pub(crate) fn method(request: &Request<Incoming>) -> Option<Method> {
         let method = PATHS.iter().position(|path| *path == request.uri().path())?;
-        let plain =
-            request.method() == http::Method::POST && !request.headers().contains_key("grpc-encoding");
+        let plain = request.method() == http::Method::POST && !request.headers().contains_key(&ENCODING);
         plain.then_some(Method(method))
+    }
+
+    /// Whether the request opens a stream of lease renewals. Such a stream mostly waits, so its connection's task can
+    /// poll it, and the renewals of one read reach the member together.
+    pub(crate) fn renews_leases(request: &Request<Incoming>) -> bool {
+        request.uri().path() == "/etcdserverpb.Lease/LeaseKeepAlive"
     }
 
     /// Runs `work`, whose requests reach the member together.
@@ -313,11 +319,12 @@ impl Reply {
 fn encode(message: &impl Message) -> Result<Reply, Status> {
     let len = message.encoded_len();
     guard::sendable(len)?;
-    let mut out = BytesMut::with_capacity(PREFIX_BYTES + len);
+    // Not `BytesMut`, which calls `memcpy` for each byte of a number.
+    let mut out = Vec::with_capacity(PREFIX_BYTES + len);
     out.put_u8(0);
     out.put_u32(len as u32);
     message.encode(&mut out).expect("there is room for it");
-    Ok(Reply::Message(out.freeze()))
+    Ok(Reply::Message(out.into()))
 }
 
 fn refuse(status: Status) -> Response<ReplyBody> {
@@ -395,7 +402,7 @@ pub(crate) struct ReplyBody {
 impl ReplyBody {
     fn response(reply: Reply) -> Response<Self> {
         let mut response = Response::new(Self { reply: Some(reply), trailers: true });
-        let content_type = HeaderValue::from_static("application/grpc");
+        let content_type = const { HeaderValue::from_static("application/grpc") };
         response.headers_mut().insert(header::CONTENT_TYPE, content_type);
         response
     }
@@ -418,7 +425,7 @@ impl Body for ReplyBody {
         this.reply = None;
         if std::mem::take(&mut this.trailers) {
             let mut trailers = HeaderMap::with_capacity(1);
-            trailers.insert("grpc-status", HeaderValue::from_static("0"));
+            trailers.insert(Status::GRPC_STATUS, const { HeaderValue::from_static("0") });
             return Poll::Ready(Some(Ok(Frame::trailers(trailers))));
         }
         Poll::Ready(None)

@@ -13,7 +13,7 @@ use cairn_core::caller::Caller;
 use cairn_core::error::Error;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use http::{Extensions, HeaderMap, Request, Response};
+use http::{Extensions, HeaderMap, HeaderName, Request, Response};
 use tokio::sync::watch as cell;
 use tonic::transport::server::TcpConnectInfo;
 use tonic::{Code, Status};
@@ -28,6 +28,7 @@ use crate::tls::PeerCertificate;
 
 /// Metadata by which a client asks to be refused while the member has no leader.
 pub(super) const REQUIRE_LEADER: &str = "hasleader";
+static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
 /// What a learner serves; of ranges only the serializable ones.
 const LEARNER_METHODS: [&str; 4] = [
@@ -220,7 +221,7 @@ fn common_name(extensions: &Extensions) -> Option<&str> {
 
 /// How long the client waits, if it says so.
 pub(super) fn deadline(headers: &HeaderMap) -> Option<Duration> {
-    headers.get("grpc-timeout").and_then(|value| timeout(value.to_str().ok()?))
+    headers.get(&TIMEOUT).and_then(|value| timeout(value.to_str().ok()?))
 }
 
 /// What a client whose time is over is told.
@@ -237,8 +238,8 @@ pub(super) fn refusal(status: &MemberStatus, path: &str, headers: &HeaderMap) ->
     if status.is_migrating && !for_operators() && !TARGET_METHODS.contains(&path) {
         return Some(Error::Migrating);
     }
-    let required = headers.get(REQUIRE_LEADER).is_some_and(|value| value == "true");
-    (required && status.leader == 0).then_some(Error::NoLeader)
+    let required = || headers.get(REQUIRE_LEADER).is_some_and(|value| value == "true");
+    (status.leader == 0 && required()).then_some(Error::NoLeader)
 }
 
 /// Reads a `grpc-timeout`: at most eight digits and a unit.

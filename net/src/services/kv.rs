@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cairn_core::api::{Request, ResponseBody};
 use cairn_core::error::Error;
+use futures::TryFutureExt;
 use tonic::{Request as Incoming, Response, Status};
 
 use super::{Member, Outgoing, expect_body, guard, range_stream};
@@ -40,13 +41,13 @@ pub(super) enum RangeReply {
 }
 
 /// Asks for what may be long, for a client that waits for `limit`.
-async fn ask(
+fn ask(
     member: &Member,
     request: Request,
     limit: Option<Duration>,
     in_frames: bool,
-) -> Result<Reply, Status> {
-    member.handle.request_long(request, limit, in_frames).await.map_err(convert::status)
+) -> impl Future<Output = Result<Reply, Status>> + use<> {
+    member.handle.request_long(request, limit, in_frames).map_err(convert::status)
 }
 
 /// The memory of a reply's body.

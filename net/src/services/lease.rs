@@ -1,18 +1,24 @@
 //! The lease service.
 
+use std::collections::VecDeque;
+use std::sync::Arc;
+use std::task::{Poll, ready};
+
 use cairn_core::api::{Request, ResponseBody};
 use cairn_core::error::Error;
-use futures::{Stream, StreamExt};
+use futures::{FutureExt, Stream, StreamExt};
 use tonic::{Request as Incoming, Response, Status, Streaming};
 
 use super::{Member, Outgoing, expect_body, guard};
 use crate::convert;
+use crate::handle::Reply;
 use crate::proto::etcdserverpb::lease_server::Lease;
 use crate::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
     LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse,
 };
+use crate::wake_flag::WakeFlag;
 
 /// Renewals of one stream that may be under way at once; their answers keep the requests' order.
 const RENEWALS_CONCURRENT: usize = 32;
@@ -88,29 +94,44 @@ fn renewals(
     member: Member,
     requests: Streaming<LeaseKeepAliveRequest>,
 ) -> impl Stream<Item = Result<LeaseKeepAliveResponse, Status>> + Send + 'static {
-    requests
-        .map(move |request| {
-            let member = member.clone();
-            async move {
-                match request {
-                    Ok(request) => renew(&member, request.id).await,
-                    Err(status) => Err(guard::too_large(&status).unwrap_or(status)),
+    let (member, mut requests, arrived) = (Arc::new(member), requests.fuse(), WakeFlag::new());
+    // A renewal is submitted when it is queued, so only the oldest one needs to be polled.
+    let mut waiting = VecDeque::new();
+    futures::stream::poll_fn(move |cx| {
+        while waiting.len() < RENEWALS_CONCURRENT
+            && let Poll::Ready(Some(request)) = arrived.poll(cx, |cx| requests.poll_next_unpin(cx))
+        {
+            waiting.push_back(match request {
+                Ok(LeaseKeepAliveRequest { id }) => {
+                    let answer = member.handle.request(Request::LeaseKeepAlive { id }, None);
+                    renewed(member.clone(), id, answer).boxed()
                 }
-            }
-        })
-        .buffered(RENEWALS_CONCURRENT)
+                Err(status) => std::future::ready(Err(guard::too_large(&status).unwrap_or(status))).boxed(),
+            });
+        }
+        let Some(oldest) = waiting.front_mut() else {
+            return if requests.is_done() { Poll::Ready(None) } else { Poll::Pending };
+        };
+        let response = ready!(oldest.poll_unpin(cx));
+        waiting.pop_front();
+        Poll::Ready(Some(response))
+    })
 }
 
 /// A lease that is unknown or has expired answers with a TTL of 0 and leaves the stream open.
-async fn renew(member: &Member, id: i64) -> Result<LeaseKeepAliveResponse, Status> {
-    match member.handle.request(Request::LeaseKeepAlive { id }, None).await {
+async fn renewed(
+    member: Arc<Member>,
+    id: i64,
+    answer: impl Future<Output = Result<Reply, Error>>,
+) -> Result<LeaseKeepAliveResponse, Status> {
+    match answer.await {
         Ok(reply) => {
             let (header, (id, ttl)) =
                 expect_body!(reply, ResponseBody::LeaseKeepAlive { id, ttl } => (id, ttl));
             Ok(LeaseKeepAliveResponse { header: Some(convert::header(header)), id, ttl })
         }
         Err(Error::LeaseNotFound) => {
-            Ok(LeaseKeepAliveResponse { header: Some(member.current_header().await?), id, ttl: 0 })
+            Ok(LeaseKeepAliveResponse { header: Some(Box::pin(member.current_header()).await?), id, ttl: 0 })
         }
         Err(error) => Err(convert::status(error)),
     }

@@ -4,6 +4,7 @@ use std::io::Read;
 
 use bytes::Bytes;
 use cairn_core::api::{DowngradeAction, Request, ResponseBody};
+use futures::StreamExt;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -21,8 +22,10 @@ use crate::{bulk, convert};
 
 /// What one message of a snapshot carries.
 const CHUNK_BYTES: usize = 32 * 1024;
-/// Messages of a snapshot that wait for a slow client.
-const CHUNKS_QUEUED: usize = 8;
+/// Messages that are handed to the connection's task at once: each hand-over wakes two threads.
+const BATCH_CHUNKS: usize = 8;
+/// Batches that wait for a slow client.
+const BATCHES_QUEUED: usize = 2;
 
 /// See the module.
 #[derive(Debug)]
@@ -86,7 +89,7 @@ impl Maintenance for MaintenanceService {
         let member = self.0.asked_by(&request);
         let mut reply = member.request(Request::Snapshot).await?;
         let Some(view) = reply.view.take() else { return Err(mismatch(&reply)) };
-        let (messages, out) = mpsc::channel(CHUNKS_QUEUED);
+        let (messages, out) = mpsc::channel(BATCHES_QUEUED);
         let info = member.info.clone();
         let send = move || {
             let sent = match info.views.export(view) {
@@ -95,11 +98,11 @@ impl Maintenance for MaintenanceService {
             };
             if let Err(error) = sent {
                 // A client that is gone needs no error.
-                let _ = messages.blocking_send(Err(Status::unknown(format!("snapshot: {error}"))));
+                let _ = messages.blocking_send(vec![Err(Status::unknown(format!("snapshot: {error}")))]);
             }
         };
         bulk::spawn("snapshot-send", send).map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(member.streaming(request.metadata(), ReceiverStream::new(out)))
+        Ok(member.streaming(request.metadata(), ReceiverStream::new(out).flat_map(futures::stream::iter)))
     }
 
     async fn move_leader(
@@ -135,10 +138,10 @@ impl Maintenance for MaintenanceService {
 fn send_snapshot(
     (size, mut bytes): Export,
     version: &str,
-    messages: &mpsc::Sender<Result<SnapshotResponse, Status>>,
+    messages: &mpsc::Sender<Vec<Result<SnapshotResponse, Status>>>,
 ) -> std::io::Result<()> {
     let mut digest = Sha256::new();
-    let mut remaining = size;
+    let (mut remaining, mut batch) = (size, Vec::new());
     while remaining > 0 {
         let len = remaining.min(CHUNK_BYTES as u64);
         // Not zeroed first: for so much memory the allocator would have the kernel map new pages each time.
@@ -148,12 +151,14 @@ fn send_snapshot(
         }
         digest.update(&chunk);
         remaining -= len;
-        if messages.blocking_send(Ok(message(chunk.into(), remaining, version))).is_err() {
+        batch.push(Ok(message(chunk.into(), remaining, version)));
+        if batch.len() == BATCH_CHUNKS && messages.blocking_send(std::mem::take(&mut batch)).is_err() {
             return Ok(());
         }
         bulk::pause();
     }
-    let _ = messages.blocking_send(Ok(message(Bytes::copy_from_slice(&digest.finalize()), 0, version)));
+    batch.push(Ok(message(Bytes::copy_from_slice(&digest.finalize()), 0, version)));
+    let _ = messages.blocking_send(batch);
     Ok(())
 }
 

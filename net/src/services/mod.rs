@@ -32,6 +32,7 @@ use std::io::{self, Read};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::task::Poll;
 use std::time::Duration;
 
 use cairn_core::api::{Header, RangeRequest, RangeResponse, Request};
@@ -39,7 +40,7 @@ use cairn_core::caller::Caller;
 use cairn_core::error::Error;
 use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, StoreView};
 use cairn_core::types::{KeyValue, Revision};
-use futures::{Stream, StreamExt, TryFutureExt};
+use futures::{Stream, TryFutureExt};
 use tokio::sync::watch as cell;
 use tonic::codec::CompressionEncoding;
 use tonic::metadata::MetadataMap;
@@ -51,6 +52,7 @@ use crate::budget::Budget;
 use crate::convert;
 use crate::handle::{Handle, MemberStatus, Reply};
 use crate::proto::{etcdserverpb, health as healthpb, migrationpb, v3electionpb, v3lockpb};
+use crate::wake_flag::WakeFlag;
 
 pub use direct::{Calls, Direct};
 pub(crate) use direct::{Method, ReplyBody};
@@ -263,13 +265,16 @@ impl Member {
         metadata: &MetadataMap,
         stream: impl Stream<Item = Result<T, Status>> + Send + 'static,
     ) -> Response<Outgoing<T>> {
-        let end = self.end(metadata);
-        let bounded = futures::stream::unfold(Some((Box::pin(stream), Box::pin(end))), |state| async {
-            let (mut stream, mut end) = state?;
-            tokio::select! {
-                item = stream.next() => item.map(|item| (item, Some((stream, end)))),
-                error = &mut end => Some((Err(convert::status(error)), None)),
+        // Each poll of it takes locks that all streams share.
+        let (mut end, may_end) = (Box::pin(self.end(metadata)), WakeFlag::new());
+        let mut open = Some(Box::pin(stream));
+        let bounded = futures::stream::poll_fn(move |cx| {
+            let Some(stream) = &mut open else { return Poll::Ready(None) };
+            if let Poll::Ready(error) = may_end.poll(cx, |cx| end.as_mut().poll(cx)) {
+                open = None;
+                return Poll::Ready(Some(Err(convert::status(error))));
             }
+            stream.as_mut().poll_next(cx)
         });
         Response::new(Box::pin(bounded))
     }

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, HeaderName, Request, Response};
 use http_body::{Body, Frame, SizeHint};
 use tonic::service::Routes;
 use tower::{Layer, Service};
@@ -78,6 +78,7 @@ const HANDLING_SECONDS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1
 /// Versions that clients may name before the rest is counted as unknown.
 const CLIENT_VERSIONS_MAX: usize = 32;
 const UNKNOWN_VERSION: &str = "unknown";
+static CLIENT_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 
 #[derive(Debug)]
 struct Method {
@@ -148,7 +149,7 @@ impl GrpcMetrics {
 
     fn client_of(&self, method: &Method, headers: &HeaderMap) {
         if method.service.starts_with("etcdserverpb.") {
-            let version = headers.get("client-api-version").and_then(|version| version.to_str().ok());
+            let version = headers.get(&CLIENT_VERSION).and_then(|version| version.to_str().ok());
             self.client(version.unwrap_or(UNKNOWN_VERSION), method.kind != "unary");
         }
     }

@@ -1,0 +1,128 @@
+//! The calls of a connection that have begun, polled until all of them wait.
+//!
+//! `FuturesUnordered` returns early when two of its futures have woken themselves, and the HTTP/2 library makes a stream
+//! do so whenever it sends. The connection would then write its answers two at a time. So the set has a waker of its
+//! own, which tells an early return from the end of the work.
+//!
+//! Invariant: a call that is woken is polled in this turn, or [`Running::wait`] has the connection's task woken.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use futures::stream::{FuturesUnordered, StreamExt};
+
+use crate::wake_flag::WakeFlag;
+
+/// Early returns after which other work has its turn all the same.
+const RETURNS_MAX: usize = 32;
+
+pub(super) type Call = Pin<Box<dyn Future<Output = ()> + Send>>;
+
+/// See the module.
+pub(super) struct Running {
+    calls: FuturesUnordered<Call>,
+    ready: WakeFlag,
+}
+
+impl Running {
+    pub(super) fn new() -> Self {
+        Self { calls: FuturesUnordered::new(), ready: WakeFlag::new() }
+    }
+
+    pub(super) fn extend(&mut self, calls: impl Iterator<Item = Call>) {
+        self.calls.extend(calls);
+        self.ready.set();
+    }
+
+    #[cfg(test)]
+    pub(super) fn len(&self) -> usize {
+        self.calls.len()
+    }
+
+    /// Whether some call may be ready.
+    pub(super) fn is_ready(&self) -> bool {
+        self.ready.is_set()
+    }
+
+    /// Polls the calls until all of them wait, or until `left` more have finished.
+    pub(super) fn poll(&mut self, left: &mut usize) {
+        // The task is running and needs no wake-up.
+        self.ready.unregister();
+        for _ in 0..RETURNS_MAX {
+            let Some(mut cx) = self.ready.take() else { return };
+            while *left > 0 && self.calls.poll_next_unpin(&mut cx) == Poll::Ready(Some(())) {
+                *left -= 1;
+            }
+            if *left == 0 {
+                return self.ready.set();
+            }
+        }
+    }
+
+    /// Ends a turn: the task of `cx` is woken as soon as a call is ready.
+    pub(super) fn wait(&self, cx: &Context<'_>) {
+        self.ready.register(cx);
+        if self.is_ready() {
+            cx.waker().wake_by_ref();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::poll_fn;
+
+    use futures::channel::oneshot;
+
+    use super::*;
+
+    /// A call that wakes itself so often before it ends.
+    fn restless(mut times: usize) -> Call {
+        Box::pin(poll_fn(move |cx| {
+            if times == 0 {
+                return Poll::Ready(());
+            }
+            times -= 1;
+            cx.waker().wake_by_ref();
+            Poll::Pending
+        }))
+    }
+
+    /// Runs one turn; returns how many calls finished, and what notes a wake-up of the task.
+    fn turn(running: &mut Running, finished_max: usize) -> (usize, WakeFlag) {
+        let (mut left, task) = (finished_max, WakeFlag::new());
+        running.poll(&mut left);
+        running.wait(&task.take().unwrap());
+        (finished_max - left, task)
+    }
+
+    #[test]
+    fn calls_that_wake_themselves_do_not_end_the_turn() {
+        let mut running = Running::new();
+        running.extend((0..10).map(|_| restless(1)));
+        let (finished, task) = turn(&mut running, 64);
+        assert_eq!((finished, task.is_set()), (10, false));
+    }
+
+    #[test]
+    fn a_turn_is_bounded_and_the_task_is_woken_for_the_rest() {
+        for (wakes, expected) in [(0, 3), (usize::MAX, 0)] {
+            let mut running = Running::new();
+            running.extend((0..10).map(|_| restless(wakes)));
+            let (finished, task) = turn(&mut running, 3);
+            assert_eq!((finished, task.is_set()), (expected, true));
+        }
+    }
+
+    #[test]
+    fn an_answer_between_turns_wakes_the_task() {
+        let (answer, answered) = oneshot::channel::<()>();
+        let mut running = Running::new();
+        running.extend(std::iter::once(Box::pin(async { answered.await.unwrap() }) as Call));
+        let (_, task) = turn(&mut running, 64);
+        assert!(!task.is_set());
+        answer.send(()).unwrap();
+        assert!(task.is_set());
+        assert_eq!(turn(&mut running, 64).0, 1);
+    }
+}

@@ -1,0 +1,109 @@
+//! Tells which part of a task was woken, so that the other parts need not be polled.
+//!
+//! A task polls all its parts for each wake-up, and tonic and hyper poll a response stream several times for each
+//! message. That is costly where a poll takes locks or passes through many layers.
+//!
+//! Invariant: no wake-up is lost. The flag is cleared before its part is polled, and it is read after the task has
+//! registered its waker.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker};
+
+use futures::task::AtomicWaker;
+
+/// A waker that sets a flag and wakes the registered task. A new flag is set.
+pub(crate) struct WakeFlag {
+    shared: Arc<Shared>,
+    waker: Waker,
+}
+
+struct Shared {
+    set: AtomicBool,
+    task: AtomicWaker,
+}
+
+impl Wake for Shared {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        self.set.store(true, Ordering::SeqCst);
+        self.task.wake();
+    }
+}
+
+impl WakeFlag {
+    pub(crate) fn new() -> Self {
+        let shared = Arc::new(Shared { set: AtomicBool::new(true), task: AtomicWaker::new() });
+        Self { waker: shared.clone().into(), shared }
+    }
+
+    /// Calls `poll`, unless it was pending the last time and has not been woken since.
+    pub(crate) fn poll<T>(
+        &self,
+        cx: &Context<'_>,
+        poll: impl FnOnce(&mut Context<'_>) -> Poll<T>,
+    ) -> Poll<T> {
+        self.register(cx);
+        let polled = self.take().map_or(Poll::Pending, |mut cx| poll(&mut cx));
+        if polled.is_ready() {
+            self.set();
+        }
+        polled
+    }
+
+    /// Clears the flag. If it was set, returns the context to poll with.
+    pub(crate) fn take(&self) -> Option<Context<'_>> {
+        (self.is_set() && self.shared.set.swap(false, Ordering::SeqCst))
+            .then(|| Context::from_waker(&self.waker))
+    }
+
+    pub(crate) fn is_set(&self) -> bool {
+        self.shared.set.load(Ordering::SeqCst)
+    }
+
+    /// Sets the flag without waking the task.
+    pub(crate) fn set(&self) {
+        self.shared.set.store(true, Ordering::SeqCst);
+    }
+
+    /// The next wake-up also wakes the task of `cx`.
+    pub(crate) fn register(&self, cx: &Context<'_>) {
+        self.shared.task.register(cx.waker());
+    }
+
+    /// Wake-ups only set the flag until a task registers again.
+    pub(crate) fn unregister(&self) {
+        self.shared.task.take();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::StreamExt;
+    use futures::channel::mpsc;
+
+    use super::*;
+
+    #[test]
+    fn a_pending_stream_is_polled_again_only_after_its_wake_up() {
+        let (sender, mut items) = mpsc::unbounded();
+        let (task, flag, mut polls) = (WakeFlag::new(), WakeFlag::new(), 0);
+        let cx = task.take().unwrap();
+        let mut next = || {
+            let item = flag.poll(&cx, |cx| {
+                polls += 1;
+                items.poll_next_unpin(cx)
+            });
+            (item, polls)
+        };
+        assert_eq!([next(), next()], [(Poll::Pending, 1); 2]);
+        assert!(!task.is_set());
+        "ab".chars().for_each(|item| sender.unbounded_send(item).unwrap());
+        assert!(task.is_set());
+        assert_eq!([next(), next()], [(Poll::Ready(Some('a')), 2), (Poll::Ready(Some('b')), 3)]);
+        assert_eq!([next(), next()], [(Poll::Pending, 4); 2]);
+    }
+}

@@ -19,6 +19,8 @@ pub struct Counts {
     pub queued: AtomicU64,
     /// Times that a connection was not read on because of its unanswered calls.
     pub paused: AtomicU64,
+    /// Reads from connections that are not busy. A busy one gives way only while this grows.
+    pub(crate) ordinary_reads: AtomicU64,
     /// Requests that were refused because of their user's rate.
     pub user_limited: AtomicU64,
     /// Requests that were refused because of their address's rate.

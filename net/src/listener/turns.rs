@@ -11,7 +11,7 @@ use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, Wake, Waker};
+use std::task::{Context, Poll, Wake, Waker, ready};
 use std::time::{Duration, Instant};
 
 use futures::task::AtomicWaker;
@@ -36,6 +36,12 @@ const BUSY_MIN: Duration = Duration::from_millis(20);
 const RESTED_MIN: Duration = Duration::from_secs(1);
 /// The longest time that a connection is not read because of them.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
+/// The same two limits for a connection that never rests: the writes of other clients wait in the log behind its calls.
+/// The pause is short, so that such a client still gets many writes into each sync of a slow disk.
+const BUSY_UNANSWERED_MAX: usize = 96;
+const BUSY_PAUSE_MAX: Duration = Duration::from_millis(2);
+/// How long after their last request other clients count as active.
+const ACTIVE_FOR: Duration = Duration::from_millis(50);
 
 thread_local! {
     /// The requests that the connection whose task runs here may still take in.
@@ -124,10 +130,11 @@ pub(super) struct InTurn<S> {
     stream: S,
     source: Source,
     counts: Option<Arc<Counts>>,
-    /// Unanswered calls at which reading stops.
-    unanswered_max: usize,
-    /// Reading has stopped, until then at the latest.
-    pause: Option<Pin<Box<Sleep>>>,
+    limit: Limit,
+    /// Applies as well while it is on the thread of busy ones and other clients are active.
+    busy_limit: Limit,
+    /// The count of their reads, and when it was last seen to grow.
+    others: (u64, Option<Instant>),
     /// More was there when its last turn ended.
     busy: bool,
     /// Since when this is as it is; kept while it may move to another thread.
@@ -142,8 +149,9 @@ impl<S> InTurn<S> {
             stream,
             source,
             counts,
-            unanswered_max: UNANSWERED_MAX,
-            pause: None,
+            limit: Limit::new(UNANSWERED_MAX, PAUSE_MAX),
+            busy_limit: Limit::new(BUSY_UNANSWERED_MAX, BUSY_PAUSE_MAX),
+            others: (0, None),
             busy: false,
             since: None,
             moved: false,
@@ -164,25 +172,61 @@ impl<S> InTurn<S> {
         }
     }
 
+    fn others_are_active(&mut self) -> bool {
+        let reads = self.counts.as_ref().map_or(0, |counts| counts.ordinary_reads.load(Ordering::Relaxed));
+        if reads != self.others.0 {
+            self.others = (reads, Some(Instant::now()));
+            return true;
+        }
+        self.others.1.is_some_and(|at| at.elapsed() < ACTIVE_FOR)
+    }
+
     /// Ready when the member has answered enough, or has been waited for long enough.
     fn poll_answered(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        ready!(self.limit.poll(cx, &self.source, self.counts.as_deref()));
+        if self.moved && self.others_are_active() {
+            self.busy_limit.poll(cx, &self.source, self.counts.as_deref())
+        } else {
+            Poll::Ready(())
+        }
+    }
+}
+
+/// Stops the reading of a connection at a number of unanswered calls, until half of them are left. If that takes too
+/// long, the connection may add half as many again.
+struct Limit {
+    usual: usize,
+    pause_max: Duration,
+    /// Unanswered calls at which reading stops.
+    current: usize,
+    /// Reading has stopped, until then at the latest.
+    pause: Option<Pin<Box<Sleep>>>,
+}
+
+impl Limit {
+    fn new(usual: usize, pause_max: Duration) -> Self {
+        Self { usual, pause_max, current: usual, pause: None }
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>, source: &Source, counts: Option<&Counts>) -> Poll<()> {
+        let half = self.usual / 2;
         if self.pause.is_none() {
-            if self.source.taken() < self.unanswered_max {
+            let taken = source.taken();
+            if taken <= half {
+                self.current = self.usual;
+            }
+            if taken < self.current {
                 return Poll::Ready(());
             }
-            if let Some(counts) = &self.counts {
+            if let Some(counts) = counts {
                 Counts::add(&counts.paused, 1);
             }
         }
-        let pause = self.pause.get_or_insert_with(|| Box::pin(tokio::time::sleep(PAUSE_MAX)));
-        if self.source.poll_taken(cx, UNANSWERED_MAX / 2).is_ready() {
-            self.unanswered_max = UNANSWERED_MAX;
-        } else if pause.as_mut().poll(cx).is_ready() {
-            self.unanswered_max = self.source.taken() + UNANSWERED_MAX / 2;
-        } else {
-            return Poll::Pending;
+        let pause = self.pause.get_or_insert_with(|| Box::pin(tokio::time::sleep(self.pause_max)));
+        if source.poll_taken(cx, half).is_pending() {
+            ready!(pause.as_mut().poll(cx));
         }
-        self.pause = None;
+        (self.current, self.pause) = (self.usual.max(source.taken() + half), None);
         Poll::Ready(())
     }
 }
@@ -205,6 +249,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for InTurn<S> {
             let before = buf.filled().len();
             let read = Pin::new(&mut this.stream).poll_read(cx, buf);
             count_read(buf.filled().len() - before);
+            if let Some(counts) = this.counts.as_ref().filter(|_| read.is_ready() && !this.moved) {
+                Counts::add(&counts.ordinary_reads, 1);
+            }
             return read;
         }
         // All requests that are read at once are taken in, however many they are.
@@ -339,5 +386,30 @@ mod tests {
         })
         .await;
         assert!(served.is_finished());
+    }
+
+    #[tokio::test]
+    async fn a_busy_connection_pauses_sooner_and_may_ask_more_of_a_slow_member() {
+        let (source, counts) = (Source::new(None), Arc::new(Counts::default()));
+        let mut server = InTurn::new((), source.clone(), Some(counts.clone()));
+        server.moved = true;
+        let mut unanswered = places(&source, BUSY_UNANSWERED_MAX);
+        assert!(poll_fn(|cx| server.poll_answered(cx)).now_or_never().is_some(), "it is the only client");
+        let mut other = InTurn::new(tokio::io::repeat(0), Source::new(None), Some(counts.clone()));
+        let mut poll = |server: &mut InTurn<()>, cx: &mut Context<'_>| {
+            assert!(other.read_u8().now_or_never().is_some());
+            server.poll_answered(cx)
+        };
+        let idle = &mut Context::from_waker(Waker::noop());
+        let paused = || counts.paused.load(Ordering::Relaxed);
+        poll_fn(|cx| poll(&mut server, cx)).await;
+        assert_eq!(paused(), 1);
+        unanswered.extend(places(&source, BUSY_UNANSWERED_MAX / 2 - 1));
+        assert!(poll(&mut server, idle).is_ready(), "the limit has grown");
+        unanswered.clear();
+        assert!(poll(&mut server, idle).is_ready());
+        unanswered.extend(places(&source, BUSY_UNANSWERED_MAX));
+        poll_fn(|cx| poll(&mut server, cx)).await;
+        assert_eq!(paused(), 2, "the member has caught up, so the usual limit applies");
     }
 }

@@ -46,7 +46,7 @@ impl WakeFlag {
         cx: &Context<'_>,
         poll: impl FnOnce(&mut Context<'_>) -> Poll<T>,
     ) -> Poll<T> {
-        self.register(cx);
+        self.shared.task.register(cx.waker());
         let polled = self.take().map_or(Poll::Pending, |mut cx| poll(&mut cx));
         if polled.is_ready() {
             self.set();
@@ -56,8 +56,14 @@ impl WakeFlag {
 
     /// Clears the flag. If it was set, returns the context to poll with.
     pub(crate) fn take(&self) -> Option<Context<'_>> {
-        (self.is_set() && self.shared.set.swap(false, Ordering::SeqCst))
-            .then(|| Context::from_waker(&self.waker))
+        self.is_set().then(|| self.clear())
+    }
+
+    /// Clears the flag, and returns the context to poll with.
+    pub(crate) fn clear(&self) -> Context<'_> {
+        // Not a store: the poll has to see what was done before the wake-up that it clears.
+        self.shared.set.swap(false, Ordering::SeqCst);
+        Context::from_waker(&self.waker)
     }
 
     pub(crate) fn is_set(&self) -> bool {
@@ -69,9 +75,12 @@ impl WakeFlag {
         self.shared.set.store(true, Ordering::SeqCst);
     }
 
-    /// The next wake-up also wakes the task of `cx`.
-    pub(crate) fn register(&self, cx: &Context<'_>) {
+    /// Wakes the task of `cx` as soon as the flag is set, which may be at once.
+    pub(crate) fn wait(&self, cx: &Context<'_>) {
         self.shared.task.register(cx.waker());
+        if self.is_set() {
+            cx.waker().wake_by_ref();
+        }
     }
 
     /// Wake-ups only set the flag until a task registers again.

@@ -16,6 +16,7 @@ use super::running::{Call, Running};
 use super::turns::{self, Rest};
 use crate::fair::Source;
 use crate::services::Direct;
+use crate::wake_flag::WakeFlag;
 
 /// Answered calls that are finished before their answers are written and other connections have their turn.
 const FINISHED_MAX: usize = 64;
@@ -63,6 +64,8 @@ pub(super) struct Calls {
     /// Those that have not begun.
     waiting: VecDeque<Call>,
     running: Running,
+    /// Each answer wakes the connection, which is polled later in the same turn and needs no further one.
+    connection_ready: WakeFlag,
     source: Source,
     rest: Arc<Rest>,
 }
@@ -70,7 +73,15 @@ pub(super) struct Calls {
 impl Calls {
     pub(super) fn new(executor: Executor, direct: Option<Direct>, source: Source) -> Self {
         let (waiting, running) = (VecDeque::new(), Running::new());
-        Self { executor, direct, waiting, running, source, rest: Rest::new() }
+        Self {
+            executor,
+            direct,
+            waiting,
+            running,
+            connection_ready: WakeFlag::new(),
+            source,
+            rest: Rest::new(),
+        }
     }
 
     /// Polls the calls and `connection`, which writes what they answer and brings new ones, for one turn.
@@ -82,6 +93,7 @@ impl Calls {
         if !self.rest.is_over(cx) {
             return Poll::Pending;
         }
+        self.connection_ready.unregister();
         let source = self.source.clone();
         let (mut left, mut begin) = (FINISHED_MAX, BEGUN_MAX);
         let turn = || loop {
@@ -94,7 +106,7 @@ impl Calls {
                 self.run(&mut left);
             }
             turns::set_waiting(self.waiting.len());
-            let ended = connection(cx);
+            let ended = connection(&mut self.connection_ready.clear());
             if ended.is_ready() || !self.take_in() || left == 0 || begin == 0 {
                 return ended;
             }
@@ -104,6 +116,7 @@ impl Calls {
             self.rest.begin(cx);
         } else {
             self.running.wait(cx);
+            self.connection_ready.wait(cx);
         }
         ended
     }

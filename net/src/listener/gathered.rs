@@ -98,10 +98,12 @@ impl<S: AsyncWrite + Unpin> Held<S> {
     fn send(&mut self, context: &mut Context<'_>, more: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
         loop {
             let held = &self.bytes[self.sent..];
-            let mut slices = Vec::with_capacity(1 + more.len());
-            slices.push(IoSlice::new(held));
-            slices.extend_from_slice(more);
-            let len = ready!(Pin::new(&mut self.stream).poll_write_vectored(context, &slices))?;
+            let stream = Pin::new(&mut self.stream);
+            // A plain write is `send`, which passes by the kernel's checks for files.
+            let len = ready!(match more {
+                [] => stream.poll_write(context, held),
+                _ => stream.poll_write_vectored(context, &[&[IoSlice::new(held)], more].concat()),
+            })?;
             if len == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }

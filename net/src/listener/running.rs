@@ -61,10 +61,7 @@ impl Running {
 
     /// Ends a turn: the task of `cx` is woken as soon as a call is ready.
     pub(super) fn wait(&self, cx: &Context<'_>) {
-        self.ready.register(cx);
-        if self.is_ready() {
-            cx.waker().wake_by_ref();
-        }
+        self.ready.wait(cx);
     }
 }
 

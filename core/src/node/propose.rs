@@ -16,7 +16,7 @@ use super::accepted::Accepted;
 use super::peer_message::{PeerMessage, ProposalKind, Refusal};
 use super::request::Wait;
 use super::{Node, Role, raft_types};
-use crate::api::{PutResponse, ResponseBody};
+use crate::api::{PutResponse, Request, ResponseBody};
 use crate::caller::Caller;
 use crate::command::{Command, CommandId, Op};
 use crate::error::Error;
@@ -350,6 +350,18 @@ impl Node {
             self.routing.ending.clear();
         }
         if led_before {
+            // The next leadership counts from the last checkpoint and knows nothing of these renewals, so their
+            // proposals must not be acknowledged in it (seed 1003100 of 60 s).
+            let renews = |id: &u64| {
+                self.requests
+                    .get(*id)
+                    .is_some_and(|pending| matches!(pending.request, Request::LeaseKeepAlive { .. }))
+            };
+            let renewals: Vec<u64> = self.routing.waiting.keys().copied().filter(renews).collect();
+            for id in renewals {
+                self.routing.waiting.remove(&id);
+                self.finish(id, Err(Error::LeaderChanged));
+            }
             // These never reached a log.
             for proposal in std::mem::take(&mut self.routing.member_queue) {
                 if self.is_wanted(&proposal) {

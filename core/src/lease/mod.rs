@@ -23,7 +23,7 @@ use crate::backend::{RowChange, Table};
 use crate::error::{Error, Fatal};
 use crate::planted::{self, Bug};
 use crate::time::Time;
-use crate::types::LeaseId;
+use crate::types::{Index, LeaseId};
 use crate::work;
 
 pub use counts::{LeaseCounts, TTL_BUCKETS};
@@ -152,8 +152,8 @@ struct Entry {
     /// When `due` looks at it: the expiry, later the retry.
     due_at: Time,
     checkpoint_at: Option<Time>,
-    /// The last checkpoint that was handed out since the last renewal; any other one is stale.
-    checkpointed: Option<i64>,
+    /// The log index of the last checkpoint that was handed out.
+    checkpoint_index: Index,
 }
 
 /// All leases of the cluster, and on the leader their expiry.
@@ -272,14 +272,6 @@ impl Lessor {
         let entry = self.leases.get_mut(&id)?;
         // A remainder above the TTL would lengthen the lease.
         entry.lease.remaining_ttl = remaining.clamp(0, entry.lease.ttl);
-        if self.primary && remaining > 0 && entry.checkpointed != Some(remaining) {
-            // Proposed before the last renewal and applied after it, or overtaken by another one: a new
-            // checkpoint must replace it at once.
-            if let Some(at) = entry.checkpoint_at.replace(Time(0)) {
-                self.checkpoints.remove(&(at, id));
-            }
-            self.checkpoints.insert((Time(0), id));
-        }
         Some(entry.lease)
     }
 
@@ -318,16 +310,16 @@ impl Lessor {
     }
 
     /// Renews a lease. `None` if it is unknown or has expired (even if it is not revoked yet), or if
-    /// this member is not primary. The caller has confirmed its leadership first.
-    pub fn renew(&mut self, id: LeaseId, now: Time) -> Option<Renewal> {
+    /// this member is not primary. The caller has confirmed its leadership first, and has applied the log up to
+    /// `applied`.
+    pub fn renew(&mut self, id: LeaseId, now: Time, applied: Index) -> Option<Renewal> {
         self.start(id);
         let entry = self.leases.get_mut(&id).filter(|_| self.primary)?;
         if entry.expiry <= now && !planted::on(Bug::RenewExpired) {
             return None;
         }
         let lease = entry.lease;
-        let reset_checkpoint = lease.remaining_ttl > 0 || entry.checkpointed.is_some();
-        entry.checkpointed = None;
+        let reset_checkpoint = lease.remaining_ttl > 0 || entry.checkpoint_index > applied;
         work::add(10);
         self.due.remove(&(entry.due_at, id));
         entry.expiry = now + seconds(lease.ttl);
@@ -398,8 +390,8 @@ impl Lessor {
         ids
     }
 
-    /// Leases with their remaining seconds, to be proposed as a checkpoint now.
-    pub fn checkpoints_due(&mut self, now: Time) -> Vec<(LeaseId, i64)> {
+    /// Leases with their remaining seconds, to be proposed as a checkpoint now, in the log entry `index`.
+    pub fn checkpoints_due(&mut self, now: Time, index: Index) -> Vec<(LeaseId, i64)> {
         let mut out = Vec::new();
         while out.len() < self.options.checkpoints_max
             && let Some(&(at, id)) = self.checkpoints.first()
@@ -412,7 +404,7 @@ impl Lessor {
             if left > Duration::ZERO {
                 // Rounded up: a later leader must not revoke what this one promised.
                 let left = whole_seconds(left + SECOND - Duration::from_nanos(1));
-                entry.checkpointed = Some(left);
+                entry.checkpoint_index = index;
                 out.push((id, left));
             }
             self.schedule_checkpoint(id, now);
@@ -500,15 +492,11 @@ impl Lessor {
         self.to_start = rest;
     }
 
-    /// Lets the lease expire after `seconds`.
+    /// Starts the clock of a lease for this leadership; it expires after `seconds`.
     fn run(&mut self, id: LeaseId, seconds: i64, now: Time) {
         work::add(10);
-        self.unschedule(id);
-        let leadership = self.leadership;
         let entry = self.leases.get_mut(&id).expect("only existing leases run");
-        if entry.started_in != leadership {
-            (entry.started_in, entry.checkpointed) = (leadership, None);
-        }
+        *entry = Entry { started_in: self.leadership, ..Entry::new(entry.lease) };
         entry.expiry = now + self::seconds(seconds);
         entry.due_at = entry.expiry;
         self.due.insert((entry.due_at, id));
@@ -567,7 +555,7 @@ impl Entry {
             expiry: Time(0),
             due_at: Time(0),
             checkpoint_at: None,
-            checkpointed: None,
+            checkpoint_index: 0,
         }
     }
 }

@@ -82,20 +82,20 @@ fn expiry_is_named_once_then_retried_and_never_renewed() {
     assert_eq!(l.leases(), [2, 1]);
     assert_eq!(l.next_deadline(), Some(at(5)));
     assert!(l.due(at(4)).is_empty());
-    assert_eq!(l.renew(1, at(4)), Some(Renewal { ttl: 10, reset_checkpoint: false }));
+    assert_eq!(l.renew(1, at(4), 1), Some(Renewal { ttl: 10, reset_checkpoint: false }));
     assert_eq!(l.time_to_live(1, at(4)), Some((10, 10)));
     assert_eq!(l.time_to_live(1, at(6)), Some((10, 8)));
     assert_eq!(l.time_to_live(3, at(6)), None);
     assert_eq!(l.due(at(5)), [2]);
     assert!(l.due(at(5)).is_empty());
-    assert_eq!(l.renew(2, at(5)), None, "expired, though not revoked yet");
+    assert_eq!(l.renew(2, at(5), 1), None, "expired, though not revoked yet");
     assert_eq!(l.time_to_live(2, at(6)), Some((5, 0)));
     assert_eq!(l.next_deadline(), Some(at(8)));
     assert_eq!(l.due(at(8)), [2]);
     l.revoke(2).unwrap();
     assert!(l.due(at(11)).is_empty());
     assert_eq!(l.due(at(20)), [1]);
-    assert_eq!(l.renew(3, at(1)), None, "unknown");
+    assert_eq!(l.renew(3, at(1), 1), None, "unknown");
     l.invariants();
 }
 
@@ -107,15 +107,15 @@ fn a_deposed_leader_neither_revokes_nor_renews() {
     l.demote();
     assert_eq!(l.next_deadline(), None);
     assert!(l.due(at(1000)).is_empty());
-    assert!(l.checkpoints_due(at(1000)).is_empty());
-    assert_eq!(l.renew(1, at(1)), None);
+    assert!(l.checkpoints_due(at(1000), 1).is_empty());
+    assert_eq!(l.renew(1, at(1), 1), None);
     l.grant(3, 10, at(1)).unwrap();
     assert_eq!(l.leases(), [1, 2, 3]);
     assert!(l.due(at(1000)).is_empty());
     l.invariants();
     l.promote(at(1000));
     l.invariants();
-    assert_eq!(l.renew(1, at(1001)), Some(Renewal { ttl: 10, reset_checkpoint: false }));
+    assert_eq!(l.renew(1, at(1001), 1), Some(Renewal { ttl: 10, reset_checkpoint: false }));
     assert_eq!(l.due(at(1010)), [3]);
 }
 
@@ -160,21 +160,21 @@ fn checkpoints_survive_a_change_of_leader() {
     l.grant(1, 1000, at(0)).unwrap();
     l.grant(2, 300, at(0)).unwrap();
     assert_eq!(l.next_deadline(), Some(at(300)));
-    assert!(l.checkpoints_due(at(299)).is_empty());
-    assert_eq!(l.checkpoints_due(at(300)), [(1, 700)], "only leases longer than the interval");
+    assert!(l.checkpoints_due(at(299), 1).is_empty());
+    assert_eq!(l.checkpoints_due(at(300), 1), [(1, 700)], "only leases longer than the interval");
     assert_eq!(l.checkpoint(1, 700), Some(Lease { id: 1, ttl: 1000, remaining_ttl: 700 }));
     assert_eq!(l.checkpoint(9, 700), None);
     assert_eq!(l.time_to_live(1, at(310)), Some((1000, 690)), "the leader's own clock goes on");
-    assert_eq!(l.checkpoints_due(at(605)), [(1, 395)]);
+    assert_eq!(l.checkpoints_due(at(605), 1), [(1, 395)]);
     l.demote();
     assert_eq!(l.time_to_live(1, at(700)), Some((1000, 700)));
     l.promote(at(700));
     assert_eq!(l.time_to_live(1, at(700)), Some((1000, 700)), "not the full TTL again");
     // A renewal gives the full TTL and asks for the checkpoint to be cleared until that is applied.
-    assert_eq!(l.renew(1, at(800)), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
-    assert_eq!(l.renew(1, at(801)), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
+    assert_eq!(l.renew(1, at(800), 1), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
+    assert_eq!(l.renew(1, at(801), 1), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
     l.checkpoint(1, 0);
-    assert_eq!(l.renew(1, at(802)), Some(Renewal { ttl: 1000, reset_checkpoint: false }));
+    assert_eq!(l.renew(1, at(802), 1), Some(Renewal { ttl: 1000, reset_checkpoint: false }));
     l.demote();
     l.promote(at(900));
     assert_eq!(l.time_to_live(1, at(900)), Some((1000, 1000)));
@@ -186,18 +186,17 @@ fn checkpoints_survive_a_change_of_leader() {
 fn a_checkpoint_that_a_renewal_overtook_is_taken_back() {
     let mut l = primary();
     l.grant(1, 1000, at(0)).unwrap();
-    assert_eq!(l.checkpoints_due(at(300)), [(1, 700)]);
-    assert_eq!(l.renew(1, at(301)), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
-    // The log may have them in the other order.
-    l.checkpoint(1, 0);
+    assert_eq!(l.checkpoints_due(at(300), 1), [(1, 700)]);
+    for _ in 0..2 {
+        assert_eq!(l.renew(1, at(301), 0), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
+    }
     l.checkpoint(1, 700);
+    assert_eq!(l.renew(1, at(301), 1), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
+    l.checkpoint(1, 0);
+    assert_eq!(l.renew(1, at(301), 2), Some(Renewal { ttl: 1000, reset_checkpoint: false }));
     l.invariants();
-    assert_eq!(l.next_deadline(), Some(Time(0)));
-    assert_eq!(l.checkpoints_due(at(302)), [(1, 999)]);
-    l.checkpoint(1, 999);
-    l.invariants();
-    assert_eq!(l.checkpoints_due(at(400)), []);
-    assert_eq!(l.checkpoints_due(at(602)), [(1, 699)]);
+    assert_eq!(l.checkpoints_due(at(800), 3), []);
+    assert_eq!(l.checkpoints_due(at(801), 3), [(1, 500)]);
 }
 
 #[test]
@@ -213,7 +212,7 @@ fn a_new_leader_starts_the_clocks_of_many_leases_in_slices() {
     // Nobody can tell which ones have been started.
     assert_eq!(l.time_to_live(30, at(101)), Some((40, 39)));
     assert_eq!(l.leases(), (1..=35).collect::<Vec<_>>());
-    assert_eq!(l.renew(30, at(101)), Some(Renewal { ttl: 40, reset_checkpoint: false }));
+    assert_eq!(l.renew(30, at(101), 1), Some(Renewal { ttl: 40, reset_checkpoint: false }));
     l.revoke(29).unwrap();
     l.grant(-5, 60, at(101)).unwrap();
     for started in [22, 31, 35, 35] {
@@ -241,9 +240,9 @@ fn short_leases_keep_their_rest_and_renewed_ones_cost_nothing() {
     for tenth in 3..=240 {
         let now = at(0) + Duration::from_millis(100 * tenth);
         if tenth % 80 == 5 {
-            assert_eq!(l.renew(2, now), Some(Renewal { ttl: 25, reset_checkpoint: false }), "{tenth}");
+            assert_eq!(l.renew(2, now, 1), Some(Renewal { ttl: 25, reset_checkpoint: false }), "{tenth}");
         }
-        for (id, seconds) in l.checkpoints_due(now) {
+        for (id, seconds) in l.checkpoints_due(now, 1) {
             assert_eq!((id, seconds), (1, left - 1), "only the one that nobody renews");
             left = l.checkpoint(id, seconds).unwrap().remaining_ttl;
         }
@@ -259,7 +258,7 @@ fn checkpoints_are_bounded() {
     for id in 1..=2500 {
         l.grant(id, 1000, at(0)).unwrap();
     }
-    let sizes: Vec<usize> = (0..4).map(|_| l.checkpoints_due(at(300)).len()).collect();
+    let sizes: Vec<usize> = (0..4).map(|_| l.checkpoints_due(at(300), 1).len()).collect();
     assert_eq!(sizes, [1000, 1000, 500, 0]);
 }
 
@@ -287,18 +286,21 @@ fn renewed_in_time_is_never_revoked_and_nothing_grows() {
                 2 | 3 => {
                     let ids = l.leases();
                     if let Some(&id) = ids.get(rng.below(ids.len() as u64) as usize)
-                        && let Some(renewal) = l.renew(id, now)
+                        && let Some(renewal) = l.renew(id, now, Index::from(proposed.is_empty()))
                     {
                         assert!(promised[&id] > now, "seed {seed}: an expired lease was renewed");
                         promised.insert(id, now + Duration::from_secs(renewal.ttl.unsigned_abs()));
                         bound.insert(id, renewal.ttl);
                         grown_by_renewal += 1;
                         if renewal.reset_checkpoint {
-                            l.checkpoint(id, 0);
+                            // The reset follows all that was proposed before it.
+                            for (id, left) in proposed.drain(..).chain([(id, 0)]) {
+                                l.checkpoint(id, left);
+                            }
                         }
                     }
                 }
-                4 => proposed.extend(l.checkpoints_due(now)),
+                4 => proposed.extend(l.checkpoints_due(now, 1)),
                 5 => {
                     for _ in 0..rng.below(4) {
                         if let Some((id, left)) = proposed.pop_front() {
@@ -311,7 +313,7 @@ fn renewed_in_time_is_never_revoked_and_nothing_grows() {
                     while let Some((id, left)) = proposed.pop_front() {
                         l.checkpoint(id, left);
                     }
-                    for (id, left) in l.checkpoints_due(now) {
+                    for (id, left) in l.checkpoints_due(now, 1) {
                         l.checkpoint(id, left);
                     }
                     l.invariants();

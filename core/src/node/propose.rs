@@ -350,18 +350,7 @@ impl Node {
             self.routing.ending.clear();
         }
         if led_before {
-            // The next leadership counts from the last checkpoint and knows nothing of these renewals, so their
-            // proposals must not be acknowledged in it (seed 1003100 of 60 s).
-            let renews = |id: &u64| {
-                self.requests
-                    .get(*id)
-                    .is_some_and(|pending| matches!(pending.request, Request::LeaseKeepAlive { .. }))
-            };
-            let renewals: Vec<u64> = self.routing.waiting.keys().copied().filter(renews).collect();
-            for id in renewals {
-                self.routing.waiting.remove(&id);
-                self.finish(id, Err(Error::LeaderChanged));
-            }
+            self.fail_renewals();
             // These never reached a log.
             for proposal in std::mem::take(&mut self.routing.member_queue) {
                 if self.is_wanted(&proposal) {
@@ -373,6 +362,18 @@ impl Node {
         self.forward_again();
         self.finish_transfers();
         self.publish.due = self.now;
+    }
+
+    /// Fails the renewals that wait for the reset of a checkpoint. The next leadership may count from that checkpoint,
+    /// so they must not be acknowledged in it.
+    fn fail_renewals(&mut self) {
+        for id in self.requests.waiting(|wait| *wait == Wait::Apply) {
+            let request = self.requests.get(id).map(|pending| &pending.request);
+            if matches!(request, Some(Request::LeaseKeepAlive { .. })) {
+                self.routing.forget(self.command_id(id));
+                self.finish(id, Err(Error::LeaderChanged));
+            }
+        }
     }
 
     /// The writes that this member proposed itself while it led. The log cannot tell, because a later

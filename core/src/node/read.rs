@@ -314,7 +314,8 @@ impl Node {
     /// Renews a lease now that leadership is confirmed. If an earlier remainder is on record, the
     /// answer waits until that is replaced: the next leader would count from it.
     fn renew_lease(&mut self, id: u64, lease: i64) {
-        if !self.is_leader() {
+        // A read of an earlier term can run before the lessor has taken over in this one.
+        if !self.is_leader() || !self.state.lessor().is_primary() {
             return self.reply(id, Err(Error::LeaderChanged));
         }
         let Some(renewal) = self.state.renew_lease(lease, self.now) else {

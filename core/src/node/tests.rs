@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::peer_message::PeerMessage;
 use super::{Config, Input, Node, NodeEvent, Output, Recovered, Role, bootstrap_batch, force_new_cluster};
 use crate::api::{
     AlarmAction, AlarmKind, AlarmRequest, PutRequest, RangeRequest, Request, RequestOp, Response,
@@ -33,6 +34,7 @@ mod health;
 mod migration;
 mod propose;
 mod removed;
+mod renewals;
 mod repair;
 mod slices;
 mod terms;
@@ -103,6 +105,8 @@ struct World {
     slow: BTreeSet<u64>,
     late: Vec<(u64, Input)>,
     double: bool,
+    /// Messages with entries are lost; heartbeats and votes arrive.
+    loses_entries: bool,
     /// So many snapshots are lost on their way.
     lost_snapshots: usize,
     /// What other threads have done and not reported, while the test wants it so.
@@ -133,6 +137,7 @@ impl World {
             slow: BTreeSet::new(),
             late: Vec::new(),
             double: false,
+            loses_entries: false,
             lost_snapshots: 0,
             held: None,
             held_flushes: None,
@@ -216,6 +221,7 @@ impl World {
                     }
                     later.push_back(Input::Appended { seq });
                 }
+                Output::Send { message, .. } if self.loses_entries && has_entries(&message) => {}
                 Output::Send { to, message } => {
                     if self.double {
                         self.messages.push_back((id, to, message.clone()));
@@ -409,6 +415,10 @@ impl World {
         let ids: Vec<u64> = self.members.keys().copied().collect();
         ids.into_iter().map(|id| format!("{:?}", self.call(id, Request::HashKv { revision: 0 }))).collect()
     }
+}
+
+fn has_entries(message: &Bytes) -> bool {
+    matches!(PeerMessage::decode(message), Some(PeerMessage::Raft(message)) if message.is_append())
 }
 
 fn put(key: &str, value: &str) -> Request {

@@ -238,7 +238,7 @@ impl Node {
             self.event(NodeEvent::LeaseExpired { id });
             self.propose_internal(Op::LeaseRevoke { id });
         }
-        let checkpoints = self.state.lease_checkpoints(self.now);
+        let checkpoints = self.state.lease_checkpoints(self.now, self.consensus.last() + 1);
         if !checkpoints.is_empty() {
             self.propose_internal(Op::LeaseCheckpoint(checkpoints));
         }

@@ -7,7 +7,7 @@ use crate::error::Fatal;
 use crate::lease::Renewal;
 use crate::mvcc::StoreView;
 use crate::time::Time;
-use crate::types::LeaseId;
+use crate::types::{Index, LeaseId};
 use crate::wal::LogStart;
 
 impl Replicated {
@@ -65,7 +65,7 @@ impl Replicated {
 
     /// Renews a lease; see [`crate::lease::Lessor::renew`].
     pub fn renew_lease(&mut self, id: LeaseId, now: Time) -> Option<Renewal> {
-        self.lessor.renew(id, now)
+        self.lessor.renew(id, now, self.applied().index)
     }
 
     /// The leases that have expired, for a leader to propose their end.
@@ -73,8 +73,8 @@ impl Replicated {
         self.lessor.due(now)
     }
 
-    /// The remaining seconds of leases, for a leader to propose a checkpoint.
-    pub fn lease_checkpoints(&mut self, now: Time) -> Vec<(LeaseId, i64)> {
-        self.lessor.checkpoints_due(now)
+    /// The remaining seconds of leases, for a leader to propose a checkpoint as the log entry `index`.
+    pub fn lease_checkpoints(&mut self, now: Time, index: Index) -> Vec<(LeaseId, i64)> {
+        self.lessor.checkpoints_due(now, index)
     }
 }

@@ -68,7 +68,9 @@ impl Lease for LeaseService {
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
         let member = self.0.asked_by(&request);
         let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
-        let reply = member.request(Request::LeaseTimeToLive { id, keys }).await?;
+        let request = || Request::LeaseTimeToLive { id, keys };
+        let first = member.handle.request(request(), None);
+        let reply = across_leaders(&member, first, request).await.map_err(convert::status)?;
         let (header, (id, ttl, granted_ttl, keys)) = expect_body!(
             reply,
             ResponseBody::LeaseTimeToLive { id, ttl, granted_ttl, keys } => (id, ttl, granted_ttl, keys)
@@ -118,13 +120,27 @@ fn renewals(
     })
 }
 
+/// Awaits an answer that only a leader can give. If this member loses its leadership first, the request is submitted
+/// again and goes to the next leader: an error would end the stream of all the client's leases.
+async fn across_leaders(
+    member: &Member,
+    first: impl Future<Output = Result<Reply, Error>>,
+    request: impl FnOnce() -> Request,
+) -> Result<Reply, Error> {
+    match first.await {
+        Err(Error::LeaderChanged) => {}
+        answer => return answer,
+    }
+    Box::pin(member.handle.request(request(), None)).await
+}
+
 /// A lease that is unknown or has expired answers with a TTL of 0 and leaves the stream open.
 async fn renewed(
     member: Arc<Member>,
     id: i64,
     answer: impl Future<Output = Result<Reply, Error>>,
 ) -> Result<LeaseKeepAliveResponse, Status> {
-    match answer.await {
+    match across_leaders(&member, answer, || Request::LeaseKeepAlive { id }).await {
         Ok(reply) => {
             let (header, (id, ttl)) =
                 expect_body!(reply, ResponseBody::LeaseKeepAlive { id, ttl } => (id, ttl));

@@ -168,6 +168,17 @@ async fn keepalives_are_answered_in_order_and_an_unknown_lease_with_zero() {
 }
 
 #[tokio::test]
+async fn a_keepalive_stream_survives_a_change_of_leader() {
+    let served = serve().await;
+    served.member.state.lock().unwrap().leases.extend([1]);
+    served.member.fail(cairn_core::error::Error::LeaderChanged);
+    let requests = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: 1 }]);
+    let mut lease = LeaseClient::new(served.channel.clone());
+    let mut responses = lease.lease_keep_alive(requests).await.unwrap().into_inner();
+    assert_eq!(responses.message().await.unwrap().map(|answer| answer.ttl), Some(60));
+}
+
+#[tokio::test]
 async fn a_snapshot_arrives_in_chunks_and_ends_with_its_digest() {
     let served = serve().await;
     let mut maintenance = MaintenanceClient::new(served.channel.clone());

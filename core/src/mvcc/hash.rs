@@ -4,15 +4,16 @@
 //! **Invariant:** the hash depends on the logical state alone. Rows that a compaction has yet to
 //! remove are left out by looking at what the key was at the compact revision.
 
-use std::ops::{Bound, ControlFlow};
+use std::ops::{Bound, ControlFlow, RangeInclusive};
 
 use bytes::Bytes;
 
-use super::record::{Record, corrupt};
+use super::record::{Meta, RecordRef, corrupt};
 use super::view::{Looks, StoreView};
 use crate::backend::Table;
+use crate::bolt::rows::{put_key_value, put_revision_key};
 use crate::error::{Error, Fatal};
-use crate::types::{KeyRange, Revision};
+use crate::types::{KeyRange, KeyValueRef, Revision};
 
 /// How hashes are computed. Members compare theirs only with those of the same method, so a change of a hash's
 /// value for the same history needs another number.
@@ -29,50 +30,50 @@ pub struct HashKv {
     pub hash_revision: i64,
 }
 
-fn put_varint(out: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        out.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    out.push(number as u8);
+/// The checksum of the rows that a compaction may remove. Together with the older rows that the compaction keeps, it
+/// gives the hash that the compact revision had before.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CompactedHash {
+    /// The revision of the compaction.
+    pub revision: i64,
+    /// The compact revision before it.
+    previous: i64,
+    rows: Checksum,
 }
 
-fn put_bytes(out: &mut Vec<u8>, tag: u8, bytes: &[u8]) {
-    if !bytes.is_empty() {
-        out.push(tag);
-        put_varint(out, bytes.len() as u64);
-        out.extend_from_slice(bytes);
-    }
+/// CRC-32C of consecutive rows, with the length that is needed to append it to another one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Checksum {
+    crc: u32,
+    bytes: usize,
 }
 
-fn put_number(out: &mut Vec<u8>, tag: u8, number: i64) {
-    if number != 0 {
-        out.push(tag);
-        put_varint(out, number as u64);
-    }
+/// etcd hashes the name of its bucket, and then the rows.
+fn hash_of(parts: &[Checksum]) -> u32 {
+    parts.iter().fold(crc32c::crc32c(b"key"), |crc, part| crc32c::crc32c_combine(crc, part.crc, part.bytes))
 }
 
 /// A row as etcd stores it: its key of 17 bytes (18 for a tombstone) and the protobuf of its value.
-fn etcd_row(out: &mut Vec<u8>, revision: Revision, record: &Record) {
+fn etcd_row(out: &mut Vec<u8>, revision: Revision, record: &RecordRef<'_>) {
+    let Meta { create_revision, version, lease, tombstone, .. } = record.meta;
+    let (key, value) = (record.key, record.value);
+    let kv = if tombstone {
+        KeyValueRef { key, ..KeyValueRef::default() }
+    } else {
+        KeyValueRef { key, create_revision, mod_revision: revision.main, version, value, lease }
+    };
     out.clear();
-    out.extend_from_slice(&revision.main.to_be_bytes());
-    out.push(b'_');
-    out.extend_from_slice(&revision.sub.to_be_bytes());
-    if record.meta.tombstone {
-        out.push(b't');
-    }
-    put_bytes(out, 0x0a, &record.key);
-    if !record.meta.tombstone {
-        put_number(out, 0x10, record.meta.create_revision);
-        put_number(out, 0x18, revision.main);
-        put_number(out, 0x20, record.meta.version);
-        put_bytes(out, 0x2a, &record.value);
-        put_number(out, 0x30, record.meta.lease);
-    }
+    put_revision_key(out, revision, tombstone);
+    put_key_value(out, kv);
 }
 
 impl StoreView {
     /// The hash of the history up to `revision` (0 for now).
+    ///
+    /// Of the rows at or below the compact revision etcd covers those that are still a key's live
+    /// version at the hash's revision; but if no key at all is live there, those that were live at the compact
+    /// revision. It never covers a deletion there, because not all of its releases keep the one that was made at
+    /// the compact revision itself.
     ///
     /// # Errors
     /// The outer error is the environment's, the inner one the client's.
@@ -81,39 +82,77 @@ impl StoreView {
             return Ok(Err(error));
         }
         let hash_revision = if revision == 0 { self.revision() } else { revision };
+        let compact_revision = self.compact_revision();
         if hash_revision < 0 {
             // Before all history: etcd hashes nothing.
-            let (hash, compact_revision) = (crc32c::crc32c(b"key"), self.compact_revision());
-            return Ok(Ok(HashKv { hash, compact_revision, hash_revision }));
+            return Ok(Ok(HashKv { hash: hash_of(&[]), compact_revision, hash_revision }));
         }
-        let mut any_live = false;
-        self.visit(&KeyRange::From(Bytes::new()), hash_revision, None, |_, _| {
-            any_live = true;
-            Ok(ControlFlow::Break(()))
-        })?;
-        let (mut hash, mut out) = (crc32c::crc32c(b"key"), Vec::new());
-        let end = Revision::new(hash_revision, i64::MAX).to_bytes();
-        for row in self.rows.range(Table::History, Bound::Unbounded, Bound::Included(&end))? {
-            let (key, row) = row?;
-            let at = Revision::from_bytes(&key)
-                .ok_or_else(|| corrupt(Table::History, &key, "the key is no revision"))?;
-            let record = Record::decode(&key, &row)?;
-            if at.main > self.compact_revision() || self.covers(at, &record, hash_revision, any_live)? {
-                etcd_row(&mut out, at, &record);
-                hash = crc32c::crc32c_append(hash, &out);
-            }
-        }
-        let compact_revision = self.compact_revision();
-        Ok(Ok(HashKv { hash, compact_revision, hash_revision }))
+        let live_at = if self.any_live(hash_revision)? { hash_revision } else { compact_revision };
+        let rows = self.checksum(0..=hash_revision, compact_revision, live_at)?;
+        Ok(Ok(HashKv { hash: hash_of(&[rows]), compact_revision, hash_revision }))
     }
 
-    /// Of the rows at or below the compact revision etcd covers those that are still a key's live
-    /// version at the hash's revision; but if no key at all is live there, those that were live at the compact
-    /// revision. It never covers a deletion there, because not all of its releases keep the one that was made at
-    /// the compact revision itself.
-    fn covers(&self, at: Revision, record: &Record, revision: i64, any_live: bool) -> Result<bool, Fatal> {
-        let moment = if any_live { revision } else { self.compact_revision() };
-        let Some(row) = self.index(&record.key)? else { return Ok(false) };
-        Ok(self.version_at(row, moment, &mut Looks::new(None))?.is_some_and(|version| version.at == at))
+    /// Hashes what the last compaction may remove, in a view that was taken before it removed anything. The cost is
+    /// proportional to the changes since `previous`, the compact revision before it.
+    ///
+    /// # Errors
+    /// The backend failed or a row is corrupt.
+    pub fn hash_compacted(&self, previous: i64) -> Result<CompactedHash, Fatal> {
+        let revision = self.compact_revision();
+        // Without a live key the hash covers older rows too, and the compaction keeps none of them.
+        let first = if self.any_live(revision)? { previous + 1 } else { 0 };
+        Ok(CompactedHash { revision, previous, rows: self.checksum(first..=revision, previous, previous)? })
+    }
+
+    /// What [`StoreView::hash_kv`] of the compact revision was before the compaction.
+    ///
+    /// # Errors
+    /// The backend failed or a row is corrupt.
+    pub fn hash_before(&self, compacted: &CompactedHash) -> Result<HashKv, Fatal> {
+        let CompactedHash { revision, previous, rows } = *compacted;
+        assert_eq!(revision, self.compact_revision(), "a later compaction removes more rows");
+        let kept = self.checksum(0..=previous, previous, revision)?;
+        Ok(HashKv { hash: hash_of(&[kept, rows]), compact_revision: previous, hash_revision: revision })
+    }
+
+    fn any_live(&self, revision: i64) -> Result<bool, Fatal> {
+        let mut found = false;
+        self.visit(&KeyRange::From(Bytes::new()), revision, None, |_, _| {
+            found = true;
+            Ok(ControlFlow::Break(()))
+        })?;
+        Ok(found)
+    }
+
+    /// The checksum of the rows in `revisions`. A row up to `compacted` counts only if it is live at `live_at`.
+    fn checksum(
+        &self,
+        revisions: RangeInclusive<i64>,
+        compacted: i64,
+        live_at: i64,
+    ) -> Result<Checksum, Fatal> {
+        let (mut sum, mut out) = (Checksum::default(), Vec::new());
+        if revisions.is_empty() {
+            return Ok(sum);
+        }
+        let start = Revision::new(*revisions.start(), 0).to_bytes();
+        let end = Revision::new(*revisions.end(), i64::MAX).to_bytes();
+        self.rows.scan(Table::History, Bound::Included(&start), Bound::Included(&end), |key, row| {
+            let at = Revision::from_bytes(key)
+                .ok_or_else(|| corrupt(Table::History, key, "the key is no revision"))?;
+            let record = RecordRef::decode(key, row)?;
+            if at.main > compacted || self.is_live(record.key, at, live_at)? {
+                etcd_row(&mut out, at, &record);
+                sum = Checksum { crc: crc32c::crc32c_append(sum.crc, &out), bytes: sum.bytes + out.len() };
+            }
+            Ok(ControlFlow::Continue(()))
+        })?;
+        Ok(sum)
+    }
+
+    /// Whether the change `at` is the live version of its key at `revision`.
+    fn is_live(&self, key: &[u8], at: Revision, revision: i64) -> Result<bool, Fatal> {
+        let Some(row) = self.index(key)? else { return Ok(false) };
+        Ok(self.version_at(row, revision, &mut Looks::new(None))?.is_some_and(|version| version.at == at))
     }
 }

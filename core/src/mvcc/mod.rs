@@ -32,7 +32,7 @@ pub use check::{
 };
 pub use compact::{Compaction, compact_batch, compact_rows};
 pub use counts::StoreCounts;
-pub use hash::{HASH_METHOD, HashKv};
+pub use hash::{CompactedHash, HASH_METHOD, HashKv};
 pub use import::{HistoryPass, Import, KeyPass};
 pub use long::has_ranges;
 pub use select::{Selected, SelectedRow};

@@ -352,6 +352,8 @@ struct Run {
     taken: (i64, i64),
     durable: (i64, i64),
     compaction: Option<(Revision, i64)>,
+    /// What is remembered of the last compaction, and the hash that its revision had before it.
+    compacted: Option<(CompactedHash, HashKv)>,
 }
 
 impl Run {
@@ -366,6 +368,7 @@ impl Run {
             taken: (1, -1),
             durable: (1, -1),
             compaction: None,
+            compacted: None,
         }
     }
 
@@ -458,7 +461,7 @@ impl Run {
     }
 
     fn crash(&mut self) {
-        (self.in_flight, self.compaction) = (None, None);
+        (self.in_flight, self.compaction, self.compacted) = (None, None, None);
         self.store = Store::open(self.backend.clone()).unwrap();
         let (revision, compact_revision) = self.durable;
         assert_eq!((self.store.revision(), self.store.compact_revision()), self.durable);
@@ -475,7 +478,12 @@ impl Run {
             self.model.compact_revision = revision;
             Ok(())
         };
+        let before = self.store.view();
         assert_eq!(self.store.compact(revision).unwrap(), expected);
+        if expected.is_ok() && revision > 0 {
+            let compacted = self.store.view().hash_compacted(before.compact_revision()).unwrap();
+            self.compacted = Some((compacted, before.hash_kv(revision).unwrap().unwrap()));
+        }
     }
 
     fn read(&mut self, view: &StoreView, model: &Model) {
@@ -574,6 +582,9 @@ fn run(seed: u64, steps: usize, backend: Arc<dyn Backend>) {
         }
         let (view, model) = (run.store.view(), run.model.clone());
         run.read(&view, &model);
+        if let Some((compacted, before)) = run.compacted.filter(|_| step % 10 == 0) {
+            assert_eq!(view.hash_before(&compacted).unwrap(), before, "seed {seed}");
+        }
         if step % 50 == 49 {
             let hash = |run: &Run| run.store.view().hash_kv(0).unwrap().unwrap();
             let before = hash(&run);

@@ -87,7 +87,8 @@ impl Node {
     fn act_on(&mut self, effect: Effect) -> Result<(), Fatal> {
         match effect {
             Effect::FeatureEnabled(feature) => self.event(NodeEvent::FeatureEnabled { feature }),
-            Effect::Compacted { revision } => {
+            Effect::Compacted { previous, revision } => {
+                self.hash_compacted(previous, revision);
                 self.flush.wanted = true;
                 self.event(NodeEvent::CompactionScheduled { revision });
             }
@@ -113,6 +114,7 @@ impl Node {
             Effect::DowngradeEnabled { target } => self.event(NodeEvent::DowngradeReady { target }),
             Effect::Auth(news) => self.publish_auth(news),
             Effect::MigrationBegun { source } => {
+                self.hashing.forget();
                 self.watch.revoke(&|_, _| Err(Error::Migrating));
                 self.event(NodeEvent::MigrationBegun { source });
             }

@@ -1,6 +1,6 @@
 //! Long work that runs on another thread, so that the event loop stays free for heartbeats and votes: a
 //! command that visits many rows, a revision with many changes that watchers wait for, a read for another
-//! member, memory that takes long to free.
+//! member, the hash of compacted history, memory that takes long to free.
 //!
 //! A job has everything that it needs and changes nothing of the node. What it has found comes back as
 //! [`Input::JobDone`](super::Input::JobDone).
@@ -14,7 +14,7 @@ use super::{Node, Output, ReadTask};
 use crate::api::Response;
 use crate::backend::overlay::SpentRows;
 use crate::error::{Error, Fatal};
-use crate::mvcc::StoreView;
+use crate::mvcc::{CompactedHash, StoreView};
 use crate::state::{LongCommand, LongDone};
 use crate::watch::{Window, WindowTask};
 
@@ -30,6 +30,8 @@ pub(super) enum Work {
     History { task: Box<WindowTask>, view: StoreView },
     /// A long read for another member.
     Read { id: u64, task: Box<ReadTask> },
+    /// The history between the compact revision `previous` and that of the view.
+    Hash { previous: i64, view: StoreView },
     /// Rows that were flushed.
     FreeRows { rows: SpentRows },
     /// History that no watcher needs any more.
@@ -44,6 +46,7 @@ pub struct JobDone(Arc<Mutex<Option<Done>>>);
 pub(super) enum Done {
     Applied { number: u64, done: Box<LongDone> },
     History { window: Box<Window> },
+    Hash { hash: CompactedHash },
     Read { id: u64, result: Box<Result<Response, Error>> },
 }
 
@@ -62,6 +65,11 @@ impl JobDone {
 }
 
 impl Job {
+    /// Whether the job should give way to other threads, because no write or watcher waits for it.
+    pub fn is_background(&self) -> bool {
+        matches!(self.0, Work::Hash { .. })
+    }
+
     /// Runs the job to its end. What it returns is to be handed to the node.
     ///
     /// # Errors
@@ -71,6 +79,7 @@ impl Job {
             Work::Apply { number, command } => Done::Applied { number, done: Box::new(command.run()?) },
             Work::History { task, view } => Done::History { window: Box::new(task.run(&view)?) },
             Work::Read { id, task } => Done::Read { id, result: Box::new(task.run()?) },
+            Work::Hash { previous, view } => Done::Hash { hash: view.hash_compacted(previous)? },
             Work::FreeRows { rows } => {
                 drop(rows);
                 return Ok(None);
@@ -113,6 +122,7 @@ impl Node {
             }
             Some(Done::History { window }) => self.watch.handle_window(*window),
             Some(Done::Read { id, result }) => self.reply_forwarded(id, *result),
+            Some(Done::Hash { hash }) => self.handle_compacted_hash(hash),
             None => {}
         }
     }

@@ -35,6 +35,7 @@ mod failover;
 mod features;
 mod force;
 mod forward;
+mod hash;
 mod input;
 mod invariants;
 mod job;
@@ -139,6 +140,7 @@ pub struct Node {
 
     applying: applying::Applying,
     jobs: job::Jobs,
+    hashing: hash::Hashing,
     requests: Requests,
     routing: propose::Routing,
     reads: read::Reads,
@@ -227,6 +229,7 @@ impl Node {
             term: 0,
             applying: applying::Applying::default(),
             jobs: job::Jobs::default(),
+            hashing: hash::Hashing::default(),
             lost_leader: None,
             requests: Requests::default(),
             routing: propose::Routing::default(),

@@ -19,7 +19,7 @@ use crate::caller::Caller;
 use crate::command::{CommandId, Op};
 use crate::error::{Error, Fatal};
 use crate::feature::Feature;
-use crate::mvcc::{Bounded, Ranged, StoreView};
+use crate::mvcc::{Bounded, CompactedHash, HashKv, Ranged, StoreView};
 use crate::planted::{self, Bug};
 use crate::time::Time;
 use crate::types::{Index, MemberId};
@@ -66,6 +66,8 @@ pub struct ReadTask {
     view: StoreView,
     /// Of the lease that was asked for: the granted and the remaining seconds.
     ttl: (i64, i64),
+    /// Set if the hash from before the last compaction was asked for.
+    compacted: Option<CompactedHash>,
 }
 
 impl ReadTask {
@@ -109,11 +111,17 @@ impl ReadTask {
                 Ranged::TooLong => unreachable!("{UNBOUNDED}"),
             }),
             Request::Txn(txn) => self.view.txn(txn)?.map(ResponseBody::Txn),
-            Request::HashKv { revision } => self.view.hash_kv(*revision)?.map(|hash| ResponseBody::HashKv {
-                hash: hash.hash,
-                compact_revision: hash.compact_revision,
-                hash_revision: hash.hash_revision,
-            }),
+            Request::HashKv { revision } => {
+                let hash = match &self.compacted {
+                    Some(compacted) => Ok(self.view.hash_before(compacted)?),
+                    None => self.view.hash_kv(*revision)?,
+                };
+                hash.map(|HashKv { hash, compact_revision, hash_revision }| ResponseBody::HashKv {
+                    hash,
+                    compact_revision,
+                    hash_revision,
+                })
+            }
             Request::Hash => Ok(ResponseBody::Hash { hash: self.view.hash()? }),
             Request::LeaseTimeToLive { id, .. } => {
                 let (granted_ttl, ttl) = self.ttl;
@@ -261,6 +269,7 @@ impl Node {
                 let task = ReadTask {
                     header: self.header(),
                     committed,
+                    compacted: self.hashing.answering(caller, &request),
                     request,
                     view: self.state.store().view(),
                     ttl,
@@ -350,18 +359,5 @@ impl Node {
         let keys =
             if keys { self.state.store().view().lease_keys(lease, keys_max)? } else { Some(Vec::new()) };
         Ok(keys.map(|keys| Ok(ResponseBody::LeaseTimeToLive { id: lease, ttl, granted_ttl, keys })))
-    }
-
-    /// Hashes wait for physical compaction to be at rest, so that what is stored is exactly what the
-    /// compact revision keeps.
-    pub(super) fn run_rested_hashes(&mut self) {
-        if !self.requests.any_rests() || self.state.store().compaction_pending() {
-            return;
-        }
-        for id in self.requests.waiting(|wait| *wait == Wait::Rest) {
-            if let Some(pending) = self.requests.remove(id) {
-                self.run_read(id, &pending.caller, pending.request);
-            }
-        }
     }
 }

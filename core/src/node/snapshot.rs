@@ -221,6 +221,7 @@ impl Node {
         let applied = self.state.applied();
         self.applied_unseen(applied.term);
         self.flush.reset(applied.index);
+        self.hashing.forget();
         if other_users {
             self.publish_auth(self.state.auth_state());
         }

@@ -30,6 +30,7 @@ mod failover;
 mod features;
 mod force;
 mod forward;
+mod hash;
 mod health;
 mod migration;
 mod propose;

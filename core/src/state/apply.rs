@@ -61,6 +61,8 @@ pub enum Effect {
     FeatureEnabled(Feature),
     /// Revisions before this one can no longer be asked for; their rows are to be removed.
     Compacted {
+        /// The compact revision before.
+        previous: i64,
         /// The revision.
         revision: i64,
     },
@@ -185,10 +187,13 @@ impl Replicated {
                 }
                 Ok(ResponseBody::LeaseRevoke)
             }
-            Op::Compact { revision } => self.store.compact(revision)?.map(|()| {
-                effects.push(Effect::Compacted { revision });
-                ResponseBody::Compact
-            }),
+            Op::Compact { revision } => {
+                let previous = self.store.compact_revision();
+                self.store.compact(revision)?.map(|()| {
+                    effects.push(Effect::Compacted { previous, revision });
+                    ResponseBody::Compact
+                })
+            }
             Op::Alarm { action, member_id, alarm } => {
                 let alarm = AlarmMember { member_id, alarm };
                 let row = self.alarms.apply(action, alarm);

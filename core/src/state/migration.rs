@@ -196,8 +196,9 @@ impl Replicated {
         let known = changes.partition_point(|change| change.revision() <= last);
         self.store.copy(&changes[known..])?;
         self.store.reach(revision);
-        if compacted > self.store.compact_revision() && self.store.compact(compacted)?.is_ok() {
-            effects.push(Effect::Compacted { revision: compacted });
+        let previous = self.store.compact_revision();
+        if compacted > previous && self.store.compact(compacted)?.is_ok() {
+            effects.push(Effect::Compacted { previous, revision: compacted });
         }
         let last = changes.last().map_or(last, |change| change.revision().max(last));
         self.note_migration(|migration| {

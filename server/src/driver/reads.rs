@@ -131,7 +131,8 @@ impl ReadPool {
     pub(super) fn run_job(&self, job: Job) {
         let events = self.0.events.clone();
         let run = move || {
-            let event = match job.run() {
+            let done = if job.is_background() { bulk::run(SHORT, || job.run()) } else { job.run() };
+            let event = match done {
                 Ok(done) => done.map(|done| Event::Input(Input::JobDone { done })),
                 Err(fatal) => Some(Event::Fatal(fatal)),
             };

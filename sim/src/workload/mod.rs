@@ -93,7 +93,7 @@ impl Draw<'_> {
             5 => register::history(self),
             6 => lease::request(self),
             7 => compact::request(self),
-            8 => Request::HashKv { revision: 0 },
+            8 => Request::HashKv { revision: if self.rng.chance(1, 3) { self.compact.max(0) } else { 0 } },
             _ => self.admin(),
         }
     }

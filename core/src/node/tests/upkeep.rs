@@ -17,6 +17,7 @@ fn flushes_go_on_while_a_compaction_lasts() {
     world.held = Some(Vec::new());
     world.call(id, compact(5)).unwrap();
     world.run(Duration::from_secs(1));
+    world.held.as_mut().unwrap().retain(|input| matches!(input, Input::Compacted { .. }));
     assert_eq!(world.held.as_ref().map(Vec::len), Some(1), "the compaction has begun");
     let before = world.flushes;
     for i in 0..200 {

@@ -76,8 +76,10 @@ impl Source {
     /// The hash of the history up to a revision; `None` if the member that was asked has not come to it, or has more and
     /// has compacted it.
     pub(super) async fn hash(&self, revision: i64) -> Outcome<Option<pb::HashKvResponse>> {
-        // etcd hashes a compacted revision only if it is the last one and is not named.
-        for asked in [revision, 0] {
+        // The last revision is not named, because it may be the compact revision too: etcd 3.4 would refuse it, and later
+        // releases would answer with the hash of a history that the target never got.
+        let (_, last) = self.position().await?;
+        for asked in if last == revision { [0, revision] } else { [revision, 0] } {
             match self.maintenance().hash_kv(pb::HashKvRequest { revision: asked }).await {
                 Ok(reply) => {
                     let found = reply.into_inner();

@@ -252,3 +252,17 @@ fn a_copy_begins_anew_when_the_source_has_compacted_what_is_missing() {
     assert!(ctl(&from, &["alarm", "disarm"]).contains("CORRUPT"));
     put("a");
 }
+
+/// The source is Cairn, which remembers the hash from before a compaction as etcd 3.7 does.
+#[test]
+fn a_source_that_is_compacted_to_its_last_revision_is_compared() {
+    let (source, target) = (new_cluster(1), new_cluster(1));
+    let (from, to) = (source.client_url(0), target.client_url(0));
+    for value in ["1", "2", "3"] {
+        assert_eq!(ctl(&from, &["put", "a", value]), "OK\n");
+    }
+    assert!(ctl(&from, &["compaction", "--physical", "4"]).contains("compacted"));
+    let switched = migrate(&from, &to, &["--switch"]).output().unwrap();
+    assert!(switched.status.success() && said(&switched).contains("on both sides"), "{}", said(&switched));
+    assert_eq!(ctl(&to, &["get", "a"]), "a\n3\n");
+}

@@ -238,7 +238,9 @@ impl Node {
             self.event(NodeEvent::LeaseExpired { id });
             self.propose_internal(Op::LeaseRevoke { id });
         }
-        let checkpoints = self.state.lease_checkpoints(self.now, self.consensus.last() + 1);
+        let mut checkpoints = self.state.lease_checkpoints(self.now, self.consensus.last() + 1);
+        // A checkpoint would shorten the new lease in the same way.
+        checkpoints.retain(|(id, _)| !self.routing.is_ending(*id, self.state.applied().index));
         if !checkpoints.is_empty() {
             self.propose_internal(Op::LeaseCheckpoint(checkpoints));
         }

@@ -100,3 +100,17 @@ fn a_renewal_from_an_earlier_term_does_not_report_a_live_lease_as_expired() {
     world.input(leader, deleted);
     assert_eq!(reply(&mut world, leader, renewal), Some(Err(Error::LeaderChanged)));
 }
+
+#[test]
+fn a_checkpoint_does_not_shorten_a_later_lease_of_the_same_id() {
+    let (mut world, leader, follower) = with_lease(|_| {});
+    world.loses_entries = true;
+    world.ask(leader, Request::LeaseRevoke { id: 7 });
+    world.ask(leader, Request::LeaseGrant { id: 7, ttl: 600 });
+    world.run(Duration::from_secs(2));
+    world.loses_entries = false;
+    world.run(Duration::from_secs(1));
+    world.call(leader, Request::MoveLeader { target: follower }).unwrap();
+    let answer = world.call(follower, Request::LeaseTimeToLive { id: 7, keys: false }).unwrap();
+    assert!(matches!(answer, ResponseBody::LeaseTimeToLive { ttl: 595.., .. }), "{answer:?}");
+}

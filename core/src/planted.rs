@@ -61,7 +61,7 @@ bugs! {
     ForgottenProposalIsNew: "an old proposal counts as new after another was refused";
     RequestsWaitForever: "requests have no deadline";
     ForgetSearches: "each request that is over looks through all others that wait";
-    LeadsBeforeDisk: "the last voter leads before its log is durable";
+    LeadsBeforeDisk: "the last voter applies a removal and leads before its log is durable";
     FullDiskStopsAll: "one member's full disk makes the cluster read-only";
     AppliedBehindData: "the applied index on disk is older than the data beside it (etcd 13766)";
     AppliedAheadOfData: "the applied index on disk is newer than the data beside it (etcd 13766)";

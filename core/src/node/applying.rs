@@ -13,7 +13,7 @@ use super::job::Work;
 use crate::error::Fatal;
 use crate::planted::{self, Bug};
 use crate::state::{LongCommand, LongDone};
-use crate::wal::LogEntry;
+use crate::wal::{EntryKind, LogEntry};
 use crate::work;
 
 /// What is committed and not applied.
@@ -61,7 +61,7 @@ impl Node {
         let before = self.state.applied().index;
         while self.applying.away.is_none()
             && work::done() < self.applying.slice_end
-            && self.may_apply()
+            && self.may_apply_next()
             && let Some(entry) = self.applying.waiting.pop_front()
         {
             self.applying.waiting_bytes -= entry.data.len();
@@ -70,11 +70,19 @@ impl Node {
             }
         }
         let stopped = self.applying.away.is_none() && !self.applying.waiting.is_empty();
-        // A flush that ends goes on with what waits for the disk.
-        self.unfinished |= stopped && self.may_apply();
+        // A flush or an append that ends goes on with what waits for the disk.
+        self.unfinished |= stopped && self.may_apply_next();
         if self.state.applied().index > before {
             self.note_applied();
         }
+    }
+
+    /// A change of the members waits until its commit is durable. An operator who sees a removal takes that member away;
+    /// if this one then forgot the commit in a crash, it could need the removed member's vote.
+    fn may_apply_next(&self) -> bool {
+        let changes = || self.applying.waiting.front().is_some_and(|entry| entry.kind != EntryKind::Normal);
+        self.may_apply()
+            && (self.append.is_change_durable() || !changes() || planted::on(Bug::LeadsBeforeDisk))
     }
 
     fn note_applied(&mut self) {

@@ -28,6 +28,13 @@ pub(super) struct Appends {
     change: u64,
 }
 
+impl Appends {
+    /// Whether a restart would know that the last change of the members is committed.
+    pub(super) fn is_change_durable(&self) -> bool {
+        self.change <= self.durable
+    }
+}
+
 impl Node {
     pub(super) fn can_process_ready(&self) -> bool {
         !self.failed && self.snapshots.installing.is_none() && !self.is_silent() && self.consensus.has_ready()
@@ -72,7 +79,7 @@ impl Node {
     /// Sends messages, but not before it is durable that the last change of the members is committed. A removed member
     /// ends when it hears of that; if its last peer then forgot it, it would wait for that member's vote for ever.
     pub(super) fn send_after_change(&mut self, messages: Vec<RaftMessage>) {
-        if self.append.change <= self.append.durable {
+        if self.append.is_change_durable() {
             self.send_messages(messages);
         } else if !messages.is_empty() {
             self.append.held.push_back((self.append.emitted, messages));

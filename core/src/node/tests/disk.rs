@@ -12,15 +12,18 @@ fn a_member_that_is_left_alone_waits_for_its_disk_before_it_leads() {
         let (from, to, message) = world.messages.pop_front().unwrap();
         assert_eq!((from, to), (follower, leader));
         world.input(leader, Input::Peer { from, message });
+        // The leader appends a put while it makes the commit of its removal durable.
+        world.slow.insert(leader);
+        world.deliver();
         world.request(leader, put("a", "1"));
-        for (number, (from, to, message)) in std::mem::take(&mut world.messages).into_iter().enumerate() {
-            if number > 0 {
-                world.slow.insert(follower);
-            }
-            world.input(to, Input::Peer { from, message });
+        world.slow = [follower].into();
+        for (id, input) in std::mem::take(&mut world.late) {
+            world.input(id, input);
         }
         world.deliver();
-        world.run(Duration::from_millis(300));
+        // On the follower the commit becomes durable, and the put does not.
+        let (id, commit) = world.late.remove(0);
+        world.input(id, commit);
         assert!(world.members[&follower].node.status().removed_members.contains(&leader));
         world.members.remove(&leader);
         if killed {

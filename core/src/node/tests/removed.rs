@@ -83,7 +83,8 @@ fn a_member_hears_of_its_removal_when_its_only_peer_cannot_forget_it() {
     world.input(leader, Input::Request { id, caller: Caller::Anonymous, request, timeout: None });
     world.slow.insert(leader);
     deliver(&mut world);
-    assert!(world.members[&leader].node.status().removed_members.contains(&follower));
+    let raft = &world.members[&leader].node.consensus;
+    assert_eq!(raft.committed(), raft.last());
     assert!(!world.members[&follower].node.status().removed);
     world.slow.clear();
     for (id, input) in std::mem::take(&mut world.late) {
@@ -91,6 +92,24 @@ fn a_member_hears_of_its_removal_when_its_only_peer_cannot_forget_it() {
     }
     deliver(&mut world);
     assert!(world.members[&follower].node.status().removed);
+}
+
+/// Sim seed 1006779 of 60 s: the operator took the removed member away, and the other one forgot the commit in a crash.
+#[test]
+fn a_removal_is_reported_only_when_its_commit_is_durable() {
+    let mut world = World::new(2, |_| {});
+    let (leader, follower) = removed_leader(&mut world);
+    let reported = |world: &World| {
+        let listed = world.members[&follower].node.status().removed_members.contains(&leader);
+        (listed, world.replies.contains_key(&(follower, world.next_id)))
+    };
+    world.slow.insert(follower);
+    world.run(Duration::from_millis(300));
+    assert_eq!(reported(&world), (false, false));
+    for (id, input) in std::mem::take(&mut world.late) {
+        world.input(id, input);
+    }
+    assert_eq!(reported(&world), (true, true));
 }
 
 /// Two voters, one of which has removed itself as their leader and has not told the other that this is

@@ -56,6 +56,13 @@ impl Cluster {
         }
     }
 
+    /// A term in which several members are candidates at this moment.
+    fn split_term(&self) -> Option<u64> {
+        let mut terms = BTreeSet::new();
+        let candidates = self.statuses().into_values().filter(|status| status.role == Role::Candidate);
+        candidates.map(|status| status.term).find(|term| !terms.insert(*term))
+    }
+
     /// The bounds on recovery: a leader after a few rounds of elections, each of up to two election
     /// timeouts, and healthy members equal soon after.
     fn recover(&mut self) -> bool {
@@ -67,9 +74,14 @@ impl Cluster {
             .map(|member| member.id)
             .collect();
         let election = self.options.heartbeat.as_nanos() as u64 * self.options.election_ticks as u64;
+        let mut split_terms = BTreeSet::new();
         while !self.statuses().values().any(|status| status.role == Role::Leader) {
+            split_terms.extend(self.split_term());
             // Without pre-votes, a member that is behind disturbs those who could win (seed 271).
             let rounds = if self.options.pre_vote { ROUNDS } else { 2 * ROUNDS };
+            // Votes split by chance, and often when a message takes a good part of the timeout (seed 1006576 of 60 s).
+            // A limited number of such rounds does not count.
+            let rounds = rounds + ROUNDS.min(split_terms.len() as u64);
             if self.now >= begin + rounds * 2 * election {
                 self.fail(format!("liveness: no leader {} ms after the faults", (self.now - begin) / MS));
             }

@@ -78,7 +78,7 @@ pub struct Cluster {
     pub(crate) runtime: Runtime,
     /// The runtime's clock at the event that is handled.
     pub(crate) now: u64,
-    queue: Queue,
+    pub(crate) queue: Queue,
     pub(crate) rng: Rng,
     pub(crate) nemesis: Rng,
     pub(crate) network: Network,

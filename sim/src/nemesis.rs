@@ -283,6 +283,8 @@ impl Cluster {
         self.trace.line(now, || "the faults end".to_owned());
         self.heal_all();
         self.slow_disks.clear();
+        // A job that began on a slow disk must not prolong the fault (seed 1009653 of 60 s).
+        self.queue.end_jobs_by(now + MS);
         self.slow_cpus.clear();
         for latency in [
             &mut self.options.network,

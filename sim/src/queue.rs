@@ -90,6 +90,17 @@ impl Queue {
         self.heap.push(Reverse(Scheduled { at, seq: self.seq, slot }));
     }
 
+    /// Lets the jobs that would end after `at` end then.
+    pub(crate) fn end_jobs_by(&mut self, at: u64) {
+        let mut all = std::mem::take(&mut self.heap).into_vec();
+        for Reverse(scheduled) in &mut all {
+            if matches!(self.events[scheduled.slot], Some(Event::JobDone { .. })) {
+                scheduled.at = scheduled.at.min(at);
+            }
+        }
+        self.heap = all.into();
+    }
+
     /// The time of the next event.
     pub(crate) fn next_at(&self) -> Option<u64> {
         self.heap.peek().map(|next| next.0.at)

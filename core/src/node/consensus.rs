@@ -261,6 +261,13 @@ impl Consensus {
 
     /// Takes a message of a peer. Whatever is stale or comes from an unknown member is dropped.
     pub(super) fn step(&mut self, message: RaftMessage) {
+        if let Some(last) = message.hinted_commit()
+            && self.raw.raft.state != StateRole::Leader
+            && self.raw.raft.raft_log.maybe_commit(last.index, last.term)
+        {
+            // The voters may change with this commit, which must not happen during a campaign.
+            self.step_down();
+        }
         let Some(message) = message.into_raft() else { return };
         let _ = self.change(|raw| raw.step(message));
         self.plant_commit();

@@ -236,6 +236,19 @@ impl Node {
         }
     }
 
+    /// With each tick, a learner that does not follow the only voter tells it what is committed. That voter may not know
+    /// that it is the only one, and the removed leader stops as soon as the learner refuses it.
+    pub(super) fn tell_last_voter(&mut self) {
+        let own = self.config.member_id;
+        if let [voter] = self.voters()[..]
+            && voter != own
+            && voter != self.leader
+            && !self.removed
+        {
+            self.send_messages(vec![RaftMessage::commit_hint(own, voter, self.state.applied())]);
+        }
+    }
+
     pub(super) fn handle_peer_unreachable(&mut self, peer: MemberId) {
         self.connected.remove(&peer);
         if self.peers.contains_key(&peer) {

@@ -187,6 +187,18 @@ impl RaftMessage {
         Self { kind, from, to, term, reject: true, ..Self::default() }
     }
 
+    /// Says that everything up to `last` is committed, without claiming to lead. It has the form of a refused vote, which
+    /// has fields for a commit and is harmless to older versions: the term of `last` has had its leader.
+    pub(super) fn commit_hint(from: MemberId, to: MemberId, last: LogStart) -> Self {
+        Self { commit: last.index, commit_term: last.term, ..Self::vote_refusal(from, to, last.term) }
+    }
+
+    /// The entry that a [`RaftMessage::commit_hint`] names.
+    pub(super) fn hinted_commit(&self) -> Option<LogStart> {
+        let refuses = self.reject && self.kind == MessageType::MsgRequestVoteResponse as i32;
+        (refuses && self.commit_term == self.term).then_some(LogStart { index: self.commit, term: self.term })
+    }
+
     /// An append without entries: it says that everything up to `last` is committed.
     pub(super) fn commit_notice(from: MemberId, to: MemberId, term: Term, last: LogStart) -> Self {
         let LogStart { index, term: log_term } = last;

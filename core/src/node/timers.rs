@@ -211,6 +211,7 @@ impl Node {
             self.ask_again();
             self.ask_forwarded_again();
             self.work_leaving();
+            self.tell_last_voter();
         }
     }
 

@@ -112,6 +112,36 @@ fn a_removal_is_reported_only_when_its_commit_is_durable() {
     assert_eq!(reported(&world), (true, true));
 }
 
+/// Sim seed 1009056 of 60 s: a learner refused the removed leader, which stopped before the other voter knew.
+#[test]
+fn a_learner_tells_the_last_voter_that_the_removal_of_their_leader_is_committed() {
+    for restarts in [false, true] {
+        let (mut world, leader, follower) = World::settled(2, |_| {});
+        let peer_urls = vec!["http://127.0.0.1:9999".to_owned()];
+        let add = Request::MemberAdd { peer_urls, is_learner: true, unix_seconds: 1 };
+        let ResponseBody::MemberAdd { member, .. } = world.call(leader, add).unwrap() else { panic!() };
+        world.start(member.id, Log::default(), Arc::new(MemBackend::new()));
+        world.run(Duration::from_secs(3));
+        world.request(follower, Request::MemberRemove { id: leader });
+        while !world.members[&leader].node.status().removed {
+            let (from, to, message) = world.messages.pop_front().expect("it is removed in the end");
+            world.input(to, Input::Peer { from, message });
+        }
+        world.cut.insert(follower);
+        world.run(Duration::from_secs(3));
+        world.members.remove(&leader);
+        if restarts {
+            world.restart(member.id);
+            world.restart(follower);
+        }
+        let knows = |id| world.members[&id].node.status().removed_members.contains(&leader);
+        assert_eq!((knows(member.id), knows(follower)), (true, false));
+        world.cut.clear();
+        world.run(Duration::from_secs(3));
+        assert_eq!(world.leader(), Some(follower));
+    }
+}
+
 /// Two voters, one of which has removed itself as their leader and has not told the other that this is
 /// committed: both, the one that leads first.
 fn removed_leader(world: &mut World) -> (u64, u64) {

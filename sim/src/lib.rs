@@ -23,6 +23,7 @@ mod liveness;
 pub mod model;
 pub mod nemesis;
 pub mod network;
+mod newcomer;
 mod observe;
 mod operator;
 pub mod options;

@@ -36,6 +36,7 @@ impl Cluster {
         if !self.recover() || !self.converge(end) {
             return;
         }
+        self.return_to_newcomer();
         // Leases expire, deadlines pass, watchers catch up.
         self.run_to(self.now + 25 * SECOND);
         let end = self.now + LIVENESS;

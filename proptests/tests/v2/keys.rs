@@ -1,5 +1,9 @@
 //! `/v2/keys`, `/v2/stats` and the pages beside them with `curl`.
 
+use std::process::Command;
+
+use cairn_proptests::process::{Cluster, POLL_INTERVAL, Ports, Side};
+
 use super::run::Step::{self, Curl, Quietly};
 use super::run::compare;
 
@@ -187,4 +191,26 @@ fn history() {
             Curl("/v2/keys/many"),
         ],
     );
+}
+
+#[test]
+fn a_long_poll_outlasts_the_history() {
+    let cluster = Cluster::start(Side::Ours, &[Ports::free()], &[V2[0].into(), "--unsafe-no-fsync".into()]);
+    let curl = |method: &str, path: &str| {
+        let url = format!("{}/v2/keys/{path}", cluster.client_url(0));
+        let output = Command::new("curl").args(["-s", "--max-time", "60", "-X", method, &url]).output();
+        String::from_utf8(output.unwrap().stdout).unwrap()
+    };
+    std::thread::scope(|scope| {
+        let poll = scope.spawn(|| curl("GET", "quiet?wait=true"));
+        while !poll.is_finished() && !curl("GET", "../stats/store").contains("\"watchers\":1") {
+            std::thread::sleep(POLL_INTERVAL);
+        }
+        // The member renews a poll every ten seconds. The expiry of this key marks a moment after that.
+        curl("PUT", "busy?value=[1-1100]");
+        curl("PUT", "timer?ttl=11");
+        assert!(curl("GET", "timer?wait=true").contains("expire"));
+        curl("PUT", "quiet?value=news");
+        assert!(poll.join().unwrap().contains("news"));
+    });
 }

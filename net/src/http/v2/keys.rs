@@ -203,7 +203,7 @@ impl V2Http {
             V2Result::Event(event) => Some(Event::clone(event)),
             _ => None,
         };
-        let since = if watch.since == 0 { answer.index + 1 } else { watch.since };
+        let since = watch.since.max(answer.index + 1);
         (self.tell)(KeysEvent::PollBegan);
         let poll = Poll { state: self.clone(), watch: Watch { since, ..watch }, stream, ended: false };
         let events = stream::unfold((poll, first), |(mut poll, first)| async move {
@@ -238,9 +238,12 @@ impl Poll {
     /// The next event; `None` ends the answer. After the headers there is no way to tell an error.
     async fn next(&mut self) -> Option<Event> {
         while !self.ended {
-            match self.state.ask(V2Request::Wait(self.watch.clone())).await.map(|answer| answer.result) {
-                Ok(V2Result::Event(event)) => return Some(*event),
-                Ok(V2Result::Nothing) => {}
+            match self.state.ask(V2Request::Wait(self.watch.clone())).await {
+                Ok(Answer { result: V2Result::Event(event), .. }) => return Some(*event),
+                // Changes of other keys may push the old index out of the history.
+                Ok(Answer { result: V2Result::Nothing, index, .. }) => {
+                    self.watch.since = self.watch.since.max(index + 1);
+                }
                 Ok(_) | Err(_) => self.ended = true,
             }
         }

@@ -1,5 +1,6 @@
 //! Cairn's wire layer: gRPC services, HTTP, peer transport and conversions.
 
+pub mod advertised;
 pub mod audit;
 pub mod auth;
 pub mod budget;

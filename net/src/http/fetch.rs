@@ -11,13 +11,13 @@ use cairn_core::types::ClusterId;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use http::{Request, Uri, header};
+use http::{Request, header};
 use http_body_util::{BodyExt, Empty, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 
 use super::peer_port::{CLUSTER_ID, MemberJson};
-use crate::dial::Dialer;
+use crate::dial::{Dialer, Target};
 use crate::tls::Protocol;
 
 /// More than any cluster's list of members.
@@ -61,11 +61,11 @@ pub fn fetch_members<'a>(
 }
 
 async fn ask(dialer: &Dialer, url: &str) -> Result<(ClusterId, Vec<Member>), String> {
-    let uri: Uri = url.parse().map_err(|error| format!("bad URL: {error}"))?;
-    let host = uri.authority().map(ToString::to_string).unwrap_or_default();
-    let request = Request::get("/members").header(header::HOST, host).body(Empty::<Bytes>::new());
+    let target = Target::parse(url)?;
+    let request =
+        Request::get("/members").header(header::HOST, target.authority()).body(Empty::<Bytes>::new());
     let request = request.map_err(|error| error.to_string())?;
-    let stream = dialer.connect(&uri, Protocol::Http1).await.map_err(|error| error.to_string())?;
+    let stream = dialer.connect(&target, Protocol::Http1).await.map_err(|error| error.to_string())?;
     let (mut client, connection) =
         http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
     // It ends with the client.

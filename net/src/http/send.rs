@@ -16,7 +16,7 @@ use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
 use tokio::time::timeout;
 
-use crate::dial::Dialer;
+use crate::dial::{Dialer, Target};
 use crate::tls::Protocol;
 
 /// How many redirects are followed.
@@ -203,6 +203,9 @@ pub async fn send(dialer: &Dialer, mut request: Request) -> Result<Reply, SendEr
 /// The URL of a redirect, which may be a path only.
 fn resolve(from: &str, target: &str) -> Result<String, String> {
     if target.contains("://") {
+        if Target::parse(target)?.is_unix() {
+            return Err(format!("{from} redirects to a Unix socket"));
+        }
         return Ok(target.to_owned());
     }
     let from: Uri = from.parse().map_err(|error| format!("{from}: {error}"))?;
@@ -218,18 +221,13 @@ fn resolve(from: &str, target: &str) -> Result<String, String> {
 /// As [`send`].
 pub fn send_once<'a>(dialer: &'a Dialer, request: &'a Request) -> BoxFuture<'a, Result<Reply, SendError>> {
     Box::pin(async move {
-        let uri: Uri = request.url.parse().map_err(|error| unsent(format!("{}: {error}", request.url)))?;
-        let host = uri.authority().ok_or_else(|| unsent(format!("{}: the URL has no host", request.url)))?;
-        // The user information of a URL is for the server to see in its own header only.
-        let host = host.as_str().rsplit('@').next().unwrap_or_default().to_owned();
+        let (target, path) = Target::parse_request(&request.url).map_err(unsent)?;
+        let host = target.authority().to_owned();
         let (target, path) = match &request.proxy {
+            Some(_) if target.is_tls() => return Err(unsent("an https URL cannot be asked through a proxy")),
             // A proxy is told the whole URL.
-            Some(proxy) if uri.scheme_str() != Some("https") => {
-                let proxy = proxy.parse().map_err(|error| unsent(format!("{proxy}: {error}")))?;
-                (proxy, request.url.clone())
-            }
-            Some(_) => return Err(unsent("an https URL cannot be asked through a proxy")),
-            None => (uri.clone(), uri.path_and_query().map_or("/", |path| path.as_str()).to_owned()),
+            Some(proxy) => (Target::parse(proxy).map_err(unsent)?, request.url.clone()),
+            None => (target, path),
         };
         let mut message = http::Request::builder()
             .method(request.method.as_str())

@@ -11,6 +11,7 @@ use axum::extract::Request;
 use axum::response::Response;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use prost::Message;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
@@ -25,6 +26,9 @@ use crate::proto::{v3electionpb as election, v3lockpb as lock};
 use pb::kv_client::KvClient;
 use pb::request_op::Request as Op;
 use pb::response_op::Response as OpResponse;
+
+/// The compression flag and the length before each gRPC message.
+const MESSAGE_PREFIX_BYTES: usize = 5;
 
 type Reply<T> = Result<Answer<T>, Status>;
 type Answers<T> = BoxStream<'static, Result<T, Status>>;
@@ -62,7 +66,18 @@ impl GrpcProxy {
     /// Passes a call on as it is.
     async fn pass(&self, request: Request) -> http::Response<Body> {
         let mut pool = self.pool.clone();
-        match pool.call(request.map(Body::new)).await {
+        let bytes_max = self.options.receive_bytes_max;
+        // The pool buffers the body, in order to send it again.
+        let request = request.map(|body| {
+            let body = Limited::new(body, bytes_max.saturating_add(MESSAGE_PREFIX_BYTES));
+            Body::new(body.map_err(move |error| match error.is::<LengthLimitError>() {
+                true => Status::resource_exhausted(format!(
+                    "grpc: received message larger than max ({bytes_max})"
+                )),
+                false => Status::from_error(error),
+            }))
+        });
+        match pool.call(request).await {
             Ok(response) => response,
             Err(status) => status.into_http(),
         }
@@ -231,12 +246,12 @@ impl GrpcProxy {
     ) -> Reply<pb::LeaseTimeToLiveResponse> {
         let mut client = pb::lease_client::LeaseClient::new(self.pool.clone());
         let mut reply = client.lease_time_to_live(request).await?;
-        reply.get_mut().keys.iter_mut().for_each(|key| self.namespace.leave(key));
+        self.namespace.leave_keys(&mut reply.get_mut().keys);
         Ok(reply)
     }
 
     async fn lock(self: Arc<Self>, mut request: Incoming<lock::LockRequest>) -> Reply<lock::LockResponse> {
-        self.namespace.enter(&mut request.get_mut().name);
+        self.namespace.enter_name(&mut request.get_mut().name);
         let mut reply = lock::lock_client::LockClient::new(self.pool.clone()).lock(request).await?;
         self.namespace.leave_lock(reply.get_mut());
         Ok(reply)
@@ -258,7 +273,7 @@ impl GrpcProxy {
         self: Arc<Self>,
         mut request: Incoming<election::CampaignRequest>,
     ) -> Reply<election::CampaignResponse> {
-        self.namespace.enter(&mut request.get_mut().name);
+        self.namespace.enter_name(&mut request.get_mut().name);
         let mut reply = self.elections().campaign(request).await?;
         self.namespace.leave_leader(&mut reply.get_mut().leader);
         Ok(reply)
@@ -276,7 +291,7 @@ impl GrpcProxy {
         self: Arc<Self>,
         mut request: Incoming<election::LeaderRequest>,
     ) -> Reply<election::LeaderResponse> {
-        self.namespace.enter(&mut request.get_mut().name);
+        self.namespace.enter_name(&mut request.get_mut().name);
         let mut reply = self.elections().leader(request).await?;
         self.namespace.leave_led(reply.get_mut());
         Ok(reply)
@@ -286,7 +301,7 @@ impl GrpcProxy {
         self: Arc<Self>,
         mut request: Incoming<election::LeaderRequest>,
     ) -> Reply<Answers<election::LeaderResponse>> {
-        self.namespace.enter(&mut request.get_mut().name);
+        self.namespace.enter_name(&mut request.get_mut().name);
         let leaders = self.elections().observe(request).await?;
         Ok(leaders.map(|leaders| {
             leaders

@@ -17,12 +17,14 @@ use std::time::{Duration, Instant};
 use prost::Message as _;
 use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio::time::{MissedTickBehavior, interval};
-use tonic::{Code, Status};
+use tonic::Status;
 
 use self::client::Client;
 use super::WatchCounts;
 use super::feed::{Feed, Watcher, revision};
+use super::login::needs_login;
 use super::namespace::Namespace;
+use super::pool::is_refusal;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{
     ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
@@ -47,9 +49,15 @@ pub(super) enum Say {
         out: mpsc::Sender<Result<WatchResponse, Status>>,
         needs_leader: bool,
     },
+    /// A watcher that has passed its checks; its range is inside the namespace.
     Create {
         client: u64,
         request: WatchCreateRequest,
+    },
+    /// A watcher that has failed its checks.
+    Refuse {
+        client: u64,
+        reason: String,
     },
     Cancel {
         client: u64,
@@ -127,7 +135,7 @@ impl Hub {
         }
     }
 
-    /// Runs until it has been without clients for a while.
+    /// Runs until it has been without clients for a while, or a member has refused its credentials.
     pub(super) async fn run(
         mut self,
         mut says: mpsc::UnboundedReceiver<Say>,
@@ -139,7 +147,10 @@ impl Hub {
         loop {
             tokio::select! {
                 Some(say) = says.recv() => self.take(say),
-                Some(heard) = heard.recv() => self.hear(heard),
+                heard = heard.recv() => match heard {
+                    Some(heard) => self.hear(heard),
+                    None => break,
+                },
                 _ = clock.tick() => {
                     if self.asked.as_ref().is_some_and(|(_, since)| since.elapsed() >= ANSWER_MAX) {
                         self.ask_again();
@@ -148,22 +159,23 @@ impl Hub {
                         self.ask_progress();
                     }
                 }
-                else => return,
             }
             let coalesced = self.seated - self.feeds.len() as i64;
             self.counts.coalesced.fetch_add(coalesced - mem::replace(&mut self.counted, coalesced), Relaxed);
             if !self.clients.is_empty() {
                 used = Instant::now();
             } else if used.elapsed() > IDLE_MAX {
-                says.close();
-                // A client that opens a stream at this moment is told to retry.
-                while let Some(say) = says.recv().await {
-                    if let Say::Open { out, .. } = say {
-                        let _ = out.try_send(Err(Status::unavailable("the proxy is busy, try again")));
-                    }
-                }
-                return;
+                break;
             }
+        }
+        self.counts.coalesced.fetch_sub(self.counted, Relaxed);
+        // A client that opens a stream at this moment is told to retry.
+        says.close();
+        while let Some(say) = says.recv().await {
+            self.take(say);
+        }
+        for client in self.clients.keys().copied().collect::<Vec<_>>() {
+            self.fail(client, Status::unavailable("the proxy is busy, try again"));
         }
     }
 
@@ -175,6 +187,7 @@ impl Hub {
                 self.clients.insert(client, new);
             }
             Say::Create { client, request } => self.create(client, request),
+            Say::Refuse { client, reason } => self.refuse(client, reason),
             Say::Cancel { client, id } => {
                 if self.remove(client, id) {
                     let header = Some(self.header);
@@ -202,28 +215,8 @@ impl Hub {
     fn create(&mut self, client: u64, request: WatchCreateRequest) {
         let Some(state) = self.clients.get_mut(&client) else { return };
         let (start, asked_id) = (request.start_revision, request.watch_id);
-        let empty = !request.range_end.is_empty()
-            && &request.range_end[..] != b"\0"
-            && request.key >= request.range_end;
-        let refusal = if start < 0 {
-            "etcdserver: mvcc: required revision has been compacted"
-        } else if empty {
-            "mvcc: watcher range is empty"
-        } else if asked_id != 0 && state.watchers.contains_key(&asked_id) {
-            "mvcc: duplicate watch ID provided on the WatchStream"
-        } else {
-            ""
-        };
-        if !refusal.is_empty() {
-            let response = WatchResponse {
-                header: Some(self.header),
-                watch_id: NO_WATCHER,
-                created: true,
-                canceled: true,
-                cancel_reason: refusal.to_owned(),
-                ..Default::default()
-            };
-            return self.send(client, response);
+        if asked_id != 0 && state.watchers.contains_key(&asked_id) {
+            return self.refuse(client, "mvcc: duplicate watch ID provided on the WatchStream".to_owned());
         }
         let id = if asked_id != 0 { asked_id } else { state.free_id() };
         state.watchers.insert(id, 0);
@@ -235,9 +228,8 @@ impl Hub {
             progress_notify: request.progress_notify,
             in_fragments: false,
         };
-        let mut question =
+        let question =
             WatchCreateRequest { start_revision: 0, watch_id: 0, progress_notify: true, ..request };
-        self.namespace.enter_range(&mut question.key, &mut question.range_end);
         if start == 0 && self.questions.contains_key(&question.encode_to_vec()) {
             // What is new to it is decided by where the member is, not by what this feed has passed on.
             self.waiting.push(Wish::Join(question, watcher));
@@ -245,6 +237,13 @@ impl Hub {
         } else {
             self.join(question, watcher);
         }
+    }
+
+    /// The header is empty, as from etcd's proxy. That keeps `advertised` from taking a proxy for a member.
+    fn refuse(&mut self, client: u64, cancel_reason: String) {
+        let (header, watch_id) = (Some(ResponseHeader::default()), NO_WATCHER);
+        let response = WatchResponse { header, watch_id, cancel_reason, ..Default::default() };
+        self.send(client, WatchResponse { created: true, canceled: true, ..response });
     }
 
     /// Gives a watcher a place from which it misses nothing.
@@ -433,18 +432,21 @@ impl Hub {
     fn lost(&mut self, status: &Status) {
         self.member = None;
         let since = *self.leaderless_since.get_or_insert_with(Instant::now);
-        let refused =
-            matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied | Code::InvalidArgument);
+        let refused = is_refusal(status);
         let no_leader = Status::unavailable("etcdserver: no leader");
         let status = if refused { status } else { &no_leader };
         let waits_in_vain = |client: &Client| client.needs_leader && since.elapsed() > LEADERLESS_MAX;
         let failed = self.clients.iter().filter(|(_, client)| refused || waits_in_vain(client));
-        for (id, out) in failed.map(|(id, client)| (*id, client.out.clone())).collect::<Vec<_>>() {
-            let status = status.clone();
-            // The error ends the stream, when the client reads it.
-            tokio::spawn(async move { out.send(Err(status)).await });
-            self.take(Say::Close { client: id });
+        for client in failed.map(|(id, _)| *id).collect::<Vec<_>>() {
+            self.fail(client, status.clone());
         }
+    }
+
+    /// Ends a client's stream with an error, when the client reads it.
+    fn fail(&mut self, client: u64, status: Status) {
+        let Some(out) = self.clients.get(&client).map(|client| client.out.clone()) else { return };
+        tokio::spawn(async move { out.send(Err(status)).await });
+        self.take(Say::Close { client });
     }
 
     /// The member has answered the request for a feed.
@@ -475,6 +477,11 @@ impl Hub {
         for watcher in self.drop_feed(id) {
             if let Some(client) = self.clients.get_mut(&watcher.client) {
                 client.watchers.remove(&watcher.id);
+            }
+            if watcher.announced && response.created && needs_login(&response.cancel_reason) {
+                // The token is too old to move the watcher. After this code, clients log in and resume.
+                self.fail(watcher.client, Status::unavailable("the watch must be resumed with a new token"));
+                continue;
             }
             if !watcher.announced && !response.created {
                 self.announce(watcher.client, watcher.id);

@@ -111,6 +111,14 @@ impl Renewals {
 
 /// Renews a lease of the proxy itself; its seconds, 0 if it is gone.
 pub(super) async fn renew(pool: &Pool, id: i64) -> Result<i64, Status> {
+    match renew_once(pool, id).await {
+        // A stream reports errors in its trailers, which the pool does not see.
+        Err(status) if pool.reset_login_after(&status).await => renew_once(pool, id).await,
+        outcome => outcome,
+    }
+}
+
+async fn renew_once(pool: &Pool, id: i64) -> Result<i64, Status> {
     let request = tokio_stream::once(LeaseKeepAliveRequest { id });
     let mut answers = LeaseClient::new(pool.clone()).lease_keep_alive(request).await?;
     let answer = answers.get_mut().message().await?;

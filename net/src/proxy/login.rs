@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use cairn_core::error::Error;
 use tokio::sync::Mutex;
 use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Status};
@@ -11,11 +12,23 @@ use super::Pool;
 use crate::proto::etcdserverpb::AuthenticateRequest;
 use crate::proto::etcdserverpb::auth_client::AuthClient;
 
+/// Whether an error's text or a watcher's cancel reason says that the token is missing, expired or outdated.
+pub fn needs_login(text: &str) -> bool {
+    let errors = [Error::InvalidAuthToken, Error::AuthOldRevision, Error::UserEmpty];
+    errors.iter().any(|error| text.ends_with(&error.to_string()))
+}
+
 /// See the module.
 pub(super) struct Login {
     name: String,
     password: String,
-    token: Mutex<Option<AsciiMetadataValue>>,
+    state: Mutex<State>,
+}
+
+enum State {
+    LoggedOut,
+    AuthDisabled,
+    Token(AsciiMetadataValue),
 }
 
 impl fmt::Debug for Login {
@@ -26,27 +39,35 @@ impl fmt::Debug for Login {
 
 impl Login {
     pub(super) fn new(name: String, password: String) -> Self {
-        Self { name, password, token: Mutex::new(None) }
+        Self { name, password, state: Mutex::new(State::LoggedOut) }
     }
 
     /// The token, for which `pool` is asked without one.
     pub(super) async fn token(&self, pool: Pool) -> Result<Option<AsciiMetadataValue>, Status> {
-        let mut token = self.token.lock().await;
-        if token.is_none() {
+        let mut state = self.state.lock().await;
+        if matches!(*state, State::LoggedOut) {
             let request = AuthenticateRequest { name: self.name.clone(), password: self.password.clone() };
-            let answer = match AuthClient::new(pool).authenticate(request).await {
-                Ok(answer) => answer.into_inner(),
-                Err(status) if status.code() == Code::FailedPrecondition => return Ok(None),
+            *state = match AuthClient::new(pool).authenticate(request).await {
+                Ok(response) => {
+                    let token = response.into_inner().token.parse();
+                    State::Token(token.map_err(|_| Status::internal("the token cannot be sent"))?)
+                }
+                Err(status) if status.code() == Code::FailedPrecondition => State::AuthDisabled,
                 Err(status) => return Err(status),
             };
-            let new = answer.token.parse().map_err(|_| Status::internal("the token cannot be sent"))?;
-            *token = Some(new);
         }
-        Ok(token.clone())
+        Ok(if let State::Token(token) = &*state { Some(token.clone()) } else { None })
     }
 
-    /// Forgets a token that was refused.
-    pub(super) async fn forget(&self) {
-        *self.token.lock().await = None;
+    /// Logs out if a new login may cure this error, and returns whether it did.
+    pub(super) async fn reset_after(&self, status: &Status) -> bool {
+        let mut state = self.state.lock().await;
+        // Without a token the caller is the common name of its certificate, which may lack permissions.
+        let was_enabled = !matches!(*state, State::Token(_)) && status.code() == Code::PermissionDenied;
+        let is_outdated = was_enabled || needs_login(status.message());
+        if is_outdated {
+            *state = State::LoggedOut;
+        }
+        is_outdated
     }
 }

@@ -19,6 +19,7 @@ mod owned;
 mod pool;
 mod session;
 mod watch;
+mod watch_check;
 
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
@@ -40,6 +41,7 @@ use self::watch::Watches;
 use crate::proto::etcdserverpb::RangeRequest;
 use crate::proto::etcdserverpb::kv_client::KvClient;
 
+pub use self::login::needs_login;
 pub(crate) use self::namespace::prefix_end;
 pub use self::pool::Pool;
 

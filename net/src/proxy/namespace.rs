@@ -15,9 +15,22 @@ pub(super) struct Namespace(pub(super) Bytes);
 impl Namespace {
     /// Puts the prefix before a key. An empty key stays one, for the member to refuse.
     pub(super) fn enter(&self, key: &mut Bytes) {
-        if !self.0.is_empty() && !key.is_empty() {
-            *key = [&self.0[..], key].concat().into();
+        if !key.is_empty() {
+            self.enter_name(key);
         }
+    }
+
+    /// Puts the prefix before the name of a lock or an election, which may be empty.
+    pub(super) fn enter_name(&self, name: &mut Bytes) {
+        if !self.0.is_empty() {
+            *name = [&self.0[..], name].concat().into();
+        }
+    }
+
+    /// The range of a watcher, for which an empty key is the first key.
+    pub(super) fn enter_watch(&self, key: &mut Bytes, end: &mut Bytes) {
+        self.enter_name(key);
+        self.enter_end(end);
     }
 
     fn enter_end(&self, end: &mut Bytes) {
@@ -30,6 +43,10 @@ impl Namespace {
 
     /// A range of the clients' keys among all.
     pub(super) fn enter_range(&self, key: &mut Bytes, end: &mut Bytes) {
+        // Isolation does not depend on the member refusing a range that starts at the empty key.
+        if key.is_empty() && !self.0.is_empty() {
+            end.clear();
+        }
         self.enter(key);
         self.enter_end(end);
     }
@@ -39,6 +56,12 @@ impl Namespace {
         if key.starts_with(&self.0) {
             *key = key.slice(self.0.len()..);
         }
+    }
+
+    /// Keeps the keys of this namespace only, without the prefix. A lease may also have keys of others.
+    pub(super) fn leave_keys(&self, keys: &mut Vec<Bytes>) {
+        keys.retain(|key| key.starts_with(&self.0));
+        keys.iter_mut().for_each(|key| self.leave(key));
     }
 
     fn leave_rows<'a>(&self, rows: impl IntoIterator<Item = &'a mut KeyValue>) {
@@ -98,7 +121,7 @@ impl Namespace {
 
     pub(super) fn enter_leader(&self, leader: &mut Option<election::LeaderKey>) {
         if let Some(leader) = leader {
-            self.enter(&mut leader.name);
+            self.enter_name(&mut leader.name);
             self.enter(&mut leader.key);
         }
     }
@@ -144,6 +167,7 @@ mod tests {
         assert_eq!(range("a", "b"), text("ns/a", "ns/b"));
         assert_eq!(range("\0", "\0"), text("ns/\0", "ns0"));
         assert_eq!(range("", ""), text("", ""));
+        assert_eq!(range("", "z"), text("", ""));
         let mut key = Bytes::from("ns/ns/x");
         namespace.leave(&mut key);
         assert_eq!(key, "ns/x");

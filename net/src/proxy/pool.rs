@@ -3,6 +3,8 @@
 //! All requests go to one member while it answers, so that a client's reads do not go back in time. The members that
 //! were given are tried first, then those that the cluster itself lists. A request is sent again only if it cannot
 //! have been carried out, or if carrying it out twice is the same as once.
+//!
+//! Invariant: a connection to an advertised URL carries no request before the server has named the expected cluster.
 
 use std::error::Error as _;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,6 +12,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_core::types::ClusterId;
 use futures::future::BoxFuture;
 use http::{HeaderMap, HeaderValue, Uri};
 use http_body_util::{BodyExt as _, Full};
@@ -23,6 +26,7 @@ use tonic::{Code, Request, Status, Streaming};
 use tower::{Service, ServiceExt as _};
 
 use super::login::Login;
+use crate::advertised;
 use crate::dial::Dialer;
 use crate::proto::etcdserverpb::cluster_client::ClusterClient;
 use crate::proto::etcdserverpb::watch_client::WatchClient;
@@ -75,12 +79,14 @@ struct Shared {
 #[derive(Debug)]
 struct Member {
     url: String,
+    /// The cluster that advertised the URL; `None` for a given endpoint.
+    cluster: Option<ClusterId>,
     channel: tokio::sync::Mutex<Option<Channel>>,
 }
 
 impl Member {
-    fn new(url: String) -> Arc<Self> {
-        Arc::new(Self { url, channel: tokio::sync::Mutex::new(None) })
+    fn new(url: String, cluster: Option<ClusterId>) -> Arc<Self> {
+        Arc::new(Self { url, cluster, channel: tokio::sync::Mutex::new(None) })
     }
 
     /// The connection, which is made if there is none. Concurrent requests wait for one attempt.
@@ -96,7 +102,11 @@ impl Member {
                 .http2_keep_alive_interval(Duration::from_secs(10))
                 .keep_alive_timeout(Duration::from_secs(5))
         };
-        let new = dialer.channel(&self.url, configure).await?;
+        // A channel that reconnects by itself would skip the check.
+        let new = dialer.open_channel(&self.url, configure, self.cluster.is_none()).await?;
+        if let Some(expected) = self.cluster {
+            advertised::check_cluster(advertised::cluster_of(new.clone()).await?, expected)?;
+        }
         *channel = Some(new.clone());
         Ok(new)
     }
@@ -109,7 +119,7 @@ impl Member {
 impl Pool {
     /// The members at these URLs.
     pub fn new(dialer: Dialer, given: Vec<String>) -> Self {
-        let members = given.iter().cloned().map(Member::new).collect();
+        let members = given.iter().map(|url| Member::new(url.clone(), None)).collect();
         Self(Arc::new(Shared { dialer, given, members: Mutex::new(members), failed: Notify::new() }), None)
     }
 
@@ -129,6 +139,14 @@ impl Pool {
         self.1.is_some()
     }
 
+    /// Whether a request that failed with `status` is worth sending again, with a new token.
+    pub(super) async fn reset_login_after(&self, status: &Status) -> bool {
+        match &self.1 {
+            Some(login) => login.reset_after(status).await,
+            None => false,
+        }
+    }
+
     fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Arc<Member>>> {
         self.0.members.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -136,6 +154,14 @@ impl Pool {
     /// The members' URLs, the one in use first.
     pub fn urls(&self) -> Vec<String> {
         self.lock().iter().map(|member| member.url.clone()).collect()
+    }
+
+    /// The same without advertised URLs that have no checked connection.
+    pub fn trusted_urls(&self) -> Vec<String> {
+        let is_trusted = |member: &&Arc<Member>| {
+            member.cluster.is_none() || member.channel.try_lock().is_ok_and(|channel| channel.is_some())
+        };
+        self.lock().iter().filter(is_trusted).map(|member| member.url.clone()).collect()
     }
 
     /// How members are dialed.
@@ -155,12 +181,12 @@ impl Pool {
 
     /// Takes over what the cluster says of its members. Those that were given stay, because what members
     /// advertise need not be reachable from here.
-    pub fn learn(&self, urls: &[String]) {
+    pub fn learn(&self, cluster: ClusterId, urls: &[String]) {
         let mut members = self.lock();
-        members.retain(|member| urls.contains(&member.url) || self.0.given.contains(&member.url));
+        members.retain(|member| member.cluster.is_none_or(|id| id == cluster && urls.contains(&member.url)));
         for url in urls {
             if !members.iter().any(|member| member.url == *url) {
-                members.push(Member::new(url.clone()));
+                members.push(Member::new(url.clone(), Some(cluster)));
             }
         }
     }
@@ -168,20 +194,30 @@ impl Pool {
     /// Follows changes of the membership, for ever: asks each `period`, and soon after a member has failed.
     pub fn follow(self, period: Duration) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            let mut has_warned = false;
             loop {
-                let list = async {
-                    let request = Request::new(MemberListRequest { linearizable: false });
-                    ClusterClient::new(self.clone()).member_list(request).await
-                };
-                if let Ok(Ok(list)) = timeout(LIST_TIMEOUT, list).await {
-                    let voters = list.into_inner().members.into_iter().filter(|member| !member.is_learner);
-                    let urls: Vec<String> = voters.flat_map(|member| member.client_ur_ls).collect();
-                    self.learn(&urls);
+                if let Ok(Err(status)) = timeout(LIST_TIMEOUT, self.refresh()).await
+                    && is_refusal(&status)
+                    && !std::mem::replace(&mut has_warned, true)
+                {
+                    tracing::warn!(error = status.message(), "cannot follow the membership; check --user");
                 }
                 let _ = timeout(period, self.0.failed.notified()).await;
                 tokio::time::sleep(period.min(Duration::from_secs(1))).await;
             }
         })
+    }
+
+    async fn refresh(&self) -> Result<(), Status> {
+        let request = MemberListRequest { linearizable: false };
+        let list = ClusterClient::new(self.clone()).member_list(request).await?.into_inner();
+        // The list of another proxy names no cluster, so its URLs cannot be checked.
+        if let Some(header) = list.header.filter(|header| header.cluster_id != 0) {
+            let voters = list.members.into_iter().filter(|member| !member.is_learner);
+            let members = voters.map(|member| member.client_ur_ls).collect();
+            self.learn(header.cluster_id, &advertised::select(members, &self.0.given, &self.urls()));
+        }
+        Ok(())
     }
 
     /// A connection to the first member that accepts one, for a stream of requests.
@@ -205,8 +241,8 @@ impl Pool {
             metadata.insert("token", token);
         }
         let answer = self.watch_with(request, metadata).await;
-        if let (Some(login), Err(Code::Unauthenticated)) = (&self.1, answer.as_ref().map_err(Status::code)) {
-            login.forget().await;
+        if let Err(status) = &answer {
+            self.reset_login_after(status).await;
         }
         answer
     }
@@ -227,7 +263,7 @@ impl Pool {
         match client.watch(request).await {
             Ok(responses) => Ok(responses.into_inner()),
             Err(status) => {
-                member.leave().await;
+                member.stream_ended(&status).await;
                 Err(status)
             }
         }
@@ -265,6 +301,10 @@ impl Pool {
                     unavailable = Some(response);
                 }
                 Ok(response) => return Ok(response),
+                // The client chose the deadline, so it says nothing about the member.
+                Err(error) if error.source().is_some_and(|source| source.is::<tonic::TimeoutExpired>()) => {
+                    return Err(Status::deadline_exceeded("context deadline exceeded"));
+                }
                 Err(error) => {
                     member.forget().await;
                     self.leave(&member);
@@ -284,10 +324,18 @@ impl Pool {
 pub(super) struct Left(Pool, Arc<Member>);
 
 impl Left {
-    pub(super) async fn leave(self) {
-        self.1.forget().await;
-        self.0.leave(&self.1);
+    /// Moves on to the next member, unless the caller caused the error.
+    pub(super) async fn stream_ended(self, status: &Status) {
+        if !is_refusal(status) && !matches!(status.code(), Code::ResourceExhausted | Code::OutOfRange) {
+            self.1.forget().await;
+            self.0.leave(&self.1);
+        }
     }
+}
+
+/// Whether an error is about the caller or the request, so that every member would return it.
+pub(super) fn is_refusal(status: &Status) -> bool {
+    matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied | Code::InvalidArgument)
 }
 
 /// Whether an answer is nothing but this status.
@@ -333,12 +381,10 @@ impl Service<http::Request<Body>> for Pool {
                 pool.send(head.uri.clone(), headers, body.clone()).await
             };
             let answer = ask().await?;
-            if !says(&answer, Code::Unauthenticated) {
-                return Ok(answer);
+            match Status::from_header_map(answer.headers()) {
+                Some(status) if login.reset_after(&status).await => ask().await,
+                _ => Ok(answer),
             }
-            // Tokens end.
-            login.forget().await;
-            ask().await
         })
     }
 }
@@ -347,15 +393,25 @@ impl Service<http::Request<Body>> for Pool {
 mod tests {
     use super::*;
 
+    #[tokio::test]
+    async fn a_clients_error_does_not_count_against_the_member() {
+        let pool = Pool::new(Dialer::default(), vec!["http://a:1".into(), "http://b:1".into()]);
+        for (code, first) in [(Code::Unauthenticated, "http://a:1"), (Code::Unavailable, "http://b:1")] {
+            let member = pool.lock()[0].clone();
+            Left(pool.clone(), member).stream_ended(&Status::new(code, "")).await;
+            assert_eq!(pool.urls()[0], first);
+        }
+    }
+
     #[test]
     fn members_that_were_given_stay_and_others_follow_the_cluster() {
         let pool = Pool::new(Dialer::default(), vec!["http://a:1".into()]);
-        pool.learn(&["http://b:1".into(), "http://c:1".into()]);
+        pool.learn(1, &["http://b:1".into(), "http://c:1".into()]);
         assert_eq!(pool.urls(), ["http://a:1", "http://b:1", "http://c:1"]);
         let first = pool.lock()[0].clone();
         pool.leave(&first);
         assert_eq!(pool.urls(), ["http://b:1", "http://c:1", "http://a:1"]);
-        pool.learn(&["http://c:1".into()]);
+        pool.learn(1, &["http://c:1".into()]);
         assert_eq!(pool.urls(), ["http://c:1", "http://a:1"]);
     }
 }

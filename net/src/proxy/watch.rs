@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use axum::extract::Request;
 use tokio::sync::mpsc;
@@ -19,6 +19,8 @@ use tower::service_fn;
 
 use super::hub::{Heard, Hub, Say};
 use super::namespace::Namespace;
+use super::pool::is_refusal;
+use super::watch_check::WatchCheck;
 use super::{CREDENTIALS, Pool, WatchCounts, credentials};
 use crate::proto::etcdserverpb::watch_client::WatchClient;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
@@ -30,6 +32,8 @@ const RESPONSES_QUEUED: usize = 256;
 const HEARD_QUEUED: usize = 64;
 /// The pause before another member is asked after a stream has ended.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The pause doubles up to this while streams keep failing.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// See the module.
 #[derive(Debug)]
@@ -57,6 +61,11 @@ impl Watches {
             let (metadata, _, requests) = request.into_parts();
             let hub = self.hub(&metadata);
             let client = self.next_client.fetch_add(1, Relaxed);
+            let check = WatchCheck {
+                pool: self.pool.clone(),
+                namespace: self.namespace.clone(),
+                metadata: to_member(&metadata),
+            };
             async move {
                 let (out, responses) = mpsc::channel(RESPONSES_QUEUED);
                 let needs_leader = metadata.get("hasleader").is_some_and(|value| value == "true");
@@ -64,7 +73,7 @@ impl Watches {
                 hub.send(open).map_err(|_| Status::unavailable("the proxy is busy, try again"))?;
                 tokio::spawn(async move {
                     tokio::select! {
-                        () = read(requests, client, &hub) => out.closed().await,
+                        () = read(requests, client, &check, &hub) => out.closed().await,
                         () = out.closed() => {}
                     }
                     let _ = hub.send(Say::Close { client });
@@ -97,10 +106,18 @@ impl Watches {
 }
 
 /// Carries a client's requests to the hub until it has no more.
-async fn read(mut requests: Streaming<WatchRequest>, client: u64, hub: &mpsc::UnboundedSender<Say>) {
+async fn read(
+    mut requests: Streaming<WatchRequest>,
+    client: u64,
+    check: &WatchCheck,
+    hub: &mpsc::UnboundedSender<Say>,
+) {
     while let Ok(Some(request)) = requests.message().await {
         let say = match request.request_union {
-            Some(RequestUnion::CreateRequest(request)) => Say::Create { client, request },
+            Some(RequestUnion::CreateRequest(request)) => match check.admit(request).await {
+                Ok(request) => Say::Create { client, request },
+                Err(reason) => Say::Refuse { client, reason },
+            },
             Some(RequestUnion::CancelRequest(cancel)) => Say::Cancel { client, id: cancel.watch_id },
             Some(RequestUnion::ProgressRequest(_)) => Say::Progress { client },
             None => continue,
@@ -124,9 +141,11 @@ pub(super) fn to_member(metadata: &MetadataMap) -> MetadataMap {
     kept
 }
 
-/// Keeps one stream to a member open for a hub, for as long as there is the hub.
+/// Keeps one stream to a member open for a hub, until the hub ends or a member refuses its credentials.
 async fn ask(pool: Pool, metadata: MetadataMap, to_hub: mpsc::Sender<Heard>) {
+    let mut pause = RETRY_PAUSE;
     while !to_hub.is_closed() {
+        let begun = Instant::now();
         let status = match pool.channel().await {
             Err(status) => status,
             Ok((channel, member)) => {
@@ -142,15 +161,20 @@ async fn ask(pool: Pool, metadata: MetadataMap, to_hub: mpsc::Sender<Heard>) {
                     status = listen(&mut client, request, &to_hub) => status,
                     () = to_hub.closed() => return,
                 };
-                member.leave().await;
+                member.stream_ended(&status).await;
                 status
             }
         };
         tracing::debug!(status = status.message(), "a watch stream to a member has ended");
-        if to_hub.send(Heard::Down(status)).await.is_err() {
+        let is_refused = is_refusal(&status);
+        if to_hub.send(Heard::Down(status)).await.is_err() || is_refused {
             return;
         }
-        sleep(RETRY_PAUSE).await;
+        if begun.elapsed() > RETRY_PAUSE_MAX {
+            pause = RETRY_PAUSE;
+        }
+        sleep(pause).await;
+        pause = RETRY_PAUSE_MAX.min(pause * 2);
     }
 }
 

@@ -11,7 +11,7 @@ use axum::Router;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use cairn_net::dial::Dialer;
+use cairn_net::dial::{Dialer, Target, with_scheme};
 use cairn_net::follow;
 use cairn_net::http::send::{Request, send};
 use cairn_net::listener::{Encryption, Listener, ListenerOptions, Serving, SocketOptions};
@@ -34,6 +34,8 @@ use crate::run::Signals;
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
 /// More than a member has to tell.
 const METRICS_BYTES_MAX: usize = 16 << 20;
+/// More than a member accepts with any `--max-request-bytes`.
+const REQUEST_BYTES_MAX: usize = 64 << 20;
 /// How long open calls may take when the proxy stops.
 const GRACE: Duration = Duration::from_secs(2);
 /// How often the cluster is asked for its members where no flag says so.
@@ -61,6 +63,10 @@ pub struct GrpcProxyOptions {
     /// period of asking the cluster for its members; 0 is every 5 seconds
     #[arg(long, default_value = "0s", value_parser = parse_go_duration)]
     endpoints_auto_sync_interval: Duration,
+    /// also use the client URLs that members advertise; false keeps to the given endpoints
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true",
+        action = ArgAction::Set, value_parser = BoolishValueParser::new())]
+    follow_members: bool,
     /// listen for endpoint /metrics requests on an additional interface
     #[arg(long, default_value = "")]
     metrics_addr: String,
@@ -86,7 +92,7 @@ pub struct GrpcProxyOptions {
     /// accepted without effect: a member limits what it takes
     #[arg(long, default_value_t = 1_572_864)]
     max_send_bytes: i64,
-    /// message receive limits in bytes
+    /// message receive limits in bytes; at most 64 MiB are accepted
     #[arg(long, default_value_t = 2_147_483_647)]
     max_recv_bytes: usize,
     /// identify secure connections with etcd servers using this TLS certificate file
@@ -103,7 +109,7 @@ pub struct GrpcProxyOptions {
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true",
         action = ArgAction::Set, value_parser = BoolishValueParser::new())]
     insecure_skip_tls_verify: bool,
-    /// name:password for the proxy's own requests: its registration, DNS records and health checks
+    /// name:password for the proxy's own requests: the member list, its registration, DNS records and health checks
     #[arg(long, default_value = "")]
     user: String,
     /// identify secure connections to the proxy using this TLS certificate file
@@ -196,13 +202,15 @@ async fn start(options: GrpcProxyOptions) -> Result<(), String> {
         endpoints = pool.urls().join(","),
         "listening for gRPC proxy client requests"
     );
-    let period = options.endpoints_auto_sync_interval;
-    tokio::spawn(pool.clone().follow(if period.is_zero() { SYNC_PERIOD } else { period }));
     let own = match options.user.split_once(':') {
         Some((name, password)) => pool.logged_in(name.to_owned(), password.to_owned()),
         None if options.user.is_empty() => pool.clone(),
         None => return Err("--user must be name:password".to_owned()),
     };
+    if options.follow_members {
+        let period = options.endpoints_auto_sync_interval;
+        tokio::spawn(own.clone().follow(if period.is_zero() { SYNC_PERIOD } else { period }));
+    }
     let proxy = GrpcProxy::new(
         pool.clone(),
         own.clone(),
@@ -213,7 +221,7 @@ async fn start(options: GrpcProxyOptions) -> Result<(), String> {
             leasing_prefix: options.experimental_leasing_prefix.clone().into(),
             resolver_prefix: options.resolver_prefix.clone(),
             serializable_ordering: options.experimental_serializable_ordering,
-            receive_bytes_max: options.max_recv_bytes,
+            receive_bytes_max: options.max_recv_bytes.min(REQUEST_BYTES_MAX),
         },
     );
     // As a name server beside the members would, it sees all keys, not those of the namespace.
@@ -321,14 +329,9 @@ async fn endpoints(options: &GrpcProxyOptions) -> Result<Vec<String>, String> {
         let found = discovered(domain, name, options.insecure_discovery).await?;
         return Ok(found.into_iter().map(|(url, _)| url).collect());
     }
-    let scheme = if wants_tls(options) { "https" } else { "http" };
     let given = options.endpoints.iter().map(|endpoint| endpoint.trim()).filter(|text| !text.is_empty());
-    let urls: Vec<String> = given
-        .map(|endpoint| match endpoint.contains("://") {
-            true => endpoint.to_owned(),
-            false => format!("{scheme}://{endpoint}"),
-        })
-        .collect();
+    let urls: Vec<String> = given.map(|endpoint| with_scheme(endpoint, wants_tls(options))).collect();
+    urls.iter().try_for_each(|url| Target::parse(url).map(drop))?;
     if urls.is_empty() { Err("no endpoints found".to_owned()) } else { Ok(urls) }
 }
 
@@ -371,7 +374,7 @@ async fn own_metrics(State(pages): State<Arc<Pages>>) -> Response {
 
 async fn metrics(State(pages): State<Arc<Pages>>) -> Response {
     let dialer = pages.pool.dialer();
-    for url in pages.pool.urls() {
+    for url in pages.pool.trusted_urls() {
         let request = Request::new("GET", &format!("{}/metrics", url.trim_end_matches('/')));
         let answer = async {
             let mut reply = send(dialer, request).await?;

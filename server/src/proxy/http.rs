@@ -12,6 +12,8 @@ use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::response::Response;
+use cairn_core::types::ClusterId;
+use cairn_net::advertised::cluster_at;
 use cairn_net::dial::Dialer;
 use cairn_net::follow;
 use cairn_net::http::fetch::fetch_members;
@@ -168,11 +170,18 @@ async fn refresh(
     dialer: Dialer,
     period: Duration,
 ) {
+    let (given, mut cluster) = (peers.clone(), None);
     loop {
-        match fetch_members(&dialer, &peers, FETCH_TIMEOUT).await {
-            Ok((_, members)) => {
+        let mut fetched = fetch_members(&dialer, &peers, FETCH_TIMEOUT).await;
+        // An advertised peer URL may lead to another cluster. Only the URLs of the start may change the cluster.
+        if fetched.as_ref().is_ok_and(|(found, _)| cluster.is_some_and(|known| known != *found)) {
+            fetched = fetch_members(&dialer, &given, FETCH_TIMEOUT).await;
+        }
+        match fetched {
+            Ok((id, members)) => {
+                cluster = Some(id);
                 let clients = members.iter().flat_map(|member| member.client_urls.iter().cloned()).collect();
-                proxy.replace(clients);
+                proxy.replace(id, without_other_clusters(&proxy.dialer, id, clients).await);
                 let mut found: Vec<String> =
                     members.into_iter().flat_map(|member| member.peer_urls).collect();
                 found.sort();
@@ -197,13 +206,25 @@ async fn refresh(
     }
 }
 
+/// Leaves out the URLs that name another cluster. A URL that names none stays: it may serve HTTP only.
+async fn without_other_clusters(dialer: &Dialer, cluster: ClusterId, urls: Vec<String>) -> Vec<String> {
+    let checks = urls.into_iter().map(|url| async move {
+        let is_other = cluster_at(dialer, &url).await.is_ok_and(|found| found != cluster);
+        if is_other {
+            tracing::warn!(url, "ignored an advertised URL that leads to another cluster");
+        }
+        (!is_other).then_some(url)
+    });
+    futures::future::join_all(checks).await.into_iter().flatten().collect()
+}
+
 impl Proxy {
     fn lock(&self) -> std::sync::MutexGuard<'_, Vec<Endpoint>> {
         self.endpoints.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn replace(&self, urls: Vec<String>) {
-        self.pool.learn(&urls);
+    fn replace(&self, cluster: ClusterId, urls: Vec<String>) {
+        self.pool.learn(cluster, &urls);
         let mut endpoints = self.lock();
         let known = |url: &String| endpoints.iter().find(|endpoint| endpoint.url == *url).cloned();
         let new = urls

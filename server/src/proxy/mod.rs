@@ -6,6 +6,7 @@
 
 mod grpc;
 mod http;
+mod learned;
 mod peers;
 mod tcp;
 

@@ -2,22 +2,25 @@
 //!
 //! It copies bytes and knows nothing of what they mean, so TLS stays between client and member. A member that refuses
 //! a connection is left out for a while; if all do, each of them is tried all the same. Members that join later are
-//! learned from the cluster and used after those that were given.
+//! learned from the cluster and used after those that were given, once they have named the same cluster.
 
+use std::net::SocketAddr;
 use std::process::ExitCode;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use cairn_net::advertised;
 use cairn_net::dial::Dialer;
-use cairn_net::http::send::{Request, send};
 use cairn_net::srv::{self, Record};
 use cairn_net::tls::{Connector, TlsOptions};
-use clap::Args;
+use clap::builder::BoolishValueParser;
+use clap::{ArgAction, Args};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use super::learned::{Learned, is_own, list_members};
 use crate::config::parse_go_duration;
 use crate::ready;
 use crate::run::Signals;
@@ -52,6 +55,10 @@ pub struct GatewayOptions {
     /// comma separated etcd cluster endpoints
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379")]
     endpoints: Vec<String>,
+    /// also use the client URLs that members advertise; false keeps to the given endpoints
+    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true",
+        action = ArgAction::Set, value_parser = BoolishValueParser::new())]
+    follow_members: bool,
     /// duration of delay before retrying failed endpoints
     #[arg(long, default_value = "1m0s", value_parser = parse_go_duration)]
     retry_delay: Duration,
@@ -65,6 +72,8 @@ struct Backend {
     weight: u32,
     /// It refused a connection and is left out until then.
     inactive_until: Option<Instant>,
+    /// `None` for a given endpoint.
+    learned: Option<Arc<Learned>>,
 }
 
 /// The members, and whose turn it is.
@@ -107,14 +116,26 @@ impl Balancer {
         }
     }
 
-    /// Takes over what the cluster says of its members.
-    fn learn(&mut self, addresses: &[String]) {
-        self.backends.retain(|backend| backend.priority != LEARNED || addresses.contains(&backend.address));
-        for address in addresses {
-            if !self.backends.iter().any(|backend| backend.address == *address) {
+    fn learned(&self, address: &str) -> Option<Arc<Learned>> {
+        self.backends.iter().find(|backend| backend.address == address)?.learned.clone()
+    }
+
+    /// Replaces the learned members by these, each with its address.
+    fn learn(&mut self, members: Vec<(String, Learned)>) {
+        let is_listed =
+            |old: &Learned| members.iter().any(|(_, new)| new.url == old.url && new.cluster == old.cluster);
+        self.backends.retain(|backend| backend.learned.as_deref().is_none_or(is_listed));
+        for (address, learned) in members {
+            if !self.backends.iter().any(|backend| backend.address == address) {
                 tracing::info!(address, "learned of a member");
-                let address = address.clone();
-                self.backends.push(Backend { address, priority: LEARNED, weight: 0, inactive_until: None });
+                let learned = Some(Arc::new(learned));
+                self.backends.push(Backend {
+                    address,
+                    priority: LEARNED,
+                    weight: 0,
+                    inactive_until: None,
+                    learned,
+                });
             }
         }
     }
@@ -144,7 +165,10 @@ async fn start(options: GatewayOptions) -> Result<(), String> {
     ready::announce();
     let urls = urls.into_iter().map(|(url, _)| url).collect();
     let outdated = Arc::new(Notify::new());
-    tokio::spawn(follow(balancer.clone(), urls, dialer(&options)?, outdated.clone()));
+    if options.follow_members {
+        let own = listener.local_addr().map_err(|error| error.to_string())?;
+        tokio::spawn(follow(balancer.clone(), urls, own, dialer(&options)?, outdated.clone()));
+    }
     loop {
         tokio::select! {
             _ = signals.next() => return Ok(()),
@@ -169,6 +193,7 @@ async fn endpoints(options: &GatewayOptions) -> Result<Vec<(String, Backend)>, S
         priority,
         weight,
         inactive_until: None,
+        learned: None,
     };
     if !options.discovery_srv.is_empty() {
         let insecure =
@@ -230,10 +255,23 @@ async fn connect(
     outdated: Arc<Notify>,
 ) {
     let lock = || balancer.lock().unwrap_or_else(PoisonError::into_inner);
-    let mut tried = Vec::new();
+    let (mut tried, accepted) = (Vec::new(), Instant::now());
     loop {
-        let Some(address) = lock().pick(&tried, Instant::now()) else { return };
-        let why = match timeout(DIAL_TIMEOUT, TcpStream::connect(&address)).await {
+        let (address, learned) = {
+            let mut balancer = lock();
+            let Some(address) = balancer.pick(&tried, Instant::now()) else { return };
+            let learned = balancer.learned(&address);
+            (address, learned)
+        };
+        let checked = match learned {
+            Some(learned) => learned.check(accepted).await,
+            None => Ok(()),
+        };
+        let dial = async {
+            checked.map_err(std::io::Error::other)?;
+            TcpStream::connect(&address).await
+        };
+        let why = match timeout(DIAL_TIMEOUT, dial).await {
             Ok(Ok(mut member)) => {
                 let _ = (client.set_nodelay(true), member.set_nodelay(true));
                 // Either side may end it, in any way.
@@ -254,36 +292,35 @@ async fn connect(
 /// leaves it as it was given.
 async fn follow(
     balancer: Arc<Mutex<Balancer>>,
-    mut urls: Vec<String>,
+    given: Vec<String>,
+    own: SocketAddr,
     dialer: Dialer,
     outdated: Arc<Notify>,
 ) {
-    let given = urls.clone();
+    let (mut urls, mut cluster) = (given.clone(), 0);
     loop {
-        for url in &urls {
-            let Some(found) = members(&dialer, url).await else { continue };
-            let addresses: Vec<String> = found.iter().filter_map(|url| address(url)).collect();
-            balancer.lock().unwrap_or_else(PoisonError::into_inner).learn(&addresses);
-            urls = given.iter().cloned().chain(found).collect();
-            urls.dedup();
+        for url in urls.clone() {
+            let Some((found, members)) = list_members(&dialer, &url).await else { continue };
+            if found != cluster && !given.contains(&url) {
+                continue;
+            }
+            cluster = found;
+            let mut learned = Vec::new();
+            for url in advertised::select(members, &given, &urls) {
+                if let Some(address) =
+                    address(&url).filter(|_| url.starts_with("http") && !given.contains(&url))
+                    && !is_own(&address, own).await
+                {
+                    learned.push((address, Learned::new(url, cluster, dialer.clone())));
+                }
+            }
+            urls = given.iter().chain(learned.iter().map(|(_, member)| &member.url)).cloned().collect();
+            balancer.lock().unwrap_or_else(PoisonError::into_inner).learn(learned);
             break;
         }
         sleep(REFRESH_PAUSE).await;
         let _ = timeout(REFRESH_INTERVAL, outdated.notified()).await;
     }
-}
-
-/// The client URLs of all members, as one of them lists them.
-async fn members(dialer: &Dialer, url: &str) -> Option<Vec<String>> {
-    let request = Request::new("GET", &format!("{}/v2/members", url.trim_end_matches('/')));
-    let answer = async {
-        let mut reply = send(dialer, request).await?;
-        reply.read(1 << 20).await
-    };
-    let body = timeout(DIAL_TIMEOUT, answer).await.ok()?.ok()?;
-    let list: serde_json::Value = serde_json::from_slice(&body).ok()?;
-    let urls = list["members"].as_array()?.iter().filter_map(|member| member["clientURLs"].as_array());
-    Some(urls.flatten().filter_map(|url| url.as_str().map(str::to_owned)).collect())
 }
 
 #[cfg(test)]
@@ -295,6 +332,7 @@ mod tests {
             address: (*address).to_owned(),
             priority: *priority,
             weight: *weight,
+            learned: None,
             inactive_until: None,
         });
         Balancer { backends: backends.collect(), turn: 0 }
@@ -332,9 +370,11 @@ mod tests {
     #[test]
     fn members_that_left_are_forgotten() {
         let mut balancer = balancer(&[("a", 0, 0)]);
-        balancer.learn(&["a".to_owned(), "b".to_owned()]);
+        let member =
+            |name: &str| (name.to_owned(), Learned::new(format!("http://{name}"), 1, Dialer::default()));
+        balancer.learn(vec![member("a"), member("b")]);
         assert_eq!(balancer.pick(&["a".to_owned()], Instant::now()).as_deref(), Some("b"));
-        balancer.learn(&["c".to_owned()]);
+        balancer.learn(vec![member("c")]);
         assert_eq!(balancer.pick(&["a".to_owned()], Instant::now()).as_deref(), Some("c"));
     }
 

@@ -200,3 +200,15 @@ fn a_watcher_that_nobody_wants_ends_at_the_member() {
     assert_eq!(world.asked(), "-");
     assert_eq!((world.hub.seated, world.hub.feeds.len()), (0, 0));
 }
+
+#[tokio::test]
+async fn a_client_reconnects_if_its_token_has_expired_before_a_failover() {
+    let mut world = World::new(1, 16);
+    world.watch(0, 0);
+    world.created(1, 10);
+    assert_eq!(world.heard(0), "c");
+    world.hub.hear(Heard::Up(mpsc::unbounded_channel().0));
+    let cancel_reason = "rpc error: code = Unauthenticated desc = etcdserver: invalid auth token".to_owned();
+    world.hear(WatchResponse { created: true, canceled: true, cancel_reason, ..Default::default() });
+    assert_eq!(world.clients[0].recv().await.unwrap().unwrap_err().code(), tonic::Code::Unavailable);
+}

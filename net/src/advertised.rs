@@ -1,0 +1,109 @@
+//! Checks of client URLs that members advertise, as opposed to endpoints that the operator gave.
+//!
+//! From another host, an advertised URL may lead to another cluster or back to a proxy. The cluster ID alone does not
+//! rule that out, because all clusters with default peer URLs share one ID.
+//!
+//! Invariant: the checks send no credentials and change nothing.
+
+use std::time::Duration;
+
+use cairn_core::types::ClusterId;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+use tokio_stream::StreamExt as _;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::transport::Channel;
+
+use crate::dial::{Dialer, Target};
+use crate::proto::etcdserverpb::watch_client::WatchClient;
+use crate::proto::etcdserverpb::watch_request::RequestUnion;
+use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+
+/// How long a server may take to accept a connection, and then to name its cluster.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Whether `url` may stand in for the `given` endpoints: it does not drop TLS, and is not the loopback address of a
+/// remote host.
+pub fn is_usable(url: &str, given: &[String]) -> bool {
+    let Ok(target) = Target::parse(url) else { return false };
+    let given = || given.iter().filter_map(|url| Target::parse(url).ok());
+    (target.is_tls() || !given().any(|given| given.is_tls()))
+        && (!target.is_local() || given().any(|given| given.is_local()))
+}
+
+/// The usable URLs of a member list, which has the client URLs of each member. `known` are the URLs in use.
+pub fn select(mut members: Vec<Vec<String>>, given: &[String], known: &[String]) -> Vec<String> {
+    members.retain(|urls| !urls.is_empty());
+    // An only member has just responded at a known URL. Another URL of it adds risk and no failover.
+    let has_others = members.len() > 1;
+    let urls = members.into_iter().flatten();
+    urls.filter(|url| (has_others || known.contains(url)) && is_usable(url, given)).collect()
+}
+
+/// The ID of the cluster at `url`; 0 for a gRPC proxy.
+///
+/// # Errors
+/// The server does not name its cluster in time.
+pub async fn cluster_at(dialer: &Dialer, url: &str) -> Result<ClusterId, String> {
+    cluster_of(dialer.channel(url, |endpoint| endpoint.connect_timeout(TIMEOUT)).await?).await
+}
+
+/// The same for an open connection. The refusal of an invalid watcher has a header, even without a user or a leader.
+pub(crate) async fn cluster_of(channel: Channel) -> Result<ClusterId, String> {
+    let invalid = WatchCreateRequest {
+        key: "b".into(),
+        range_end: "a".into(),
+        start_revision: -1,
+        ..Default::default()
+    };
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(invalid)) };
+    // The request stream ends when this function returns, so that the connection can close.
+    let (_open, rest) = mpsc::channel(1);
+    let requests = tokio_stream::once(request).chain(ReceiverStream::new(rest));
+    let response = async { WatchClient::new(channel).watch(requests).await?.into_inner().message().await };
+    let response = timeout(TIMEOUT, response).await.map_err(|_| "no response in time")?;
+    let response = response.map_err(|status| status.message().to_owned())?;
+    Ok(response.and_then(|response| response.header).map_or(0, |header| header.cluster_id))
+}
+
+/// Compares the cluster at an advertised URL with the one that advertised it.
+///
+/// # Errors
+/// They differ.
+pub fn check_cluster(found: ClusterId, expected: ClusterId) -> Result<(), String> {
+    if found == expected {
+        Ok(())
+    } else {
+        Err(format!("cluster ID mismatch: {found:x}, expected {expected:x}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_advertised_url_keeps_tls_and_stays_remote() {
+        for (given, url, expected) in [
+            ("https://a:1", "https://b:1", true),
+            ("https://a:1", "http://b:1", false),
+            ("unixs://a:1", "unix://b:1", false),
+            ("http://a:1", "https://b:1", true),
+            ("http://a:1", "http://localhost:1", false),
+            ("http://a:1", "http://0.0.0.0:1", false),
+            ("http://a:1", "http://[::1]:1", false),
+            ("http://a:1", "unix://b:1", false),
+            ("http://127.0.0.1:1", "http://localhost:2", true),
+        ] {
+            assert_eq!(is_usable(url, &[given.to_owned()]), expected, "{url} for {given}");
+        }
+    }
+
+    #[test]
+    fn an_only_member_keeps_the_url_in_use() {
+        let (a, b) = (vec!["http://a:1".to_owned()], vec!["http://b:1".to_owned()]);
+        assert!(select(vec![b.clone(), Vec::new()], &a, &a).is_empty());
+        assert_eq!(select(vec![b.clone()], &a, &b), b);
+        assert_eq!(select(vec![a.clone(), b], &a, &a).len(), 2);
+    }
+}

@@ -1,0 +1,139 @@
+//! Where a URL leads: a TCP port or a Unix socket, with or without TLS.
+//!
+//! The forms are those of etcd's client: `http(s)://host:port`, and `unix(s):path` with or without `//`.
+
+use std::net::IpAddr;
+use std::os::unix::fs::FileTypeExt as _;
+
+use http::Uri;
+use rustls::pki_types::ServerName;
+
+/// A parsed endpoint.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Target {
+    /// The name that the server's certificate must have. For a socket it is the file name without a port.
+    pub(super) host: String,
+    pub(super) address: Address,
+    authority: String,
+    is_tls: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Address {
+    Port(u16),
+    Socket(String),
+}
+
+/// An endpoint as a URL: `host:port` gets `https` if `is_tls`, else `http`.
+pub fn with_scheme(endpoint: &str, is_tls: bool) -> String {
+    if endpoint.contains("://") || split_unix(endpoint).is_some() {
+        return endpoint.to_owned();
+    }
+    format!("{}://{endpoint}", if is_tls { "https" } else { "http" })
+}
+
+impl Target {
+    /// Parses an endpoint's URL.
+    ///
+    /// # Errors
+    /// The URL is malformed or has an unknown scheme.
+    pub fn parse(url: &str) -> Result<Self, String> {
+        match split_unix(url) {
+            Some((path, is_tls)) => Ok(Self::socket(path.trim_end_matches('/'), is_tls)),
+            None => Self::parse_request(url).map(|(target, _)| target),
+        }
+    }
+
+    /// Splits the URL of an HTTP request into the endpoint and the path with its query.
+    pub(crate) fn parse_request(url: &str) -> Result<(Self, String), String> {
+        if let Some((rest, is_tls)) = split_unix(url) {
+            // Only the file system knows where the socket's path ends and the request's path begins.
+            let is_socket =
+                |path: &str| std::fs::metadata(path).is_ok_and(|file| file.file_type().is_socket());
+            let mut splits = rest.match_indices('/').map(|(at, _)| rest.split_at(at));
+            let (socket, path) = splits
+                .find(|(socket, _)| is_socket(socket))
+                .ok_or_else(|| format!("{url}: no such socket"))?;
+            return Ok((Self::socket(socket, is_tls), path.to_owned()));
+        }
+        let uri: Uri = url.parse().map_err(|error| format!("{url}: {error}"))?;
+        let is_tls = match uri.scheme_str() {
+            Some("http") => false,
+            Some("https") => true,
+            _ => return Err(format!("URL scheme must be http, https, unix, or unixs: {url}")),
+        };
+        let authority = uri.authority().ok_or_else(|| format!("{url}: the URL has no host"))?;
+        let target = Self {
+            host: authority.host().trim_matches(['[', ']']).to_owned(),
+            address: Address::Port(uri.port_u16().unwrap_or(if is_tls { 443 } else { 80 })),
+            authority: authority.as_str().rsplit('@').next().unwrap_or_default().to_owned(),
+            is_tls,
+        };
+        Ok((target, uri.path_and_query().map_or("/", |path| path.as_str()).to_owned()))
+    }
+
+    fn socket(path: &str, is_tls: bool) -> Self {
+        let name = path.rsplit('/').next().unwrap_or_default();
+        let name = name.rsplit_once(':').map_or(name, |(host, _)| host).trim_matches(['[', ']']);
+        let host = if ServerName::try_from(name).is_ok() { name } else { "localhost" }.to_owned();
+        Self { host, address: Address::Socket(path.to_owned()), authority: "localhost".to_owned(), is_tls }
+    }
+
+    /// The value of the `Host` header, which has no user information.
+    pub(crate) fn authority(&self) -> &str {
+        &self.authority
+    }
+
+    /// Whether connections are encrypted.
+    pub fn is_tls(&self) -> bool {
+        self.is_tls
+    }
+
+    /// Whether it is a Unix socket.
+    pub fn is_unix(&self) -> bool {
+        matches!(self.address, Address::Socket(_))
+    }
+
+    /// Whether it leads to the caller's own host, whichever host that is.
+    pub(crate) fn is_local(&self) -> bool {
+        let is_local = |ip: IpAddr| ip.to_canonical().is_loopback() || ip.is_unspecified();
+        self.is_unix() || self.host.eq_ignore_ascii_case("localhost") || self.host.parse().is_ok_and(is_local)
+    }
+}
+
+/// What follows the scheme of a Unix socket, and whether that scheme has TLS.
+fn split_unix(url: &str) -> Option<(&str, bool)> {
+    let (scheme, rest) = url.split_once(':')?;
+    matches!(scheme, "unix" | "unixs").then(|| (rest.strip_prefix("//").unwrap_or(rest), scheme == "unixs"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_scheme_selects_the_transport() {
+        let socket = |path: &str| Address::Socket(path.to_owned());
+        for (endpoint, host, address, is_tls) in [
+            ("a:1", "a", Address::Port(1), false),
+            ("https://[::1]", "::1", Address::Port(443), true),
+            ("unix:a:1", "a", socket("a:1"), false),
+            ("unixs://127.0.0.1:2379", "127.0.0.1", socket("127.0.0.1:2379"), true),
+            ("unixs:///run/etcd.sock", "etcd.sock", socket("/run/etcd.sock"), true),
+        ] {
+            let target = Target::parse(&with_scheme(endpoint, false)).unwrap();
+            assert_eq!((target.host.as_str(), target.address, target.is_tls), (host, address, is_tls));
+        }
+        assert!(Target::parse("htps://a:1").is_err());
+    }
+
+    #[test]
+    fn a_request_path_begins_after_the_socket() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("socket");
+        let _listener = std::os::unix::net::UnixListener::bind(&path).unwrap();
+        let url = format!("unix://{}", path.display());
+        let expected = (Target::parse(&url).unwrap(), "/v2/keys?a=b".to_owned());
+        assert_eq!(Target::parse_request(&format!("{url}/v2/keys?a=b")), Ok(expected));
+    }
+}

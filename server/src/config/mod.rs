@@ -21,6 +21,7 @@ mod urls;
 mod validate;
 mod values;
 mod yaml;
+mod yaml_keys;
 
 #[cfg(test)]
 mod tests;
@@ -310,7 +311,7 @@ fn resolve(
             };
             ConfigError::new(format!("open {path}: {why}"))
         })?;
-        values = yaml::parse(path, &text)?;
+        values = yaml::parse(path, &text, notices)?;
     }
     values.settle(notices)?;
     validate::build(&values, default_host, notices)

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use cairn_net::dial::with_scheme;
 use cairn_net::tls::TlsOptions;
 
 use super::ConfigError;
@@ -96,13 +97,7 @@ fn registry(values: &Values) -> Result<Option<RegistryOptions>, ConfigError> {
         ..TlsOptions::default()
     };
     let plain = tls == TlsOptions::default() && values.bool("discovery-insecure-transport");
-    let scheme = if plain { "http" } else { "https" };
-    let endpoints: Vec<String> = given
-        .map(|endpoint| match endpoint.contains("://") {
-            true => endpoint.to_owned(),
-            false => format!("{scheme}://{endpoint}"),
-        })
-        .collect();
+    let endpoints: Vec<String> = given.map(|endpoint| with_scheme(endpoint, !plain)).collect();
     let token = text("discovery-token");
     match (token.is_empty(), endpoints.is_empty()) {
         (true, true) => return Ok(None),

@@ -27,6 +27,8 @@ pub enum Kind {
     Str,
     /// Comma-separated texts; a sequence in YAML.
     StrList,
+    /// Comma-separated names; in YAML also a sequence, whose names may contain commas.
+    Names,
     /// One of these words.
     Enum(&'static [&'static str]),
     /// A list of URLs.
@@ -107,7 +109,7 @@ impl Kind {
             Kind::Origins if value == "*" => Ok(()),
             Kind::Origins => urls::parse_list(value).map(drop),
             Kind::Gates => gates::parse(value).map(drop),
-            Kind::Str | Kind::StrList | Kind::Ignored => Ok(()),
+            Kind::Str | Kind::StrList | Kind::Names | Kind::Ignored => Ok(()),
         }
     }
 }
@@ -116,44 +118,6 @@ impl Flag {
     /// The environment variable that sets this flag.
     pub fn env(&self) -> String {
         format!("ETCD_{}", self.name.to_ascii_uppercase().replace('-', "_"))
-    }
-
-    /// The YAML keys from the top of the file to this flag.
-    pub fn yaml_path(&self) -> (Option<&'static str>, &'static str) {
-        const CLIENT: [&str; 9] = [
-            "cert-file",
-            "key-file",
-            "client-cert-auth",
-            "trusted-ca-file",
-            "auto-tls",
-            "client-cert-file",
-            "client-key-file",
-            "client-crl-file",
-            "client-cert-allowed-hostname",
-        ];
-        let name = self.name;
-        if CLIENT.contains(&name) {
-            let key = if name == "client-cert-allowed-hostname" { "allowed-hostname" } else { name };
-            return (Some("client-transport-security"), key);
-        }
-        match name {
-            "peer-cert-allowed-cn" => (Some("peer-transport-security"), "allowed-cn"),
-            "peer-cert-allowed-hostname" => (Some("peer-transport-security"), "allowed-hostname"),
-            "peer-skip-client-san-verification" => {
-                (Some("peer-transport-security"), "skip-client-san-verification")
-            }
-            "peer-cert-file"
-            | "peer-key-file"
-            | "peer-client-cert-auth"
-            | "peer-trusted-ca-file"
-            | "peer-auto-tls"
-            | "peer-client-cert-file"
-            | "peer-client-key-file"
-            | "peer-crl-file" => (Some("peer-transport-security"), &name["peer-".len()..]),
-            "socket-reuse-port" => (Some("socket-options"), "reuse-port"),
-            "socket-reuse-address" => (Some("socket-options"), "reuse-address"),
-            _ => (None, name),
-        }
     }
 }
 
@@ -266,7 +230,8 @@ pub static FLAGS: &[Flag] = &[
     flag("Security", "client-key-file", "", Str, "3.5", NoOp("this server makes no connection to clients' ports"), "Key this server uses as a client."),
     flag("Security", "client-cert-auth", "false", Bool, "3.4", Works, "Demand certificates from clients."),
     flag("Security", "client-crl-file", "", Str, "3.4", Works, "Revocation list for client certificates."),
-    flag("Security", "client-cert-allowed-hostname", "", Str, "3.4", Works, "Hostname that client certificates must carry."),
+    flag("Security", "client-cert-allowed-cn", "", Names, "cairn", Works, "Common names of which client certificates must carry one."),
+    flag("Security", "client-cert-allowed-hostname", "", Names, "3.4", Works, "Hostname that client certificates must carry."),
     flag("Security", "trusted-ca-file", "", Str, "3.4", Works, "CA for client certificates."),
     flag("Security", "auto-tls", "false", Bool, "3.4", Works, "Generate the client certificate."),
     flag("Security", "peer-cert-file", "", Str, "3.4", Works, "Certificate for peer connections."),
@@ -277,8 +242,8 @@ pub static FLAGS: &[Flag] = &[
     flag("Security", "peer-trusted-ca-file", "", Str, "3.4", Works, "CA for peer certificates."),
     flag("Security", "peer-auto-tls", "false", Bool, "3.4", Works, "Generate the peer certificate."),
     flag("Security", "peer-crl-file", "", Str, "3.4", Works, "Revocation list for peer certificates."),
-    flag("Security", "peer-cert-allowed-cn", "", Str, "3.4", Works, "Common name that peer certificates must carry."),
-    flag("Security", "peer-cert-allowed-hostname", "", Str, "3.4", Works, "Hostname that peer certificates must carry."),
+    flag("Security", "peer-cert-allowed-cn", "", Names, "3.4", Works, "Common name that peer certificates must carry."),
+    flag("Security", "peer-cert-allowed-hostname", "", Names, "3.4", Works, "Hostname that peer certificates must carry."),
     flag("Security", "peer-skip-client-san-verification", "false", Bool, "3.6", Works, "Do not compare a peer certificate with its address."),
     flag("Security", "self-signed-cert-validity", "1", Uint, "3.5", Works, "Years a generated certificate lasts."),
     flag("Security", "cipher-suites", "", StrList, "3.4", Works, "TLS cipher suites."),
@@ -396,13 +361,8 @@ mod tests {
     }
 
     #[test]
-    fn names_map_to_environment_and_yaml() {
+    fn names_map_to_environment() {
         assert_eq!(find("peer-cert-file").expect("known").env(), "ETCD_PEER_CERT_FILE");
-        let path = |name| find(name).expect("known").yaml_path();
-        assert_eq!(path("peer-cert-file"), (Some("peer-transport-security"), "cert-file"));
-        assert_eq!(path("auto-tls"), (Some("client-transport-security"), "auto-tls"));
-        assert_eq!(path("socket-reuse-port"), (Some("socket-options"), "reuse-port"));
-        assert_eq!(path("name"), (None, "name"));
     }
 
     #[test]

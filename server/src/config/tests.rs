@@ -342,6 +342,34 @@ fn file_overrides_flags_and_environment() {
 }
 
 #[test]
+fn file_sections_are_etcds() {
+    let file = "
+client-transport-security: {allowed-cn: ['Doe, Jane', 7], allowed-hostname: [], alowed-cn: [x]}
+peer-transport-security: {allowed-hostname: 'a,b'}
+ClientTLSInfo: {CRLFile: revoked.crl, AllowedCN: ''}
+cert-file: misplaced.crt
+discovery-config:
+  token: t
+  client:
+    endpoints: ['d:1']
+    request-timeout: 7000000000
+    secure: {cacert: ca.crt}
+    auth: {username: ann, password: secret}
+";
+    let (config, notices) = config(run_env(&["--config-file=f"], &[], &[("f", file)]));
+    assert_eq!(config.client_tls.options.allowed_common_names, ["Doe, Jane", "7"]);
+    assert_eq!(config.client_tls.options.crl_file, Some("revoked.crl".into()));
+    assert_eq!(config.peer_tls.options.allowed_hostnames, ["a", "b"]);
+    let registry = config.discovery.registry.unwrap();
+    assert_eq!((registry.token.as_str(), registry.request_timeout.as_secs()), ("t", 7));
+    assert_eq!(registry.endpoints, ["https://d:1"]);
+    assert_eq!(registry.login, Some(("ann".to_owned(), "secret".to_owned())));
+    let unknown =
+        notices.iter().filter_map(|notice| notice.msg.strip_suffix(" in f is unknown and has no effect"));
+    assert_eq!(unknown.collect::<Vec<_>>(), ["key client-transport-security.alowed-cn", "key cert-file"]);
+}
+
+#[test]
 fn file_errors() {
     let json = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal ";
     let cases = [

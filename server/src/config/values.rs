@@ -38,6 +38,8 @@ impl fmt::Display for Source {
 #[derive(Debug, Default)]
 pub(super) struct Values {
     set: BTreeMap<&'static str, (Source, String)>,
+    /// The values of `Kind::Names` that were given as sequences.
+    names: BTreeMap<&'static str, Vec<String>>,
     gates: Vec<(String, bool)>,
 }
 
@@ -55,7 +57,13 @@ impl Values {
     }
 
     pub(super) fn insert(&mut self, flag: &'static Flag, source: Source, value: String) {
+        self.names.remove(flag.name);
         self.set.insert(flag.name, (source, value));
+    }
+
+    pub(super) fn insert_names(&mut self, flag: &'static Flag, source: Source, names: Vec<String>) {
+        self.insert(flag, source, names.join(","));
+        self.names.insert(flag.name, names);
     }
 
     /// Decides what becomes of each set flag: moves aliases to their target,
@@ -128,6 +136,11 @@ impl Values {
             Some((_, value)) => value,
             None => table::find(name).expect("only table flags are read").default,
         }
+    }
+
+    pub(super) fn names(&self, name: &str) -> Vec<String> {
+        let words = self.str(name).split(',').map(str::trim).filter(|word| !word.is_empty());
+        self.names.get(name).cloned().unwrap_or_else(|| words.map(str::to_owned).collect())
     }
 
     pub(super) fn bool(&self, name: &str) -> bool {

@@ -1,8 +1,8 @@
 //! The configuration file.
 //!
-//! Keys are flag names, a few below a section (`Flag::yaml_path`). Invariants:
+//! Keys are flag names, a few below a section (`yaml_keys`). Invariants:
 //! the file stands alone, nothing of the command line or the environment is
-//! mixed in; an unknown key is ignored, as etcd does; a value of the wrong type
+//! mixed in; an unknown key is ignored with a warning; a value of the wrong type
 //! is an error with etcd's text and the file's name.
 
 use serde_yaml_ng::{Mapping, Value};
@@ -10,10 +10,10 @@ use serde_yaml_ng::{Mapping, Value};
 use super::flags::{parse_duration, parse_int, quote};
 use super::table::{FLAGS, Flag, Kind, Status};
 use super::values::{Source, Values};
-use super::{ConfigError, document};
+use super::{ConfigError, Notice, document, yaml_keys};
 
 /// Reads a whole file.
-pub(super) fn parse(path: &str, text: &str) -> Result<Values, ConfigError> {
+pub(super) fn parse(path: &str, text: &str, notices: &mut Vec<Notice>) -> Result<Values, ConfigError> {
     let document = document::first(text).map_err(|error| {
         let line = error
             .location()
@@ -33,27 +33,77 @@ pub(super) fn parse(path: &str, text: &str) -> Result<Values, ConfigError> {
             return Err(ConfigError::new(text).note(format!("in {path}")));
         }
     };
+    let mut known = Vec::new();
     for flag in FLAGS {
         if flag.status == Status::Legacy || matches!(flag.name, "config-file" | "version") {
             continue;
         }
-        let (section, key) = flag.yaml_path();
-        let value = match section {
-            None => lookup(&top, key),
-            Some(section) => match lookup(&top, section) {
-                Some(Value::Mapping(inner)) => lookup(inner, key),
-                None | Some(Value::Null) => None,
-                Some(other) => return Err(mismatch(&describe(other), section, "struct", path)),
-            },
-        };
-        let Some(value) = value.filter(|value| !value.is_null()) else { continue };
-        let text = convert(flag, key, value, path)?;
-        if let Err(why) = flag.kind.check(&text) {
-            return Err(bad_value(flag, &text, &why).note(format!("key {key} in {path} is {}", quote(&text))));
+        for key in yaml_keys::keys(flag) {
+            known.push(key);
+            // An empty value does not undo what another key of the same flag has set.
+            if let Some(value) = find(&top, key, path)?
+                && !(is_empty(value) && values.source(flag.name).is_some())
+            {
+                set(&mut values, flag, key.rsplit('.').next().unwrap_or(key), value, path)?;
+            }
         }
-        values.insert(flag, Source::File(path.to_owned(), key), text);
     }
+    let ignored = unknown_keys(&top, "", &known).into_iter();
+    notices
+        .extend(ignored.map(|key| Notice::warn(format!("key {key} in {path} is unknown and has no effect"))));
     Ok(values)
+}
+
+fn set(
+    values: &mut Values,
+    flag: &'static Flag,
+    key: &'static str,
+    value: &Value,
+    path: &str,
+) -> Result<(), ConfigError> {
+    let source = Source::File(path.to_owned(), key);
+    if let (Kind::Names, Value::Sequence(items)) = (flag.kind, value) {
+        let names = items.iter().map(|item| convert(flag, key, item, path)).collect::<Result<_, _>>()?;
+        values.insert_names(flag, source, names);
+        return Ok(());
+    }
+    let text = convert(flag, key, value, path)?;
+    if let Err(why) = flag.kind.check(&text) {
+        return Err(bad_value(flag, &text, &why).note(format!("key {key} in {path} is {}", quote(&text))));
+    }
+    values.insert(flag, source, text);
+    Ok(())
+}
+
+/// The value of a key with dots between its sections.
+fn find<'a>(map: &'a Mapping, key: &str, path: &str) -> Result<Option<&'a Value>, ConfigError> {
+    let Some((section, rest)) = key.split_once('.') else {
+        return Ok(lookup(map, key).filter(|value| !value.is_null()));
+    };
+    match lookup(map, section) {
+        Some(Value::Mapping(inner)) => find(inner, rest, path),
+        None | Some(Value::Null) => Ok(None),
+        Some(other) => Err(mismatch(&describe(other), section, "struct", path)),
+    }
+}
+
+/// The keys below `prefix` that have a value and set no flag.
+fn unknown_keys(map: &Mapping, prefix: &str, known: &[&str]) -> Vec<String> {
+    let mut unknown = Vec::new();
+    for (name, value) in map.iter().filter(|(_, value)| !is_empty(value)) {
+        let Some(name) = name.as_str() else { continue };
+        let key = format!("{prefix}{name}");
+        if let Value::Mapping(inner) = value {
+            unknown.extend(unknown_keys(inner, &format!("{key}."), known));
+        } else if name.contains('.') || !known.iter().any(|known| known.eq_ignore_ascii_case(&key)) {
+            unknown.push(key);
+        }
+    }
+    unknown
+}
+
+fn is_empty(value: &Value) -> bool {
+    value.is_null() || value.as_str() == Some("") || value.as_sequence().is_some_and(Vec::is_empty)
 }
 
 /// JSON decoding in Go prefers an exact key but takes any case.

@@ -46,10 +46,9 @@ pub(super) fn options(values: &Values, notices: &mut Vec<Notice>) -> Result<Side
 fn side(values: &Values, prefix: &str, notices: &mut Vec<Notice>) -> Result<Tls, ConfigError> {
     let text = |name: &str| values.str(&format!("{prefix}{name}"));
     let file = |name: &str| Some(text(name)).filter(|path| !path.is_empty()).map(Into::into);
-    let words = |text: &str| -> Vec<String> {
-        text.split(',').map(str::trim).filter(|word| !word.is_empty()).map(str::to_owned).collect()
-    };
     let is_peer = !prefix.is_empty();
+    let who = if is_peer { "peer" } else { "client" };
+    let allowed_cn = format!("{who}-cert-allowed-cn");
     let version = |name: &str| Version::parse(values.str(name)).map_err(|error| refusal(values, name, error));
     let options = TlsOptions {
         cert_file: file("cert-file"),
@@ -59,25 +58,20 @@ fn side(values: &Values, prefix: &str, notices: &mut Vec<Notice>) -> Result<Tls,
         trusted_ca_file: file("trusted-ca-file"),
         crl_file: file(if is_peer { "crl-file" } else { "client-crl-file" }),
         client_cert_auth: values.bool(&format!("{prefix}client-cert-auth")),
-        allowed_common_names: if is_peer { words(text("cert-allowed-cn")) } else { Vec::new() },
-        allowed_hostnames: words(text(if is_peer {
-            "cert-allowed-hostname"
-        } else {
-            "client-cert-allowed-hostname"
-        })),
+        allowed_common_names: values.names(&allowed_cn),
+        allowed_hostnames: values.names(&format!("{who}-cert-allowed-hostname")),
         skip_verification: false,
         version_min: version("tls-min-version")?.unwrap_or_default(),
         version_max: version("tls-max-version")?,
-        cipher_suites: words(values.str("cipher-suites")),
+        cipher_suites: values.names("cipher-suites"),
     };
-    let about = if is_peer { "peer-cert-allowed-cn" } else { "cipher-suites" };
+    let about = if options.allowed_common_names.is_empty() { "cipher-suites" } else { &allowed_cn };
     let warnings = options.check().map_err(|error| refusal(values, about, error))?;
     if is_peer {
         notices.extend(warnings.into_iter().map(Notice::warn));
     }
     let mut auto = values.bool(&format!("{prefix}auto-tls"));
     if auto && options.has_certificate() {
-        let who = if is_peer { "peer" } else { "client" };
         notices.push(Notice::warn(format!("ignoring {who} auto TLS since certs given")));
         auto = false;
     }

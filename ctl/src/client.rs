@@ -6,6 +6,7 @@
 use std::future::Future;
 use std::sync::{Arc, Mutex};
 
+use cairn_net::dial::with_scheme;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Response, Status};
@@ -116,7 +117,7 @@ impl Client {
             return Err(CtlError::new(EXIT_BAD_CONNECTION, "etcdclient: no available endpoints"));
         }
         for url in &urls {
-            let scheme = url.split("://").next().unwrap_or_default();
+            let scheme = url.split(':').next().unwrap_or_default();
             if !["http", "https", "unix", "unixs"].contains(&scheme) {
                 return Err(CtlError::args(format!(
                     "endpoint {url} must begin with http://, https:// or unix://"
@@ -153,14 +154,8 @@ impl Client {
 
 /// The endpoints as URLs.
 pub(crate) fn urls(endpoints: &[String], secure: bool) -> Vec<String> {
-    let scheme = if secure { "https" } else { "http" };
     let given = endpoints.iter().filter(|endpoint| !endpoint.is_empty());
-    given
-        .map(|endpoint| match endpoint.contains("://") {
-            true => endpoint.clone(),
-            false => format!("{scheme}://{endpoint}"),
-        })
-        .collect()
+    given.map(|endpoint| with_scheme(endpoint, secure)).collect()
 }
 
 /// The key behind all keys that start with `prefix`; a single zero byte when there is none.

@@ -11,6 +11,8 @@ use tonic::{Code, Status};
 pub(crate) const EXIT_ERROR: u8 = 1;
 /// The cluster could not be reached or hung up.
 pub(crate) const EXIT_BAD_CONNECTION: u8 = 2;
+/// The input cannot be parsed.
+pub(crate) const EXIT_INVALID_INPUT: u8 = 3;
 /// A flag's value or an output format is not supported.
 pub(crate) const EXIT_BAD_FEATURE: u8 = 4;
 /// The server ended a watch, or a file could not be written.

@@ -11,6 +11,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use cairn_net::dial::Dialer;
+use cairn_net::proxy::needs_login;
 use http::{HeaderValue, Method, Request, Response, Uri, header};
 use http_body_util::{BodyExt as _, Full};
 use tokio::time::{sleep, timeout};
@@ -205,7 +206,7 @@ impl Shared {
             let sent = forward(&open, request).await;
             let (code, message) = verdict(&sent);
             // A token is forgotten after a while, and by members that have started again.
-            let expired = code == Code::Unauthenticated && message.contains("invalid auth token");
+            let expired = needs_login(&message);
             let again = match &sent {
                 Err(Failed { unsent: true, .. }) => true,
                 _ if expired => self.dial.credentials.is_some() && repeats == 0,

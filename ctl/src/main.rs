@@ -66,10 +66,10 @@ fn run() -> Outcome {
         return utl::main(&line);
     }
     let words: Vec<String> = line.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-    if v2::is_meant(&words)? {
+    let command = usage::command::<Cli>();
+    if v2::is_meant(&words, || usage::is_valid(&command, &line))? {
         return runtime()?.block_on(v2::run(&words));
     }
-    let command = usage::command::<Cli>();
     match usage::parse(tool, &command, &line)? {
         Asked::Text(text) => output::print(text.as_bytes()),
         Asked::Run(matches, notes) => {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use cairn_core::api::Member;
 use cairn_core::cluster::replace::{Step, next_step};
+use cairn_net::advertised;
 use cairn_net::proto::etcdserverpb as pb;
 use clap::Args;
 use pb::cluster_client::ClusterClient;
@@ -21,8 +22,24 @@ use crate::{member, output};
 /// The pause between two looks at a learner.
 const PAUSE: Duration = Duration::from_secs(1);
 
-/// How long a cluster may refuse a member because connections between its members are new.
-const SETTLED: Duration = Duration::from_secs(15);
+/// How long a step is retried after transient errors. Members refuse changes while their connections are new.
+const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Refusals because a member is down or has just joined, or because the old member still has the address.
+const BLOCKED: [&str; 3] = ["unhealthy cluster", "not enough started members", "Peer URLs already exists"];
+
+/// Errors after which the member list decides the next step: the list was outdated, or the outcome is unknown.
+const TRANSIENT: [&str; 9] = [
+    "member not found",
+    "can only promote a learner member",
+    "no leader",
+    "leader changed",
+    "request timed out",
+    "deadline exceeded",
+    "server stopped",
+    "code = Unavailable",
+    "transport error",
+];
 
 /// The flags of `member replace`.
 #[derive(Debug, Args)]
@@ -50,69 +67,90 @@ pub(crate) async fn run(client: &Client, args: &ReplaceArgs) -> Outcome {
     let mut members = list(client).await?;
     let old = find(&members, &old)?;
     let (mut refused, mut told) = (false, false);
-    let patience = Instant::now() + SETTLED;
+    let mut failing_since = None;
     loop {
         let step = next_step(&members, old, &urls, refused);
-        let connection = client.connect().await?;
-        let mut cluster = ClusterClient::new(connection);
-        match step {
-            Step::Add => {
-                let request = pb::MemberAddRequest { peer_ur_ls: urls.clone(), is_learner: true };
-                match client.call(cluster.member_add(request)).await {
-                    Ok(added) => {
-                        let id = added.member.unwrap_or_default().id;
-                        output::print_line(&format!("Member {id:x} added as a learner"))?;
-                    }
-                    Err(error) if !may_pass(&error) => return Err(error),
-                    Err(error) => {
-                        let member = members.iter().find(|member| member.id == old);
-                        refused = match member {
-                            Some(member) => is_away(client, member).await,
-                            None => false,
-                        };
-                        let is_taken =
-                            member.is_some_and(|old| old.peer_urls.iter().any(|url| urls.contains(url)));
-                        if !refused && is_taken {
-                            let advice = "they are those of the old member: stop it first, or give others";
-                            return Err(CtlError::new(EXIT_ERROR, format!("{}; {advice}", error.text)));
-                        }
-                        if !refused && Instant::now() > patience {
-                            return Err(error);
-                        }
-                        if !refused {
-                            sleep(PAUSE).await;
-                        }
-                    }
-                }
-            }
+        let outcome = match step {
+            Step::Add => add(client, &urls).await,
             Step::Promote(id) => {
                 if !std::mem::replace(&mut told, true) {
                     explain(&members, id, &name)?;
                 }
-                let request = pb::MemberPromoteRequest { id };
-                match client.call(cluster.member_promote(request)).await {
-                    Ok(_) => output::print_line(&format!("Member {id:x} promoted"))?,
-                    // The member that is asked may not have heard of the new one yet.
-                    Err(error) if error.text.contains("in sync with leader") => sleep(PAUSE).await,
-                    Err(error) if error.text.contains("member not found") => sleep(PAUSE).await,
-                    Err(error) => return Err(error),
-                }
+                promote(client, id).await
             }
-            Step::Remove => {
-                client.call(cluster.member_remove(pb::MemberRemoveRequest { id: old })).await?;
-                output::print_line(&format!("Member {old:x} removed"))?;
-            }
+            Step::Remove => remove(client, &members, old).await,
             Step::Done => return output::print_line(&format!("Member {old:x} is replaced by {name}")),
+        };
+        match outcome {
+            // The old member may have been the only endpoint, so the list is not requested again.
+            Ok(()) if step == Step::Remove => {
+                members.retain(|member| member.id != old);
+                failing_since = None;
+                continue;
+            }
+            Ok(()) => failing_since = None,
+            Err(error) => {
+                let is_any = |texts: &[&str]| texts.iter().any(|text| error.text.contains(text));
+                let is_late = failing_since.get_or_insert_with(Instant::now).elapsed() > RETRY_TIMEOUT;
+                if is_late || !(is_any(&BLOCKED) || is_any(&TRANSIENT)) {
+                    return Err(error);
+                }
+                if step == Step::Add
+                    && is_any(&BLOCKED)
+                    && let Some(old) = members.iter().find(|member| member.id == old)
+                {
+                    refused = is_away(client, old).await;
+                    if !refused && old.peer_urls.iter().any(|url| urls.contains(url)) {
+                        let advice = "they are those of the old member: stop it first, or give others";
+                        return Err(CtlError::new(EXIT_ERROR, format!("{}; {advice}", error.text)));
+                    }
+                }
+                sleep(PAUSE).await;
+            }
         }
         members = list(client).await?;
     }
 }
 
-/// Whether the cluster refuses a member for something that passes: another one is away or has just come, or the old one
-/// still has the address.
-fn may_pass(error: &CtlError) -> bool {
-    let passing = ["unhealthy cluster", "not enough started members", "Peer URLs already exists"];
-    passing.iter().any(|text| error.text.contains(text))
+async fn add(client: &Client, urls: &[String]) -> Outcome {
+    let mut cluster = ClusterClient::new(client.connect().await?);
+    let request = pb::MemberAddRequest { peer_ur_ls: urls.to_vec(), is_learner: true };
+    let id = client.call(cluster.member_add(request)).await?.member.unwrap_or_default().id;
+    output::print_line(&format!("Member {id:x} added as a learner"))
+}
+
+/// Promotes the learner, or pauses if it has not caught up: that may take any time.
+async fn promote(client: &Client, id: u64) -> Outcome {
+    let mut cluster = ClusterClient::new(client.connect().await?);
+    match client.call(cluster.member_promote(pb::MemberPromoteRequest { id })).await {
+        Ok(_) => output::print_line(&format!("Member {id:x} promoted"))?,
+        Err(error) if error.text.contains("in sync with leader") => sleep(PAUSE).await,
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}
+
+async fn remove(client: &Client, members: &[Member], id: u64) -> Outcome {
+    let mut cluster = ClusterClient::new(client.connect().await?);
+    if let Err(error) = client.call(cluster.member_remove(pb::MemberRemoveRequest { id })).await {
+        // A member that removes itself may stop before it responds.
+        let is_refused = BLOCKED.iter().any(|text| error.text.contains(text));
+        if is_refused || !is_removed(client, members, id).await.unwrap_or(false) {
+            return Err(error);
+        }
+    }
+    output::print_line(&format!("Member {id:x} removed"))
+}
+
+/// Whether the other members confirm that the cluster consists of them alone.
+async fn is_removed(client: &Client, members: &[Member], old: u64) -> Outcome<bool> {
+    let others = members.iter().filter(|member| member.id != old);
+    let given = crate::client::urls(client.endpoints().await?, client.global.is_secure());
+    let urls = others.clone().flat_map(|member| member.client_urls.iter().cloned());
+    let urls: Vec<String> = urls.filter(|url| advertised::is_usable(url, &given)).collect();
+    let mut cluster = ClusterClient::new(client.connect_to(&urls, Some(client.deadline())).await?);
+    let listed = client.call(cluster.member_list(pb::MemberListRequest { linearizable: true })).await?;
+    Ok(listed.members.iter().map(|member| member.id).eq(others.map(|member| member.id)))
 }
 
 async fn list(client: &Client) -> Outcome<Vec<Member>> {

@@ -15,13 +15,10 @@ use prost::Message as _;
 
 use crate::cli::{Words, int64, parse_i64};
 use crate::client::Client;
-use crate::error::{CtlError, Outcome};
+use crate::error::{CtlError, EXIT_INVALID_INPUT, Outcome};
 use crate::output::{self, Format, json::Object};
 use crate::words::{self, quoted};
 use crate::{kv, usage};
-
-/// The input cannot be understood.
-const EXIT_INVALID_INPUT: u8 = 3;
 
 /// The flags of `txn`.
 #[derive(Debug, Args)]
@@ -143,7 +140,7 @@ fn compare(line: &str) -> Result<pb::Compare, String> {
 
 /// A command line of `put`, `get` or `del`. What that command itself complains about keeps its exit code.
 fn request(line: &str) -> Outcome<pb::RequestOp> {
-    let words = words::split(line);
+    let words = words::split(line)?;
     if words.len() < 2 {
         return Err(invalid(format!("invalid txn compare request: {line}")));
     }

@@ -5,8 +5,13 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 
-/// The words of a line. A quote without its partner is left out.
-pub(crate) fn split(line: &str) -> Vec<OsString> {
+use crate::error::{CtlError, EXIT_INVALID_INPUT, Outcome};
+
+/// The words of a line. An unpaired quote is left out, as in etcdctl.
+///
+/// # Errors
+/// A word in double quotes has an invalid escape.
+pub(crate) fn split(line: &str) -> Outcome<Vec<OsString>> {
     let mut words = Vec::new();
     let mut rest = line.trim_start();
     while let Some(first) = rest.chars().next() {
@@ -14,6 +19,9 @@ pub(crate) fn split(line: &str) -> Vec<OsString> {
         let (word, after) = match first {
             '"' => match quoted(rest) {
                 Some(quoted) => quoted,
+                None if has_closing_quote(&rest[1..]) => {
+                    return Err(CtlError::new(EXIT_INVALID_INPUT, "invalid syntax"));
+                }
                 None => (Vec::new(), &rest[1..]),
             },
             '\'' => match single() {
@@ -31,7 +39,16 @@ pub(crate) fn split(line: &str) -> Vec<OsString> {
         }
         rest = after.trim_start();
     }
-    words
+    Ok(words)
+}
+
+fn has_closing_quote(text: &str) -> bool {
+    let mut is_escaped = false;
+    text.chars().any(|character| {
+        let closes = character == '"' && !is_escaped;
+        is_escaped = character == '\\' && !is_escaped;
+        closes
+    })
 }
 
 /// A text in Go's double quotes at the beginning of `input`, and what follows it.
@@ -54,7 +71,8 @@ fn escaped<'a>(rest: &'a str, out: &mut Vec<u8>) -> Option<&'a str> {
     let escape = rest.chars().next()?;
     let after = &rest[escape.len_utf8()..];
     let number = |text: &'a str, digits: usize, radix| {
-        let number = u32::from_str_radix(text.get(..digits)?, radix).ok()?;
+        let number =
+            u32::from_str_radix(text.get(..digits).filter(|text| !text.starts_with('+'))?, radix).ok()?;
         Some((number, &text[digits..]))
     };
     let simple = match escape {
@@ -89,11 +107,20 @@ mod tests {
 
     #[test]
     fn quotes_group() {
-        let words =
-            |line| split(line).into_iter().map(|word| word.into_string().unwrap()).collect::<Vec<_>>();
+        let words = |line| {
+            split(line).unwrap().into_iter().map(|word| word.into_string().unwrap()).collect::<Vec<_>>()
+        };
         assert_eq!(words(r#"put  a "x y" 'it is' "#), ["put", "a", "x y", "it is"]);
         assert_eq!(words(r#"get "" a"b"#), ["get", "", "a\"b"]);
         assert_eq!(words(r#"get "open"#), ["get", "open"]);
+    }
+
+    #[test]
+    fn an_invalid_escape_is_refused() {
+        for line in [r#"del "cache\old version""#, r#"put k "^\d+""#, r#"del "\x+1""#, r#"del "\q \\""#] {
+            let error = split(line).unwrap_err();
+            assert_eq!((error.code, error.text.as_str()), (3, "invalid syntax"), "{line}");
+        }
     }
 
     #[test]

@@ -72,3 +72,31 @@ fn completes_in_three_shells() {
         );
     }
 }
+
+#[test]
+fn a_valid_v3_command_line_is_never_read_as_v2() {
+    let folder = tempfile::tempdir().unwrap();
+    let endpoint = format!("--endpoints=unix://{}/none", folder.path().display());
+    let run = |line: &str, api: &str| {
+        let mut command = Command::new(PROGRAM);
+        command.arg(&endpoint).args(line.split(' ')).current_dir(&folder).env_clear();
+        let output = command.env("ETCDCTL_API", api).env("ETCDCTL_COMMAND_TIMEOUT", "0s").output().unwrap();
+        (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
+    };
+    for line in [
+        "member add m2 --peer-urls=http://m2:2380",
+        "member update 1f --peer-urls=http://m2:2380",
+        "member add --peer-urls http://m2:2380",
+        "get key --user ann --password -C",
+        "--user ann --password --peers get key",
+        "backup list backup-dir",
+    ] {
+        assert_eq!(run(line, ""), run(line, "3"), "{line}");
+    }
+    for line in ["set a b", "--no-sync get a", "member add m2 http://m2:2380", "backup --backup-dir b"] {
+        let (code, error) = run(line, "");
+        let (note, error) = error.split_once('\n').unwrap();
+        assert!(note.contains("uses the v2 API"), "{line}: {note}");
+        assert_eq!((code, error.to_owned()), run(line, "2"), "{line}");
+    }
+}

@@ -220,3 +220,10 @@ pub(crate) fn parse_line<C: CommandFactory + FromArgMatches>(words: Vec<OsString
     let matches = matches.map_err(|error| errors::explain(&error, &[&command], &[]))?;
     C::from_arg_matches(&matches).map_err(|error| error.to_string())
 }
+
+/// Whether the words name a command and all their flags are valid for it. Prints nothing.
+pub(crate) fn is_valid(command: &Command, words: &[OsString]) -> bool {
+    let words = expand(command, words);
+    let is_complete = locate(command, &words).0.last().is_some_and(|last| !last.has_subcommands());
+    is_complete && command.clone().no_binary_name(true).try_get_matches_from(words).is_ok()
+}

@@ -8,6 +8,7 @@ use super::client::{Answer, Ask, Client};
 use super::error::{EXIT_ARGS, Failure};
 use super::flags::{Flag, Parsed, switch, value};
 use crate::error::{CtlError, Outcome};
+use crate::login::read_password;
 use crate::output::{print, print_line};
 
 #[derive(Deserialize)]
@@ -112,14 +113,14 @@ pub(super) async fn user(client: &Client, command: &str, args: &Parsed) -> Outco
         "add" => {
             let password = match password {
                 Some(password) => password,
-                None => super::prompt("New password: ")?,
+                None => read_password("New password: ")?,
             };
             ask(client, "PUT", path, Some(json!({ "user": name, "password": password }))).await?;
             return print_line(&format!("User {name} created"));
         }
         "passwd" => {
             ask(client, "GET", path.clone(), None).await?;
-            let password = super::prompt("New password: ")?;
+            let password = read_password("New password: ")?;
             ask(client, "PUT", path, Some(json!({ "user": name, "password": password }))).await?;
             return print_line("Password updated");
         }

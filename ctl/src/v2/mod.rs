@@ -2,6 +2,8 @@
 //!
 //! The form is chosen by `ETCDCTL_API=2`; without that variable also by a command or a flag that only this form
 //! has, because documents written for older releases show them without it. Texts and exit codes are those of etcdctl 3.4.
+//!
+//! Invariant: without that variable, a valid v3 command line is never read as v2.
 
 mod access;
 mod client;
@@ -13,10 +15,9 @@ mod keys;
 mod members;
 mod watch;
 
-use std::io::{BufRead as _, Write as _};
 use std::time::Duration;
 
-use cairn_net::dial::Dialer;
+use cairn_net::dial::{Dialer, with_scheme};
 use cairn_net::tls::{Connector, TlsOptions};
 
 use self::client::Client;
@@ -25,6 +26,7 @@ use self::flags::{Flag, Parsed, switch, value};
 use self::keys::Format;
 use crate::cli::Discovery;
 use crate::error::{CtlError, Outcome};
+use crate::login::read_password;
 use crate::output::{print, print_line};
 use crate::utl::BackupArgs;
 
@@ -61,21 +63,38 @@ const ONLY_HERE: [&str; 9] =
 
 const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
 
-/// Whether these arguments are for this form.
+/// Whether these arguments are for this form. An implicit choice is announced on stderr.
 ///
 /// # Errors
 /// `ETCDCTL_API` names a form that there is not.
-pub(crate) fn is_meant(words: &[String]) -> Outcome<bool> {
+pub(crate) fn is_meant(words: &[String], is_valid_v3: impl FnOnce() -> bool) -> Outcome<bool> {
     match std::env::var("ETCDCTL_API").as_deref() {
         Ok("2") => Ok(true),
         Ok("3") => Ok(false),
-        Err(_) | Ok("") => Ok(is_written(words)),
+        Err(_) | Ok("") => {
+            let is_v2 = has_positional_peer_urls(words) || (has_v2_syntax(words) && !is_valid_v3());
+            if is_v2 {
+                eprintln!(
+                    "Note: this command uses the v2 API, whose keys and users are separate from those of v3. \
+                     Set ETCDCTL_API=2 to hide this note."
+                );
+            }
+            Ok(is_v2)
+        }
         Ok(other) => Err(CtlError::plain(EXIT_ARGS, format!("unsupported API version {other}"))),
     }
 }
 
-/// Whether only this form can read these arguments.
-fn is_written(words: &[String]) -> bool {
+/// `member add NAME URL` and `member update ID URL`. The v3 commands fail without `--peer-urls`.
+fn has_positional_peer_urls(words: &[String]) -> bool {
+    let Ok(parsed) = flags::leading(GLOBAL, words) else { return false };
+    let words: Vec<&str> = parsed.words.iter().map(String::as_str).collect();
+    matches!(words[..], ["member", "add" | "update", _, urls] if urls.contains("://"))
+        && !words.iter().any(|word| word.starts_with('-'))
+}
+
+/// Whether a word looks like a command or a flag that only this form has.
+fn has_v2_syntax(words: &[String]) -> bool {
     let flag = |word: &String| {
         let name = word.strip_prefix("--").or_else(|| word.strip_prefix('-'));
         name.is_some_and(|name| ONLY_HERE.contains(&name.split('=').next().unwrap_or_default()))
@@ -86,8 +105,6 @@ fn is_written(words: &[String]) -> bool {
     }
     let Ok(parsed) = flags::leading(GLOBAL, words) else { return false };
     match parsed.words.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
-        // The v3 form has the URLs behind a flag.
-        ["member", "add" | "update", _, urls] => urls.contains("://"),
         // The v3 form's command of this name is about scheduled backups.
         ["backup", rest @ ..] => {
             rest.iter().any(|word| word.trim_start_matches('-').starts_with("backup-dir"))
@@ -267,14 +284,10 @@ async fn client(global: &Parsed) -> Outcome<Client> {
     let credentials = match global.text("username") {
         "" => None,
         user if user.contains(':') => Some(user.to_owned()),
-        user => Some(format!("{user}:{}", prompt("Password: ")?)),
-    };
-    let scheme = |endpoint: &str| {
-        let endpoint = endpoint.trim();
-        if endpoint.contains("://") { endpoint.to_owned() } else { format!("http://{endpoint}") }
+        user => Some(format!("{user}:{}", read_password("Password: ")?)),
     };
     Ok(Client {
-        endpoints: endpoints.iter().map(|endpoint| scheme(endpoint)).collect(),
+        endpoints: endpoints.iter().map(|endpoint| with_scheme(endpoint.trim(), false)).collect(),
         dialer,
         timeout: duration(global, "timeout", Duration::from_secs(2))?,
         credentials,
@@ -315,14 +328,4 @@ async fn synced(mut client: Client, global: &Parsed) -> Outcome<Client> {
 
 fn bad_flag(error: String) -> CtlError {
     CtlError::plain(EXIT_ARGS, error)
-}
-
-/// Asks for a line on the terminal.
-fn prompt(question: &str) -> Outcome<String> {
-    print!("{question}");
-    std::io::stdout().flush()?;
-    let mut line = String::new();
-    std::io::stdin().lock().read_line(&mut line)?;
-    println!();
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
 }

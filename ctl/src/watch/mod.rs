@@ -19,13 +19,10 @@ use self::arguments::Environment;
 pub(crate) use self::follower::Follower;
 use crate::cli::{Words, int64};
 use crate::client::Client;
-use crate::error::{CtlError, EXIT_ERROR, EXIT_INTERRUPTED, Outcome};
+use crate::error::{CtlError, EXIT_ERROR, EXIT_INTERRUPTED, EXIT_INVALID_INPUT, Outcome};
 use crate::output::{self, Format, json, json::Object};
 use crate::usage::{self, BEYOND_ETCDCTL};
 use crate::words;
-
-/// The input cannot be understood.
-const EXIT_INVALID_INPUT: u8 = 3;
 
 /// The arguments of `watch`.
 #[derive(Debug, Args)]
@@ -91,7 +88,7 @@ async fn interactive(client: &Client, environment: Environment) -> Outcome {
         let line = lines.next_line().await?;
         let line =
             line.ok_or_else(|| CtlError::new(EXIT_INVALID_INPUT, "Error reading watch request line: EOF"))?;
-        let words = words::split(&line);
+        let words = words::split(&line)?;
         match words.first().and_then(|word| word.to_str()) {
             None => eprintln!("Invalid command: {line} (watch and progress supported)"),
             Some("watch") if words.len() < 2 && environment.key.is_empty() => {

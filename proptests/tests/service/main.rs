@@ -1,11 +1,14 @@
 //! What stands around a cluster: proxies, DNS, discovery, backups and the replacement of members, with real processes.
 
+mod advertised;
 mod backup;
 mod dns;
 mod documents;
 mod leasing;
 mod moving;
 mod proxied;
+mod proxy_access;
 mod replace;
 mod run;
+mod sockets;
 mod watchers;

@@ -44,7 +44,7 @@ fn clients_see_what_etcds_proxy_shows() {
 }
 
 /// A proxy with further flags in front of a cluster, and its port.
-fn proxy(cluster: &Cluster, name: &str, flags: &[&str]) -> (Program, u16) {
+pub(super) fn proxy(cluster: &Cluster, name: &str, flags: &[&str]) -> (Program, u16) {
     let port = Ports::free().client;
     let (address, endpoint) = (format!("127.0.0.1:{port}"), cluster.client_url(0));
     let mut args = vec!["grpc-proxy", "start", "--endpoints", &endpoint, "--listen-addr", &address];

@@ -48,3 +48,18 @@ fn learners_are_promoted_without_being_asked() {
         (list.matches(", started, ").count() == 2 && !list.contains(", true")).then_some(())
     });
 }
+
+#[test]
+fn the_only_member_is_replaced() {
+    let mut cluster = Cluster::start(Side::Ours, &[Ports::free()], &[]);
+    let (url, new) = (cluster.client_url(0), Ports::free());
+    ctl(&url, "put key value");
+    let (endpoint, line) = (url.clone(), format!("member replace m0 m1 --peer-urls={}", new.peer_url()));
+    let replace = std::thread::spawn(move || super::run::ours(&endpoint, &line));
+    eventually("the learner is added", || ctl(&url, "member list").contains(&new.peer_url()).then_some(()));
+    cluster.join(new, false);
+    assert!(replace.join().unwrap().ends_with("is replaced by m1\n"));
+    let read = eventually("the new member serves", || super::run::try_ctl(&new.client_url(), "get key").ok());
+    assert_eq!(read, "key\nvalue\n");
+    assert_eq!(ctl(&new.client_url(), "member list").lines().count(), 1);
+}

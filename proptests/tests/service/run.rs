@@ -61,6 +61,13 @@ pub(super) fn ctl(endpoint: &str, line: &str) -> String {
     try_ctl(endpoint, line).unwrap_or_else(|error| panic!("etcdctl {line}: {error}"))
 }
 
+/// Enables authentication, with the user `root:r`.
+pub(super) fn enable_auth(endpoint: &str) {
+    for line in ["user add root:r", "user grant-role root root", "auth enable"] {
+        ctl(endpoint, line);
+    }
+}
+
 /// What our client prints, which must succeed.
 pub(super) fn ours(endpoint: &str, line: &str) -> String {
     let mut command = Command::new(cairnctl());

@@ -159,7 +159,9 @@ impl Backups {
         command.arg("-c").arg(&self.options.command).env("CAIRN_BACKUP", path);
         command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
         let output = match timeout(COMMAND_MAX, command.output()).await {
-            Ok(output) => output.map_err(|error| error.to_string())?,
+            Ok(output) => {
+                output.map_err(|error| format!("cannot run sh, which --backup-command needs: {error}"))?
+            }
             Err(_) => return Err(format!("it took longer than {COMMAND_MAX:?}")),
         };
         if output.status.success() {

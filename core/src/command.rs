@@ -113,6 +113,11 @@ impl Op {
             Self::EnableFeature(feature) => Some(*feature),
             Self::Auth(_) => Some(Feature::Auth),
             Self::V2(_) => Some(Feature::V2),
+            Self::Migrate(MigrationOp::Copy { changes, .. })
+                if changes.iter().any(|change| change.kv.is_bump_marker()) =>
+            {
+                Some(Feature::RevisionBump)
+            }
             Self::Migrate(_) => Some(Feature::Migration),
             _ => None,
         }

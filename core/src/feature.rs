@@ -17,11 +17,13 @@ pub enum Feature {
     V2,
     /// Live migration into the cluster.
     Migration,
+    /// The history has the marker of an etcd that was restored with `--bump-revision`.
+    RevisionBump,
 }
 
 impl Feature {
     /// All that this version supports.
-    pub const ALL: [Self; 3] = [Self::Auth, Self::V2, Self::Migration];
+    pub const ALL: [Self; 4] = [Self::Auth, Self::V2, Self::Migration, Self::RevisionBump];
 
     /// The name under which members announce it and databases record its use.
     pub fn name(self) -> &'static str {
@@ -29,6 +31,7 @@ impl Feature {
             Self::Auth => "auth",
             Self::V2 => "v2",
             Self::Migration => "migration",
+            Self::RevisionBump => "revision-bump",
         }
     }
 
@@ -55,8 +58,8 @@ mod tests {
     #[test]
     fn an_announcement_may_name_features_of_a_later_version() {
         let all = BTreeSet::from(Feature::ALL);
-        assert_eq!(Feature::announce(&all), "auth,v2,migration");
-        assert_eq!(Feature::announced("auth,v2,migration"), all);
+        assert_eq!(Feature::announce(&all), "auth,v2,migration,revision-bump");
+        assert_eq!(Feature::announced("auth,v2,migration,revision-bump"), all);
         assert_eq!(Feature::announced("later, v2"), BTreeSet::from([Feature::V2]));
         assert_eq!(Feature::announced(""), BTreeSet::new());
     }

@@ -115,6 +115,14 @@ pub struct KeyValue {
     pub lease: LeaseId,
 }
 
+impl KeyValue {
+    /// Whether this is the row with which `etcdutl snapshot restore --bump-revision` marks the new revision. As in
+    /// etcd, it is stored as a version of the empty key: no request can name that key, but HashKV covers it.
+    pub fn is_bump_marker(&self) -> bool {
+        *self == Self { mod_revision: self.mod_revision, ..Self::default() }
+    }
+}
+
 /// A [`KeyValue`] that borrows its key and value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[allow(missing_docs)]

@@ -19,11 +19,12 @@ use cairn_core::api::Member;
 use cairn_core::backend::tree::TreeBackend;
 use cairn_core::backend::{Backend, Batch, Table, View};
 use cairn_core::cluster::Cluster;
+use cairn_core::command::{Command, MemberChange, Op};
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::Store;
 use cairn_core::node::{Recovered, applied_position, bootstrap_batch, force_new_cluster};
 use cairn_core::types::MemberId;
-use cairn_core::wal::{Append, HardState, LogStart, Metadata, TailReport, Wal, WalOptions};
+use cairn_core::wal::{Append, HardState, LogEntry, LogStart, Metadata, TailReport, Wal, WalOptions};
 use cairn_net::dial::Dialer;
 use cairn_net::http::fetch::fetch_members;
 
@@ -118,7 +119,7 @@ fn restart(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<Booted, Strin
     }
     let (backend, backend_file) = open_backend(config, dir)?;
     let metadata = found.metadata;
-    check_owner(dir, metadata.member_id, &backend)?;
+    check_owner(dir, metadata.member_id, &backend, &found.entries)?;
     let mut recovered = Recovered::from(found);
     if config.force_new_cluster {
         force(metadata, &mut wal, &mut recovered, backend.clone())?;
@@ -137,7 +138,7 @@ fn restart(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<Booted, Strin
 }
 
 /// A log and a database are found by their paths, and a wrong mount may bring those of two members together.
-fn check_owner(dir: &DataDir, id: MemberId, backend: &TreeBackend) -> Result<(), String> {
+fn check_owner(dir: &DataDir, id: MemberId, backend: &TreeBackend, log: &[LogEntry]) -> Result<(), String> {
     let known = |rows: &dyn View| {
         let is_in = |table| rows.get(table, &id.to_be_bytes()).map(|row| row.is_some());
         let mut members = rows.range(Table::Members, Bound::Unbounded, Bound::Unbounded)?;
@@ -145,7 +146,12 @@ fn check_owner(dir: &DataDir, id: MemberId, backend: &TreeBackend) -> Result<(),
         Ok(members.next().is_none() || is_in(Table::Members)? || is_in(Table::Removed)?)
     };
     let known = backend.view().and_then(|rows| known(&*rows)).map_err(|fatal: Fatal| fatal.0)?;
-    if known {
+    // An etcd member joins by replaying the log, so its database may be older than its own addition.
+    let adds_it = |entry: &LogEntry| {
+        let op = Command::decode(&entry.data).map(|command| command.op);
+        matches!(op, Ok(Op::Member(MemberChange::Add(member))) if member.id == id)
+    };
+    if known || log.iter().any(adds_it) {
         return Ok(());
     }
     Err(format!(

@@ -91,7 +91,8 @@ impl StoreView {
     /// # Errors
     /// The backend failed or a row is corrupt.
     pub fn groups(&self, request: &GroupsRequest) -> Result<Groups, Fatal> {
-        let start = request.from.clone().max(request.prefix.clone());
+        // The empty key is a bump marker, which clients do not see.
+        let start = request.from.clone().max(request.prefix.clone()).max(Bytes::from_static(&[0]));
         let range = match after_prefix(&request.prefix) {
             Some(end) => KeyRange::HalfOpen(start, end),
             None => KeyRange::From(start),

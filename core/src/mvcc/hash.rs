@@ -8,7 +8,7 @@ use std::ops::{Bound, ControlFlow, RangeInclusive};
 
 use bytes::Bytes;
 
-use super::record::{Meta, RecordRef, corrupt};
+use super::record::{RecordRef, corrupt};
 use super::view::{Looks, StoreView};
 use crate::backend::Table;
 use crate::bolt::rows::{put_key_value, put_revision_key};
@@ -55,12 +55,11 @@ fn hash_of(parts: &[Checksum]) -> u32 {
 
 /// A row as etcd stores it: its key of 17 bytes (18 for a tombstone) and the protobuf of its value.
 fn etcd_row(out: &mut Vec<u8>, revision: Revision, record: &RecordRef<'_>) {
-    let Meta { create_revision, version, lease, tombstone, .. } = record.meta;
-    let (key, value) = (record.key, record.value);
+    let tombstone = record.meta.tombstone;
     let kv = if tombstone {
-        KeyValueRef { key, ..KeyValueRef::default() }
+        KeyValueRef { key: record.key, ..KeyValueRef::default() }
     } else {
-        KeyValueRef { key, create_revision, mod_revision: revision.main, version, value, lease }
+        record.key_value(revision.main)
     };
     out.clear();
     put_revision_key(out, revision, tombstone);

@@ -15,6 +15,7 @@ use super::store::{META_COMPACT_REVISION, META_COMPACTED, META_KEYS, META_REVISI
 use crate::backend::{Backend, Batch, Table};
 use crate::disk::DiskFile;
 use crate::error::Fatal;
+use crate::feature::Feature;
 use crate::types::{KeyValue, Revision};
 
 /// How much waits for a commit.
@@ -76,7 +77,9 @@ impl<'a> KeyPass<'a> {
     /// # Errors
     /// The source contradicts itself, or the scratch file cannot be written.
     pub fn change(&mut self, at: Revision, tombstone: bool, kv: &KeyValue) -> Result<(), Fatal> {
-        if at <= self.last || kv.key.is_empty() || (!tombstone && kv.version < 1) {
+        let valid =
+            if kv.key.is_empty() { !tombstone && kv.is_bump_marker() } else { tombstone || kv.version > 0 };
+        if at <= self.last || !valid {
             return Err(Fatal(format!("the change at revision {}.{} is not valid", at.main, at.sub)));
         }
         self.last = at;
@@ -107,7 +110,11 @@ impl<'a> KeyPass<'a> {
                 continue;
             }
             latest = None;
-            keys += i64::from(!note.tombstone);
+            keys += i64::from(!note.tombstone && !key.is_empty());
+            if key.is_empty() {
+                writer.add(Table::Features, Feature::RevisionBump.name().into(), Bytes::new())?;
+                writer.commit()?;
+            }
             if row.meta.lease != 0 {
                 leases.push(&lease_key(row.meta.lease, &key), &[])?;
             }
@@ -147,7 +154,8 @@ impl Note {
         }
         let KeyValue { create_revision, version, lease, ref value, .. } = *kv;
         let value_len = u32::try_from(value.len()).expect("a value is far below 4 GiB");
-        Self { at, tombstone, create_revision, version, lease, value_len }
+        // A stored row needs a version, which a bump marker lacks.
+        Self { at, tombstone, create_revision, version: version.max(1), lease, value_len }
     }
 
     /// The revision comes first, so that a key's changes sort by it.
@@ -304,6 +312,51 @@ mod tests {
         }
         assert_eq!(copy.view().lease_keys(9, None).expect("readable"), Some(vec![Bytes::from("b")]));
         assert_eq!(copy.view().lease_keys(8, None).expect("readable"), Some(Vec::new()));
+    }
+
+    #[test]
+    fn bump_markers_are_hashed_as_in_etcd_and_hidden_from_clients() {
+        use crate::api::SourceChange;
+        use crate::bolt::rows::{encode_key_value, revision_key};
+
+        let key = KeyValue {
+            key: "a".into(),
+            version: 1,
+            create_revision: 2,
+            mod_revision: 2,
+            ..Default::default()
+        };
+        let rows = [(2, key.clone()), (100, KeyValue::default()), (200, KeyValue::default())];
+        let at = |main| Revision::new(main, 0);
+        let backend = Arc::new(MemBackend::new());
+        let import = Import::new(&*backend, MemDisk::new().create("scratch").expect("a file"));
+        let mut keys = import.keys();
+        rows.iter().for_each(|(main, kv)| keys.change(at(*main), false, kv).expect("valid"));
+        let mut history = keys.finish().expect("written");
+        rows.iter().for_each(|(main, kv)| history.change(at(*main), false, kv).expect("valid"));
+        assert_eq!(history.live_keys(), 1);
+        history.finish(200, 200).expect("written");
+
+        let mut copied = Store::open(Arc::new(MemBackend::new())).expect("empty");
+        let change =
+            |(mod_revision, kv)| SourceChange { sub: 0, deleted: false, kv: KeyValue { mod_revision, ..kv } };
+        copied.copy(&rows.map(change)).expect("written");
+        copied.reach(200);
+        copied.compact(200).expect("readable").expect("valid");
+
+        // The second marker supersedes the first.
+        let hashed = [
+            b"key".to_vec(),
+            revision_key(at(2), false),
+            encode_key_value(&key),
+            revision_key(at(200), false),
+        ];
+        for store in [Store::open(backend).expect("a store"), copied] {
+            assert_eq!(range(&store, 200), std::slice::from_ref(&key));
+            let hash = store.view().hash_kv(0).expect("readable").expect("valid").hash;
+            assert_eq!(hash, crc32c::crc32c(&hashed.concat()));
+            assert_eq!(store.view().history()[2].kv, KeyValue::default(), "the row of a snapshot");
+        }
     }
 
     #[test]

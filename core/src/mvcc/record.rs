@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::backend::Table;
 use crate::backend::small_bytes::SmallBytes;
 use crate::error::Fatal;
-use crate::types::{KeyValue, LeaseId, Revision};
+use crate::types::{KeyValue, KeyValueRef, LeaseId, Revision};
 
 /// Of a history row.
 const FORMAT: u8 = 1;
@@ -229,6 +229,15 @@ impl Record {
 }
 
 impl<'a> RecordRef<'a> {
+    /// The key after the change. Every field of a bump marker is empty.
+    pub(super) fn key_value(&self, mod_revision: i64) -> KeyValueRef<'a> {
+        let Self { key, value, meta: Meta { create_revision, version, lease, .. } } = *self;
+        if key.is_empty() {
+            return KeyValueRef::default();
+        }
+        KeyValueRef { key, create_revision, mod_revision, version, value, lease }
+    }
+
     /// The history row at `revision`.
     #[inline]
     pub(super) fn decode(revision: &[u8], row: &'a [u8]) -> Result<Self, Fatal> {
@@ -240,7 +249,12 @@ impl<'a> RecordRef<'a> {
             let meta = cursor.meta()?;
             let key_len = usize::try_from(cursor.number()?).ok()?;
             let (key, value) = (cursor.take(key_len)?, cursor.0);
-            let sound = !key.is_empty() && (!meta.tombstone || value.is_empty());
+            // Only a bump marker has the empty key.
+            let sound = if key.is_empty() {
+                !meta.tombstone && value.is_empty()
+            } else {
+                !meta.tombstone || value.is_empty()
+            };
             sound.then_some(Self { key, value, meta })
         };
         decode().ok_or_else(|| corrupt(Table::History, revision, "not a change"))

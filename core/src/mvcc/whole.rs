@@ -2,7 +2,7 @@
 
 use std::ops::{Bound, ControlFlow};
 
-use super::record::{Meta, RecordRef, corrupt};
+use super::record::{RecordRef, corrupt};
 use super::{Store, StoreView};
 use crate::backend::Table;
 use crate::error::Fatal;
@@ -38,10 +38,8 @@ impl StoreView {
         self.rows.scan(Table::History, Bound::Unbounded, Bound::Unbounded, |key, row| {
             let revision = Revision::from_bytes(key)
                 .ok_or_else(|| corrupt(Table::History, key, "the key is no revision"))?;
-            let RecordRef { key, value, meta } = RecordRef::decode(key, row)?;
-            let Meta { create_revision, version, lease, tombstone, .. } = meta;
-            let kv = KeyValueRef { key, create_revision, mod_revision: revision.main, version, value, lease };
-            Ok(visit(revision, tombstone, kv))
+            let record = RecordRef::decode(key, row)?;
+            Ok(visit(revision, record.meta.tombstone, record.key_value(revision.main)))
         })
     }
 

@@ -11,11 +11,12 @@ use super::peer_message::PeerMessage;
 use super::raft_types::{RaftMessage, SnapshotPosition};
 use super::{Node, NodeEvent, Output, Recovered};
 use crate::backend::Size;
+use crate::command::{Command, CommandId};
 use crate::error::{Error, Fatal};
 use crate::mvcc::StoreView;
 use crate::planted::{self, Bug};
 use crate::types::{Index, MemberId, Term};
-use crate::wal::{Append, LogStart};
+use crate::wal::{Append, LogEntry, LogStart};
 
 /// Joins the recovered log and the backend's position: what to start from, and what the write-ahead
 /// log must be told first.
@@ -64,12 +65,27 @@ pub(super) fn recover_log(
         log_start = LogStart { index: damaged.id.index, term: damaged.id.term };
         entries.retain(|entry| entry.index > log_start.index);
     }
+    if let Some(last) = entries.drain(..applied_from_etcd(&entries, applied.index)).next_back() {
+        log_start = LogStart { index: last.index, term: last.term };
+    }
     let first = installed.then(|| Append {
         log_start: Some(log_start),
         entries: Vec::new(),
         hard_state: Some(hard_state),
     });
     Ok((Recovered { log_start, hard_state, entries, damaged }, first))
+}
+
+/// How many entries at the start of a log came from etcd and are applied. They must not be sent to other members:
+/// the takeover of commit `878263f` copied entries that a snapshot had superseded, and restored data is in no entry.
+fn applied_from_etcd(entries: &[LogEntry], applied: Index) -> usize {
+    let is_translated =
+        |entry: &LogEntry| Command::decode(&entry.data).is_ok_and(|command| command.id == CommandId::ETCD);
+    let prefix = entries
+        .iter()
+        .take_while(|entry| entry.index <= applied && (entry.data.is_empty() || is_translated(entry)));
+    let count = prefix.count();
+    if entries[..count].iter().all(|entry| entry.data.is_empty()) { 0 } else { count }
 }
 
 /// Transfers in both directions.

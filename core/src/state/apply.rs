@@ -132,7 +132,9 @@ impl Replicated {
             Err(refusal) if !planted::on(Bug::AuthAtProposal) => Some(refusal),
             _ => self.refuses_op(&op).or_else(|| self.alarms.refuse(&op)),
         };
-        if let Some(refusal) = refusal {
+        if let Some(refusal) = refusal
+            && !(id == CommandId::ETCD && self.etcd_accepts(&op)?)
+        {
             self.applied = at;
             let (changes, events) = Default::default();
             return Ok(Step::Done(Applied { result: Err(refusal), changes, events, effects }));

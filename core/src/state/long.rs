@@ -69,7 +69,10 @@ impl Replicated {
                 self.store.view().is_long_deletion(delete, rows_max)
             }
             Op::Txn(txn) if mvcc::has_ranges(txn) => self.store.view().is_long_txn(txn, rows_max),
-            Op::LeaseRevoke { id } => Ok(self.store.view().lease_keys(*id, Some(rows_max))?.is_none()),
+            // Imported keys may name a lease that does not exist.
+            Op::LeaseRevoke { id } if self.lessor.contains(*id) => {
+                Ok(self.store.view().lease_keys(*id, Some(rows_max))?.is_none())
+            }
             _ => Ok(false),
         }
     }

@@ -187,7 +187,8 @@ impl Replicated {
             let kv = &change.kv;
             let (at, created) = (kv.mod_revision, kv.create_revision);
             let is_change = change.deleted || kv.version > 0 && (1..=at).contains(&created);
-            is_change && !kv.key.is_empty() && at > 0 && change.sub >= 0
+            let is_marker = !change.deleted && kv.is_bump_marker();
+            (is_marker || is_change && !kv.key.is_empty()) && at > 0 && change.sub >= 0
         });
         let ascending = changes.windows(2).all(|pair| pair[0].revision() < pair[1].revision());
         if !sound || !ascending || compacted > revision.max(self.store.revision()) {

@@ -268,3 +268,13 @@ fn the_first_command_of_a_feature_puts_it_into_use() {
     let at = LogStart { index: 3, term: 1 };
     assert!(older.apply(at, command, Time(0)).unwrap_err().to_string().contains("\"auth\""));
 }
+
+#[test]
+fn a_missing_lease_that_many_imported_keys_name_is_not_found() {
+    let (mut state, _) = founded();
+    for key in 0..=options().apply_rows_max {
+        let put = PutRequest { key: key.to_string().into(), lease: 7, ..PutRequest::default() };
+        state.store.put(&put, &|_| true).unwrap();
+    }
+    assert_eq!(apply(&mut state, Op::LeaseRevoke { id: 7 }).result, Err(Error::LeaseNotFound));
+}

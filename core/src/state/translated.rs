@@ -35,6 +35,20 @@ fn changes_of_v2(cluster: &Cluster, op: &Op) -> u64 {
 }
 
 impl Replicated {
+    /// Whether every etcd release applies a command that Cairn's own rules may refuse. A takeover does not import
+    /// entries on which the releases disagree.
+    pub(super) fn etcd_accepts(&self, op: &Op) -> Result<bool, Fatal> {
+        Ok(match op {
+            // Alarms do not cover the v2 store.
+            Op::V2(_) => true,
+            // The caller is checked once per attached key.
+            Op::LeaseRevoke { id } => {
+                self.alarms.refuse(op).is_none() && self.store.view().lease_keys(*id, Some(0))?.is_some()
+            }
+            _ => false,
+        })
+    }
+
     pub(super) fn apply_translated(
         &mut self,
         op: Op,

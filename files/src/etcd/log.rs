@@ -64,6 +64,8 @@ pub struct EtcdLog {
     segments: Vec<(PathBuf, File)>,
     first: u64,
     places: VecDeque<Place>,
+    /// The segment and offset of the record of each of `snapshots`.
+    snapshot_records: Vec<(u32, u64)>,
 }
 
 /// Where an entry's record lies.
@@ -168,6 +170,7 @@ impl EtcdLog {
             segments: Vec::new(),
             first: 1,
             places: VecDeque::new(),
+            snapshot_records: Vec::new(),
         };
         let mut sum = 0;
         let mut before: Option<u64> = None;
@@ -285,6 +288,7 @@ impl EtcdLog {
                     }
                 }
                 self.snapshots.push(LogStart { index, term });
+                self.snapshot_records.push((place.segment, place.offset));
             }
             KIND_ENTRY => {
                 let entry = parse_entry(&record.data)?;
@@ -310,6 +314,21 @@ impl EtcdLog {
         Ok(())
     }
 
+    /// Drops the entries that a committed snapshot supersedes. If the snapshot contradicts the log, it came from a
+    /// leader, and the entries after it that were written earlier are void too (Raft, figure 13).
+    pub fn discard_through(&mut self, snapshot: LogStart) {
+        let record =
+            self.snapshots.iter().rposition(|known| *known == snapshot).map(|at| self.snapshot_records[at]);
+        let contradicts = self.place_of(snapshot.index).is_some_and(|place| place.term != snapshot.term);
+        while self.first <= snapshot.index && self.places.pop_front().is_some() {
+            self.first += 1;
+        }
+        if self.places.front().is_none_or(|next| contradicts && Some((next.segment, next.offset)) < record) {
+            self.places.clear();
+            self.first = snapshot.index + 1;
+        }
+    }
+
     /// The index of the first entry that is there.
     pub fn first(&self) -> u64 {
         self.first
@@ -328,11 +347,6 @@ impl EtcdLog {
     pub fn term(&self, index: u64) -> Option<u64> {
         let snapshot = self.snapshots.iter().find(|snapshot| snapshot.index == index);
         self.place_of(index).map(|place| place.term).or(snapshot.map(|snapshot| snapshot.term))
-    }
-
-    /// About how large an entry is; 0 if there is none.
-    pub fn entry_bytes(&self, index: u64) -> u64 {
-        self.place_of(index).map_or(0, |place| place.len.into())
     }
 
     /// Reads an entry.

@@ -6,8 +6,10 @@
 //! **Invariant:** until the exchange nothing has changed, and after it everything has. Whatever ends the process, the
 //! next start goes on from the one or the other.
 
+mod ambiguous;
 mod build;
 mod exchange;
+mod plan;
 
 use std::fs::File;
 use std::os::unix::fs::MetadataExt;
@@ -16,8 +18,8 @@ use std::path::PathBuf;
 use cairn_core::command::Command;
 use cairn_core::wal::Metadata;
 
-use self::build::Built;
 use self::exchange::Staging;
+use self::plan::Plan;
 use crate::data_dir::DataDir;
 use crate::etcd::{self, log::EtcdEntry};
 use crate::import::{Imported, Progress};
@@ -29,7 +31,16 @@ const ADVICE: &str = "Nothing was changed. If a file is damaged and other member
 
 /// Turns an entry of the cluster's log into the command of equal effect; `None` if it has none. The same entry must come
 /// to the same bytes on every member.
-pub type Translate<'a> = &'a dyn Fn(u64, &EtcdEntry) -> Result<Option<Command>, String>;
+pub type Translate = fn(u64, &EtcdEntry) -> Result<Option<Command>, String>;
+
+/// How etcd's log is read.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// The translation of its entries.
+    pub translate: Translate,
+    /// `--max-learners`, which etcd has from 3.6 on.
+    pub learners_max: usize,
+}
 
 /// What was taken over.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,7 +71,7 @@ pub struct TakenOver {
 /// What is wrong with which file, and what to do. Nothing was changed.
 pub fn take_over(
     dir: &DataDir,
-    translate: Translate<'_>,
+    options: Options,
     progress: Progress<'_>,
 ) -> Result<Option<TakenOver>, String> {
     let staging = Staging::new(dir);
@@ -72,7 +83,7 @@ pub fn take_over(
     let locked = lock(dir)?;
     if !etcd::has_log(dir).map_err(failed)? {
         // A first start that failed: etcd would begin anew as well.
-        if build::is_empty(&dir.backend())? {
+        if plan::is_empty(&dir.backend())? {
             staging.put_aside()?;
             return Ok(None);
         }
@@ -86,12 +97,23 @@ pub fn take_over(
             dir.backend().display()
         ));
     }
+    let plan = Plan::read(dir, options).map_err(|error| format!("{error}. {ADVICE}"))?;
+    if let Some((index, what)) = ambiguous::find(&plan)? {
+        return Err(format!(
+            "entry {index} of the log in {} is not in etcd's database yet, and some releases of etcd apply it while others \
+             refuse it: it is {what}. Nothing was changed. Start etcd again, change any key, stop etcd with SIGTERM, and \
+             repeat the takeover. If the other members run Cairn already, replace this member",
+            dir.wal().display()
+        ));
+    }
+    let (version, members, applied, last) =
+        (plan.version.clone(), plan.latest.members().len(), plan.start.index, plan.last());
+    let (ids, torn) = (plan.commands.log.metadata, plan.commands.log.torn.clone());
     let target = staging.prepare()?;
-    let Built { version, ids, data, members, v2_nodes, applied, last, torn } =
-        build::build(dir, &target, translate, progress).map_err(|error| {
-            staging.discard();
-            format!("{error}. {ADVICE}")
-        })?;
+    let (data, v2_nodes) = build::build(plan, &target, progress).map_err(|error| {
+        staging.discard();
+        format!("{error}. {ADVICE}")
+    })?;
     let kept = staging.exchange(&version)?;
     drop(locked);
     Ok(Some(TakenOver { version, ids, data, members, v2_nodes, applied, last, torn, kept }))

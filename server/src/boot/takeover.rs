@@ -2,9 +2,10 @@
 
 use cairn_core::command::Command;
 use cairn_files::etcd::log::{EtcdEntry, EtcdEntryKind};
-use cairn_files::takeover::{TakenOver, take_over as take_over_files};
+use cairn_files::takeover::{Options, TakenOver, take_over as take_over_files};
 use cairn_net::convert::etcd_log::{self, EntryPlace};
 
+use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::driver::hex;
 
@@ -22,14 +23,15 @@ fn translate(cluster_id: u64, entry: &EtcdEntry) -> Result<Option<Command>, Stri
 ///
 /// # Errors
 /// What is wrong with its files and what to do. They are as they were.
-pub(crate) fn take_over(dir: &DataDir) -> Result<(), String> {
+pub(crate) fn take_over(config: &Config, dir: &DataDir) -> Result<(), String> {
+    let options = Options { translate, learners_max: usize::try_from(config.max_learners).unwrap_or(1) };
     let mut announced = false;
     let mut progress = |changes: u64, _| {
         if !std::mem::replace(&mut announced, true) {
             tracing::info!(data_dir = %dir.root().display(), changes, "importing the data of an etcd");
         }
     };
-    let Some(taken) = take_over_files(dir, &translate, &mut progress)? else { return Ok(()) };
+    let Some(taken) = take_over_files(dir, options, &mut progress)? else { return Ok(()) };
     let TakenOver { version, ids, data, members, v2_nodes, applied, last, torn, kept } = taken;
     if let Some(torn) = torn {
         tracing::warn!(torn, "the log of the etcd ended with a write that was cut off");

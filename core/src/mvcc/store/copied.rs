@@ -30,11 +30,14 @@ impl Store {
                 let prev = prev.or(Some(Revision::new(1, 0)));
                 (Meta { tombstone: true, prev, ..Meta::default() }, &[])
             } else {
-                let (create_revision, version, lease) = (kv.create_revision, kv.version, kv.lease);
+                // A stored row needs a version, which a bump marker lacks.
+                let (create_revision, version, lease) = (kv.create_revision, kv.version.max(1), kv.lease);
                 (Meta { create_revision, version, lease, tombstone: false, prev }, &kv.value)
             };
             self.write(&kv.key, value, change.revision(), meta);
-            self.keys += i64::from(!change.deleted) - i64::from(live.is_some());
+            if !kv.key.is_empty() {
+                self.keys += i64::from(!change.deleted) - i64::from(live.is_some());
+            }
             let before = live.map_or(0, |row| row.meta.lease);
             if before != meta.lease {
                 self.detach(before, &kv.key);

@@ -112,3 +112,20 @@ fn the_place_of_the_takeover_does_not_matter() {
         assert_eq!(state, &states[0], "taken over after entry {place}");
     }
 }
+
+#[test]
+fn applied_entries_of_etcd_are_not_offered_to_other_members() {
+    // The index after which the recovered log begins, if its first `translated` entries came from etcd.
+    let start = |translated: u64, applied: u64| {
+        let entry = |index| {
+            let id = if index <= translated { CommandId::ETCD } else { CommandId::default() };
+            let command = Command { id, caller: Caller::Internal, op: publish(1, "a") };
+            LogEntry { index, term: 1, kind: EntryKind::Normal, data: command.encode().into() }
+        };
+        let log = Recovered { entries: (1..=6).map(entry).collect(), ..Recovered::default() };
+        let (log, _) = crate::node::snapshot::recover_log(log, LogStart { index: applied, term: 1 }).unwrap();
+        assert_eq!(log.entries[0].index, log.log_start.index + 1);
+        log.log_start.index
+    };
+    assert_eq!([start(4, 6), start(4, 2), start(0, 6)], [4, 2, 0]);
+}

@@ -131,3 +131,24 @@ fn damage_is_named_and_nothing_is_left_out() {
     fs::rename(&second, dir.path().join("0000000000000002-0000000000000004.wal")).unwrap();
     refusal(&dir.path().join("0000000000000002-0000000000000004.wal"), "is missing");
 }
+
+#[test]
+fn a_received_snapshot_voids_the_entries_that_it_contradicts() {
+    // The terms of entries 2 to 4, after a snapshot at 3 and perhaps a new entry 4.
+    let terms = |term: i64, continued: bool| {
+        let mut writer = Writer::new(0);
+        (1..=5).for_each(|index| writer.entry(1, index, b"old"));
+        writer.record(KIND_SNAPSHOT, &numbers_of(&[3, term]));
+        if continued {
+            writer.entry(term, 4, b"new");
+        }
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("0-0.wal"), writer.bytes).unwrap();
+        let mut log = EtcdLog::open(dir.path()).unwrap();
+        log.discard_through(log.snapshots[0]);
+        ([2, 3, 4].map(|index| log.term(index)), log.last())
+    };
+    assert_eq!(terms(1, false), ([None, Some(1), Some(1)], 5), "the member's own snapshot");
+    assert_eq!(terms(2, false), ([None, Some(2), None], 3));
+    assert_eq!(terms(2, true), ([None, Some(2), Some(2)], 4));
+}

@@ -1,0 +1,175 @@
+//! Finds unapplied entries whose effect depends on the release of etcd.
+//!
+//! Patch releases of 3.4 to 3.6 tightened the checks that run when an entry is applied, and the files record only the
+//! minor version. Other members, and the client, may have seen either outcome of such an entry, so a takeover refuses
+//! to guess. Once etcd has applied the entry to its database, the outcome is imported with the data.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use cairn_core::api::{AlarmAction, AlarmKind, AlarmMember, AuthOp, PutRequest, RequestOp, TxnRequest};
+use cairn_core::auth::Auth;
+use cairn_core::auth::access::{self, Attached, Identity};
+use cairn_core::caller::Caller;
+use cairn_core::command::{Command, Op};
+use cairn_core::error::Fatal;
+use cairn_core::mvcc::txn_cost;
+use cairn_core::types::{KeyRange, LeaseId};
+
+use super::plan::{Plan, minor};
+use crate::import::Source;
+
+/// The minor version from which every release has Cairn's rules.
+const STRICT: u32 = 7;
+/// The minor version from which an alarm leaves the permission checks in place.
+const CHECKS_UNDER_ALARM: u32 = 6;
+
+/// The first such entry: its index, and what it is.
+pub(super) fn find(plan: &Plan) -> Result<Option<(u64, &'static str)>, String> {
+    let minor = minor(&plan.version);
+    if minor >= STRICT {
+        return Ok(None);
+    }
+    let source = Source::open(&plan.database)?;
+    let mut commands = Vec::new();
+    for index in plan.start.index + 1..=plan.last() {
+        commands.extend(plan.commands.command(index)?.map(|command| (index, command)));
+    }
+    let leased = Leased::read(&source, &commands)?;
+    let mut state = State { minor, auth: source.auth()?, alarms: plan.alarms.clone(), leased };
+    Ok(commands.iter().find_map(|(index, command)| Some((*index, state.step(command)?))))
+}
+
+/// The part of the replicated state that decides whether a command is refused.
+struct State {
+    minor: u32,
+    auth: Auth,
+    alarms: BTreeSet<AlarmMember>,
+    leased: Leased,
+}
+
+impl State {
+    /// Follows a command, and describes it if releases disagree on it.
+    fn step(&mut self, command: &Command) -> Option<&'static str> {
+        let caller = match &command.caller {
+            Caller::User(user) => Some((user.name.as_str(), user.auth_revision)),
+            _ => None,
+        };
+        let full = self.alarms.iter().any(|alarm| alarm.alarm == AlarmKind::NoSpace);
+        let permitted = match &command.op {
+            Op::Alarm { action, member_id, alarm } => {
+                let alarm = AlarmMember { member_id: *member_id, alarm: *alarm };
+                match action {
+                    AlarmAction::Activate => self.alarms.insert(alarm),
+                    AlarmAction::Deactivate => self.alarms.remove(&alarm),
+                    AlarmAction::Get => false,
+                };
+                true
+            }
+            Op::Auth(_) if self.auth.check_root(caller).is_err() => false,
+            Op::Auth(AuthOp::RoleGrantPermission { permission, .. })
+                if permission.range.start().is_empty() || permission.range.is_empty() =>
+            {
+                return Some("a permission for an invalid range");
+            }
+            Op::Auth(op) => {
+                if self.auth.apply(op).is_ok() {
+                    self.auth.end_tokens();
+                }
+                true
+            }
+            Op::DeleteRange(delete) => {
+                let success = vec![RequestOp::DeleteRange(delete.clone())];
+                self.permits(caller, &TxnRequest { success, ..TxnRequest::default() })
+            }
+            Op::Txn(txn) if full && txn_cost(txn) > 0 => {
+                return (txn_cost(&checked_by_all(txn)) == 0)
+                    .then_some("a nested put under the alarm NOSPACE");
+            }
+            Op::Txn(txn) if self.permits(caller, txn) => true,
+            Op::Txn(txn) if self.permits(caller, &checked_by_all(txn)) => {
+                return Some(
+                    "a transaction whose user lacks a permission for prev_kv, a lease or a nested transaction",
+                );
+            }
+            Op::Txn(_) => false,
+            _ => true,
+        };
+        let unchecked = !self.alarms.is_empty() && self.minor < CHECKS_UNDER_ALARM;
+        (!permitted && unchecked).then_some("a request without permission under an alarm")
+    }
+
+    fn permits(&self, caller: Option<Identity<'_>>, txn: &TxnRequest) -> bool {
+        let mut needs = Vec::new();
+        access::txn_needs(txn, &mut needs);
+        needs.is_empty()
+            || self
+                .auth
+                .access(caller)
+                .is_ok_and(|access| matches!(access.check(&needs, &self.leased), Ok(Ok(()))))
+    }
+}
+
+/// The part of a transaction that every release checks.
+fn checked_by_all(txn: &TxnRequest) -> TxnRequest {
+    let checked = |op: &RequestOp| match op {
+        RequestOp::Txn(_) => None,
+        RequestOp::Put(put) => Some(RequestOp::Put(PutRequest { prev_kv: false, lease: 0, ..put.clone() })),
+        other => Some(other.clone()),
+    };
+    let branch = |ops: &[RequestOp]| ops.iter().filter_map(checked).collect();
+    TxnRequest { compare: txn.compare.clone(), success: branch(&txn.success), failure: branch(&txn.failure) }
+}
+
+/// Every key that may be attached to the leases that the transactions of users name.
+#[derive(Default)]
+struct Leased(BTreeMap<LeaseId, BTreeSet<Bytes>>);
+
+impl Leased {
+    fn read(source: &Source<'_>, commands: &[(u64, Command)]) -> Result<Self, String> {
+        let (mut leased, mut puts) = (Self::default(), Vec::new());
+        for (_, command) in commands {
+            let before = puts.len();
+            match &command.op {
+                Op::Put(put) => puts.push(put),
+                Op::Txn(txn) => collect_puts(txn, &mut puts),
+                _ => {}
+            }
+            if matches!(command, Command { caller: Caller::User(_), op: Op::Txn(_), .. }) {
+                let named = puts[before..].iter().filter(|put| put.lease != 0);
+                leased.0.extend(named.map(|put| (put.lease, BTreeSet::new())));
+            }
+        }
+        puts.iter().for_each(|put| leased.attach(put.lease, &put.key));
+        if !leased.0.is_empty() {
+            source.changes(|_, _, kv| {
+                leased.attach(kv.lease, &kv.key);
+                Ok(())
+            })?;
+        }
+        Ok(leased)
+    }
+
+    fn attach(&mut self, lease: LeaseId, key: &[u8]) {
+        if let Some(keys) = self.0.get_mut(&lease) {
+            keys.insert(Bytes::copy_from_slice(key));
+        }
+    }
+}
+
+impl Attached for Leased {
+    fn any(&self, lease: LeaseId, range: &KeyRange) -> Result<bool, Fatal> {
+        let first = self.0.get(&lease).and_then(|keys| keys.range(range.start().clone()..).next());
+        Ok(first.is_some_and(|key| range.contains(key)))
+    }
+}
+
+fn collect_puts<'a>(txn: &'a TxnRequest, puts: &mut Vec<&'a PutRequest>) {
+    for op in txn.success.iter().chain(&txn.failure) {
+        match op {
+            RequestOp::Put(put) => puts.push(put),
+            RequestOp::Txn(txn) => collect_puts(txn, puts),
+            RequestOp::Range(_) | RequestOp::DeleteRange(_) => {}
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! Reads etcd's files and decides what the new ones will hold. It writes nothing, so a dry run uses it too.
+//!
+//! etcd's database has applied the log up to its *consistent index*. Before 3.6 the members and the v2 store were last
+//! written to an older snapshot file, and are brought to the same index by replaying the log. Later entries, committed or
+//! not, keep their index and term, so that members that stopped at different indexes form one cluster again.
+//!
+//! **Invariant:** the new log begins where the imported state ends. A member that is further behind gets a snapshot.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use cairn_core::api::{AlarmMember, Member};
+use cairn_core::backend::Table;
+use cairn_core::bolt::rows;
+use cairn_core::cluster::{Cluster, encode_member};
+use cairn_core::command::{Command, MemberChange, Op};
+use cairn_core::node::Replay;
+use cairn_core::types::MemberId;
+use cairn_core::v2::import as v2_import;
+use cairn_core::wal::{EntryKind, LogEntry, LogStart};
+
+use super::{Options, Translate};
+use crate::data_dir::DataDir;
+use crate::etcd::log::{EtcdLog, damaged};
+use crate::etcd::snap::EtcdSnap;
+use crate::import::Source;
+use crate::snapshot::SnapshotFile;
+
+/// The minor version from which the database is the authority on members, the v2 store has no keys, and the number of
+/// learners is configurable.
+const WITHOUT_V2: u32 = 6;
+
+/// What a takeover will import.
+pub(super) struct Plan {
+    /// The version that wrote the files, such as `3.4`; empty if they do not say.
+    pub(super) version: String,
+    pub(super) database: SnapshotFile,
+    pub(super) commands: Commands,
+    /// The last entry whose effect is imported.
+    pub(super) start: LogStart,
+    /// The members and the v2 store at `start`.
+    pub(super) replay: Replay,
+    pub(super) alarms: BTreeSet<AlarmMember>,
+    /// The members at the end of the log.
+    pub(super) latest: Cluster,
+}
+
+impl Plan {
+    pub(super) fn read(dir: &DataDir, options: Options) -> Result<Self, String> {
+        // The database comes first: beside a running etcd, the log must not be the older of the two.
+        let (mut file, mut applied) = database(&dir.backend())?;
+        let mut log = EtcdLog::open(dir.wal())?;
+        let commit = log.hard_state.commit.max(applied);
+        let snap = EtcdSnap::newest(&dir.snap(), &log.snapshots, commit)?;
+        if let Some(snap) = &snap {
+            log.discard_through(snap.at);
+            if snap.at.index > applied {
+                (file, applied) = database(&received_database(dir, snap, applied)?)?;
+            }
+        }
+        let source = Source::open(&file)?;
+        let version = source.version()?.unwrap_or_default();
+        let has_v2 = minor(&version) < WITHOUT_V2;
+        let mut commands = Commands {
+            log,
+            wal: dir.wal().to_owned(),
+            translate: options.translate,
+            learners_max: if has_v2 { 1 } else { options.learners_max },
+            refused: BTreeSet::new(),
+        };
+        let mut replay = state_at(&mut commands, &source, snap.as_ref(), applied, has_v2)?;
+        let mut start = position(&source, &commands.log, &replay.cluster, applied)?;
+        let mut latest = replay.cluster.clone();
+        for index in applied + 1..=commands.log.last() {
+            let op = commands.accepted(index, &latest)?;
+            if let Some(Op::Member(change)) = &op {
+                // A change that fails here fails in the same way when it is applied.
+                let _ = latest.apply(change);
+            }
+            // etcd 3.4 does not store its consistent index for these entries.
+            let outside_database = matches!(
+                op,
+                None | Some(Op::Member(_) | Op::Publish { .. } | Op::ClusterVersion(_) | Op::V2(_))
+            );
+            if outside_database && index == start.index + 1 && index <= commit {
+                op.map_or(Ok(()), |op| replay.apply(&op)).map_err(|fatal| fatal.0)?;
+                start = position(&source, &commands.log, &replay.cluster, index)?;
+            }
+        }
+        let own = commands.log.metadata.member_id;
+        if latest.members().len() > 0 && latest.member(own).is_none() && !latest.is_removed(own) {
+            let what = format!(
+                "member {own:x} had not finished joining its cluster, or the database is another cluster's"
+            );
+            return Err(damaged(dir.wal(), &what));
+        }
+        let mut alarms = BTreeSet::new();
+        for row in source.rows("alarm")? {
+            let (member_id, alarm) =
+                rows::parse_alarm_key(&row?.0).map_err(|error| source.describe(&error))?;
+            alarms.insert(AlarmMember { member_id, alarm });
+        }
+        Ok(Self { version, database: file, commands, start, replay, alarms, latest })
+    }
+
+    /// The index of the last entry of the new log.
+    pub(super) fn last(&self) -> u64 {
+        self.commands.log.last().max(self.start.index)
+    }
+}
+
+/// etcd's log, read as commands.
+pub(super) struct Commands {
+    pub(super) log: EtcdLog,
+    wal: PathBuf,
+    translate: Translate,
+    learners_max: usize,
+    /// Additions of learners that etcd refused. It checks the limit when it applies an entry, Cairn before it proposes one.
+    refused: BTreeSet<u64>,
+}
+
+impl Commands {
+    /// The command of an entry; `None` if the entry has no effect.
+    pub(super) fn command(&self, index: u64) -> Result<Option<Command>, String> {
+        if self.refused.contains(&index) {
+            return Ok(None);
+        }
+        (self.translate)(self.log.metadata.cluster_id, &self.log.entry(index)?)
+            .map_err(|what| damaged(&self.wal, &format!("entry {index} of the log cannot be read: {what}")))
+    }
+
+    /// The entry in Cairn's format.
+    pub(super) fn entry(&self, index: u64) -> Result<LogEntry, String> {
+        let command = self.command(index)?;
+        let term = self.log.term(index).ok_or_else(|| format!("the log has no entry {index}"))?;
+        let kind = match command.as_ref().map(|command| &command.op) {
+            Some(Op::Member(change)) if !matches!(change, MemberChange::Update(..)) => EntryKind::ConfChange,
+            _ => EntryKind::Normal,
+        };
+        Ok(LogEntry {
+            term,
+            index,
+            kind,
+            data: command.map_or(Bytes::new(), |command| command.encode().into()),
+        })
+    }
+
+    /// The operation of an entry, unless it adds one learner too many to `cluster`.
+    fn accepted(&mut self, index: u64, cluster: &Cluster) -> Result<Option<Op>, String> {
+        let op = self.command(index)?.map(|command| command.op);
+        let adds_learner = matches!(&op, Some(Op::Member(MemberChange::Add(member))) if member.is_learner);
+        if adds_learner && cluster.learners().count() >= self.learners_max {
+            self.refused.insert(index);
+            return Ok(None);
+        }
+        Ok(op)
+    }
+}
+
+/// The minor number of a version; 0 if it is unknown.
+pub(super) fn minor(version: &str) -> u32 {
+    version.strip_prefix("3.").and_then(|minor| minor.parse().ok()).unwrap_or(0)
+}
+
+/// Whether a database has seen no entry and no key.
+pub(super) fn is_empty(path: &Path) -> Result<bool, String> {
+    let (file, applied) = database(path)?;
+    Ok(applied == 0 && Source::open(&file)?.rows("key")?.next().is_none())
+}
+
+/// Opens a database and reads up to which entry it has applied the log.
+fn database(path: &Path) -> Result<(SnapshotFile, u64), String> {
+    let file = SnapshotFile::open(path)?;
+    let row = Source::open(&file)?.value("meta", rows::CONSISTENT_INDEX)?;
+    let index = row.map_or(Ok(0), |row| row.as_ref().try_into().map(u64::from_be_bytes));
+    let index = index.map_err(|_| file.describe(&"its consistent index is not a number"))?;
+    Ok((file, index))
+}
+
+/// The database that a leader had sent, if the process ended before it was renamed.
+fn received_database(dir: &DataDir, snap: &EtcdSnap, applied: u64) -> Result<PathBuf, String> {
+    let received = dir.snap().join(format!("{:016x}.snap.db", snap.at.index));
+    if received.exists() {
+        return Ok(received);
+    }
+    let what = format!("its state is that of entry {applied}, but {} is newer", snap.path.display());
+    Err(damaged(&dir.backend(), &what))
+}
+
+/// The members and the v2 store after the entry `applied`.
+fn state_at(
+    commands: &mut Commands,
+    source: &Source<'_>,
+    snap: Option<&EtcdSnap>,
+    applied: u64,
+    has_v2: bool,
+) -> Result<Replay, String> {
+    let cluster_id = commands.log.metadata.cluster_id;
+    let stored = stored_cluster(source, cluster_id)?;
+    let begin = snap.map_or(0, |snap| snap.at.index);
+    let from_database = !has_v2 && begin < applied;
+    if commands.log.first() > if from_database { applied } else { begin } + 1 {
+        let what = format!(
+            "it begins with entry {}, and there is no snapshot file of what was before",
+            commands.log.first()
+        );
+        return Err(damaged(&commands.wal, &what));
+    }
+    if from_database {
+        return Replay::new(stored, None).map_err(|fatal| fatal.0);
+    }
+    let (members, removed, v2) = match snap {
+        Some(snap) => {
+            let read = v2_import::read_store(&snap.store);
+            let store =
+                read.map_err(|what| damaged(&snap.path, &format!("its store cannot be read: {what}")))?;
+            (store.members, store.removed, store.rows)
+        }
+        None => (Vec::new(), Vec::new(), v2_import::new_store()),
+    };
+    let initial = cluster(cluster_id, &members, &removed)?;
+    let mut replay = Replay::new(initial.clone(), has_v2.then_some(v2)).map_err(|fatal| fatal.0)?;
+    for index in begin + 1..=applied.min(commands.log.last()) {
+        if let Some(op) = commands.accepted(index, &replay.cluster)? {
+            replay.apply(&op).map_err(|fatal| fatal.0)?;
+        }
+    }
+    // The database may list more members: a restore by etcd 3.4 leaves those of the old cluster in it.
+    let is_known = |id| initial.member(id).or(stored.member(id)).is_some() || stored.is_removed(id);
+    if let Some(member) = replay.cluster.members().find(|member| !is_known(member.id)) {
+        return Err(damaged(
+            &commands.wal,
+            &format!("it adds member {:x}, which the database does not list", member.id),
+        ));
+    }
+    Ok(replay)
+}
+
+/// The members that the database lists.
+fn stored_cluster(source: &Source<'_>, cluster_id: u64) -> Result<Cluster, String> {
+    let (mut members, mut removed) = (Vec::new(), Vec::new());
+    for row in source.rows("members")? {
+        members.push(rows::decode_member(&row?.1).map_err(|error| source.describe(&error))?);
+    }
+    for row in source.rows("members_removed")? {
+        removed.push(
+            rows::parse_member_key(&row?.0)
+                .ok_or_else(|| source.describe(&"the id of a removed member is not valid"))?,
+        );
+    }
+    cluster(cluster_id, &members, &removed)
+}
+
+fn cluster(id: u64, members: &[Member], removed: &[MemberId]) -> Result<Cluster, String> {
+    let members = members.iter().map(|member| (Table::Members, member.id, encode_member(member)));
+    let rows = members.chain(removed.iter().map(|id| (Table::Removed, *id, Bytes::new())));
+    Cluster::load(
+        id,
+        rows.map(|(table, id, value)| (table, Bytes::copy_from_slice(&id.to_be_bytes()), value)),
+    )
+}
+
+/// The entry up to which the database has applied the log, with its term.
+fn position(source: &Source<'_>, log: &EtcdLog, cluster: &Cluster, applied: u64) -> Result<LogStart, String> {
+    if applied == 0 {
+        return Ok(LogStart::default());
+    }
+    if let Some(term) = log.term(applied) {
+        return Ok(LogStart { index: applied, term });
+    }
+    // Releases before 3.4.21 and 3.5.5 could apply an entry before it was in the log of a member that is alone.
+    if applied > log.last() && cluster.voters().count() == 1 {
+        return Ok(LogStart { index: applied, term: log.hard_state.term });
+    }
+    Err(source.describe(&format!(
+        "it has applied entry {applied}, but the log has entries {} to {}: they do not belong together, or a part of the log \
+         is lost",
+        log.first(),
+        log.last()
+    )))
+}

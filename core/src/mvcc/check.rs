@@ -4,7 +4,7 @@
 //! These rules look at the request alone, so they are checked once, by the member that the client
 //! spoke to. What depends on the state (leases, missing keys, revisions) is checked at apply.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
@@ -74,19 +74,60 @@ fn check_operations(request: &TxnRequest, budget: usize) -> Result<(), Error> {
     })
 }
 
-/// What a branch writes.
+/// The end of a range, and whether the range includes it.
+type End<'a> = (&'a [u8], bool);
+
+/// What a branch writes. A nested transaction can have 100,000 operations and is checked on the event loop, so every
+/// step iterates over the smaller of two sets and searches the larger one.
 #[derive(Default)]
 struct Writes<'a> {
     puts: BTreeSet<&'a [u8]>,
-    deletes: Vec<KeyRange>,
+    /// Disjoint ranges by their start.
+    deletes: BTreeMap<&'a [u8], End<'a>>,
 }
 
 impl<'a> Writes<'a> {
     fn add_put(&mut self, key: &'a [u8]) -> Result<(), Error> {
-        if self.deletes.iter().any(|range| range.contains(key)) || !self.puts.insert(key) {
+        if self.delete_of(key).is_some() || !self.puts.insert(key) {
             return Err(Error::DuplicateKey);
         }
         Ok(())
+    }
+
+    fn add_delete(&mut self, start: &'a [u8], mut end: End<'a>) {
+        let start = self.delete_of(start).unwrap_or(start);
+        while let Some((&next, &next_end)) = self.deletes.range(start..).next()
+            && (next, false) < end
+        {
+            self.deletes.remove(next);
+            end = end.max(next_end);
+        }
+        self.deletes.insert(start, end);
+    }
+
+    /// The start of the deleted range that contains `key`.
+    fn delete_of(&self, key: &'a [u8]) -> Option<&'a [u8]> {
+        let (start, end) = self.deletes.range(..=key).next_back()?;
+        ((key, false) < *end).then_some(start)
+    }
+
+    fn writes_any(&self, keys: &BTreeSet<&'a [u8]>) -> bool {
+        if keys.len() <= self.puts.len() + self.deletes.len() {
+            return keys.iter().any(|key| self.puts.contains(key) || self.delete_of(key).is_some());
+        }
+        let has_key =
+            |start: &'a [u8], end| keys.range(start..).next().is_some_and(|key| (*key, false) < end);
+        self.puts.iter().any(|key| keys.contains(key))
+            || self.deletes.iter().any(|(start, end)| has_key(start, *end))
+    }
+
+    fn union(mut self, mut other: Self) -> Self {
+        if self.puts.len() + self.deletes.len() < other.puts.len() + other.deletes.len() {
+            std::mem::swap(&mut self, &mut other);
+        }
+        self.puts.extend(other.puts);
+        other.deletes.into_iter().for_each(|(start, end)| self.add_delete(start, end));
+        self
     }
 }
 
@@ -97,28 +138,23 @@ fn check_duplicates(ops: &[RequestOp]) -> Result<Writes<'_>, Error> {
     let mut writes = Writes::default();
     for op in ops {
         if let RequestOp::DeleteRange(request) = op {
-            let range = request.range();
-            if !matches!(range, KeyRange::From(_)) {
-                writes.deletes.push(range);
+            match request.range() {
+                KeyRange::Single(_) => writes.add_delete(&request.key, (&request.key, true)),
+                KeyRange::HalfOpen(start, end) if start < end => {
+                    writes.add_delete(&request.key, (&request.range_end, false))
+                }
+                KeyRange::HalfOpen(..) | KeyRange::From(_) => {}
             }
         }
     }
     for op in ops {
         if let RequestOp::Txn(request) = op {
-            let success = check_duplicates(&request.success)?;
-            let failure = check_duplicates(&request.failure)?;
-            for key in &success.puts {
-                writes.add_put(key)?;
-            }
             // Only one of the two branches runs, so they may put the same key.
-            for key in &failure.puts {
-                if success.puts.contains(key) {
-                    continue;
-                }
-                writes.add_put(key)?;
+            let nested = check_duplicates(&request.success)?.union(check_duplicates(&request.failure)?);
+            if writes.writes_any(&nested.puts) {
+                return Err(Error::DuplicateKey);
             }
-            writes.deletes.extend(success.deletes);
-            writes.deletes.extend(failure.deletes);
+            writes = writes.union(nested);
         }
     }
     for op in ops {
@@ -156,4 +192,34 @@ pub fn txn_cost(request: &TxnRequest) -> usize {
         ops.iter().map(cost).sum()
     };
     branch(&request.success).max(branch(&request.failure))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_put_conflicts_with_exactly_the_deletions_that_contain_it() {
+        let keys = ["a", "b", "c", "d"];
+        let delete = |key: &'static str, end: &'static str| DeleteRangeRequest {
+            key: key.into(),
+            range_end: end.into(),
+            prev_kv: false,
+        };
+        let all: Vec<_> =
+            keys.iter().flat_map(|key| ["", "b", "c", "d"].map(|end| delete(key, end))).collect();
+        let put = |key: &'static str| RequestOp::Put(PutRequest { key: key.into(), ..PutRequest::default() });
+        let nest = |success| RequestOp::Txn(TxnRequest { success, ..TxnRequest::default() });
+        for number in 0..all.len().pow(3) {
+            let deletes = [0, 1, 2].map(|digit| all[number / all.len().pow(digit) % all.len()].clone());
+            for key in keys {
+                let conflicts = deletes.iter().any(|delete| delete.range().contains(key.as_bytes()));
+                for puts in [put(key), nest(vec![put(key)]), nest(["0", key, "x", "y"].map(put).into())] {
+                    let [first, second, third] = deletes.clone().map(RequestOp::DeleteRange);
+                    let ops = [first, nest(vec![second, third]), puts];
+                    assert_eq!(check_duplicates(&ops).is_err(), conflicts, "{ops:?}");
+                }
+            }
+        }
+    }
 }

@@ -229,6 +229,17 @@ fn the_end_of_a_lease_deletes_its_keys() {
     assert_eq!(again.effects, [Effect::LeaseRevoked { id: 5 }], "a leader that proposed it can forget it");
 }
 
+#[test]
+fn a_missing_lease_is_not_found_however_many_keys_name_it() {
+    let (mut state, _) = founded();
+    apply(&mut state, Op::LeaseGrant { id: 5, ttl: 60 });
+    (0..200).for_each(|key| drop(apply(&mut state, put(&format!("a{key}"), 5))));
+    // As after the import of a database whose keys have outlived their lease.
+    state.lessor.revoke(5).unwrap();
+    let applied = apply(&mut state, Op::LeaseRevoke { id: 5 });
+    assert_eq!((applied.result, applied.changes), (Err(Error::LeaseNotFound), Changes::default()));
+}
+
 /// Whether a command takes long is for each member to decide: what it leaves behind must not show it.
 #[test]
 fn a_long_command_leaves_the_same_behind_as_a_short_one() {

@@ -93,7 +93,7 @@ impl Replicated {
         let (major, minor) = parse_version(target)?;
         let version = self.cluster.version().ok_or(Error::DowngradeWithoutVersion)?;
         let current = parse_version(version)?;
-        if (major, minor + 1) != current {
+        if (major, minor.checked_add(1)) != (current.0, Some(current.1)) {
             return Err(Error::DowngradeInvalidTarget);
         }
         if self.downgrade.is_some() {

@@ -1,15 +1,16 @@
-//! The codec of the generated gRPC code: tonic's, with a cheaper way to encode short messages.
+//! The codec of all gRPC servers and clients: it limits nesting ([`nesting`]) and encodes short messages cheaply.
 //!
 //! tonic's buffer calls `memcpy` for each byte of a number, and a response header consists of numbers. So a short
 //! message is encoded on the stack and copied once.
 
 use std::marker::PhantomData;
 
-use bytes::BufMut;
-use prost::Message;
+use bytes::{Buf, BufMut};
+use prost::{Message, Name};
 use tonic::Status;
-use tonic::codec::{Codec, EncodeBuf, Encoder};
-use tonic_prost::ProstDecoder;
+use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+
+use crate::nesting;
 
 /// Enough for a response header and a few numbers.
 const SHORT_BYTES_MAX: usize = 96;
@@ -23,18 +24,18 @@ impl<T, U> Default for MessageCodec<T, U> {
     }
 }
 
-impl<T: Message + 'static, U: Message + Default + 'static> Codec for MessageCodec<T, U> {
+impl<T: Message + 'static, U: Name + Default + 'static> Codec for MessageCodec<T, U> {
     type Encode = T;
     type Decode = U;
     type Encoder = Self;
-    type Decoder = ProstDecoder<U>;
+    type Decoder = Self;
 
     fn encoder(&mut self) -> Self {
         Self::default()
     }
 
-    fn decoder(&mut self) -> ProstDecoder<U> {
-        ProstDecoder::default()
+    fn decoder(&mut self) -> Self {
+        Self::default()
     }
 }
 
@@ -53,5 +54,14 @@ impl<T: Message, U> Encoder for MessageCodec<T, U> {
             None => message.encode_raw(out),
         }
         Ok(())
+    }
+}
+
+impl<T, U: Name + Default> Decoder for MessageCodec<T, U> {
+    type Item = U;
+    type Error = Status;
+
+    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
+        Ok(Some(nesting::decode(message.copy_to_bytes(message.remaining()))?))
     }
 }

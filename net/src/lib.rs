@@ -16,6 +16,7 @@ pub mod http2;
 pub mod listener;
 pub mod long;
 pub mod name_servers;
+pub mod nesting;
 pub mod peer;
 mod prefixed;
 pub mod proto;

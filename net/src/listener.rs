@@ -10,6 +10,7 @@
 mod bind;
 mod calls;
 mod gathered;
+mod headers;
 mod keys;
 mod running;
 #[cfg(test)]
@@ -58,8 +59,6 @@ const FULL_WARNING_PAUSE: Duration = Duration::from_secs(60);
 const CANCELLED_UNSERVED_MAX: usize = 1 << 16;
 /// What is kept of a stream for a client that takes no more; the rest waits where it comes from.
 const SEND_BYTES_MAX: usize = 64 << 10;
-/// What the headers of a request may take, decoded; grpc-go's limit.
-const HEADER_LIST_BYTES_MAX: u32 = 16 << 20;
 
 /// How long `accept` rests after an error such as "too many open files".
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -489,6 +488,9 @@ impl Serve {
         info: TcpConnectInfo,
         certificate: Option<PeerCertificate>,
     ) -> Result<Response<OutBody>, Infallible> {
+        if let Some(refusal) = headers::refusal(request.headers(), is_grpc) {
+            return Ok(refusal.map(|body| OutBody::Routed(body, None)));
+        }
         if let Some(certificate) = certificate {
             request.extensions_mut().insert(certificate);
         }
@@ -501,6 +503,7 @@ impl Serve {
             _ => request.map(axum::body::Body::new),
         };
         request.extensions_mut().insert(info);
+        let request = if is_grpc { request.map(headers::clear_trailers) } else { request };
         let router = if is_grpc { self.grpc.clone() } else { self.http.clone() };
         // In a box, so that the task of a direct call needs no room for it.
         Box::pin(router.oneshot(request)).await.map(|mut response| {
@@ -523,7 +526,7 @@ impl Serve {
             .initial_connection_window_size(options.connection_window_bytes)
             .max_frame_size(options.frame_bytes_max)
             .max_send_buf_size(SEND_BYTES_MAX)
-            .max_header_list_size(HEADER_LIST_BYTES_MAX)
+            .max_header_list_size(headers::BYTES_MAX)
             // Past these limits the library ends the connection, with all watches and leases on it. The second
             // one counts for as long as the connection lives, so honest clients reach any number; `unread` has
             // what it is for.

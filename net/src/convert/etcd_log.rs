@@ -16,7 +16,6 @@ use cairn_core::command::{Command, CommandId, MemberChange, Op};
 use cairn_core::types::KeyRange;
 use cairn_core::v2::import::{place_of, read_attributes};
 use cairn_core::v2::{Command as V2Command, Expected};
-use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
 use super::{alarm_request, delete_range_request, put_request, txn_request};
@@ -52,7 +51,7 @@ fn of_etcd(caller: Caller, op: Op) -> Command {
 /// # Errors
 /// The bytes are no such change.
 pub fn conf_change(data: &[u8]) -> Result<Command, String> {
-    let change = pb::ConfChange::decode(data).map_err(|error| error.to_string())?;
+    let change: pb::ConfChange = decode(data)?;
     let member = || -> Result<Member, String> {
         let member = decode_member(&change.context)?;
         if member.id == change.node_id { Ok(member) } else { Err("it names two members".to_owned()) }
@@ -64,6 +63,10 @@ pub fn conf_change(data: &[u8]) -> Result<Command, String> {
         ConfChangeType::UpdateNode => MemberChange::Update(change.node_id, member()?.peer_urls),
     };
     Ok(of_etcd(Caller::Internal, Op::Member(change)))
+}
+
+fn decode<M: prost::Name + Default>(data: &[u8]) -> Result<M, String> {
+    crate::nesting::decode(data.to_vec().into()).map_err(|error| error.to_string())
 }
 
 fn is_promotion(context: &[u8]) -> Result<bool, String> {
@@ -93,13 +96,13 @@ pub fn request(place: EntryPlace, data: &[u8]) -> Result<Option<Command>, String
             && V2_METHODS.iter().any(|method| value == cairn_core::bolt::message::Field::Bytes(method));
     })?;
     if is_v2 {
-        let request = pb::V2Request::decode(data).map_err(|error| error.to_string())?;
+        let request: pb::V2Request = decode(data)?;
         return v2_request(request).map(|op| op.map(|op| of_etcd(Caller::Internal, op)));
     }
     if let Some(field) = unknown {
         return Err(format!("it holds field {field}, which etcd 3.7 does not know"));
     }
-    let request = pb::InternalRaftRequest::decode(data).map_err(|error| error.to_string())?;
+    let request: pb::InternalRaftRequest = decode(data)?;
     let header = request.header.clone().unwrap_or_default();
     let user = |revision| match header.username.as_str() {
         "" => Caller::Anonymous,

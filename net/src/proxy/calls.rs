@@ -17,10 +17,10 @@ use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
 use tonic::server::Grpc;
 use tonic::{Request as Incoming, Response as Answer, Status};
-use tonic_prost::ProstCodec;
 use tower::{Service as _, service_fn};
 
 use super::{GrpcProxy, credentials};
+use crate::codec::MessageCodec;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::{v3electionpb as election, v3lockpb as lock};
 use pb::kv_client::KvClient;
@@ -90,7 +90,7 @@ impl GrpcProxy {
         answer: fn(Arc<Self>, Incoming<Q>) -> F,
     ) -> http::Response<Body>
     where
-        Q: Message + Default + Send + 'static,
+        Q: prost::Name + Default + Send + 'static,
         P: Message + Default + Send + 'static,
         F: Future<Output = Reply<P>> + Send,
     {
@@ -100,7 +100,7 @@ impl GrpcProxy {
             request.metadata_mut().remove("grpc-accept-encoding");
             answer(self.clone(), request)
         });
-        Grpc::new(ProstCodec::<P, Q>::default())
+        Grpc::new(MessageCodec::<P, Q>::default())
             .accept_compressed(CompressionEncoding::Gzip)
             .max_decoding_message_size(self.options.receive_bytes_max)
             .max_encoding_message_size(usize::MAX)
@@ -115,7 +115,7 @@ impl GrpcProxy {
         answer: fn(Arc<Self>, Incoming<Q>) -> F,
     ) -> http::Response<Body>
     where
-        Q: Message + Default + Send + 'static,
+        Q: prost::Name + Default + Send + 'static,
         P: Message + Default + Send + 'static,
         F: Future<Output = Reply<Answers<P>>> + Send,
     {
@@ -124,7 +124,7 @@ impl GrpcProxy {
             request.metadata_mut().remove("grpc-accept-encoding");
             answer(self.clone(), request)
         });
-        Grpc::new(ProstCodec::<P, Q>::default())
+        Grpc::new(MessageCodec::<P, Q>::default())
             .accept_compressed(CompressionEncoding::Gzip)
             .max_decoding_message_size(self.options.receive_bytes_max)
             .max_encoding_message_size(usize::MAX)

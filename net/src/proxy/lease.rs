@@ -12,10 +12,10 @@ use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
 use tonic::server::Grpc;
 use tonic::{Request as Incoming, Response as Answer, Status, Streaming};
-use tonic_prost::ProstCodec;
 use tower::service_fn;
 
 use super::{CREDENTIALS, Pool, credentials};
+use crate::codec::MessageCodec;
 use crate::proto::etcdserverpb::lease_client::LeaseClient;
 use crate::proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 
@@ -68,7 +68,7 @@ impl Renewals {
                 Ok::<_, Status>(Answer::new(answers.buffered(CONCURRENT)))
             }
         });
-        Grpc::new(ProstCodec::<LeaseKeepAliveResponse, LeaseKeepAliveRequest>::default())
+        Grpc::new(MessageCodec::<LeaseKeepAliveResponse, LeaseKeepAliveRequest>::default())
             .accept_compressed(CompressionEncoding::Gzip)
             .max_decoding_message_size(bytes_max)
             .streaming(service, request)

@@ -14,7 +14,6 @@ use tonic::codec::CompressionEncoding;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::server::Grpc;
 use tonic::{Request as Incoming, Response as Answer, Status, Streaming};
-use tonic_prost::ProstCodec;
 use tower::service_fn;
 
 use super::hub::{Heard, Hub, Say};
@@ -22,6 +21,7 @@ use super::namespace::Namespace;
 use super::pool::is_refusal;
 use super::watch_check::WatchCheck;
 use super::{CREDENTIALS, Pool, WatchCounts, credentials};
+use crate::codec::MessageCodec;
 use crate::proto::etcdserverpb::watch_client::WatchClient;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{WatchRequest, WatchResponse};
@@ -81,7 +81,7 @@ impl Watches {
                 Ok::<_, Status>(Answer::new(ReceiverStream::new(responses)))
             }
         });
-        Grpc::new(ProstCodec::<WatchResponse, WatchRequest>::default())
+        Grpc::new(MessageCodec::<WatchResponse, WatchRequest>::default())
             .accept_compressed(CompressionEncoding::Gzip)
             .max_decoding_message_size(bytes_max)
             .max_encoding_message_size(usize::MAX)

@@ -30,6 +30,7 @@ use super::{GRPC_OVERHEAD_BYTES, Member, ServerInfo, guard};
 use crate::budget::{Budget, Claim, UNCLAIMED_BYTES_MAX};
 use crate::convert;
 use crate::handle::Handle;
+use crate::nesting;
 use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 use crate::row_frames::RowFrames;
 use crate::stages::{self, Asked};
@@ -260,10 +261,10 @@ fn is_message(data: &[u8], bytes_max: usize) -> bool {
 
 fn decode(method: Method, message: Bytes) -> Option<Call> {
     match method.0 {
-        0 => PutRequest::decode(message).map(Call::Put),
-        1 => RangeRequest::decode(message).map(Call::Range),
-        2 => TxnRequest::decode(message).map(Call::Txn),
-        _ => DeleteRangeRequest::decode(message).map(Call::DeleteRange),
+        0 => nesting::decode(message).map(Call::Put),
+        1 => nesting::decode(message).map(Call::Range),
+        2 => nesting::decode(message).map(Call::Txn),
+        _ => nesting::decode(message).map(Call::DeleteRange),
     }
     .ok()
 }

@@ -93,7 +93,7 @@ async fn grpcs_own_refusals_use_grpc_gos_words() {
     ] {
         let mut client = tonic::client::Grpc::new(served.channel.clone());
         client.ready().await.unwrap();
-        let codec = tonic_prost::ProstCodec::<pb::RangeRequest, pb::RangeResponse>::default();
+        let codec = crate::codec::MessageCodec::<pb::RangeRequest, pb::RangeResponse>::default();
         let reply = client.unary(tonic::Request::new(get("a")), PathAndQuery::from_static(path), codec).await;
         assert_eq!(told(reply), (Code::Unimplemented, text.into()));
     }

@@ -2,8 +2,9 @@
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
-use cairn_files::backups::{self, Backup};
+use cairn_files::backups::{self, Backup, Position};
 use clap::Subcommand;
 
 use crate::cli::Words;
@@ -11,6 +12,9 @@ use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::output::{self, Format, json::Object, table};
 use crate::snapshot::{self, RestoreArgs};
+
+/// How far the clock of a backup's writer may be ahead of this machine's.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
 /// The sub-commands of `backup`.
 #[derive(Debug, Subcommand)]
@@ -103,16 +107,47 @@ fn verify(client: &Client, words: &Words) -> Outcome {
 fn restore(mut args: RestoreArgs) -> Outcome {
     let given = path(&args.words, "restore")?;
     if given.is_dir() {
-        let newest = meant(&given)?.into_iter().rev().find(|path| match backups::verify(path) {
-            Ok(_) => true,
-            Err(error) => {
-                eprintln!("left out {}: {error}", path.display());
-                false
-            }
-        });
-        let newest = newest.ok_or_else(|| failed(format!("{} has no whole backup", given.display())))?;
+        let newest = choose(&given).map_err(failed)?;
         eprintln!("restoring {}", newest.display());
         args.words.args = vec![newest.into()];
     }
     snapshot::restore(args)
+}
+
+/// The newest intact backup of a folder. Empty backups and those dated in the future are the last choice.
+fn choose(folder: &Path) -> Result<PathBuf, String> {
+    let all = backups::list(folder)?;
+    if all.is_empty() {
+        return Err(format!("{} has no backup", folder.display()));
+    }
+    let now = backups::name(SystemTime::now() + CLOCK_SKEW_MAX);
+    let mut ranked: Vec<_> = all.iter().rev().map(|backup| (backup, Position::of(&backup.path))).collect();
+    ranked.sort_by_key(|(backup, position)| {
+        (position.as_ref().is_ok_and(|at| at.is_empty()), backup.name > now)
+    });
+    let mut rest = ranked.into_iter();
+    let intact = rest.find_map(|(backup, position)| {
+        let position = backups::verify(&backup.path).and(position);
+        let position = position.inspect_err(|error| eprintln!("left out {}: {error}", backup.path.display()));
+        Some((backup, position.ok()?))
+    });
+    let (chosen, position) = intact.ok_or_else(|| format!("{} has no whole backup", folder.display()))?;
+    for (other, at) in rest.filter_map(|(backup, position)| Some((backup, position.ok()?))) {
+        if at.is_ahead_of(position) && backups::verify(&other.path).is_ok() {
+            return Err(format!(
+                "{} (revision {}) has data that the newest backup {} (revision {}) lacks; name the file to restore",
+                other.path.display(),
+                at.revision,
+                chosen.path.display(),
+                position.revision
+            ));
+        }
+        if other.name > chosen.name {
+            let why = if at.is_empty() { "empty" } else { "dated in the future" };
+            eprintln!("left out {}: the backup is {why}", other.path.display());
+        } else if other.is_protected() && !chosen.is_protected() {
+            eprintln!("note: {} was kept, and may have data that newer backups lack", other.path.display());
+        }
+    }
+    Ok(chosen.path.clone())
 }

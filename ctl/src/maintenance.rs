@@ -2,8 +2,9 @@
 
 use std::fs::{self, File};
 use std::io::Write as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
+use cairn_files::data_dir::{new_private_file, sync_parent};
 use cairn_net::proto::etcdserverpb as pb;
 use cairn_net::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use clap::{Args, Subcommand};
@@ -51,6 +52,9 @@ pub(crate) enum SnapshotCommand {
     /// Restores an etcd member snapshot to an etcd directory
     #[command(override_usage = "<filename> [options]")]
     Restore(Box<crate::snapshot::RestoreArgs>),
+    /// Writes a snapshot file from a member's data directory, without a server
+    #[command(override_usage = "<filename> --data-dir {data dir} [options]", display_order = crate::usage::BEYOND_ETCDCTL)]
+    Export(crate::snapshot::ExportArgs),
 }
 
 /// Runs `defrag`: one member after the other, so that at most one is slow.
@@ -111,6 +115,7 @@ pub(crate) async fn snapshot(client: &Client, command: SnapshotCommand) -> Outco
         SnapshotCommand::Save(words) => words,
         SnapshotCommand::Status(words) => return crate::snapshot::status(&client.global.write_out, &words),
         SnapshotCommand::Restore(args) => return crate::snapshot::restore(*args),
+        SnapshotCommand::Export(args) => return crate::snapshot::export(&args),
     };
     if words.args.len() != 1 {
         return Err(CtlError::args("snapshot save expects one argument"));
@@ -123,7 +128,7 @@ pub(crate) async fn snapshot(client: &Client, command: SnapshotCommand) -> Outco
         return Err(CtlError::new(EXIT_INTERRUPTED, text));
     };
     let part = PathBuf::from(format!("{}.part", path.display()));
-    let file = File::create(&part).map_err(|error| {
+    let file = new_private_file(&part).map_err(|error| {
         // Go leaves out the number.
         let text = error.to_string().to_lowercase();
         let text = text.split(" (os error").next().unwrap_or_default();
@@ -135,7 +140,7 @@ pub(crate) async fn snapshot(client: &Client, command: SnapshotCommand) -> Outco
         let _ = fs::remove_file(&part);
     }
     saved?;
-    sync_folder(&path)?;
+    sync_parent(&path)?;
     output::print_line(&format!("Snapshot saved at {}", path.display()))
 }
 
@@ -156,10 +161,4 @@ pub(crate) async fn save(client: &Client, endpoint: &str, mut file: File) -> Out
         return Err(CtlError::new(EXIT_INTERRUPTED, text));
     }
     Ok(file.sync_all()?)
-}
-
-/// A name is durable when its folder is.
-fn sync_folder(path: &Path) -> Outcome {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
-    Ok(File::open(folder.unwrap_or(Path::new(".")))?.sync_all()?)
 }

@@ -1,10 +1,12 @@
-//! `snapshot status` and `snapshot restore`: work on files, without a server.
+//! `snapshot status`, `restore` and `export`: work on files, without a server.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
+use cairn_files::data_dir::DataDir;
+use cairn_files::export;
 use cairn_files::restore::{RestoreOptions, restore as restore_file};
-use cairn_files::snapshot::SnapshotFile;
+use cairn_files::snapshot::{SnapshotFile, is_cairn_database};
 use clap::Args;
 
 use crate::cli::Words;
@@ -46,6 +48,53 @@ pub(crate) struct RestoreArgs {
     /// disallowed otherwise)
     #[arg(long, display_order = BEYOND_ETCDCTL)]
     mark_compacted: bool,
+}
+
+/// The flags of `snapshot export`.
+#[derive(Debug, Args)]
+pub(crate) struct ExportArgs {
+    #[command(flatten)]
+    words: Words,
+    /// Path to the data directory
+    #[arg(long, default_value = "")]
+    data_dir: String,
+    /// Path to the WAL directory (use --data-dir if none given)
+    #[arg(long, default_value = "")]
+    wal_dir: String,
+    /// Path to a database file to export without its log, instead of --data-dir
+    #[arg(long, default_value = "")]
+    database: String,
+}
+
+const WITHOUT_LOG: &str = "note: a database without its log lacks the last seconds of writes unless the member was \
+                           stopped cleanly; snapshot export --data-dir reads the log too";
+
+/// Runs `snapshot export`.
+pub(crate) fn export(args: &ExportArgs) -> Outcome {
+    let [path] = args.words.args.as_slice() else {
+        return Err(CtlError::args("snapshot export requires exactly one argument"));
+    };
+    if args.data_dir.is_empty() == args.database.is_empty() {
+        return Err(CtlError::args("snapshot export requires either --data-dir or --database"));
+    }
+    let (path, failed) = (Path::new(path), |error: String| CtlError::new(EXIT_ERROR, error));
+    if args.database.is_empty() {
+        let dir = DataDir::new(&args.data_dir, Some(args.wal_dir.as_str()).filter(|dir| !dir.is_empty()));
+        let unconfirmed = export::from_member(&dir, path).map_err(failed)?;
+        if unconfirmed > 0 {
+            eprintln!(
+                "note: included {unconfirmed} log entries that the member had not yet recorded as committed"
+            );
+        }
+    } else {
+        let view = SnapshotFile::open(Path::new(&args.database))
+            .and_then(|file| file.cairn_view())
+            .map_err(failed)?;
+        let view = view.ok_or_else(|| failed(format!("{} is not a database of Cairn", args.database)))?;
+        export::from_view(view, path).map_err(failed)?;
+        eprintln!("{WITHOUT_LOG}");
+    }
+    output::print_line(&format!("Snapshot saved at {}", path.display()))
 }
 
 /// Runs `snapshot status`.
@@ -112,6 +161,17 @@ pub(crate) fn restore(args: RestoreArgs) -> Outcome {
         restore_file(&options, &mut |done, total| progress.set(done, (total > 0).then_some(total)));
     drop(progress);
     let restored = restored.map_err(|error| CtlError::new(EXIT_ERROR, error))?;
+    if is_cairn_database(&options.snapshot) {
+        eprintln!("{WITHOUT_LOG}");
+    }
+    match restored.v2 {
+        Some(v2) if v2.withheld => eprintln!(
+            "warning: the snapshot lacks the cluster's v2 data, because only the v2 API had authentication enabled; \
+             scheduled backups and snapshot export include that data"
+        ),
+        Some(v2) => eprintln!("restored v2 keys and users at index {}; --enable-v2 serves them", v2.index),
+        None => {}
+    }
     let data = restored.data;
     eprintln!(
         "restored snapshot: {} keys, {} leases, {} users, {} roles, authentication {}, revision {}, in {} for member \

@@ -1,12 +1,11 @@
 //! What works on files without a server: etcdutl's commands, under its name, below `utl`, and alone where etcdctl has no
 //! command of that name.
 //!
-//! A data directory is locked meanwhile, so a running server is never disturbed. `verify` and `hashkv` change nothing.
+//! `backup` and `snapshot export` also work beside a running member. The other commands lock the data directory.
 
 use std::ffi::OsString;
 use std::path::Path;
 
-use cairn_core::bolt::read::Reader;
 use cairn_core::mvcc::{HashKv, Store};
 use cairn_core::node::applied_position;
 use cairn_files::data_dir::DataDir;
@@ -75,6 +74,9 @@ pub(crate) enum FileCommand {
     /// Restores an etcd member snapshot to an etcd directory
     #[command(override_usage = "<filename> --data-dir {output dir} [options]")]
     Restore(Box<RestoreArgs>),
+    /// Writes a snapshot file from a member's data directory, without a server
+    #[command(override_usage = "<filename> --data-dir {data dir} [options]", display_order = usage::BEYOND_ETCDCTL)]
+    Export(snapshot::ExportArgs),
 }
 
 /// The flags of `backup`.
@@ -151,6 +153,7 @@ pub(crate) fn run(format: &str, command: UtlCommand) -> Outcome {
         UtlCommand::Hashkv(args) => hashkv(format, &args),
         UtlCommand::Snapshot(FileCommand::Status(words)) => snapshot::status(format, &words),
         UtlCommand::Snapshot(FileCommand::Restore(args)) => snapshot::restore(*args),
+        UtlCommand::Snapshot(FileCommand::Export(args)) => snapshot::export(&args),
         UtlCommand::Verify(args) => verify(&args),
     }
 }
@@ -185,7 +188,7 @@ pub(crate) fn defrag(data_dir: &str) -> Outcome {
     if data_dir.is_empty() {
         return Err(failed("required flag(s) \"data-dir\" not set".to_owned()));
     }
-    copy::defragment(&DataDir::new(data_dir, None)).map(drop).map_err(|error| {
+    copy::defragment(&DataDir::new(data_dir, None)).map_err(|error| {
         eprintln!("Failed to defragment etcd data[{data_dir}] ({error})");
         CtlError::silent(EXIT_ERROR)
     })
@@ -224,14 +227,18 @@ pub(crate) fn hashkv(format: &str, args: &HashArgs) -> Outcome {
 fn hash_of(path: &Path, revision: i64) -> Result<HashKv, String> {
     let text = |path: &Path| path.to_str().map(str::to_owned).ok_or("the path is not UTF-8".to_owned());
     if path.is_dir() {
-        return hash_of_member(&DataDir::new(&text(path)?, None), revision);
+        let dir = DataDir::new(&text(path)?, None);
+        return match cairn_files::etcd::is_of_etcd(&dir) {
+            Ok(true) => hash_of(&dir.backend(), revision),
+            _ => hash_of_member(&dir, revision),
+        };
     }
-    let file = SnapshotFile::open(path)?;
-    if Reader::open(&file).is_err() {
+    if let Some(view) = SnapshotFile::open(path)?.cairn_view()? {
         // The database of a member lies two directories below its data directory.
         let root = path.ancestors().nth(3).filter(|_| path.ends_with("member/snap/db"));
-        let root =
-            root.ok_or_else(|| format!("{} is neither a snapshot nor a member's database", path.display()))?;
+        let Some(root) = root.filter(|root| root.join("member/wal").exists()) else {
+            return view.hash_kv(revision).map_err(|fatal| fatal.0)?.map_err(|error| error.to_string());
+        };
         let root = if root.as_os_str().is_empty() { Path::new(".") } else { root };
         return hash_of_member(&DataDir::new(&text(root)?, None), revision);
     }

@@ -1,7 +1,8 @@
 //! The backend's file under the engine: plain reads, writes and syncs, and one thing of our own.
 //!
 //! It notes when the disk is full, so that the storage thread can tell a condition that passes from a
-//! failure that does not. The data directory's lock keeps other processes out, so no lock is taken here.
+//! failure that does not. The data directory's lock keeps other processes out, so no lock is held here.
+//! A tool that copies a running member holds a shared lock on the file, and the engine keeps that tool's blocks.
 //!
 //! What is large is done in pieces, because the log waits for it: for the disk, so a copy is synced while
 //! it is written; and for a core, so a file whose name is gone gives its space back step by step.
@@ -90,7 +91,19 @@ impl BackendFile {
         Ok((Self { file, state: state.clone(), ahead: None }, state))
     }
 
-    /// The same for a new copy of a database, which is made while a log is written. What another copy may have
+    /// Opens an existing file for reading. While the file is open, a running member does not overwrite the blocks of
+    /// its last commit.
+    ///
+    /// # Errors
+    /// The file cannot be opened.
+    pub fn read_only(path: &Path) -> io::Result<Self> {
+        let file = File::open(path)?;
+        // Without the lock, an overwritten block is still detected by its checksum.
+        let _ = file.try_lock_shared();
+        Ok(Self { file: Arc::new(file), state: FileState::default(), ahead: None })
+    }
+
+    /// Creates a new copy of a database, which is made while a log is written. What another copy may have
     /// left there is gone.
     ///
     /// # Errors
@@ -150,6 +163,11 @@ impl DiskFile for BackendFile {
         self.change(|file| file.write_all_at(buf, offset))?;
         self.hand_to_disk(buf.len() as u64)
     }
+
+    fn has_external_reader(&self) -> bool {
+        let locked = self.file.try_lock().map(|()| self.file.unlock());
+        matches!(locked, Err(std::fs::TryLockError::WouldBlock))
+    }
 }
 
 impl Drop for BackendFile {
@@ -158,7 +176,8 @@ impl Drop for BackendFile {
     /// another name.
     fn drop(&mut self) {
         let replaced = self.state.replaced.load(Ordering::Relaxed);
-        if replaced && self.file.metadata().is_ok_and(|meta| meta.nlink() == 0) {
+        if replaced && self.file.metadata().is_ok_and(|meta| meta.nlink() == 0) && !self.has_external_reader()
+        {
             let file = self.file.clone();
             // Without a thread the space comes back all the same, in one piece.
             let _ = bulk::spawn("reclaim", move || shrink(&file));
@@ -208,6 +227,29 @@ mod tests {
                 assert_eq!((handle.metadata().unwrap().len(), Arc::strong_count(&handle)), (len, 1));
             }
         }
+    }
+
+    #[test]
+    fn an_external_reader_keeps_its_blocks_and_the_file_stops_growing() {
+        use cairn_core::backend::tree::TreeBackend;
+        use cairn_core::backend::{Backend as _, Batch, Table};
+
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("db");
+        let writer = TreeBackend::open(BackendFile::open(&path).unwrap().0, options(false)).unwrap();
+        let commit = |byte: u8| {
+            let row = |key: u8| (Table::Index, vec![key].into(), Some(vec![byte; 1000].into()));
+            writer.commit(&Batch { changes: (0..200).map(row).collect() }).unwrap();
+        };
+        commit(0);
+        let size = writer.size().total;
+        let reader = crate::verify::open_database(&path).unwrap();
+        (1..40).for_each(commit);
+        let view = reader.view().unwrap();
+        for key in 0..200 {
+            assert_eq!(view.get(Table::Index, &[key]).unwrap().unwrap(), vec![0; 1000]);
+        }
+        assert!(writer.size().total < 5 * size);
     }
 
     #[test]

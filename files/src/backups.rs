@@ -1,23 +1,24 @@
 //! A folder of backups: snapshot files named by the moment of their state, `backup-20261218T021500Z.db`.
 //!
-//! Names in order are backups in order. A file has its name only after it was read back and found sound, so whatever
-//! has such a name counts.
+//! Names give the order, but a name does not prove that a backup replaces the older ones: the cluster may have lost
+//! its data in between, or a clock may have been wrong.
+//!
+//! Invariant: a backup is never deleted in favour of one with an earlier [`Position`]. It gets a marker file `NAME.keep`,
+//! which still protects it when the cluster has reached that position again.
 
-use std::fs::{self, File, OpenOptions};
-use std::io::{self, Read, Write as _};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::fs;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use cairn_background as bulk;
+use cairn_core::bolt::rows::parse_revision_key;
+use cairn_core::bolt::v2;
 use cairn_core::time::civil;
-use sha2::{Digest as _, Sha256};
 
-use crate::data_dir::sync_dir;
+use crate::data_dir::{private_file, sync_parent};
+use crate::import::Source;
 use crate::snapshot::{SnapshotFile, SnapshotStatus};
 
-/// How much is written between two syncs, so that the log's own never wait for long.
-const CHUNK_BYTES: usize = 256 << 10;
 /// An unfinished file of this age belongs to a process that has ended.
 const UNFINISHED_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -30,6 +31,57 @@ pub struct Backup {
     pub path: PathBuf,
     /// Its size.
     pub bytes: u64,
+}
+
+impl Backup {
+    /// Whether a marker file excludes the backup from the rotation.
+    pub fn is_protected(&self) -> bool {
+        self.marker().exists()
+    }
+
+    fn marker(&self) -> PathBuf {
+        self.path.with_added_extension("keep")
+    }
+}
+
+/// The counters of a backup, which decrease only when a cluster loses data or is restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Position {
+    /// The revision of the keys.
+    pub revision: i64,
+    auth_revision: u64,
+    v2_index: u64,
+}
+
+impl Position {
+    /// Reads the position from a few pages of a backup.
+    ///
+    /// # Errors
+    /// These pages cannot be read.
+    pub fn of(path: &Path) -> Result<Self, String> {
+        let file = SnapshotFile::open(path)?;
+        let (source, reader) = (Source::open(&file)?, file.reader()?);
+        let last = reader.last_key("key").map_err(|error| file.describe(&error))?;
+        let last = last.and_then(|key| parse_revision_key(&key)).map_or(1, |(revision, _)| revision.main);
+        let v2 = v2::Header::read(&reader).map_err(|error| file.describe(&error))?;
+        Ok(Self {
+            revision: last.max(source.compacted()?),
+            auth_revision: source.auth()?.revision(),
+            v2_index: v2.map_or(0, |header| header.index),
+        })
+    }
+
+    /// Whether this backup has changes that `other` cannot have.
+    pub fn is_ahead_of(self, other: Self) -> bool {
+        self.revision > other.revision
+            || self.auth_revision > other.auth_revision
+            || self.v2_index > other.v2_index
+    }
+
+    /// Whether no client has ever written a key or a user.
+    pub fn is_empty(self) -> bool {
+        !self.is_ahead_of(Self { revision: 1, auth_revision: 1, v2_index: 0 })
+    }
 }
 
 /// The name of a backup of that moment.
@@ -79,54 +131,31 @@ pub fn verify(path: &Path) -> Result<SnapshotStatus, String> {
     file.status()
 }
 
-/// Writes a backup out of `size` bytes of a database, and reads it back before it gets its name.
+/// Protects the backups that are ahead of the new backup `newest`. Returns the names of those that were unprotected.
 ///
 /// # Errors
-/// What failed; nothing is left behind.
-pub fn write(
-    folder: &Path,
-    name: &str,
-    size: u64,
-    database: &mut dyn Read,
-) -> Result<SnapshotStatus, String> {
-    let (path, unfinished) = (folder.join(name), folder.join(format!("{name}.part")));
-    let written = fill(&unfinished, size, database)
-        .map_err(|error| format!("cannot write {}: {error}", unfinished.display()))
-        .and_then(|()| verify(&unfinished))
-        .and_then(|status| {
-            let named = fs::rename(&unfinished, &path).and_then(|()| sync_dir(folder));
-            named.map(|()| status).map_err(|error| format!("cannot name {}: {error}", path.display()))
-        });
-    if written.is_err() {
-        let _ = fs::remove_file(&unfinished);
+/// The new backup cannot be read, or a marker cannot be written.
+pub fn protect(folder: &Path, newest: &str) -> Result<Vec<String>, String> {
+    let position = Position::of(&folder.join(newest))?;
+    let mut ahead = list(folder)?;
+    ahead.retain(|backup| {
+        !backup.is_protected() && Position::of(&backup.path).is_ok_and(|old| old.is_ahead_of(position))
+    });
+    for marker in ahead.iter().map(Backup::marker) {
+        let written = private_file(&marker).and_then(|_| sync_parent(&marker));
+        written.map_err(|error| format!("cannot write {}: {error}", marker.display()))?;
     }
-    written
+    Ok(ahead.into_iter().map(|backup| backup.name).collect())
 }
 
-fn fill(path: &Path, size: u64, database: &mut dyn Read) -> io::Result<()> {
-    // A backup holds every value, so it is as private as the database.
-    let mut file: File = OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?;
-    let (mut digest, mut left, mut chunk) = (Sha256::new(), size, vec![0; CHUNK_BYTES]);
-    while left > 0 {
-        let len = usize::try_from(left).map_or(CHUNK_BYTES, |left| left.min(CHUNK_BYTES));
-        database.read_exact(&mut chunk[..len])?;
-        digest.update(&chunk[..len]);
-        file.write_all(&chunk[..len])?;
-        file.sync_data()?;
-        left -= len as u64;
-        bulk::pause();
-    }
-    file.write_all(&digest.finalize())?;
-    file.sync_all()
-}
-
-/// Deletes all backups but the newest `keep`, and what interrupted ones have left. Returns the names of those
-/// deleted.
+/// Deletes all but the last `keep` unprotected backups up to `newest`, and what interrupted backups have left. Returns
+/// the names of the deleted backups.
 ///
 /// # Errors
-/// One cannot be deleted.
-pub fn prune(folder: &Path, keep: usize) -> Result<Vec<String>, String> {
-    let all = list(folder)?;
+/// A backup cannot be deleted.
+pub fn prune(folder: &Path, newest: &str, keep: usize) -> Result<Vec<String>, String> {
+    let mut all = list(folder)?;
+    all.retain(|backup| backup.name.as_str() <= newest && !backup.is_protected());
     let old = &all[..all.len().saturating_sub(keep.max(1))];
     for backup in old {
         fs::remove_file(&backup.path)
@@ -161,19 +190,9 @@ mod tests {
         for name in names.iter().map(String::as_str).chain(["notes.db", "backup-x.db"]) {
             fs::write(folder.path().join(name), name).unwrap();
         }
-        assert_eq!(prune(folder.path(), 2).unwrap(), names[..3]);
+        assert_eq!(prune(folder.path(), &names[3], 1).unwrap(), names[..3]);
         let left: Vec<_> = list(folder.path()).unwrap().into_iter().map(|backup| backup.name).collect();
         assert_eq!(left, names[3..]);
         assert!(folder.path().join("notes.db").exists() && folder.path().join("backup-x.db").exists());
-    }
-
-    #[test]
-    fn what_cannot_be_read_back_leaves_nothing() {
-        let folder = tempfile::tempdir().unwrap();
-        let bytes = [7; 4096];
-        let name = name(UNIX_EPOCH);
-        assert!(write(folder.path(), &name, 4096, &mut &bytes[..]).is_err(), "it is no database");
-        assert!(write(folder.path(), &name, 8192, &mut &bytes[..]).is_err(), "it ends early");
-        assert_eq!(fs::read_dir(folder.path()).unwrap().count(), 0);
     }
 }

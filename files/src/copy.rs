@@ -1,87 +1,77 @@
-//! Copies of a member's data while no server uses it: without the holes of deleted rows, or as a backup.
+//! Copies of a member's data: a defragmented database of a stopped member, or a backup of any member.
 //!
-//! A backup is a data directory of its own. It is that of the same member, so it is started with `--force-new-cluster`,
-//! which makes a cluster of one of it.
+//! A backup is a data directory of the same member. Starting it with `--force-new-cluster` makes a cluster of one.
 
 use std::fs::{self, File};
-use std::sync::Arc;
+use std::io;
+use std::os::unix::fs::{MetadataExt as _, fchown};
+use std::path::Path;
 
-use cairn_core::backend::tree::TreeBackend;
-use cairn_core::error::Fatal;
-use cairn_core::mvcc::Store;
-use cairn_core::node::applied_position;
-use cairn_core::wal::{Append, Wal, WalOptions};
+use cairn_core::wal::Append;
 
 use crate::backend_file::{self, BackendFile};
-use crate::data_dir::{DataDir, sync_dir};
-use crate::verify::{open_untouched, read_log};
-use crate::wal_disk::FsDisk;
+use crate::data_dir::{DataDir, new_private_file, sync_dir};
+use crate::member_files::MemberFiles;
+use crate::new_member::NewMember;
+use crate::snapshot::SnapshotFile;
+use crate::verify::open_untouched;
+use crate::{etcd, export};
 
-/// Writes the database anew without the space that it does not use, and answers its size before and after.
+/// Rewrites the database without its unused space. A database of etcd keeps etcd's format.
 ///
 /// # Errors
 /// The data is in use, damaged, or has no room for a copy beside it. The old database stays as it was.
-pub fn defragment(dir: &DataDir) -> Result<(u64, u64), String> {
-    let _locked = dir.open_existing()?;
-    let (path, copy) = (dir.backend(), dir.backend_with_suffix("defrag"));
-    let size = |path| fs::metadata(path).map_or(0, |file| file.len());
-    let before = size(&path);
-    let source = open_untouched(dir)?;
-    let copied = copy_to(&source, &copy).and_then(|()| {
-        fs::rename(&copy, &path).and_then(|()| sync_dir(&dir.snap())).map_err(|error| error.to_string())
-    });
-    if copied.is_err() {
-        let _ = fs::remove_file(&copy);
+pub fn defragment(dir: &DataDir) -> Result<(), String> {
+    let path = dir.backend();
+    let failed = |error: io::Error| format!("{}: {error}", path.display());
+    if etcd::is_of_etcd(dir).map_err(failed)? {
+        // A running etcd holds the same lock.
+        let locked = File::open(&path).map_err(failed)?;
+        locked.try_lock().map_err(|_| format!("{} is in use by another process", path.display()))?;
+        let source = SnapshotFile::open(&path)?;
+        let buckets = source.buckets()?;
+        let buckets: Vec<_> = buckets.iter().map(String::as_str).collect();
+        return replace_database(dir, |file, copy| {
+            export::write_database(file, copy, &buckets, &source).map(drop)
+        });
     }
-    copied.map_err(|error| format!("cannot replace {}: {error}", path.display()))?;
-    Ok((before, size(&path)))
+    let _locked = dir.open_existing()?;
+    let source = open_untouched(dir)?;
+    replace_database(dir, |_, copy| {
+        let (file, _) = BackendFile::for_copy(copy).map_err(failed)?;
+        source.copy_to(file, backend_file::options(false)).map(drop).map_err(|fatal| fatal.0)
+    })
 }
 
-/// Copies a member's data to a new data directory.
+/// Replaces the database with the file that `fill` writes. The owner stays the same, also when root runs the tool.
+fn replace_database(dir: &DataDir, fill: impl Fn(&File, &Path) -> Result<(), String>) -> Result<(), String> {
+    let (path, copy) = (dir.backend(), dir.backend_with_suffix("defrag"));
+    let replaced = new_private_file(&copy).and_then(|file| {
+        fill(&file, &copy).map_err(io::Error::other)?;
+        let old = fs::metadata(&path)?;
+        let _ = fchown(&file, Some(old.uid()), Some(old.gid()));
+        file.sync_all()?;
+        fs::rename(&copy, &path)?;
+        sync_dir(&dir.snap())
+    });
+    replaced.map_err(|error| {
+        let _ = fs::remove_file(&copy);
+        format!("cannot replace {}: {error}", path.display())
+    })
+}
+
+/// Copies the data of a running or stopped member to a new data directory.
 ///
 /// # Errors
-/// The data is in use or damaged, or there is something at the new place. Nothing is left there.
+/// The data is damaged, or the new directory is not empty. No partial copy remains.
 pub fn backup(from: &DataDir, to: &DataDir) -> Result<(), String> {
-    let _locked = from.open_existing()?;
-    for dir in [to.root(), to.wal()] {
-        if fs::read_dir(dir).is_ok_and(|mut names| names.next().is_some()) {
-            return Err(format!("{} is not empty; back up to a new directory", dir.display()));
-        }
-    }
-    let copied = copy_member(from, to);
-    if copied.is_err() {
-        // It was empty before.
-        let _ = fs::remove_dir_all(to.wal());
-        let _ = fs::remove_dir_all(to.root());
-    }
-    copied
-}
-
-fn copy_member(from: &DataDir, to: &DataDir) -> Result<(), String> {
-    let fatal = |error: Fatal| error.0;
-    let log = read_log(from)?;
-    if let Some(damaged) = log.damaged.first() {
-        return Err(damaged.error().to_string());
-    }
-    let source = open_untouched(from)?;
-    let view = Store::open(source.clone()).map_err(fatal)?.view();
-    let applied = applied_position(&view).map_err(fatal)?;
-    let _locked = to.open()?;
-    copy_to(&source, &to.backend())?;
-    let entries = log.entries.into_iter().filter(|entry| entry.index > applied.index).collect();
-    let mut hard_state = log.hard_state;
-    hard_state.commit = hard_state.commit.max(applied.index);
-    hard_state.term = hard_state.term.max(applied.term);
-    let first = Append { log_start: Some(applied), entries, hard_state: Some(hard_state) };
-    let disk = FsDisk::open(to.wal()).map_err(|error| format!("{}: {error}", to.wal().display()))?;
-    // The log comes last: without it the directory is no member's.
-    Wal::create(disk, log.metadata, &first, WalOptions::default()).map_err(|error| error.to_string())?;
-    sync_dir(&to.snap()).map_err(|error| error.to_string())
-}
-
-fn copy_to(source: &Arc<TreeBackend>, path: &std::path::Path) -> Result<(), String> {
-    let described = |error: std::io::Error| format!("{}: {error}", path.display());
-    let (file, _) = BackendFile::for_copy(path).map_err(described)?;
-    drop(source.copy_to(file, backend_file::options(false)).map_err(|error| error.0)?);
-    File::open(path).and_then(|file| file.sync_all()).map_err(described)
+    MemberFiles::read(from, |MemberFiles { ids, backend, log }| {
+        let (member, file) = NewMember::create(to, |dir| {
+            format!("{} is not empty; back up to a new directory", dir.display())
+        })?;
+        backend.copy_to(file, backend_file::options(false)).map_err(|fatal| fatal.0)?;
+        let first =
+            Append { log_start: Some(log.log_start), entries: log.entries, hard_state: Some(log.hard_state) };
+        member.finish(ids, &first)
+    })
 }

@@ -89,6 +89,31 @@ impl DataDir {
     /// # Errors
     /// A directory cannot be made, or another process has the lock; the text names it.
     pub fn open(&self) -> Result<Locked, String> {
+        let locked = self.lock()?;
+        self.check_complete()?;
+        Ok(locked)
+    }
+
+    /// The database while a restore or a copy writes it.
+    pub(crate) fn unfinished_backend(&self) -> PathBuf {
+        self.backend_with_suffix("restoring")
+    }
+
+    /// Refuses a directory in which a restore was interrupted, because a member would start there without data.
+    ///
+    /// # Errors
+    /// The restore has to be repeated.
+    pub fn check_complete(&self) -> Result<(), String> {
+        if self.unfinished_backend().exists() && !self.backend().exists() {
+            return Err(format!(
+                "a restore into {} has not finished; run the restore again",
+                self.root.display()
+            ));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn lock(&self) -> Result<Locked, String> {
         if self.root.join("member").exists() && self.root.join("proxy").exists() {
             return Err("invalid datadir. Both member and proxy directories exist.".to_owned());
         }
@@ -136,7 +161,13 @@ fn parents_to_sync(dir: &Path) -> Vec<&Path> {
 }
 
 fn has_no_sync(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::InvalidInput | ErrorKind::Unsupported)
+    matches!(
+        error.kind(),
+        ErrorKind::PermissionDenied
+            | ErrorKind::InvalidInput
+            | ErrorKind::Unsupported
+            | ErrorKind::ReadOnlyFilesystem
+    )
 }
 
 /// etcd's warning about a data directory that is not its owner's alone.
@@ -163,6 +194,19 @@ fn mode_text(mode: u32) -> String {
 /// Opens or creates a file that only its owner can read.
 pub fn private_file(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create(true).truncate(false).mode(0o600).open(path)
+}
+
+/// Creates an empty file that only its owner can read. An existing file is replaced, because it may have another mode.
+pub fn new_private_file(path: &Path) -> io::Result<File> {
+    let _ = fs::remove_file(path);
+    OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path)
+}
+
+/// Makes the name of a file durable, if the directory supports that.
+pub fn sync_parent(path: &Path) -> io::Result<()> {
+    let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
+    sync_dir(parent.unwrap_or(Path::new(".")))
+        .or_else(|error| if has_no_sync(&error) { Ok(()) } else { Err(error) })
 }
 
 /// Makes names in a directory durable.

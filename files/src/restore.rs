@@ -2,26 +2,35 @@
 //!
 //! Each member restores the same file, and they begin as one cluster whose members have new ids. Keys keep their
 //! revisions, versions and leases, and users their passwords and roles; members and alarms of the old cluster stay
-//! behind.
+//! behind. Leases start with their full TTL, because their holders could not renew them during the outage.
 //!
-//! Invariant: the directory appears under its name when it is complete, and never before.
+//! A copy of Cairn's database is first converted to a temporary snapshot, so both formats are imported in one way.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::ops::Bound;
+use std::path::PathBuf;
+use std::sync::Arc;
 
-use cairn_core::backend::Backend as _;
+use bytes::Bytes;
 use cairn_core::backend::tree::{TreeBackend, TreeOptions};
+use cairn_core::backend::{Backend as _, Batch, Table};
+use cairn_core::bolt::v2;
 use cairn_core::cluster::{Cluster, parse_initial_cluster};
-use cairn_core::node::bootstrap_batch;
-use cairn_core::url::parse_urls;
-use cairn_core::wal::{Append, HardState, Metadata, Wal, WalOptions};
+use cairn_core::error::Fatal;
+use cairn_core::feature::Feature;
+use cairn_core::lease::Lease;
+use cairn_core::node::{apply_offline, bootstrap_batch};
+use cairn_core::url::{Url, parse_urls};
+use cairn_core::wal::{Append, HardState, Metadata};
 
-use crate::backend_file::BackendFile;
-use crate::data_dir::{DataDir, sync_dir};
+use crate::data_dir::DataDir;
+use crate::export;
 use crate::import::{self, Imported, Progress, Revisions, Source};
+use crate::new_member::NewMember;
+use crate::peer_urls::{resolve_host, same_endpoints};
 use crate::snapshot::SnapshotFile;
-use crate::wal_disk::FsDisk;
 
+/// The size of one commit of v2 rows.
+const BATCH_BYTES: usize = 8 << 20;
 /// Memory for nodes of the new database.
 const CACHE_BYTES: usize = 4 << 20;
 
@@ -34,7 +43,7 @@ pub struct RestoreOptions {
     pub skip_hash_check: bool,
     /// The member's name.
     pub name: String,
-    /// Its data directory, which must not exist.
+    /// Its data directory, which must be empty or missing.
     pub data_dir: PathBuf,
     /// The directory of its log; below the data directory if none is given.
     pub wal_dir: Option<PathBuf>,
@@ -55,6 +64,8 @@ pub struct RestoreOptions {
 pub struct Restored {
     /// The data.
     pub data: Imported,
+    /// What the snapshot says about its v2 data; `None` if it has none.
+    pub v2: Option<v2::Header>,
     /// The new cluster's id.
     pub cluster_id: u64,
     /// This member's id in it.
@@ -66,6 +77,48 @@ pub struct Restored {
 /// # Errors
 /// What is wrong and what to do; nothing is left behind.
 pub fn restore(options: &RestoreOptions, progress: Progress<'_>) -> Result<Restored, String> {
+    let (cluster, member_id) = new_cluster(options)?;
+    let bump = i64::try_from(options.bump_revision).map_err(|_| "--bump-revision is too large".to_owned())?;
+    let root = options.data_dir.to_str().ok_or("the data directory's name is not UTF-8")?;
+    let dir = DataDir::new(root, options.wal_dir.as_ref().and_then(|dir| dir.to_str()));
+    let (member, file) = NewMember::create(&dir, |dir| {
+        format!("data-dir {dir:?} not empty or could not be read; restore into a new directory")
+    })?;
+    let mut snapshot = SnapshotFile::open(&options.snapshot)?;
+    if !options.skip_hash_check {
+        snapshot.verify()?;
+    }
+    if let Some(view) = snapshot.cairn_view()? {
+        snapshot = export::temporary(view, &dir.snap()).map_err(|error| snapshot.describe(&error))?;
+    }
+    let source = Source::open(&snapshot)?;
+
+    // Nodes are read again only where a commit goes on at the end of the one before.
+    let tree = TreeOptions { cache_bytes: CACHE_BYTES, fsync: false, ..TreeOptions::default() };
+    let backend = TreeBackend::open(file, tree).map_err(|fatal| fatal.0)?;
+    let (batch, start) = bootstrap_batch(&cluster);
+    backend.commit(&batch).map_err(|fatal| fatal.0)?;
+    let revisions = Revisions { bump, mark_compacted: options.mark_compacted };
+    let data = import::fill(&backend, &source, &dir.snap(), revisions, progress)?;
+    reset_leases(&backend).map_err(|fatal| fatal.0)?;
+    let v2 = v2::Header::read(&snapshot.reader()?).map_err(|error| snapshot.describe(&error))?;
+    if v2.is_some_and(|header| !header.withheld) {
+        import_v2(&backend, &source)?;
+    }
+    // A state that took several commits is whole in the last one only.
+    backend.seal().map_err(|fatal| fatal.0)?;
+
+    let ids = Metadata { cluster_id: cluster.id(), member_id };
+    // A state that a member could not load fails here instead of at the start.
+    apply_offline(ids, Arc::new(backend), &[]).map_err(|fatal| snapshot.describe(&fatal.0))?;
+    let hard_state = HardState { term: start.term, vote: 0, commit: start.index };
+    member
+        .finish(ids, &Append { log_start: Some(start), entries: Vec::new(), hard_state: Some(hard_state) })?;
+    Ok(Restored { data, v2, cluster_id: ids.cluster_id, member_id })
+}
+
+/// The cluster that the options describe, and the id of this member.
+fn new_cluster(options: &RestoreOptions) -> Result<(Cluster, u64), String> {
     let initial = parse_initial_cluster(&options.initial_cluster).map_err(|error| error.to_string())?;
     let cluster =
         Cluster::from_initial(&options.initial_cluster_token, &initial).map_err(|e| e.to_string())?;
@@ -75,103 +128,53 @@ pub fn restore(options: &RestoreOptions, progress: Progress<'_>) -> Result<Resto
     })?;
     let advertised: Vec<&str> = options.initial_advertise_peer_urls.split(',').collect();
     let advertised = parse_urls(&advertised).map_err(|error| error.to_string())?;
-    if advertised != local.peer_urls {
+    let parse = |urls: &[String]| {
+        urls.iter()
+            .map(|url| Url::parse(url).map_err(|error| error.to_string()))
+            .collect::<Result<Vec<_>, _>>()
+    };
+    if advertised != local.peer_urls
+        && let Err(why) = same_endpoints(&parse(&advertised)?, &parse(&local.peer_urls)?, &resolve_host)
+    {
         return Err(format!(
-            "--initial-cluster has {} but missing from --initial-advertise-peer-urls={}",
+            "--initial-cluster has {} but missing from --initial-advertise-peer-urls={} ({why})",
             local.peer_urls.iter().map(|url| format!("{}={url}", local.name)).collect::<Vec<_>>().join(","),
             advertised.join(",")
         ));
     }
-    for dir in std::iter::once(&options.data_dir).chain(&options.wal_dir) {
-        if fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_some()) || dir.is_file() {
-            return Err(format!(
-                "data-dir {:?} not empty or could not be read; restore into a new directory",
-                dir.display().to_string()
-            ));
+    let id = local.id;
+    Ok((cluster, id))
+}
+
+/// Removes the checkpoints of leases.
+fn reset_leases(backend: &TreeBackend) -> Result<(), Fatal> {
+    let mut batch = Batch::default();
+    for row in backend.view()?.range(Table::Leases, Bound::Unbounded, Bound::Unbounded)? {
+        let (key, value) = row?;
+        let mut lease = Lease::decode(&key, &value)?;
+        if std::mem::take(&mut lease.remaining_ttl) != 0 {
+            batch.changes.push((Table::Leases, key, Some(lease.encode().into())));
         }
     }
-    let snapshot = SnapshotFile::open(&options.snapshot)?;
-    if !options.skip_hash_check {
-        snapshot.verify()?;
-    }
-    let building = Building::new(&options.data_dir)?;
-    let restored = build(options, &snapshot, &cluster, local.id, &building.path, progress)?;
-    building.finish(&options.data_dir)?;
-    Ok(restored)
+    backend.commit(&batch)
 }
 
-/// The directory under another name, until it is complete.
-struct Building {
-    path: PathBuf,
-    done: bool,
-}
-
-impl Building {
-    fn new(target: &Path) -> Result<Self, String> {
-        let mut name = target.file_name().ok_or("the data directory needs a name")?.to_owned();
-        name.push(".restoring");
-        let path = target.with_file_name(name);
-        // Of a restore that was interrupted.
-        let _ = fs::remove_dir_all(&path);
-        Ok(Self { path, done: false })
-    }
-
-    fn finish(mut self, target: &Path) -> Result<(), String> {
-        let failed = |error: std::io::Error| format!("cannot make {}: {error}", target.display());
-        // An empty directory may be there already, a mounted one for instance cannot be replaced.
-        let _ = fs::remove_dir(target);
-        fs::rename(&self.path, target).map_err(failed)?;
-        self.done = true;
-        let parent = target.parent().filter(|parent| !parent.as_os_str().is_empty());
-        sync_dir(parent.unwrap_or(Path::new("."))).map_err(failed)
-    }
-}
-
-impl Drop for Building {
-    fn drop(&mut self) {
-        if !self.done {
-            let _ = fs::remove_dir_all(&self.path);
+fn import_v2(backend: &TreeBackend, source: &Source<'_>) -> Result<(), String> {
+    let feature = Bytes::from_static(Feature::V2.name().as_bytes());
+    let mut batch = Batch { changes: vec![(Table::Features, feature, Some(Bytes::new()))] };
+    let (mut previous, mut bytes) = (Bytes::new(), 0);
+    for row in source.rows(v2::BUCKET)?.skip(1) {
+        let (key, value) = v2::decode_row(&row?.1).map_err(|error| source.describe(&error))?;
+        if key <= previous {
+            return Err(source.describe(&"the rows of the v2 data are not in order"));
+        }
+        previous = key.clone();
+        bytes += key.len() + value.len();
+        batch.changes.push((Table::V2, key, Some(value)));
+        if bytes >= BATCH_BYTES {
+            bytes = 0;
+            backend.commit(&std::mem::take(&mut batch)).map_err(|fatal| fatal.0)?;
         }
     }
-}
-
-fn build(
-    options: &RestoreOptions,
-    snapshot: &SnapshotFile,
-    cluster: &Cluster,
-    member_id: u64,
-    root: &Path,
-    progress: Progress<'_>,
-) -> Result<Restored, String> {
-    let root = root.to_str().ok_or("the data directory's name is not UTF-8")?;
-    let wal_dir = options.wal_dir.as_ref().and_then(|dir| dir.to_str());
-    let dir = DataDir::new(root, wal_dir);
-    let locked = dir.open()?;
-    let failed = |path: &Path, error: String| format!("{}: {error}", path.display());
-    let (file, _) =
-        BackendFile::open(&dir.backend()).map_err(|error| failed(&dir.backend(), error.to_string()))?;
-    // Nodes are read again only where a commit goes on at the end of the one before.
-    let tree = TreeOptions { cache_bytes: CACHE_BYTES, fsync: false, ..TreeOptions::default() };
-    let backend = TreeBackend::open(file, tree).map_err(|fatal| fatal.0)?;
-    let (batch, start) = bootstrap_batch(cluster);
-    backend.commit(&batch).map_err(|fatal| fatal.0)?;
-    let bump = i64::try_from(options.bump_revision).map_err(|_| "--bump-revision is too large".to_owned())?;
-    let revisions = Revisions { bump, mark_compacted: options.mark_compacted };
-    let data = import::fill(&backend, &Source::open(snapshot)?, &dir.snap(), revisions, progress)?;
-    // A state that took several commits is whole in the last one only.
-    backend.seal().map_err(|fatal| fatal.0)?;
-    // The engine wrote without syncs, for nobody knows the directory yet.
-    fs::File::open(dir.backend())
-        .and_then(|file| file.sync_all())
-        .map_err(|e| failed(&dir.backend(), e.to_string()))?;
-    let disk = FsDisk::open(dir.wal()).map_err(|error| failed(dir.wal(), error.to_string()))?;
-    let metadata = Metadata { cluster_id: cluster.id(), member_id };
-    let hard_state = HardState { term: start.term, vote: 0, commit: start.index };
-    let first = Append { log_start: Some(start), entries: Vec::new(), hard_state: Some(hard_state) };
-    drop(Wal::create(disk, metadata, &first, WalOptions::default()).map_err(|error| error.to_string())?);
-    drop((backend, locked));
-    for folder in [dir.snap(), dir.root().join("member"), dir.root().to_owned()] {
-        sync_dir(&folder).map_err(|error| failed(&folder, error.to_string()))?;
-    }
-    Ok(Restored { data, cluster_id: cluster.id(), member_id })
+    backend.commit(&batch).map_err(|fatal| fatal.0)
 }

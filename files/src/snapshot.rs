@@ -1,16 +1,25 @@
 //! A snapshot file as `snapshot save` writes it: an etcd database with its SHA-256 behind it.
 //!
 //! The file is read where it lies; memory holds a few pages. What a member's own copy of a database lacks is the digest.
+//! A copy of Cairn's database has another format, and is read as the snapshot that a member would make of it.
 
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use cairn_core::backend::tree;
+use cairn_core::bolt::export::Snapshot;
 use cairn_core::bolt::has_checksum;
-use cairn_core::bolt::read::{ReadAt, Reader};
+use cairn_core::bolt::read::{ReadAt, ReadError, Reader};
 use cairn_core::bolt::rows::{BUCKETS, parse_revision_key};
+use cairn_core::bolt::write::{EachRow, Plan, Rows, WriteError};
+use cairn_core::mvcc::StoreView;
+use cairn_core::node::apply_offline;
+use cairn_core::wal::Metadata;
 use sha2::{Digest, Sha256};
+
+use crate::backend_file::BackendFile;
 
 const DIGEST_BYTES: u64 = 32;
 /// How much is read at once.
@@ -35,6 +44,45 @@ pub struct SnapshotStatus {
     pub rows: u64,
     /// The size of the database.
     pub size: u64,
+}
+
+impl SnapshotStatus {
+    fn of(buckets: &[impl AsRef<str>], rows: &dyn Rows, size: u64) -> Result<Self, WriteError> {
+        let mut status = Self { hash: 0, revision: 0, rows: 0, size };
+        for name in buckets.iter().map(AsRef::as_ref) {
+            status.hash = crc32c::crc32c_append(status.hash, name.as_bytes());
+            rows.for_each(name, &mut |key, value| {
+                status.hash = crc32c::crc32c_append(crc32c::crc32c_append(status.hash, key), value);
+                status.rows += 1;
+                if name == "key"
+                    && let Some((revision, _)) = parse_revision_key(key)
+                {
+                    status.revision = revision.main;
+                }
+                Ok(())
+            })?;
+        }
+        Ok(status)
+    }
+}
+
+/// Whether the file is a database in Cairn's format.
+pub fn is_cairn_database(path: &Path) -> bool {
+    // The first bytes of a bbolt file with small pages can hold a client's value.
+    SnapshotFile::open(path).is_ok_and(|file| Reader::open(&file).is_err())
+        && BackendFile::read_only(path).is_ok_and(|file| tree::is_database(&file))
+}
+
+impl Rows for SnapshotFile {
+    fn for_each(&self, bucket: &str, each: &mut EachRow<'_>) -> Result<(), WriteError> {
+        let source = |error: ReadError| WriteError::Source(error.to_string());
+        let reader = Reader::open(self).map_err(source)?;
+        for row in reader.bucket(bucket).map_err(source)?.into_iter().flatten() {
+            let (key, value) = row.map_err(source)?;
+            each(&key, &value)?;
+        }
+        Ok(())
+    }
 }
 
 impl ReadAt for SnapshotFile {
@@ -102,25 +150,43 @@ impl SnapshotFile {
     /// # Errors
     /// It is no database, or a page of it is damaged.
     pub fn status(&self) -> Result<SnapshotStatus, String> {
-        let reader = Reader::open(self).map_err(|error| self.describe(&error))?;
-        let mut status = SnapshotStatus { hash: 0, revision: 0, rows: 0, size: reader.database_size() };
-        let known: Vec<_> = reader.buckets().map_err(|error| self.describe(&error))?;
-        for name in known {
-            let name = String::from_utf8_lossy(&name).into_owned();
-            status.hash = crc32c::crc32c_append(status.hash, name.as_bytes());
-            let rows = reader.bucket(&name).map_err(|error| self.describe(&error))?;
-            for row in rows.into_iter().flatten() {
-                let (key, value) = row.map_err(|error| self.describe(&error))?;
-                status.hash = crc32c::crc32c_append(crc32c::crc32c_append(status.hash, &key), &value);
-                status.rows += 1;
-                if name == "key"
-                    && let Some((revision, _)) = parse_revision_key(&key)
-                {
-                    status.revision = revision.main;
-                }
-            }
+        let status = if let Some(view) = self.cairn_view()? {
+            let rows = Snapshot::new(view).map_err(|fatal| self.describe(&fatal.0))?;
+            let buckets = rows.buckets();
+            Plan::new(&buckets, &rows).and_then(|plan| SnapshotStatus::of(&buckets, &rows, plan.size()))
+        } else {
+            SnapshotStatus::of(&self.buckets()?, self, self.reader()?.database_size())
+        };
+        status.map_err(|error| match error {
+            WriteError::Source(text) => self.describe(&text),
+            other => self.describe(&other),
+        })
+    }
+
+    /// The store in the file, if the file is a database in Cairn's format.
+    ///
+    /// # Errors
+    /// The database is damaged.
+    pub fn cairn_view(&self) -> Result<Option<StoreView>, String> {
+        if !is_cairn_database(&self.path) {
+            return Ok(None);
         }
-        Ok(status)
+        let backend = crate::verify::open_database(&self.path)?;
+        // This also refuses a database that uses a feature of a newer version.
+        let view = apply_offline(Metadata::default(), backend, &[]);
+        view.map(Some).map_err(|fatal| self.describe(&fatal.0))
+    }
+
+    pub(crate) fn reader(&self) -> Result<Reader<'_, Self>, String> {
+        Reader::open(self).map_err(|error| self.describe(&error))
+    }
+
+    pub(crate) fn buckets(&self) -> Result<Vec<String>, String> {
+        let names = self.reader()?.buckets().map_err(|error| self.describe(&error))?;
+        names
+            .iter()
+            .map(|name| String::from_utf8(name.to_vec()).map_err(|error| self.describe(&error)))
+            .collect()
     }
 
     /// An error about the file, with its name.

@@ -3,6 +3,7 @@
 //! Everything is read once, and nothing is changed: what a start would repair is only reported.
 
 use std::ops::Bound;
+use std::path::Path;
 use std::sync::Arc;
 
 use cairn_core::backend::tree::TreeBackend;
@@ -45,6 +46,7 @@ pub struct Verified {
 /// # Errors
 /// What is damaged or does not fit, and what to do.
 pub fn verify(dir: &DataDir) -> Result<Verified, String> {
+    refuse_etcd(dir)?;
     let _locked = dir.open_existing()?;
     let log = read_log(dir)?;
     let mut repairs = Vec::new();
@@ -65,14 +67,7 @@ pub fn verify(dir: &DataDir) -> Result<Verified, String> {
     let store = Store::open(backend).map_err(described)?.view();
     let applied = applied_position(&store).map_err(described)?;
     check_fit(dir, &log, applied)?;
-    if !knows(&*view, log.metadata.member_id).map_err(described)? {
-        return Err(format!(
-            "the log in {} is that of member {:x}, which the database {} does not know: they do not belong together",
-            dir.wal().display(),
-            log.metadata.member_id,
-            dir.backend().display()
-        ));
-    }
+    check_owner(dir, &log, &*view)?;
     let hash = store.hash_kv(0).map_err(described)?.map_err(|error| error.to_string())?;
     Ok(Verified {
         owner: log.metadata,
@@ -92,7 +87,7 @@ pub fn verify(dir: &DataDir) -> Result<Verified, String> {
 /// # Errors
 /// It cannot be read, or is damaged beyond repair.
 pub fn read_log(dir: &DataDir) -> Result<Recovered, String> {
-    let disk = FsDisk::open(dir.wal()).map_err(|error| format!("{}: {error}", dir.wal().display()))?;
+    let disk = FsDisk::read_only(dir.wal()).map_err(|error| format!("{}: {error}", dir.wal().display()))?;
     let options = WalOptions { fsync: false, ..WalOptions::default() };
     Wal::open(Untouched::over(disk), options).map(|(_, log)| log).map_err(|error| error.to_string())
 }
@@ -102,11 +97,14 @@ pub fn read_log(dir: &DataDir) -> Result<Recovered, String> {
 /// # Errors
 /// It cannot be read, or is no sound database.
 pub fn open_untouched(dir: &DataDir) -> Result<Arc<TreeBackend>, String> {
-    let path = dir.backend();
+    open_database(&dir.backend())
+}
+
+pub(crate) fn open_database(path: &Path) -> Result<Arc<TreeBackend>, String> {
     if !path.exists() {
         return Err(format!("{} does not exist", path.display()));
     }
-    let file = BackendFile::open(&path).and_then(|(file, _)| UntouchedFile::over(file));
+    let file = BackendFile::read_only(path).and_then(UntouchedFile::over);
     let file = file.map_err(|error| format!("{}: {error}", path.display()))?;
     let backend = TreeBackend::open(file, backend_file::options(false));
     backend.map(Arc::new).map_err(|fatal| format!("{}: {}", path.display(), fatal.0))
@@ -122,6 +120,33 @@ fn read_rows(view: &dyn View) -> Result<u64, Fatal> {
         }
     }
     Ok(number)
+}
+
+/// Refuses a directory that etcd wrote, for commands that read Cairn's log.
+pub(crate) fn refuse_etcd(dir: &DataDir) -> Result<(), String> {
+    if crate::etcd::is_of_etcd(dir).unwrap_or(false) {
+        return Err(format!(
+            "{} was written by etcd; snapshot status, snapshot restore --skip-hash-check and hashkv accept its \
+             database {}",
+            dir.root().display(),
+            dir.backend().display()
+        ));
+    }
+    Ok(())
+}
+
+/// Checks that the database knows the member that wrote the log.
+pub(crate) fn check_owner(dir: &DataDir, log: &Recovered, view: &dyn View) -> Result<(), String> {
+    let described = |error: Fatal| format!("{}: {}", dir.backend().display(), error.0);
+    if !knows(view, log.metadata.member_id).map_err(described)? {
+        return Err(format!(
+            "the log in {} is that of member {:x}, which the database {} does not know: they do not belong together",
+            dir.wal().display(),
+            log.metadata.member_id,
+            dir.backend().display()
+        ));
+    }
+    Ok(())
 }
 
 fn knows(view: &dyn View, member: u64) -> Result<bool, Fatal> {

@@ -20,6 +20,7 @@ pub struct FsDisk {
     path: PathBuf,
     /// Kept open: the directory is synced after each change of a name.
     directory: File,
+    writable: bool,
     times: Arc<DiskTimes>,
 }
 
@@ -58,8 +59,13 @@ impl FsDisk {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
             Err(error) => return Err(error),
         }
+        Ok(Self { writable: true, ..Self::read_only(path)? })
+    }
+
+    /// An existing directory whose files are opened for reading only.
+    pub(crate) fn read_only(path: &Path) -> io::Result<Self> {
         let directory = File::open(path)?;
-        Ok(Self { path: path.to_owned(), directory, times: Arc::default() })
+        Ok(Self { path: path.to_owned(), directory, writable: false, times: Arc::default() })
     }
 
     /// Where the time goes; goes on counting.
@@ -87,7 +93,11 @@ impl Disk for FsDisk {
     }
 
     fn open(&self, name: &str) -> io::Result<FsFile> {
-        OpenOptions::new().read(true).write(true).open(self.path.join(name)).map(|file| self.file(file))
+        OpenOptions::new()
+            .read(true)
+            .write(self.writable)
+            .open(self.path.join(name))
+            .map(|file| self.file(file))
     }
 
     fn create(&self, name: &str) -> io::Result<FsFile> {

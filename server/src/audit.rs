@@ -31,7 +31,7 @@ pub(crate) struct AuditLog {
 impl AuditLog {
     /// Opens the file and starts its thread, which ends with the log.
     pub(crate) fn open(path: &Path, metrics: Arc<Metrics>) -> io::Result<Self> {
-        let file = RotatedFile::open(path, ROTATION)?;
+        let file = RotatedFile::open_private(path, ROTATION)?;
         let (records, queue) = bounded(QUEUED_MAX);
         let counts = metrics.clone();
         std::thread::Builder::new().name("audit".to_owned()).spawn(move || write(file, &queue, &counts))?;

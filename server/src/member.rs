@@ -50,6 +50,9 @@ const KEYS_CHECKED_EVERY: Duration = Duration::from_secs(2);
 /// How long the last traces may take to leave.
 const LAST_TRACES: Duration = Duration::from_secs(1);
 
+/// How long a stopping member waits for its last flush.
+const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
+
 /// See the module.
 pub(crate) struct Member {
     pub(crate) member_id: MemberId,
@@ -206,8 +209,8 @@ impl Member {
             tasks.push(tokio::spawn(promote::run(offer.handle.clone())));
         }
         if let Some(options) = config.backup.clone() {
-            let (views, metrics) = (offer.info.views.clone(), offer.metrics.clone());
-            tasks.push(tokio::spawn(Backups::open(options, &offer.handle, views, metrics)?.run()));
+            let metrics = offer.metrics.clone();
+            tasks.push(tokio::spawn(Backups::open(options, &offer.handle, metrics)?.run()));
         }
         Ok(Self { member_id, cluster_id, peers, offer, notices, inbox, serving, threads, tasks, exporter })
     }
@@ -225,8 +228,13 @@ impl Member {
         self.serving.send_replace(false);
     }
 
-    /// Stops the node, its threads and its tasks, in that order.
+    /// Flushes the database, then stops the node, its threads and its tasks, in that order.
     pub(crate) async fn stop(self) {
+        let (done, flushed) = oneshot::channel();
+        let _ = self.inbox.send(Event::FinalFlush(done));
+        if !matches!(tokio::time::timeout(FINAL_FLUSH_TIMEOUT, flushed).await, Ok(Ok(()))) {
+            tracing::warn!("stopping without a final flush; the last writes are only in the log");
+        }
         let _ = self.inbox.send(Event::Stop);
         if let Some((stop, mut exporter)) = self.exporter {
             drop(stop);

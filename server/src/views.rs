@@ -4,34 +4,23 @@
 //! emits them into a short queue that the reader drains, so that neither memory nor disk is spent on
 //! the size of the store. A reader that goes away ends the thread.
 //!
-//! Rows that the compact revision hides but physical compaction has not removed yet are exported too:
-//! the file says which compaction is scheduled and which is finished, and etcd finishes it at start.
-//!
 //! Invariant: a reader gets exactly the promised number of bytes or an error, never a short file.
 
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Read};
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::{Buf as _, Bytes};
 use cairn_core::api::{RangeRequest, RangeResponse};
-use cairn_core::auth::Auth;
-use cairn_core::backend::Table;
-use cairn_core::bolt::auth as auth_rows;
-use cairn_core::bolt::rows::{self, BUCKETS, LeaseRow};
-use cairn_core::bolt::write::{EachLength, EachRow, Plan, Rows, WriteError};
-use cairn_core::cluster::decode_member;
+use cairn_core::bolt::export::Snapshot;
+use cairn_core::bolt::write::{Plan, WriteError};
 use cairn_core::error::{Error, Fatal};
-use cairn_core::lease::Lease;
-use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, META_COMPACTED, Ranged, Selected, StoreView};
-use cairn_core::node::{applied_position, decode_alarms};
-use cairn_core::types::{KeyValue, KeyValueRef, MemberId, Revision};
+use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, Ranged, Selected, StoreView};
+use cairn_core::types::{KeyValue, Revision};
 use cairn_net::bulk;
 use cairn_net::services::{Export, Views};
 use tokio::sync::mpsc::{self, Receiver, Sender};
@@ -122,8 +111,14 @@ impl Views for StoreViews {
 
     fn export(&self, view: StoreView) -> io::Result<Export> {
         let started = Instant::now();
-        let rows = Snapshot::new(view).map_err(|fatal| self.fatal(fatal))?;
-        let plan = Plan::new(&BUCKETS, &rows).map_err(|error| self.write_error(error))?;
+        let mut rows = Snapshot::new(view).map_err(|fatal| self.fatal(fatal))?;
+        if rows.withhold_protected_v2().map_err(|fatal| self.fatal(fatal))? {
+            tracing::warn!(
+                "the snapshot leaves out the v2 data, because only the v2 API has authentication enabled; use \
+                 --backup-dir or cairnctl snapshot export, or enable v3 authentication"
+            );
+        }
+        let plan = Plan::new(&rows.buckets(), &rows).map_err(|error| self.write_error(error))?;
         let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
         let views = self.clone();
         bulk::spawn("snapshot", move || {
@@ -144,6 +139,8 @@ impl StoreViews {
     fn write_error(&self, error: WriteError) -> io::Error {
         match error {
             WriteError::Sink(_) => io::Error::new(io::ErrorKind::BrokenPipe, error.to_string()),
+            // A client can create a name that is too long for etcd's format.
+            WriteError::RowSize { .. } => io::Error::other(error.to_string()),
             _ => self.fatal(Fatal(error.to_string())),
         }
     }
@@ -158,7 +155,7 @@ fn write(plan: &Plan, rows: &Snapshot, sender: &Sender<Chunk>) -> Result<(), Wri
         sent.map_err(|_| WriteError::Sink("the reader has gone away".to_owned()))
     };
     let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-    plan.write(&BUCKETS, rows, &mut |bytes| {
+    plan.write(&rows.buckets(), rows, &mut |bytes| {
         chunk.extend_from_slice(bytes);
         if chunk.len() < CHUNK_BYTES {
             return Ok(());
@@ -197,128 +194,5 @@ impl Read for Chunks {
             .checked_sub(count as u64)
             .ok_or_else(|| io::Error::other("the export is longer than was promised"))?;
         Ok(count)
-    }
-}
-
-/// A view as etcd's rows. What is small is decoded once; the keys and leases are read at each pass.
-struct Snapshot {
-    view: StoreView,
-    small: BTreeMap<&'static str, BTreeMap<Vec<u8>, Vec<u8>>>,
-}
-
-impl Snapshot {
-    fn new(view: StoreView) -> Result<Self, Fatal> {
-        let mut small = BTreeMap::<_, BTreeMap<_, _>>::new();
-        let mut put = |bucket, key: &[u8], value: &[u8]| {
-            small.entry(bucket).or_default().insert(key.to_vec(), value.to_vec());
-        };
-        let position = applied_position(&view)?;
-        put("meta", rows::CONSISTENT_INDEX, &position.index.to_be_bytes());
-        // As 3.4 writes it: without a term, because it counts every row that it finds, and with its own cluster version,
-        // because an etcd that is older than that version refuses to start. Later ones raise it.
-        put("cluster", rows::CLUSTER_VERSION, b"3.4.0");
-        let compaction = |to| rows::revision_key(Revision::new(to, 0), false);
-        if view.compact_revision() > 0 {
-            put("meta", rows::SCHEDULED_COMPACT, &compaction(view.compact_revision()));
-        }
-        let (mut alarms, mut auth) = (Vec::new(), Vec::new());
-        for row in view.rows(Some((Table::Members, Bytes::new()))) {
-            let (table, key, value) = row?;
-            match table {
-                Table::Members => {
-                    let member = decode_member(&value).map_err(|error| damaged(table, &key, &error))?;
-                    put("members", rows::member_key(member.id).as_bytes(), &rows::encode_member(&member));
-                }
-                Table::Removed => {
-                    let id = key.as_ref().try_into().map(MemberId::from_be_bytes);
-                    let id = id.map_err(|_| damaged(table, &key, "not a member's id"))?;
-                    put("members_removed", rows::member_key(id).as_bytes(), rows::REMOVED);
-                }
-                Table::Alarms => alarms.push((key, value)),
-                Table::Auth => auth.push((key, value)),
-                Table::Meta if key == META_COMPACTED => {
-                    let to = value.as_ref().try_into().map(i64::from_be_bytes);
-                    let to = to.map_err(|_| damaged(table, &key, "not a revision"))?;
-                    if to > 0 {
-                        put("meta", rows::FINISHED_COMPACT, &compaction(to));
-                    }
-                }
-                _ => {}
-            }
-        }
-        let auth = Auth::load(auth).map_err(|what| damaged(Table::Auth, b"", &what))?;
-        put("auth", rows::AUTH_REVISION, &auth.revision().to_be_bytes());
-        if auth.revision() > 1 {
-            put("auth", auth_rows::ENABLED, &[u8::from(auth.is_enabled())]);
-        }
-        for (name, user) in auth.users() {
-            put("authUsers", name.as_bytes(), &auth_rows::encode_user(name, user));
-        }
-        for (name, role) in auth.roles() {
-            put("authRoles", name.as_bytes(), &auth_rows::encode_role(name, role));
-        }
-        for alarm in decode_alarms(&alarms)? {
-            put("alarm", &rows::alarm_key(alarm.member_id, alarm.alarm), &[]);
-        }
-        Ok(Self { view, small })
-    }
-}
-
-fn damaged(table: Table, key: &[u8], what: &str) -> Fatal {
-    Fatal(format!("the state database's row {} of {table:?} is damaged: {what}", key.escape_ascii()))
-}
-
-fn source(fatal: Fatal) -> WriteError {
-    WriteError::Source(fatal.0)
-}
-
-/// Hands `each` the rows of a store's history as etcd has them: the key of bucket `key`, and the change.
-fn for_each_change(
-    view: &StoreView,
-    mut each: impl FnMut(&[u8], KeyValueRef<'_>) -> Result<(), WriteError>,
-) -> Result<(), WriteError> {
-    let (mut key, mut result) = (Vec::new(), Ok(()));
-    let scanned = view.scan_history(&mut |revision, tombstone, kv| {
-        key.clear();
-        rows::put_revision_key(&mut key, revision, tombstone);
-        result =
-            each(&key, if tombstone { KeyValueRef { key: kv.key, ..KeyValueRef::default() } } else { kv });
-        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-    });
-    scanned.map_err(source).and(result)
-}
-
-impl Rows for Snapshot {
-    fn for_each_length(&self, bucket: &str, each: &mut EachLength<'_>) -> Result<(), WriteError> {
-        if bucket != "key" {
-            return self.for_each(bucket, &mut |key, value| each(key, value.len()));
-        }
-        for_each_change(&self.view, |key, kv| each(key, rows::key_value_len(kv)))
-    }
-
-    fn for_each(&self, bucket: &str, each: &mut EachRow<'_>) -> Result<(), WriteError> {
-        match bucket {
-            "key" => {
-                let mut value = Vec::new();
-                for_each_change(&self.view, |key, kv| {
-                    value.clear();
-                    rows::put_key_value(&mut value, kv);
-                    each(key, &value)
-                })
-            }
-            "lease" => {
-                for row in self.view.rows(Some((Table::Leases, Bytes::new()))) {
-                    let (table, key, value) = row.map_err(source)?;
-                    if table != Table::Leases {
-                        break;
-                    }
-                    let lease = Lease::decode(&key, &value).map_err(source)?;
-                    let row = LeaseRow { id: lease.id, ttl: lease.ttl, remaining: lease.remaining_ttl };
-                    each(&rows::lease_key(lease.id), &rows::encode_lease(row))?;
-                }
-                Ok(())
-            }
-            _ => self.small.get(bucket).into_iter().flatten().try_for_each(|(key, value)| each(key, value)),
-        }
     }
 }

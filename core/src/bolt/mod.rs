@@ -14,9 +14,11 @@
 //! Invariant: neither direction ever holds more than one page of each level of a tree.
 
 pub mod auth;
+pub mod export;
 pub mod message;
 pub mod read;
 pub mod rows;
+pub mod v2;
 pub mod write;
 
 #[cfg(test)]

@@ -69,6 +69,7 @@ pub struct Reader<'a, F: ReadAt + ?Sized> {
     page_size: u64,
     root: u64,
     pages: u64,
+    transaction: u64,
 }
 
 impl<'a, F: ReadAt + ?Sized> Reader<'a, F> {
@@ -96,7 +97,36 @@ impl<'a, F: ReadAt + ?Sized> Reader<'a, F> {
             let reason = format!("{} bytes are there of {size}", file.size());
             return Err(ReadError::Meta(reason));
         }
-        Ok(Self { file, page_size: meta.page_size, root: meta.root, pages: meta.pages })
+        Ok(Self {
+            file,
+            page_size: meta.page_size,
+            root: meta.root,
+            pages: meta.pages,
+            transaction: meta.transaction,
+        })
+    }
+
+    /// The id of the last transaction that wrote to the file.
+    pub(super) fn transaction(&self) -> u64 {
+        self.transaction
+    }
+
+    /// The largest key of a bucket. Reads one page of each level.
+    ///
+    /// # Errors
+    /// A corrupt page.
+    pub fn last_key(&self, bucket: &str) -> Result<Option<Bytes>, ReadError> {
+        let root = self.bucket(bucket)?.and_then(|mut rows| rows.0.stack.pop());
+        let Some((mut page, _)) = root else { return Ok(None) };
+        for _ in 0..DEPTH_MAX {
+            let Some(last) = page.count.checked_sub(1) else { return Ok(None) };
+            let (key, _, child) = page.element(last)?;
+            if page.leaf {
+                return Ok(Some(key));
+            }
+            page = self.page(child)?;
+        }
+        Err(ReadError::Page { page: page.id, reason: "the tree is too deep".to_owned() })
     }
 
     /// The size of the database itself, without a checksum behind it.

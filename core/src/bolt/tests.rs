@@ -109,6 +109,8 @@ fn every_number_of_pages_makes_a_sound_tree() {
         let file = write(&["b"], &Memory([("b", bucket.clone())].into())).unwrap();
         let kinds = check_layout(&file);
         assert_eq!(kinds.contains(&FLAG_BRANCH), count > 1, "{count}");
+        let last = Reader::open(&file[..]).unwrap().last_key("b").unwrap();
+        assert_eq!(last.as_deref(), bucket.last().map(|(key, _)| &key[..]));
         assert_eq!(read(&file, "b"), Ok(Some(bucket)), "{count}");
     }
 }

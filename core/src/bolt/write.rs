@@ -20,6 +20,8 @@ const VALUE_BYTES_MAX: usize = (1 << 31) - 2;
 /// The first page after the two meta pages and the empty freelist.
 const FREELIST_PAGE: u64 = 2;
 const FIRST_PAGE: u64 = 3;
+/// The transaction id of every file that is written here.
+pub(super) const TRANSACTION: u64 = 2;
 
 /// Why a file could not be written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -103,8 +105,8 @@ impl Plan {
     /// # Errors
     /// The source or the sink failed, or the rows differ from those of the first pass.
     pub fn write(&self, buckets: &[&str], rows: &dyn Rows, sink: &mut Sink<'_>) -> Result<(), WriteError> {
-        sink(&self.meta_page(0, 2))?;
-        sink(&self.meta_page(1, 1))?;
+        sink(&self.meta_page(0, TRANSACTION))?;
+        sink(&self.meta_page(1, TRANSACTION - 1))?;
         sink(&page_header(FREELIST_PAGE, FLAG_FREELIST, 0, PAGE_SIZE))?;
         let written = Layout { next: FIRST_PAGE, sink: Some(sink) }.build(buckets, rows)?;
         if written == *self { Ok(()) } else { Err(WriteError::Changed) }

@@ -93,4 +93,9 @@ pub trait DiskFile: Send + Sync + Debug {
     /// Nothing is known about what is durable, now or after another call that succeeds (fsync,
     /// ATC'20): the caller must stop.
     fn sync_data(&self) -> io::Result<()>;
+
+    /// Whether another process has announced that it is reading the file.
+    fn has_external_reader(&self) -> bool {
+        false
+    }
 }

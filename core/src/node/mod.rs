@@ -17,6 +17,7 @@
 //! - `space`: full disks, and what is applied no faster than it is flushed;
 //! - `timers`: ticks, deadlines, lease expiry, flushes, automatic compaction;
 //! - `snapshot`: a follower's catch-up by bulk transfer;
+//! - `offline`: the state in a member's files, for tools;
 //! - `force`: the last member of a lost cluster becomes one of its own, before the start.
 //!
 //! **Invariant:** an emitted output is safe to perform at once. Messages that promise something wait
@@ -40,6 +41,7 @@ mod input;
 mod invariants;
 mod job;
 mod member;
+mod offline;
 mod output;
 mod peer_message;
 mod propose;
@@ -79,6 +81,7 @@ pub use config::{AutoCompaction, Config};
 pub use force::force_new_cluster;
 pub use input::Input;
 pub use job::{Job, JobDone};
+pub use offline::{apply_offline, unapplied_log};
 pub use output::{NodeEvent, Output};
 pub use read::ReadTask;
 pub use status::{Progress, Role, Status, Wakeup, WakeupReason};

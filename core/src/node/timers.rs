@@ -55,6 +55,8 @@ pub(super) struct FlushState {
     /// What the flush before the last one covered. The engine has two heads, and each commit replaces the
     /// older one: if the newer one is lost, the other has at least this.
     flushed_before: u64,
+    /// The index that is to be flushed without delay, because the process is stopping.
+    final_index: u64,
     oldest: Option<Time>,
     newest: Time,
     entries_seen: usize,
@@ -76,6 +78,7 @@ impl FlushState {
             flushed,
             flushed_before: flushed,
             defragment_wanted: self.defragment_wanted,
+            final_index: self.final_index,
             ..Self::default()
         };
     }
@@ -310,6 +313,20 @@ impl Node {
         }
     }
 
+    /// Flushes all committed entries as soon as they are applied, so that the database of a stopped member is complete
+    /// without its log.
+    pub fn begin_final_flush(&mut self) {
+        // A member with a damaged log cannot apply more entries without its peers.
+        self.flush.final_index =
+            if self.repair.is_some() { self.state.applied().index } else { self.consensus.committed() };
+        self.dirty = true;
+    }
+
+    /// Whether the flush of [`Node::begin_final_flush`] is not durable yet.
+    pub fn is_final_flush_pending(&self) -> bool {
+        self.flush.flushed < self.flush.final_index
+    }
+
     /// Starts a flush, a compaction or a defragmentation when one is due.
     pub(super) fn maintain_storage(&mut self) {
         if self.failed || self.snapshots.installing.is_some() || self.applying.is_away() {
@@ -325,7 +342,8 @@ impl Node {
             self.flush.newest = self.now;
             self.flush.oldest.get_or_insert(self.now);
         }
-        let urgent = pending.entries >= FLUSHES_MAX * self.config.flush_entries_max
+        let urgent = self.is_final_flush_pending()
+            || pending.entries >= FLUSHES_MAX * self.config.flush_entries_max
             || pending.bytes >= FLUSHES_MAX * self.config.flush_bytes_max
             || !self.may_apply();
         if !self.flush.takes_flush(urgent) {
@@ -338,7 +356,10 @@ impl Node {
             || pending.bytes >= self.config.flush_bytes_max
             || !self.may_apply();
         let early = planted::on(Bug::CompactBeforeFlush) && self.state.store().compaction_due().is_some();
-        if (full || aged || self.flush.wanted) && !early && self.state.applied().index > self.flush.flushed {
+        if (urgent || full || aged || self.flush.wanted)
+            && !early
+            && self.state.applied().index > self.flush.flushed
+        {
             return self.start_flush();
         }
         if !self.flush.rests() {

@@ -167,11 +167,12 @@ fn locate<'c>(root: &'c Command, words: &[OsString]) -> (Vec<&'c Command>, usize
     (std::iter::once(root).chain(found.into_iter().map(|(_, command)| command)).collect(), rest)
 }
 
-/// The words with the full names of the commands.
+/// The words with the full names of the commands in front, because a command's flags may precede its name.
 fn expand(root: &Command, words: &[OsString]) -> Vec<OsString> {
     let mut words = words.to_vec();
-    for (at, command) in find(root, &words) {
-        words[at] = command.get_name().into();
+    for (depth, (at, command)) in find(root, &words).into_iter().enumerate() {
+        words.remove(at);
+        words.insert(depth, command.get_name().into());
     }
     words
 }
@@ -181,6 +182,9 @@ fn find<'c>(root: &'c Command, words: &[OsString]) -> Vec<(usize, &'c Command)> 
     let (mut found, mut last, mut at) = (Vec::new(), root, 0);
     while let Some(word) = words.get(at) {
         let text = word.to_string_lossy();
+        if text == "--" || text == "-" {
+            break;
+        }
         if let Some(flag) = text.strip_prefix('-') {
             let name = flag.trim_start_matches('-');
             let above = found.iter().map(|(_, command)| *command);
@@ -188,8 +192,9 @@ fn find<'c>(root: &'c Command, words: &[OsString]) -> Vec<(usize, &'c Command)> 
             let known = known.into_iter().find(|arg| {
                 arg.get_long() == Some(name) || arg.get_short().is_some_and(|short| name == short.to_string())
             });
-            // The value of a flag is the next word.
-            at += 1 + usize::from(known.is_some_and(|flag| !help::is_switch(flag)));
+            // As in etcdctl, a flag that no command so far knows is assumed to have a value.
+            let is_bare = !flag.contains('=') && (flag.starts_with('-') || flag.len() == 1);
+            at += 1 + usize::from(is_bare && !known.is_some_and(help::is_switch));
             continue;
         }
         let Some(command) = child(last, &text) else { break };

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use cairn_proptests::process::{Side, cairnctl};
 
 /// Runs a script after `common.sh`, with `etcd` standing for our server.
-fn run(name: &str, script: &str) {
+pub(super) fn run(name: &str, script: &str) {
     let folder = tempfile::Builder::new().prefix("proptests").tempdir().expect("a temporary folder");
     let programs = folder.path().join("bin");
     fs::create_dir(&programs).expect("the folder is new");

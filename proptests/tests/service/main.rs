@@ -10,6 +10,7 @@ mod limits;
 mod moving;
 mod proxied;
 mod proxy_access;
+mod recovery;
 mod replace;
 mod run;
 mod sockets;

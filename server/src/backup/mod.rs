@@ -3,22 +3,21 @@
 //! The leader writes them, so there is one at a time, and a new leader continues the schedule. A backup is due when
 //! the folder has none since the schedule's last time; a folder that all members share therefore gets each backup
 //! once, and with a folder each the next leader may write one more. The file counts after it was read back
-//! (`files/src/backups.rs`).
+//! (`files/src/export.rs`). Files with a date in the future do not count.
 
 mod schedule;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use cairn_core::api::Request;
 use cairn_core::caller::Caller;
-use cairn_files::backups;
 use cairn_files::snapshot::SnapshotStatus;
+use cairn_files::{backups, data_dir, export};
 use cairn_net::bulk;
 use cairn_net::handle::Handle;
-use cairn_net::services::Views;
 use tokio::process::Command;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
@@ -51,7 +50,6 @@ pub struct BackupOptions {
 pub(crate) struct Backups {
     options: BackupOptions,
     handle: Handle,
-    views: Arc<dyn Views>,
     metrics: Arc<Metrics>,
 }
 
@@ -60,15 +58,14 @@ impl Backups {
     pub(crate) fn open(
         options: BackupOptions,
         handle: &Handle,
-        views: Arc<dyn Views>,
         metrics: Arc<Metrics>,
     ) -> Result<Self, String> {
         let failed = |error| format!("cannot make --backup-dir {}: {error}", options.folder.display());
-        std::fs::create_dir_all(&options.folder).map_err(failed)?;
-        let found = backups::list(&options.folder)?;
+        data_dir::create_dir(&options.folder).map_err(failed)?;
+        let newest = newest_name(&options.folder)?;
         metrics.backups().scheduled(options.schedule);
-        metrics.backups().found(found.last().map_or("", |backup| backup.name.as_str()));
-        Ok(Self { handle: handle.on_behalf_of(Caller::Internal), options, views, metrics })
+        metrics.backups().found(&newest);
+        Ok(Self { handle: handle.on_behalf_of(Caller::Internal), options, metrics })
     }
 
     pub(crate) async fn run(self) {
@@ -82,12 +79,13 @@ impl Backups {
                 status.leader != 0 && status.leader == status.member_id
             };
             let due = backups::name(self.options.schedule.last_due(SystemTime::now()));
-            if !leads || newest >= due {
+            // The upper bound matters when the clock was set back.
+            if !leads || (newest >= due && newest <= backups::name(SystemTime::now())) {
                 continue;
             }
-            let written = match backups::list(&self.options.folder) {
+            let written = match newest_name(&self.options.folder) {
                 Ok(found) => {
-                    newest = found.last().map(|backup| backup.name.clone()).unwrap_or_default();
+                    newest = found;
                     self.metrics.backups().found(&newest);
                     if newest >= due {
                         continue;
@@ -125,11 +123,6 @@ impl Backups {
             took = ?begun.elapsed(),
             "wrote and verified a backup"
         );
-        match backups::prune(&self.options.folder, self.options.keep) {
-            Ok(old) if old.is_empty() => {}
-            Ok(old) => tracing::info!(names = old.join(","), "deleted old backups"),
-            Err(error) => tracing::warn!(error, "cannot delete old backups"),
-        }
         if !self.options.command.is_empty()
             && let Err(error) = self.run_command(&path).await
         {
@@ -142,11 +135,17 @@ impl Backups {
     async fn export(&self, name: String) -> Result<SnapshotStatus, String> {
         let reply = self.handle.request(Request::Snapshot, None).await.map_err(|error| error.to_string())?;
         let view = reply.view.ok_or("the member gave no view of its state")?;
-        let (views, folder) = (self.views.clone(), self.options.folder.clone());
+        let (metrics, options) = (self.metrics.clone(), self.options.clone());
         let (done, written) = oneshot::channel();
         let work = move || {
-            let export = views.export(view).map_err(|error| error.to_string());
-            let result = export.and_then(|(size, mut rows)| backups::write(&folder, &name, size, &mut rows));
+            let (started, _open) = (Instant::now(), metrics.view_opened());
+            let result = export::from_view(view, &options.folder.join(&name));
+            if result.is_ok() {
+                metrics.snapshot_streamed(started.elapsed());
+                if let Err(error) = rotate(&options, &name) {
+                    tracing::warn!(error, "cannot delete old backups");
+                }
+            }
             let _ = done.send(result);
         };
         bulk::spawn("backup", work).map_err(|error| format!("cannot start a thread: {error}"))?;
@@ -154,7 +153,7 @@ impl Backups {
     }
 
     /// Runs the operator's command with the backup's path in `CAIRN_BACKUP`.
-    async fn run_command(&self, path: &std::path::Path) -> Result<(), String> {
+    async fn run_command(&self, path: &Path) -> Result<(), String> {
         let mut command = Command::new("sh");
         command.arg("-c").arg(&self.options.command).env("CAIRN_BACKUP", path);
         command.stdin(Stdio::null()).stdout(Stdio::null()).kill_on_drop(true);
@@ -170,4 +169,31 @@ impl Backups {
         let said = String::from_utf8_lossy(&output.stderr);
         Err(format!("{}: {}", output.status, said.trim().lines().last().unwrap_or_default()))
     }
+}
+
+/// The name of the newest backup that is not dated in the future; empty if there is none.
+fn newest_name(folder: &Path) -> Result<String, String> {
+    let names = backups::list(folder)?.into_iter().map(|backup| backup.name);
+    let now = backups::name(SystemTime::now());
+    let (mut past, future): (Vec<_>, Vec<_>) = names.partition(|name| *name <= now);
+    if !future.is_empty() {
+        tracing::warn!(names = future.join(","), "ignoring backups that are dated in the future");
+    }
+    Ok(past.pop().unwrap_or_default())
+}
+
+/// Deletes the backups that the new backup `newest` replaces.
+fn rotate(options: &BackupOptions, newest: &str) -> Result<(), String> {
+    let ahead = backups::protect(&options.folder, newest)?;
+    if !ahead.is_empty() {
+        tracing::warn!(
+            names = ahead.join(","),
+            "keeping older backups that have data which the cluster lacks"
+        );
+    }
+    let deleted = backups::prune(&options.folder, newest, options.keep)?;
+    if !deleted.is_empty() {
+        tracing::info!(names = deleted.join(","), "deleted old backups");
+    }
+    Ok(())
 }

@@ -6,17 +6,14 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, ToSocketAddrs};
+use std::net::IpAddr;
+
+pub use cairn_files::peer_urls::resolve_host;
+pub(crate) use cairn_files::peer_urls::same_endpoints;
 
 use super::flags::quote;
-use super::flags::quote_list;
 use super::urls::{Url, parse_map};
 use super::{ClusterState, Config, ConfigError};
-
-/// Resolves a host name with the system's resolver; one attempt.
-pub fn resolve_host(host: &str) -> io::Result<Vec<IpAddr>> {
-    Ok((host, 0u16).to_socket_addrs()?.map(|addr| addr.ip()).collect())
-}
 
 impl Config {
     /// The first members by name, after etcd's checks of a new or joining
@@ -95,43 +92,6 @@ impl Config {
             )
         }))
     }
-}
-
-/// Compares two URL lists after resolving names; the error is etcd's reason.
-pub(crate) fn same_endpoints(
-    a: &[Url],
-    b: &[Url],
-    resolve: &dyn Fn(&str) -> io::Result<Vec<IpAddr>>,
-) -> Result<(), String> {
-    if a.len() != b.len() {
-        let list = |urls: &[Url]| {
-            let texts: Vec<String> = urls.iter().map(ToString::to_string).collect();
-            quote_list(texts.iter().map(String::as_str))
-        };
-        return Err(format!("len({}) != len({})", list(a), list(b)));
-    }
-    let resolved = |urls: &[Url]| -> Result<Vec<String>, String> {
-        let mut texts = Vec::new();
-        for url in urls {
-            let mut url = url.clone();
-            // etcd leaves localhost as it is: it may be either address family.
-            if !url.is_unix() && url.host != "localhost" && url.ip().is_none() {
-                let failure = |why: String| format!("failed to resolve host {} ({why})", url.host);
-                let ips = resolve(&url.host).map_err(|error| failure(error.to_string()))?;
-                let ip = ips.iter().find(|ip| ip.is_ipv4()).or(ips.first());
-                url.host = ip.ok_or_else(|| failure("no address".to_owned()))?.to_string();
-            }
-            texts.push(url.to_string());
-        }
-        texts.sort();
-        Ok(texts)
-    };
-    for (a, b) in resolved(a)?.iter().zip(&resolved(b)?) {
-        if a != b {
-            return Err(format!("resolved urls: {} != {}", quote(a), quote(b)));
-        }
-    }
-    Ok(())
 }
 
 fn pairs(members: &[(String, Vec<Url>)]) -> String {

@@ -86,11 +86,6 @@ pub(super) fn parse(args: impl Iterator<Item = String>) -> Result<Parsed, Syntax
     Ok(parsed)
 }
 
-/// Several strings as Go prints a quoted list: `["a" "b"]`.
-pub(super) fn quote_list<'a>(items: impl IntoIterator<Item = &'a str>) -> String {
-    format!("[{}]", items.into_iter().map(quote).collect::<Vec<_>>().join(" "))
-}
-
 /// Go's boolean words.
 pub(super) fn parse_bool(text: &str) -> Option<bool> {
     match text {
@@ -293,6 +288,5 @@ mod tests {
     #[test]
     fn quoting_follows_go() {
         assert_eq!(quote("a\"b\\\n\u{1}"), "\"a\\\"b\\\\\\n\\x01\"");
-        assert_eq!(quote_list(["a", "b"]), "[\"a\" \"b\"]");
     }
 }

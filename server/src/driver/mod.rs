@@ -70,6 +70,8 @@ pub(crate) enum Event {
     Fatal(Fatal),
     /// Give leadership away, then say so.
     Resign(oneshot::Sender<()>),
+    /// Flush all committed entries, then say so. The sender is dropped if the disk is full.
+    FinalFlush(oneshot::Sender<()>),
     /// End the loop.
     Stop,
 }
@@ -124,6 +126,7 @@ pub(crate) struct Driver {
     waiters: HashMap<u64, Waiter>,
     streams: HashMap<u64, mpsc::UnboundedSender<WatchBatch>>,
     resigning: Option<oneshot::Sender<()>>,
+    final_flush: Option<oneshot::Sender<()>>,
     /// Events that were not told because too many waited.
     missed: u64,
     /// The batch of events that is being handled; `None` until its first one.
@@ -145,6 +148,7 @@ impl Driver {
             waiters: HashMap::new(),
             streams: HashMap::new(),
             resigning: None,
+            final_flush: None,
             missed: 0,
             turn: None,
             held_back: metrics.held_back().clone(),
@@ -268,8 +272,10 @@ impl Machine for Driver {
                 self.node.handle(now, Input::Wakeup);
             }
             Event::Input(input) => {
-                if let Input::Appended { seq } = input {
-                    self.timeline.appended(now, seq);
+                match input {
+                    Input::Appended { seq } => self.timeline.appended(now, seq),
+                    Input::StorageFull => self.final_flush = None,
+                    _ => {}
                 }
                 self.node.handle(now, input);
             }
@@ -284,6 +290,10 @@ impl Machine for Driver {
                     let _ = done.send(());
                 }
             }
+            Event::FinalFlush(done) => {
+                self.node.begin_final_flush();
+                self.final_flush = Some(done);
+            }
             Event::Stop => self.stopped = true,
         }
     }
@@ -296,6 +306,9 @@ impl Machine for Driver {
         while let Some(next) = output {
             self.dispatch(next);
             output = self.node.poll();
+        }
+        if let Some(done) = self.final_flush.take_if(|_| !self.node.is_final_flush_pending()) {
+            let _ = done.send(());
         }
         let now = self.now();
         self.turn = None;

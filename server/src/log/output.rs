@@ -3,8 +3,9 @@
 //! Writes are whole lines. A write that fails is dropped: logging must not stop
 //! the server, and there is nowhere to report it. A reader that has stopped is not waited for (`stream.rs`).
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, Write};
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -57,7 +58,7 @@ impl Sink {
                 Some(rotation) => RotatedFile::open(Path::new(path), rotation)
                     .map(Sink::Rotated)
                     .map_err(|e| failure(path, e)),
-                None => open_append(Path::new(path))
+                None => open_append(Path::new(path), DEFAULT_MODE)
                     .map(|file| Sink::File(Stream::new(file)))
                     .map_err(|error| failure(path, error)),
             },
@@ -109,8 +110,11 @@ fn journal_entry(level: LogLevel, line: &str) -> Vec<u8> {
     entry
 }
 
-fn open_append(path: &Path) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).open(path)
+/// The mode of a new log file, before the umask.
+const DEFAULT_MODE: u32 = 0o666;
+
+fn open_append(path: &Path, mode: u32) -> io::Result<File> {
+    OpenOptions::new().create(true).append(true).mode(mode).open(path)
 }
 
 /// A file that is renamed when it is full. Names of old files are those of the
@@ -126,7 +130,24 @@ pub(crate) struct RotatedFile {
 
 impl RotatedFile {
     pub(crate) fn open(path: &Path, rotation: Rotation) -> io::Result<RotatedFile> {
-        let file = open_append(path)?;
+        Self::with_file(open_append(path, DEFAULT_MODE)?, path, rotation)
+    }
+
+    /// Opens a file that only its owner can read. An existing file keeps its mode unless all users have access.
+    pub(crate) fn open_private(path: &Path, rotation: Rotation) -> io::Result<RotatedFile> {
+        let file = open_append(path, 0o600)?;
+        // A link such as /dev/stdout leads to a file that another program owns.
+        let found = path.symlink_metadata()?;
+        if found.is_file()
+            && found.permissions().mode() & 0o007 != 0
+            && let Err(error) = file.set_permissions(Permissions::from_mode(0o600))
+        {
+            tracing::warn!(path = %path.display(), %error, "cannot make the file private");
+        }
+        Self::with_file(file, path, rotation)
+    }
+
+    fn with_file(file: File, path: &Path, rotation: Rotation) -> io::Result<RotatedFile> {
         let size = file.metadata()?.len();
         Ok(RotatedFile { path: path.to_owned(), file, size, last_rotation: SystemTime::UNIX_EPOCH, rotation })
     }
@@ -151,7 +172,7 @@ impl RotatedFile {
         self.last_rotation = at;
         let target = self.backup_path(at);
         std::fs::rename(&self.path, target)?;
-        self.file = open_append(&self.path)?;
+        self.file = open_append(&self.path, self.file.metadata()?.permissions().mode() & 0o777)?;
         self.size = 0;
         self.remove_old(now)
     }

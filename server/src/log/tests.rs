@@ -119,6 +119,22 @@ fn full_file_is_rotated_and_old_ones_removed() {
 }
 
 #[test]
+fn a_private_file_stays_private_after_rotations() {
+    use std::os::unix::fs::PermissionsExt as _;
+
+    let dir = tempfile::tempdir().expect("a directory");
+    let path = dir.path().join("audit.log");
+    std::fs::write(&path, "old line\n").expect("writable");
+    std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).expect("our file");
+    let rotation = Rotation { size_bytes_max: 10, age_days_max: 0, backups_max: 2 };
+    RotatedFile::open_private(&path, rotation).expect("opens").write(b"new line\n").expect("writes");
+    let files = std::fs::read_dir(dir.path()).expect("a directory").flatten();
+    let modes: Vec<_> =
+        files.map(|file| file.metadata().expect("exists").permissions().mode() & 0o777).collect();
+    assert_eq!(modes, [0o600, 0o600]);
+}
+
+#[test]
 fn file_output_appends_and_a_bad_path_is_an_error() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("a.log").to_string_lossy().into_owned();

@@ -7,9 +7,11 @@ use std::sync::Mutex;
 
 use cairn_core::api::{AlarmKind, DeleteRangeRequest, Member, PutRequest, RequestOp, TxnRequest};
 use cairn_core::backend::mem::MemBackend;
-use cairn_core::backend::{Backend, Batch, Row, Size, View};
+use cairn_core::backend::{Backend, Batch, Row, Size, Table, View};
 use cairn_core::bolt::read::{ReadAt, Reader};
+use cairn_core::bolt::rows::{self, BUCKETS, LeaseRow};
 use cairn_core::cluster::{Cluster, VERSION_KEY, encode_member};
+use cairn_core::lease::Lease;
 use cairn_core::mvcc::{Store, compact_batch};
 use cairn_core::node::bootstrap_batch;
 use sha2::{Digest as _, Sha256};
@@ -93,7 +95,7 @@ fn sample() -> (Store, Arc<MemBackend>) {
     let set = |store: &mut Store, table, key: &[u8], value: &[u8]| {
         store.set(table, Bytes::copy_from_slice(key), Some(Bytes::copy_from_slice(value)));
     };
-    let lease = Lease { id: LEASE, ttl: 100_000, remaining_ttl: 0 };
+    let lease = Lease { id: LEASE, ttl: 100_000, remaining_ttl: 4 };
     set(&mut store, Table::Leases, &Lease::key(LEASE), &lease.encode());
     set(&mut store, Table::Removed, &0xdef_u64.to_be_bytes(), b"");
     set(&mut store, Table::Meta, VERSION_KEY, b"3.4.0");

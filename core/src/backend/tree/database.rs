@@ -30,6 +30,8 @@ struct Writer {
     space: Space,
     /// What a commit has given up, with its number, and some view of an earlier one may need.
     freed: Vec<(u64, Extent)>,
+    /// The blocks that were in use when another process began to read the file. They are not reused until it is done.
+    external: Option<Space>,
     /// Whether both heads of the file lead to this state or to what came from it. A newer head that could not
     /// be read when the file was opened must not come back once its blocks are written over.
     sealed: bool,
@@ -106,7 +108,13 @@ impl Database {
             committed: Mutex::new(Committed { head, needs, views: BTreeMap::new() }),
             blocks: AtomicU64::default(),
             blocks_in_use: AtomicU64::default(),
-            writer: Mutex::new(Writer { space, freed: Vec::new(), sealed: false, in_doubt: false }),
+            writer: Mutex::new(Writer {
+                space,
+                freed: Vec::new(),
+                external: None,
+                sealed: false,
+                in_doubt: false,
+            }),
             damaged_head,
         };
         database.count();
@@ -187,9 +195,12 @@ impl Database {
             let needs = |(number, (_, needs)): (&u64, &(usize, Arc<Space>))| (*number, needs.clone());
             (committed.head, committed.views.iter().map(needs).collect::<Vec<_>>())
         };
-        let Writer { space, freed, .. } = &mut *writer;
+        let Writer { space, freed, external, .. } = &mut *writer;
+        *external =
+            self.pages.file.has_external_reader().then(|| external.take().unwrap_or_else(|| space.clone()));
         freed.retain(|(number, extent)| {
-            let needed = views.iter().any(|(view, needs)| view < number && needs.is_used(extent.0));
+            let needed = views.iter().any(|(view, needs)| view < number && needs.is_used(extent.0))
+                || external.as_ref().is_some_and(|needs| needs.is_used(extent.0));
             if !needed {
                 space.free(*extent);
             }

@@ -48,6 +48,14 @@ fn pointer(bytes: &[u8], at: usize) -> Option<Pointer> {
     Some(Pointer::from_bytes(&bytes[at..at + Pointer::LEN])).filter(|pointer| pointer.block >= HEADS)
 }
 
+/// Whether a file has this engine's format, even if the file is damaged.
+pub fn is_database(file: &dyn DiskFile) -> bool {
+    COPIES.into_iter().flat_map(|copy| [copy, BLOCK + copy]).any(|offset| {
+        let mut magic = [0; MAGIC.len()];
+        read_exact(file, offset as u64, &mut magic).is_ok() && magic == MAGIC
+    })
+}
+
 impl Head {
     /// The last commit of a file, and what is wrong with the other head if that is lost. It may have been the
     /// newer one.

@@ -33,6 +33,8 @@ mod space;
 mod tests;
 mod view;
 
+pub use self::head::is_database;
+
 /// How much [`TreeBackend::copy_to`] writes in one commit.
 const COPY_BYTES: usize = 8 << 20;
 

@@ -1,0 +1,176 @@
+//! A view of the store as the buckets of an etcd 3.4 database, for snapshots, backups and offline exports.
+//!
+//! Rows that the compact revision hides but physical compaction has not removed yet are exported too:
+//! the file says which compaction is scheduled and which is finished, and etcd finishes it at start.
+
+use std::collections::BTreeMap;
+use std::ops::ControlFlow;
+
+use bytes::Bytes;
+
+use super::rows::{self, BUCKETS, LeaseRow};
+use super::write::{EachLength, EachRow, Rows, WriteError};
+use super::{auth as auth_rows, v2};
+use crate::auth::Auth;
+use crate::backend::Table;
+use crate::cluster::decode_member;
+use crate::error::Fatal;
+use crate::lease::Lease;
+use crate::mvcc::{META_COMPACTED, StoreView};
+use crate::state::{applied_position, decode_alarms};
+use crate::types::{KeyValueRef, MemberId, Revision};
+
+/// A view as etcd's rows. What is small is decoded once; the keys and leases are read at each pass.
+pub struct Snapshot {
+    view: StoreView,
+    small: BTreeMap<&'static str, BTreeMap<Vec<u8>, Vec<u8>>>,
+    auth_enabled: bool,
+    /// `None` if the v2 API has never been used.
+    v2: Option<v2::Header>,
+}
+
+impl Snapshot {
+    /// All data of a view.
+    ///
+    /// # Errors
+    /// A row cannot be read.
+    pub fn new(view: StoreView) -> Result<Self, Fatal> {
+        let mut small = BTreeMap::<_, BTreeMap<_, _>>::new();
+        let mut put = |bucket, key: &[u8], value: &[u8]| {
+            small.entry(bucket).or_default().insert(key.to_vec(), value.to_vec());
+        };
+        let position = applied_position(&view)?;
+        put("meta", rows::CONSISTENT_INDEX, &position.index.to_be_bytes());
+        // As 3.4 writes it: without a term, because it counts every row that it finds, and with its own cluster version,
+        // because an etcd that is older than that version refuses to start. Later ones raise it.
+        put("cluster", rows::CLUSTER_VERSION, b"3.4.0");
+        let compaction = |to| rows::revision_key(Revision::new(to, 0), false);
+        if view.compact_revision() > 0 {
+            put("meta", rows::SCHEDULED_COMPACT, &compaction(view.compact_revision()));
+        }
+        let (mut alarms, mut auth, mut v2) = (Vec::new(), Vec::new(), None);
+        for row in view.rows(Some((Table::Members, Bytes::new()))) {
+            let (table, key, value) = row?;
+            match table {
+                Table::Members => {
+                    let member = decode_member(&value).map_err(|error| damaged(table, &key, &error))?;
+                    put("members", rows::member_key(member.id).as_bytes(), &rows::encode_member(&member));
+                }
+                Table::Removed => {
+                    let id = key.as_ref().try_into().map(MemberId::from_be_bytes);
+                    let id = id.map_err(|_| damaged(table, &key, "not a member's id"))?;
+                    put("members_removed", rows::member_key(id).as_bytes(), rows::REMOVED);
+                }
+                Table::Alarms => alarms.push((key, value)),
+                Table::Auth => auth.push((key, value)),
+                Table::Meta if key == META_COMPACTED => {
+                    let to = value.as_ref().try_into().map(i64::from_be_bytes);
+                    let to = to.map_err(|_| damaged(table, &key, "not a revision"))?;
+                    if to > 0 {
+                        put("meta", rows::FINISHED_COMPACT, &compaction(to));
+                    }
+                }
+                Table::V2 => {
+                    let index = crate::v2::index(view.tables())?;
+                    v2 = Some(v2::Header { applied: position.index, index, withheld: false });
+                    break;
+                }
+                _ => {}
+            }
+        }
+        let auth = Auth::load(auth).map_err(|what| damaged(Table::Auth, b"", &what))?;
+        put("auth", rows::AUTH_REVISION, &auth.revision().to_be_bytes());
+        if auth.revision() > 1 {
+            put("auth", auth_rows::ENABLED, &[u8::from(auth.is_enabled())]);
+        }
+        for (name, user) in auth.users() {
+            put("authUsers", name.as_bytes(), &auth_rows::encode_user(name, user));
+        }
+        for (name, role) in auth.roles() {
+            put("authRoles", name.as_bytes(), &auth_rows::encode_role(name, role));
+        }
+        for alarm in decode_alarms(&alarms)? {
+            put("alarm", &rows::alarm_key(alarm.member_id, alarm.alarm), &[]);
+        }
+        Ok(Self { view, small, auth_enabled: auth.is_enabled(), v2 })
+    }
+
+    /// Leaves the v2 data out if only the v2 API has authentication enabled, because any caller of the v3 API may
+    /// then request a snapshot. Returns whether the data was left out.
+    ///
+    /// # Errors
+    /// A row cannot be read.
+    pub fn withhold_protected_v2(&mut self) -> Result<bool, Fatal> {
+        let Some(header) = &mut self.v2 else { return Ok(false) };
+        header.withheld = !self.auth_enabled && v2::is_auth_enabled(&self.view)?;
+        Ok(header.withheld)
+    }
+
+    /// The names of the buckets, ascending.
+    pub fn buckets(&self) -> Vec<&'static str> {
+        let mut names: Vec<_> = BUCKETS.into_iter().chain(self.v2.map(|_| v2::BUCKET)).collect();
+        names.sort_unstable();
+        names
+    }
+}
+
+fn damaged(table: Table, key: &[u8], what: &str) -> Fatal {
+    Fatal(format!("the state database's row {} of {table:?} is damaged: {what}", key.escape_ascii()))
+}
+
+fn source(fatal: Fatal) -> WriteError {
+    WriteError::Source(fatal.0)
+}
+
+/// Hands `each` the rows of a store's history as etcd has them: the key of bucket `key`, and the change.
+fn for_each_change(
+    view: &StoreView,
+    mut each: impl FnMut(&[u8], KeyValueRef<'_>) -> Result<(), WriteError>,
+) -> Result<(), WriteError> {
+    let (mut key, mut result) = (Vec::new(), Ok(()));
+    let scanned = view.scan_history(&mut |revision, tombstone, kv| {
+        key.clear();
+        rows::put_revision_key(&mut key, revision, tombstone);
+        result =
+            each(&key, if tombstone { KeyValueRef { key: kv.key, ..KeyValueRef::default() } } else { kv });
+        if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    });
+    scanned.map_err(source).and(result)
+}
+
+impl Rows for Snapshot {
+    fn for_each_length(&self, bucket: &str, each: &mut EachLength<'_>) -> Result<(), WriteError> {
+        if bucket != "key" {
+            return self.for_each(bucket, &mut |key, value| each(key, value.len()));
+        }
+        for_each_change(&self.view, |key, kv| each(key, rows::key_value_len(kv)))
+    }
+
+    fn for_each(&self, bucket: &str, each: &mut EachRow<'_>) -> Result<(), WriteError> {
+        match bucket {
+            "key" => {
+                let mut value = Vec::new();
+                for_each_change(&self.view, |key, kv| {
+                    value.clear();
+                    rows::put_key_value(&mut value, kv);
+                    each(key, &value)
+                })
+            }
+            "lease" => {
+                for row in self.view.rows(Some((Table::Leases, Bytes::new()))) {
+                    let (table, key, value) = row.map_err(source)?;
+                    if table != Table::Leases {
+                        break;
+                    }
+                    let lease = Lease::decode(&key, &value).map_err(source)?;
+                    // By default etcd never clears a remaining TTL, and would use it for every renewal.
+                    let row = LeaseRow { id: lease.id, ttl: lease.ttl, remaining: 0 };
+                    each(&rows::lease_key(lease.id), &rows::encode_lease(row))?;
+                }
+                Ok(())
+            }
+            v2::BUCKET => self.v2.map_or(Ok(()), |header| v2::export(&self.view, header, each)),
+            _ => self.small.get(bucket).into_iter().flatten().try_for_each(|(key, value)| each(key, value)),
+        }
+    }
+}

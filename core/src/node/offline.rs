@@ -1,0 +1,55 @@
+//! A member's state computed from its log and its backend without starting a node, for offline tools.
+//!
+//! Entries above the durable commit index are applied too, as `--force-new-cluster` does: that index lags, so the
+//! last entries before a crash may have been acknowledged. Nothing is written to the backend.
+
+use std::sync::Arc;
+
+use super::{Config, Recovered, snapshot};
+use crate::backend::Backend;
+use crate::command::Command;
+use crate::error::Fatal;
+use crate::mvcc::StoreView;
+use crate::state::{Replicated, Step};
+use crate::time::Time;
+use crate::wal::{LogEntry, LogStart, Metadata};
+
+/// The part of a log that follows a backend's applied position.
+///
+/// # Errors
+/// Entries after that position are missing or damaged.
+pub fn unapplied_log(recovered: Recovered, applied: LogStart) -> Result<Recovered, Fatal> {
+    let (mut log, _) = snapshot::recover_log(recovered, applied)?;
+    if let Some(damaged) = log.damaged.first() {
+        return Err(Fatal(damaged.error().to_string()));
+    }
+    log.entries.retain(|entry| entry.index > applied.index);
+    log.log_start = applied;
+    Ok(log)
+}
+
+/// The state after the entries of [`unapplied_log`].
+///
+/// # Errors
+/// The backend cannot be read, or this version does not support an entry.
+pub fn apply_offline(
+    ids: Metadata,
+    backend: Arc<dyn Backend>,
+    entries: &[LogEntry],
+) -> Result<StoreView, Fatal> {
+    let options = Config::new(ids.member_id, ids.cluster_id, 0, 0).state_options();
+    let mut state = Replicated::open(backend, options)?;
+    for entry in entries {
+        let at = LogStart { index: entry.index, term: entry.term };
+        if entry.data.is_empty() {
+            state.pass(at);
+            continue;
+        }
+        let command = Command::decode(&entry.data)
+            .map_err(|what| Fatal(format!("log entry {} cannot be applied: {what}", entry.index)))?;
+        if let Step::Long(command) = state.apply(at, command, Time(0))? {
+            state.adopt(command.run()?);
+        }
+    }
+    Ok(state.pin())
+}

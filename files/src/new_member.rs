@@ -1,0 +1,138 @@
+//! Creates a member's files in an empty data directory, for a restore or a copy.
+//!
+//! Every file is written in its final directory and no directory is renamed. So each directory may be a mount point
+//! or a symbolic link, and its parent may be read-only.
+//!
+//! Invariant: the database gets its name last. Until then a member refuses to start (`DataDir::check_complete`).
+
+use std::fs::{self, File};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{MetadataExt as _, lchown};
+use std::path::{Path, PathBuf};
+
+use cairn_core::wal::{Append, Metadata, Wal, WalOptions};
+
+use crate::backend_file::BackendFile;
+use crate::data_dir::{DataDir, Locked, private_file, sync_dir};
+use crate::verify::read_log;
+use crate::wal_disk::FsDisk;
+
+/// A locked directory that is being filled. Dropping it before [`NewMember::finish`] removes what was created.
+pub(crate) struct NewMember {
+    dir: DataDir,
+    /// The directories that did not exist, children first.
+    created: Vec<PathBuf>,
+    finished: bool,
+    _locked: Locked,
+}
+
+impl NewMember {
+    /// Locks the directory and creates the empty database file. `not_empty` words the error for a directory in use.
+    pub(crate) fn create(
+        dir: &DataDir,
+        not_empty: fn(&Path) -> String,
+    ) -> Result<(Self, BackendFile), String> {
+        leftovers(dir).map_err(|path| not_empty(&path))?;
+        let missing = |path: &&Path| !path.as_os_str().is_empty() && path.symlink_metadata().is_err();
+        let mut created: Vec<_> =
+            dir.snap().ancestors().chain(dir.wal().ancestors()).filter(missing).map(Path::to_owned).collect();
+        created.sort_by(|left, right| right.cmp(left));
+        let locked = dir.lock().inspect_err(|_| remove_empty(&created))?;
+        // Another process may have filled the directory before the lock was taken.
+        for path in leftovers(dir).map_err(|path| not_empty(&path))? {
+            fs::remove_file(&path).map_err(failed(&path))?;
+        }
+        let member = Self { dir: dir.clone(), created, finished: false, _locked: locked };
+        let path = dir.unfinished_backend();
+        let (file, _) = private_file(&path)
+            .and_then(|file| file.set_len(0))
+            .and_then(|()| BackendFile::open(&path))
+            .map_err(failed(&path))?;
+        sync_dir(&dir.snap()).map_err(failed(&path))?;
+        Ok((member, file))
+    }
+
+    /// Syncs the database, creates the log and completes the directory.
+    pub(crate) fn finish(mut self, ids: Metadata, first: &Append) -> Result<(), String> {
+        let (dir, database) = (&self.dir, self.dir.unfinished_backend());
+        File::open(&database).and_then(|file| file.sync_all()).map_err(failed(&database))?;
+        let disk = FsDisk::open(dir.wal()).map_err(failed(dir.wal()))?;
+        Wal::create(disk, ids, first, WalOptions::default()).map_err(|error| error.to_string())?;
+        fs::rename(&database, dir.backend()).map_err(failed(&database))?;
+        self.finished = true;
+        // Root may restore into a directory that was prepared for the service user. Other users cannot change owners.
+        let owner = fs::metadata(dir.root()).map_err(failed(dir.root()))?;
+        if owner.uid() != 0 {
+            for path in log_files(dir).iter().chain(&[dir.backend(), lock_file(dir)]).chain(&self.created) {
+                let _ = lchown(path, Some(owner.uid()), Some(owner.gid()));
+            }
+        }
+        sync_dir(&dir.snap()).map_err(failed(&dir.snap()))
+    }
+}
+
+impl Drop for NewMember {
+    fn drop(&mut self) {
+        if !self.finished {
+            for path in
+                log_files(&self.dir).iter().chain(&[self.dir.unfinished_backend(), lock_file(&self.dir)])
+            {
+                let _ = fs::remove_file(path);
+            }
+            remove_empty(&self.created);
+        }
+    }
+}
+
+/// The files that an interrupted attempt has left beside its database. The error is a directory with other contents.
+fn leftovers(dir: &DataDir) -> Result<Vec<PathBuf>, PathBuf> {
+    let mut leftovers = Vec::new();
+    if dir.unfinished_backend().exists() {
+        leftovers = files(&dir.snap(), "tmp");
+        // A log with entries belongs to a member that has run.
+        if files(dir.wal(), "wal").is_empty() || read_log(dir).is_ok_and(|log| log.entries.is_empty()) {
+            leftovers.extend(log_files(dir));
+        }
+    }
+    let folders = [dir.root().to_owned(), dir.root().join("member"), dir.snap(), dir.wal().to_owned()];
+    let own = [dir.unfinished_backend(), lock_file(dir)];
+    let expected: Vec<_> =
+        folders.iter().chain(&own).chain(&leftovers).filter_map(|path| path.canonicalize().ok()).collect();
+    let is_expected = |entry: fs::DirEntry| {
+        entry.file_name() == "lost+found"
+            || entry.path().canonicalize().is_ok_and(|path| expected.iter().any(|own| own.starts_with(&path)))
+    };
+    for folder in &folders {
+        let is_empty = match fs::read_dir(folder) {
+            Ok(mut entries) => entries.all(|entry| entry.is_ok_and(is_expected)),
+            Err(error) => error.kind() == ErrorKind::NotFound,
+        };
+        if !is_empty {
+            return Err(if folder.starts_with(dir.root()) { dir.root() } else { folder }.to_owned());
+        }
+    }
+    Ok(leftovers)
+}
+
+fn lock_file(dir: &DataDir) -> PathBuf {
+    dir.root().join("member/lock")
+}
+
+fn log_files(dir: &DataDir) -> Vec<PathBuf> {
+    [files(dir.wal(), "wal"), files(dir.wal(), "spare")].concat()
+}
+
+fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
+    let paths = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
+}
+
+fn remove_empty(folders: &[PathBuf]) {
+    for folder in folders {
+        let _ = fs::remove_dir(folder);
+    }
+}
+
+fn failed(path: &Path) -> impl Fn(io::Error) -> String {
+    move |error| format!("{}: {error}", path.display())
+}

@@ -23,6 +23,10 @@ use tonic::{Code, ConnectError, Status};
 use crate::error::{CtlError, EXIT_BAD_CONNECTION, Outcome};
 use crate::login;
 
+/// The lower limit of grpc-go. Servers close a connection that pings too often, which would fail a slow defragmentation
+/// or snapshot.
+const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
+
 /// The pause between two rounds of attempts to connect.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The pause before a request is sent again, and how often that happens, as in etcd's client.
@@ -153,7 +157,7 @@ impl Shared {
         let configure = |endpoint: Endpoint| {
             endpoint
                 .connect_timeout(dial.dial_timeout)
-                .http2_keep_alive_interval(dial.keepalive_time.max(Duration::from_secs(1)))
+                .http2_keep_alive_interval(dial.keepalive_time.max(KEEPALIVE_TIME_MIN))
                 .keep_alive_timeout(dial.keepalive_timeout)
         };
         let channel = match dial.dialer.channel(url, configure).await {

@@ -25,5 +25,6 @@ drills! {
     v2_keys_and_users_survive_a_restore,
     restored_leases_have_their_full_ttl,
     backups_survive_data_loss_and_wrong_clocks,
+    a_slow_request_is_not_ended_by_keepalive_pings,
     files_with_data_are_private,
 }

@@ -5,7 +5,7 @@ ip link set lo up
 # Without an address beside 127.0.0.0/8 the resolver takes this for a machine without a network.
 ip address add 10.255.255.1/32 dev lo
 export ETCDCTL_API=3
-trap 'code=$?; kill -9 $(jobs -p) 2>/dev/null; exit $code' EXIT
+trap 'code=$?; kill -9 $(jobs -p) 2>/dev/null || true; exit $code' EXIT
 
 # Tries a command until it succeeds.
 eventually() {

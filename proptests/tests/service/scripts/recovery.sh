@@ -176,6 +176,13 @@ backups_survive_data_loss_and_wrong_clocks() {
     says 'revision 4' cairnctl backup restore backups --data-dir newest
 }
 
+a_slow_request_is_not_ended_by_keepalive_pings() {
+    up source
+    # An idle watch stands in for a long defragmentation. The server closes the connection at the fourth early ping.
+    timeout 5 cairnctl watch key --keepalive-time 1s || test $? = 124
+    refuses '^0$' grep -c 'too many pings' member.log
+}
+
 files_with_data_are_private() {
     umask 0; mkdir out
     up out/data --backup-dir out/backups --audit-log out/audit.log

@@ -33,4 +33,13 @@ impl Caller {
     pub fn user(name: &str, auth_revision: u64) -> Self {
         Self::User(Arc::new(User { name: name.to_owned(), auth_revision }))
     }
+
+    /// The same caller, whose identity outlasts changes of the password, as that of an open watcher does.
+    #[must_use]
+    pub fn lasting(&self) -> Self {
+        match self {
+            Self::User(user) => Self::user(&user.name, u64::MAX),
+            other => other.clone(),
+        }
+    }
 }

@@ -5,12 +5,17 @@
 //! Invariant: no value, password, hash or token is in a [`Record`].
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
-use cairn_core::api::{AlarmAction, AuthOp, AuthRequest, MigrationRequest, Request, RequestOp, TxnRequest};
+use cairn_core::api::{
+    AlarmAction, AuthOp, AuthRequest, MigrationRequest, Request, RequestOp, Response, ResponseBody,
+    TxnRequest, V2Request, V2Result,
+};
 use cairn_core::caller::Caller;
 use cairn_core::error::{Code, Error};
 use cairn_core::types::KeyRange;
+use cairn_core::v2::Command;
 
 /// Keys of a transaction that are named; more are counted.
 const RANGES_MAX: usize = 16;
@@ -30,7 +35,7 @@ pub struct Record {
     pub caller: Caller,
     /// Where it came from.
     pub address: Option<SocketAddr>,
-    /// The gRPC method that does this.
+    /// The gRPC method that does this, the v2 action, or the HTTP method and path.
     pub method: String,
     /// The keys that it writes, or was to read.
     pub ranges: Vec<KeyRange>,
@@ -46,60 +51,101 @@ pub struct Record {
     pub duration: Duration,
 }
 
-/// A request that is under way.
-pub(crate) struct Begun {
-    record: Record,
-    started: Instant,
-    writes: bool,
-}
+impl Record {
+    /// The record of an anonymous request that begins now.
+    pub(crate) fn new(method: &str, subject: Option<String>) -> Self {
+        Self {
+            time: SystemTime::now(),
+            caller: Caller::Anonymous,
+            address: None,
+            method: method.trim_start_matches('/').to_owned(),
+            ranges: Vec::new(),
+            more_ranges: 0,
+            subject,
+            revision: None,
+            error: None,
+            duration: Duration::ZERO,
+        }
+    }
 
-impl Begun {
-    pub(crate) fn new(caller: &Caller, address: Option<SocketAddr>, request: &Request) -> Self {
+    /// The same for a request to the node, and whether that request writes.
+    pub(crate) fn of_request(request: &Request) -> (Self, bool) {
         let (method, subject, writes) = describe(request);
         let mut ranges = Vec::new();
         touched(request, &mut ranges);
         let more_ranges = ranges.len().saturating_sub(RANGES_MAX);
         ranges.truncate(RANGES_MAX);
-        let (time, method) = (SystemTime::now(), method.to_owned());
-        let (revision, error, duration) = (None, None, Duration::ZERO);
-        let caller = caller.clone();
-        let record =
-            Record { time, caller, address, method, ranges, more_ranges, subject, revision, error, duration };
-        Self { record, started: Instant::now(), writes }
+        (Self { ranges, more_ranges, ..Self::new(method, subject) }, writes)
+    }
+}
+
+/// The record of a request in progress. It travels with the request and is written when it is dropped.
+pub struct Entry {
+    log: Arc<dyn Audit>,
+    record: Record,
+    started: Instant,
+    /// False for a read that was not refused.
+    kept: bool,
+    ended: bool,
+}
+
+impl std::fmt::Debug for Entry {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.record.fmt(f)
+    }
+}
+
+impl Entry {
+    pub(crate) fn new(log: Arc<dyn Audit>, record: Record, kept: bool) -> Self {
+        Self { log, record, started: Instant::now(), kept, ended: false }
     }
 
-    /// The record of how it ended; `None` for a read that was answered or failed for another reason.
-    pub(crate) fn end(self, result: Result<i64, &Error>) -> Option<Record> {
-        let refused = matches!(result, Err(error) if is_refusal(error));
-        let mut record = self.record;
-        record.duration = self.started.elapsed();
-        match result {
-            Ok(revision) => record.revision = Some(revision).filter(|revision| *revision > 0),
-            Err(error) => record.error = Some(error.to_string()),
+    /// Ends the request, with its error if it failed.
+    pub fn end(mut self, error: Option<&Error>) {
+        self.ended = true;
+        if let Some(error) = error {
+            self.kept |= is_refusal(error) || *error == Error::TooManyRequests;
+            self.record.error = Some(error.to_string());
         }
-        (self.writes || refused).then_some(record)
+    }
+
+    /// Ends the request with the node's response.
+    pub(crate) fn answered(mut self, result: Result<&Response, &Error>) {
+        match result {
+            Ok(Response { body: ResponseBody::V2(response), .. }) => {
+                if let V2Result::Error(error) = &response.result {
+                    self.record.error = Some(error.code.message().to_owned());
+                }
+            }
+            Ok(response) => {
+                self.record.revision = Some(response.header.revision).filter(|revision| *revision > 0)
+            }
+            Err(_) => {}
+        }
+        self.end(result.err());
     }
 }
 
-/// The record of a request whose credentials were refused before it was read.
-pub(crate) fn refused(address: Option<SocketAddr>, path: &str, user: Option<&str>, error: &Error) -> Record {
-    Record {
-        time: SystemTime::now(),
-        caller: Caller::Anonymous,
-        address,
-        method: path.trim_start_matches('/').to_owned(),
-        ranges: Vec::new(),
-        more_ranges: 0,
-        subject: user.map(|name| format!("user {name}")),
-        revision: None,
-        error: Some(error.to_string()),
-        duration: Duration::ZERO,
+impl Drop for Entry {
+    fn drop(&mut self) {
+        if !self.ended {
+            self.record.error = Some(Error::Stopped.to_string());
+        }
+        if self.kept {
+            let record = std::mem::replace(&mut self.record, Record::new("", None));
+            self.log.record(Record { duration: self.started.elapsed(), ..record });
+        }
     }
 }
 
-fn is_refusal(error: &Error) -> bool {
+/// Whether an error refuses the caller, not the request.
+pub(crate) fn is_refusal(error: &Error) -> bool {
     let by_permission = matches!(error.code(), Code::PermissionDenied | Code::Unauthenticated);
-    by_permission || matches!(error, Error::UserEmpty | Error::AuthOldRevision | Error::AuthFailed)
+    by_permission
+        || matches!(
+            error,
+            Error::UserEmpty | Error::UserNotFound | Error::AuthOldRevision | Error::AuthFailed
+        )
 }
 
 /// The method, what it is about, and whether it changes anything.
@@ -132,7 +178,11 @@ fn describe(request: &Request) -> (&'static str, Option<String>, bool) {
         Request::EnableFeature(feature) => ("cairn/EnableFeature", Some(feature.name().to_owned()), true),
         Request::Downgrade { .. } => ("etcdserverpb.Maintenance/Downgrade", None, true),
         Request::Auth(auth) => describe_auth(auth),
-        Request::V2(_) => ("v2", None, true),
+        Request::V2(V2Request::Change(op)) => match op.command {
+            Command::Delete { .. } | Command::CompareAndDelete { .. } => ("v2/Delete", None, true),
+            _ => ("v2/Set", None, true),
+        },
+        Request::V2(_) => ("v2/Get", None, false),
         Request::Migrate(MigrationRequest::Status) => ("migrationpb.Migration/Status", None, false),
         Request::Migrate(MigrationRequest::Change(_)) => ("migrationpb.Migration/Apply", None, true),
     }
@@ -180,6 +230,9 @@ fn touched(request: &Request, ranges: &mut Vec<KeyRange>) {
         Request::Range(range) => ranges.push(range.range()),
         Request::Put(put) => ranges.push(KeyRange::Single(put.key.clone())),
         Request::DeleteRange(delete) => ranges.push(delete.range()),
+        Request::V2(V2Request::Change(op)) => {
+            ranges.push(KeyRange::Single(op.command.path().as_bytes().to_vec().into()))
+        }
         Request::Txn(txn) => touched_by_txn(txn, cairn_core::mvcc::is_read_only(txn), ranges),
         Request::Auth(AuthRequest::Change(AuthOp::RoleGrantPermission { permission, .. })) => {
             ranges.push(permission.range.clone());

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::api::{RangeRequest, Request, ResponseBody, WatchCreateRequest};
-use cairn_core::caller::Caller;
 use cairn_core::error::Error;
 use cairn_core::types::EventKind;
 use futures::future::BoxFuture;
@@ -17,13 +16,13 @@ use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tonic::{Code, Status};
 
+use crate::admission::WatchStream;
 use crate::convert;
 use crate::handle::Handle;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::mvccpb::Event;
 use crate::proto::mvccpb::event::EventType;
 use crate::proxy::{Pool, prefix_end};
-use crate::services::WatchStream;
 use pb::watch_request::RequestUnion;
 
 /// The pause before a source is asked again.
@@ -72,7 +71,6 @@ trait Source {
 /// member stops.
 pub fn member(handle: Handle, prefix: Bytes, changes: mpsc::Sender<Change>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        let handle = handle.on_behalf_of(Caller::Internal);
         follow(&Own { handle, prefix }, &changes).await;
     })
 }
@@ -190,7 +188,7 @@ impl Source for Own {
 
     async fn changes(&self, from: i64, out: &mpsc::Sender<Vec<Change>>) -> Status {
         let watch = async || -> Result<Status, Error> {
-            let mut watcher = WatchStream::open(&self.handle)?;
+            let mut watcher = WatchStream::open_own(&self.handle)?;
             watcher.create(WatchCreateRequest {
                 key: self.prefix.clone(),
                 range_end: prefix_end(&self.prefix).into(),

@@ -1,9 +1,8 @@
-//! How the services reach the member: a handle that submits calls and receives replies.
+//! The member's own handle, which submits calls without a permission check. Clients go through `admission`.
 //!
 //! The server's driver owns the other end. Nothing here knows consensus or storage; nothing there
 //! knows gRPC or HTTP.
 
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
@@ -14,8 +13,8 @@ use cairn_core::error::Error;
 use cairn_core::mvcc::StoreView;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use crate::audit::{self, Audit, Begun};
-use crate::fair::{Place, RateLimits};
+use crate::audit::Entry;
+use crate::fair::Place;
 use crate::long::Long;
 use crate::stages::{self, Stages};
 
@@ -49,6 +48,41 @@ impl From<Result<Reply, Error>> for Answer {
     }
 }
 
+/// Takes the answer to a request. It completes the audit entry, also when the client has gone.
+#[derive(Debug)]
+pub struct Responder {
+    sender: oneshot::Sender<Answer>,
+    audit: Option<Box<Entry>>,
+}
+
+impl From<oneshot::Sender<Answer>> for Responder {
+    fn from(sender: oneshot::Sender<Answer>) -> Self {
+        Self { sender, audit: None }
+    }
+}
+
+impl Responder {
+    /// Sends the answer; false if nobody waits for it.
+    pub fn send(self, answer: Answer) -> bool {
+        if let Some(entry) = self.audit {
+            entry.answered(answer.result.as_ref().map(|reply| &reply.response));
+        }
+        self.sender.send(answer).is_ok()
+    }
+}
+
+/// How a request is submitted.
+#[derive(Default)]
+pub(crate) struct Submission {
+    /// How long the node may take; `None` for the server's own timeout.
+    pub(crate) timeout: Option<Duration>,
+    /// How long a large response may wait for memory.
+    pub(crate) limit: Option<Duration>,
+    /// Whether a large range may be answered by [`Long::Frames`].
+    pub(crate) in_frames: bool,
+    pub(crate) audit: Option<Box<Entry>>,
+}
+
 /// What a service asks of the member.
 #[derive(Debug)]
 pub enum Call {
@@ -67,7 +101,7 @@ pub enum Call {
         /// Where it comes from. It is kept while the call counts as unanswered.
         place: Place,
         /// Where the answer goes.
-        reply: oneshot::Sender<Answer>,
+        reply: Responder,
     },
     /// Opens a watch stream. Responses arrive on `out` while the stream has credit.
     WatchOpen {
@@ -84,6 +118,15 @@ pub enum Call {
         caller: Caller,
         /// The watcher.
         request: WatchCreateRequest,
+        /// Takes the result of the permission check.
+        audit: Option<Box<Entry>>,
+    },
+    /// Refuses a watcher whose credentials are invalid, in order with the stream's other responses.
+    WatchRefuse {
+        /// The stream.
+        stream: StreamId,
+        /// The reason.
+        error: Error,
     },
     /// Removes a watcher.
     WatchCancel {
@@ -141,18 +184,13 @@ pub struct MemberStatus {
 /// Runs its argument; what that submits from its thread, the member handles at its end, all at once.
 pub type Gather = dyn Fn(&mut dyn FnMut()) + Send + Sync;
 
-/// A clonable way to the member, bound to the caller on whose behalf it asks.
+/// A clonable way to the member, for the member's own tasks.
 #[derive(Clone)]
 pub struct Handle {
     submit: Arc<dyn Fn(Call) -> Result<(), Error> + Send + Sync>,
     gather: Option<Arc<Gather>>,
     status: watch::Receiver<MemberStatus>,
     next_stream: Arc<AtomicU64>,
-    caller: Caller,
-    /// Where the client is connected from.
-    address: Option<SocketAddr>,
-    audit: Option<Arc<dyn Audit>>,
-    limits: Option<Arc<RateLimits>>,
 }
 
 impl std::fmt::Debug for Handle {
@@ -162,67 +200,19 @@ impl std::fmt::Debug for Handle {
 }
 
 impl Handle {
-    /// A handle whose calls go to `submit`, which must not block and fails only when the member stops. It asks
-    /// as an anonymous client.
+    /// A handle whose calls go to `submit`, which must not block and fails only when the member stops.
     pub fn new(
         submit: Arc<dyn Fn(Call) -> Result<(), Error> + Send + Sync>,
         status: watch::Receiver<MemberStatus>,
     ) -> Self {
         let next_stream = Arc::new(AtomicU64::new(1));
-        let (caller, address) = (Caller::Anonymous, None);
-        Self { submit, gather: None, status, next_stream, caller, address, audit: None, limits: None }
+        Self { submit, gather: None, status, next_stream }
     }
 
     /// The same handle for a member that takes calls in batches.
     #[must_use]
     pub fn gathering(self, gather: Arc<Gather>) -> Self {
         Self { gather: Some(gather), ..self }
-    }
-
-    /// A handle to the same member that asks on behalf of `caller`.
-    #[must_use]
-    pub fn on_behalf_of(&self, caller: Caller) -> Self {
-        Self { caller, ..self.clone() }
-    }
-
-    /// The same handle, whose requests are recorded.
-    #[must_use]
-    pub fn audited(self, audit: Arc<dyn Audit>) -> Self {
-        Self { audit: Some(audit), ..self }
-    }
-
-    /// The same handle, whose requests are limited.
-    #[must_use]
-    pub fn limited(self, limits: Option<RateLimits>) -> Self {
-        Self { limits: limits.map(Arc::new), ..self }
-    }
-
-    /// Whether requests are recorded.
-    pub(crate) fn is_audited(&self) -> bool {
-        self.audit.is_some()
-    }
-
-    /// A handle to the same member that asks on behalf of `caller`, who is connected from `address`.
-    pub(crate) fn for_client(&self, caller: Caller, address: Option<SocketAddr>) -> Self {
-        Self { caller, address, ..self.clone() }
-    }
-
-    /// Records that the credentials of a request from `address` were refused; `user` is who it claims to be.
-    pub(crate) fn record_refusal(
-        &self,
-        address: Option<SocketAddr>,
-        path: &str,
-        user: Option<&str>,
-        error: &Error,
-    ) {
-        if let Some(audit) = &self.audit {
-            audit.record(audit::refused(address, path, user, error));
-        }
-    }
-
-    /// Where the client is connected from.
-    pub(crate) fn address(&self) -> Option<SocketAddr> {
-        self.address
     }
 
     /// Runs `work`, which must not wait; what it submits may be handled together when it ends.
@@ -242,45 +232,20 @@ impl Handle {
         request: Request,
         timeout: Option<Duration>,
     ) -> impl Future<Output = Result<Reply, Error>> + Send + use<> {
-        self.ask(request, timeout, None, false)
-    }
-
-    /// The same with the server's own limit, for a client that waits for `limit` for a long answer, and may take
-    /// it in frames.
-    ///
-    /// # Errors
-    /// As [`Handle::request`]; [`Error::TooManyRequests`] when there is no memory for the answer in time.
-    pub(crate) fn request_long(
-        &self,
-        request: Request,
-        limit: Option<Duration>,
-        in_frames: bool,
-    ) -> impl Future<Output = Result<Reply, Error>> + Send + use<> {
-        self.ask(request, None, limit, in_frames)
+        self.ask(Caller::Internal, request, Submission { timeout, ..Submission::default() })
     }
 
     /// The request leaves at once, so that the future, which is copied with each call around it, has no room for it.
-    fn ask(
+    pub(crate) fn ask(
         &self,
+        caller: Caller,
         request: Request,
-        timeout: Option<Duration>,
-        limit: Option<Duration>,
-        in_frames: bool,
+        Submission { timeout, limit, in_frames, audit }: Submission,
     ) -> impl Future<Output = Result<Reply, Error>> + Send + use<> {
-        let (reply, answer) = oneshot::channel();
-        let caller = self.caller.clone();
-        // What a member asks of itself is no client's doing.
-        let audit = self.audit.as_ref().filter(|_| caller != Caller::Internal);
-        let recorded =
-            audit.map(|audit| Box::new((audit.clone(), Begun::new(&caller, self.address, &request))));
-        let (asked, place) = (Instant::now(), Place::take());
-        let admitted = match &self.limits {
-            None => Ok(()),
-            Some(limits) => limits.admit(&caller, place.source(), &request, asked),
-        };
-        let submitted = admitted.and_then(|()| {
-            (self.submit)(Call::Request { caller, request, timeout, in_frames, asked, place, reply })
-        });
+        let (sender, answer) = oneshot::channel();
+        let (asked, place, reply) = (Instant::now(), Place::take(), Responder { sender, audit });
+        let submitted =
+            (self.submit)(Call::Request { caller, request, timeout, in_frames, asked, place, reply });
         async move {
             submitted?;
             let Answer { result, stages } = answer.await.unwrap_or_else(|_| {
@@ -292,23 +257,8 @@ impl Handle {
                 result => result,
             };
             stages::note(asked, stages);
-            if let Some(recorded) = recorded {
-                let (audit, begun) = *recorded;
-                let revision = result.as_ref().map(|reply| reply.response.header.revision);
-                if let Some(record) = begun.end(revision) {
-                    audit.record(record);
-                }
-            }
             result
         }
-    }
-
-    /// Adds a watcher to a stream.
-    ///
-    /// # Errors
-    /// [`Error::Stopped`] when the member has stopped.
-    pub fn watch(&self, stream: StreamId, request: WatchCreateRequest) -> Result<(), Error> {
-        (self.submit)(Call::WatchCreate { stream, caller: self.caller.clone(), request })
     }
 
     /// Submits a call that has no reply of its own.

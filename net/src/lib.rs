@@ -1,5 +1,6 @@
 //! Cairn's wire layer: gRPC services, HTTP, peer transport and conversions.
 
+pub mod admission;
 pub mod advertised;
 pub mod audit;
 pub mod auth;
@@ -22,6 +23,7 @@ mod prefixed;
 pub mod proto;
 pub mod proxy;
 pub mod registry;
+pub mod routes;
 pub mod row_frames;
 pub mod services;
 pub mod srv;

@@ -11,7 +11,6 @@ mod bind;
 mod calls;
 mod gathered;
 mod headers;
-mod keys;
 mod running;
 #[cfg(test)]
 mod tests;
@@ -44,9 +43,9 @@ use tower::ServiceExt;
 use crate::budget::Claim;
 use crate::connection_threads::ConnectionThreads;
 use crate::fair::{Counts, Source};
-use crate::http::v2::DirectKeys;
 use crate::http2::{authority, pings};
 use crate::prefixed;
+use crate::routes::Pages;
 use crate::services::{Direct, Method, ReplyBody};
 use crate::tls::{Accepted, Acceptor, PeerCertificate, plain_text};
 
@@ -128,23 +127,8 @@ impl Default for ListenerOptions {
     }
 }
 
-/// The plain pages of a port.
-#[derive(Clone, Debug)]
-pub struct Pages {
-    /// All of them.
-    pub routes: axum::Router,
-    /// The short way to keys of the v2 API.
-    pub keys: Option<DirectKeys>,
-}
-
-impl From<axum::Router> for Pages {
-    fn from(routes: axum::Router) -> Self {
-        Self { routes, keys: None }
-    }
-}
-
 /// The gRPC services of a port.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Grpc {
     /// All of them.
     pub routes: Routes,
@@ -217,8 +201,8 @@ impl Listener {
         let (phase, phases) = watch::channel(Phase::Serving);
         let Grpc { routes, direct } = grpc;
         let grpc = routes.prepare().into_axum_router();
-        let Pages { routes: http, keys } = pages;
-        let serve = Arc::new(Serve { http, keys, grpc, direct, options, phases });
+        let http = pages.into_router();
+        let serve = Arc::new(Serve { http, grpc, direct, options, phases });
         match self.socket {
             Socket::Tcp(socket) => {
                 let socket = TcpListener::from_std(socket)?;
@@ -279,7 +263,6 @@ impl Serving {
 
 struct Serve {
     http: axum::Router,
-    keys: Option<DirectKeys>,
     grpc: axum::Router,
     direct: Option<Direct>,
     options: ListenerOptions,
@@ -414,29 +397,6 @@ impl Serve {
             .into_iter()
             .collect();
         let mut closing = self.phases.clone();
-        let stream = match &self.keys {
-            Some(keys) if !is_http2 => {
-                let drains = AtomicBool::new(false);
-                // In a box, so that the task of a gRPC connection needs no room for it.
-                let serving = keys::serve(keys, stream, certificate.as_ref(), &asked, &drains);
-                let mut serving = Box::pin(source.run(|| Source::inherited(serving)));
-                let served = tokio::select! {
-                    biased;
-                    served = &mut serving => served,
-                    Some(()) = silent.next() => return,
-                    Some(()) = draining.next() => {
-                        drains.store(true, Ordering::Relaxed);
-                        tokio::select! {
-                            served = &mut serving => served,
-                            () = reached(&mut closing, Phase::Closed) => return,
-                        }
-                    }
-                };
-                let Ok(Some(stream)) = served else { return };
-                stream
-            }
-            _ => stream,
-        };
         let stream = turns::InTurn::new(stream, source.clone(), self.options.held_back.clone());
         let stream = pings::Policed::new(
             unread::Unread::new(stream),
@@ -458,7 +418,6 @@ impl Serve {
             })
         };
         let builder = self.builder(executor.clone());
-        // What comes behind requests for keys cannot be HTTP/2.
         let builder = if is_http2 { builder } else { builder.http1_only() };
         let mut calls = calls::Calls::new(executor, self.direct.clone(), source);
         let connection = builder.serve_connection_with_upgrades(TokioIo::new(stream), service);

@@ -43,16 +43,6 @@ impl<S: AsyncRead + Unpin> Prefixed<S> {
 }
 
 impl<S> Prefixed<S> {
-    /// A stream that begins with these bytes.
-    pub(super) fn again(ahead: Vec<u8>, stream: S) -> Self {
-        Self { ahead, given: 0, stream }
-    }
-
-    /// The bytes that were read ahead and not again, and the stream behind them.
-    pub(super) fn into_parts(mut self) -> (Vec<u8>, S) {
-        (self.ahead.split_off(self.given), self.stream)
-    }
-
     /// What was read ahead.
     pub(crate) fn ahead(&self) -> &[u8] {
         &self.ahead

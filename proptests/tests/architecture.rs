@@ -367,6 +367,17 @@ fn replicated_state_has_one_owner() {
     assert_none("replicated state is changed by commands, in `core/src/state`", &found);
 }
 
+/// Only a `Handle` can act as the member, and code that serves clients is given none. This finds who asks for one.
+#[test]
+fn clients_reach_the_member_through_admission_only() {
+    for folder in ["net/src/http", "net/src/services"] {
+        let mut sources = sources(folder);
+        sources.retain(|file, _| !file.contains("/tests"));
+        assert!(!sources.is_empty(), "{folder}");
+        assert_none("handlers use a ClientHandle", &places(&sources, &["Handle", "Caller"]));
+    }
+}
+
 #[test]
 fn the_wire_is_known_to_net_and_to_clients_only() {
     for package in ["core", "server", "sim"] {

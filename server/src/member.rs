@@ -7,12 +7,13 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-use cairn_core::caller::Caller;
 use cairn_core::error::{Error, Fatal};
 use cairn_core::mvcc::Store;
 use cairn_core::node::{self, Node, Status};
 use cairn_core::time::Time;
 use cairn_core::types::MemberId;
+use cairn_net::admission::Admission;
+use cairn_net::audit::Audit;
 use cairn_net::auth::{AuthOptions, Authenticator, Jwt};
 use cairn_net::budget::Budget;
 use cairn_net::fair::RateLimits;
@@ -157,11 +158,12 @@ impl Member {
         ];
 
         let (member_status, handle) = handle(&inbox, &lane);
-        let mut handle = handle.limited(RateLimits::new(config.client_rates, metrics.held_back().clone()));
+        let limits = RateLimits::new(config.client_rates, metrics.held_back().clone());
+        let mut audit: Option<Arc<dyn Audit>> = None;
         if let Some(path) = &config.audit_log {
             let log = AuditLog::open(path, metrics.clone())
                 .map_err(|error| format!("cannot open the audit log {}: {error}", path.display()))?;
-            handle = handle.audited(Arc::new(log));
+            audit = Some(Arc::new(log));
         }
         publish(&status.borrow(), &member_status, &removed_members, &peers);
         let (serving, serving_status) = watch::channel(true);
@@ -176,18 +178,18 @@ impl Member {
             tracer,
         };
         let info = server_info(config, &inbox, &metrics, serving_status, auth.clone(), answers, reports);
-        let own = handle.on_behalf_of(Caller::Internal);
+        let admission = Admission::new(handle.clone(), auth.clone(), limits, audit);
         let offer = Offer {
             http: ClientHttp {
                 ui: ui::page(config, &peers, &status, &metrics, &info.views),
-                ..ports::pages(config, own, metrics.clone(), status.clone())
+                ..ports::pages(config, admission, metrics.clone(), status.clone())
             },
             info,
             handle,
             metrics,
         };
         let keys = config.jwt.is_some().then(|| tokio::spawn(reload_keys(auth)));
-        let mut tasks = checks.spawn(config, &offer.handle.on_behalf_of(Caller::Internal));
+        let mut tasks = checks.spawn(config, &offer.handle);
         tasks.push(tokio::spawn(peer_calls::probe(peers.clone(), status.clone(), offer.metrics.clone())));
         tasks.push(tokio::spawn(follow_status(
             status,

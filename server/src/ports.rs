@@ -8,13 +8,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::node::Status;
+use cairn_net::admission::{Admission, Policy};
 use cairn_net::connection_threads::ConnectionThreads;
 use cairn_net::handle::Handle;
 use cairn_net::http::client_port::{self, ClientHttp};
 use cairn_net::http::gateway;
 use cairn_net::http::peer_port;
 use cairn_net::http::v2::{MessageStats, V2Http};
-use cairn_net::listener::{Encryption, Grpc, Listener, ListenerOptions, Pages, Serving, SocketOptions};
+use cairn_net::listener::{Encryption, Grpc, Listener, ListenerOptions, Serving, SocketOptions};
+use cairn_net::routes::{Pages, Port as Kind, RouteTable};
 use cairn_net::services::{self, Direct, ServerInfo};
 use cairn_net::tls::Acceptor;
 use futures::future::join_all;
@@ -39,6 +41,10 @@ const PINGS_MIN_TIME: Duration = Duration::from_secs(5 * 60);
 /// Connections to the ports for metrics, out of what is kept back from clients.
 const METRICS_CONNECTIONS_MAX: usize = 40;
 
+/// The gRPC methods of the peer port.
+const PEER_METHODS: [&str; 3] =
+    ["/cairn.peer.Peer/Messages", "/cairn.peer.Peer/InstallSnapshot", "/cairn.peer.Peer/Call"];
+
 /// A bound address with the schemes of its URLs.
 struct Port {
     listener: Listener,
@@ -51,8 +57,7 @@ impl Port {
     fn serve(
         self,
         acceptor: &Option<Acceptor>,
-        pages: impl Into<Pages>,
-        grpc: impl Into<Grpc>,
+        (pages, grpc): (Pages, Grpc),
         options: &ListenerOptions,
     ) -> Result<Serving, String> {
         let encryption = match (self.tls, acceptor.clone()) {
@@ -115,21 +120,28 @@ impl Ports {
     }
 }
 
-/// Serves the same pages on all of the clients' ports, and no gRPC: the ports of a proxy.
+/// Serves the ports of the HTTP proxy.
 pub(crate) fn serve_pages(
     config: &Config,
     security: &Security,
-    pages: &axum::Router,
+    table: &RouteTable,
 ) -> Result<Vec<Serving>, String> {
     let only_clients = Config { listen_peer_urls: Vec::new(), ..config.clone() };
     let Ports { client, http, metrics, .. } = Ports::bind(&only_clients)?;
-    let ports = client.into_iter().chain(http).chain(metrics);
     let options = ListenerOptions::default();
-    ports.map(|port| port.serve(&security.client, pages.clone(), Routes::default(), &options)).collect()
+    let acceptor = security.client.clone().or_else(|| security.metrics.clone());
+    let mut serving = Vec::new();
+    for (ports, kind) in [(client, Kind::Client), (http, Kind::ClientHttp), (metrics, Kind::Metrics)] {
+        for port in ports {
+            serving.push(port.serve(&acceptor, table.for_port(kind), &options)?);
+        }
+    }
+    Ok(serving)
 }
 
 /// What stands behind the clients' ports.
 pub(crate) struct Offer {
+    /// For the member's own tasks; no route gets it.
     pub(crate) handle: Handle,
     pub(crate) info: ServerInfo,
     pub(crate) http: ClientHttp,
@@ -146,6 +158,8 @@ pub(crate) struct Served {
     pings_min_time: Duration,
     /// The longest request of the JSON gateway, if there is one.
     gateway_bytes_max: Option<usize>,
+    /// `--enable-pprof`.
+    profiles: bool,
     peers: Vec<Serving>,
     clients: Vec<Serving>,
 }
@@ -168,6 +182,7 @@ impl Served {
                 .enable_grpc_gateway
                 .then(|| usize::try_from(config.max_request_bytes).unwrap_or(usize::MAX)),
             pings_min_time: if chosen.is_zero() { PINGS_MIN_TIME } else { chosen },
+            profiles: config.enable_pprof,
             peers: Vec::new(),
             clients: Vec::new(),
         }
@@ -176,10 +191,11 @@ impl Served {
     /// Serves the peers' ports.
     pub(crate) fn serve_peers(&mut self, peers: &Peers, handle: &Handle) -> Result<(), String> {
         let Some(ports) = &mut self.waiting else { return Ok(()) };
+        let mut table = peer_port::routes(handle.status());
+        let service = Routes::new(peers.transport().service().into_server());
+        table.grpc(PEER_METHODS.map(|path| (path, Policy::Peer)), Kind::PEER, service);
         for port in ports.peer.drain(..) {
-            let routes = Routes::new(peers.transport().service().into_server());
-            let pages = peer_port::router(handle.clone());
-            self.peers.push(port.serve(&self.security.peer, pages, routes, &self.options)?);
+            self.peers.push(port.serve(&self.security.peer, table.for_port(Kind::Peer), &self.options)?);
         }
         Ok(())
     }
@@ -208,36 +224,40 @@ impl Served {
             handshakes_max: METRICS_CONNECTIONS_MAX / 2,
             ..options.clone()
         };
-        let separate_http = !ports.http.is_empty();
-        let gateway = self.gateway_bytes_max.map(|bytes_max| {
-            let routes = services::router(offer.handle.clone(), offer.info.clone());
-            gateway::router(offer.metrics.grpc_layer().around(routes).prepare().into_axum_router(), bytes_max)
-        });
-        let http = ClientHttp { gateway, ..offer.http.clone() };
+        let table = self.client_routes(offer);
+        let kind = if ports.http.is_empty() { Kind::Client } else { Kind::ClientGrpc };
         for port in ports.client {
             port.log();
-            let routes = services::router(offer.handle.clone(), offer.info.clone());
-            let routes = offer.metrics.grpc_layer().around(routes);
-            let direct = Direct::new(offer.handle.clone(), offer.info.clone(), offer.metrics.calls());
-            let pages =
-                if separate_http { axum::Router::new().into() } else { client_port::pages(http.clone()) };
-            let grpc = Grpc { routes, direct: Some(direct) };
-            self.clients.push(port.serve(&self.security.client, pages, grpc, &options)?);
+            self.clients.push(port.serve(&self.security.client, table.for_port(kind), &options)?);
         }
         for port in ports.http {
-            let pages = client_port::pages(http.clone());
-            self.clients.push(port.serve(&self.security.client, pages, Routes::default(), &options)?);
-        }
-        for port in ports.metrics {
-            let pages = client_port::metrics_router(offer.http.clone());
             self.clients.push(port.serve(
-                &self.security.metrics,
-                pages,
-                Routes::default(),
-                &metrics_options,
+                &self.security.client,
+                table.for_port(Kind::ClientHttp),
+                &options,
             )?);
         }
+        for port in ports.metrics {
+            let routes = table.for_port(Kind::Metrics);
+            self.clients.push(port.serve(&self.security.metrics, routes, &metrics_options)?);
+        }
         Ok(true)
+    }
+
+    /// The routes of all ports but the peer port.
+    fn client_routes(&self, offer: &Offer) -> RouteTable {
+        let admission = &offer.http.admission;
+        let routes =
+            offer.metrics.grpc_layer().around(services::router(admission.clone(), offer.info.clone()));
+        let gateway =
+            self.gateway_bytes_max.map(|max| gateway::router(routes.clone().into_axum_router(), max));
+        let direct = Some(Direct::new(admission.clone(), offer.info.clone(), offer.metrics.calls()));
+        let mut table = client_port::routes(ClientHttp { gateway, ..offer.http.clone() });
+        table.grpc(services::METHODS.iter().copied(), Kind::GRPC, Grpc { routes, direct });
+        if self.profiles {
+            profile::register(&mut table);
+        }
+        table
     }
 
     /// Ends what clients have open, all ports at once.
@@ -255,7 +275,7 @@ impl Served {
 /// The plain pages of the clients' ports.
 pub(crate) fn pages(
     config: &Config,
-    handle: Handle,
+    admission: Admission,
     metrics: Arc<Metrics>,
     status: watch::Receiver<Status>,
 ) -> ClientHttp {
@@ -276,8 +296,8 @@ pub(crate) fn pages(
         Arc::new(move |event| metrics.keys(event))
     };
     ClientHttp {
-        v2: V2Http::new(handle.clone(), config.enable_v2, Arc::new(messages)).telling(keys),
-        handle,
+        v2: V2Http::new(admission.clone(), config.enable_v2, Arc::new(messages)).telling(keys),
+        admission,
         vars: Arc::new(move || debug_vars::page(&status.borrow())),
         checked: {
             let metrics = metrics.clone();
@@ -289,7 +309,6 @@ pub(crate) fn pages(
         cors: config.cors.clone(),
         host_whitelist: config.host_whitelist.clone(),
         gateway: None,
-        debug: if config.enable_pprof { profile::router() } else { axum::Router::new() },
         ui: None,
     }
 }

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cairn_core::api::Request;
-use cairn_core::caller::Caller;
 use cairn_core::error::Error;
 use cairn_net::handle::Handle;
 use tokio::time::sleep;
@@ -14,7 +13,6 @@ const PERIOD: Duration = Duration::from_secs(1);
 
 /// Tries again and again, for as long as the member runs. Whether a learner is ready is the node's judgement.
 pub(crate) async fn run(handle: Handle) {
-    let handle = handle.on_behalf_of(Caller::Internal);
     let mut refused = BTreeSet::new();
     loop {
         sleep(PERIOD).await;

@@ -60,7 +60,7 @@ pub fn decode_user(bytes: &[u8], since: u64) -> Result<(String, User), String> {
         (4, Field::Bytes(options)) => no_password = matches!(options, [0x08, 1, ..]),
         _ => {}
     })?;
-    let password = Some(text(password)?).filter(|hash| !no_password && !hash.is_empty()).map(Secret);
+    let password = Some(text(password)?).filter(|_| !no_password).map(Secret);
     let roles = roles.into_iter().map(text).collect::<Result<BTreeSet<_>, _>>()?;
     Ok((text(name)?, User { password, roles, since }))
 }
@@ -107,7 +107,7 @@ mod tests {
 
     #[test]
     fn users_and_roles_round_trip() {
-        for password in [None, Some(Secret("$2a$10$hash".to_owned()))] {
+        for password in [None, Some(Secret(String::new())), Some(Secret("$2a$10$hash".to_owned()))] {
             let user = User { password, roles: BTreeSet::from(["a".to_owned(), "b".to_owned()]), since: 5 };
             assert_eq!(decode_user(&encode_user("ann", &user), 5), Ok(("ann".to_owned(), user)));
         }

@@ -43,6 +43,13 @@ pub enum Input {
         /// The watcher.
         request: WatchCreateRequest,
     },
+    /// A client asked for a watcher with invalid credentials.
+    WatchRefuse {
+        /// The stream.
+        stream: u64,
+        /// The reason for the client.
+        error: crate::error::Error,
+    },
     /// A client removes a watcher.
     WatchCancel {
         /// The stream.

@@ -285,6 +285,11 @@ impl Node {
             }
             Input::WatchOpen { stream } => self.watch.open(stream),
             Input::WatchCreate { stream, caller, request } => self.create_watcher(stream, caller, &request),
+            Input::WatchRefuse { stream, error } => {
+                if self.watch.refuse(stream, error.as_status()).is_err() {
+                    self.close_unread_stream(stream);
+                }
+            }
             Input::WatchCancel { stream, watch_id } => self.watch.cancel(stream, watch_id),
             Input::WatchProgress { stream } => self.watch.request_progress(stream),
             Input::WatchCredit { stream, responses } => self.watch.credit(stream, responses),
@@ -411,21 +416,36 @@ impl Node {
         }
     }
 
-    fn create_watcher(&mut self, stream: u64, caller: Caller, request: &WatchCreateRequest) {
+    /// Whether the caller may create this watcher.
+    ///
+    /// # Errors
+    /// The refusal that [`Input::WatchCreate`] would send.
+    pub fn permits_watcher(
+        &self,
+        caller: &Caller,
+        request: &WatchCreateRequest,
+    ) -> Result<(), crate::error::Error> {
         // No key means all keys, which is also how the permission's check reads it.
-        let range = KeyRange::new(request.key.clone(), request.range_end.clone());
-        let made = match self.state.permits_watch(&caller, &range) {
+        self.state.permits_watch(caller, &KeyRange::new(request.key.clone(), request.range_end.clone()))
+    }
+
+    /// Ends the stream of a client that sends requests and reads no responses.
+    fn close_unread_stream(&mut self, stream: u64) {
+        self.watch.close(stream);
+        self.emit(Output::CloseWatch { stream });
+    }
+
+    fn create_watcher(&mut self, stream: u64, caller: Caller, request: &WatchCreateRequest) {
+        let made = match self.permits_watcher(&caller, request) {
             Ok(()) => {
-                self.watch.belongs_to(stream, caller);
+                self.watch.belongs_to(stream, caller.lasting());
                 let view = self.state.store().view();
                 self.watch.create(stream, request, self.now, &view)
             }
             Err(refusal) => self.watch.refuse(stream, refusal.as_status()),
         };
         if made.is_err() {
-            // The client asks and does not read: its stream ends.
-            self.watch.close(stream);
-            self.emit(Output::CloseWatch { stream });
+            self.close_unread_stream(stream);
         }
     }
 

@@ -161,7 +161,10 @@ impl Node {
         if let Some(refusal) = self.state.refuses_request(&caller, &request) {
             return self.reply(id, Err(refusal));
         }
-        if is_judged_at_once(&request) {
+        // A command puts its feature into use even if it is refused when it is applied.
+        let may_enable =
+            matches!(request, Request::EnableFeature(_) | Request::Migrate(MigrationRequest::Change(_)));
+        if is_judged_at_once(&request) || may_enable && !self.state.is_migrating() {
             match self.state.permits_request(&caller, &request) {
                 Ok(Ok(())) => {}
                 Ok(Err(refusal)) => return self.reply(id, Err(refusal)),
@@ -278,7 +281,12 @@ impl Node {
         if let Some(cost) = space_needed(&pending.request)
             && !self.has_space(cost)
         {
-            self.raise_no_space(self.config.member_id);
+            // The alarm stops all writes, so only a caller who may write raises it.
+            match op_of(&pending.request).map(|op| self.state.permits_op(&pending.caller, &op)) {
+                Some(Err(fatal)) => return self.fail(fatal),
+                Some(Ok(Err(_))) => {}
+                _ => self.raise_no_space(self.config.member_id),
+            }
             return self.reply(id, Err(Error::NoSpace));
         }
         if let Request::LeaseGrant { id: lease, ttl } = &mut pending.request {

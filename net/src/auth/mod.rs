@@ -7,6 +7,7 @@
 //!
 //! Invariant: no password, hash or token leaves this module in a log line or an error.
 
+mod credentials;
 mod jwt;
 mod password;
 mod simple;
@@ -22,19 +23,13 @@ use cairn_core::api::{AuthOp, AuthRequest, AuthResponse, Request, ResponseBody, 
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
 use cairn_core::node::AuthNews;
-use http::HeaderMap;
 
 use crate::handle::{Handle, Reply};
+pub(crate) use credentials::{Credentials, basic};
 pub use jwt::{Jwt, JwtOptions};
 pub(crate) use password::Passwords;
 use simple::{Found, SimpleTokens};
 
-/// The fields of a request that may carry a token, in the order in which they count.
-const TOKEN_FIELDS: [&str; 2] = ["token", "authorization"];
-/// Says that a request came through the JSON gateway, whose own certificate is not the client's.
-const GATEWAY_FIELD: &str = "grpcgateway-accept";
-/// The method that makes tokens.
-const LOGIN: &str = "/etcdserverpb.Auth/Authenticate";
 /// How often a password is compared again because users changed meanwhile.
 const LOGIN_ATTEMPTS: usize = 10;
 
@@ -113,91 +108,106 @@ impl Authenticator {
         }
     }
 
-    /// Who sent a request: its token counts, else the common name of its connection's certificate.
+    /// Who sent a request: the user of its password or token, else of its certificate. With `current`, a JSON web
+    /// token must be as new as the users and roles.
     ///
     /// # Errors
-    /// The token is not valid, or older than the users.
-    pub async fn identify(
+    /// The password or token is not valid.
+    pub(crate) async fn identify(
         &self,
         handle: &Handle,
-        path: &str,
-        headers: &HeaderMap,
-        common_name: Option<&str>,
+        credentials: &Credentials,
+        current: bool,
     ) -> Result<Caller, Error> {
-        // Clients send an old token along when they ask for a new one.
-        if !self.is_enabled() || path == LOGIN {
-            return Ok(Caller::Anonymous);
+        if let Some((user, password)) = &credentials.basic {
+            let revision = Box::pin(self.check_password(handle, user, password.clone())).await?;
+            return Ok(Caller::user(user, revision));
         }
-        let Some(field) = TOKEN_FIELDS.iter().find_map(|name| headers.get(*name)) else {
-            let name = common_name.filter(|name| self.certificate_names && !name.is_empty());
-            let named = name.filter(|_| !headers.contains_key(GATEWAY_FIELD));
-            // A certificate does not depend on the user's password, so no change of it matters.
-            return Ok(named.map_or(Caller::Anonymous, |name| Caller::user(name, u64::MAX)));
-        };
-        let token = field.to_str().map_err(|_| Error::InvalidAuthToken)?;
-        let token = token.strip_prefix("Bearer ").unwrap_or(token);
-        let Some(jwt) = &self.jwt else { return self.simple_caller(handle, token).await };
-        let (user, revision) = jwt.verify(token).ok_or(Error::InvalidAuthToken)?;
-        // As in etcd, a change of users ends what these tokens may do with keys, not with users.
-        if revision < self.revision() && concerns_keys(path) {
-            return Err(Error::AuthOldRevision);
-        }
-        Ok(Caller::user(&user, revision))
-    }
-
-    /// A token that this member has not seen may be in an entry that it has still to apply.
-    async fn simple_caller(&self, handle: &Handle, token: &str) -> Result<Caller, Error> {
-        match self.simple.find(token) {
-            Found::Caller(caller) => return Ok(caller),
-            Found::Nobody => return Err(Error::InvalidAuthToken),
-            Found::Later => {}
+        if let Some(caller) = self.find(credentials, current)? {
+            return Ok(caller);
         }
         let barrier = Request::MemberList { linearizable: true };
-        let applied = handle.on_behalf_of(Caller::Internal).request(barrier, None).await;
-        match self.simple.find(token) {
-            Found::Caller(caller) if applied.is_ok() => Ok(caller),
-            _ => Err(Error::InvalidAuthToken),
+        handle.request(barrier, None).await.map_err(|_| Error::InvalidAuthToken)?;
+        self.identify_now(credentials, current)
+    }
+
+    /// The same without waiting, for a later message of an admitted call.
+    pub(crate) fn identify_now(&self, credentials: &Credentials, current: bool) -> Result<Caller, Error> {
+        self.find(credentials, current)?.ok_or(Error::InvalidAuthToken)
+    }
+
+    /// `None` if the token may be in an entry that this member has not applied yet.
+    fn find(&self, credentials: &Credentials, current: bool) -> Result<Option<Caller>, Error> {
+        let Some(token) = &credentials.token else { return Ok(Some(self.certificate_caller(credentials))) };
+        let token = token.to_str().map_err(|_| Error::InvalidAuthToken)?;
+        let token = token.strip_prefix("Bearer ").unwrap_or(token);
+        let Some(jwt) = &self.jwt else {
+            return match self.simple.find(token) {
+                Found::Caller(caller) => Ok(Some(caller)),
+                Found::Nobody => Err(Error::InvalidAuthToken),
+                Found::Later => Ok(None),
+            };
+        };
+        let (user, revision) = jwt.verify(token).ok_or(Error::InvalidAuthToken)?;
+        if current && revision < self.revision() {
+            return Err(Error::AuthOldRevision);
         }
+        Ok(Some(Caller::user(&user, revision)))
+    }
+
+    /// The v3 user that the certificate names.
+    pub(crate) fn certificate_caller(&self, credentials: &Credentials) -> Caller {
+        let name = self.certificate_name(credentials).filter(|_| !credentials.relayed);
+        // A certificate does not depend on the user's password, so no change of the password matters.
+        name.map_or(Caller::Anonymous, |name| Caller::user(name, u64::MAX))
+    }
+
+    /// The certificate's common name, if `--client-cert-auth` makes it a user's name.
+    pub(crate) fn certificate_name<'a>(&self, credentials: &'a Credentials) -> Option<&'a str> {
+        let name = credentials.certificate.as_ref()?.common_name();
+        (self.certificate_names && !name.is_empty()).then_some(name)
     }
 
     /// Compares a password and makes a token.
     ///
     /// # Errors
     /// etcd's, for the client.
-    pub async fn login(
+    pub(crate) async fn login(
         &self,
         handle: &Handle,
         user: &str,
         password: String,
     ) -> Result<(Reply, Secret), Error> {
-        let handle = handle.on_behalf_of(Caller::Internal);
         for _ in 0..LOGIN_ATTEMPTS {
-            let question = AuthRequest::Credentials { user: user.to_owned() };
-            let reply = handle.request(Request::Auth(question), None).await;
-            let (hash, checked) = match reply.map(|reply| reply.response.body) {
-                Ok(ResponseBody::Auth(AuthResponse::Credentials { hash, revision })) => (hash, revision),
-                Ok(_) => return Err(Error::Other("cairn: unexpected reply".to_owned())),
-                Err(Error::AuthFailed) => {
-                    // As slow as for a user that exists, so that nobody learns who does.
-                    self.passwords.pretend(password).await?;
-                    return Err(refused(user));
-                }
-                Err(error) => return Err(error),
-            };
-            let Some(hash) = hash else {
-                let text = "auth: authentication failed, password was given for no password user";
-                return Err(Error::Other(text.to_owned()));
-            };
-            if !self.passwords.matches(password.clone(), hash).await? {
-                return Err(refused(user));
-            }
-            match self.issue(&handle, user, checked).await {
+            let checked = self.check_password(handle, user, password.clone()).await?;
+            match self.issue(handle, user, checked).await {
                 // The password or the user changed meanwhile.
                 Err(Error::AuthOldRevision) => {}
                 issued => return issued,
             }
         }
         Err(Error::AuthOldRevision)
+    }
+
+    /// Returns the auth revision at which the password was right.
+    async fn check_password(&self, handle: &Handle, user: &str, password: String) -> Result<u64, Error> {
+        let question = AuthRequest::Credentials { user: user.to_owned() };
+        let reply = handle.request(Request::Auth(question), None).await;
+        let (hash, checked) = match reply.map(|reply| reply.response.body) {
+            Ok(ResponseBody::Auth(AuthResponse::Credentials { hash, revision })) => (hash, revision),
+            Ok(_) => return Err(Error::Other("cairn: unexpected reply".to_owned())),
+            Err(Error::AuthFailed) => {
+                // As slow as for a user that exists, so that nobody learns who does.
+                self.passwords.pretend(password).await?;
+                return Err(refused(user));
+            }
+            Err(error) => return Err(error),
+        };
+        let Some(hash) = hash else {
+            let text = "auth: authentication failed, password was given for no password user";
+            return Err(Error::Other(text.to_owned()));
+        };
+        if self.passwords.matches(password, hash).await? { Ok(checked) } else { Err(refused(user)) }
     }
 
     async fn issue(&self, handle: &Handle, user: &str, checked: u64) -> Result<(Reply, Secret), Error> {
@@ -235,10 +245,4 @@ pub(crate) fn given_hash(text: &str) -> Option<Secret> {
 fn refused(user: &str) -> Error {
     tracing::warn!("user-name" = user, "invalid authentication was requested");
     Error::AuthFailed
-}
-
-/// Whether a method reads or writes keys.
-fn concerns_keys(path: &str) -> bool {
-    let services = ["/etcdserverpb.KV/", "/etcdserverpb.Watch/", "/v3lockpb.", "/v3electionpb."];
-    services.iter().any(|service| path.starts_with(service)) && path != "/etcdserverpb.KV/Compact"
 }

@@ -5,13 +5,15 @@
 
 use std::sync::Arc;
 
-use bcrypt::{BcryptError, Version};
+use bcrypt::Version;
 use cairn_core::api::Secret;
 use cairn_core::error::Error;
 use tokio::sync::Semaphore;
 
 /// How many may wait for a thread.
 const WAITING_MAX: usize = 1000;
+/// bcrypt ignores what follows.
+const PASSWORD_BYTES_MAX: usize = 72;
 
 /// See the module.
 #[derive(Debug)]
@@ -30,16 +32,14 @@ impl Passwords {
     }
 
     pub(crate) async fn hash(&self, password: String) -> Result<Secret, Error> {
+        if password.len() > PASSWORD_BYTES_MAX {
+            return Err(Error::Other("bcrypt: password length exceeds 72 bytes".to_owned()));
+        }
         let cost = self.cost;
+        let hash = self.run(move || bcrypt::hash_with_result(&password, cost)).await?;
+        let hash = hash.map_err(|error| Error::Other(error.to_string()))?;
         // Go's own name for the algorithm's version, so that etcd could read the hash.
-        let hash = move || {
-            let hash = bcrypt::non_truncating_hash_with_result(&password, cost)?;
-            Ok(Secret(hash.format_for_version(Version::TwoA)))
-        };
-        self.run(hash).await?.map_err(|error| match error {
-            BcryptError::Truncation(_) => Error::Other("bcrypt: password length exceeds 72 bytes".to_owned()),
-            error => Error::Other(error.to_string()),
-        })
+        Ok(Secret(hash.format_for_version(Version::TwoA)))
     }
 
     pub(crate) async fn matches(&self, password: String, hash: Secret) -> Result<bool, Error> {

@@ -169,7 +169,11 @@ fn auth_op(place: EntryPlace, request: &pb::InternalRaftRequest) -> Result<Optio
     } else if let Some(delete) = &request.auth_user_delete {
         AuthOp::UserDelete { name: delete.name.clone() }
     } else if let Some(change) = &request.auth_user_change_password {
-        let password = hash(&change.name, &change.password, &change.hashed_password)?;
+        // A change to the empty password leaves an empty hash, which no password matches.
+        let password = match change.password.is_empty() && change.hashed_password.is_empty() {
+            true => Secret(String::new()),
+            false => hash(&change.name, &change.password, &change.hashed_password)?,
+        };
         AuthOp::UserChangePassword { name: change.name.clone(), password }
     } else if let Some(grant) = &request.auth_user_grant_role {
         AuthOp::UserGrantRole { user: grant.user.clone(), role: grant.role.clone() }

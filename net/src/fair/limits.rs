@@ -1,7 +1,7 @@
 //! How many requests a user or an address may send in a second.
 //!
-//! Each has an account that gets its rate as time passes and holds what one second brings; a request costs one. The
-//! renewal of a lease is free, because a lease that is lost costs everybody more than the request.
+//! Each has an account that gets its rate as time passes and holds what one second brings; a request costs one.
+//! A route's policy says whether its requests count.
 //!
 //! Invariant: an account that is full says nothing and may be forgotten, so memory follows those who send, not those
 //! who ever sent.
@@ -11,11 +11,9 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
-use cairn_core::api::Request;
-use cairn_core::caller::Caller;
 use cairn_core::error::Error;
 
-use super::{Counts, Source};
+use super::Counts;
 
 /// Accounts after which the full ones are looked for.
 const ACCOUNTS_KEPT: usize = 1024;
@@ -44,29 +42,18 @@ impl RateLimits {
         (rates != Rates::default()).then_some(Self { users, addresses, counts })
     }
 
-    /// Takes a request into account.
-    ///
-    /// # Errors
-    /// [`Error::TooManyRequests`] when it is one too many.
-    pub(crate) fn admit(
-        &self,
-        caller: &Caller,
-        source: Option<&Source>,
-        request: &Request,
-        now: Instant,
-    ) -> Result<(), Error> {
-        if *caller == Caller::Internal || matches!(request, Request::LeaseKeepAlive { .. }) {
-            return Ok(());
-        }
-        if let Some(address) = source.and_then(Source::address)
-            && !self.addresses.pay(&address, now)
-        {
+    /// Counts a request from an address, or refuses it with [`Error::TooManyRequests`].
+    pub(crate) fn admit_address(&self, address: IpAddr, now: Instant) -> Result<(), Error> {
+        if !self.addresses.pay(&address, now) {
             Counts::add(&self.counts.address_limited, 1);
             return Err(Error::TooManyRequests);
         }
-        if let Caller::User(user) = caller
-            && !self.users.pay(&user.name, now)
-        {
+        Ok(())
+    }
+
+    /// The same for a request of a user.
+    pub(crate) fn admit_user(&self, name: &String, now: Instant) -> Result<(), Error> {
+        if !self.users.pay(name, now) {
             Counts::add(&self.counts.user_limited, 1);
             return Err(Error::TooManyRequests);
         }
@@ -145,24 +132,18 @@ mod tests {
     }
 
     #[test]
-    fn users_and_addresses_are_limited_apart_and_renewals_are_free() {
+    fn users_and_addresses_are_limited_apart() {
         let counts = Arc::new(Counts::default());
         assert!(RateLimits::new(Rates::default(), counts.clone()).is_none());
         let limits = RateLimits::new(Rates { per_user: 2, per_address: 3 }, counts.clone()).unwrap();
         let now = Instant::now();
-        let source = |last| Source::new(Some(IpAddr::from([127, 0, 0, last])));
-        let (one, other) = (source(1), source(2));
-        let asks = |caller: &Caller, source: &Source, request| {
-            (0..5).filter(|_| limits.admit(caller, Some(source), request, now).is_ok()).count()
-        };
-        let (list, renewal) = (Request::LeaseLeases, Request::LeaseKeepAlive { id: 1 });
-        let user = Caller::user("user", 1);
-        assert_eq!(asks(&user, &one, &list), 2);
-        assert_eq!(asks(&user, &other, &list), 0);
-        assert_eq!(asks(&Caller::Anonymous, &one, &list), 0);
-        assert_eq!((asks(&user, &one, &renewal), asks(&Caller::Internal, &one, &list)), (5, 5));
+        let from =
+            |last| (0..5).filter(|_| limits.admit_address([127, 0, 0, last].into(), now).is_ok()).count();
+        let of = |name: &str| (0..5).filter(|_| limits.admit_user(&name.to_owned(), now).is_ok()).count();
+        assert_eq!((from(1), from(2), from(1)), (3, 3, 0));
+        assert_eq!((of("one"), of("other"), of("one")), (2, 2, 0));
         let limited = (&counts.user_limited, &counts.address_limited);
         let limited = (limited.0.load(Relaxed), limited.1.load(Relaxed));
-        assert_eq!(limited, (4, 9));
+        assert_eq!(limited, (11, 9));
     }
 }

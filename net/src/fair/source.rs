@@ -97,7 +97,12 @@ impl Source {
 
     /// Makes a task the doing of the connection that starts it.
     pub(crate) fn inherited<F: Future>(task: F) -> impl Future<Output = F::Output> {
-        let (source, mut task) = (Self::current(), Box::pin(task));
+        Self::within(Self::current(), task)
+    }
+
+    /// Runs a task on behalf of a connection.
+    pub(crate) fn within<F: Future>(source: Option<Self>, task: F) -> impl Future<Output = F::Output> {
+        let mut task = Box::pin(task);
         poll_fn(move |cx| match &source {
             Some(source) => source.run(|| task.as_mut().poll(cx)),
             None => task.as_mut().poll(cx),

@@ -11,18 +11,18 @@ use axum::Router;
 use axum::extract::{Path, Query, Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
-use axum::routing::any;
-use bytes::Bytes;
-use cairn_core::api::{self, AlarmKind, RangeRequest};
+use axum::routing::{MethodRouter, any};
+use cairn_core::api::AlarmKind;
 use http::{HeaderValue, Method, StatusCode, header};
 use serde::Serialize;
 use tower::ServiceExt as _;
 
 use super::ui::{self, Ui};
-use super::v2::{self, DirectKeys, V2Http};
+use super::v2::{self, V2Http};
 use super::{TEXT, error, log_level, not_found, refuse_method, respond, version};
-use crate::handle::{Handle, MemberStatus};
-use crate::listener::Pages;
+use crate::admission::{Admission, Policy};
+use crate::handle::MemberStatus;
+use crate::routes::{Port, RouteTable};
 
 const METRICS_TYPE: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
 const JSON_UTF8: HeaderValue = HeaderValue::from_static("application/json; charset=utf-8");
@@ -59,7 +59,7 @@ pub enum HealthCheck {
 #[derive(Clone)]
 pub struct ClientHttp {
     /// The member.
-    pub handle: Handle,
+    pub admission: Admission,
     /// Renders `/metrics`.
     pub metrics: Arc<dyn Fn() -> String + Send + Sync>,
     /// Renders `/debug/vars`.
@@ -78,62 +78,46 @@ pub struct ClientHttp {
     pub v2: V2Http,
     /// The JSON gateway, unless it is turned off.
     pub gateway: Option<Router>,
-    /// More pages for whoever looks into the process; may be empty.
-    pub debug: Router,
     /// The status page, unless it is turned off. It needs the gateway.
     pub ui: Option<Ui>,
 }
 
 impl std::fmt::Debug for ClientHttp {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("ClientHttp").field("handle", &self.handle).finish_non_exhaustive()
+        f.debug_struct("ClientHttp").finish_non_exhaustive()
     }
 }
 
-/// All routes of the client port.
-pub fn router(state: ClientHttp) -> Router {
+/// The HTTP routes of the client and metrics ports.
+pub fn routes(state: ClientHttp) -> RouteTable {
     let state = Arc::new(state);
-    let page = state.ui.is_some() && state.gateway.is_some();
-    let ui = if page { ui::router() } else { Router::new() };
-    health_routes()
-        .merge(ui)
-        .route("/v3/{*method}", any(gateway))
-        .route("/v3beta/{*method}", any(gateway))
-        .route("/version", any(versions))
-        .route("/debug/vars", any(debug_vars))
-        .route("/config/local/log", any(log_level::change))
-        .with_state(state.clone())
-        .merge(v2::router(state.v2.clone()))
-        .merge(state.debug.clone())
-        .fallback(not_found)
-        .layer(from_fn_with_state(state, guard))
-}
-
-/// The same with the short way to keys, where no host is refused and every origin allowed.
-pub fn pages(state: ClientHttp) -> Pages {
-    let any = |list: &[String]| list.is_empty() || list.iter().any(|entry| entry == "*");
-    let keys = (any(&state.host_whitelist) && any(&state.cors)).then(|| DirectKeys::new(&state.v2)).flatten();
-    Pages { routes: router(state), keys }
-}
-
-/// The routes of `--listen-metrics-urls`: metrics and health only.
-pub fn metrics_router(state: ClientHttp) -> Router {
-    health_routes().fallback(not_found).with_state(Arc::new(state))
-}
-
-fn health_routes() -> Router<Arc<ClientHttp>> {
-    Router::new()
-        .route("/metrics", any(metrics))
-        .route("/health", any(health))
-        .route("/livez", any(livez))
-        .route("/readyz", any(readyz))
-        .route("/livez/{check}", any(live_check))
-        .route("/readyz/{check}", any(ready_check))
+    let mut table = RouteTable::new(state.admission.clone());
+    let mut add = |path: &str, policy, ports, handler: MethodRouter<Arc<ClientHttp>>| {
+        table.http(path, policy, ports, handler.with_state(state.clone()));
+    };
+    add("/metrics", Policy::Public, Port::MONITORING, any(metrics));
+    add("/health", Policy::Public, Port::MONITORING, any(health));
+    add("/livez", Policy::Public, Port::MONITORING, any(livez));
+    add("/readyz", Policy::Public, Port::MONITORING, any(readyz));
+    add("/livez/{check}", Policy::Public, Port::MONITORING, any(live_check));
+    add("/readyz/{check}", Policy::Public, Port::MONITORING, any(ready_check));
+    add("/version", Policy::Public, Port::HTTP, any(versions));
+    add("/debug/vars", Policy::Public, Port::HTTP, any(debug_vars));
+    add("/config/local/log", Policy::Root, Port::HTTP, any(log_level::change));
+    for path in super::gateway::paths() {
+        add(&path, Policy::Forwarded, Port::HTTP, any(gateway));
+    }
+    if state.ui.is_some() && state.gateway.is_some() {
+        ui::register(&mut table, &state);
+    }
+    v2::register(&mut table, state.v2.clone());
+    table.wrap(Port::HTTP, move |router| router.layer(from_fn_with_state(state.clone(), guard)));
+    table
 }
 
 /// Refuses unknown hosts, then adds the CORS headers, in etcd's order.
 async fn guard(State(state): State<Arc<ClientHttp>>, request: Request, next: Next) -> Response {
-    let origin = match state.admit(&request) {
+    let origin = match state.check_host(&request) {
         // The status page is for its own origin only.
         Ok(origin) => origin.filter(|_| !is_ui(request.uri().path())),
         Err(refusal) => return *refusal,
@@ -194,7 +178,7 @@ async fn versions(State(state): State<Arc<ClientHttp>>, method: Method) -> Respo
     if let Some(refusal) = refuse_method(&method, false) {
         return refusal;
     }
-    let cluster_version = state.handle.status().borrow().cluster_version.clone();
+    let cluster_version = state.admission.status().borrow().cluster_version.clone();
     version(&cluster_version)
 }
 
@@ -235,11 +219,11 @@ fn alarm_name(kind: AlarmKind) -> &'static str {
 
 impl ClientHttp {
     fn now(&self) -> MemberStatus {
-        self.handle.status().borrow().clone()
+        self.admission.status().borrow().clone()
     }
 
     /// The origin to allow, if any; or the refusal of a host that is not listed.
-    fn admit(&self, request: &Request) -> Result<Option<HeaderValue>, Box<Response>> {
+    fn check_host(&self, request: &Request) -> Result<Option<HeaderValue>, Box<Response>> {
         let text = |name| request.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok());
         let host = text(header::HOST).or(request.uri().authority().map(|authority| authority.as_str()));
         let host = host_name(host.unwrap_or_default());
@@ -272,9 +256,7 @@ impl ClientHttp {
     /// One read of a key that need not exist. It goes to the member below the layer that checks
     /// permissions, so it works with authentication on.
     async fn read(&self, serializable: bool) -> Result<(), String> {
-        let key = Bytes::from_static(b"health");
-        let request = RangeRequest { key, limit: 1, keys_only: true, serializable, ..Default::default() };
-        let probe = self.handle.request(api::Request::Range(request), Some(self.probe_timeout));
+        let probe = self.admission.probe(serializable, self.probe_timeout);
         match tokio::time::timeout(self.probe_timeout, probe).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(error.to_string()),

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use axum::body::to_bytes;
-use axum::extract::{Request, State};
+use axum::extract::{Extension, Request, State};
 use axum::response::Response;
 use http::{HeaderValue, Method, StatusCode, header};
 use serde::Deserialize;
 
 use super::client_port::ClientHttp;
 use super::{JSON, error, respond};
+use crate::admission::ClientHandle;
 
 const BODY_BYTES_MAX: usize = 1 << 16;
 
@@ -24,7 +25,11 @@ fn refuse(text: &str) -> Response {
 }
 
 /// Sets the level that the body names.
-pub(super) async fn change(State(state): State<Arc<ClientHttp>>, request: Request) -> Response {
+pub(super) async fn change(
+    State(state): State<Arc<ClientHttp>>,
+    Extension(client): Extension<ClientHandle>,
+    request: Request,
+) -> Response {
     if request.method() != Method::PUT {
         let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
         response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("PUT"));
@@ -35,6 +40,7 @@ pub(super) async fn change(State(state): State<Arc<ClientHttp>>, request: Reques
     if !(state.set_log_level)(&level) {
         return refuse(&format!("Invalid log level {level}"));
     }
+    client.record("PUT /config/local/log", Some(format!("level {level}")), None);
     let mut response = Response::default();
     *response.status_mut() = StatusCode::NO_CONTENT;
     response

@@ -1,8 +1,9 @@
 //! Plain HTTP beside gRPC: health, version and metrics on the client port, membership on the peer
 //! port, and the fetch of the latter when a member joins.
 //!
-//! Answers have the bytes that tools of real etcd expect. Nothing here changes the cluster's state.
+//! Answers have the bytes that tools of real etcd expect.
 
+pub(crate) mod admit;
 mod body;
 pub mod client_port;
 pub mod escape;
@@ -52,7 +53,7 @@ fn error(status: StatusCode, text: &str) -> Response {
     response
 }
 
-async fn not_found() -> Response {
+pub(crate) async fn not_found() -> Response {
     error(StatusCode::NOT_FOUND, "404 page not found")
 }
 

@@ -1,16 +1,18 @@
 //! The peer port's HTTP routes: `/members`, from which a joining member learns the cluster, and
 //! `/version`. Raft itself is gRPC; etcd's `/raft` paths are not served.
 
-use axum::Router;
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::any;
 use cairn_core::api::Member;
 use http::{HeaderName, HeaderValue, Method, StatusCode};
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
-use super::{JSON, not_found, refuse_method, respond, version};
-use crate::handle::Handle;
+use super::{JSON, refuse_method, respond, version};
+use crate::admission::Policy;
+use crate::handle::MemberStatus;
+use crate::routes::{Port, RouteTable};
 
 /// The header that carries the cluster's identifier, in hexadecimal.
 pub(super) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
@@ -44,19 +46,18 @@ impl From<MemberJson> for Member {
 }
 
 /// All HTTP routes of the peer port.
-pub fn router(handle: Handle) -> Router {
-    Router::new()
-        .route("/members", any(members))
-        .route("/version", any(versions))
-        .fallback(not_found)
-        .with_state(handle)
+pub fn routes(status: watch::Receiver<MemberStatus>) -> RouteTable {
+    let mut table = RouteTable::default();
+    table.http("/members", Policy::Peer, Port::PEER, any(members).with_state(status.clone()));
+    table.http("/version", Policy::Peer, Port::PEER, any(versions).with_state(status));
+    table
 }
 
-async fn members(State(handle): State<Handle>, method: Method) -> Response {
+async fn members(State(status): State<watch::Receiver<MemberStatus>>, method: Method) -> Response {
     if let Some(refusal) = refuse_method(&method, false) {
         return refusal;
     }
-    let status = handle.status().borrow().clone();
+    let status = status.borrow().clone();
     let members: Vec<MemberJson> = status.members.into_iter().map(MemberJson::from).collect();
     let body = serde_json::to_string(&members).expect("members become JSON");
     let mut response = respond(StatusCode::OK, JSON, body + "\n");
@@ -65,10 +66,10 @@ async fn members(State(handle): State<Handle>, method: Method) -> Response {
     response
 }
 
-async fn versions(State(handle): State<Handle>, method: Method) -> Response {
+async fn versions(State(status): State<watch::Receiver<MemberStatus>>, method: Method) -> Response {
     if let Some(refusal) = refuse_method(&method, true) {
         return refusal;
     }
-    let cluster_version = handle.status().borrow().cluster_version.clone();
+    let cluster_version = status.borrow().cluster_version.clone();
     version(&cluster_version)
 }

@@ -14,9 +14,12 @@ use tower::ServiceExt;
 
 use super::client_port::ClientHttp;
 use super::v2::{MessageStats, V2Http};
+use crate::admission::Admission;
+use crate::auth::{AuthOptions, Authenticator};
 use crate::dial::Dialer;
 use crate::handle::{Call, Handle, MemberStatus, Reply};
 use crate::listener::{Listener, ListenerOptions, SocketOptions};
+use crate::routes::Port;
 
 /// A member whose linearizable reads fail while `quorum` is false.
 fn handle(quorum: bool, status: MemberStatus) -> Handle {
@@ -35,23 +38,28 @@ fn handle(quorum: bool, status: MemberStatus) -> Handle {
     Handle::new(Arc::new(submit), watch::channel(status).1)
 }
 
+pub(super) fn router_of(state: ClientHttp) -> Router {
+    super::client_port::routes(state).for_port(Port::Client).0.into_router()
+}
+
 fn routes(quorum: bool, status: MemberStatus, cors: &str, whitelist: &[&str]) -> Router {
-    super::client_port::router(state(quorum, status, cors, whitelist))
+    router_of(state(quorum, status, cors, whitelist))
 }
 
 pub(super) fn state(quorum: bool, status: MemberStatus, cors: &str, whitelist: &[&str]) -> ClientHttp {
+    let auth = Arc::new(Authenticator::new(AuthOptions::default()));
+    let admission = Admission::new(handle(quorum, status), auth, None, None);
     ClientHttp {
-        handle: handle(quorum, status),
+        admission: admission.clone(),
         metrics: Arc::new(|| "m 1\n".to_owned()),
         checked: Arc::new(|_| ()),
         vars: Arc::new(|| "{}".to_owned()),
         set_log_level: |name| name == "DEBUG",
         probe_timeout: Duration::from_secs(5),
         cors: vec![cors.to_owned()],
-        v2: V2Http::new(handle(quorum, MemberStatus::default()), false, Arc::new(MessageStats::default)),
+        v2: V2Http::new(admission, false, Arc::new(MessageStats::default)),
         host_whitelist: whitelist.iter().map(|&name| name.to_owned()).collect(),
         gateway: None,
-        debug: Router::new(),
         ui: None,
     }
 }
@@ -131,7 +139,7 @@ async fn only_listed_hosts_and_origins_pass() {
     }
     let (_, headers, _) = ask(&router, "GET", "/health", "good.com").await;
     assert_eq!(headers["access-control-allow-origin"], "http://ok.com");
-    let open = super::client_port::router(ClientHttp { cors: Vec::new(), ..state(true, led(), "", &[]) });
+    let open = router_of(ClientHttp { cors: Vec::new(), ..state(true, led(), "", &[]) });
     let (_, headers, body) = ask(&open, "GET", "/debug/vars", "x").await;
     assert_eq!((headers["access-control-allow-origin"].as_bytes(), body.as_str()), (&b"*"[..], "{}"));
     let strict = routes(true, led(), "http://other.com", &[]);
@@ -156,7 +164,8 @@ async fn a_joining_member_fetches_what_a_peer_serves() {
             ..Default::default()
         },
     ];
-    let router = super::peer_port::router(handle(true, MemberStatus { members: members.clone(), ..led() }));
+    let status = watch::channel(MemberStatus { members: members.clone(), ..led() }).1;
+    let router = super::peer_port::routes(status).for_port(Port::Peer).0.into_router();
     let (_, body) = get(&router, "/members").await;
     // The bytes that etcd 3.4.23 gives for the same two members.
     let expected = concat!(

@@ -106,12 +106,7 @@ impl Auth for AuthService {
     ) -> Result<Response<pb::AuthenticateResponse>, Status> {
         let member = self.0.asked_by(&request);
         let pb::AuthenticateRequest { name, password } = request.into_inner();
-        let login = member.info.auth.login(&member.handle, &name, password).await;
-        let (reply, token) = login.map_err(|error| {
-            let path = "etcdserverpb.Auth/Authenticate";
-            member.handle.record_refusal(member.handle.address(), path, Some(&name), &error);
-            convert::status(error)
-        })?;
+        let (reply, token) = member.handle.login(&name, password).await.map_err(convert::status)?;
         let header = Some(convert::header(reply.response.header));
         Ok(Response::new(pb::AuthenticateResponse { header, token: token.0 }))
     }
@@ -164,7 +159,11 @@ impl Auth for AuthService {
     ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
         let member = self.0.asked_by(&request);
         let pb::AuthUserChangePasswordRequest { name, password, hashed_password } = request.into_inner();
-        let password = hashed(&member, password, &hashed_password).await?;
+        // As in etcd, a change to the empty password stores an empty hash, which no password matches.
+        let password = match password.is_empty() && hashed_password.is_empty() {
+            true => Secret(String::new()),
+            false => hashed(&member, password, &hashed_password).await?,
+        };
         let header = change(&member, AuthOp::UserChangePassword { name, password }).await?;
         Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))
     }

@@ -27,9 +27,9 @@ use super::contents::Exchange;
 use super::kv::{self, RangeReply};
 use super::report::{Contents, Watched};
 use super::{GRPC_OVERHEAD_BYTES, Member, ServerInfo, guard};
+use crate::admission::Admission;
 use crate::budget::{Budget, Claim, UNCLAIMED_BYTES_MAX};
 use crate::convert;
-use crate::handle::Handle;
 use crate::nesting;
 use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 use crate::row_frames::RowFrames;
@@ -87,10 +87,10 @@ impl std::fmt::Debug for Direct {
 }
 
 impl Direct {
-    /// The short way to the member behind `handle`.
-    pub fn new(handle: Handle, info: ServerInfo, calls: Arc<dyn Calls>) -> Self {
+    /// The short way to the member behind `admission`.
+    pub fn new(admission: Admission, info: ServerInfo, calls: Arc<dyn Calls>) -> Self {
         let receive_bytes_max = info.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
-        let member = Member { handle, info: Arc::new(info) };
+        let member = Member { handle: admission.anonymous(), info: Arc::new(info) };
         let numbers = PATHS.map(|path| calls.method(path));
         Self(Arc::new(Shared { member, receive_bytes_max, calls, numbers }))
     }
@@ -110,7 +110,7 @@ impl Direct {
 
     /// Runs `work`, whose requests reach the member together.
     pub(crate) fn gather(&self, work: &mut dyn FnMut()) {
-        self.0.member.handle.gather(work);
+        self.0.member.handle.admission().gather(work);
     }
 
     /// Answers a request of `client`, or gives it back.
@@ -120,10 +120,7 @@ impl Direct {
         request: Request<Incoming>,
         client: &TcpConnectInfo,
     ) -> Result<Response<ReplyBody>, Request<axum::body::Body>> {
-        let (mut parts, mut body) = request.into_parts();
-        if self.0.member.info.auth.is_enabled() || self.0.member.handle.is_audited() {
-            parts.extensions.insert(client.clone());
-        }
+        let (parts, mut body) = request.into_parts();
         let started = Instant::now();
         let limit = guard::deadline(&parts.headers);
         let Some(first) = within(limit, read(&mut body, self.0.receive_bytes_max)).await else {
@@ -155,9 +152,9 @@ impl Direct {
                 let left = limit.map(|limit| limit.saturating_sub(started.elapsed()));
                 let answer = pin!(async {
                     let member = &self.0.member;
-                    if member.info.auth.is_enabled() || member.handle.is_audited() {
+                    if !member.handle.admission().is_open() {
                         // In a box, so that the future of other calls needs no room for it.
-                        return Box::pin(perform_for(member, method, &parts, decoded, left)).await;
+                        return Box::pin(perform_for(member, client, &parts, decoded, left)).await;
                     }
                     perform(member, decoded, left).await
                 });
@@ -178,17 +175,16 @@ impl Direct {
     }
 }
 
-/// Finds out who asks, and performs the call on behalf of that client.
+/// Admits the call, and performs it on behalf of its client.
 async fn perform_for(
     member: &Member,
-    method: Method,
+    client: &TcpConnectInfo,
     parts: &Parts,
     call: Call,
     limit: Option<Duration>,
 ) -> Result<Reply, Status> {
-    let caller = guard::identify(member, PATHS[method.0], &parts.headers, &parts.extensions).await;
-    let caller = caller.map_err(convert::status)?;
-    perform(&member.for_client(caller, guard::address(&parts.extensions)), call, limit).await
+    let handle = guard::admit(member, parts, client.remote_addr()).await?;
+    perform(&member.for_client(handle), call, limit).await
 }
 
 /// Performs the call of a client that waits for `limit`.

@@ -8,8 +8,8 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request as Incoming, Response, Status};
 
 use super::recipe;
-use super::watch_stream::WatchStream;
 use super::{Member, Outgoing};
+use crate::admission::WatchStream;
 use crate::convert;
 use crate::fair::Source;
 use crate::proto::v3electionpb::election_server::Election;

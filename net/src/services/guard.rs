@@ -1,4 +1,4 @@
-//! The rules that hold for every method, as one layer around all services: what a learner serves,
+//! The rules that hold for every method, as one layer around all services: admission, what a learner serves,
 //! requests that require a leader, the client's deadline, and grpc-go's words where tonic's own
 //! refusals differ from them.
 //!
@@ -9,22 +9,23 @@ use std::net::SocketAddr;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use cairn_core::caller::Caller;
 use cairn_core::error::Error;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderName, Request, Response};
 use tokio::sync::watch as cell;
 use tonic::transport::server::TcpConnectInfo;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
-use super::Member;
 use super::report::Watched;
+use super::{METHODS, Member, methods};
+use crate::admission::ClientHandle;
+use crate::auth::Credentials;
 use crate::convert;
 use crate::handle::MemberStatus;
 use crate::stages::{self, Asked};
-use crate::tls::PeerCertificate;
 
 /// Metadata by which a client asks to be refused while the member has no leader.
 pub(super) const REQUIRE_LEADER: &str = "hasleader";
@@ -108,23 +109,19 @@ where
         let mut reported = Reported::new(&self.member, &request);
         answer_in_kind(request.headers_mut());
         let deadline = deadline(request.headers());
-        let answer = if self.member.info.auth.is_enabled() {
-            let (member, mut inner) = (self.member.clone(), self.inner.clone());
-            std::mem::swap(&mut inner, &mut self.inner);
-            let (mut parts, body) = request.into_parts();
-            let answer = async move {
-                match identify(&member, parts.uri.path(), &parts.headers, &parts.extensions).await {
-                    Ok(caller) => {
-                        parts.extensions.insert(caller);
-                        inner.call(Request::from_parts(parts, body)).await
-                    }
-                    Err(refusal) => Ok(convert::status(refusal).into_http()),
+        let (member, mut inner) = (self.member.clone(), self.inner.clone());
+        std::mem::swap(&mut inner, &mut self.inner);
+        let (mut parts, body) = request.into_parts();
+        let answer = async move {
+            match admit(&member, &parts, address(&parts.extensions)).await {
+                Ok(client) => {
+                    parts.extensions.insert(client);
+                    inner.call(Request::from_parts(parts, body)).await
                 }
-            };
-            answer.boxed()
-        } else {
-            self.inner.call(request).boxed()
-        };
+                Err(refusal) => Ok(refusal.into_http()),
+            }
+        }
+        .boxed();
         Box::pin(async move {
             let mut answer = answer;
             let answer = stages::told(answer.as_mut());
@@ -191,32 +188,25 @@ fn answer_in_kind(headers: &mut HeaderMap) {
     };
 }
 
-/// Who sent a request.
-///
-/// # Errors
-/// The credentials are not valid; this is recorded.
-pub(super) async fn identify(
+/// Admits a call by the policy of its method.
+pub(super) async fn admit(
     member: &Member,
-    path: &str,
-    headers: &HeaderMap,
-    extensions: &Extensions,
-) -> Result<Caller, Error> {
-    let auth = &member.info.auth;
-    let caller = auth.identify(&member.handle, path, headers, common_name(extensions)).await;
-    if let Err(refusal) = &caller {
-        member.handle.record_refusal(address(extensions), path, None, refusal);
-    }
-    caller
+    head: &Parts,
+    address: Option<SocketAddr>,
+) -> Result<ClientHandle, Status> {
+    let path = head.uri.path();
+    let policy = methods::policy(path).ok_or_else(|| Status::unimplemented(""))?;
+    member
+        .handle
+        .admission()
+        .admit(path, policy, address, Credentials::of_grpc(head))
+        .await
+        .map_err(convert::status)
 }
 
 /// Where a request came from.
 pub(super) fn address(extensions: &Extensions) -> Option<SocketAddr> {
     extensions.get::<TcpConnectInfo>()?.remote_addr()
-}
-
-/// The name in the client's verified certificate.
-fn common_name(extensions: &Extensions) -> Option<&str> {
-    extensions.get::<PeerCertificate>().map(PeerCertificate::common_name)
 }
 
 /// How long the client waits, if it says so.
@@ -269,7 +259,7 @@ fn reworded(headers: &HeaderMap, path: &str) -> Option<Status> {
         let Some((service, method)) = path.trim_start_matches('/').split_once('/') else {
             return Some(Status::resource_exhausted(format!("malformed method name: {path:?}")));
         };
-        let known = super::SERVICES.contains(&service);
+        let known = METHODS.iter().any(|(path, _)| path.split('/').nth(1) == Some(service));
         return Some(Status::unimplemented(if known {
             format!("unknown method {method} for service {service}")
         } else {

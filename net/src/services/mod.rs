@@ -1,4 +1,4 @@
-//! etcd's gRPC services over [`Handle`]: convert, submit, convert back.
+//! etcd's gRPC services behind [`Admission`]: convert, submit, convert back.
 //!
 //! Nothing here validates keys, decides or keeps state of the cluster: the core does. What belongs
 //! here is the wire's own behaviour: headers, status codes, streams, size limits, and the two recipe
@@ -18,25 +18,23 @@ mod kv;
 mod lease;
 mod lock;
 mod maintenance;
+mod methods;
 mod migration;
 mod range_stream;
 mod recipe;
 mod report;
 mod watch;
-mod watch_stream;
 
 #[cfg(test)]
 mod tests;
 
 use std::io::{self, Read};
-use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
 use cairn_core::api::{Header, RangeRequest, RangeResponse, Request};
-use cairn_core::caller::Caller;
 use cairn_core::error::Error;
 use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, StoreView};
 use cairn_core::types::{KeyValue, Revision};
@@ -47,37 +45,24 @@ use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
 use tonic::{Response, Status};
 
+use crate::admission::{Admission, ClientHandle};
 use crate::auth::Authenticator;
 use crate::budget::Budget;
 use crate::convert;
-use crate::handle::{Handle, MemberStatus, Reply};
+use crate::handle::{MemberStatus, Reply};
 use crate::proto::{etcdserverpb, health as healthpb, migrationpb, v3electionpb, v3lockpb};
 use crate::wake_flag::WakeFlag;
 
 pub use direct::{Calls, Direct};
 pub(crate) use direct::{Method, ReplyBody};
+pub use methods::METHODS;
 pub use report::{CallLog, Contents, Passed, Report, Reports, WatchResponses};
-pub(crate) use watch_stream::WatchStream;
 
 /// What gRPC adds to the largest request when it limits what it receives.
 const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 
 /// Election timeouts without a leader after which a stream that requires one ends.
 const LEADERLESS_TIMEOUTS: u32 = 3;
-
-/// The services of the client port.
-const SERVICES: [&str; 10] = [
-    "etcdserverpb.Auth",
-    "etcdserverpb.Cluster",
-    "etcdserverpb.KV",
-    "etcdserverpb.Lease",
-    "etcdserverpb.Maintenance",
-    "etcdserverpb.Watch",
-    "grpc.health.v1.Health",
-    "migrationpb.Migration",
-    "v3electionpb.Election",
-    "v3lockpb.Lock",
-];
 
 /// The stream of a streaming response.
 type Outgoing<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -165,11 +150,11 @@ impl std::fmt::Debug for ServerInfo {
 }
 
 /// Every service, ready to be served on the client port.
-pub fn router(handle: Handle, info: ServerInfo) -> Routes {
+pub fn router(admission: Admission, info: ServerInfo) -> Routes {
     let receive_bytes_max = info.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
-    let status = handle.status();
+    let status = admission.status();
     let serving = info.serving.clone();
-    let member = Member { handle, info: Arc::new(info) };
+    let member = Member { handle: admission.anonymous(), info: Arc::new(info) };
     let guard = guard::GuardLayer::new(status, member.clone());
     macro_rules! routes {
         ($($server:path => $service:expr;)*) => {
@@ -207,25 +192,19 @@ pub fn router(handle: Handle, info: ServerInfo) -> Routes {
 /// The way to the member that every service holds.
 #[derive(Clone, Debug)]
 struct Member {
-    handle: Handle,
+    handle: ClientHandle,
     info: Arc<ServerInfo>,
 }
 
 impl Member {
     /// The same member, asked on behalf of whoever sent `request`.
     fn asked_by<T>(&self, request: &tonic::Request<T>) -> Self {
-        let caller = request.extensions().get::<Caller>().cloned().unwrap_or_default();
-        self.for_client(caller, guard::address(request.extensions()))
+        self.for_client(request.extensions().get().cloned().expect("the guard admits every call"))
     }
 
-    /// The same member, asked on behalf of a client.
-    fn for_client(&self, caller: Caller, address: Option<SocketAddr>) -> Self {
-        Self { handle: self.handle.for_client(caller, address), info: self.info.clone() }
-    }
-
-    /// The same member, asked on behalf of `caller`.
-    fn on_behalf_of(&self, caller: Caller) -> Self {
-        Self { handle: self.handle.on_behalf_of(caller), info: self.info.clone() }
+    /// The same member, asked on behalf of an admitted client.
+    fn for_client(&self, handle: ClientHandle) -> Self {
+        Self { handle, info: self.info.clone() }
     }
 
     /// Submits a request; the core's error becomes the status that etcd sends.
@@ -247,8 +226,7 @@ impl Member {
 
     /// A header with the store's current revision.
     async fn current_header(&self) -> Result<etcdserverpb::ResponseHeader, Status> {
-        let reply = self.on_behalf_of(Caller::Internal).request(Request::Status).await?;
-        Ok(convert::header(reply.response.header))
+        self.handle.admission().current_header().await.map(convert::header).map_err(convert::status)
     }
 
     /// Completes when a stream must end, with etcd's error: when the member stops, and, for a client that

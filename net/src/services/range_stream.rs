@@ -12,14 +12,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::api::{Header, RangeRequest, RangeResponse, Request, ResponseBody, SortOrder, SortTarget};
-use cairn_core::caller::Caller;
 use cairn_core::mvcc::StoreView;
 use futures::{Stream, StreamExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::{Member, expect_body, mismatch};
+use super::{Member, expect_body};
 use crate::convert;
 use crate::proto::etcdserverpb::{self as pb, RangeStreamResponse};
 
@@ -62,8 +61,8 @@ pub(super) async fn open(
     let probe = RangeRequest { limit: 1, keys_only: true, ..range.clone() };
     let reply = member.request(Request::Range(probe)).await?;
     let (header, _) = expect_body!(reply, ResponseBody::Range(rows) => rows);
-    let mut reply = member.on_behalf_of(Caller::Internal).request(Request::Snapshot).await?;
-    let Some(view) = reply.view.take() else { return Err(mismatch(&reply)) };
+    let view =
+        member.handle.view_for(range.key.clone(), range.range_end.clone()).await.map_err(convert::status)?;
     if range.revision <= 0 {
         range.revision = header.revision;
     }

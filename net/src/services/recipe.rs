@@ -21,9 +21,8 @@ use cairn_core::types::{EventKind, LeaseId};
 use tokio::sync::oneshot;
 use tonic::Status;
 
-use super::watch_stream::WatchStream;
+use crate::admission::{ClientHandle, WatchStream};
 use crate::fair::Source;
-use crate::handle::Handle;
 
 /// The TTL in seconds of the lease that a contender without one is given.
 const SESSION_TTL: i64 = 60;
@@ -57,13 +56,13 @@ pub(super) struct Contender {
 }
 
 /// Waits until the contender holds. When the caller gives up, the contender leaves the queue.
-pub(super) async fn contend(handle: &Handle, contender: Contender) -> Result<Held, Error> {
+pub(super) async fn contend(handle: &ClientHandle, contender: Contender) -> Result<Held, Error> {
     let (answer, held) = oneshot::channel();
     tokio::spawn(Source::inherited(run(handle.clone(), contender, answer)));
     held.await.unwrap_or(Err(Error::Stopped))
 }
 
-async fn run(handle: Handle, contender: Contender, mut answer: oneshot::Sender<Result<Held, Error>>) {
+async fn run(handle: ClientHandle, contender: Contender, mut answer: oneshot::Sender<Result<Held, Error>>) {
     let granted = match contender.lease {
         0 => match grant(&handle).await {
             Ok(lease) => Some(lease),
@@ -109,7 +108,7 @@ struct Entry {
     created: bool,
 }
 
-async fn grant(handle: &Handle) -> Result<LeaseId, Error> {
+async fn grant(handle: &ClientHandle) -> Result<LeaseId, Error> {
     let reply = handle.request(Request::LeaseGrant { id: 0, ttl: SESSION_TTL }, None).await?;
     match reply.response.body {
         ResponseBody::LeaseGrant { id, .. } => Ok(id),
@@ -118,7 +117,7 @@ async fn grant(handle: &Handle) -> Result<LeaseId, Error> {
 }
 
 /// Renews the lease that was granted for the contender; returns when it is lost.
-async fn renew(handle: &Handle, granted: Option<LeaseId>, contender: &Contender) -> Error {
+async fn renew(handle: &ClientHandle, granted: Option<LeaseId>, contender: &Contender) -> Error {
     let Some(id) = granted else { return std::future::pending().await };
     loop {
         tokio::time::sleep(RENEWAL).await;
@@ -132,7 +131,7 @@ async fn renew(handle: &Handle, granted: Option<LeaseId>, contender: &Contender)
 }
 
 /// Puts the contender's key unless its lease already has one there.
-async fn enter(handle: &Handle, contender: &Contender, lease: LeaseId) -> Result<Entry, Error> {
+async fn enter(handle: &ClientHandle, contender: &Contender, lease: LeaseId) -> Result<Entry, Error> {
     let prefix = prefix(&contender.name);
     let key = lease_key(&prefix, lease);
     let value = contender.value.clone().unwrap_or_default();
@@ -162,7 +161,7 @@ async fn enter(handle: &Handle, contender: &Contender, lease: LeaseId) -> Result
 }
 
 /// Waits until the contender's key is the oldest under its prefix, and checks that it still exists.
-async fn wait(handle: &Handle, contender: &Contender, entry: &Entry) -> Result<Held, Error> {
+async fn wait(handle: &ClientHandle, contender: &Contender, entry: &Entry) -> Result<Held, Error> {
     let held = |header| Held {
         header,
         key: entry.key.clone(),
@@ -200,7 +199,7 @@ async fn wait(handle: &Handle, contender: &Contender, entry: &Entry) -> Result<H
 
 /// Waits for the deletion of `key` at or after `revision`, or for the history to be compacted away,
 /// after which the caller looks again.
-async fn until_deleted(handle: &Handle, key: Bytes, revision: i64) -> Result<(), Error> {
+async fn until_deleted(handle: &ClientHandle, key: Bytes, revision: i64) -> Result<(), Error> {
     let mut watcher = WatchStream::open(handle)?;
     watcher.create(WatchCreateRequest {
         key,
@@ -232,7 +231,7 @@ pub(super) fn canceled(response: &WatchResponse) -> Result<bool, Error> {
 }
 
 /// Takes a contender out of the queue. Failures are ignored: the lease ends in time.
-async fn leave(handle: &Handle, granted: Option<LeaseId>, entry: Option<Entry>) {
+async fn leave(handle: &ClientHandle, granted: Option<LeaseId>, entry: Option<Entry>) {
     if let Some(id) = granted {
         let _ = handle.request(Request::LeaseRevoke { id }, None).await;
     } else if let Some(entry) = entry.filter(|entry| entry.created) {
@@ -246,7 +245,7 @@ async fn leave(handle: &Handle, granted: Option<LeaseId>, entry: Option<Entry>) 
 /// # Errors
 /// "election: not leader" when the key is gone or is another holder's.
 pub(super) async fn proclaim(
-    handle: &Handle,
+    handle: &ClientHandle,
     key: Bytes,
     create_revision: i64,
     lease: LeaseId,
@@ -267,7 +266,7 @@ pub(super) async fn proclaim(
 }
 
 /// Deletes a holder's key, if it is still the one that was created at `create_revision`.
-pub(super) async fn resign(handle: &Handle, key: Bytes, create_revision: i64) -> Result<Header, Error> {
+pub(super) async fn resign(handle: &ClientHandle, key: Bytes, create_revision: i64) -> Result<Header, Error> {
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
     let guarded = TxnRequest {
         compare: vec![created_at(key, create_revision)],
@@ -278,7 +277,7 @@ pub(super) async fn resign(handle: &Handle, key: Bytes, create_revision: i64) ->
 }
 
 /// The oldest key under the prefix of `name`, which holds.
-pub(super) async fn oldest(handle: &Handle, prefix: &Bytes) -> Result<(Header, RangeResponse), Error> {
+pub(super) async fn oldest(handle: &ClientHandle, prefix: &Bytes) -> Result<(Header, RangeResponse), Error> {
     let request = RangeRequest {
         key: prefix.clone(),
         range_end: prefix_end(prefix),
@@ -323,7 +322,7 @@ fn put(key: Bytes, value: Bytes, lease: LeaseId) -> RequestOp {
     RequestOp::Put(PutRequest { key, value, lease, ..PutRequest::default() })
 }
 
-async fn txn(handle: &Handle, request: TxnRequest) -> Result<(Header, TxnResponse), Error> {
+async fn txn(handle: &ClientHandle, request: TxnRequest) -> Result<(Header, TxnResponse), Error> {
     let response = handle.request(Request::Txn(request), None).await?.response;
     match response.body {
         ResponseBody::Txn(txn) => Ok((response.header, txn)),
@@ -331,7 +330,7 @@ async fn txn(handle: &Handle, request: TxnRequest) -> Result<(Header, TxnRespons
     }
 }
 
-async fn range(handle: &Handle, request: RangeRequest) -> Result<(Header, RangeResponse), Error> {
+async fn range(handle: &ClientHandle, request: RangeRequest) -> Result<(Header, RangeResponse), Error> {
     let response = handle.request(Request::Range(request), None).await?.response;
     match response.body {
         ResponseBody::Range(rows) => Ok((response.header, rows)),

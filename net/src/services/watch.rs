@@ -22,10 +22,9 @@ use tonic::server::NamedService;
 use tonic::{Code, Request as Incoming, Response, Status, Streaming};
 use tower::Service;
 
-use super::watch_stream::WatchStream;
 use super::{Member, Outgoing, guard};
+use crate::admission::{WatchControl, WatchStream};
 use crate::convert;
-use crate::handle::{Call, Handle, StreamId};
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::watch_server::{Watch, WatchServer};
 use crate::proto::etcdserverpb::{WatchRequest, WatchResponse};
@@ -60,7 +59,7 @@ impl Watch for WatchService {
         let watcher = WatchStream::open(&member.handle).map_err(convert::status)?;
         let (to_body, said) = mpsc::channel(1);
         let (go_on, may_go_on) = mpsc::channel(1);
-        let target = Target { handle: member.handle.clone(), stream: watcher.stream() };
+        let target = watcher.control();
         let end = member.end(&metadata).boxed();
         tokio::spawn(async move {
             tokio::select! {
@@ -115,42 +114,27 @@ impl Service<http::Request<Body>> for WithBody {
     }
 }
 
-/// Where requests go.
-#[derive(Debug)]
-struct Target {
-    handle: Handle,
-    stream: StreamId,
-}
-
-impl Target {
-    /// Passes one request on. A request without a union asks for nothing, as in etcd.
-    fn submit(&self, request: WatchRequest) -> Result<(), Error> {
-        let stream = self.stream;
-        match request.request_union {
-            Some(RequestUnion::CreateRequest(create)) => {
-                let request = convert::watch_create_request(create);
-                self.handle.watch(stream, request)
-            }
-            Some(RequestUnion::CancelRequest(cancel)) => {
-                self.handle.submit(Call::WatchCancel { stream, watch_id: cancel.watch_id })
-            }
-            Some(RequestUnion::ProgressRequest(_)) => self.handle.submit(Call::WatchProgress { stream }),
-            None => Ok(()),
-        }
+/// Passes one request on. A request without a union asks for nothing, as in etcd.
+fn submit(target: &WatchControl, request: WatchRequest) -> Result<(), Error> {
+    match request.request_union {
+        Some(RequestUnion::CreateRequest(create)) => target.create(convert::watch_create_request(create)),
+        Some(RequestUnion::CancelRequest(cancel)) => target.cancel(cancel.watch_id),
+        Some(RequestUnion::ProgressRequest(_)) => target.request_progress(),
+        None => Ok(()),
     }
 }
 
 /// Carries requests until the client has no more.
 async fn forward(
     mut requests: Streaming<WatchRequest>,
-    target: &Target,
+    target: &WatchControl,
     to_body: &mpsc::Sender<Said>,
     mut may_go_on: mpsc::Receiver<()>,
 ) -> Result<(), Status> {
     let mut unread = 0;
     loop {
         match requests.message().await {
-            Ok(Some(request)) => target.submit(request).map_err(convert::status)?,
+            Ok(Some(request)) => submit(target, request).map_err(convert::status)?,
             Ok(None) => return Ok(()),
             Err(status) if status.code() == Code::Cancelled => {
                 return Err(convert::status(Error::WatchCanceled));

@@ -6,8 +6,9 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 
 use rustls::pki_types::CertificateDer;
+use x509_parser::asn1_rs::Tag;
 use x509_parser::extensions::GeneralName;
-use x509_parser::prelude::{ASN1Time, FromDer, X509Certificate};
+use x509_parser::prelude::{ASN1Time, AttributeTypeAndValue, FromDer, X509Certificate};
 
 const SECONDS_A_DAY: i64 = 24 * 60 * 60;
 
@@ -16,7 +17,7 @@ const SECONDS_A_DAY: i64 = 24 * 60 * 60;
 pub struct Certificate {
     /// The whole subject, e.g. `C=CN, O=k8s, CN=etcd`.
     pub subject: String,
-    /// The subject's common name; empty if it has none.
+    /// The subject's last common name, as in Go; empty if it has none.
     pub common_name: String,
     /// Host names that it is valid for; they may start with `*.`.
     pub dns_names: Vec<String>,
@@ -50,10 +51,10 @@ impl Certificate {
                 }
             }
         }
-        let common_name = parsed.subject().iter_common_name().next();
+        let common_name = parsed.subject().iter_common_name().last();
         Some(Self {
             subject: parsed.subject().to_string(),
-            common_name: common_name.and_then(|name| name.as_str().ok()).unwrap_or_default().to_owned(),
+            common_name: common_name.and_then(text).unwrap_or_default(),
             dns_names: names.0,
             ip_addresses: names.1,
             serial: hexadecimal(parsed.raw_serial()),
@@ -83,6 +84,19 @@ impl Certificate {
                         .is_some_and(|(label, rest)| !label.is_empty() && rest.eq_ignore_ascii_case(suffix))
                 })
         })
+    }
+}
+
+/// Decodes the string types that Go decodes.
+fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
+    let value = attribute.attr_value();
+    match value.tag() {
+        Tag::T61String => Some(value.data.iter().copied().map(char::from).collect()),
+        Tag::BmpString => {
+            let units = value.data.chunks(2).map(|pair| Some(u16::from_be_bytes(pair.try_into().ok()?)));
+            String::from_utf16(&units.collect::<Option<Vec<_>>>()?).ok()
+        }
+        _ => attribute.as_str().ok().map(str::to_owned),
     }
 }
 

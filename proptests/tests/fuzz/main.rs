@@ -18,11 +18,13 @@ use std::time::{Duration, Instant};
 use axum::Router;
 use axum::body::Body;
 use cairn_core::rng::Rng;
+use cairn_net::admission::Admission;
 use cairn_net::auth::{AuthOptions, Authenticator};
 use cairn_net::budget::Budget;
 use cairn_net::http::client_port::{self, ClientHttp};
 use cairn_net::http::gateway as json_gateway;
 use cairn_net::http::v2::{MessageStats, V2Http};
+use cairn_net::routes::Port;
 use cairn_net::services::{self, Reports, ServerInfo};
 use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::BodyExt as _;
@@ -77,7 +79,7 @@ fn peak_bytes() -> u64 {
 
 /// All pages of a member's client port.
 fn pages(member: &Member, auth: Arc<Authenticator>) -> Router {
-    let handle = member.handle.clone();
+    let admission = Admission::new(member.handle.clone(), auth.clone(), None, None);
     let info = ServerInfo {
         api_version: "3.7.1".to_owned(),
         storage_version: "3.7.0".to_owned(),
@@ -90,10 +92,10 @@ fn pages(member: &Member, auth: Arc<Authenticator>) -> Router {
         serving: watch::channel(true).1,
         reports: Reports { slow_after: ANSWER_MAX, log: Arc::new(NoLog), tracer: None },
     };
-    let grpc = services::router(handle.clone(), info).prepare().into_axum_router();
-    client_port::router(ClientHttp {
-        v2: V2Http::new(handle.clone(), true, Arc::new(MessageStats::default)),
-        handle,
+    let grpc = services::router(admission.clone(), info).prepare().into_axum_router();
+    let routes = client_port::routes(ClientHttp {
+        v2: V2Http::new(admission.clone(), true, Arc::new(MessageStats::default)),
+        admission,
         metrics: Arc::new(String::new),
         vars: Arc::new(String::new),
         set_log_level: |_| false,
@@ -102,9 +104,9 @@ fn pages(member: &Member, auth: Arc<Authenticator>) -> Router {
         cors: Vec::new(),
         host_whitelist: Vec::new(),
         gateway: Some(json_gateway::router(grpc, REQUEST_BYTES_MAX)),
-        debug: Router::new(),
         ui: None,
-    })
+    });
+    routes.for_port(Port::Client).0.into_router()
 }
 
 /// The answer; nothing if it has not begun and need not.

@@ -20,9 +20,9 @@ use cairn_core::time::Time;
 use cairn_core::types::{KeyValue, Revision};
 use cairn_core::wal::HardState;
 use cairn_net::auth::Authenticator;
-use cairn_net::handle::{Answer, Call, Handle, MemberStatus, Reply, StreamId};
+use cairn_net::handle::{Call, Handle, MemberStatus, Reply, Responder, StreamId};
 use cairn_net::services::{CallLog, Export, Report, Views, WatchResponses};
-use tokio::sync::{mpsc as channel, oneshot, watch};
+use tokio::sync::{mpsc as channel, watch};
 
 /// How far time moves while somebody waits.
 const STEP: Duration = Duration::from_millis(20);
@@ -81,7 +81,7 @@ struct Driver {
     auth: Arc<Authenticator>,
     now: Time,
     next_id: u64,
-    replies: BTreeMap<u64, oneshot::Sender<Answer>>,
+    replies: BTreeMap<u64, Responder>,
     streams: BTreeMap<StreamId, channel::UnboundedSender<WatchBatch>>,
 }
 
@@ -130,7 +130,10 @@ impl Driver {
                 self.streams.insert(stream, out);
                 Input::WatchOpen { stream }
             }
-            Call::WatchCreate { stream, caller, request } => Input::WatchCreate { stream, caller, request },
+            Call::WatchCreate { stream, caller, request, .. } => {
+                Input::WatchCreate { stream, caller, request }
+            }
+            Call::WatchRefuse { stream, error } => Input::WatchRefuse { stream, error },
             Call::WatchCancel { stream, watch_id } => Input::WatchCancel { stream, watch_id },
             Call::WatchProgress { stream } => Input::WatchProgress { stream },
             Call::WatchCredit { stream, responses } => Input::WatchCredit { stream, responses },

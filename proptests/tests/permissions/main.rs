@@ -3,8 +3,13 @@
 //! The methods and fields are those of the protobuf descriptors. One that is in neither list of [`cases`] fails the
 //! test, so that a new one cannot come without a decision (etcd CVE-2026-33413).
 
+#![allow(clippy::unwrap_used, reason = "the whole program is a test")]
+
+mod admission;
 mod cases;
+mod routes;
 mod secrets;
+mod setup;
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -8,3 +8,4 @@ mod moving;
 mod rotation;
 mod server;
 mod silent;
+mod users;

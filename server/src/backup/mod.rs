@@ -13,7 +13,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use cairn_core::api::Request;
-use cairn_core::caller::Caller;
 use cairn_files::snapshot::SnapshotStatus;
 use cairn_files::{backups, data_dir, export};
 use cairn_net::bulk;
@@ -65,7 +64,7 @@ impl Backups {
         let newest = newest_name(&options.folder)?;
         metrics.backups().scheduled(options.schedule);
         metrics.backups().found(&newest);
-        Ok(Self { handle: handle.on_behalf_of(Caller::Internal), options, metrics })
+        Ok(Self { handle: handle.clone(), options, metrics })
     }
 
     pub(crate) async fn run(self) {

@@ -28,6 +28,7 @@ pub(super) fn claim(event: &Event) -> Option<Claim<Party>> {
         Call::Request { caller, request, place, .. } => (caller, request, place.source()),
         Call::WatchOpen { stream, .. }
         | Call::WatchCreate { stream, .. }
+        | Call::WatchRefuse { stream, .. }
         | Call::WatchCancel { stream, .. }
         | Call::WatchProgress { stream }
         | Call::WatchCredit { stream, .. }
@@ -58,7 +59,7 @@ mod tests {
     use super::*;
 
     fn call(caller: Caller, request: Request) -> Event {
-        let (reply, asked, place) = (oneshot::channel().0, Instant::now(), Place::default());
+        let (reply, asked, place) = (oneshot::channel().0.into(), Instant::now(), Place::default());
         Event::Call(Call::Request { caller, request, timeout: None, in_frames: false, asked, place, reply })
     }
 

@@ -29,7 +29,7 @@ use cairn_core::types::MemberId;
 use cairn_net::auth::Authenticator;
 
 use cairn_net::fair::{Counts, Place, Source};
-use cairn_net::handle::{Answer, Call, Reply};
+use cairn_net::handle::{Answer, Call, Reply, Responder};
 use crossbeam_channel::Sender;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -110,7 +110,7 @@ pub(crate) struct Workers {
 
 /// Who waits for an answer.
 struct Waiter {
-    reply: oneshot::Sender<Answer>,
+    reply: Responder,
     in_frames: bool,
     passage: Passage,
     /// Of a write only. What a read waits for may be that its client takes answers, for which it has to be read.
@@ -196,7 +196,13 @@ impl Driver {
                 self.streams.insert(stream, out);
                 Input::WatchOpen { stream }
             }
-            Call::WatchCreate { stream, caller, request } => Input::WatchCreate { stream, caller, request },
+            Call::WatchCreate { stream, caller, request, audit } => {
+                if let Some(entry) = audit {
+                    entry.end(self.node.permits_watcher(&caller, &request).err().as_ref());
+                }
+                Input::WatchCreate { stream, caller, request }
+            }
+            Call::WatchRefuse { stream, error } => Input::WatchRefuse { stream, error },
             Call::WatchCancel { stream, watch_id } => Input::WatchCancel { stream, watch_id },
             Call::WatchProgress { stream } => Input::WatchProgress { stream },
             Call::WatchCredit { stream, responses } => Input::WatchCredit { stream, responses },
@@ -212,7 +218,7 @@ impl Driver {
         if let Some(waiter) = self.waiters.remove(&id) {
             let turn = self.turn();
             let stages = self.timeline.answered(waiter.passage, turn);
-            if waiter.reply.send(Answer { result, stages }).is_err() {
+            if !waiter.reply.send(Answer { result, stages }) {
                 self.workers.pace.outlived(&stages);
             }
         }

@@ -100,7 +100,7 @@ pub(crate) fn answer(
                 }
                 let (reply, answer) = oneshot::channel();
                 let stopped = "this member is stopping";
-                let caller = Caller::Internal;
+                let (caller, reply) = (Caller::Internal, reply.into());
                 let (timeout, in_frames, asked, place) = (None, false, Instant::now(), Place::default());
                 if !submit(Call::Request { caller, request, timeout, in_frames, asked, place, reply }) {
                     return Err(stopped.to_owned());

@@ -8,11 +8,12 @@ mod heap;
 
 use std::time::Duration;
 
-use axum::Router;
 use axum::body::Body;
 use axum::extract::{Path, Query};
 use axum::response::Response;
 use axum::routing::any;
+use cairn_net::admission::Policy;
+use cairn_net::routes::{Port, RouteTable};
 use http::{HeaderValue, StatusCode, header};
 
 pub use heap::restart_with_profiles;
@@ -29,12 +30,11 @@ const PROFILES: [(&str, &str); 3] = [
 /// What Go's runtime tells of itself.
 const OF_GO: [&str; 6] = ["allocs", "block", "goroutine", "mutex", "threadcreate", "trace"];
 
-/// All pages.
-pub(crate) fn router() -> Router {
-    Router::new()
-        .route("/debug/pprof", any(redirect))
-        .route("/debug/pprof/", any(index))
-        .route("/debug/pprof/{profile}", any(profile))
+/// Registers the routes. As in etcd they need no user: the flag is the operator's consent.
+pub(crate) fn register(table: &mut RouteTable) {
+    table.http("/debug/pprof", Policy::Anybody, Port::HTTP, any(redirect));
+    table.http("/debug/pprof/", Policy::Anybody, Port::HTTP, any(index));
+    table.http("/debug/pprof/{profile}", Policy::Anybody, Port::HTTP, any(profile));
 }
 
 async fn redirect() -> Response {

@@ -7,21 +7,22 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use cairn_net::admission::Policy;
 use cairn_net::dial::{Dialer, Target, with_scheme};
 use cairn_net::follow;
 use cairn_net::http::send::{Request, send};
 use cairn_net::listener::{Encryption, Listener, ListenerOptions, Serving, SocketOptions};
 use cairn_net::proxy::{GrpcProxy, Pool, ProxyOptions};
+use cairn_net::routes::{Port, RouteTable};
+use cairn_net::services::METHODS;
 use cairn_net::tls::{Acceptor, Connector, TlsOptions, create_self_signed};
 use clap::builder::BoolishValueParser;
 use clap::{ArgAction, Args};
 use http::{StatusCode, header};
 use tokio::time::timeout;
-use tonic::service::Routes;
 
 use super::tcp::discovered;
 use crate::config::{format_duration, parse_go_duration};
@@ -227,23 +228,24 @@ async fn start(options: GrpcProxyOptions) -> Result<(), String> {
     // As a name server beside the members would, it sees all keys, not those of the namespace.
     let _dns =
         dns.map(|dns| dns.serve(|prefix, out| follow::cluster(own, prefix.into(), out))).transpose()?;
-    let pages = pages(Arc::new(Pages { proxy: proxy.clone(), pool }));
+    let table = routes(Arc::new(Pages { proxy: proxy.clone(), pool }));
     let listener_options = ListenerOptions {
         encryption: encryption.clone(),
         max_concurrent_streams: options.max_concurrent_streams,
         ..ListenerOptions::default()
     };
     let mut serving = Vec::new();
-    let mut serve = |listener: Listener, routes: Routes, options| -> Result<(), String> {
-        let served: Result<Serving, _> = listener.serve(pages.clone(), routes, options);
+    let mut serve = |listener: Listener, port: Port, options| -> Result<(), String> {
+        let (pages, grpc) = table.for_port(port);
+        let served: Result<Serving, _> = listener.serve(pages, grpc, options);
         serving.push(served.map_err(|error| error.to_string())?);
         Ok(())
     };
-    serve(listener, proxy.routes(), listener_options.clone())?;
+    serve(listener, Port::Client, listener_options.clone())?;
     if let Some((listener, secure)) = metrics {
         tracing::info!(address = options.metrics_addr, "gRPC proxy listening for metrics");
         let encryption = if secure { encryption } else { Encryption::Off };
-        serve(listener, Routes::default(), ListenerOptions { encryption, ..listener_options })?;
+        serve(listener, Port::Metrics, ListenerOptions { encryption, ..listener_options })?;
     }
     if !options.resolver_prefix.is_empty() {
         tokio::spawn(proxy.clone().register(options.resolver_ttl));
@@ -344,14 +346,20 @@ struct Pages {
     pool: Pool,
 }
 
-fn pages(pages: Arc<Pages>) -> Router {
-    Router::new()
-        .route("/health", get(health))
-        .route("/proxy/health", get(health))
-        .route("/metrics", get(metrics))
-        .route("/proxy/metrics", get(own_metrics))
-        .fallback(|| async { (StatusCode::NOT_FOUND, "404 page not found\n") })
-        .with_state(pages)
+fn routes(pages: Arc<Pages>) -> RouteTable {
+    let mut table = RouteTable::default();
+    for (path, handler) in [
+        ("/health", get(health)),
+        ("/proxy/health", get(health)),
+        ("/metrics", get(metrics)),
+        ("/proxy/metrics", get(own_metrics)),
+    ] {
+        table.http(path, Policy::Public, Port::MONITORING, handler.with_state(pages.clone()));
+    }
+    // As in etcd, the proxy answers a member list itself, with the addresses of proxies.
+    let policy = |path: &str| if path.ends_with("/MemberList") { Policy::Public } else { Policy::Forwarded };
+    table.grpc(METHODS.iter().map(|(path, _)| (*path, policy(path))), Port::GRPC, pages.proxy.routes());
+    table
 }
 
 async fn health(State(pages): State<Arc<Pages>>) -> Response {

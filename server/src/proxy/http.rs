@@ -8,17 +8,19 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use axum::Router;
 use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::response::Response;
+use axum::routing::{MethodRouter, any, get};
 use cairn_core::types::ClusterId;
+use cairn_net::admission::Policy;
 use cairn_net::advertised::cluster_at;
 use cairn_net::dial::Dialer;
 use cairn_net::follow;
 use cairn_net::http::fetch::fetch_members;
 use cairn_net::http::send::{self, SendError, send_once};
 use cairn_net::proxy::Pool;
+use cairn_net::routes::{Port, RouteTable};
 use cairn_net::tls::{Connector, TlsOptions};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use serde_json::json;
@@ -105,9 +107,8 @@ pub(crate) async fn run(config: &Config, members: Option<String>) -> Result<i32,
         pool: pool.clone(),
         metrics: ProxyMetrics::default(),
     });
-    let router = Router::new().fallback(forward).with_state(proxy.clone());
     let mut signals = Signals::new().map_err(|error| format!("cannot listen for signals: {error}"))?;
-    let serving = ports::serve_pages(config, &security, &router)?;
+    let serving = ports::serve_pages(config, &security, &routes(&proxy))?;
     let dns = Dns::bind(&config.dns)?;
     let pool = match &config.proxy.dns_user {
         Some((name, password)) => pool.logged_in(name.clone(), password.clone()),
@@ -283,17 +284,35 @@ fn remove_hop_by_hop(headers: &mut HeaderMap) {
     });
 }
 
-/// Answers one request.
+/// Members trust the proxy's certificate, so the metrics port forwards health checks and nothing else.
+fn routes(proxy: &Arc<Proxy>) -> RouteTable {
+    let mut table = RouteTable::default();
+    let mut add = |path, policy, ports, handler: MethodRouter<Arc<Proxy>>| {
+        table.http(path, policy, ports, handler.with_state(proxy.clone()));
+    };
+    add("/metrics", Policy::Public, Port::MONITORING, any(metrics));
+    add("/v2/config/local/proxy", Policy::Public, Port::HTTP, any(list_endpoints));
+    for path in ["/health", "/livez", "/readyz"] {
+        add(path, Policy::Forwarded, &[Port::Metrics], get(forward));
+    }
+    for path in ["/", "/{*path}"] {
+        add(path, Policy::Forwarded, Port::HTTP, any(forward));
+    }
+    table
+}
+
+async fn metrics(State(proxy): State<Arc<Proxy>>) -> Response {
+    page("text/plain; version=0.0.4; charset=utf-8", proxy.metrics.encode())
+}
+
+async fn list_endpoints(State(proxy): State<Arc<Proxy>>) -> Response {
+    let endpoints: Vec<String> = proxy.lock().iter().map(|endpoint| endpoint.url.clone()).collect();
+    page("application/json", json!({ "endpoints": endpoints }).to_string())
+}
+
+/// Passes one request on.
 async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
     let (head, body) = request.into_parts();
-    match head.uri.path() {
-        "/metrics" => return page("text/plain; version=0.0.4; charset=utf-8", proxy.metrics.encode()),
-        "/v2/config/local/proxy" => {
-            let endpoints: Vec<String> = proxy.lock().iter().map(|endpoint| endpoint.url.clone()).collect();
-            return page("application/json", json!({ "endpoints": endpoints }).to_string());
-        }
-        _ => {}
-    }
     if proxy.readonly && head.method != Method::GET {
         return refusal(StatusCode::NOT_IMPLEMENTED, "this proxy is read-only");
     }
@@ -312,6 +331,8 @@ async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response 
             headers.insert("x-forwarded-for", chain);
         }
     }
+    // This header keeps a member from taking the proxy's certificate for the client's.
+    headers.entry("x-forwarded-for").or_insert(HeaderValue::from_static("unknown"));
     let endpoints = proxy.choices(Instant::now());
     if endpoints.is_empty() {
         proxy.metrics.dropped(&head.method, "zero_endpoints");

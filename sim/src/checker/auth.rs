@@ -150,6 +150,8 @@ impl Watched {
                 return Err(format!("permission: {self:?} may not watch {range:?}, and does"));
             }
             self.made = Some(applied);
+            // A new password does not end a watcher.
+            self.caller = self.caller.lasting();
         }
         let Some(made) = self.made else { return Ok(()) };
         for event in &response.events {

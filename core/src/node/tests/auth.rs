@@ -3,8 +3,8 @@
 
 use super::*;
 use crate::api::{
-    AuthOp, AuthRequest, DeleteRangeRequest, Permission, PermissionKind, RequestOp, Secret, TxnRequest,
-    WatchCreateRequest,
+    AuthOp, AuthRequest, DeleteRangeRequest, MigrationOp, MigrationRequest, Permission, PermissionKind,
+    RequestOp, Secret, TxnRequest, WatchCreateRequest,
 };
 use crate::caller::Caller;
 use crate::feature::Feature;
@@ -160,4 +160,22 @@ fn a_watcher_ends_with_its_permission() {
         .map(|(_, _, r)| (r.watch_id, r.canceled, r.events.len(), r.cancel_reason.as_str()))
         .collect();
     assert_eq!(told, [(-1, true, 0, denied), (0, false, 0, ""), (0, false, 1, ""), (0, true, 0, denied)]);
+}
+
+#[test]
+fn a_refused_request_enables_no_feature_and_raises_no_alarm() {
+    let mut world = World::new(1, |config| config.quota_bytes = Some(1 << 20));
+    let leader = world.with_ann();
+    let begin = Request::Migrate(MigrationRequest::Change(MigrationOp::Begin { source: 5 }));
+    for request in [begin, Request::EnableFeature(Feature::Migration)] {
+        assert_eq!(world.call_as(leader, &ann(), request), Err(Error::PermissionDenied));
+        assert!(!world.members[&leader].node.feature_enabled(Feature::Migration));
+    }
+    let large =
+        Request::Put(PutRequest { key: "a".into(), value: vec![0; 1 << 20].into(), ..PutRequest::default() });
+    for (caller, alarms) in [(Caller::Anonymous, 0), (ann(), 1)] {
+        assert_eq!(world.call_as(leader, &caller, large.clone()), Err(Error::NoSpace));
+        world.run(Duration::from_secs(1));
+        assert_eq!(world.members[&leader].node.status().alarms.len(), alarms);
+    }
 }

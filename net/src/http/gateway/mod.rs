@@ -39,6 +39,18 @@ pub fn router(grpc: Router, request_bytes_max: usize) -> Router {
     Router::new().fallback(answer).with_state(Gateway { grpc, body_bytes_max })
 }
 
+/// The paths of all methods, and the patterns of the unknown ones.
+pub(super) fn paths() -> impl Iterator<Item = String> {
+    let methods = paths::PATHS.iter().map(|(path, ..)| *path).chain(["{*unknown}"]);
+    methods.flat_map(|method| [format!("/v3/{method}"), format!("/v3beta/{method}")])
+}
+
+/// The gateway's response for an error.
+pub(super) fn error_response(error: cairn_core::error::Error) -> Response {
+    let status = crate::convert::status(error);
+    refuse(&Failure::new(status.code(), status.message()))
+}
+
 async fn answer(State(gateway): State<Gateway>, request: Request) -> Response {
     let path = request.uri().path();
     let method = path.strip_prefix("/v3/").or(path.strip_prefix("/v3beta/")).and_then(paths::find);

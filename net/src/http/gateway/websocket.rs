@@ -19,6 +19,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use super::Gateway;
 use super::call::{Call, Failure, frame, result};
 use super::json::{self, Malformed};
+use crate::fair::Source;
 
 /// What stands before the token.
 const BEARER: &str = "Bearer";
@@ -45,7 +46,7 @@ pub(super) async fn answer(gateway: Gateway, method: Option<MethodDescriptor>, r
     }
     let bytes_max = gateway.body_bytes_max;
     let upgrade = upgrade.protocols([BEARER]).max_message_size(bytes_max).max_frame_size(bytes_max);
-    upgrade.on_upgrade(move |socket| async move {
+    let serve = move |socket: WebSocket| async move {
         let (mut answers, questions) = socket.split();
         match method {
             Some(method) => carry_out(gateway, &method, &head, &mut answers, questions).await,
@@ -53,7 +54,10 @@ pub(super) async fn answer(gateway: Gateway, method: Option<MethodDescriptor>, r
         }
         // The client may have gone already.
         let _ = answers.close().await;
-    })
+    };
+    // The socket gets a task of its own, whose calls still take the turns of this connection.
+    let source = Source::current();
+    upgrade.on_upgrade(move |socket| Source::within(source, serve(socket)))
 }
 
 fn token(head: &Parts) -> Option<HeaderValue> {

@@ -6,22 +6,21 @@
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::State;
+use axum::extract::{Extension, State};
 use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use cairn_core::api::Request;
 use cairn_core::error::Error;
 use cairn_core::mvcc::{GroupsRequest, StoreView};
 use cairn_core::types::Revision;
 use http::StatusCode;
-use http::request::Parts;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use crate::admission::ClientHandle;
 use crate::http::client_port::ClientHttp;
-use crate::http::{JSON, error, not_found, respond};
+use crate::http::{JSON, error, gateway, not_found, respond};
 use crate::services::Views;
 
 /// Groups of a page.
@@ -82,7 +81,7 @@ fn range_of(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
 
 pub(super) async fn groups(
     State(state): State<Arc<ClientHttp>>,
-    head: Parts,
+    Extension(client): Extension<ClientHandle>,
     Json(asked): Json<GroupsOf>,
 ) -> Response {
     let (key, range_end) = range_of(&asked.prefix.0);
@@ -94,7 +93,7 @@ pub(super) async fn groups(
         rows_max: ROWS_MAX,
     };
     state
-        .browse(&head, &key, &range_end, move |views, view| {
+        .browse(&client, &key, &range_end, move |views, view| {
             let found = views.groups(view, &request)?;
             let groups = found.groups.into_iter().map(|group| {
                 json!({
@@ -110,7 +109,7 @@ pub(super) async fn groups(
 
 pub(super) async fn changes(
     State(state): State<Arc<ClientHttp>>,
-    head: Parts,
+    Extension(client): Extension<ClientHandle>,
     Json(asked): Json<ChangesOf>,
 ) -> Response {
     let key = asked.key.0;
@@ -119,7 +118,7 @@ pub(super) async fn changes(
         Some(Revision::new(main.parse().ok()?, sub.parse().ok()?))
     });
     state
-        .browse(&head, &key.clone(), &[], move |views, view| {
+        .browse(&client, &key.clone(), &[], move |views, view| {
             let (changes, next) = views.key_changes(view, &key, from, CHANGES_MAX)?;
             let changes = changes.into_iter().map(|change| {
                 json!({
@@ -138,22 +137,17 @@ impl ClientHttp {
     /// Answers with what `look` finds in a view of this moment, if the caller may read the range.
     async fn browse(
         &self,
-        head: &Parts,
+        client: &ClientHandle,
         key: &[u8],
         range_end: &[u8],
         look: impl FnOnce(&dyn Views, &StoreView) -> Result<Value, Error> + Send + 'static,
     ) -> Response {
-        let permitted = self.may_read(head, &STANDARD.encode(key), &STANDARD.encode(range_end)).await;
-        if let Err(refusal) = permitted {
-            return *refusal;
-        }
         let Some(ui) = &self.ui else { return not_found().await };
         let Ok(turn) = ui.counting.clone().acquire_owned().await else { return not_found().await };
-        let view = match self.handle.request(Request::Snapshot, None).await {
-            Ok(reply) => reply.view,
-            Err(failure) => return error(StatusCode::SERVICE_UNAVAILABLE, &failure.to_string()),
+        let view = match client.view_for(key.to_vec().into(), range_end.to_vec().into()).await {
+            Ok(view) => view,
+            Err(refusal) => return gateway::error_response(refusal),
         };
-        let Some(view) = view else { return error(StatusCode::INTERNAL_SERVER_ERROR, "there is no view") };
         let views = ui.views.clone();
         // It goes on when the page has been closed meanwhile, so it keeps its turn.
         let work = move || {

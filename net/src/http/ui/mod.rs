@@ -1,7 +1,7 @@
 //! The status page: its files, and the two things that it asks of no other route: how the cluster is, and what keys
 //! there are.
 //!
-//! Who may ask is judged by the gateway, as for every other client, and all changes go through the gateway. Nothing
+//! Its requests are admitted like those of any other client, and all changes go through the gateway. Nothing
 //! here runs while nobody asks.
 
 mod assets;
@@ -11,8 +11,7 @@ mod tests;
 
 use std::sync::Arc;
 
-use axum::Router;
-use axum::body::{Body, to_bytes};
+use axum::body::Body;
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::{get, post};
@@ -25,10 +24,9 @@ use tower::ServiceExt as _;
 
 use super::client_port::ClientHttp;
 use super::{JSON, error, respond};
+use crate::admission::Policy;
+use crate::routes::{Port, RouteTable};
 use crate::services::Views;
-
-/// More than an answer of the gateway that is only asked for a verdict.
-const VERDICT_BYTES_MAX: usize = 1 << 20;
 
 /// What the page needs of the member.
 #[derive(Clone)]
@@ -45,15 +43,18 @@ pub struct Ui {
     pub counting: Arc<Semaphore>,
 }
 
-/// All routes below `/ui`.
-pub(super) fn router() -> Router<Arc<ClientHttp>> {
-    Router::new()
-        .route("/ui", get(assets::index))
-        .route("/ui/", get(assets::index))
-        .route("/ui/{file}", get(assets::file))
-        .route("/ui/api/status", get(status))
-        .route("/ui/api/groups", post(keys::groups))
-        .route("/ui/api/changes", post(keys::changes))
+/// Registers the routes below `/ui`.
+pub(super) fn register(table: &mut RouteTable, state: &Arc<ClientHttp>) {
+    for (path, policy, handler) in [
+        ("/ui", Policy::Public, get(assets::index)),
+        ("/ui/", Policy::Public, get(assets::index)),
+        ("/ui/{file}", Policy::Public, get(assets::file)),
+        ("/ui/api/status", Policy::Forwarded, get(status)),
+        ("/ui/api/groups", Policy::Keys, post(keys::groups)),
+        ("/ui/api/changes", Policy::Keys, post(keys::changes)),
+    ] {
+        table.http(path, policy, Port::HTTP, handler.with_state(state.clone()));
+    }
 }
 
 async fn status(State(state): State<Arc<ClientHttp>>, head: Parts) -> Response {
@@ -85,23 +86,5 @@ impl ClientHttp {
             Err(never) => match never {},
         };
         if response.status().is_success() { Ok(()) } else { Err(Box::new(response)) }
-    }
-
-    /// Whether whoever sent `head` may read these keys.
-    ///
-    /// It asks for them at a revision that never comes, so nothing is read: who may not read them is told so, and
-    /// who may is told about the revision.
-    async fn may_read(&self, head: &Parts, key: &str, range_end: &str) -> Result<(), Box<Response>> {
-        let range = json!({
-            "key": key, "range_end": range_end, "revision": i64::MAX.to_string(), "serializable": true,
-        });
-        let Err(refusal) = self.judge(head, "/v3/kv/range", &range).await else { return Ok(()) };
-        let (parts, body) = refusal.into_parts();
-        let body = to_bytes(body, VERDICT_BYTES_MAX).await.unwrap_or_default();
-        let code = serde_json::from_slice::<Value>(&body).ok().and_then(|document| document["code"].as_i64());
-        if code == Some(tonic::Code::OutOfRange as i64) {
-            return Ok(());
-        }
-        Err(Box::new(Response::from_parts(parts, Body::from(body))))
     }
 }

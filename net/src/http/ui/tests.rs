@@ -16,8 +16,8 @@ use tokio::sync::Semaphore;
 use tower::ServiceExt as _;
 
 use super::Ui;
-use crate::http::client_port::{ClientHttp, router};
-use crate::http::tests::{led, state};
+use crate::http::client_port::ClientHttp;
+use crate::http::tests::{led, router_of, state};
 use crate::services::{Export, Views};
 
 /// Nobody asks for keys here.
@@ -75,7 +75,7 @@ fn page(writable: bool, cors: &str) -> Router {
         views: Arc::new(NoViews),
         counting: Arc::new(Semaphore::new(1)),
     };
-    router(ClientHttp { ui: Some(ui), gateway: Some(gateway()), ..state(true, led(), cors, &[]) })
+    router_of(ClientHttp { ui: Some(ui), gateway: Some(gateway()), ..state(true, led(), cors, &[]) })
 }
 
 async fn ask(router: &Router, method: Method, path: &str, headers: &[(&str, &str)]) -> (Response, String) {
@@ -149,7 +149,7 @@ async fn the_page_is_whole_and_loads_nothing_of_others() {
     ];
     assert_eq!(files, expected);
     assert_eq!(ask(&router, Method::GET, "/ui/other.js", &[]).await.0.status(), 404);
-    let off = crate::http::client_port::router(state(true, led(), "*", &[]));
+    let off = router_of(state(true, led(), "*", &[]));
     assert_eq!(ask(&off, Method::GET, "/ui", &[]).await.0.status(), 404);
 }
 

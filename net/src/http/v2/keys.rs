@@ -4,11 +4,10 @@
 //! whose client has gone is forgotten after that time. A stream is the same poll again and again, each from the
 //! index after the last event: it misses nothing, and ends if the history has run away from it.
 
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::response::Response;
 use bytes::Bytes;
 use cairn_core::api::{V2Op, V2Request, V2Result};
@@ -18,13 +17,13 @@ use futures::stream;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 
-use super::auth::{Credentials, Sender, Wish, is_reserved};
+use super::auth::{Sender, Wish, is_reserved};
 use super::form::{Ask, Form, decode, unescape};
-use super::{Answer, CLUSTER_ID, V2Http, json, now, refuse};
+use super::{Answer, CLUSTER_ID, V2Call, json, now, refuse};
 use crate::http::body::{self, Unusable};
 use crate::http::{JSON, error, respond};
 
-pub(super) const PREFIX: &str = "/v2/keys";
+const PREFIX: &str = "/v2/keys";
 const FORM: &str = "application/x-www-form-urlencoded";
 /// Go's own limit of a form.
 const BODY_BYTES_MAX: usize = 10 << 20;
@@ -58,14 +57,14 @@ pub enum KeysEvent {
 
 /// The answer to a request that does not wait for others.
 #[derive(Debug)]
-pub(crate) struct Reply {
-    pub(crate) status: StatusCode,
+pub(super) struct Reply {
+    status: StatusCode,
     /// The store's index.
-    pub(crate) index: u64,
+    index: u64,
     /// Raft's index and term; an error has none.
-    pub(crate) raft: Option<(u64, u64)>,
+    raft: Option<(u64, u64)>,
     /// JSON.
-    pub(crate) body: Vec<u8>,
+    body: Vec<u8>,
 }
 
 impl From<Reply> for Response {
@@ -75,7 +74,7 @@ impl From<Reply> for Response {
 }
 
 /// The handler of all methods.
-pub(super) async fn keys(State(state): State<Arc<V2Http>>, request: Request) -> Response {
+pub(super) async fn keys(state: V2Call, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     if let Some(refusal) = refuse(&parts.method, "HEAD,GET,PUT,POST,DELETE") {
         return refusal;
@@ -84,16 +83,13 @@ pub(super) async fn keys(State(state): State<Arc<V2Http>>, request: Request) -> 
     let Ok(path) = unescape(path.as_bytes(), false) else {
         return error(StatusCode::BAD_REQUEST, "400 Bad Request");
     };
-    let sender = match state.sender(|| Credentials::new(&parts.headers, &parts.extensions)).await {
-        Ok(sender) => sender,
-        Err(error) => return failure(&error).into(),
-    };
     let query = parts.uri.query().unwrap_or_default().as_bytes();
     let body = read_form(&parts, body).await;
     let ask = body.and_then(|body| decode(&parts.method, &path, &Form::parse(&body, query)?));
     let mut response = match ask {
         Ok(ask) if is_reserved(ask.path()) => refusal(&V2Error::refusal(Code::KeyNotFound, "")).into(),
-        Ok(ask) if !may(&sender, &ask) => {
+        Ok(ask) if !may(&state.sender, &ask) => {
+            state.record_refusal();
             refusal(&V2Error::refusal(Code::Unauthorized, "Insufficient credentials")).into()
         }
         Ok(Ask::Wait { watch, stream }) => state.wait(watch, stream).await,
@@ -104,7 +100,7 @@ pub(super) async fn keys(State(state): State<Arc<V2Http>>, request: Request) -> 
     response
 }
 
-pub(super) fn may(sender: &Sender, ask: &Ask) -> bool {
+fn may(sender: &Sender, ask: &Ask) -> bool {
     let path = ask.path();
     let key = if path.is_root() { "/".into() } else { String::from_utf8_lossy(path.as_bytes()) };
     let (writes, recursive) = match ask {
@@ -131,7 +127,7 @@ async fn read_form(parts: &Parts, body: Body) -> Result<Bytes, V2Error> {
 }
 
 /// Whether the body of a request with this content type is a form.
-pub(super) fn has_form(method: &Method, content_type: &str) -> bool {
+fn has_form(method: &Method, content_type: &str) -> bool {
     let takes_form = matches!(*method, Method::PUT | Method::POST);
     takes_form && content_type.split(';').next().unwrap_or_default().trim().eq_ignore_ascii_case(FORM)
 }
@@ -148,9 +144,9 @@ fn counted_as(method: &Method, ask: &Ask) -> &'static str {
     }
 }
 
-impl V2Http {
+impl V2Call {
     /// Answers a request that does not wait for others, and tells how long that took.
-    pub(super) async fn serve(&self, method: &Method, ask: Ask) -> Reply {
+    async fn serve(&self, method: &Method, ask: Ask) -> Reply {
         let begin = Instant::now();
         let method = counted_as(method, &ask);
         let (request, quiet, recursive) = match ask {
@@ -222,7 +218,7 @@ impl V2Http {
 
 /// A long poll whose headers are sent.
 struct Poll {
-    state: V2Http,
+    state: V2Call,
     watch: Watch,
     stream: bool,
     ended: bool,
@@ -268,6 +264,6 @@ fn refusal(error: &V2Error) -> Reply {
 }
 
 /// What went wrong on the way to the store.
-fn failure(error: &Error) -> Reply {
+pub(super) fn failure(error: &Error) -> Reply {
     refusal(&V2Error::refusal(Code::RaftInternal, error.to_string()))
 }

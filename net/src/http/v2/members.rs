@@ -11,9 +11,9 @@ use cairn_core::url::parse_urls;
 use http::{HeaderMap, Method, StatusCode, header};
 use serde::{Deserialize, Serialize};
 
-use super::auth::Credentials;
-use super::{CLUSTER_ID, V2Http, message, refuse};
-use crate::http::{JSON, TEXT, error, respond};
+use super::{CLUSTER_ID, V2Call, V2Http, message, refuse};
+use crate::audit::is_refusal;
+use crate::http::{JSON, TEXT, admit, error, respond};
 
 const BODY_BYTES_MAX: usize = 1 << 20;
 
@@ -54,7 +54,7 @@ pub(super) async fn machines(State(state): State<Arc<V2Http>>, method: Method) -
     if let Some(refusal) = refuse(&method, "GET,HEAD") {
         return refusal;
     }
-    let mut urls: Vec<String> = state.handle.with_status(|status| {
+    let mut urls: Vec<String> = state.admission.with_status(|status| {
         status.members.iter().flat_map(|member| member.client_urls.iter().cloned()).collect()
     });
     urls.sort_unstable();
@@ -62,7 +62,7 @@ pub(super) async fn machines(State(state): State<Arc<V2Http>>, method: Method) -
 }
 
 /// Lists, adds, changes and removes members.
-pub(super) async fn members(State(state): State<Arc<V2Http>>, request: Request) -> Response {
+pub(super) async fn members(state: V2Call, request: Request) -> Response {
     if let Some(refusal) = refuse(request.method(), "GET,POST,DELETE,PUT") {
         return refusal;
     }
@@ -70,9 +70,9 @@ pub(super) async fn members(State(state): State<Arc<V2Http>>, request: Request) 
     let name = path.strip_prefix('/').unwrap_or(path).to_owned();
     let method = request.method().clone();
     if method != Method::GET
-        && let Err(refusal) = state.only_root(Credentials::of(&request)).await
+        && let Err(refusal) = state.only_root()
     {
-        return refusal;
+        return *refusal;
     }
     let mut response = match method {
         Method::GET => state.read(&name),
@@ -92,9 +92,9 @@ fn line(status: StatusCode, body: &impl Serialize) -> Response {
     respond(status, JSON, body)
 }
 
-impl V2Http {
+impl V2Call {
     fn read(&self, name: &str) -> Response {
-        self.handle.with_status(|status| match name {
+        self.admission.with_status(|status| match name {
             "" => {
                 let members = status.members.iter().map(Listed::from).collect();
                 line(StatusCode::OK, &List { members })
@@ -114,7 +114,7 @@ impl V2Http {
         };
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         let add = Ask::MemberAdd { peer_urls, is_learner: false, unix_seconds: since.as_secs() };
-        match self.handle.request(add, None).await.map(|reply| reply.response.body) {
+        match self.client.request(add, None).await.map(|reply| reply.response.body) {
             Ok(ResponseBody::MemberAdd { member, .. }) => line(StatusCode::CREATED, &Listed::from(&member)),
             Ok(other) => unreachable!("an added member is not answered by {other:?}"),
             Err(error) => failure(&error),
@@ -131,14 +131,14 @@ impl V2Http {
                 Err(refusal) => return *refusal,
             }
         };
-        match self.handle.request(ask, None).await {
+        match self.client.request(ask, None).await {
             Ok(_) => {
                 let mut response = Response::default();
                 *response.status_mut() = StatusCode::NO_CONTENT;
                 response
             }
             Err(Error::MemberNotFound) => {
-                if removes && self.handle.with_status(|status| status.removed_members.contains(&id)) {
+                if removes && self.admission.with_status(|status| status.removed_members.contains(&id)) {
                     message(StatusCode::GONE, &format!("Member permanently removed: {id:x}"))
                 } else {
                     message(StatusCode::NOT_FOUND, &format!("No such member: {id:x}"))
@@ -153,6 +153,7 @@ fn failure(error: &Error) -> Response {
     match error {
         Error::MemberExists => message(StatusCode::CONFLICT, "membership: ID exists"),
         Error::PeerUrlExists => message(StatusCode::CONFLICT, "membership: peerURL exists"),
+        error if is_refusal(error) => admit::refusal(error.clone()),
         error => {
             // etcd's clients get no more than this; the reason is for the operator.
             tracing::warn!(%error, "refused a change of the membership through the v2 API");

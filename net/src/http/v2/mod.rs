@@ -5,7 +5,7 @@
 //! decides anything about keys: that is `cairn_core::v2`.
 
 mod auth;
-pub(crate) mod direct;
+mod call;
 mod form;
 mod json;
 mod keys;
@@ -17,17 +17,18 @@ mod tests;
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use axum::Router;
 use axum::response::Response;
-use axum::routing::any;
-use cairn_core::api::{Request, ResponseBody, V2Request, V2Result};
+use axum::routing::{MethodRouter, any};
+use cairn_core::api::{ResponseBody, V2Request, V2Result};
 use cairn_core::error::Error;
 use cairn_core::v2::UnixNanos;
 use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 
 use super::{JSON, error, respond};
-use crate::handle::Handle;
-pub use direct::DirectKeys;
+use crate::admission::{Admission, Policy};
+use crate::handle::Reply;
+use crate::routes::{Port, RouteTable};
+use call::V2Call;
 pub use keys::{KeysEvent, KeysServed};
 pub use stats::{FollowerStats, MessageStats};
 use stats::{Gets, Messages};
@@ -37,7 +38,7 @@ const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 /// What the routes need.
 #[derive(Clone)]
 pub struct V2Http {
-    handle: Handle,
+    admission: Admission,
     /// `--enable-v2`.
     keys: bool,
     started: SystemTime,
@@ -49,10 +50,7 @@ pub struct V2Http {
 
 impl std::fmt::Debug for V2Http {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("V2Http")
-            .field("handle", &self.handle)
-            .field("keys", &self.keys)
-            .finish_non_exhaustive()
+        f.debug_struct("V2Http").field("keys", &self.keys).finish_non_exhaustive()
     }
 }
 
@@ -64,11 +62,21 @@ struct Answer {
     raft_term: u64,
 }
 
+impl From<Reply> for Answer {
+    fn from(Reply { response, .. }: Reply) -> Self {
+        let ResponseBody::V2(found) = response.body else {
+            unreachable!("a v2 request is not answered by {:?}", response.body)
+        };
+        let raft_term = response.header.raft_term;
+        Self { result: found.result, index: found.index, raft_index: found.raft_index, raft_term }
+    }
+}
+
 impl V2Http {
     /// The API of a member that starts now. `messages` tells how messages between members went.
-    pub fn new(handle: Handle, keys: bool, messages: Messages) -> Self {
+    pub fn new(admission: Admission, keys: bool, messages: Messages) -> Self {
         Self {
-            handle,
+            admission,
             keys,
             started: SystemTime::now(),
             gets: Arc::default(),
@@ -84,43 +92,40 @@ impl V2Http {
         Self { tell, ..self }
     }
 
-    async fn ask(&self, request: V2Request) -> Result<Answer, Error> {
-        let response = self.handle.request(Request::V2(request), None).await?.response;
-        let ResponseBody::V2(found) = response.body else {
-            unreachable!("a v2 request is not answered by {:?}", response.body)
-        };
-        let raft_term = response.header.raft_term;
-        Ok(Answer { result: found.result, index: found.index, raft_index: found.raft_index, raft_term })
+    /// Reads the store for the member itself.
+    async fn read_own(&self, request: V2Request) -> Result<Answer, Error> {
+        self.admission.read_v2(request).await.map(Answer::from)
     }
 
     fn cluster_id(&self) -> HeaderValue {
-        let id = self.handle.with_status(|status| status.cluster_id);
+        let id = self.admission.with_status(|status| status.cluster_id);
         HeaderValue::try_from(format!("{id:x}")).expect("hexadecimal digits are a header")
     }
 }
 
-/// The routes; those of keys exist only if the flag is given.
-pub fn router(state: V2Http) -> Router {
-    let mut routes = Router::new()
-        .route("/v2/machines", any(members::machines))
-        .route("/v2/members", any(members::members))
-        .route("/v2/members/", any(members::members))
-        .route("/v2/members/{id}", any(members::members))
-        .route("/v2/stats/self", any(stats::member))
-        .route("/v2/stats/leader", any(stats::leader))
-        .route("/v2/stats/store", any(stats::store));
+/// Registers the routes; those of keys and users exist only with `--enable-v2`.
+pub(super) fn register(table: &mut RouteTable, state: V2Http) {
+    let state = Arc::new(state);
+    let mut add = |path: &str, policy, handler: MethodRouter<Arc<V2Http>>| {
+        table.http(path, policy, Port::HTTP, handler.with_state(state.clone()));
+    };
+    let (reads, membership) =
+        if state.keys { (Policy::Anybody, Policy::V2Members) } else { (Policy::User, Policy::Members) };
+    for path in ["/v2/members", "/v2/members/", "/v2/members/{id}"] {
+        add(path, membership, any(members::members));
+    }
+    add("/v2/machines", reads, any(members::machines));
+    add("/v2/stats/self", reads, any(stats::member));
+    add("/v2/stats/leader", reads, any(stats::leader));
+    add("/v2/stats/store", reads, any(stats::store));
     if state.keys {
-        let paths = ["/v2/keys", "/v2/keys/", "/v2/keys/{*key}"];
-        routes = paths.into_iter().fold(routes, |routes, path| routes.route(path, any(keys::keys)));
-        routes = routes.route("/v2/auth/enable", any(auth::enable));
-        for kind in ["users", "roles"] {
-            for rest in ["", "/", "/{*name}"] {
-                routes = routes.route(&format!("/v2/auth/{kind}{rest}"), any(auth::records));
-            }
+        add("/v2/auth/enable", Policy::V2, any(auth::enable));
+        for rest in ["", "/", "/{*name}"] {
+            add(&format!("/v2/keys{rest}"), Policy::V2, any(keys::keys));
+            add(&format!("/v2/auth/users{rest}"), Policy::V2, any(auth::records));
+            add(&format!("/v2/auth/roles{rest}"), Policy::V2, any(auth::records));
         }
     }
-    // One count of references a request instead of one for each field.
-    routes.with_state(Arc::new(state))
 }
 
 /// The refusal of a method that is not listed.

@@ -164,7 +164,7 @@ pub(super) async fn member(State(state): State<Arc<V2Http>>, method: Method) -> 
     if let Some(refusal) = refuse(&method, "GET") {
         return refusal;
     }
-    let status = state.handle.status().borrow().clone();
+    let status = state.admission.status().borrow().clone();
     let leads = status.leader == status.member_id;
     let own = status.members.iter().find(|member| member.id == status.member_id);
     let since = status.leader_since.unwrap_or(state.started);
@@ -189,7 +189,7 @@ pub(super) async fn leader(State(state): State<Arc<V2Http>>, method: Method) -> 
     if let Some(refusal) = refuse(&method, "GET") {
         return refusal;
     }
-    let status = state.handle.status().borrow().clone();
+    let status = state.admission.status().borrow().clone();
     if status.leader != status.member_id {
         return message(StatusCode::FORBIDDEN, "not current leader");
     }
@@ -207,7 +207,7 @@ pub(super) async fn store(State(state): State<Arc<V2Http>>, method: Method) -> R
     if let Some(refusal) = refuse(&method, "GET") {
         return refusal;
     }
-    let (changes, watchers) = match state.ask(V2Request::Stats).await.map(|answer| answer.result) {
+    let (changes, watchers) = match state.read_own(V2Request::Stats).await.map(|answer| answer.result) {
         Ok(V2Result::Stats { changes, watchers }) => (changes, watchers),
         Ok(other) => unreachable!("a question for counts is not answered by {other:?}"),
         Err(error) => return message(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),

@@ -10,9 +10,9 @@ use cairn_core::api::*;
 use cairn_core::error::Error;
 use cairn_core::mvcc::StoreView;
 use cairn_core::types::{Event, EventKind, KeyRange, KeyValue, LeaseId};
-use tokio::sync::{mpsc, oneshot, watch as cell};
+use tokio::sync::{mpsc, watch as cell};
 
-use crate::handle::{Answer, Call, Handle, MemberStatus, Reply, StreamId};
+use crate::handle::{Call, Handle, MemberStatus, Reply, Responder, StreamId};
 
 /// A bound on waiting, so that a test which is wrong fails instead of hanging.
 const GIVE_UP: Duration = Duration::from_secs(20);
@@ -30,7 +30,7 @@ pub(super) struct State {
     pub(super) credits: u32,
     pub(super) progress: u32,
     /// Who is never answered, once somebody is to be.
-    muted: Option<Vec<oneshot::Sender<Answer>>>,
+    muted: Option<Vec<Responder>>,
     history: Vec<(i64, Event)>,
 }
 
@@ -135,6 +135,7 @@ impl State {
                 self.streams.insert(stream, out);
             }
             Call::WatchCreate { stream, request, .. } => self.watch(stream, request),
+            Call::WatchRefuse { error, .. } => panic!("authentication is off: {error}"),
             Call::WatchCancel { stream, watch_id } => {
                 if self.watchers.remove(&(stream, watch_id)).is_some() {
                     let canceled = WatchResponse { watch_id, canceled: true, ..self.message() };

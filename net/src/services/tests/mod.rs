@@ -121,8 +121,9 @@ fn member() -> Services {
         auth: Arc::new(Authenticator::new(AuthOptions { bcrypt_cost: 4, ..AuthOptions::default() })),
         reports: Reports { slow_after: Duration::ZERO, log: calls.clone(), tracer: None },
     };
-    let direct = Some(Direct::new(handle.clone(), info.clone(), calls.clone()));
-    let grpc = Grpc { routes: super::router(handle, info), direct };
+    let admission = crate::admission::Admission::new(handle, info.auth.clone(), None, None);
+    let direct = Some(Direct::new(admission.clone(), info.clone(), calls.clone()));
+    let grpc = Grpc { routes: super::router(admission, info), direct };
     Services { grpc, member, status, serving, calls }
 }
 

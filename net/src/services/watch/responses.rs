@@ -25,8 +25,8 @@ use prost::encoding::{encode_varint, encoded_len_varint};
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::super::watch_stream::WatchStream;
 use super::super::{Member, WatchResponses};
+use crate::admission::WatchStream;
 use crate::convert;
 use crate::proto::etcdserverpb as pb;
 

@@ -9,12 +9,10 @@ mod tests;
 
 use std::sync::Arc;
 
-use axum::extract::{Request, State};
+use axum::extract::Request;
 use axum::response::Response;
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use cairn_core::error::Error;
-use http::{Extensions, HeaderMap, Method, StatusCode, header};
+use http::{HeaderMap, Method, StatusCode, header};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -22,9 +20,9 @@ pub(super) use self::security::Wish;
 use self::security::{Refusal, Role, Security, User};
 use self::store::Record;
 pub(super) use self::store::{Store, is_reserved};
-use super::{CLUSTER_ID, V2Http, message, refuse};
+use super::{CLUSTER_ID, V2Call, V2Http, message, refuse};
+use crate::auth::basic;
 use crate::http::{JSON, respond};
-use crate::tls::PeerCertificate;
 
 const BODY_BYTES_MAX: usize = 1 << 20;
 const METHODS: &str = "GET,PUT,DELETE";
@@ -72,42 +70,8 @@ async fn read<T: DeserializeOwned>(request: Request) -> Result<T, Response> {
     serde_json::from_slice(&body).map_err(malformed)
 }
 
-/// What a request says of its sender.
-pub(super) struct Credentials {
-    /// Whether there is a header for it, however malformed.
-    given: bool,
-    /// The name and the password.
-    basic: Option<(String, String)>,
-    /// The common name of the certificate.
-    certificate: Option<String>,
-}
-
-impl Credentials {
-    /// Those of a client that has no more than a certificate.
-    pub(super) fn of_certificate(certificate: Option<&PeerCertificate>) -> Self {
-        let certificate = certificate.map(|certificate| certificate.common_name().to_owned());
-        Self { given: false, basic: None, certificate }
-    }
-
-    pub(super) fn of(request: &Request) -> Self {
-        Self::new(request.headers(), request.extensions())
-    }
-
-    pub(super) fn new(headers: &HeaderMap, extensions: &Extensions) -> Self {
-        let given = headers.contains_key(header::AUTHORIZATION);
-        Self { given, basic: basic(headers), ..Self::of_certificate(extensions.get()) }
-    }
-}
-
-fn basic(headers: &HeaderMap) -> Option<(String, String)> {
-    let given = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
-    let (scheme, text) = given.split_once(' ')?;
-    let text = STANDARD.decode(text.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
-    let (name, password) = std::str::from_utf8(&text).ok()?.split_once(':')?;
-    Some((name.to_owned(), password.to_owned()))
-}
-
 /// Who sends a request.
+#[derive(Clone)]
 enum Name {
     Known(String),
     /// Nobody said a name.
@@ -117,6 +81,7 @@ enum Name {
 }
 
 /// The sender of a request and the rules at that moment.
+#[derive(Clone)]
 pub(super) struct Sender {
     security: Arc<Security>,
     name: Name,
@@ -133,37 +98,55 @@ impl Sender {
         }
     }
 
+    /// The v2 user, if the request proved to be from one.
+    pub(super) fn user(&self) -> Option<&str> {
+        if let Name::Known(name) = &self.name { Some(name) } else { None }
+    }
+
     fn is_root(&self) -> bool {
-        let name = if let Name::Known(name) = &self.name { Some(name.as_str()) } else { None };
-        !self.security.enabled || self.security.is_root(name)
+        !self.security.enabled || self.security.is_root(self.user())
     }
 }
 
 impl V2Http {
     /// Who sends a request. A server without the v2 API has no users.
-    pub(super) async fn sender(&self, credentials: impl FnOnce() -> Credentials) -> Result<Sender, Error> {
+    pub(super) async fn sender(
+        &self,
+        headers: &HeaderMap,
+        certificate: Option<&str>,
+    ) -> Result<Sender, Error> {
         let security = if self.keys { self.security().await? } else { Arc::default() };
-        let name = if security.enabled { self.name(&security, credentials()).await? } else { Name::None };
+        let name =
+            if security.enabled { self.name(&security, headers, certificate).await? } else { Name::None };
         Ok(Sender { security, name })
     }
 
-    async fn name(&self, security: &Security, credentials: Credentials) -> Result<Name, Error> {
-        if !credentials.given {
-            let known = credentials.certificate.filter(|name| security.users.contains_key(name));
+    async fn name(
+        &self,
+        security: &Security,
+        headers: &HeaderMap,
+        certificate: Option<&str>,
+    ) -> Result<Name, Error> {
+        if !headers.contains_key(header::AUTHORIZATION) {
+            let known = certificate.map(str::to_owned).filter(|name| security.users.contains_key(name));
             return Ok(known.map_or(Name::None, Name::Known));
         }
-        let Some((name, password)) = credentials.basic else { return Ok(Name::Wrong) };
+        let Some((name, password)) = basic(headers) else { return Ok(Name::Wrong) };
         match security.users.get(&name) {
             Some(user) if self.is_password(user, &password).await? => Ok(Name::Known(name)),
             _ => Ok(Name::Wrong),
         }
     }
+}
 
-    /// Refuses everybody but those with the role `root`.
-    pub(super) async fn only_root(&self, credentials: Credentials) -> Result<(), Response> {
-        let sender = self.sender(|| credentials).await.map_err(|error| failed(&error))?;
-        let refusal = || message(StatusCode::UNAUTHORIZED, "Insufficient credentials");
-        if sender.is_root() { Ok(()) } else { Err(refusal()) }
+impl V2Call {
+    /// Refuses everybody but v2 users with the role `root`.
+    pub(super) fn only_root(&self) -> Result<(), Box<Response>> {
+        if self.sender.is_root() {
+            return Ok(());
+        }
+        self.record_refusal();
+        Err(Box::new(message(StatusCode::UNAUTHORIZED, "Insufficient credentials")))
     }
 
     async fn current(&self) -> Result<Arc<Security>, Response> {
@@ -199,7 +182,7 @@ impl V2Http {
             let enabled = self.current().await?.enabled;
             return Ok(line(StatusCode::OK, &serde_json::json!({ "enabled": enabled })));
         }
-        self.only_root(Credentials::of(&request)).await?;
+        self.only_root().map_err(|refusal| *refusal)?;
         let on = request.method() == Method::PUT;
         let security = self.current().await?;
         security.check_turns(on).map_err(|refusal| refused(&refusal))?;
@@ -215,7 +198,6 @@ impl V2Http {
     }
 
     async fn user(&self, name: &str, request: Request) -> Answer {
-        self.only_root(Credentials::of(&request)).await?;
         match *request.method() {
             Method::GET => {
                 let security = self.current().await?;
@@ -253,7 +235,6 @@ impl V2Http {
     }
 
     async fn role(&self, name: &str, request: Request) -> Answer {
-        self.only_root(Credentials::of(&request)).await?;
         match *request.method() {
             Method::GET => {
                 let role = self.current().await?.role(name).map_err(|refusal| refused(&refusal))?;
@@ -282,8 +263,7 @@ impl V2Http {
         }
     }
 
-    async fn list(&self, users: bool, credentials: Credentials) -> Answer {
-        self.only_root(credentials).await?;
+    async fn list(&self, users: bool) -> Answer {
         let security = self.current().await?;
         if !users {
             return Ok(line(StatusCode::OK, &Roles { roles: security.all_roles() }));
@@ -299,7 +279,7 @@ impl V2Http {
 }
 
 /// `/v2/auth/enable`
-pub(super) async fn enable(State(state): State<Arc<V2Http>>, request: Request) -> Response {
+pub(super) async fn enable(state: V2Call, request: Request) -> Response {
     if let Some(refusal) = refuse(request.method(), METHODS) {
         return refusal;
     }
@@ -307,7 +287,7 @@ pub(super) async fn enable(State(state): State<Arc<V2Http>>, request: Request) -
 }
 
 /// `/v2/auth/users` and `/v2/auth/roles`, with and without a name.
-pub(super) async fn records(State(state): State<Arc<V2Http>>, request: Request) -> Response {
+pub(super) async fn records(state: V2Call, request: Request) -> Response {
     let path = request.uri().path().trim_start_matches("/v2/auth/").to_owned();
     let (kind, name) = path.split_once('/').unwrap_or((&path, ""));
     let users = kind == "users";
@@ -320,8 +300,11 @@ pub(super) async fn records(State(state): State<Arc<V2Http>>, request: Request) 
         Ok(Ok(name)) if !name.contains('/') => name,
         _ => return message(StatusCode::BAD_REQUEST, "Invalid path"),
     };
+    if let Err(refusal) = state.only_root() {
+        return *refusal;
+    }
     state.named(match (name.as_str(), users) {
-        ("", _) => state.list(users, Credentials::of(&request)).await,
+        ("", _) => state.list(users).await,
         (name, true) => state.user(name, request).await,
         (name, false) => state.role(name, request).await,
     })

@@ -17,7 +17,7 @@ use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::OnceCell;
 
-use super::super::{V2Http, now};
+use super::super::{V2Call, V2Http, now};
 use super::security::{Role, Security, User};
 use crate::auth::Passwords;
 
@@ -93,12 +93,6 @@ fn records<T: DeserializeOwned>(directory: &KeyNode) -> BTreeMap<String, T> {
 }
 
 impl V2Http {
-    /// Whether authentication is off, and this member knows it.
-    pub(in crate::http::v2) fn is_open(&self) -> bool {
-        let enabled = || self.auth.security.read().unwrap_or_else(PoisonError::into_inner).enabled;
-        self.auth.following.initialized() && !enabled()
-    }
-
     /// Who may do what at this moment.
     pub(super) async fn security(&self) -> Result<Arc<Security>, Error> {
         let follow = || async {
@@ -114,7 +108,8 @@ impl V2Http {
     /// Reads the directory into the copy; the store's index then.
     async fn reload(&self) -> Result<u64, Error> {
         let path = Path::new(ROOT).expect("one level is allowed");
-        let answer = self.ask(V2Request::Get { path, recursive: true, quorum: false, now: now() }).await?;
+        let answer =
+            self.read_own(V2Request::Get { path, recursive: true, quorum: false, now: now() }).await?;
         let mut security = Security::default();
         if let V2Result::Event(event) = answer.result {
             for node in &event.node.nodes {
@@ -135,7 +130,7 @@ impl V2Http {
         let path = Path::new(ROOT).expect("one level is allowed");
         loop {
             let watch = Watch { path: path.clone(), recursive: true, since: index + 1 };
-            let found = self.ask(V2Request::Wait(watch)).await.map(|answer| answer.result);
+            let found = self.read_own(V2Request::Wait(watch)).await.map(|answer| answer.result);
             if matches!(found, Ok(V2Result::Nothing)) {
                 continue;
             }
@@ -146,28 +141,6 @@ impl V2Http {
                 Err(_) => tokio::time::sleep(RETRY_PAUSE).await,
             }
         }
-    }
-
-    /// Writes a record over the one that was read, or removes it; false if another change came first.
-    pub(super) async fn write(
-        &self,
-        record: Record<'_>,
-        old: Option<String>,
-        new: Option<String>,
-    ) -> Result<bool, Error> {
-        let path = record.path();
-        let ttl = None;
-        let command = match (old, new.map(Bytes::from)) {
-            (_, None) => Command::Delete { path, dir: false, recursive: false },
-            (None, Some(value)) => Command::Create { path, dir: false, value, ttl },
-            (Some(old), Some(value)) => {
-                let expected = Expected { value: old.into(), index: 0 };
-                Command::CompareAndSwap { path, expected, value, ttl, refresh: false }
-            }
-        };
-        let answer = self.ask(V2Request::Change(V2Op { command, now: now() })).await?;
-        self.reload().await?;
-        Ok(matches!(answer.result, V2Result::Event(_)))
     }
 
     /// The hash of a password that is to be stored.
@@ -192,5 +165,29 @@ impl V2Http {
             known.insert(user.password.clone(), digest);
         }
         Ok(right)
+    }
+}
+
+impl V2Call {
+    /// Writes a record over the one that was read, or removes it; false if another change came first.
+    pub(super) async fn write(
+        &self,
+        record: Record<'_>,
+        old: Option<String>,
+        new: Option<String>,
+    ) -> Result<bool, Error> {
+        let path = record.path();
+        let ttl = None;
+        let command = match (old, new.map(Bytes::from)) {
+            (_, None) => Command::Delete { path, dir: false, recursive: false },
+            (None, Some(value)) => Command::Create { path, dir: false, value, ttl },
+            (Some(old), Some(value)) => {
+                let expected = Expected { value: old.into(), index: 0 };
+                Command::CompareAndSwap { path, expected, value, ttl, refresh: false }
+            }
+        };
+        let answer = self.ask(V2Request::Change(V2Op { command, now: now() })).await?;
+        self.reload().await?;
+        Ok(matches!(answer.result, V2Result::Event(_)))
     }
 }

@@ -1,0 +1,123 @@
+//! The one path by which a client's request reaches the member, whatever its protocol or route.
+//!
+//! [`Admission::admit`] applies the rate limits and identifies the caller. It returns a [`ClientHandle`], which submits
+//! requests as that caller, so the node checks their permissions, and which records them in the audit log.
+//!
+//! Invariant: the member's own [`Handle`] never leaves this module. Services and HTTP handlers cannot choose a caller;
+//! the reads that they need without one are the fixed list in `own_reads`.
+
+mod client;
+mod own_reads;
+mod policy;
+mod watch_stream;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Instant;
+
+use cairn_core::caller::Caller;
+use cairn_core::error::Error;
+use tokio::sync::watch;
+
+pub(crate) use self::client::ClientHandle;
+pub use self::policy::Policy;
+pub(crate) use self::watch_stream::{WatchControl, WatchStream};
+use crate::audit::Audit;
+use crate::auth::{Authenticator, Credentials};
+use crate::fair::RateLimits;
+use crate::handle::{Handle, MemberStatus};
+
+/// Admits the clients of a member. Clones share everything.
+#[derive(Clone)]
+pub struct Admission(Arc<Shared>);
+
+struct Shared {
+    handle: Handle,
+    auth: Arc<Authenticator>,
+    limits: Option<RateLimits>,
+    audit: Option<Arc<dyn Audit>>,
+}
+
+impl std::fmt::Debug for Admission {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Admission").finish_non_exhaustive()
+    }
+}
+
+impl Admission {
+    /// Admission to the member behind `handle`.
+    pub fn new(
+        handle: Handle,
+        auth: Arc<Authenticator>,
+        limits: Option<RateLimits>,
+        audit: Option<Arc<dyn Audit>>,
+    ) -> Self {
+        Self(Arc::new(Shared { handle, auth, limits, audit }))
+    }
+
+    /// Admits a request for `method`.
+    ///
+    /// # Errors
+    /// A rate is exceeded or the credentials are invalid. The audit log records the refusal.
+    pub(crate) async fn admit(
+        &self,
+        method: &str,
+        policy: Policy,
+        address: Option<SocketAddr>,
+        credentials: Credentials,
+    ) -> Result<ClientHandle, Error> {
+        let Shared { handle, auth, limits, .. } = &*self.0;
+        let limits = limits.as_ref().filter(|_| policy.is_limited());
+        let mut client = ClientHandle { policy, address, credentials, ..self.anonymous() };
+        let admitted = async {
+            // The address comes first, so that its rate also limits the guessing of passwords.
+            if let Some((limits, address)) = limits.zip(address) {
+                limits.admit_address(address.ip(), Instant::now())?;
+            }
+            if policy.identifies() && auth.is_enabled() {
+                client.caller =
+                    auth.identify(handle, &client.credentials, policy.needs_current_token()).await?;
+            }
+            match (limits, &client.caller) {
+                (Some(limits), Caller::User(user)) => limits.admit_user(&user.name, Instant::now()),
+                _ => Ok(()),
+            }
+        }
+        .await;
+        admitted.inspect_err(|refusal| client.record(method, None, Some(refusal)))?;
+        Ok(client)
+    }
+
+    /// Whether authentication, rate limits and the audit log are all off. Admission then has nothing to do, and
+    /// requests may share one [`Admission::anonymous`] handle.
+    pub(crate) fn is_open(&self) -> bool {
+        !self.0.auth.is_enabled() && self.0.limits.is_none() && self.0.audit.is_none()
+    }
+
+    /// A handle without credentials.
+    pub(crate) fn anonymous(&self) -> ClientHandle {
+        ClientHandle {
+            admission: self.clone(),
+            policy: Policy::Anybody,
+            address: None,
+            credentials: Credentials::default(),
+            caller: Caller::Anonymous,
+            v2_user: None,
+        }
+    }
+
+    /// Runs `work`, which must not wait; the requests that it submits may be handled together.
+    pub(crate) fn gather(&self, work: &mut dyn FnMut()) {
+        self.0.handle.gather(work);
+    }
+
+    /// Reads the member's published status. `look` must not wait.
+    pub(crate) fn with_status<T>(&self, look: impl FnOnce(&MemberStatus) -> T) -> T {
+        self.0.handle.with_status(look)
+    }
+
+    /// The member's published status.
+    pub(crate) fn status(&self) -> watch::Receiver<MemberStatus> {
+        self.0.handle.status()
+    }
+}

@@ -1,0 +1,50 @@
+//! The reads that the member performs with its own authority in order to serve clients.
+//!
+//! Invariant: none of them writes, and none returns v3 keys before the caller's permission was checked.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_core::api::{Header, RangeRequest, Request, V2Request};
+use cairn_core::error::Error;
+use cairn_core::mvcc::StoreView;
+
+use super::{Admission, ClientHandle};
+use crate::handle::Reply;
+
+impl Admission {
+    /// Performs the read of a health check, and discards the result.
+    pub(crate) async fn probe(&self, serializable: bool, timeout: Duration) -> Result<(), Error> {
+        let key = Bytes::from_static(b"health");
+        let range = RangeRequest { key, limit: 1, keys_only: true, serializable, ..Default::default() };
+        self.0.handle.request(Request::Range(range), Some(timeout)).await.map(drop)
+    }
+
+    /// A response header with the current revision.
+    pub(crate) async fn current_header(&self) -> Result<Header, Error> {
+        Ok(self.0.handle.request(Request::Status, None).await?.response.header)
+    }
+
+    /// Reads the v2 store, for its users and its statistics.
+    pub(crate) async fn read_v2(&self, request: V2Request) -> Result<Reply, Error> {
+        if matches!(request, V2Request::Change(_)) {
+            return Err(Error::PermissionDenied);
+        }
+        self.0.handle.request(Request::V2(request), None).await
+    }
+}
+
+impl ClientHandle {
+    /// Pins a view from which to read a range, if the caller may read that range.
+    pub(crate) async fn view_for(&self, key: Bytes, range_end: Bytes) -> Result<StoreView, Error> {
+        // Permissions are checked before the revision, so this request reads nothing.
+        let check =
+            RangeRequest { key, range_end, revision: i64::MAX, serializable: true, ..Default::default() };
+        match self.request(Request::Range(check), None).await {
+            Ok(_) | Err(Error::FutureRevision) => {}
+            Err(refusal) => return Err(refusal),
+        }
+        let reply = self.admission.0.handle.request(Request::Snapshot, None).await?;
+        reply.view.ok_or_else(|| Error::Other("cairn: unexpected reply".to_owned()))
+    }
+}

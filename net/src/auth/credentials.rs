@@ -1,0 +1,58 @@
+//! The credentials that a request presents, not yet checked.
+//!
+//! A certificate belongs to the connection. It counts only if the request was made by the holder of the certificate.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue, header};
+
+use crate::tls::PeerCertificate;
+
+/// The headers that may carry a token, in order of precedence.
+const TOKEN_HEADERS: [&str; 2] = ["token", "authorization"];
+
+/// A request's credentials.
+#[derive(Clone, Default)]
+pub(crate) struct Credentials {
+    pub(super) token: Option<HeaderValue>,
+    /// A user's name and password.
+    pub(super) basic: Option<(String, String)>,
+    pub(super) certificate: Option<PeerCertificate>,
+    /// The request was sent for somebody else, so the certificate names no v3 user.
+    pub(super) relayed: bool,
+}
+
+impl std::fmt::Debug for Credentials {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Credentials").finish_non_exhaustive()
+    }
+}
+
+impl Credentials {
+    /// The credentials of a gRPC call, which an external JSON gateway may have relayed.
+    pub(crate) fn of_grpc(head: &Parts) -> Self {
+        Self {
+            token: TOKEN_HEADERS.iter().find_map(|name| head.headers.get(*name)).cloned(),
+            basic: None,
+            certificate: head.extensions.get().cloned(),
+            relayed: head.headers.contains_key("grpcgateway-accept"),
+        }
+    }
+
+    /// The credentials of an HTTP request, which a proxy may have relayed, or a browser for some web page.
+    pub(crate) fn of_http(head: &Parts) -> Self {
+        let relayed =
+            head.headers.contains_key("x-forwarded-for") || head.headers.contains_key(header::ORIGIN);
+        Self { basic: basic(&head.headers), relayed, ..Self::of_grpc(head) }
+    }
+}
+
+/// The name and password of HTTP basic authentication.
+pub(crate) fn basic(headers: &HeaderMap) -> Option<(String, String)> {
+    let given = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
+    let (scheme, text) = given.split_once(' ')?;
+    let text = STANDARD.decode(text.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    let (name, password) = std::str::from_utf8(&text).ok()?.split_once(':')?;
+    Some((name.to_owned(), password.to_owned()))
+}

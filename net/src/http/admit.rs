@@ -1,0 +1,70 @@
+//! Admission in front of an HTTP route.
+//!
+//! The handler runs only for an admitted request, and finds its [`ClientHandle`] in the request's extensions.
+
+use axum::extract::{Request, State};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::Response;
+use axum::routing::MethodRouter;
+use cairn_core::error::Error;
+use http::request::Parts;
+use http::{Method, StatusCode};
+use tonic::transport::server::TcpConnectInfo;
+
+use super::gateway;
+use crate::admission::{Admission, ClientHandle, Policy};
+use crate::auth::Credentials;
+
+/// Puts admission in front of a handler.
+pub(crate) fn before(handler: MethodRouter, admission: Admission, policy: Policy) -> MethodRouter {
+    handler.layer(from_fn_with_state((admission, policy), middleware))
+}
+
+async fn middleware(
+    State((admission, policy)): State<(Admission, Policy)>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let (mut head, body) = request.into_parts();
+    match admit(&admission, policy, &head).await {
+        Ok(client) => {
+            head.extensions.insert(client);
+            next.run(Request::from_parts(head, body)).await
+        }
+        Err(error) => refusal(error),
+    }
+}
+
+async fn admit(admission: &Admission, policy: Policy, head: &Parts) -> Result<ClientHandle, Error> {
+    let changes = matches!(head.method, Method::POST | Method::PUT | Method::DELETE);
+    let policy = match policy {
+        // The node checks the change itself, as it does for gRPC.
+        Policy::Members | Policy::V2Members if changes => Policy::OptionalUser,
+        Policy::Members => Policy::User,
+        Policy::V2Members => Policy::Anybody,
+        policy => policy,
+    };
+    let method = audited_method(head);
+    let address = head.extensions.get().and_then(TcpConnectInfo::remote_addr);
+    let client = admission.admit(&method, policy, address, Credentials::of_http(head)).await?;
+    if matches!(policy, Policy::User | Policy::Root) {
+        client.require(&method, policy == Policy::Root).await?;
+    }
+    Ok(client)
+}
+
+/// The name of a request in the audit log. The query is left out, because it may contain a value.
+pub(super) fn audited_method(head: &Parts) -> String {
+    [head.method.as_str(), head.uri.path()].join(" ")
+}
+
+/// The response to a refused request. It has the JSON gateway's form, whose `message` v2 clients also read.
+pub(super) fn refusal(error: Error) -> Response {
+    let needs_login =
+        matches!(error, Error::UserEmpty | Error::UserNotFound | Error::AuthFailed | Error::AuthOldRevision);
+    let mut response = gateway::error_response(error);
+    if needs_login {
+        *response.status_mut() = StatusCode::UNAUTHORIZED;
+    }
+    response
+}

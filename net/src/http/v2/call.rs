@@ -1,0 +1,63 @@
+//! An admitted request of the v2 API, with its v2 user.
+//!
+//! Handlers change the store and the membership only through a [`V2Call`], so each change has its client's identity.
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use axum::extract::FromRequestParts;
+use axum::response::Response;
+use cairn_core::api::{Request, V2Request};
+use cairn_core::error::Error;
+use http::request::Parts;
+
+use super::auth::Sender;
+use super::{Answer, V2Http, keys};
+use crate::admission::ClientHandle;
+use crate::http::admit;
+
+/// A request in progress.
+#[derive(Clone)]
+pub(super) struct V2Call {
+    api: Arc<V2Http>,
+    pub(super) client: ClientHandle,
+    pub(super) sender: Sender,
+    /// The name of the request in the audit log.
+    method: String,
+}
+
+impl FromRequestParts<Arc<V2Http>> for V2Call {
+    type Rejection = Response;
+
+    async fn from_request_parts(head: &mut Parts, api: &Arc<V2Http>) -> Result<Self, Response> {
+        let mut client: ClientHandle = head.extensions.remove().expect("the routes of v2 are admitted");
+        let method = admit::audited_method(head);
+        let sender = api.sender(&head.headers, client.certificate_name()).await;
+        let sender = sender.map_err(|error| keys::failure(&error))?;
+        if let Some(Err(refusal)) = sender.user().map(|name| client.admit_v2_user(name)) {
+            client.record(&method, None, Some(&refusal));
+            return Err(admit::refusal(refusal));
+        }
+        Ok(Self { api: api.clone(), client, sender, method })
+    }
+}
+
+impl Deref for V2Call {
+    type Target = V2Http;
+
+    fn deref(&self) -> &V2Http {
+        &self.api
+    }
+}
+
+impl V2Call {
+    /// Submits a request for the client.
+    pub(super) async fn ask(&self, request: V2Request) -> Result<Answer, Error> {
+        self.client.request(Request::V2(request), None).await.map(Answer::from)
+    }
+
+    /// Records that the v2 permissions do not allow the request.
+    pub(super) fn record_refusal(&self) {
+        self.client.record(&self.method, None, Some(&Error::PermissionDenied));
+    }
+}

@@ -1,0 +1,144 @@
+//! The routes of a process, each with its policy and its ports.
+//!
+//! Members and proxies register all HTTP routes and gRPC methods in a [`RouteTable`]. A listener accepts only the
+//! [`Pages`] that a table has built for a port, and the table puts admission in front of each route.
+//!
+//! Invariant: a port serves exactly the routes that name it. The debug log lists them, and a test checks that list.
+
+use std::sync::Arc;
+
+use axum::Router;
+use axum::routing::MethodRouter;
+use tonic::service::Routes;
+
+use crate::admission::{Admission, Policy};
+use crate::http::{admit, not_found};
+use crate::listener::Grpc;
+
+/// A kind of listener. Kinds differ in who can connect.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Port {
+    /// A client port for gRPC and HTTP.
+    Client,
+    /// The client port of a member that has a separate port for HTTP.
+    ClientGrpc,
+    /// That separate port.
+    ClientHttp,
+    /// The metrics port, which often has no TLS.
+    Metrics,
+    /// The peer port.
+    Peer,
+}
+
+impl Port {
+    /// The ports of the clients' HTTP APIs.
+    pub const HTTP: &[Self] = &[Self::Client, Self::ClientHttp];
+    /// The ports of the clients' gRPC API.
+    pub const GRPC: &[Self] = &[Self::Client, Self::ClientGrpc];
+    /// The ports of metrics and health checks.
+    pub const MONITORING: &[Self] = &[Self::Client, Self::ClientHttp, Self::Metrics];
+    /// The port of other members.
+    pub const PEER: &[Self] = &[Self::Peer];
+}
+
+/// The HTTP routes of one port. The default has no routes.
+#[derive(Clone, Debug, Default)]
+pub struct Pages(Router);
+
+impl Pages {
+    /// The routes as a service.
+    pub fn into_router(self) -> Router {
+        self.0
+    }
+}
+
+#[cfg(test)]
+impl From<Router> for Pages {
+    fn from(router: Router) -> Self {
+        Self(router)
+    }
+}
+
+struct HttpRoute {
+    path: String,
+    policy: Policy,
+    ports: &'static [Port],
+    handler: MethodRouter,
+}
+
+struct GrpcRoutes {
+    methods: Vec<(&'static str, Policy)>,
+    ports: &'static [Port],
+    services: Grpc,
+}
+
+type Middleware = Arc<dyn Fn(Router) -> Router + Send + Sync>;
+
+/// The routes of a process. The default table cannot identify callers, which suits proxies and the peer port.
+#[derive(Default)]
+pub struct RouteTable {
+    admission: Option<Admission>,
+    http: Vec<HttpRoute>,
+    grpc: Option<GrpcRoutes>,
+    middleware: Option<(&'static [Port], Middleware)>,
+}
+
+impl RouteTable {
+    /// An empty table for a member's clients.
+    pub fn new(admission: Admission) -> Self {
+        Self { admission: Some(admission), ..Self::default() }
+    }
+
+    /// Registers an HTTP route.
+    ///
+    /// # Panics
+    /// The policy needs admission, and the table has none.
+    pub fn http(&mut self, path: &str, policy: Policy, ports: &'static [Port], handler: MethodRouter) {
+        let handler = match policy {
+            Policy::Public | Policy::Forwarded | Policy::Peer => handler,
+            _ => admit::before(handler, self.admission.clone().expect("only a member has users"), policy),
+        };
+        self.http.push(HttpRoute { path: path.to_owned(), policy, ports, handler });
+    }
+
+    /// Registers the gRPC services, which apply the policies of their `methods` themselves.
+    pub fn grpc(
+        &mut self,
+        methods: impl IntoIterator<Item = (&'static str, Policy)>,
+        ports: &'static [Port],
+        services: impl Into<Grpc>,
+    ) {
+        self.grpc =
+            Some(GrpcRoutes { methods: methods.into_iter().collect(), ports, services: services.into() });
+    }
+
+    /// Sets the middleware that sees each HTTP request on `ports` first.
+    pub(crate) fn wrap(
+        &mut self,
+        ports: &'static [Port],
+        wrap: impl Fn(Router) -> Router + Send + Sync + 'static,
+    ) {
+        self.middleware = Some((ports, Arc::new(wrap)));
+    }
+
+    /// Builds what a listener serves.
+    pub fn for_port(&self, port: Port) -> (Pages, Grpc) {
+        let (mut router, mut listed) = (Router::new().fallback(not_found), Vec::new());
+        for route in self.http.iter().filter(|route| route.ports.contains(&port)) {
+            router = router.route(&route.path, route.handler.clone());
+            listed.push(format!("HTTP {} {:?}", route.path, route.policy));
+        }
+        if let Some((_, wrap)) = self.middleware.as_ref().filter(|(ports, _)| ports.contains(&port)) {
+            router = wrap(router);
+        }
+        let grpc = self.grpc.as_ref().filter(|grpc| grpc.ports.contains(&port));
+        let methods = grpc.iter().flat_map(|grpc| &grpc.methods);
+        listed.extend(methods.map(|(path, policy)| format!("gRPC {path} {policy:?}")));
+        tracing::debug!(port = format!("{port:?}"), routes = listed.join(", "), "serving routes");
+        // `with_state` turns the handlers into services once, instead of for each request.
+        (
+            Pages(router.with_state(())),
+            grpc.map_or_else(|| Routes::default().into(), |grpc| grpc.services.clone()),
+        )
+    }
+}

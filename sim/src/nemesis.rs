@@ -284,7 +284,9 @@ impl Cluster {
         self.heal_all();
         self.slow_disks.clear();
         // A job that began on a slow disk must not prolong the fault (seed 1009653 of 60 s).
-        self.queue.end_jobs_by(now + MS);
+        self.queue.expedite(now + MS, |event| matches!(event, Event::JobDone { .. }));
+        // Nor must a delayed message: each late heartbeat of a dead leader restarts a follower's election timeout.
+        self.queue.expedite(now + self.options.network.max, |event| matches!(event, Event::Deliver { .. }));
         self.slow_cpus.clear();
         for latency in [
             &mut self.options.network,

@@ -293,6 +293,22 @@ mod tests {
     use crate::options::Options;
     use crate::runtime::Runtime;
 
+    /// Duplicates of a dead leader's heartbeats are delayed by up to 5 s, and would prevent an election for that long.
+    #[test]
+    fn delayed_duplicates_end_with_the_faults() {
+        Runtime::run(1, |runtime| {
+            let mut cluster = Cluster::new(Options { duplicate: 1000, ..Options::steady(1, 1, 1) }, runtime);
+            cluster.run_to(5 * SECOND);
+            cluster.calm();
+            let mut arrivals = Vec::new();
+            while let Some((at, event)) = cluster.queue.pop() {
+                arrivals.extend(matches!(event, Event::Deliver { .. }).then_some(at));
+            }
+            assert!(arrivals.len() > 10, "the duplicates are still delivered");
+            assert!(arrivals.iter().all(|at| *at <= cluster.now + cluster.options.network.max));
+        });
+    }
+
     /// Sim seeds 630 and 948: heartbeats of a leader that had ended long ago came in one by one over a link
     /// that had been throttled, and nobody campaigned.
     #[test]

@@ -90,11 +90,11 @@ impl Queue {
         self.heap.push(Reverse(Scheduled { at, seq: self.seq, slot }));
     }
 
-    /// Lets the jobs that would end after `at` end then.
-    pub(crate) fn end_jobs_by(&mut self, at: u64) {
+    /// Moves the matching events that are due after `at` to that time.
+    pub(crate) fn expedite(&mut self, at: u64, matches: impl Fn(&Event) -> bool) {
         let mut all = std::mem::take(&mut self.heap).into_vec();
         for Reverse(scheduled) in &mut all {
-            if matches!(self.events[scheduled.slot], Some(Event::JobDone { .. })) {
+            if self.events[scheduled.slot].as_ref().is_some_and(&matches) {
                 scheduled.at = scheduled.at.min(at);
             }
         }

@@ -80,6 +80,7 @@ bugs! {
     LeaseKeepsKeys: "a revoked lease leaves its keys";
     LeaseExpiresOnPromotion: "a new leader counts leases from zero instead of their TTL";
     OldLeaderRevokes: "a member that lost leadership still ends leases (etcd 15247)";
+    StalledLeaderRevokes: "a leader that cannot apply entries stays, and revokes leases whose renewals wait";
     RenewExpired: "an expired lease is renewed while its end is under way (etcd 15247)";
     RenewRevoked: "a renewal of a lease that is gone succeeds (etcd PR 20615)";
     WatchProgressOvertakes: "a progress notification overtakes events (etcd 15220)";

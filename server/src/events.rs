@@ -21,6 +21,12 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
         NodeEvent::LeaderLost { leader, term } => {
             tracing::info!("raft.node: {local} lost leader {} at term {term}", hex(*leader));
         }
+        NodeEvent::LeaderStalled { applied, committed } => tracing::warn!(
+            "local-member-id" = local,
+            "applied-index" = applied,
+            "committed-index" = committed,
+            "leader cannot apply committed entries, probably because of a stalled disk; transferring leadership"
+        ),
         NodeEvent::Published { name, client_urls } => tracing::info!(
             "local-member-id" = local,
             "local-member-attributes" = format!("{{Name:{name} ClientURLs:[{}]}}", client_urls.join(" ")),

@@ -213,6 +213,7 @@ impl Cluster {
         let Some(process) = self.members.get_mut(&id).and_then(|member| member.process.as_mut()) else {
             return;
         };
+        process.timely_renewals.remove(&request);
         if process.crowd.remove(&request) {
             return;
         }

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use cairn_core::api::ResponseBody;
+use cairn_core::api::{Request, ResponseBody};
 use cairn_core::backend::Batch;
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::feature::Feature;
@@ -93,6 +93,8 @@ pub struct Process {
     pub features: BTreeSet<Feature>,
     pub next_request: u64,
     pub outstanding: BTreeMap<u64, Op>,
+    /// The leases of outstanding renewals that reached the node in time, by request id.
+    pub timely_renewals: BTreeMap<u64, i64>,
     /// Requests whose answers nobody looks at.
     pub crowd: BTreeSet<u64>,
     pub streams: BTreeMap<u64, usize>,
@@ -220,6 +222,11 @@ impl Cluster {
         let (mut inputs, before) = (0, work::done());
         let applied = process.node.progress().applied;
         while let Some(input) = process.inbox.pop_front() {
+            if let Input::Request { id, request: Request::LeaseKeepAlive { id: lease }, .. } = input
+                && self.leases.is_guaranteed(now, lease)
+            {
+                process.timely_renewals.insert(id, lease);
+            }
             process.node.handle(local, input);
             inputs += 1;
         }

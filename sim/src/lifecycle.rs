@@ -160,6 +160,7 @@ impl Cluster {
             connected: Default::default(),
             features,
             next_request: 0,
+            timely_renewals: Default::default(),
             outstanding: Default::default(),
             crowd: Default::default(),
             streams: Default::default(),

@@ -54,8 +54,11 @@ impl Cluster {
                 }
                 if leads && entry.term == status.term && !entry.data.is_empty() {
                     let command = cairn_core::command::Command::decode(&entry.data)?;
-                    if matches!(command.op, CommandOp::LeaseRevoke { .. }) {
+                    if let CommandOp::LeaseRevoke { id: lease } = command.op {
                         self.leases.decided(self.now, (entry.index, entry.term));
+                        if process.timely_renewals.values().any(|renewed| *renewed == lease) {
+                            self.leases.overtook_renewal((entry.index, entry.term));
+                        }
                     }
                 }
             }

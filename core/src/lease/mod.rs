@@ -8,6 +8,9 @@
 //! Invariant: without a renewal, the remaining time of a lease never grows, across leaders too as far
 //! as checkpoints were applied (etcd PR13508); a lease that has expired never renews.
 //!
+//! After an outage, a lease that is about to expire stays renewable for a grace period. The grace is neither reported
+//! nor checkpointed, and a lease whose last second is checkpointed gets none, so repeated outages do not add up.
+//!
 //! Leases that are renewed as usual have no checkpoints, which would make each renewal an entry of the log.
 
 mod counts;
@@ -33,6 +36,8 @@ pub const TTL_MAX: i64 = 9_000_000_000;
 
 const FORMAT: u8 = 1;
 const SECOND: Duration = Duration::from_secs(1);
+/// Seconds for which a lease stays renewable after an outage, unless its TTL is shorter.
+const GRACE: i64 = 10;
 /// Checkpoints are due at multiples of so many nanoseconds.
 const CHECKPOINT_GRID: u64 = 100_000_000;
 
@@ -149,7 +154,11 @@ struct Entry {
     started_in: u64,
     /// When it expires.
     expiry: Time,
-    /// When `due` looks at it: the expiry, later the retry.
+    /// When it stops being renewable: the expiry, or the end of a grace period.
+    deadline: Time,
+    /// Whether this leader has neither granted nor renewed it.
+    inherited: bool,
+    /// When `due` looks at it: the deadline, later the retry.
     due_at: Time,
     checkpoint_at: Option<Time>,
     /// The log index of the last checkpoint that was handed out.
@@ -165,6 +174,8 @@ pub struct Lessor {
     /// Counts the times that this member became or ceased to be leader.
     leadership: u64,
     promoted_at: Time,
+    /// Whether this leadership ended an outage.
+    after_outage: bool,
     /// The first lease whose clock may not have been started since then.
     to_start: Option<LeaseId>,
     leases: BTreeMap<LeaseId, Entry>,
@@ -185,6 +196,7 @@ impl Lessor {
             primary: false,
             leadership: 0,
             promoted_at: Time(0),
+            after_outage: false,
             to_start: None,
             leases: BTreeMap::new(),
             due: BTreeSet::new(),
@@ -244,7 +256,7 @@ impl Lessor {
         self.leases.insert(id, Entry::new(lease));
         self.counts.grant(&lease);
         if self.primary {
-            self.run(id, lease.left(), now);
+            self.run(id, lease.left(), now, false);
         }
         Ok(lease)
     }
@@ -293,8 +305,9 @@ impl Lessor {
     /// This member became leader: every lease has its checkpointed rest, or its full TTL again, from now
     /// on. Of many leases, `due` starts the clocks in slices. That they expire at the same moment then is its
     /// business as well: it spreads them.
-    pub fn promote(&mut self, now: Time) {
+    pub fn promote(&mut self, now: Time, after_outage: bool) {
         self.demote();
+        self.after_outage = after_outage;
         (self.primary, self.promoted_at, self.to_start) = (true, now, Some(LeaseId::MIN));
         self.start_some();
     }
@@ -309,28 +322,35 @@ impl Lessor {
         self.named.clear();
     }
 
-    /// Renews a lease. `None` if it is unknown or has expired (even if it is not revoked yet), or if
-    /// this member is not primary. The caller has confirmed its leadership first, and has applied the log up to
-    /// `applied`.
-    pub fn renew(&mut self, id: LeaseId, now: Time, applied: Index) -> Option<Renewal> {
+    /// Renews a lease. `None` if it is unknown or had expired at `requested` (even if it is not revoked yet), or if
+    /// this member is not primary. The caller has confirmed its leadership first, has applied the log up to
+    /// `applied`, and has not called [`Lessor::due`] with a time after `requested`.
+    pub fn renew(&mut self, id: LeaseId, requested: Time, now: Time, applied: Index) -> Option<Renewal> {
+        let lease = self.extend(id, requested, now)?;
+        let reset_checkpoint = lease.remaining_ttl > 0 || self.leases.get(&id)?.checkpoint_index > applied;
+        self.counts.renewed += 1;
+        Some(Renewal { ttl: lease.ttl, reset_checkpoint })
+    }
+
+    /// Restarts a lease's TTL on this leader, under the conditions of [`Lessor::renew`]. A later leader may still
+    /// count from an earlier checkpoint.
+    pub fn extend(&mut self, id: LeaseId, requested: Time, now: Time) -> Option<Lease> {
         self.start(id);
         let entry = self.leases.get_mut(&id).filter(|_| self.primary)?;
-        if entry.expiry <= now && !planted::on(Bug::RenewExpired) {
+        if entry.deadline <= requested && !planted::on(Bug::RenewExpired) {
             return None;
         }
         let lease = entry.lease;
-        let reset_checkpoint = lease.remaining_ttl > 0 || entry.checkpoint_index > applied;
         work::add(10);
         self.due.remove(&(entry.due_at, id));
         entry.expiry = now + seconds(lease.ttl);
-        entry.due_at = entry.expiry;
+        (entry.deadline, entry.due_at, entry.inherited) = (entry.expiry, entry.expiry, false);
         self.due.insert((entry.due_at, id));
         // Clients renew after a third of the TTL. A checkpoint before that would only be taken back, which
         // costs an entry of the log for each renewal.
         let half = Duration::from_secs(lease.ttl.unsigned_abs() / 2);
         self.checkpoint_after(id, half.max(self.checkpoint_step(lease.ttl)), now);
-        self.counts.renewed += 1;
-        Some(Renewal { ttl: lease.ttl, reset_checkpoint })
+        Some(lease)
     }
 
     /// Granted and remaining seconds. Only the primary's answer moves with time.
@@ -401,9 +421,9 @@ impl Lessor {
             let entry = self.leases.get_mut(&id).expect("a scheduled lease exists");
             entry.checkpoint_at = None;
             let left = entry.expiry.since(now);
-            if left > Duration::ZERO {
+            if entry.deadline > now {
                 // Rounded up: a later leader must not revoke what this one promised.
-                let left = whole_seconds(left + SECOND - Duration::from_nanos(1));
+                let left = whole_seconds(left + SECOND - Duration::from_nanos(1)).max(1);
                 entry.checkpoint_index = index;
                 out.push((id, left));
             }
@@ -444,7 +464,10 @@ impl Lessor {
             started += 1;
             checkpoints += usize::from(entry.checkpoint_at.is_some());
             assert!(self.due.contains(&(entry.due_at, id)));
-            assert!(entry.due_at >= entry.expiry, "due only after the expiry");
+            assert!(
+                entry.due_at >= entry.deadline && entry.deadline >= entry.expiry,
+                "due only after the expiry"
+            );
             assert!(entry.checkpoint_at.is_none_or(|at| self.checkpoints.contains(&(at, id))));
         }
         assert_eq!((self.due.len(), self.checkpoints.len()), (started, checkpoints));
@@ -476,7 +499,7 @@ impl Lessor {
             && !self.has_started(entry)
         {
             let left = if planted::on(Bug::LeaseExpiresOnPromotion) { 0 } else { entry.lease.left() };
-            self.run(id, left, self.promoted_at);
+            self.run(id, left, self.promoted_at, true);
         }
     }
 
@@ -493,19 +516,27 @@ impl Lessor {
     }
 
     /// Starts the clock of a lease for this leadership; it expires after `seconds`.
-    fn run(&mut self, id: LeaseId, seconds: i64, now: Time) {
+    fn run(&mut self, id: LeaseId, seconds: i64, now: Time, inherited: bool) {
         work::add(10);
         let entry = self.leases.get_mut(&id).expect("only existing leases run");
-        *entry = Entry { started_in: self.leadership, ..Entry::new(entry.lease) };
+        *entry = Entry { started_in: self.leadership, inherited, ..Entry::new(entry.lease) };
         entry.expiry = now + self::seconds(seconds);
-        entry.due_at = entry.expiry;
+        let grace =
+            if inherited && self.after_outage && seconds > 1 { entry.lease.ttl.min(GRACE) } else { 0 };
+        entry.deadline = now + self::seconds(seconds.max(grace));
+        entry.due_at = entry.deadline;
         self.due.insert((entry.due_at, id));
         self.schedule_checkpoint(id, now);
     }
 
     fn schedule_checkpoint(&mut self, id: LeaseId, now: Time) {
-        let ttl = self.leases.get(&id).map_or(0, |entry| entry.lease.ttl);
-        self.checkpoint_after(id, self.checkpoint_step(ttl), now);
+        let entry = self.leases.get(&id).expect("only existing leases run");
+        let mut step = self.checkpoint_step(entry.lease.ttl);
+        if entry.inherited {
+            // The steps double from the shortest one, so that a short leadership counts against the lease too.
+            step = step.min(now.since(self.promoted_at).max(self.checkpoint_step(0)));
+        }
+        self.checkpoint_after(id, step, now);
     }
 
     /// The time between two checkpoints of a lease. Of very many leases each has fewer, so that all together
@@ -524,7 +555,11 @@ impl Lessor {
         if let Some(at) = entry.checkpoint_at.take() {
             self.checkpoints.remove(&(at, id));
         }
-        let left = (entry.expiry.since(now + wait) + SECOND / 2).as_secs();
+        let mut left = (entry.expiry.since(now + wait) + SECOND / 2).as_secs();
+        if entry.deadline > entry.expiry && entry.expiry.since(now) > SECOND {
+            // The checkpoint of the last second records that the grace is used up.
+            left = left.max(1);
+        }
         if left > 0 {
             let at = (entry.expiry - Duration::from_secs(left)).0.next_multiple_of(CHECKPOINT_GRID);
             entry.checkpoint_at = Some(Time(at));
@@ -553,6 +588,8 @@ impl Entry {
             lease,
             started_in: 0,
             expiry: Time(0),
+            deadline: Time(0),
+            inherited: false,
             due_at: Time(0),
             checkpoint_at: None,
             checkpoint_index: 0,

@@ -15,7 +15,7 @@ fn lessor() -> Lessor {
 
 fn primary() -> Lessor {
     let mut lessor = lessor();
-    lessor.promote(Time(0));
+    lessor.promote(Time(0), false);
     lessor
 }
 
@@ -82,20 +82,20 @@ fn expiry_is_named_once_then_retried_and_never_renewed() {
     assert_eq!(l.leases(), [2, 1]);
     assert_eq!(l.next_deadline(), Some(at(5)));
     assert!(l.due(at(4)).is_empty());
-    assert_eq!(l.renew(1, at(4), 1), Some(Renewal { ttl: 10, reset_checkpoint: false }));
+    assert_eq!(l.renew(1, at(4), at(4), 1), Some(Renewal { ttl: 10, reset_checkpoint: false }));
     assert_eq!(l.time_to_live(1, at(4)), Some((10, 10)));
     assert_eq!(l.time_to_live(1, at(6)), Some((10, 8)));
     assert_eq!(l.time_to_live(3, at(6)), None);
     assert_eq!(l.due(at(5)), [2]);
     assert!(l.due(at(5)).is_empty());
-    assert_eq!(l.renew(2, at(5), 1), None, "expired, though not revoked yet");
+    assert_eq!(l.renew(2, at(5), at(5), 1), None, "expired, though not revoked yet");
     assert_eq!(l.time_to_live(2, at(6)), Some((5, 0)));
     assert_eq!(l.next_deadline(), Some(at(8)));
     assert_eq!(l.due(at(8)), [2]);
     l.revoke(2).unwrap();
     assert!(l.due(at(11)).is_empty());
     assert_eq!(l.due(at(20)), [1]);
-    assert_eq!(l.renew(3, at(1), 1), None, "unknown");
+    assert_eq!(l.renew(3, at(1), at(1), 1), None, "unknown");
     l.invariants();
 }
 
@@ -108,14 +108,14 @@ fn a_deposed_leader_neither_revokes_nor_renews() {
     assert_eq!(l.next_deadline(), None);
     assert!(l.due(at(1000)).is_empty());
     assert!(l.checkpoints_due(at(1000), 1).is_empty());
-    assert_eq!(l.renew(1, at(1), 1), None);
+    assert_eq!(l.renew(1, at(1), at(1), 1), None);
     l.grant(3, 10, at(1)).unwrap();
     assert_eq!(l.leases(), [1, 2, 3]);
     assert!(l.due(at(1000)).is_empty());
     l.invariants();
-    l.promote(at(1000));
+    l.promote(at(1000), false);
     l.invariants();
-    assert_eq!(l.renew(1, at(1001), 1), Some(Renewal { ttl: 10, reset_checkpoint: false }));
+    assert_eq!(l.renew(1, at(1001), at(1001), 1), Some(Renewal { ttl: 10, reset_checkpoint: false }));
     assert_eq!(l.due(at(1010)), [3]);
 }
 
@@ -168,15 +168,15 @@ fn checkpoints_survive_a_change_of_leader() {
     assert_eq!(l.checkpoints_due(at(605), 1), [(1, 395)]);
     l.demote();
     assert_eq!(l.time_to_live(1, at(700)), Some((1000, 700)));
-    l.promote(at(700));
+    l.promote(at(700), false);
     assert_eq!(l.time_to_live(1, at(700)), Some((1000, 700)), "not the full TTL again");
     // A renewal gives the full TTL and asks for the checkpoint to be cleared until that is applied.
-    assert_eq!(l.renew(1, at(800), 1), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
-    assert_eq!(l.renew(1, at(801), 1), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
+    assert_eq!(l.renew(1, at(800), at(800), 1), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
+    assert_eq!(l.renew(1, at(801), at(801), 1), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
     l.checkpoint(1, 0);
-    assert_eq!(l.renew(1, at(802), 1), Some(Renewal { ttl: 1000, reset_checkpoint: false }));
+    assert_eq!(l.renew(1, at(802), at(802), 1), Some(Renewal { ttl: 1000, reset_checkpoint: false }));
     l.demote();
-    l.promote(at(900));
+    l.promote(at(900), false);
     assert_eq!(l.time_to_live(1, at(900)), Some((1000, 1000)));
     assert_eq!(l.checkpoint(1, 5000).unwrap().remaining_ttl, 1000, "never above the TTL");
     l.invariants();
@@ -188,12 +188,12 @@ fn a_checkpoint_that_a_renewal_overtook_is_taken_back() {
     l.grant(1, 1000, at(0)).unwrap();
     assert_eq!(l.checkpoints_due(at(300), 1), [(1, 700)]);
     for _ in 0..2 {
-        assert_eq!(l.renew(1, at(301), 0), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
+        assert_eq!(l.renew(1, at(301), at(301), 0), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
     }
     l.checkpoint(1, 700);
-    assert_eq!(l.renew(1, at(301), 1), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
+    assert_eq!(l.renew(1, at(301), at(301), 1), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
     l.checkpoint(1, 0);
-    assert_eq!(l.renew(1, at(301), 2), Some(Renewal { ttl: 1000, reset_checkpoint: false }));
+    assert_eq!(l.renew(1, at(301), at(301), 2), Some(Renewal { ttl: 1000, reset_checkpoint: false }));
     l.invariants();
     assert_eq!(l.checkpoints_due(at(800), 3), []);
     assert_eq!(l.checkpoints_due(at(801), 3), [(1, 500)]);
@@ -206,13 +206,13 @@ fn a_new_leader_starts_the_clocks_of_many_leases_in_slices() {
     for id in 1..=35 {
         l.grant(id, 10 + id, at(0)).unwrap();
     }
-    l.promote(at(100));
+    l.promote(at(100), false);
     l.invariants();
     assert_eq!((l.due.len(), l.next_deadline()), (10, Some(Time(0))));
     // Nobody can tell which ones have been started.
     assert_eq!(l.time_to_live(30, at(101)), Some((40, 39)));
     assert_eq!(l.leases(), (1..=35).collect::<Vec<_>>());
-    assert_eq!(l.renew(30, at(101), 1), Some(Renewal { ttl: 40, reset_checkpoint: false }));
+    assert_eq!(l.renew(30, at(101), at(101), 1), Some(Renewal { ttl: 40, reset_checkpoint: false }));
     l.revoke(29).unwrap();
     l.grant(-5, 60, at(101)).unwrap();
     for started in [22, 31, 35, 35] {
@@ -223,7 +223,7 @@ fn a_new_leader_starts_the_clocks_of_many_leases_in_slices() {
     assert_eq!(l.time_to_live(30, at(102)), Some((40, 39)));
     assert_eq!(l.due(at(111)), [1]);
     l.demote();
-    l.promote(at(200));
+    l.promote(at(200), false);
     l.demote();
     assert!(l.due(at(1000)).is_empty());
     l.invariants();
@@ -232,7 +232,7 @@ fn a_new_leader_starts_the_clocks_of_many_leases_in_slices() {
 #[test]
 fn short_leases_keep_their_rest_and_renewed_ones_cost_nothing() {
     let mut l = Lessor::new(2, LessorOptions::default());
-    l.promote(at(0));
+    l.promote(at(0), false);
     for id in [1, 2] {
         l.grant(id, 25, at(0) + Duration::from_millis(250)).unwrap();
     }
@@ -240,7 +240,11 @@ fn short_leases_keep_their_rest_and_renewed_ones_cost_nothing() {
     for tenth in 3..=240 {
         let now = at(0) + Duration::from_millis(100 * tenth);
         if tenth % 80 == 5 {
-            assert_eq!(l.renew(2, now, 1), Some(Renewal { ttl: 25, reset_checkpoint: false }), "{tenth}");
+            assert_eq!(
+                l.renew(2, now, now, 1),
+                Some(Renewal { ttl: 25, reset_checkpoint: false }),
+                "{tenth}"
+            );
         }
         for (id, seconds) in l.checkpoints_due(now, 1) {
             assert_eq!((id, seconds), (1, left - 1), "only the one that nobody renews");
@@ -286,7 +290,7 @@ fn renewed_in_time_is_never_revoked_and_nothing_grows() {
                 2 | 3 => {
                     let ids = l.leases();
                     if let Some(&id) = ids.get(rng.below(ids.len() as u64) as usize)
-                        && let Some(renewal) = l.renew(id, now, Index::from(proposed.is_empty()))
+                        && let Some(renewal) = l.renew(id, now, now, Index::from(proposed.is_empty()))
                     {
                         assert!(promised[&id] > now, "seed {seed}: an expired lease was renewed");
                         promised.insert(id, now + Duration::from_secs(renewal.ttl.unsigned_abs()));
@@ -322,7 +326,7 @@ fn renewed_in_time_is_never_revoked_and_nothing_grows() {
                     assert!(l.due(now + SECOND * 100_000).is_empty());
                     l = lessor();
                     l.load(rows(&all)).unwrap();
-                    l.promote(now);
+                    l.promote(now, false);
                     leaders += 1;
                     // A new leader may promise more than the old one, up to the last checkpoint.
                     for lease in all {
@@ -351,4 +355,50 @@ fn renewed_in_time_is_never_revoked_and_nothing_grows() {
         }
     }
     assert!(revoked > 1000 && grown_by_renewal > 1000 && leaders > 300);
+}
+
+#[test]
+fn a_lease_stays_renewable_for_a_grace_period_after_an_outage() {
+    for (ttl, after_outage, deadline) in [(60, false, 3), (60, true, 10), (6, true, 6)] {
+        let mut l = lessor();
+        l.load(rows(&[1, 2].map(|id| Lease { id, ttl, remaining_ttl: 3 }))).unwrap();
+        l.promote(at(0), after_outage);
+        assert_eq!(l.time_to_live(1, at(0)), Some((ttl, 3)), "the grace is not promised");
+        let last = at(deadline - 1);
+        assert!(l.due(last).is_empty());
+        assert!(l.renew(1, last, last, 1).is_some());
+        assert_eq!(l.due(at(deadline)), [2]);
+        l.invariants();
+    }
+}
+
+/// The seconds under leaders until an abandoned lease expires, if each leadership lasts `term` seconds and follows an
+/// outage.
+fn lifetime_between_outages(ttl: i64, term: u64) -> Option<u64> {
+    let mut l = Lessor::new(2, LessorOptions::default());
+    l.grant(1, ttl, at(0)).unwrap();
+    (0..10 * ttl.unsigned_abs()).find(|second| {
+        let now = at(*second);
+        for (id, left) in l.checkpoints_due(now, 1) {
+            l.checkpoint(id, left);
+        }
+        let expired = !l.due(now).is_empty();
+        if second % term == 0 {
+            l.promote(now, true);
+        }
+        l.invariants();
+        expired
+    })
+}
+
+#[test]
+fn an_abandoned_lease_expires_despite_repeated_outages() {
+    for ttl in [2, 5, 12, 45, 600, 3600] {
+        for term in 1..=40 {
+            let lifetime = lifetime_between_outages(ttl, term).expect("the lease expires") as i64;
+            // A long lease has fewer checkpoints: up to half of a short leadership is not counted.
+            let bound = if ttl < 60 { ttl + GRACE } else { 2 * ttl + GRACE };
+            assert!((ttl..=bound).contains(&lifetime), "TTL {ttl}, terms of {term} s: {lifetime} s");
+        }
+    }
 }

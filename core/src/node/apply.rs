@@ -143,10 +143,7 @@ impl Node {
                 return self.requests.postpone(id.seq, Time(u64::MAX));
             }
             (Request::LeaseKeepAlive { .. }, Ok(_)) if !leads_on => Err(Error::LeaderChanged),
-            (Request::LeaseKeepAlive { id }, Ok(_)) => {
-                let (id, ttl) = (*id, self.state.lessor().lease(*id).map_or(0, |lease| lease.ttl));
-                Ok(ResponseBody::LeaseKeepAlive { id, ttl })
-            }
+            (&Request::LeaseKeepAlive { id }, Ok(_)) => Ok(self.complete_renewal(id)),
             (_, result) => result,
         };
         self.finish(id.seq, result);

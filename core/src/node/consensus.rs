@@ -125,6 +125,11 @@ impl Consensus {
         self.raw.raft.raft_log.last_index()
     }
 
+    /// The last durable entry.
+    pub(super) fn last_persisted(&self) -> Index {
+        self.raw.raft.raft_log.persisted
+    }
+
     /// The entries in memory.
     pub(super) fn log(&self) -> &RaftLog {
         self.raw.store()

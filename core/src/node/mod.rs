@@ -6,7 +6,7 @@
 //!
 //! - `consensus`: the only owner of the `raft` crate's node; `raft_types`, `raft_log`: what it needs;
 //! - `ready`: what Raft asks for, turned into appends, messages and applies;
-//! - `propose`, `read`, `member`, `forward`: the ways of a request through the member;
+//! - `propose`, `read`, `renewal`, `member`, `forward`: the ways of a request through the member;
 //! - `apply`: what follows for this member from a command that changed the replicated state
 //!   ([`crate::state`]); `applying`: entries that wait for it;
 //! - `job`: long work that runs on another thread;
@@ -14,6 +14,7 @@
 //! - `features`: the first use of what older versions lack, and the way back to them;
 //! - `repair`: log entries that rotted are fetched from peers before Raft starts;
 //! - `failover`: an early election when the leader's process has ended;
+//! - `stall`: a leader that cannot apply entries resigns;
 //! - `space`: full disks, and what is applied no faster than it is flushed;
 //! - `timers`: ticks, deadlines, lease expiry, flushes, automatic compaction;
 //! - `snapshot`: a follower's catch-up by bulk transfer;
@@ -49,10 +50,12 @@ mod raft_log;
 mod raft_types;
 mod read;
 mod ready;
+mod renewal;
 mod repair;
 mod request;
 mod snapshot;
 mod space;
+mod stall;
 mod status;
 #[cfg(test)]
 mod tests;
@@ -147,6 +150,8 @@ pub struct Node {
     requests: Requests,
     routing: propose::Routing,
     reads: read::Reads,
+    renewals: renewal::Renewals,
+    stall: stall::Stall,
     append: ready::Appends,
     timers: timers::Timers,
     snapshots: snapshot::Snapshots,
@@ -217,6 +222,8 @@ impl Node {
         let mut node = Node {
             timers: timers::Timers::new(&config, now),
             reads: read::Reads::default(),
+            renewals: renewal::Renewals::default(),
+            stall: stall::Stall::default(),
             now,
             consensus,
             state,
@@ -456,6 +463,9 @@ impl Node {
         }
         if self.repair.is_some() {
             return;
+        }
+        if from == self.leader {
+            self.timers.leader_contact = Some(self.now);
         }
         self.appends.1 += u64::from(message.is_append());
         if message.is_transfer() && self.snapshots.replacing() {

@@ -143,6 +143,11 @@ pub enum NodeEvent {
         leader: MemberId,
         term: Term,
     },
+    /// This leader cannot apply committed entries, and tries to transfer its leadership.
+    LeaderStalled {
+        applied: Index,
+        committed: Index,
+    },
     /// This member's attributes are in the replicated state.
     Published {
         name: String,

@@ -16,7 +16,7 @@ use super::accepted::Accepted;
 use super::peer_message::{PeerMessage, ProposalKind, Refusal};
 use super::request::Wait;
 use super::{Node, Role, raft_types};
-use crate::api::{PutResponse, Request, ResponseBody};
+use crate::api::{PutResponse, ResponseBody};
 use crate::caller::Caller;
 use crate::command::{Command, CommandId, Op};
 use crate::error::Error;
@@ -362,18 +362,6 @@ impl Node {
         self.forward_again();
         self.finish_transfers();
         self.publish.due = self.now;
-    }
-
-    /// Fails the renewals that wait for the reset of a checkpoint. The next leadership may count from that checkpoint,
-    /// so they must not be acknowledged in it.
-    fn fail_renewals(&mut self) {
-        for id in self.requests.waiting(|wait| *wait == Wait::Apply) {
-            let request = self.requests.get(id).map(|pending| &pending.request);
-            if matches!(request, Some(Request::LeaseKeepAlive { .. })) {
-                self.routing.forget(self.command_id(id));
-                self.finish(id, Err(Error::LeaderChanged));
-            }
-        }
     }
 
     /// The writes that this member proposed itself while it led. The log cannot tell, because a later

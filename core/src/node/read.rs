@@ -9,14 +9,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::peer_message::{PeerMessage, ProposalKind, ReadContext};
-use super::request::{Pending, Wait};
+use super::peer_message::{PeerMessage, ReadContext};
+use super::request::Pending;
 use super::{Node, NodeEvent, Output, Role, job, v2};
 use crate::api::{
     AlarmAction, AlarmMember, AuthRequest, Header, RangeRequest, Request, Response, ResponseBody,
 };
 use crate::caller::Caller;
-use crate::command::{CommandId, Op};
+use crate::command::CommandId;
 use crate::error::{Error, Fatal};
 use crate::feature::Feature;
 use crate::mvcc::{Bounded, CompactedHash, HashKv, Ranged, StoreView};
@@ -138,6 +138,9 @@ impl ReadTask {
 impl Node {
     /// Queues a request that needs a read index, or runs it if that index is known and applied.
     pub(super) fn read(&mut self, id: u64, pending: Pending) {
+        if matches!(pending.request, Request::LeaseKeepAlive { .. }) {
+            self.hold_expiry(id);
+        }
         // A lease is renewed by a read: the lessor must have taken over before the first one runs.
         if self.consensus.own_read_index() == Some(self.state.applied().index)
             && self.state.lessor().is_primary()
@@ -318,28 +321,6 @@ impl Node {
             }
             other => unreachable!("{other:?} does not wait for a read index"),
         }))
-    }
-
-    /// Renews a lease now that leadership is confirmed. If an earlier remainder is on record, the
-    /// answer waits until that is replaced: the next leader would count from it.
-    fn renew_lease(&mut self, id: u64, lease: i64) {
-        // A read of an earlier term can run before the lessor has taken over in this one.
-        if !self.is_leader() || !self.state.lessor().is_primary() {
-            return self.reply(id, Err(Error::LeaderChanged));
-        }
-        let Some(renewal) = self.state.renew_lease(lease, self.now) else {
-            let ttl = if planted::on(Bug::RenewRevoked) { 10 } else { 0 };
-            return self.answer(id, ResponseBody::LeaseKeepAlive { id: lease, ttl });
-        };
-        if !renewal.reset_checkpoint {
-            return self.answer(id, ResponseBody::LeaseKeepAlive { id: lease, ttl: renewal.ttl });
-        }
-        let request = Request::LeaseKeepAlive { id: lease };
-        let deadline = self.now + self.config.request_timeout();
-        let (caller, leader) = (Caller::Internal, self.leader);
-        let command = self.command(id, caller.clone(), Op::LeaseCheckpoint(vec![(lease, 0)]));
-        self.requests.insert(id, Pending { caller, request, wait: Wait::Apply, deadline, leader });
-        self.propose(command.id, ProposalKind::Normal, command.encode().into());
     }
 
     /// `None`: it needs another thread.

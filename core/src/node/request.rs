@@ -387,6 +387,7 @@ impl Node {
                 continue;
             }
             self.routing.forget(self.command_id(id));
+            self.extend_timed_out_renewal(&pending);
             let error = match pending.wait {
                 Wait::Transfer(_) => Error::TimeoutLeaderTransfer,
                 Wait::Feature { feature, .. } => self.check_feature(feature).err().unwrap_or(Error::Timeout),

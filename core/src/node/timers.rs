@@ -28,6 +28,8 @@ pub(super) struct Timers {
     next_tick: Time,
     /// Whether this leader has taken over the leases.
     leases_promoted: bool,
+    /// When the last Raft message from a leader arrived.
+    pub(super) leader_contact: Option<Time>,
     compaction: Option<Compactor>,
 }
 
@@ -99,7 +101,7 @@ impl Timers {
             },
             samples: VecDeque::new(),
         });
-        Self { next_tick: now + config.heartbeat, leases_promoted: false, compaction }
+        Self { next_tick: now + config.heartbeat, leases_promoted: false, leader_contact: None, compaction }
     }
 
     /// The clocks of all leases begin anew as soon as this member leads, or at once if it does.
@@ -169,7 +171,7 @@ impl Node {
             (WakeupReason::Repair, self.next_repair()),
             (WakeupReason::Deadline, self.requests.next_deadline()),
             (WakeupReason::ReadRetry, self.reads.next_deadline()),
-            (WakeupReason::Lease, self.state.lessor().next_deadline()),
+            (WakeupReason::Lease, self.next_lease_deadline()),
             (WakeupReason::Watch, self.watch.next_deadline()),
             (WakeupReason::V2Expiry, self.next_v2_expiry()),
             (WakeupReason::Flush, flush),
@@ -215,6 +217,7 @@ impl Node {
             self.ask_forwarded_again();
             self.work_leaving();
             self.tell_last_voter();
+            self.resign_if_stalled();
         }
     }
 
@@ -229,20 +232,22 @@ impl Node {
                 return;
             }
             self.timers.leases_promoted = true;
-            self.state.promote_leases(self.now);
+            let timeout = self.config.election_timeout();
+            let after_outage = self.timers.leader_contact.is_none_or(|at| self.now.since(at) >= timeout);
+            self.state.promote_leases(self.now, after_outage);
         }
         // What expired is the lease of this id that is applied here. When a revocation of it is in the
         // log already, a new lease of the same id may be too, and would be revoked in its place. What
         // follows in the log begins with this proposal, so what is not in the log now cannot come
         // before it.
-        for id in self.state.expired_leases(self.now) {
+        for id in self.state.expired_leases(self.expiry_time()) {
             if self.routing.is_ending(id, self.state.applied().index) {
                 continue;
             }
             self.event(NodeEvent::LeaseExpired { id });
             self.propose_internal(Op::LeaseRevoke { id });
         }
-        let mut checkpoints = self.state.lease_checkpoints(self.now, self.consensus.last() + 1);
+        let mut checkpoints = self.state.lease_checkpoints(self.expiry_time(), self.consensus.last() + 1);
         // A checkpoint would shorten the new lease in the same way.
         checkpoints.retain(|(id, _)| !self.routing.is_ending(*id, self.state.applied().index));
         if !checkpoints.is_empty() {
@@ -268,6 +273,7 @@ impl Node {
         // A lease is renewed by a read: the lessor must have taken over before the first one runs.
         self.work_leases();
         self.run_confirmed_reads();
+        self.release_expiry();
         self.run_rested_hashes();
         let keep = Keep {
             entries: self.config.catchup_entries,

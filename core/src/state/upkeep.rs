@@ -4,7 +4,7 @@
 use super::Replicated;
 use crate::backend::overlay::{Flush, SpentRows};
 use crate::error::Fatal;
-use crate::lease::Renewal;
+use crate::lease::{Lease, Renewal};
 use crate::mvcc::StoreView;
 use crate::time::Time;
 use crate::types::{Index, LeaseId};
@@ -54,8 +54,8 @@ impl Replicated {
     }
 
     /// This member leads: it watches over the time of all leases.
-    pub fn promote_leases(&mut self, now: Time) {
-        self.lessor.promote(now);
+    pub fn promote_leases(&mut self, now: Time, after_outage: bool) {
+        self.lessor.promote(now, after_outage);
     }
 
     /// This member leads no more.
@@ -64,8 +64,13 @@ impl Replicated {
     }
 
     /// Renews a lease; see [`crate::lease::Lessor::renew`].
-    pub fn renew_lease(&mut self, id: LeaseId, now: Time) -> Option<Renewal> {
-        self.lessor.renew(id, now, self.applied().index)
+    pub fn renew_lease(&mut self, id: LeaseId, requested: Time, now: Time) -> Option<Renewal> {
+        self.lessor.renew(id, requested, now, self.applied().index)
+    }
+
+    /// Restarts a lease's TTL on this leader; see [`crate::lease::Lessor::extend`].
+    pub fn extend_lease(&mut self, id: LeaseId, requested: Time, now: Time) -> Option<Lease> {
+        self.lessor.extend(id, requested, now)
     }
 
     /// The leases that have expired, for a leader to propose their end.

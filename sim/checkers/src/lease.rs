@@ -1,12 +1,12 @@
 //! Leases by interval arithmetic (Gray and Cheriton 1989). A lease whose grant or renewal was
 //! acknowledged lives at least its TTL from the moment at which that was asked for, as the fastest clock
 //! counts; a renewal is refused only for a lease that is gone or may have expired; and no renewal
-//! succeeds after an acknowledged end.
+//! succeeds after an acknowledged end. A leader does not revoke a lease while it holds a renewal that arrived in time.
 //!
 //! Clocks drift by a bound that is given, and steps of clocks are given as they happen: both shorten the
 //! life that may be demanded, never lengthen it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::history::Violation;
 
@@ -32,6 +32,8 @@ pub struct Leases {
     known: BTreeMap<i64, Known>,
     /// When each revocation that nobody asked for was decided, by the name that the caller gives it.
     decided: BTreeMap<(u64, u64), u64>,
+    /// The decisions that overtook a timely renewal.
+    overtaking: BTreeSet<(u64, u64)>,
     /// The fastest clock, in millionths above the true one.
     drift: u64,
     /// The sum of all steps.
@@ -58,6 +60,17 @@ impl Leases {
         self.decided.entry(name).or_insert(now);
     }
 
+    /// Whether an acknowledged grant or renewal guarantees that the lease is alive at `now`.
+    pub fn is_guaranteed(&self, now: u64, id: i64) -> bool {
+        self.living(now, id).is_some_and(|known| now < known.renewed + self.lifetime(known.ttl))
+    }
+
+    /// The member that made the decision `name` held a renewal which had arrived while the lease was guaranteed.
+    /// A deposed leader may do that, so it is a violation only if the revocation takes effect.
+    pub fn overtook_renewal(&mut self, name: (u64, u64)) {
+        self.overtaking.insert(name);
+    }
+
     /// Who decided that a lease is over counted all renewals before, and granted none after: wherever
     /// the answer to one was on its way, the lease must have lived.
     fn ended_early(&self, known: &Known) -> Option<(u64, u64)> {
@@ -79,6 +92,9 @@ impl Leases {
     /// # Errors
     /// It ended before its time.
     pub fn revoked(&mut self, now: u64, id: i64, decided: Option<(u64, u64)>) -> Result<(), Violation> {
+        if decided.is_some_and(|name| self.overtaking.contains(&name)) {
+            return Self::fail(format!("{id} was revoked while a timely renewal waited at the leader"));
+        }
         let over = decided.and_then(|name| self.decided.get(&name)).copied();
         let Some(known) = self.known.get_mut(&id) else { return Ok(()) };
         if known.revoked.is_none() {

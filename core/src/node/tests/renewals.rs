@@ -114,3 +114,91 @@ fn a_checkpoint_does_not_shorten_a_later_lease_of_the_same_id() {
     let answer = world.call(follower, Request::LeaseTimeToLive { id: 7, keys: false }).unwrap();
     assert!(matches!(answer, ResponseBody::LeaseTimeToLive { ttl: 595.., .. }), "{answer:?}");
 }
+
+/// Completes the appends of all stalled disks.
+fn resume_disks(world: &mut World) {
+    world.slow.clear();
+    for (member, input) in std::mem::take(&mut world.late) {
+        world.input(member, input);
+    }
+    world.run(Duration::from_millis(500));
+}
+
+fn lease_exists(world: &World, member: u64) -> bool {
+    world.members[&member].node.state.lessor().contains(7)
+}
+
+#[test]
+fn a_leader_with_a_stalled_log_resigns_and_the_renewal_succeeds() {
+    let (mut world, leader, follower) = with_lease(|_| {});
+    world.slow.insert(leader);
+    world.put(follower, "k", "v").unwrap();
+    let renewal = world.ask(follower, RENEW);
+    assert_eq!(reply(&mut world, follower, renewal), None);
+    world.run(Duration::from_millis(1300));
+    assert!(world.leader().is_some_and(|next| next != leader));
+    assert_eq!(reply(&mut world, follower, renewal), Some(Ok(RENEWED)));
+    assert_eq!(world.call(leader, RENEW), Ok(RENEWED), "the stalled member forwards renewals");
+}
+
+#[test]
+fn a_lease_survives_a_stall_of_the_only_disk_while_its_client_retries() {
+    let mut world = World::new(1, |_| {});
+    world.run(Duration::from_secs(6));
+    let leader = world.leader().unwrap();
+    world.call(leader, Request::LeaseGrant { id: 7, ttl: 3 }).unwrap();
+    world.slow.insert(leader);
+    world.run(Duration::from_secs(2));
+    for _ in 0..3 {
+        let renewal = world.ask(leader, RENEW);
+        world.run(Duration::from_secs(8));
+        assert_eq!(reply(&mut world, leader, renewal), Some(Err(Error::Timeout)));
+    }
+    let renewal = world.ask(leader, RENEW);
+    world.run(Duration::from_secs(5));
+    resume_disks(&mut world);
+    assert_eq!(world.leader(), Some(leader));
+    assert_eq!(reply(&mut world, leader, renewal), Some(Ok(ResponseBody::LeaseKeepAlive { id: 7, ttl: 3 })));
+    world.run(Duration::from_secs(2));
+    assert!(lease_exists(&world, leader), "the TTL counts from the response");
+    world.run(Duration::from_secs(1));
+    assert!(!lease_exists(&world, leader));
+}
+
+#[test]
+fn a_long_command_holds_off_expiry_without_an_election() {
+    let (mut world, leader, follower) = with_lease(|config| config.apply_rows_max = 2);
+    for key in ["k1", "k2", "k3", "k4", "k5"] {
+        world.put(leader, key, "v").unwrap();
+    }
+    world.run(Duration::from_secs(28));
+    world.held = Some(Vec::new());
+    let delete = crate::api::DeleteRangeRequest { key: "k".into(), range_end: "l".into(), prev_kv: false };
+    world.ask(leader, Request::DeleteRange(delete));
+    let renewal = world.ask(follower, RENEW);
+    world.run(Duration::from_secs(5));
+    let deleted = world.held.as_mut().unwrap().remove(0);
+    world.input(leader, deleted);
+    world.run(Duration::from_millis(10));
+    assert_eq!(world.leader(), Some(leader));
+    assert_eq!(reply(&mut world, follower, renewal), Some(Ok(RENEWED)));
+}
+
+#[test]
+fn a_restart_of_the_cluster_gives_grace_and_a_transfer_does_not() {
+    for restart in [true, false] {
+        let (mut world, leader, follower) = with_lease(|_| {});
+        world.run(Duration::from_secs(27));
+        if restart {
+            for member in world.members.keys().copied().collect::<Vec<_>>() {
+                world.restart(member);
+            }
+        } else {
+            world.call(leader, Request::MoveLeader { target: follower }).unwrap();
+        }
+        world.run(Duration::from_secs(9));
+        assert_eq!(lease_exists(&world, follower), restart);
+        world.run(Duration::from_secs(4));
+        assert!(!lease_exists(&world, follower));
+    }
+}

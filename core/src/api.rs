@@ -176,7 +176,7 @@ pub enum RequestOp {
     Range(RangeRequest),
     Put(PutRequest),
     DeleteRange(DeleteRangeRequest),
-    Txn(TxnRequest),
+    Txn(#[serde(deserialize_with = "crate::decode::nested")] TxnRequest),
 }
 
 /// The reply to one operation of a transaction.
@@ -186,7 +186,7 @@ pub enum ResponseOp {
     Range(RangeResponse),
     Put(PutResponse),
     DeleteRange(DeleteRangeResponse),
-    Txn(TxnResponse),
+    Txn(#[serde(deserialize_with = "crate::decode::nested")] TxnResponse),
 }
 
 /// If all compares hold, `success`, else `failure`; atomically.

@@ -340,8 +340,7 @@ pub fn decode_member(bytes: &[u8]) -> Result<Member, String> {
     if format != FORMAT {
         return Err(format!("member format {format}, this version reads {FORMAT}"));
     }
-    let (member, used) = bincode::serde::decode_from_slice(body, bincode::config::standard())
-        .map_err(|error| error.to_string())?;
+    let (member, used) = crate::decode::from_slice(body).map_err(|error| error.to_string())?;
     if used == body.len() { Ok(member) } else { Err("bytes after the member".to_owned()) }
 }
 

@@ -180,11 +180,10 @@ impl Command {
     /// first bytes.
     pub fn revoked_lease(bytes: &[u8]) -> Option<LeaseId> {
         let (&format, body) = bytes.split_first()?;
-        let config = bincode::config::standard();
         let head = if format == FORMAT_RELEASED {
-            bincode::serde::decode_from_slice::<CommandId, _>(body, config).ok()?.1
+            crate::decode::from_slice::<CommandId>(body).ok()?.1
         } else {
-            bincode::serde::decode_from_slice::<(CommandId, Caller), _>(body, config).ok()?.1
+            crate::decode::from_slice::<(CommandId, Caller)>(body).ok()?.1
         };
         if body.get(head) != Some(&LEASE_REVOKE) {
             return None;
@@ -209,7 +208,6 @@ fn encode(format: u8, body: &impl Serialize, values: usize) -> Vec<u8> {
 }
 
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
-    let (command, used) = bincode::serde::decode_from_slice(body, bincode::config::standard())
-        .map_err(|error| error.to_string())?;
+    let (command, used) = crate::decode::from_slice(body).map_err(|error| error.to_string())?;
     if used == body.len() { Ok(command) } else { Err("bytes after the command".to_owned()) }
 }

@@ -7,6 +7,7 @@ pub mod bolt;
 pub mod caller;
 pub mod cluster;
 pub mod command;
+mod decode;
 pub mod disk;
 pub mod error;
 pub mod feature;

@@ -98,7 +98,6 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     if format != FORMAT {
         return Err(format!("the users are stored in format {format}, this version reads {FORMAT}"));
     }
-    let (value, used) = bincode::serde::decode_from_slice(body, bincode::config::standard())
-        .map_err(|error| error.to_string())?;
+    let (value, used) = crate::decode::from_slice(body).map_err(|error| error.to_string())?;
     if used == body.len() { Ok(value) } else { Err("bytes after a row of the users".to_owned()) }
 }

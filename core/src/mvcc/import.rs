@@ -79,7 +79,7 @@ impl<'a> KeyPass<'a> {
     pub fn change(&mut self, at: Revision, tombstone: bool, kv: &KeyValue) -> Result<(), Fatal> {
         let valid =
             if kv.key.is_empty() { !tombstone && kv.is_bump_marker() } else { tombstone || kv.version > 0 };
-        if at <= self.last || !valid {
+        if at <= self.last || at.sub < 0 || kv.create_revision < 0 || !valid {
             return Err(Fatal(format!("the change at revision {}.{} is not valid", at.main, at.sub)));
         }
         self.last = at;

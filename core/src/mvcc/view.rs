@@ -186,6 +186,13 @@ impl StoreView {
         let mut version = Version { at: row.latest, meta: row.meta, value: None, value_len: row.value_len };
         while version.at.main > revision {
             let Some(prev) = version.meta.prev else { return Ok(None) };
+            if prev >= version.at {
+                return Err(corrupt(
+                    Table::History,
+                    &version.at.to_bytes(),
+                    "its previous change is not older",
+                ));
+            }
             if !looks.row(version.value.as_ref().map_or(0, Bytes::len)) {
                 return Ok(None);
             }

@@ -115,7 +115,7 @@ impl PeerMessage {
         if format != FORMAT {
             return None;
         }
-        let (message, used) = bincode::serde::decode_from_slice(body, bincode::config::standard()).ok()?;
+        let (message, used) = crate::decode::from_slice(body).ok()?;
         (used == body.len()).then_some(message)
     }
 }

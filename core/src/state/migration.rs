@@ -40,9 +40,10 @@ pub(super) struct Migration {
 impl Migration {
     pub(super) fn load(store: &Store) -> Result<Option<Self>, Fatal> {
         let Some(row) = store.get(Table::Meta, META_MIGRATION)? else { return Ok(None) };
-        let decoded = row.split_first().filter(|(format, _)| **format == FORMAT).and_then(|(_, body)| {
-            bincode::serde::decode_from_slice(body, bincode::config::standard()).ok().map(|(found, _)| found)
-        });
+        let decoded = row
+            .split_first()
+            .filter(|(format, _)| **format == FORMAT)
+            .and_then(|(_, body)| crate::decode::from_slice(body).ok().map(|(found, _)| found));
         let unknown = "the row of the migration is damaged or written by a newer version".to_owned();
         decoded.map(Some).ok_or(Fatal(unknown))
     }

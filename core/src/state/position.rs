@@ -1,6 +1,8 @@
 //! How far the state has come in the log, and Raft's configuration there. These rows are committed together with
 //! the changes that they stand for.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -37,9 +39,9 @@ fn encode(value: &impl Serialize) -> Bytes {
 }
 
 fn decode<T: for<'a> Deserialize<'a>>(name: &[u8], bytes: &[u8]) -> Result<T, Fatal> {
-    bincode::serde::decode_from_slice(bytes, bincode::config::standard()).map(|(value, _)| value).map_err(
-        |error| Fatal(format!("the backend's row {:?} is damaged: {error}", String::from_utf8_lossy(name))),
-    )
+    crate::decode::from_slice(bytes).map(|(value, _)| value).map_err(|error| {
+        Fatal(format!("the backend's row {:?} is damaged: {error}", String::from_utf8_lossy(name)))
+    })
 }
 
 /// The position of a state; zeroes if nothing was ever applied.
@@ -52,6 +54,12 @@ pub(super) fn load(store: &Store) -> Result<(LogStart, Voters), Fatal> {
         Some(row) => decode(META_VOTERS, &row)?,
         None => Voters::default(),
     };
+    // The raft crate panics on such a position.
+    let mut ids = BTreeSet::from([0]);
+    let distinct = voters.voters.iter().chain(&voters.learners).all(|id| ids.insert(*id));
+    if !distinct || applied.index.max(applied.term) > u64::MAX / 2 {
+        return Err(Fatal(format!("the backend's Raft position is damaged: {applied:?}, {voters:?}")));
+    }
     Ok((applied, voters))
 }
 

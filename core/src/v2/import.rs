@@ -331,7 +331,8 @@ fn unix_nanos(text: &str) -> Result<Option<UnixNanos>, String> {
             ("Z", "") => 0,
             (sign, offset) => {
                 let (hours, minutes) = offset.split_once(':')?;
-                let offset = hours.parse::<i64>().ok()? * 3600 + minutes.parse::<i64>().ok()? * 60;
+                let offset =
+                    i64::from(hours.parse::<u8>().ok()?) * 3600 + i64::from(minutes.parse::<u8>().ok()?) * 60;
                 if sign == "-" { -offset } else { offset }
             }
         };

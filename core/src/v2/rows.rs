@@ -177,7 +177,7 @@ pub(super) fn decode<T: DeserializeOwned>(key: &[u8], row: &[u8]) -> Result<T, F
     let Some((&FORMAT, body)) = row.split_first() else {
         return Err(damaged(key, &format!("its format is not {FORMAT}")));
     };
-    match bincode::serde::decode_from_slice(body, bincode::config::standard()) {
+    match crate::decode::from_slice(body) {
         Ok((row, used)) if used == body.len() => Ok(row),
         Ok(_) => Err(damaged(key, "bytes follow its end")),
         Err(error) => Err(damaged(key, &error.to_string())),

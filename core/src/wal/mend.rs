@@ -103,13 +103,18 @@ fn previous_term(first: Option<EntryId>, extent: &Extent) -> Option<u64> {
 /// The batch by rows that are known to be right.
 fn assemble(bytes: &Bytes, head: BatchHead, rows: &[Row]) -> Option<Mended> {
     let end = bytes.len() - trailer_len(rows.len());
+    // A matching checksum does not show that the rows describe a valid batch.
+    let contiguous = rows.windows(2).all(|pair| pair[0].id.index.checked_add(1) == Some(pair[1].id.index));
+    if !contiguous || head.is_end() || rows.first().map_or(end as u64, |row| row.offset) != HEAD_LEN as u64 {
+        return None;
+    }
     let head_bytes = head.encode();
     let (trailer_bytes, chain) = encode_trailer(&head_bytes, rows, &head.hard_state);
     let (mut entries, mut holes) = (Vec::with_capacity(rows.len()), Vec::new());
     for (place, row) in rows.iter().enumerate() {
         let at = usize::try_from(row.offset).ok()?;
         let next = rows.get(place + 1).map_or(end as u64, |next| next.offset);
-        let data_len = next.checked_sub(row.offset + ENTRY_HEAD_LEN as u64)?;
+        let data_len = next.checked_sub(row.offset)?.checked_sub(ENTRY_HEAD_LEN as u64)?;
         let EntryId { term, index } = row.id;
         match decode_entry(bytes, at, end) {
             Ok((entry, _, crc)) if (entry.term, entry.index, crc) == (term, index, row.crc) => {

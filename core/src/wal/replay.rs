@@ -23,12 +23,14 @@ use super::log::{
     Active, Segment, parse_segment_name, segment_name, segment_names, void_replaced, write_zeros,
 };
 use super::mend::{Hole, Mended, mend};
-use super::{Damaged, EntryId, HardState, Recovered, TailReport, WalError};
+use super::{Append, Damaged, EntryId, HardState, Recovered, TailReport, WalError};
 use crate::disk::{Disk, DiskFile, SECTOR};
 use crate::planted::{self, Bug};
 
 /// How much of a segment is looked through at a time.
 const SCAN_BYTES: usize = 64 << 10;
+/// No log reaches this index or segment number. Refusing larger ones keeps arithmetic on them from overflowing.
+const NUMBER_MAX: u64 = 1 << 63;
 
 /// A log that was read back and repaired.
 #[derive(Debug)]
@@ -212,13 +214,22 @@ impl State {
         }
         if let Some(what) = what {
             let cut = (offset + len.map_or(SECTOR, sectors)).min(opened.len);
-            write_zeros(&opened.file, offset, cut).map_err(io("cut"))?;
             self.recovered.tail = TailReport::Torn { file: opened.name.clone(), offset, what };
+            if last_batch.is_none() && link.number > 0 {
+                // Only the torn batch shows that the mended batch before it was durable. An empty batch replaces it,
+                // or the next start would cut the mended batch too.
+                let (mut seal, state, term) = (Vec::new(), self.recovered.hard_state, self.extent.last.term);
+                let chain = codec::encode_batch(&mut seal, &link, &Append::default(), &state, term, false);
+                opened.file.write_all_at(offset, &seal).map_err(io("write"))?;
+                (offset, link, sealed) =
+                    (offset + SECTOR, Link { number: link.number + 1, chain, ..link }, true);
+            }
+            write_zeros(&opened.file, offset, cut).map_err(io("cut"))?;
         }
         if fsync {
             opened.file.sync_data().map_err(io("sync"))?;
         }
-        let active = Active { file: opened.file, segment, len: opened.len, offset, link };
+        let active = Active { file: opened.file, segment, len: opened.len.max(offset), offset, link };
         self.recovered.damaged = self.holes.into_values().collect();
         Ok(Replayed { recovered: self.recovered, extent: self.extent, full: self.full, active, sealed })
     }
@@ -239,7 +250,8 @@ impl State {
             Some((next, _)) => *next,
             None => {
                 let head = BatchHead::decode(&opened.read(offset, HEAD_LEN)?);
-                offset + sectors(head.filter(|head| head.link == *link).map_or(SECTOR, |head| head.len))
+                let len = head.filter(|head| head.link == *link).map_or(SECTOR, |head| head.len);
+                offset + sectors(len.min(opened.len))
             }
         };
         if end > opened.len {
@@ -280,6 +292,9 @@ impl State {
         let corrupt = |what| WalError::corrupt(file, offset, what, entry);
         if !may_follow(&self.recovered.hard_state, &head.hard_state) {
             return Err(corrupt("the hard state goes back"));
+        }
+        if append.entries.last().map_or(head.log_start.index, |entry| entry.index) > NUMBER_MAX {
+            return Err(corrupt("an index is out of range"));
         }
         // With the first segments released, entries may be replaced that this log never saw.
         let first = append.entries.first().map_or(u64::MAX, |entry| entry.index);
@@ -435,6 +450,9 @@ fn open_segment<D: Disk>(disk: &D, name: String, fsync: bool) -> Result<Opened<D
             header.seq, header.log_start.index
         );
         return Err(WalError::corrupt(&name, 0, what, None));
+    }
+    if seq.max(first_index) > NUMBER_MAX {
+        return Err(WalError::corrupt(&name, 0, "the segment's number or index is out of range", None));
     }
     if copies[0] != copies[1] {
         file.write_all_at(0, &header.encode().0.repeat(2)).map_err(io("write"))?;

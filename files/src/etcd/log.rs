@@ -113,6 +113,11 @@ fn parse_entry(data: &Bytes) -> Result<EtcdEntry, String> {
     Ok(EtcdEntry { term, index, kind, data: body })
 }
 
+/// No log reaches such an index. Refusing it keeps arithmetic on indexes from overflowing.
+fn check_index(index: u64) -> Result<(), String> {
+    if index > u64::MAX / 2 { Err(format!("index {index} is out of range")) } else { Ok(()) }
+}
+
 /// Two or three numbers of a small message, by their fields.
 fn numbers(data: &[u8]) -> Result<[u64; 3], String> {
     let mut numbers = [0; 3];
@@ -178,7 +183,7 @@ impl EtcdLog {
             let path = dir.join(name);
             let number = name.split_once('-').and_then(|(number, _)| u64::from_str_radix(number, 16).ok());
             let number = number.ok_or_else(|| damaged(&path, "its name is not that of a segment"))?;
-            if before.is_some_and(|before| before + 1 != number) {
+            if before.is_some_and(|before| before.checked_add(1) != Some(number)) {
                 return Err(damaged(&path, "the segment before it is missing"));
             }
             before = Some(number);
@@ -281,6 +286,7 @@ impl EtcdLog {
             }
             KIND_SNAPSHOT => {
                 let [index, term, _] = numbers(&record.data)?;
+                check_index(index)?;
                 // The snapshot before this one is still there if this one turns out not to be.
                 if let Some(last) = self.snapshots.last().map(|last| last.index) {
                     while self.first <= last && self.places.pop_front().is_some() {
@@ -301,6 +307,7 @@ impl EtcdLog {
 
     /// An entry replaces the log from its index on.
     fn place(&mut self, index: u64, place: Place) -> Result<(), String> {
+        check_index(index)?;
         let follows_snapshot = || self.snapshots.iter().any(|snapshot| snapshot.index + 1 == index);
         let end = self.first + self.places.len() as u64;
         if self.places.is_empty() || index < self.first || (index > end && follows_snapshot()) {

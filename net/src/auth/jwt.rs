@@ -189,7 +189,7 @@ impl Jwt {
     }
 
     /// The user and the revision of a valid token.
-    pub(super) fn verify(&self, token: &str) -> Option<(String, u64)> {
+    pub fn verify(&self, token: &str) -> Option<(String, u64)> {
         let now = unix_now();
         let name = Secret(token.to_owned());
         let keys = self.keys.read().unwrap_or_else(PoisonError::into_inner);

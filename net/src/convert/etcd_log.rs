@@ -250,7 +250,7 @@ fn v2_request(request: pb::V2Request) -> Result<Option<Op>, String> {
         place_of(&request.path)?.ok_or_else(|| format!("the v2 store has no place for {}", request.path))?;
     // The entry tells when the key expires, a command how long it lives.
     let expires = request.expiration != 0;
-    let (ttl, now) = if expires { (Some(1), request.expiration - SECOND) } else { (None, 0) };
+    let (ttl, now) = if expires { (Some(1), request.expiration.saturating_sub(SECOND)) } else { (None, 0) };
     let pb::V2Request { val: value, dir, recursive, refresh, .. } = request;
     let expected = Expected { value: request.prev_value, index: request.prev_index };
     let compares = expected != Expected::default();

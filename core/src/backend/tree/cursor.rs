@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Bound;
 
 use super::node::Node;
-use super::pages::Pages;
+use super::pages::{Pages, check_level, invalid};
 use super::read_ahead::ReadAhead;
 
 /// Shows the leaf in which a key is, if it is anywhere.
@@ -19,10 +19,10 @@ pub(super) fn with_leaf<T>(
     }
     let child = |branch: &Node| branch.pointer(branch.child_of(key));
     let mut at = child(root);
-    for _ in 1..root.level() {
-        at = pages.with(at, child)?;
+    for level in (1..root.level()).rev() {
+        at = pages.with(at, |node| check_level(at, node.level(), level).map(|()| child(node)))??;
     }
-    pages.with(at, look)
+    pages.with(at, |node| check_level(at, node.level(), 0).map(|()| look(node)))?
 }
 
 /// A place in a tree.
@@ -32,13 +32,16 @@ pub(super) struct Cursor<'a> {
     above: Vec<(Node, usize)>,
     /// The leaf that is next, and its first row that is.
     next: Option<(Node, usize)>,
+    /// The last leaf that the scan moved to. Leaves must ascend, or shared subtrees could make a scan endless.
+    previous: Option<Node>,
     ahead: ReadAhead,
 }
 
 impl<'a> Cursor<'a> {
     /// Before the first row that is not below `start`.
     pub(super) fn new(pages: &'a Pages, root: Option<&Node>, start: Bound<&[u8]>) -> io::Result<Self> {
-        let mut cursor = Self { pages, above: Vec::new(), next: None, ahead: ReadAhead::default() };
+        let mut cursor =
+            Self { pages, above: Vec::new(), next: None, previous: None, ahead: ReadAhead::default() };
         let Some(mut node) = root.cloned() else { return Ok(cursor) };
         let (key, after) = match start {
             Bound::Included(key) => (key, false),
@@ -48,6 +51,7 @@ impl<'a> Cursor<'a> {
         while node.level() > 0 {
             let at = node.child_of(key);
             let child = pages.node(node.pointer(at))?;
+            check_level(node.pointer(at), child.level(), node.level() - 1)?;
             cursor.above.push((node, at + 1));
             node = child;
         }
@@ -69,8 +73,13 @@ impl<'a> Cursor<'a> {
                 continue;
             }
             let child = self.ahead.child(self.pages, branch, *at)?;
+            let pointer = branch.pointer(*at);
+            check_level(pointer, child.level(), branch.level() - 1)?;
             *at += 1;
             if child.level() == 0 {
+                if self.previous.replace(child.clone()).is_some_and(|leaf| leaf.key(0) >= child.key(0)) {
+                    return Err(invalid(pointer.block, "its keys are out of order"));
+                }
                 return Ok(Some((child, 0)));
             }
             self.above.push((child, 0));

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use super::edit::Edit;
 use super::head::{HEADS, Head};
 use super::node::BLOCK;
-use super::pages::{Pages, damaged};
+use super::pages::{Pages, damaged, invalid};
 use super::space::{Extent, Space};
 use super::{TreeOptions, lock};
 use crate::backend::{Batch, Size};
@@ -101,6 +101,12 @@ impl Database {
                 space
             }
         };
+        if !space.is_all_used((0, HEADS)) || space.exceeds_file() {
+            return Err(invalid(
+                head.map.map_or(0, |map| map.block),
+                "the map of used blocks does not fit the file",
+            ));
+        }
         let needs = Arc::new(space.clone());
         let database = Self {
             pages,

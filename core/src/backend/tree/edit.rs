@@ -11,7 +11,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::node::{BLOCK, Child, Cut, Encoder, HEAD, Node, Pointer, node_blocks, row_len, separator};
-use super::pages::Pages;
+use super::pages::{Pages, check_level, invalid};
 use super::space::{Extent, Space};
 use crate::backend::Table;
 
@@ -187,7 +187,7 @@ impl<'a> Edit<'a> {
             None => run.merge(None, 0..changes.len()),
             Some(root) => {
                 let from = Child { from: Bytes::new(), at: root };
-                level = self.add(&mut run, from, 0..changes.len(), dense)?;
+                level = self.add(&mut run, from, None, 0..changes.len(), dense)?;
             }
         }
         // A branch with one child is of no use at the top.
@@ -204,12 +204,20 @@ impl<'a> Edit<'a> {
         Ok(nodes.pop().map(|root| root.at))
     }
 
-    /// Adds what becomes of a node to the run; returns the node's level.
-    fn add(&mut self, run: &mut Run<'_>, child: Child, changes: Range<usize>, dense: bool) -> io::Result<u8> {
+    /// Adds what becomes of a node to the run; returns the node's level, which is `expected` below the root.
+    fn add(
+        &mut self,
+        run: &mut Run<'_>,
+        child: Child,
+        expected: Option<u8>,
+        changes: Range<usize>,
+        dense: bool,
+    ) -> io::Result<u8> {
         (self.pause)();
         let node = self.pages.last_look(child.at)?;
         self.freed.push((child.at.block, child.at.blocks));
         let level = node.level();
+        check_level(child.at, level, expected.unwrap_or(level))?;
         if run.is_empty() {
             run.from = child.from.clone();
         }
@@ -238,10 +246,13 @@ impl<'a> Edit<'a> {
         let (mut next, mut done) = (0, changes.start);
         while next < branch.len() {
             let changed = if done < changes.end { branch.child_of(&all[done].1) } else { branch.len() };
+            if changed < next {
+                return Err(invalid(branch.pointer(changed).block, "its parent's keys are out of order"));
+            }
             for at in next..changed {
                 let child = branch.child(at);
                 if run.is_small() && child.at.blocks == 1 {
-                    self.add(&mut run, child, done..done, dense)?;
+                    self.add(&mut run, child, Some(level), done..done, dense)?;
                 } else {
                     self.finish(&mut run, level, dense, &mut nodes)?;
                     nodes.push(child);
@@ -257,7 +268,7 @@ impl<'a> Edit<'a> {
             } else {
                 changes.end
             };
-            self.add(&mut run, branch.child(changed), done..end, dense)?;
+            self.add(&mut run, branch.child(changed), Some(level), done..end, dense)?;
             done = end;
             if run.bytes >= RUN_BYTES_MAX {
                 self.finish(&mut run, level, dense, &mut nodes)?;
@@ -388,7 +399,12 @@ impl<'a> Edit<'a> {
         let blocks = self.space.map_blocks();
         let (block, _) = self.room(blocks)?;
         let mut needs = self.space.clone();
-        waiting.chain(&self.freed).for_each(|extent| needs.free(*extent));
+        for extent in waiting.chain(&self.freed) {
+            if !needs.is_all_used(*extent) {
+                return Err(invalid(extent.0, "it is referenced twice, or marked as free"));
+            }
+            needs.free(*extent);
+        }
         let start = self.out.len() - blocks as usize * BLOCK;
         let map = &mut self.out[start..];
         needs.to_bytes(map);

@@ -146,6 +146,11 @@ impl Head {
             map: pointer(bytes, MAP),
             ..Self::default()
         };
+        if head.number > u64::MAX / 2 {
+            return Err(format!(
+                "the commit number in the head at offset {offset} of the file is out of range"
+            ));
+        }
         for (at, root) in head.roots.iter_mut().enumerate() {
             *root = pointer(bytes, ROOTS + at * Pointer::LEN);
         }

@@ -107,17 +107,55 @@ fn row(item: &[u8]) -> (&[u8], &[u8]) {
     }
 }
 
-/// A node that was read and whose checksum agreed.
+/// Why blocks are not the expected node.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Damage {
+    /// They have this checksum instead.
+    Checksum(u32),
+    /// The checksum matches, but an offset or a length is out of bounds.
+    Layout,
+}
+
+/// A node with a matching checksum and with all items in bounds.
 #[derive(Clone, Debug)]
 pub(super) struct Node(Bytes);
 
 impl Node {
-    /// The node in these blocks, unless their checksum is another: then that is returned.
-    pub(super) fn check(blocks: Bytes, sum: u32) -> Result<Self, u32> {
+    /// The node in these blocks, of which there is at least one.
+    pub(super) fn check(blocks: Bytes, sum: u32) -> Result<Self, Damage> {
         let len = u32_at(&blocks, 4) as usize;
         let used = blocks.get(..len).filter(|used| used.len() > HEADER);
         let found = crc32fast::hash(used.unwrap_or(&blocks));
-        if used.is_some() && found == sum { Ok(Self(blocks)) } else { Err(found) }
+        if used.is_none() || found != sum {
+            return Err(Damage::Checksum(found));
+        }
+        Some(Self(blocks)).filter(Self::is_in_bounds).ok_or(Damage::Layout)
+    }
+
+    /// Whether the accessors can slice every item. Keys are not compared: every uncached read would pay for that.
+    fn is_in_bounds(&self) -> bool {
+        let (count, is_leaf) = (self.len(), self.level() == 0);
+        let used = &self.0[..self.start(count)];
+        let mut start = HEADER + count * slot_len(used[0]);
+        if count == 0 || start > used.len() || self.start(0) != start {
+            return false;
+        }
+        for next in 1..=count {
+            let end = self.start(next);
+            let fits = match used.get(start..end) {
+                Some(child) if !is_leaf => child.len() >= Pointer::LEN,
+                Some([0xff, 0xff, rest @ ..]) => {
+                    rest.len() >= 4 && u32_at(rest, 0) as usize <= rest.len() - 4
+                }
+                Some([low, high, rest @ ..]) => usize::from(u16::from_le_bytes([*low, *high])) <= rest.len(),
+                _ => false,
+            };
+            if !fits {
+                return false;
+            }
+            start = end;
+        }
+        is_leaf || count == 1 || usize::from(used[1]) <= self.key(1).len()
     }
 
     /// Its memory, if nobody else has it.
@@ -322,7 +360,7 @@ impl<'a> Encoder<'a> {
         for (at, child) in children.iter().enumerate() {
             self.begin(self.at);
             if at > 0 {
-                let head = head(&child.from[prefix..]).to_le_bytes();
+                let head = head(child.from.get(prefix..).unwrap_or_default()).to_le_bytes();
                 self.node[self.slot - HEAD..self.slot].copy_from_slice(&head);
             }
             self.put(&child.at.to_bytes());

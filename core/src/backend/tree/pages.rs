@@ -10,11 +10,14 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::BytesMut;
 
 use super::cache::Cache;
-use super::node::{BLOCK, Node, Pointer};
+use super::head::HEADS;
+use super::node::{BLOCK, Damage, Node, Pointer};
 use crate::disk::DiskFile;
 
 /// Buffers of one block that are kept for the next reads.
 const SPARE_MAX: usize = 4;
+/// A larger node is compared with the file's length before memory is allocated for it.
+const UNCHECKED_BLOCKS_MAX: u32 = 1024;
 
 #[derive(Debug)]
 pub(super) struct Pages {
@@ -43,10 +46,18 @@ pub(super) fn read_exact(file: &dyn DiskFile, offset: u64, out: &mut [u8]) -> io
 }
 
 pub(super) fn damaged(at: Pointer, found: u32) -> io::Error {
-    let (offset, expected) = (u64::from(at.block) * BLOCK as u64, at.sum);
-    let text = format!(
-        "the block at offset {offset} of the file is damaged: its checksum is {found:08x}, not {expected:08x}"
-    );
+    invalid(at.block, &format!("its checksum is {found:08x}, not {:08x}", at.sum))
+}
+
+/// Checks the level of the node at `at`. Levels descend by one, which rules out cycles.
+pub(super) fn check_level(at: Pointer, found: u8, expected: u8) -> io::Result<()> {
+    if found == expected { Ok(()) } else { Err(invalid(at.block, "its level does not match its parent")) }
+}
+
+#[cold]
+pub(super) fn invalid(block: u32, what: &str) -> io::Error {
+    let offset = u64::from(block) * BLOCK as u64;
+    let text = format!("the block at offset {offset} of the file is damaged: {what}");
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
@@ -57,6 +68,11 @@ impl Pages {
 
     /// The bytes that a pointer names, unchecked.
     pub(super) fn blocks(&self, at: Pointer) -> io::Result<BytesMut> {
+        let too_large =
+            at.blocks > UNCHECKED_BLOCKS_MAX && u64::from(at.blocks) * BLOCK as u64 > self.file.len()?;
+        if at.block < HEADS || at.blocks == 0 || too_large {
+            return Err(invalid(at.block, "the pointer to it is out of bounds"));
+        }
         let spare = if at.blocks == 1 { self.spare().pop() } else { None };
         let mut blocks = spare.unwrap_or_else(|| BytesMut::zeroed(at.blocks as usize * BLOCK));
         read_exact(&*self.file, u64::from(at.block) * BLOCK as u64, &mut blocks)?;
@@ -68,7 +84,10 @@ impl Pages {
     }
 
     fn read(&self, at: Pointer) -> io::Result<Node> {
-        Node::check(self.blocks(at)?.freeze(), at.sum).map_err(|found| damaged(at, found))
+        Node::check(self.blocks(at)?.freeze(), at.sum).map_err(|damage| match damage {
+            Damage::Checksum(found) => damaged(at, found),
+            Damage::Layout => invalid(at.block, "an item is out of bounds"),
+        })
     }
 
     /// Shows the node at `at`.

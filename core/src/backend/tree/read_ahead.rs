@@ -47,7 +47,7 @@ impl ReadAhead {
 
     fn buffered(&self, at: Pointer) -> Option<&[u8]> {
         let start = at.block.checked_sub(self.first)? as usize * BLOCK;
-        self.blocks.get(start..start + at.blocks as usize * BLOCK)
+        self.blocks.get(start..start + at.blocks as usize * BLOCK).filter(|blocks| !blocks.is_empty())
     }
 
     /// Reads the child together with those that follow it in the file, if any do.
@@ -55,7 +55,9 @@ impl ReadAhead {
         let first = branch.pointer(child);
         let mut blocks = first.blocks;
         for next in (child + 1..branch.len()).map(|next| branch.pointer(next)) {
-            if next.block != first.block + blocks || blocks + next.blocks > self.missed {
+            if Some(next.block) != first.block.checked_add(blocks)
+                || blocks.saturating_add(next.blocks) > self.missed
+            {
                 break;
             }
             blocks += next.blocks;

@@ -42,6 +42,15 @@ impl Space {
         self.used.get((block / WORD) as usize).is_some_and(|word| word >> (block % WORD) & 1 == 1)
     }
 
+    pub(super) fn is_all_used(&self, (first, count): Extent) -> bool {
+        first.checked_add(count).is_some_and(|end| (first..end).all(|block| self.is_used(block)))
+    }
+
+    /// Whether a block past the end of the file is marked as used.
+    pub(super) fn exceeds_file(&self) -> bool {
+        self.used.get((self.blocks / WORD) as usize).is_some_and(|word| word >> (self.blocks % WORD) != 0)
+    }
+
     /// The next search begins with the first block.
     pub(super) fn search_anew(&mut self) {
         self.cursor = 0;

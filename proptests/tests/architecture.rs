@@ -23,7 +23,7 @@ const USES: [(&str, &[&str]); 14] = [
     ("sim", &["core", "checkers"]),
     ("sim/checkers", &[]),
     ("sim/mutants", &[]),
-    ("proptests", &["core", "net", "sim"]),
+    ("proptests", &["core", "files", "net", "sim"]),
     ("jepsen", &["core", "net", "checkers"]),
     ("acceptance", &["proptests"]),
     ("benches", &["allocator", "core", "files", "net", "server", "sim", "checkers"]),

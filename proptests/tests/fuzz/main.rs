@@ -3,12 +3,16 @@
 //!
 //! `CAIRN_FUZZ_SECONDS` (5) is how long each of the two tests runs, `CAIRN_FUZZ_SEED` (1) where it begins. The same seed
 //! makes the same requests in the same order.
+//!
+//! `seeded` is a short run of the fuzz targets in `parsers`.
 
 #![allow(clippy::unwrap_used, reason = "the whole program is a test")]
 
 mod gateway;
 mod member;
 mod mutate;
+mod parsers;
+mod seeded;
 mod v2;
 
 use std::fmt::Debug;
@@ -20,22 +24,18 @@ use axum::body::Body;
 use cairn_core::rng::Rng;
 use cairn_net::admission::Admission;
 use cairn_net::auth::{AuthOptions, Authenticator};
-use cairn_net::budget::Budget;
 use cairn_net::http::client_port::{self, ClientHttp};
 use cairn_net::http::gateway as json_gateway;
 use cairn_net::http::v2::{MessageStats, V2Http};
 use cairn_net::routes::Port;
-use cairn_net::services::{self, Reports, ServerInfo};
+use cairn_net::services;
 use http::{HeaderMap, Method, Request, StatusCode};
 use http_body_util::BodyExt as _;
-use member::{Member, MemoryViews, NoLog};
-use tokio::sync::watch;
+use member::{Member, REQUEST_BYTES_MAX, server_info};
 use tower::ServiceExt as _;
 
 /// Requests to one member; what they leave behind goes with it.
 const REQUESTS_A_MEMBER: u64 = 10_000;
-/// The longest request that the member takes.
-const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// What this process may take, with the data of its members.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
 /// How long any answer may take to begin, unless it may wait for others.
@@ -80,18 +80,7 @@ fn peak_bytes() -> u64 {
 /// All pages of a member's client port.
 fn pages(member: &Member, auth: Arc<Authenticator>) -> Router {
     let admission = Admission::new(member.handle.clone(), auth.clone(), None, None);
-    let info = ServerInfo {
-        api_version: "3.7.1".to_owned(),
-        storage_version: "3.7.0".to_owned(),
-        max_request_bytes: REQUEST_BYTES_MAX,
-        election_timeout: Duration::from_secs(1),
-        answers: Budget::new(1 << 20),
-        views: Arc::new(MemoryViews),
-        auth,
-        // A closed channel keeps its value.
-        serving: watch::channel(true).1,
-        reports: Reports { slow_after: ANSWER_MAX, log: Arc::new(NoLog), tracer: None },
-    };
+    let info = server_info(auth);
     let grpc = services::router(admission.clone(), info).prepare().into_axum_router();
     let routes = client_port::routes(ClientHttp {
         v2: V2Http::new(admission.clone(), true, Arc::new(MessageStats::default)),

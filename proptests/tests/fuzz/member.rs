@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, LazyLock, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -20,10 +20,13 @@ use cairn_core::time::Time;
 use cairn_core::types::{KeyValue, Revision};
 use cairn_core::wal::HardState;
 use cairn_net::auth::Authenticator;
+use cairn_net::budget::Budget;
 use cairn_net::handle::{Call, Handle, MemberStatus, Reply, Responder, StreamId};
-use cairn_net::services::{CallLog, Export, Report, Views, WatchResponses};
+use cairn_net::services::{CallLog, Export, Report, Reports, ServerInfo, Views, WatchResponses};
 use tokio::sync::{mpsc as channel, watch};
 
+/// The longest request that the member takes.
+pub(crate) const REQUEST_BYTES_MAX: usize = 1 << 20;
 /// How far time moves while somebody waits.
 const STEP: Duration = Duration::from_millis(20);
 /// How long the thread waits for a call before time moves on.
@@ -225,8 +228,25 @@ impl Driver {
     }
 }
 
+/// The settings of the services in front of such a member.
+pub(crate) fn server_info(auth: Arc<Authenticator>) -> ServerInfo {
+    // A closed channel would end every stream at once.
+    static SERVING: LazyLock<watch::Sender<bool>> = LazyLock::new(|| watch::Sender::new(true));
+    ServerInfo {
+        api_version: "3.7.1".to_owned(),
+        storage_version: "3.7.0".to_owned(),
+        max_request_bytes: REQUEST_BYTES_MAX,
+        election_timeout: Duration::from_secs(1),
+        answers: Budget::new(1 << 20),
+        views: Arc::new(MemoryViews),
+        auth,
+        serving: SERVING.subscribe(),
+        reports: Reports { slow_after: Duration::from_secs(60), log: Arc::new(NoLog), tracer: None },
+    }
+}
+
 /// Reads the views of such a member.
-pub(crate) struct MemoryViews;
+struct MemoryViews;
 
 impl Views for MemoryViews {
     fn range(&self, view: &StoreView, request: &RangeRequest) -> Result<RangeResponse, Error> {
@@ -267,7 +287,7 @@ impl Views for MemoryViews {
 }
 
 /// Nobody reads how long calls took.
-pub(crate) struct NoLog;
+struct NoLog;
 
 impl CallLog for NoLog {
     fn sent(&self, _: Duration) {}

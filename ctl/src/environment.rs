@@ -111,8 +111,7 @@ fn read(path: &[&Command], matches: &ArgMatches, set: &[(String, String)]) -> (V
 fn source(matches: &ArgMatches, id: &str) -> Option<ValueSource> {
     let mut at = matches;
     loop {
-        if at.ids().any(|known| known.as_str() == id) && at.value_source(id) == Some(ValueSource::CommandLine)
-        {
+        if at.try_contains_id(id).unwrap_or(false) && at.value_source(id) == Some(ValueSource::CommandLine) {
             return Some(ValueSource::CommandLine);
         }
         at = at.subcommand()?.1;

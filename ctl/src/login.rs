@@ -1,16 +1,18 @@
 //! `--user` and `--password`: the token that goes with every request of a connection.
 
-use std::io::{IsTerminal, Write as _};
-use std::process::{Command, Stdio};
+use std::io::{self, IsTerminal as _, Write as _};
+use std::os::fd::AsFd;
 
 use cairn_net::proto::etcdserverpb as pb;
 use cairn_net::proto::etcdserverpb::auth_client::AuthClient;
 use clap::Args;
 use http::HeaderValue;
+use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::error::{CtlError, EXIT_BAD_CONNECTION, Outcome};
+use crate::output::print;
 
 /// The flags that say who asks.
 #[derive(Clone, Args)]
@@ -76,21 +78,25 @@ pub(crate) fn denied(status: &Status) -> CtlError {
 
 /// Asks for a password; a terminal does not show it.
 pub(crate) fn read_password(prompt: &str) -> Outcome<String> {
-    let terminal = std::io::stdin().is_terminal();
-    // Where there is no `stty`, the password is shown rather than refused.
-    let echo = |mode: &str| {
-        if terminal {
-            let _ = Command::new("stty").arg(mode).stdin(Stdio::inherit()).status();
-        }
+    let ask = || {
+        print(prompt.as_bytes())?;
+        io::stdout().flush()?;
+        let line = read_line();
+        print(b"\n")?;
+        line
     };
-    let mut out = std::io::stdout();
-    out.write_all(prompt.as_bytes())?;
-    out.flush()?;
-    echo("-echo");
-    let line = read_line();
-    echo("echo");
-    out.write_all(b"\n")?;
-    line
+    if io::stdin().is_terminal() { without_echo(io::stdin(), ask)? } else { ask() }
+}
+
+/// Runs `read` while the terminal does not echo. Input that was typed ahead is kept, for scripts.
+fn without_echo<T>(terminal: impl AsFd, read: impl FnOnce() -> T) -> io::Result<T> {
+    let original = tcgetattr(&terminal)?;
+    let mut hidden = original.clone();
+    hidden.local_modes.remove(LocalModes::ECHO);
+    tcsetattr(&terminal, OptionalActions::Now, &hidden)?;
+    let outcome = read();
+    tcsetattr(&terminal, OptionalActions::Now, &original)?;
+    Ok(outcome)
 }
 
 /// A line of the standard input without its end.
@@ -98,4 +104,16 @@ pub(crate) fn read_line() -> Outcome<String> {
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;
     Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_terminal_does_not_echo_while_a_password_is_read() {
+        let terminal = std::fs::File::open("/dev/ptmx").unwrap();
+        let echoes = || tcgetattr(&terminal).unwrap().local_modes.contains(LocalModes::ECHO);
+        assert_eq!((echoes(), without_echo(&terminal, echoes).unwrap(), echoes()), (true, false, true));
+    }
 }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::feature::Feature;
 use crate::types::{ClusterId, KeyRange, KeyValue, LeaseId, MemberId, Term};
 pub use auth::{AuthOp, AuthRequest, AuthResponse, Permission, PermissionKind, Secret};
-pub use migration::{MigrationOp, MigrationRequest, MigrationStatus, SourceAuth, SourceChange};
+pub use migration::{MigrationOp, MigrationRequest, MigrationStatus, SourceAuth, SourceChange, SwitchOp};
 pub use v2::{V2Op, V2Request, V2Response, V2Result};
 
 pub use crate::watch::{WatchBatch, WatchEvents, WatchResponse};

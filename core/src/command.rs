@@ -118,6 +118,7 @@ impl Op {
             {
                 Some(Feature::RevisionBump)
             }
+            Self::Migrate(MigrationOp::Switch(_)) => Some(Feature::MigrationSwitch),
             Self::Migrate(_) => Some(Feature::Migration),
             _ => None,
         }

@@ -159,6 +159,7 @@ errors! {
         MigrationIntoKeys = FailedPrecondition, "etcdserver: the cluster has been used: a migration needs an empty one";
         MigrationOfAnother = FailedPrecondition, "etcdserver: the cluster is the target of a migration from another cluster";
         MigrationGap = FailedPrecondition, "etcdserver: the target of the migration has not come that far";
+        MigrationSuperseded = FailedPrecondition, "etcdserver: another migrate command has replaced or aborted this switch";
         MigrationInvalid = InvalidArgument, "etcdserver: the changes of the migration contradict each other";
     }
 }

@@ -19,11 +19,14 @@ pub enum Feature {
     Migration,
     /// The history has the marker of an etcd that was restored with `--bump-revision`.
     RevisionBump,
+    /// Numbered attempts, held leases and v2 indexes in the switch of a live migration.
+    MigrationSwitch,
 }
 
 impl Feature {
     /// All that this version supports.
-    pub const ALL: [Self; 4] = [Self::Auth, Self::V2, Self::Migration, Self::RevisionBump];
+    pub const ALL: [Self; 5] =
+        [Self::Auth, Self::V2, Self::Migration, Self::RevisionBump, Self::MigrationSwitch];
 
     /// The name under which members announce it and databases record its use.
     pub fn name(self) -> &'static str {
@@ -32,6 +35,7 @@ impl Feature {
             Self::V2 => "v2",
             Self::Migration => "migration",
             Self::RevisionBump => "revision-bump",
+            Self::MigrationSwitch => "migration-switch",
         }
     }
 
@@ -58,8 +62,8 @@ mod tests {
     #[test]
     fn an_announcement_may_name_features_of_a_later_version() {
         let all = BTreeSet::from(Feature::ALL);
-        assert_eq!(Feature::announce(&all), "auth,v2,migration,revision-bump");
-        assert_eq!(Feature::announced("auth,v2,migration,revision-bump"), all);
+        assert_eq!(Feature::announce(&all), "auth,v2,migration,revision-bump,migration-switch");
+        assert_eq!(Feature::announced("auth,v2,migration,revision-bump,migration-switch"), all);
         assert_eq!(Feature::announced("later, v2"), BTreeSet::from([Feature::V2]));
         assert_eq!(Feature::announced(""), BTreeSet::new());
     }

@@ -17,6 +17,7 @@ pub mod node;
 pub mod planted;
 pub mod rng;
 pub mod state;
+pub mod switch;
 pub mod time;
 pub mod types;
 pub mod url;

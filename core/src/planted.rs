@@ -112,6 +112,10 @@ bugs! {
     AuthLeaseKeys: "the keys of a lease are listed without permission for them (CVE-2023-32082)";
     AuthWatchFromKey: "a watch from a key on needs permission for that key only (CVE-2026-73499)";
     AuthWatchGoesOn: "a watcher outlives its permission";
+    SwitchHoldsNoLeases: "copied leases expire at the target of a migration while the source renews them";
+    SwitchLiftsEveryFence: "a failed switch clears all CORRUPT alarms of the source, another command's too";
+    SwitchSkipsAbort: "a failed switch unblocks the source while its request to open the target may still arrive";
+    SwitchWithoutRetry: "a switch gives up at the first lost request";
     DefragmentLosesRows: "a defragmentation copies what was there before the last commit";
 }
 

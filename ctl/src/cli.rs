@@ -293,7 +293,7 @@ pub(crate) enum Command {
     /// Prints the KV history hash of a snapshot file or a data directory
     #[command(override_usage = "<filename or data directory>", display_order = BEYOND_ETCDCTL)]
     Hashkv(utl::HashArgs),
-    /// Copies a running cluster into a new one, and has the two change places
+    /// Copies a running cluster into a new one, and switches over to it
     #[command(override_usage = "--to=URL [options]", display_order = BEYOND_ETCDCTL)]
     Migrate(migrate::MigrateArgs),
     /// Checks the log of a data directory against its database

@@ -141,6 +141,9 @@ export function problems(cluster, now) {
   const migrating = cluster.migrating
     ? [{ title: "This cluster is the target of a migration", text: "It serves no clients until the migration is finished." }]
     : [];
-  const found = [...alarms, ...ofMembers(cluster), ...ofDatabase(cluster), ...expiring, ...ofBackups(cluster, now), ...migrating];
+  const held = cluster.heldLeases > 0 && !cluster.migrating
+    ? [{ title: "Leases copied by a migration do not expire", text: "Stop the old cluster, then run cairnctl migrate --to URL --source-stopped." }]
+    : [];
+  const found = [...alarms, ...ofMembers(cluster), ...ofDatabase(cluster), ...expiring, ...ofBackups(cluster, now), ...migrating, ...held];
   return found.sort((one, other) => Boolean(other.alarm) - Boolean(one.alarm));
 }

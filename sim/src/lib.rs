@@ -20,6 +20,7 @@ mod late;
 mod lifecycle;
 pub mod limits;
 mod liveness;
+pub mod migration;
 pub mod model;
 pub mod nemesis;
 pub mod network;

@@ -6,7 +6,7 @@ use cairn_core::planted::Bug;
 use cairn_sim::planted::{self, Hunt};
 use cairn_sim::shrink::{Kept, shrink};
 use cairn_sim::swarm::{self, Swarm};
-use cairn_sim::{Options, ctrl, report, speed};
+use cairn_sim::{Options, ctrl, migration, report, speed};
 
 const USAGE: &str = "usage:
   cargo sim SEED [--seconds S] [--quiet] [--report]
@@ -23,6 +23,8 @@ const USAGE: &str = "usage:
   cargo planted SEED --bug BUG, cargo planted shrink SEED --bug BUG
   cargo planted --list                             what is wrong with each
   cargo sim coverage [...]                         as swarm: it fails when 1000 seeds leave a cell empty
+  cargo sim migration [SEED] [--seeds N] [--start S]
+                                                   only the switch of a live migration; swarm includes it
   cargo sim ctrl                                   every way in which four entries rot on three members
   cargo sim speed [--seconds S]                    simulated cluster-hours in a minute of CPU";
 
@@ -38,7 +40,9 @@ fn main() -> ExitCode {
         return ExitCode::from(2);
     }
     let mut args: Vec<String> = std::env::args().skip(1).collect();
-    let single = |arg: Option<&String>| arg.is_some_and(|arg| arg == "shrink" || arg.parse::<u64>().is_ok());
+    let single = |arg: Option<&String>| {
+        arg.is_some_and(|arg| arg == "shrink" || arg == "migration" || arg.parse::<u64>().is_ok())
+    };
     if args.first().is_some_and(|arg| arg == "planted") && single(args.get(1)) {
         args.remove(0);
     }
@@ -92,6 +96,10 @@ fn main() -> ExitCode {
             let Swarm { start, seeds, jobs, seconds } = swarm(500);
             Hunt { bugs, start, seeds, jobs, seconds }.run()
         }
+        (Some("migration"), _) => {
+            let Swarm { start, seeds, .. } = swarm(10_000);
+            migrations(seed(1).map_or(start..start + seeds, |seed| seed..seed + 1), bug)
+        }
         (Some("ctrl"), _) => {
             let table = ctrl::run();
             println!("{table}");
@@ -103,6 +111,19 @@ fn main() -> ExitCode {
         }
         _ => usage(),
     }
+}
+
+/// Simulates switches; a single seed prints its trace.
+fn migrations(seeds: std::ops::Range<u64>, bug: Option<Bug>) -> ExitCode {
+    let (count, mut failures) = (seeds.end - seeds.start, 0);
+    for seed in seeds {
+        if let Err(what) = migration::run(seed, bug, count == 1) {
+            failures += 1;
+            println!("FAILED seed {seed}: {what}");
+        }
+    }
+    println!("{count} seeds, {failures} failures");
+    ExitCode::from(u8::from(failures > 0))
 }
 
 fn usage() -> ExitCode {

@@ -214,7 +214,7 @@ impl Model {
             | Op::Publish { .. }
             | Op::ClusterVersion(_)
             | Op::EnableFeature(_)
-            // No cluster here is the target of a migration: `core/src/state/tests/migration.rs` has their model.
+            // No cluster here is the target of a migration: `migration` simulates those.
             | Op::Migrate(_) => {
                 return None;
             }

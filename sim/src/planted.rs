@@ -12,6 +12,7 @@ use std::sync::{Mutex, PoisonError};
 use cairn_core::planted::Bug;
 
 use crate::cluster::run;
+use crate::migration;
 use crate::options::Options;
 
 /// What to hunt, and for how long.
@@ -44,6 +45,9 @@ pub fn bug(name: &str) -> Option<Bug> {
 
 /// What a run came to with a bug in it; `None`: nothing was noticed.
 pub fn violation(bug: Option<Bug>, seed: u64, seconds: u64) -> Option<String> {
+    if bug.is_some_and(|bug| migration::BUGS.contains(&bug)) {
+        return migration::run(seed, bug, false).err();
+    }
     let options = Options { planted: bug, ..Options::draw(seed, seconds) };
     match catch_unwind(AssertUnwindSafe(|| run(options))) {
         Ok(report) => report.violation,
@@ -60,7 +64,7 @@ pub fn assertion(panic: &(dyn Any + Send)) -> String {
 
 /// The checker that a violation comes from, by its words.
 pub fn finder(what: &str) -> &'static str {
-    const BEGINNINGS: [(&str, &str); 18] = [
+    const BEGINNINGS: [(&str, &str); 19] = [
         ("assertion:", "assertion"),
         ("election safety:", "election safety"),
         ("log matching:", "log matching"),
@@ -68,6 +72,7 @@ pub fn finder(what: &str) -> &'static str {
         ("state machine safety:", "state machine safety"),
         ("own term commit:", "own term commit"),
         ("committed immutable:", "committed immutable"),
+        ("migration:", "migration"),
         ("apply:", "equal applies"),
         ("replay:", "state at start"),
         ("durability:", "durability"),

@@ -43,7 +43,7 @@ pub fn batch(start: u64, seeds: u64, seconds: u64) {
     for seed in start..start + seeds {
         println!("begin {seed}");
         let report = run(Options::draw(seed, seconds));
-        if let Some(what) = &report.violation {
+        if let Some(what) = report.violation.or_else(|| crate::migration::run(seed, None, false).err()) {
             println!("failure {}", what.replace('\n', " | "));
         }
         println!("coverage {}", report.coverage.encode());
@@ -135,7 +135,8 @@ impl Swarm {
 
     fn tell(&self, seed: u64, what: &str) {
         let short: String = what.chars().take(400).collect();
-        println!("FAILED seed {seed}: {short} (replay: cargo sim {seed} --seconds {})", self.seconds);
+        let mode = if what.starts_with("migration:") { "migration " } else { "" };
+        println!("FAILED seed {seed}: {short} (replay: cargo sim {mode}{seed} --seconds {})", self.seconds);
     }
 
     /// One child process; returns the seed to go on with.

@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 
 use super::V2Op;
 use crate::auth::{Role, User};
+use crate::switch::Attempt;
 use crate::types::{ClusterId, KeyValue, LeaseId, Revision};
+use crate::v2::{CopiedNode, UnixNanos};
 
 /// One change of a key at the source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +44,8 @@ pub struct SourceAuth {
     pub roles: Vec<(String, Role)>,
 }
 
-/// A step of a migration, as the target's log carries it.
+/// A step of a migration, as the target's log carries it. Only `cairnctl` of commit `878263f` sends `Leases`, `V2`
+/// and `Open`; they are refused after the first [`SwitchOp::Start`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MigrationOp {
     /// Makes an empty cluster the target: from now on it serves no clients.
@@ -87,6 +90,29 @@ pub enum MigrationOp {
         /// The source's users and roles; none if it never had any, and the target keeps its own.
         auth: Option<SourceAuth>,
     },
+    /// A step of the switch.
+    Switch(SwitchOp),
+}
+
+/// A step of the switch; see [`crate::switch`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub enum SwitchOp {
+    /// Starts the attempt after `previous` for the command with this token. It voids all earlier attempts and removes
+    /// their leases and v2 nodes.
+    Start { previous: Attempt, token: u64 },
+    /// Adds held leases, with their TTLs in seconds.
+    Leases { attempt: Attempt, leases: Vec<(LeaseId, i64)> },
+    /// Adds v2 nodes and sets the v2 index. The member that receives the request sets `now`.
+    V2 { attempt: Attempt, index: u64, nodes: Vec<CopiedNode>, now: UnixNanos },
+    /// Opens the target, with the fields of [`MigrationOp::Open`].
+    Open { attempt: Attempt, revision: i64, auth: Option<SourceAuth> },
+    /// Voids the attempt, unless the target is open.
+    Abort { attempt: Attempt },
+    /// Lets these held leases expire.
+    Release { leases: Vec<LeaseId> },
+    /// Lets a batch of the held leases expire; the caller repeats it until none is held.
+    ReleaseAll,
 }
 
 impl MigrationOp {
@@ -97,7 +123,12 @@ impl MigrationOp {
                 changes.iter().map(|change| change.kv.key.len() + change.kv.value.len()).sum()
             }
             Self::V2 { ops, .. } => ops.iter().map(|op| op.command.bytes()).sum(),
-            Self::Leases { .. } | Self::Begin { .. } | Self::Clear { .. } | Self::Open { .. } => 0,
+            Self::Switch(SwitchOp::V2 { nodes, .. }) => nodes.iter().map(CopiedNode::bytes).sum(),
+            Self::Switch(_)
+            | Self::Leases { .. }
+            | Self::Begin { .. }
+            | Self::Clear { .. }
+            | Self::Open { .. } => 0,
         }
     }
 
@@ -107,6 +138,7 @@ impl MigrationOp {
         match self {
             Self::Copy { changes, .. } => (self.bytes() + changes.len() * ROW_BYTES) as u64,
             Self::V2 { ops, .. } => ops.iter().map(|op| op.command.space_needed()).sum(),
+            Self::Switch(SwitchOp::V2 { nodes, .. }) => (self.bytes() + nodes.len() * ROW_BYTES) as u64,
             _ => 0,
         }
     }
@@ -134,4 +166,8 @@ pub struct MigrationStatus {
     pub revision: i64,
     /// Whether there are no keys, nor a history of any.
     pub is_empty: bool,
+    /// The latest attempt to switch.
+    pub attempt: Attempt,
+    /// The number of copied leases that must not expire yet.
+    pub held_leases: u64,
 }

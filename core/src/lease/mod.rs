@@ -37,7 +37,7 @@ pub const TTL_MAX: i64 = 9_000_000_000;
 const FORMAT: u8 = 1;
 const SECOND: Duration = Duration::from_secs(1);
 /// Seconds for which a lease stays renewable after an outage, unless its TTL is shorter.
-const GRACE: i64 = 10;
+pub(crate) const GRACE: i64 = 10;
 /// Checkpoints are due at multiples of so many nanoseconds.
 const CHECKPOINT_GRID: u64 = 100_000_000;
 

@@ -82,6 +82,8 @@ pub struct Status {
     pub removed: bool,
     /// Whether the cluster is being filled by a migration.
     pub is_migrating: bool,
+    /// The number of leases that a migration has copied and that must not expire yet.
+    pub held_leases: usize,
     pub cluster_version: Option<String>,
     pub alarms: Vec<AlarmMember>,
     /// The features that the cluster uses.
@@ -153,6 +155,7 @@ impl Node {
             v2_changes: self.state.v2().stats(),
             published: self.publish.done,
             is_migrating: self.state.is_migrating(),
+            held_leases: self.state.held_leases(),
             removed: self.removed,
             cluster_version: self.state.cluster_version().map(str::to_owned),
             alarms: self.state.alarms().collect(),

@@ -218,7 +218,7 @@ impl Replicated {
             Op::EnableFeature(_) => Ok(ResponseBody::Done),
             Op::Auth(op) => self.apply_auth(&op, effects),
             Op::V2(op) => Ok(self.apply_v2(&op, events)?),
-            Op::Migrate(op) => self.apply_migration(op, effects)?,
+            Op::Migrate(op) => self.apply_migration(op, now, effects)?,
         };
         Ok(Outcome { result, changes: Vec::new() })
     }
@@ -228,6 +228,7 @@ impl Replicated {
             return Ok(Outcome { result: Err(Error::LeaseNotFound), changes: Vec::new() });
         }
         self.write([Lease::no_row(id)]);
+        self.end_hold(id);
         if planted::on(Bug::LeaseKeepsKeys) {
             return Ok(Outcome { result: Ok(ResponseBody::LeaseRevoke), changes: Vec::new() });
         }

@@ -98,6 +98,7 @@ impl Replicated {
         if let Some(id) = revoked {
             self.lessor.revoke(id).expect("it existed when the entry came up, and nothing was applied since");
             self.write([Lease::no_row(id)]);
+            self.end_hold(id);
             effects.push(Effect::LeaseRevoked { id });
         }
         let changes = if changed { Changes::InHistory } else { Changes::default() };

@@ -22,6 +22,8 @@ use crate::error::{Error, Fatal};
 use crate::feature::Feature;
 use crate::lease::{Lease, TTL_MAX};
 use crate::mvcc::Store;
+use crate::switch::Attempt;
+use crate::time::Time;
 use crate::types::{ClusterId, LeaseId, Revision};
 use crate::v2::V2Store;
 
@@ -63,7 +65,8 @@ impl Replicated {
         let is_empty = self.store.is_empty()?;
         Ok(self.migration.map_or(MigrationStatus { is_empty, ..Default::default() }, |migration| {
             let Migration { source, open, last, revision } = migration;
-            MigrationStatus { source, open, last, revision, is_empty }
+            let (attempt, held_leases) = (self.switch.attempt, self.held_leases() as u64);
+            MigrationStatus { source, open, last, revision, is_empty, attempt, held_leases }
         }))
     }
 
@@ -118,10 +121,17 @@ impl Replicated {
     pub(super) fn apply_migration(
         &mut self,
         op: MigrationOp,
+        now: Time,
         effects: &mut Vec<Effect>,
     ) -> Result<Result<ResponseBody, Error>, Fatal> {
         let done = match op {
             MigrationOp::Begin { source } => self.begin_migration(source, effects)?,
+            MigrationOp::Switch(op) => self.apply_switch(op, now, effects)?,
+            MigrationOp::Leases { .. } | MigrationOp::V2 { .. } | MigrationOp::Open { .. }
+                if self.switch.attempt != Attempt::NONE =>
+            {
+                Err(Error::MigrationSuperseded)
+            }
             MigrationOp::Open { revision, .. }
                 if self.migration.is_some_and(|done| done.open && done.revision == revision) =>
             {
@@ -129,6 +139,8 @@ impl Replicated {
             }
             _ if !self.is_migrating() => Err(Error::NoMigration),
             MigrationOp::Clear { rows_max } => {
+                // The attempt may have compared the data that is removed here.
+                self.abort_attempt();
                 self.store.clear(rows_max as usize)?;
                 self.note_migration(|migration| {
                     (migration.last, migration.revision) = (Revision::default(), 0);
@@ -209,13 +221,14 @@ impl Replicated {
         Ok(Ok(()))
     }
 
-    fn copy_leases(&mut self, first: bool, leases: &[(LeaseId, i64)]) -> Result<(), Error> {
+    pub(super) fn copy_leases(&mut self, first: bool, leases: &[(LeaseId, i64)]) -> Result<(), Error> {
         if leases.iter().any(|(id, _)| *id == 0) {
             return Err(Error::MigrationInvalid);
         }
         for id in if first { self.lessor.leases() } else { Vec::new() } {
             self.lessor.revoke(id).expect("it was just listed");
             self.write([Lease::no_row(id)]);
+            self.end_hold(id);
         }
         for &(id, ttl) in leases {
             let lease = Lease { id, ttl: ttl.clamp(1, TTL_MAX), remaining_ttl: 0 };
@@ -233,9 +246,7 @@ impl Replicated {
     ) -> Result<Result<(), Error>, Fatal> {
         self.use_feature(Feature::V2, effects)?;
         if first {
-            let rows = self.store.scan(Table::V2)?;
-            self.write(rows.into_iter().map(|(key, _)| (Table::V2, key, None)));
-            self.v2 = V2Store::load(&self.store)?;
+            self.clear_v2()?;
         }
         for V2Op { command, now } in ops {
             // A key whose time is over since it was read has no place here, and that is no error.
@@ -244,7 +255,14 @@ impl Replicated {
         Ok(Ok(()))
     }
 
-    fn open_target(
+    pub(super) fn clear_v2(&mut self) -> Result<(), Fatal> {
+        let rows = self.store.scan(Table::V2)?;
+        self.write(rows.into_iter().map(|(key, _)| (Table::V2, key, None)));
+        self.v2 = V2Store::load(&self.store)?;
+        Ok(())
+    }
+
+    pub(super) fn open_target(
         &mut self,
         revision: i64,
         auth: Option<SourceAuth>,

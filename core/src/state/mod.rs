@@ -8,7 +8,7 @@
 //! - `apply`: from a command to what follows from it;
 //! - `long`: commands that visit many rows, applied by another thread to a branch of the store;
 //! - `access`: who may do what;
-//! - `migration`: the cluster as the target of a live migration;
+//! - `migration`, `switch`: the cluster as the target of a live migration;
 //! - `alarms`, `version`: the parts that have no module of their own elsewhere;
 //! - `position`: the rows that say how far the state has come;
 //! - `translated`: commands that were entries of etcd's log;
@@ -29,6 +29,7 @@ mod apply;
 mod long;
 mod migration;
 mod position;
+mod switch;
 #[cfg(test)]
 mod tests;
 mod translated;
@@ -63,6 +64,7 @@ pub use version::{downgrade_command, parse_version};
 
 use alarms::Alarms;
 use migration::Migration;
+use switch::SwitchState;
 
 /// What a state is told once.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -98,6 +100,7 @@ pub struct Replicated {
     auth: Auth,
     v2: V2Store,
     migration: Option<Migration>,
+    switch: SwitchState,
     applied: LogStart,
     voters: Voters,
 }
@@ -122,6 +125,7 @@ impl Replicated {
             downgrade: version::load_downgrade(&store, applied.index)?,
             v2: V2Store::load(&store)?,
             migration: Migration::load(&store)?,
+            switch: SwitchState::load(&store)?,
             options,
             backend,
             store,

@@ -65,6 +65,7 @@ impl Replicated {
 
     /// Renews a lease; see [`crate::lease::Lessor::renew`].
     pub fn renew_lease(&mut self, id: LeaseId, requested: Time, now: Time) -> Option<Renewal> {
+        self.extend_if_held(id, now);
         self.lessor.renew(id, requested, now, self.applied().index)
     }
 
@@ -75,11 +76,15 @@ impl Replicated {
 
     /// The leases that have expired, for a leader to propose their end.
     pub fn expired_leases(&mut self, now: Time) -> Vec<LeaseId> {
-        self.lessor.due(now)
+        let mut due = self.lessor.due(now);
+        due.retain(|id| !self.extend_if_held(*id, now));
+        due
     }
 
     /// The remaining seconds of leases, for a leader to propose a checkpoint as the log entry `index`.
     pub fn lease_checkpoints(&mut self, now: Time, index: Index) -> Vec<(LeaseId, i64)> {
-        self.lessor.checkpoints_due(now, index)
+        let mut due = self.lessor.checkpoints_due(now, index);
+        due.retain(|(id, _)| !self.switch.held.contains(id));
+        due
     }
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `e`, index | the event at that index |
 //! | `h` | [`Head`]: index and counts |
+//! | `i` | after a live migration, the index up to which events are missing |
 //! | `n`, depth, path | [`StoredNode`]: a key or a directory |
 //! | `t`, expiry, path | nothing: nodes with a TTL, in the order in which they expire |
 //!
@@ -23,6 +24,7 @@ use crate::error::Fatal;
 const FORMAT: u8 = 1;
 const EVENT: u8 = b'e';
 const HEAD: u8 = b'h';
+pub(super) const COPIED_INDEX_KEY: &[u8] = b"i";
 const NODE: u8 = b'n';
 const EXPIRY: u8 = b't';
 /// The bytes before the path in the key of an expiry: the tag and the time.

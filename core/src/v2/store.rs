@@ -91,6 +91,28 @@ impl Command {
     }
 }
 
+/// A key or a directory of another cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopiedNode {
+    /// Its path.
+    pub path: Path,
+    /// `None` for a directory.
+    pub value: Option<Bytes>,
+    /// The remaining seconds, if it expires.
+    pub ttl: Option<u64>,
+    /// The index of its creation.
+    pub created: u64,
+    /// The index of its last change.
+    pub modified: u64,
+}
+
+impl CopiedNode {
+    /// The bytes of its path and value.
+    pub fn bytes(&self) -> usize {
+        self.path.as_bytes().len() + self.value.as_ref().map_or(0, Bytes::len)
+    }
+}
+
 /// Whom an event concerns.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Mark {
@@ -148,6 +170,8 @@ pub struct V2Store {
     head: Head,
     next_expiry: Option<UnixNanos>,
     history: VecDeque<Mark>,
+    /// Events up to this index happened in another cluster and are not in the history.
+    copied_index: u64,
 }
 
 /// The next change, until it is recorded.
@@ -172,7 +196,8 @@ impl V2Store {
             history.clear();
         }
         let next_expiry = rows::first_expiry(rows)?.map(|(at, _)| at);
-        Ok(Self { head: tree::head(rows)?, next_expiry, history })
+        let copied_index = rows::read(rows, rows::COPIED_INDEX_KEY)?.unwrap_or(0);
+        Ok(Self { head: tree::head(rows)?, next_expiry, history, copied_index })
     }
 
     /// The index of the last change.
@@ -221,6 +246,36 @@ impl V2Store {
         Ok(result)
     }
 
+    /// Adds nodes of another cluster and continues from that cluster's index. Existing nodes stay unchanged. Returns
+    /// false if an index is out of range or a node has no directory.
+    ///
+    /// # Errors
+    /// The backend failed, or a row is damaged.
+    pub fn copy(
+        &mut self,
+        rows: &mut dyn RowsMut,
+        index: u64,
+        nodes: &[CopiedNode],
+        now: UnixNanos,
+    ) -> Result<bool, Fatal> {
+        if i64::try_from(index).is_err() {
+            return Ok(false);
+        }
+        let mut valid = true;
+        for CopiedNode { path, value, ttl, created, modified } in nodes.iter().cloned() {
+            valid &=
+                modified <= index && tree::find(rows, &path.parent(), 0)?.is_ok_and(|node| node.is_dir());
+            if valid && tree::find(rows, &path, 0)?.is_err() {
+                let expires = ttl.and_then(|ttl| expiry(ttl, now));
+                tree::put(rows, &path, None, &StoredNode { created, modified, expires, value });
+            }
+        }
+        rows.set(rows::head_key(), Some(rows::encode(&Head { index, ..self.head }, 0)));
+        rows.set(Bytes::from_static(rows::COPIED_INDEX_KEY), Some(rows::encode(&index, 0)));
+        *self = Self::load(rows)?;
+        Ok(valid)
+    }
+
     /// Counts changes that etcd's v2 store has besides those of users: its members are in the same tree.
     pub fn pass_over(&mut self, rows: &mut dyn RowsMut, changes: u64) {
         self.head.index += changes;
@@ -233,7 +288,7 @@ impl V2Store {
     /// The backend failed, or a row is damaged; inside, the answer to the client whose index is gone.
     pub fn find(&self, rows: &dyn Rows, watch: &Watch) -> Result<Result<Found, V2Error>, Fatal> {
         let index = self.head.index;
-        let first = index.saturating_sub(HISTORY) + 1;
+        let first = index.saturating_sub(HISTORY).max(self.copied_index) + 1;
         if watch.since < first {
             let cause = format!("the requested history has been cleared [{first}/{}]", watch.since);
             return Ok(Err(V2Error { code: Code::EventIndexCleared, cause: cause.into(), index }));

@@ -1,18 +1,22 @@
-//! `migrate`: fills an empty cluster of Cairn from a running one, follows its changes, and has the two change places.
+//! `migrate`: fills an empty cluster of Cairn from a running one, follows its changes, and switches over to it.
 //!
 //! First comes a snapshot, then every change, each at its own revision. The target keeps how far it is, so a command that
 //! was interrupted is simply given again; only if the source has compacted what is missing does the copy begin anew.
 //!
-//! Invariant: at no time do both clusters take writes of clients because of this command. When it fails before the target
-//! may have opened, the source takes writes again.
+//! `switch` drives the state machine in `cairn_core::switch`; `release` ends the hold on copied leases afterwards.
 
+mod release;
+mod retry;
 mod source;
 mod switch;
 mod target;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::time::Duration;
 
+use cairn_core::api::{SourceAuth, SwitchOp};
+use cairn_core::switch::{Attempt, Failure};
+use cairn_net::convert::switch_step;
 use cairn_net::proto::etcdserverpb as pb;
 use cairn_net::proto::migrationpb as migration;
 use clap::Args;
@@ -20,8 +24,8 @@ use tokio::sync::mpsc::{Receiver, channel};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
+use self::retry::{Tried, retry};
 use self::source::Source;
-use self::switch::Block;
 use self::target::Target;
 use crate::cli::{Global, Tls, Words};
 use crate::client::Client;
@@ -57,6 +61,15 @@ pub(crate) struct MigrateArgs {
     /// end the writes at the source, compare, and open the new cluster
     #[arg(long)]
     switch: bool,
+    /// cancel an unfinished switch and unblock the source
+    #[arg(long)]
+    abort: bool,
+    /// after the switch: confirm that every member of the source is stopped, so that copied leases can expire
+    #[arg(long)]
+    source_stopped: bool,
+    /// after the switch: keep running, and let each copied lease expire once it has ended at the source
+    #[arg(long)]
+    release_leases: bool,
     /// verify certificates of the new cluster using this CA bundle
     #[arg(long, default_value = "")]
     to_cacert: String,
@@ -102,6 +115,16 @@ impl MigrateArgs {
         if !self.words.args.is_empty() {
             return Err(CtlError::args("migrate takes no arguments, only --from and --to"));
         }
+        if [self.switch, self.abort, self.source_stopped, self.release_leases]
+            .iter()
+            .filter(|set| **set)
+            .count()
+            > 1
+        {
+            return Err(CtlError::args(
+                "use only one of --switch, --abort, --source-stopped and --release-leases",
+            ));
+        }
         if self.to.is_empty() {
             return Err(CtlError::args("migrate needs the endpoints of the new cluster: --to=URL"));
         }
@@ -137,18 +160,21 @@ impl MigrateArgs {
 /// One run of the command.
 struct Migration {
     source: Source,
-    target: Global,
     switch: bool,
-    /// Whether the source takes writes.
-    block: Cell<Block>,
     /// Users and roles of the last snapshot.
-    auth: RefCell<migration::Auth>,
+    auth: RefCell<SourceAuth>,
+}
+
+/// A watch of all keys at the source.
+struct Changes {
+    responses: Receiver<Outcome<pb::WatchResponse>>,
+    _reader: JoinSet<()>,
 }
 
 /// Why the changes are no longer followed.
 enum Followed {
-    /// The target is open.
-    Switched,
+    /// The target is close enough for the switch.
+    Ready(Changes),
     /// The source has compacted changes that the target lacks.
     Compacted,
 }
@@ -156,49 +182,69 @@ enum Followed {
 /// Runs `migrate`, which ends by a switch or by a signal.
 pub(crate) async fn run(client: &Client, args: &MigrateArgs) -> Outcome {
     args.check()?;
+    if args.source_stopped {
+        return release::source_stopped(Target::connect(args.target(&client.global)).await?).await;
+    }
     let source = Source::connect(Client::new(args.source(&client.global))).await?;
-    let migration = Migration {
-        source,
-        target: args.target(&client.global),
-        switch: args.switch,
-        block: Cell::new(Block::No),
-        auth: RefCell::default(),
-    };
+    let mut target = Target::connect(args.target(&client.global)).await?;
+    let status = retry(async || target.status().await).await?;
+    if status.source != source.cluster_id && (status.open || args.abort || args.release_leases) {
+        use cairn_core::error::Error::{MigrationOfAnother, NoMigration};
+        let error = if status.source == 0 { NoMigration } else { MigrationOfAnother };
+        return Err(CtlError::new(EXIT_ERROR, error.to_string()));
+    }
+    if args.release_leases {
+        return release::follow(&source, target).await;
+    }
+    let migration = Migration { source, switch: args.switch, auth: RefCell::default() };
     let mut signals = Signals::new()?;
-    let ended = tokio::select! {
-        ended = migration.run() => ended,
+    if args.abort {
+        return switch::abort(&migration, target, &mut signals).await;
+    }
+    if status.open {
+        print_line(&format!(
+            "The target is open since revision {}: this migration is over",
+            status.revision
+        ))?;
+        release::print_next_steps(&status);
+        return Ok(());
+    }
+    let prepare = async {
+        let changes = migration.copy(&mut target).await?;
+        switch::Driver::prepare(&migration, target, changes).await
+    };
+    let driver = tokio::select! {
+        driver = prepare => driver?,
         () = signals.any() => {
-            Err(CtlError::new(EXIT_INTERRUPTED, match migration.block.get() {
-                Block::No => "interrupted: the target stays closed to clients; give the command again to go on",
-                Block::Yes | Block::Opening => "interrupted",
-            }))
+            let text = "interrupted: the target stays closed to clients; give the command again to go on";
+            return Err(CtlError::new(EXIT_INTERRUPTED, text));
         }
     };
-    match ended {
-        Ok(()) => Ok(()),
-        Err(error) => Err(migration.give_up(error).await),
-    }
+    driver.switch(&mut signals).await
 }
 
 impl Migration {
-    async fn run(&self) -> Outcome {
-        let (cluster, _) = self.source.position().await?;
-        let mut target = Target::connect(Client::new(self.target.clone()), cluster).await?;
-        if target.is_open {
-            return print_line(&format!(
-                "The target is open since revision {}: this migration is over",
-                target.revision
-            ));
-        }
+    /// Copies the source and follows it. Returns only for a switch.
+    async fn copy(&self, target: &mut Target) -> Outcome<Changes> {
+        let mut alarms = retry(async || self.source.alarms().await).await?;
+        // A fence does not make the data suspect; the switch checks whose it is.
+        alarms.retain(|id| !Attempt(*id).is_fence());
+        Attempt::NONE.check_alarms(&alarms).map_err(|text| CtlError::new(EXIT_ERROR, text))?;
+        target
+            .send(migration::command::Step::Begin(migration::Begin { source: self.source.cluster_id }))
+            .await?;
+        // This aborts nothing. It puts the switch's feature into use, which needs every member: an outdated target is
+        // refused before the copy, and a member may be down at the switch.
+        target.send(switch_step(SwitchOp::Abort { attempt: Attempt::NONE })).await?;
         if target.revision > 0 {
             print_line(&format!("Going on behind revision {}", target.revision))?;
         }
         loop {
             if target.revision == 0 {
-                self.copy_snapshot(&mut target).await?;
+                self.copy_snapshot(target).await?;
             }
-            match self.follow(&mut target).await? {
-                Followed::Switched => return Ok(()),
+            match self.follow(target).await? {
+                Followed::Ready(changes) => return Ok(changes),
                 Followed::Compacted => {
                     print_line("The source has compacted changes that are missing: the copy begins anew")?;
                     target.clear().await?;
@@ -258,7 +304,8 @@ impl Migration {
                     }
                 }
                 _ = looks.tick() => {
-                    let behind = (self.source.position().await?.1 - target.revision).max(0);
+                    let last = retry(async || self.source.header().await).await?.revision;
+                    let behind = (last - target.revision).max(0);
                     if is_due(reported, REPORT_PERIOD) {
                         reported = Some(Instant::now());
                         print_line(&format!("Following: revision {}, {behind} behind", target.revision))?;
@@ -266,12 +313,11 @@ impl Migration {
                     if behind > CLOSE {
                         continue;
                     }
-                    if is_due(compared, COMPARE_PERIOD) && self.compare(target).await? {
+                    if is_due(compared, COMPARE_PERIOD) && retry(async || self.compare(target.revision, target).await).await? {
                         compared = Some(Instant::now());
                     }
                     if self.switch && compared.is_some() {
-                        self.switch(target, &mut responses).await?;
-                        return Ok(Followed::Switched);
+                        return Ok(Followed::Ready(Changes { responses, _reader: reader }));
                     }
                 }
             }
@@ -302,8 +348,7 @@ impl Migration {
     }
 
     /// Compares the histories; false if that is not possible at the moment.
-    async fn compare(&self, target: &mut Target) -> Outcome<bool> {
-        let revision = target.revision;
+    async fn compare(&self, revision: i64, target: &mut Target) -> Tried<bool> {
         let Some(theirs) = self.source.hash(revision).await? else { return Ok(false) };
         if theirs.compact_revision > 0 {
             target.reach(revision, theirs.compact_revision).await?;
@@ -319,7 +364,7 @@ impl Migration {
                  the command again to begin anew",
                 theirs.hash, ours.hash
             );
-            return Err(CtlError::new(EXIT_ERROR, text));
+            return Err(Failure::Permanent(text));
         }
         print_line(&format!("HashKV at revision {revision} is {} on both sides", ours.hash))?;
         Ok(true)

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
-use std::time::Duration;
 
-use cairn_core::bolt::auth::{encode_role, encode_user};
+use cairn_core::api::SourceAuth;
+use cairn_core::switch::{Failure, LeaseReading};
 use cairn_files::import::Source as Database;
 use cairn_files::snapshot::SnapshotFile;
 use cairn_net::proto::etcdserverpb as pb;
@@ -20,6 +20,7 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tonic::Code;
 
+use super::retry::{Tried, failure, now, retry, while_responding, within};
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::failover::Connection;
@@ -32,25 +33,24 @@ const PARTS_MAX: usize = 4;
 const LEASES_AT_ONCE: usize = 64;
 /// The TTL of a lease that has expired and could not be revoked.
 const EXPIRED_TTL: i64 = 1;
-/// How long a member may take to follow the others.
-pub(super) const PAUSE: Duration = Duration::from_millis(200);
 
 /// See the module.
 pub(super) struct Source {
     client: Client,
     pub(super) connection: Connection,
+    pub(super) cluster_id: u64,
 }
 
 /// A snapshot that is being read.
 pub(super) struct Snapshot {
     /// All changes, in order.
     pub(super) changes: Receiver<Vec<migration::Change>>,
-    reading: JoinHandle<Result<(i64, migration::Auth), String>>,
+    reading: JoinHandle<Result<(i64, SourceAuth), String>>,
 }
 
 impl Snapshot {
     /// The compact revision, and the users and roles.
-    pub(super) async fn finish(self) -> Outcome<(i64, migration::Auth)> {
+    pub(super) async fn finish(self) -> Outcome<(i64, SourceAuth)> {
         let read = self.reading.await.unwrap_or_else(|error| Err(error.to_string()));
         read.map_err(|error| CtlError::new(EXIT_ERROR, error))
     }
@@ -59,28 +59,54 @@ impl Snapshot {
 impl Source {
     pub(super) async fn connect(client: Client) -> Outcome<Self> {
         let connection = client.connect().await?;
-        Ok(Self { client, connection })
+        let mut source = Self { client, connection, cluster_id: 0 };
+        source.cluster_id = retry(async || source.header().await).await?.cluster_id;
+        Ok(source)
+    }
+
+    async fn call<T>(
+        &self,
+        call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    ) -> Tried<T> {
+        within(self.client.global.command_timeout, &self.connection, call).await
     }
 
     fn maintenance(&self) -> MaintenanceClient<Connection> {
         MaintenanceClient::new(self.connection.clone())
     }
 
-    /// The cluster's id and its revision.
-    pub(super) async fn position(&self) -> Outcome<(u64, i64)> {
-        let status = self.client.call(self.maintenance().status(pb::StatusRequest {})).await?;
-        let header = status.header.unwrap_or_default();
-        Ok((header.cluster_id, header.revision))
+    /// The header of a linearizable read.
+    pub(super) async fn header(&self) -> Tried<pb::ResponseHeader> {
+        let read = pb::RangeRequest { key: vec![0].into(), count_only: true, ..Default::default() };
+        let header =
+            self.call(KvClient::new(self.connection.clone()).range(read)).await?.header.unwrap_or_default();
+        if ![0, header.cluster_id].contains(&self.cluster_id) {
+            return Err(Failure::Permanent("the source's endpoints lead to another cluster".to_owned()));
+        }
+        Ok(header)
+    }
+
+    /// etcd serves lease reads from local state. They are current if the same member serves a linearizable read in the
+    /// same term before and after them.
+    async fn confirmed<T>(&self, read: impl Future<Output = Tried<T>>) -> Tried<T> {
+        let (before, found, after) = (self.header().await?, read.await?, self.header().await?);
+        if (before.member_id, before.raft_term) != (after.member_id, after.raft_term) {
+            return Err(Failure::Transient(
+                "the source's leader or the responding member has changed".to_owned(),
+            ));
+        }
+        Ok(found)
     }
 
     /// The hash of the history up to a revision; `None` if the member that was asked has not come to it, or has more and
     /// has compacted it.
-    pub(super) async fn hash(&self, revision: i64) -> Outcome<Option<pb::HashKvResponse>> {
+    pub(super) async fn hash(&self, revision: i64) -> Tried<Option<pb::HashKvResponse>> {
         // The last revision is not named, because it may be the compact revision too: etcd 3.4 would refuse it, and later
         // releases would answer with the hash of a history that the target never got.
-        let (_, last) = self.position().await?;
+        let last = self.header().await?.revision;
         for asked in if last == revision { [0, revision] } else { [revision, 0] } {
-            match self.maintenance().hash_kv(pb::HashKvRequest { revision: asked }).await {
+            let hash = async { self.maintenance().hash_kv(pb::HashKvRequest { revision: asked }).await };
+            match while_responding(hash, async || self.header().await).await? {
                 Ok(reply) => {
                     let found = reply.into_inner();
                     let last = found.header.unwrap_or_default().revision;
@@ -89,10 +115,9 @@ impl Source {
                     }
                 }
                 Err(status) if status.code() == Code::OutOfRange => {}
-                Err(status) => return Err(status.into()),
+                Err(status) => return Err(failure(&self.connection, &status).await),
             }
         }
-        tokio::time::sleep(PAUSE).await;
         Ok(None)
     }
 
@@ -113,74 +138,78 @@ impl Source {
         Ok(Snapshot { changes, reading })
     }
 
-    /// Has the cluster refuse writes, by accusing the member that answers of being corrupt; the last revision.
-    pub(super) async fn block(&self) -> Outcome<i64> {
-        let status = self.client.call(self.maintenance().status(pb::StatusRequest {})).await?;
-        self.alarm(AlarmAction::Activate, status.header.unwrap_or_default().member_id).await?;
-        // A member that lags would tell an earlier one; this read waits until it has come to the alarm.
-        let read = pb::RangeRequest { key: vec![0].into(), count_only: true, ..Default::default() };
-        let reply = self.client.call(KvClient::new(self.connection.clone()).range(read)).await?;
-        Ok(reply.header.unwrap_or_default().revision)
+    /// The member ids of the CORRUPT alarms.
+    pub(super) async fn alarms(&self) -> Tried<Vec<u64>> {
+        Ok(self.alarm(AlarmAction::Get, 0).await?.alarms.iter().map(|alarm| alarm.member_id).collect())
     }
 
-    /// Has it take writes again.
-    pub(super) async fn release(&self) -> Outcome {
-        let active = self.alarm(AlarmAction::Get, 0).await?;
-        for alarm in active.alarms {
-            self.alarm(AlarmAction::Deactivate, alarm.member_id).await?;
-        }
-        Ok(())
-    }
-
-    async fn alarm(&self, action: AlarmAction, member_id: u64) -> Outcome<pb::AlarmResponse> {
+    pub(super) async fn alarm(&self, action: AlarmAction, member_id: u64) -> Tried<pb::AlarmResponse> {
+        // The address of the source may have been pointed at the target while this command was stalled.
+        self.header().await?;
         let alarm = pb::AlarmType::Corrupt.into();
         let request = pb::AlarmRequest { action: action.into(), member_id, alarm };
-        self.client.call(self.maintenance().alarm(request)).await
+        self.call(self.maintenance().alarm(request)).await
+    }
+
+    pub(super) async fn lease_ids(&self) -> Tried<Vec<i64>> {
+        let mut client = LeaseClient::new(self.connection.clone()).max_decoding_message_size(usize::MAX);
+        let listed = self.confirmed(self.call(client.lease_leases(pb::LeaseLeasesRequest {}))).await?;
+        Ok(listed.leases.iter().map(|lease| lease.id).collect())
+    }
+
+    pub(super) async fn lease_readings(&self, ids: &[i64]) -> Tried<Vec<LeaseReading>> {
+        self.confirmed(async {
+            let mut readings = Vec::new();
+            for batch in ids.chunks(LEASES_AT_ONCE) {
+                let (mut calls, sent) = (JoinSet::new(), now());
+                for &id in batch {
+                    let mut client = LeaseClient::new(self.connection.clone());
+                    let request = pb::LeaseTimeToLiveRequest { id, keys: false };
+                    calls.spawn(async move { client.lease_time_to_live(request).await });
+                }
+                let all = async {
+                    calls
+                        .join_all()
+                        .await
+                        .into_iter()
+                        .collect::<Result<Vec<_>, _>>()
+                        .map(tonic::Response::new)
+                };
+                for response in self.call(all).await? {
+                    let pb::LeaseTimeToLiveResponse { id, ttl, granted_ttl, .. } = response.into_inner();
+                    readings.push(LeaseReading { id, ttl, granted_ttl, sent, received: now() });
+                }
+            }
+            Ok(readings)
+        })
+        .await
     }
 
     /// All leases with their TTLs; those that are `known` are not asked for again.
-    pub(super) async fn leases(&self, known: &mut BTreeMap<i64, i64>) -> Outcome<Vec<migration::Lease>> {
-        let mut client = LeaseClient::new(self.connection.clone()).max_decoding_message_size(usize::MAX);
-        let listed = client.lease_leases(pb::LeaseLeasesRequest {}).await?.into_inner();
-        let ids: Vec<i64> = listed.leases.iter().map(|lease| lease.id).collect();
-        let mut unknown =
-            ids.iter().copied().filter(|id| !known.contains_key(id)).collect::<Vec<_>>().into_iter();
-        let mut asked = JoinSet::new();
-        loop {
-            while asked.len() < LEASES_AT_ONCE
-                && let Some(id) = unknown.next()
-            {
-                let mut client = client.clone();
-                asked.spawn(async move {
-                    client.lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys: false }).await
-                });
-            }
-            let Some(answer) = asked.join_next().await else { break };
-            let answer = answer.map_err(|error| CtlError::new(EXIT_ERROR, error.to_string()))??.into_inner();
-            if answer.granted_ttl > 0 {
-                known.insert(answer.id, answer.granted_ttl);
-            }
-        }
-        let ttl = |id: i64| known.get(&id).copied().unwrap_or(EXPIRED_TTL);
-        Ok(ids.into_iter().map(|id| migration::Lease { id, ttl: ttl(id) }).collect())
+    pub(super) async fn leases(&self, known: &mut BTreeMap<i64, i64>) -> Tried<Vec<(i64, i64)>> {
+        let ids = self.lease_ids().await?;
+        let unknown: Vec<i64> = ids.iter().copied().filter(|id| !known.contains_key(id)).collect();
+        let readings = self.lease_readings(&unknown).await?;
+        known.extend(readings.iter().map(|lease| (lease.id, lease.granted_ttl)).filter(|(_, ttl)| *ttl > 0));
+        Ok(ids.into_iter().map(|id| (id, known.get(&id).copied().unwrap_or(EXPIRED_TTL))).collect())
     }
 
     /// Users and roles; `known` is what a snapshot had, which may still hold. Without any there is nothing to copy.
-    pub(super) async fn auth(&self, known: &migration::Auth) -> Outcome<Option<migration::Auth>> {
+    pub(super) async fn auth(&self, known: &SourceAuth) -> Tried<Option<SourceAuth>> {
         let mut client = AuthClient::new(self.connection.clone());
-        let users = self.client.call(client.user_list(pb::AuthUserListRequest {})).await?.users;
-        let roles = self.client.call(client.role_list(pb::AuthRoleListRequest {})).await?.roles;
+        let users = self.call(client.user_list(pb::AuthUserListRequest {})).await?.users;
+        let roles = self.call(client.role_list(pb::AuthRoleListRequest {})).await?.roles;
         if users.is_empty() && roles.is_empty() {
             return Ok(None);
         }
         // etcd 3.4 does not tell whether anything has changed.
-        let status = client.auth_status(pb::AuthStatusRequest {}).await.map(tonic::Response::into_inner);
+        let status = self.call(client.auth_status(pb::AuthStatusRequest {})).await;
         if status
             .is_ok_and(|status| (status.enabled, status.auth_revision) == (known.enabled, known.revision))
         {
             return Ok(Some(known.clone()));
         }
-        let mut snapshot = self.snapshot().await?;
+        let mut snapshot = self.snapshot().await.map_err(|error| Failure::Transient(error.text))?;
         while snapshot.changes.recv().await.is_some() {}
         Ok(Some(snapshot.finish().await?.1))
     }
@@ -192,7 +221,7 @@ impl Source {
 }
 
 /// Reads a snapshot on a thread that may wait.
-fn read(path: &Path, changes: &Sender<Vec<migration::Change>>) -> Result<(i64, migration::Auth), String> {
+fn read(path: &Path, changes: &Sender<Vec<migration::Change>>) -> Result<(i64, SourceAuth), String> {
     let file = SnapshotFile::open(path)?;
     file.verify()?;
     let database = Database::open(&file)?;
@@ -215,11 +244,11 @@ fn read(path: &Path, changes: &Sender<Vec<migration::Change>>) -> Result<(i64, m
     })?;
     changes.blocking_send(part).map_err(|_| "nobody wants the snapshot any more".to_owned())?;
     let auth = database.auth()?;
-    let auth = migration::Auth {
+    let auth = SourceAuth {
         enabled: auth.is_enabled(),
         revision: auth.revision(),
-        users: auth.users().map(|(name, user)| encode_user(name, user).into()).collect(),
-        roles: auth.roles().map(|(name, role)| encode_role(name, role).into()).collect(),
+        users: auth.users().map(|(name, user)| (name.clone(), user.clone())).collect(),
+        roles: auth.roles().map(|(name, role)| (name.clone(), role.clone())).collect(),
     };
     Ok((database.compacted()?, auth))
 }

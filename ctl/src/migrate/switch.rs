@@ -1,120 +1,238 @@
-//! The switch: the source takes no more writes, both sides are compared, and the target opens.
+//! `--switch` and `--abort`: makes the calls that `cairn_core::switch::Switch` asks for, and reports the outcome.
 //!
-//! etcd has no switch for writes, but it refuses them while a member is said to be corrupt, and serves watchers, hashes
-//! and snapshots all the same.
-//!
-//! Invariant: writes at the source are released only if the target is certainly closed.
+//! etcd has no read-only mode, but it refuses writes during a CORRUPT alarm and still serves watches, hashes and
+//! snapshots. The state machine decides when that alarm is raised and cleared; this file does not.
 
 use std::collections::BTreeMap;
+use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
-use cairn_net::proto::etcdserverpb as pb;
-use tokio::sync::mpsc::Receiver;
-use tokio::time::timeout;
+use cairn_core::api::SwitchOp;
+use cairn_core::switch::{Call, End, Failure, Next, RETRY_PAUSE, Reply, Switch, Unwatched};
+use cairn_core::v2::CopiedNode;
+use cairn_net::convert::switch_step;
+use cairn_net::proto::etcdserverpb::alarm_request::AlarmAction;
+use tokio::time::{sleep, timeout};
 
-use super::target::Target;
-use super::{Migration, lost};
-use crate::error::{CtlError, EXIT_ERROR, Outcome};
+use super::retry::{Tried, now, retry};
+use super::target::{COMMAND_BYTES, Target};
+use super::{Changes, Migration, lost, release};
+use crate::cli::Global;
+use crate::concurrency::Signals;
+use crate::error::{CtlError, EXIT_ERROR, EXIT_INTERRUPTED, Outcome};
 use crate::output::print_line;
 use crate::v2;
 
-/// A source without writes has sent all changes when none has come for so long. The comparison has the last word.
-const QUIET: Duration = Duration::from_secs(3);
-/// How often the comparison is tried, while members of the source follow and compactions end.
-const COMPARISONS_MAX: u32 = 50;
+/// After this time without events, the hashes decide whether the watch has delivered everything.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
+const INTERRUPTED: &str = "interrupted";
 
-/// Whether the source takes writes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Block {
-    /// It does.
-    No,
-    /// It does not, or will not soon.
-    Yes,
-    /// It does not, and the target may be open.
-    Opening,
+/// The IO of a switch.
+pub(super) struct Driver<'a> {
+    migration: &'a Migration,
+    target: Target,
+    changes: Option<Changes>,
+    member_urls: Vec<String>,
+    ttls: BTreeMap<i64, i64>,
+    target_serves_v2: bool,
+    /// Whether the source's users may have replaced the target's since the login.
+    sent_users: bool,
 }
 
-impl Migration {
-    /// Has the two clusters change places.
-    pub(super) async fn switch(
-        &self,
-        target: &mut Target,
-        responses: &mut Receiver<Outcome<pb::WatchResponse>>,
-    ) -> Outcome {
-        let mut ttls = BTreeMap::new();
-        self.source.leases(&mut ttls).await?;
-        let takes_v2 = v2::copy::is_served(&self.target).await;
-        print_line(
-            "Blocking writes at the source by the alarm CORRUPT. The way back: `etcdctl alarm disarm` at the source",
-        )?;
-        self.block.set(Block::Yes);
-        let revision = self.source.block().await?;
+/// Runs `--abort`.
+pub(super) async fn abort(migration: &Migration, target: Target, signals: &mut Signals) -> Outcome {
+    let mut switch = Switch::abort();
+    match Driver::new(migration, target).run(&mut switch, signals).await {
+        End::RolledBack => print_line("The target is closed, and the source takes writes"),
+        end => Err(error(&switch, &end)),
+    }
+}
+
+impl<'a> Driver<'a> {
+    fn new(migration: &'a Migration, target: Target) -> Self {
+        let (changes, member_urls, ttls) = Default::default();
+        Self { migration, target, changes, member_urls, ttls, target_serves_v2: false, sent_users: false }
+    }
+
+    /// Reads what it can while the source still takes writes.
+    pub(super) async fn prepare(migration: &'a Migration, target: Target, changes: Changes) -> Outcome<Self> {
+        let mut driver = Self { changes: Some(changes), ..Self::new(migration, target) };
+        retry(async || migration.source.leases(&mut driver.ttls).await).await?;
+        driver.member_urls = retry(async || driver.target.member_urls().await).await?;
+        driver.target_serves_v2 = v2::copy::is_served(&driver.target.global).await;
+        if v2::copy::has_users(migration.source.global()).await {
+            eprintln!(
+                "Warning: users and roles of the v2 API are not copied. The target serves v2 keys without authentication \
+                 until you create them again"
+            );
+        }
+        Ok(driver)
+    }
+
+    /// Runs `--switch`.
+    pub(super) async fn switch(mut self, signals: &mut Signals) -> Outcome {
+        let mut switch = Switch::new(RandomState::new().hash_one(0), COMMAND_BYTES);
+        let end = self.run(&mut switch, signals).await;
+        let End::Open(status) = end else { return Err(error(&switch, &end)) };
+        self.target.await_serving(self.member_urls).await;
+        print_line(&format!(
+            "The target is open at revision {}. The source takes no writes, so that none are lost there",
+            status.revision
+        ))?;
+        release::print_next_steps(&status);
+        Ok(())
+    }
+
+    async fn run(&mut self, switch: &mut Switch, signals: &mut Signals) -> End {
+        loop {
+            let call = match switch.poll() {
+                Next::Call(call) => call,
+                Next::End(end) => return end,
+            };
+            let result = tokio::select! {
+                result = self.call(call) => result,
+                () = signals.any() => Err(Failure::Permanent(INTERRUPTED.to_owned())),
+            };
+            if matches!(result, Err(Failure::Transient(_))) {
+                sleep(RETRY_PAUSE).await;
+            }
+            switch.handle_result(now(), result);
+        }
+    }
+
+    async fn call(&mut self, call: Call) -> Tried<Reply> {
+        let source = &self.migration.source;
+        match call {
+            Call::Status => self.target.status().await.map(Reply::Status),
+            Call::Apply(op) => self.apply(op).await,
+            Call::Alarms => source.alarms().await.map(Reply::Alarms),
+            Call::Fence(attempt) => {
+                print_line(
+                    "Blocking writes at the source by the alarm CORRUPT. The way back: this command with --abort \
+                     instead of --switch",
+                )?;
+                source.alarm(AlarmAction::Activate, attempt.0).await.map(|_| Reply::Done)
+            }
+            Call::Unfence(attempt) => {
+                source.alarm(AlarmAction::Deactivate, attempt.0).await.map(|_| Reply::Done)
+            }
+            Call::Revision => Ok(Reply::Revision(source.header().await?.revision)),
+            Call::CatchUp(revision) => self.catch_up(revision).await.map(|()| Reply::Done),
+            Call::Compare(revision) => match self.migration.compare(revision, &mut self.target).await? {
+                true => Ok(Reply::Done),
+                false => Err(Failure::Transient(
+                    "the histories cannot be compared: the source goes on compacting".to_owned(),
+                )),
+            },
+            Call::ReadUnwatched => self.read_unwatched().await.map(Reply::Unwatched),
+        }
+    }
+
+    async fn apply(&mut self, op: SwitchOp) -> Tried<Reply> {
+        let may_be_open = self.sent_users;
+        self.sent_users |= matches!(&op, SwitchOp::Open { auth: Some(auth), .. } if auth.enabled);
+        let result = self.target.apply(switch_step(op)).await;
+        if may_be_open && matches!(result, Err(Failure::Permanent(_))) {
+            // If only the response to `Open` was lost, the target knows nobody but the source's users.
+            let login = self.migration.source.global().login.clone();
+            if let Ok(target) = Target::connect(Global { login, ..self.target.global.clone() }).await
+                && let Ok(status) = target.status().await
+                && status.open
+            {
+                return Ok(Reply::Status(status));
+            }
+        }
+        result.map(Reply::Status)
+    }
+
+    async fn catch_up(&mut self, revision: i64) -> Tried<()> {
+        let (migration, target) = (self.migration, &mut self.target);
+        let responses = &mut self.changes.as_mut().ok_or_else(lost)?.responses;
         while target.revision < revision {
-            match timeout(QUIET, responses.recv()).await {
-                Ok(Some(response)) => {
-                    if !self.take(response?, responses, target).await? {
-                        return Err(CtlError::new(
-                            EXIT_ERROR,
-                            "the source has compacted changes that are missing",
-                        ));
-                    }
+            if let Ok(response) = timeout(IDLE_TIMEOUT, responses.recv()).await {
+                if !migration.take(response.ok_or_else(lost)??, responses, target).await? {
+                    return Err(Failure::Permanent(
+                        "the source has compacted changes that are missing".to_owned(),
+                    ));
                 }
-                Ok(None) => return Err(lost()),
-                // The last revisions may have left nothing behind, for instance after a restore.
-                Err(_) => target.reach(revision, 0).await?,
+                continue;
             }
-        }
-        print_line(&format!("The last revision of the source is {revision}"))?;
-        let mut comparisons = 0;
-        while !self.compare(target).await? {
-            comparisons += 1;
-            if comparisons == COMPARISONS_MAX {
-                return Err(CtlError::new(
-                    EXIT_ERROR,
-                    "the histories cannot be compared: the source goes on compacting",
-                ));
+            // Either the watch has lost its member, or the last revisions have no changes, as after a restore.
+            let ours = target.hash(target.revision).await?.hash;
+            if migration.source.hash(revision).await?.is_none_or(|theirs| theirs.hash != ours) {
+                return Err(Failure::Transient("the source has not sent its last changes".to_owned()));
             }
+            target.reach(revision, 0).await?;
         }
-        let leases = self.source.leases(&mut ttls).await?;
-        target.leases(&leases).await?;
-        let known = self.auth.borrow().clone();
-        let auth = self.source.auth(&known).await?;
-        let v2_keys = if takes_v2 { v2::copy::keys(self.source.global()).await? } else { None };
-        let copied = format!(
+        Ok(print_line(&format!("The last revision of the source is {revision}"))?)
+    }
+
+    async fn read_unwatched(&mut self) -> Tried<Unwatched> {
+        let source = &self.migration.source;
+        let leases = source.leases(&mut self.ttls).await?;
+        let known = self.migration.auth.borrow().clone();
+        let auth = source.auth(&known).await?;
+        let v2 = self.read_v2().await?;
+        print_line(&format!(
             "Copied leases: {}, users: {}, roles: {}, v2 keys and directories: {}",
             leases.len(),
             auth.as_ref().map_or(0, |auth| auth.users.len()),
             auth.as_ref().map_or(0, |auth| auth.roles.len()),
-            v2_keys.as_ref().map_or(0, Vec::len)
-        );
-        if let Some(keys) = v2_keys {
-            target.v2_keys(keys).await?;
-        }
-        print_line(&copied)?;
-        self.block.set(Block::Opening);
-        target.open(target.revision, auth).await?;
-        print_line(&format!(
-            "The target is open at revision {}. The source takes no writes, so that none are lost there",
-            target.revision
-        ))
+            v2.as_ref().map_or(0, |(_, nodes)| nodes.len())
+        ))?;
+        Ok(Unwatched { leases, v2, auth })
     }
 
-    /// After a failure: lets the source take writes again, if nobody can write to the target. The error for the user.
-    pub(super) async fn give_up(&self, error: CtlError) -> CtlError {
-        let state = match self.block.get() {
-            Block::No => return error,
-            Block::Yes => match self.source.release().await {
-                Ok(()) => "the target is closed, and the source takes writes again".to_owned(),
-                Err(why) => format!(
-                    "the target is closed, but the source may still refuse writes ({why}): run `etcdctl alarm disarm` there"
-                ),
-            },
-            Block::Opening => {
-                "nobody knows whether the target is open, so the source takes no writes: give the command \
-                 again"
-                    .to_owned()
+    async fn read_v2(&self) -> Tried<Option<(u64, Vec<CopiedNode>)>> {
+        let v2 = match v2::copy::keys(self.migration.source.global()).await {
+            // The source's endpoints may serve gRPC only, and the operator has not asked for the v2 API.
+            Err(Failure::Transient(why) | Failure::Permanent(why)) if !self.target_serves_v2 => {
+                eprintln!(
+                    "Warning: no v2 keys are copied to the target, which runs without --enable-v2: {why}"
+                );
+                None
             }
+            result => result?,
         };
-        CtlError::new(error.code, format!("{error}; {state}"))
+        if let Some((_, nodes)) = &v2 {
+            eprintln!(
+                "Warning: hidden v2 keys (names that begin with _) are not copied, nor are v2 writes from here on, which \
+                 etcd accepts despite the alarm"
+            );
+            if !nodes.is_empty() && !self.target_serves_v2 {
+                eprintln!(
+                    "Warning: the target stores the v2 keys, but serves them only after a restart with --enable-v2"
+                );
+            }
+        }
+        Ok(v2)
     }
+}
+
+/// The cause of a failure, the state that the clusters are in, and what to do.
+fn error(switch: &Switch, end: &End) -> CtlError {
+    let state = match end {
+        End::Open(_) => {
+            "the target is open, so the source stays blocked. To go back and lose the target's writes, stop \
+             the target, then run `etcdctl alarm disarm` at the source"
+                .to_owned()
+        }
+        End::NotStarted => "this command has not changed the source".to_owned(),
+        End::RolledBack => "the target is closed, and the source takes writes again".to_owned(),
+        End::BlockedByOther => {
+            "the source stays blocked by a CORRUPT alarm of another command or of a member".to_owned()
+        }
+        End::StillFenced(why) => {
+            format!("the source may still refuse writes ({why}): run the command with --switch or --abort")
+        }
+        End::Unconfirmed(why) => format!(
+            "cannot confirm whether the target is open ({why}), so the source stays blocked: run the command with \
+             --switch or --abort"
+        ),
+    };
+    let Some(cause) = switch.error() else { return CtlError::new(EXIT_ERROR, state) };
+    CtlError::new(
+        if cause == INTERRUPTED { EXIT_INTERRUPTED } else { EXIT_ERROR },
+        format!("{cause}; {state}"),
+    )
 }

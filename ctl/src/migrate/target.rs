@@ -4,36 +4,45 @@
 
 use std::time::Duration;
 
+use cairn_core::api::MigrationStatus;
+use cairn_core::switch::Failure;
+use cairn_net::convert::migration_status_of;
 use cairn_net::proto::etcdserverpb as pb;
 use cairn_net::proto::migrationpb as migration;
 use cairn_net::proto::mvccpb::event::EventType;
 use cairn_net::proto::mvccpb::{Event, KeyValue};
 use migration::command::Step;
 use migration::migration_client::MigrationClient;
+use pb::cluster_client::ClusterClient;
+use pb::kv_client::KvClient;
 use pb::maintenance_client::MaintenanceClient;
-use tokio::time::{Instant, sleep};
-use tonic::{Code, Status};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
+use super::retry::{Tried, failure, retry, while_responding, within};
+use crate::cli::Global;
 use crate::client::Client;
-use crate::error::{CtlError, EXIT_ERROR, Outcome};
+use crate::error::Outcome;
 use crate::failover::Connection;
+use crate::login::Login;
 
 /// What a command carries at most, unless one change is larger.
-const COMMAND_BYTES: usize = 512 << 10;
+pub(super) const COMMAND_BYTES: usize = 512 << 10;
 const COMMAND_CHANGES: usize = 2000;
 /// Rows that one command removes.
 const CLEARED_ROWS: u32 = 20_000;
-/// Leases in one command.
-const COMMAND_LEASES: usize = 10_000;
-/// How long a command is repeated while the cluster does not answer.
-const PATIENCE: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(200);
+/// The least timeout of a request: a command may be large.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a member may take to accept a connection and to serve clients after the target has opened.
+const PROBE_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+const PROBE_PAUSE: Duration = Duration::from_millis(10);
 
 /// See the module.
 pub(super) struct Target {
+    /// The flags that the target is reached by.
+    pub(super) global: Global,
     connection: Connection,
-    /// Whether the migration is over.
-    pub(super) is_open: bool,
     /// Everything up to this revision is there.
     pub(super) revision: i64,
     last: migration::Position,
@@ -44,60 +53,59 @@ pub(super) struct Target {
 }
 
 impl Target {
-    /// Makes the cluster the target of the source.
-    ///
-    /// # Errors
-    /// It cannot be one.
-    pub(super) async fn connect(client: Client, source: u64) -> Outcome<Self> {
-        let connection = client.connect().await?;
-        let mut target = Self {
-            connection,
-            is_open: false,
+    pub(super) async fn connect(global: Global) -> Outcome<Self> {
+        Ok(Self {
+            connection: Client::new(global.clone()).connect().await?,
+            global,
             revision: 0,
             last: migration::Position::default(),
             waiting: Vec::new(),
             waiting_bytes: 0,
             whole: 0,
-        };
-        target.send(Step::Begin(migration::Begin { source })).await.map_err(|error| {
-            let text = match error.text {
-                text if text.contains("Unimplemented") => {
-                    format!("the target is no Cairn that can be migrated to: {text}")
-                }
-                text => text,
-            };
-            CtlError::new(error.code, text)
-        })?;
-        Ok(target)
+        })
+    }
+
+    pub(super) async fn status(&self) -> Tried<MigrationStatus> {
+        let mut client = MigrationClient::new(self.connection.clone());
+        self.call(client.status(migration::StatusRequest {})).await.map(migration_status_of)
+    }
+
+    /// Sends a step once.
+    pub(super) async fn apply(&self, step: Step) -> Tried<MigrationStatus> {
+        let mut client = MigrationClient::new(self.connection.clone());
+        self.call(client.apply(migration::Command { step: Some(step) })).await.map(migration_status_of)
     }
 
     /// Sends a step until it is answered.
-    async fn send(&mut self, step: Step) -> Outcome<migration::StatusResponse> {
-        let command = migration::Command { step: Some(step) };
-        let deadline = Instant::now() + PATIENCE;
-        let mut client = MigrationClient::new(self.connection.clone());
-        loop {
-            match client.apply(command.clone()).await {
-                Ok(reply) => {
-                    let status = reply.into_inner();
-                    (self.is_open, self.revision) = (status.open, status.revision);
-                    self.last = status.last.unwrap_or_default();
-                    return Ok(status);
-                }
-                Err(status) if !passes(&status) || Instant::now() > deadline => return Err(status.into()),
-                Err(_) => {
-                    self.connection.leave().await;
-                    sleep(PAUSE).await;
-                }
-            }
-        }
+    pub(super) async fn send(&mut self, step: Step) -> Outcome<MigrationStatus> {
+        let status = retry(async || self.apply(step.clone()).await).await?;
+        self.revision = status.revision;
+        self.last = migration::Position { main: status.last.main, sub: status.last.sub };
+        Ok(status)
+    }
+
+    async fn call<T>(
+        &self,
+        call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
+    ) -> Tried<T> {
+        let result = within(self.global.command_timeout.max(REQUEST_TIMEOUT), &self.connection, call).await;
+        let Err(Failure::Permanent(text)) = result else { return result };
+        Err(Failure::Permanent(if text.contains("Unimplemented") {
+            format!("the target is no Cairn that can be migrated to: {text}")
+        } else if text.contains("the command has no step") {
+            "the target runs a version of Cairn that cannot switch safely: upgrade its members".to_owned()
+        } else if text.contains("user name is empty") {
+            format!("{text}: the target needs --to-user")
+        } else {
+            text
+        }))
     }
 
     /// Removes what was copied.
     pub(super) async fn clear(&mut self) -> Outcome {
         self.waiting.clear();
         (self.waiting_bytes, self.whole) = (0, 0);
-        while !self.send(Step::Clear(migration::Clear { rows_max: CLEARED_ROWS })).await?.empty {}
+        while !self.send(Step::Clear(migration::Clear { rows_max: CLEARED_ROWS })).await?.is_empty {}
         Ok(())
     }
 
@@ -155,66 +163,53 @@ impl Target {
         self.send(Step::Copy(migration::Copy { after, changes, revision, compacted })).await.map(drop)
     }
 
-    /// Replaces the leases.
-    pub(super) async fn leases(&mut self, leases: &[migration::Lease]) -> Outcome {
-        let mut rest = leases;
-        let mut first = true;
-        while first || !rest.is_empty() {
-            let (now, later) = rest.split_at(rest.len().min(COMMAND_LEASES));
-            self.send(Step::Leases(migration::Leases { first, leases: now.to_vec() })).await?;
-            (rest, first) = (later, false);
-        }
-        Ok(())
-    }
-
-    /// Replaces the keys of the v2 API.
-    pub(super) async fn v2_keys(&mut self, keys: Vec<migration::V2Key>) -> Outcome {
-        let mut first = true;
-        let (mut part, mut bytes) = (Vec::new(), 0);
-        for key in keys {
-            let length = key.path.len() + key.value.len() + 20;
-            if !part.is_empty() && bytes + length > COMMAND_BYTES {
-                let keys = std::mem::take(&mut part);
-                self.send(Step::V2Keys(migration::V2Keys { first, keys })).await?;
-                (first, bytes) = (false, 0);
-            }
-            bytes += length;
-            part.push(key);
-        }
-        self.send(Step::V2Keys(migration::V2Keys { first, keys: part })).await.map(drop)
-    }
-
-    /// Lets clients in.
-    pub(super) async fn open(&mut self, revision: i64, auth: Option<migration::Auth>) -> Outcome {
-        self.send(Step::Open(migration::Open { revision, auth })).await.map(drop)
-    }
-
     /// The hash of the history up to a revision. It takes as long as its size demands.
-    pub(super) async fn hash(&self, revision: i64) -> Outcome<pb::HashKvResponse> {
-        let mut maintenance = MaintenanceClient::new(self.connection.clone());
-        let deadline = Instant::now() + PATIENCE;
-        loop {
-            match maintenance.hash_kv(pb::HashKvRequest { revision }).await {
-                Ok(reply) => return Ok(reply.into_inner()),
-                // A member that lags has not come to the revision yet.
-                Err(status)
-                    if Instant::now() < deadline
-                        && (passes(&status) || status.message().contains("future revision")) =>
-                {
-                    sleep(PAUSE).await;
-                }
-                Err(status) => return Err(CtlError::new(EXIT_ERROR, status.message())),
-            }
+    pub(super) async fn hash(&self, revision: i64) -> Tried<pb::HashKvResponse> {
+        // This linearizable read waits until a lagging member has applied the copy.
+        self.status().await?;
+        let mut client = MaintenanceClient::new(self.connection.clone());
+        let hash = client.hash_kv(pb::HashKvRequest { revision });
+        match while_responding(hash, async || self.status().await).await? {
+            Ok(reply) => Ok(reply.into_inner()),
+            Err(status) => Err(failure(&self.connection, &status).await),
         }
+    }
+
+    /// The given endpoints and one advertised client URL of each other member.
+    pub(super) async fn member_urls(&self) -> Tried<Vec<String>> {
+        let mut client = ClusterClient::new(self.connection.clone());
+        let members = self.call(client.member_list(pb::MemberListRequest::default())).await?.members;
+        let mut urls = self.global.endpoints.clone();
+        if urls.len() < members.len() {
+            urls.extend(members.into_iter().filter_map(|member| member.client_ur_ls.into_iter().next()));
+        }
+        Ok(urls)
+    }
+
+    /// Waits until the reachable members serve clients: each member learns on its own that the target is open.
+    pub(super) async fn await_serving(&self, urls: Vec<String>) {
+        // An anonymous read is enough, since any other refusal comes after the check for a closed target.
+        let login = Login { user: String::new(), password: String::new() };
+        let client = Client::new(Global { login, ..self.global.clone() });
+        let mut probes = JoinSet::new();
+        for url in urls {
+            probes.spawn(timeout(PROBE_TIMEOUT, probe(client.clone(), url)));
+        }
+        probes.join_all().await;
+    }
+}
+
+async fn probe(client: Client, url: String) {
+    let Ok(Ok(connection)) = timeout(PROBE_CONNECT_TIMEOUT, client.connect_to(&[url], None)).await else {
+        return;
+    };
+    let read = pb::RangeRequest { key: vec![0].into(), serializable: true, ..Default::default() };
+    let mut kv = KvClient::new(connection);
+    while kv.range(read.clone()).await.is_err_and(|status| status.code() == tonic::Code::Unavailable) {
+        sleep(PROBE_PAUSE).await;
     }
 }
 
 fn main(change: &migration::Change) -> i64 {
     change.kv.as_ref().map_or(0, |kv| kv.mod_revision)
-}
-
-/// Whether a cluster that does not answer may do so soon.
-fn passes(status: &Status) -> bool {
-    matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
-        || status.message().contains("too many requests")
 }

@@ -2,49 +2,77 @@
 //!
 //! Hidden keys are not among them: a listing leaves them out.
 
-use cairn_net::proto::migrationpb::V2Key;
+use cairn_core::switch::Failure;
+use cairn_core::v2::{CopiedNode, Path};
 
-use super::client::{Ask, Client};
+use super::client::{Answer, Ask, Client};
 use super::keys::{Event, Node};
 use crate::cli::Global;
 use crate::client::urls;
-use crate::error::{CtlError, EXIT_ERROR, Outcome};
 
 const ROOT: &str = "/v2/keys/?recursive=true&quorum=true";
 
-fn client(global: &Global) -> Outcome<Client> {
-    Ok(Client {
-        endpoints: urls(&global.endpoints, global.is_secure()),
-        dialer: global.tls.dialer()?,
-        timeout: global.command_timeout,
-        credentials: None,
-        debug: global.debug,
-    })
+/// The first response that is not a server error, or else the last server error.
+async fn get(global: &Global, path: &str) -> Result<Answer, Failure> {
+    let dialer = global.tls.dialer()?;
+    let mut last = Err(String::new());
+    for endpoint in urls(&global.endpoints, global.is_secure()) {
+        let client = Client {
+            endpoints: vec![endpoint],
+            dialer: dialer.clone(),
+            timeout: global.command_timeout,
+            credentials: None,
+            debug: global.debug,
+        };
+        match client.any(&Ask::new("GET", path)).await {
+            Ok(answer) if answer.status < 500 => return Ok(answer),
+            Err(_) if last.is_ok() => {}
+            other => last = other,
+        }
+    }
+    last.map_err(Failure::Transient)
 }
 
 /// Whether a cluster has the keys' API at all, even if it refuses to answer now.
 pub(crate) async fn is_served(global: &Global) -> bool {
-    let Ok(client) = client(global) else { return false };
-    client.any(&Ask::new("GET", "/v2/keys/")).await.is_ok_and(|answer| answer.status != 404)
+    get(global, "/v2/keys/").await.is_ok_and(|answer| answer.status != 404)
 }
 
-/// All keys and directories, each behind its directory; `None` if the cluster does not serve them.
-pub(crate) async fn keys(global: &Global) -> Outcome<Option<Vec<V2Key>>> {
-    let answer = client(global)?.any(&Ask::new("GET", ROOT)).await;
-    let answer = answer.map_err(|error| CtlError::new(EXIT_ERROR, error))?;
-    if answer.status == 404 {
-        return Ok(None);
-    }
-    let listed: Event = serde_json::from_slice(&answer.body).map_err(|_| {
-        let text = format!("the v2 keys cannot be read: {}", String::from_utf8_lossy(&answer.body));
-        CtlError::new(EXIT_ERROR, text)
-    })?;
-    let mut keys = Vec::new();
+/// Whether the v2 API has users. With authentication on, it refuses to list them.
+pub(crate) async fn has_users(global: &Global) -> bool {
+    get(global, "/v2/auth/users").await.is_ok_and(|answer| {
+        let listed: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+        answer.status == 401 || listed["users"].get(0).is_some()
+    })
+}
+
+/// The v2 index and all nodes, each after its directory; `None` if the cluster does not serve them.
+pub(crate) async fn keys(global: &Global) -> Result<Option<(u64, Vec<CopiedNode>)>, Failure> {
+    let answer = get(global, ROOT).await?;
+    let unreadable =
+        || format!("the v2 keys cannot be read: {}", String::from_utf8_lossy(&answer.body).trim());
+    let listed: Event = match answer.status {
+        200 => serde_json::from_slice(&answer.body)
+            .map_err(|error| Failure::Permanent(format!("the v2 keys cannot be read: {error}")))?,
+        404 => return Ok(None),
+        500.. => return Err(Failure::Transient(unreadable())),
+        _ => return Err(Failure::Permanent(unreadable())),
+    };
+    let mut copied = Vec::new();
     let mut left = listed.node.nodes.unwrap_or_default();
-    while let Some(Node { key, dir, value, nodes, ttl, .. }) = left.pop() {
-        let ttl = u64::try_from(ttl).unwrap_or(0);
-        keys.push(V2Key { path: key.into(), directory: dir, value: value.into(), ttl });
+    while let Some(Node { key, dir, value, nodes, ttl, expiration, created_index, modified_index }) =
+        left.pop()
+    {
+        let too_deep = || Failure::Permanent(format!("the v2 key {key} has too many levels"));
+        copied.push(CopiedNode {
+            path: Path::new(key.as_bytes()).ok_or_else(too_deep)?,
+            value: (!dir).then(|| value.into()),
+            // A node that has expired but is not removed yet must not become permanent.
+            ttl: expiration.map(|_| ttl.max(1).unsigned_abs()),
+            created: created_index,
+            modified: modified_index,
+        });
         left.extend(nodes.unwrap_or_default());
     }
-    Ok(Some(keys))
+    Ok(Some((answer.index, copied)))
 }

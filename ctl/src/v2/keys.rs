@@ -34,11 +34,11 @@ pub(super) struct Node {
     #[serde(default)]
     pub(super) nodes: Option<Vec<Node>>,
     #[serde(default)]
-    created_index: u64,
+    pub(super) created_index: u64,
     #[serde(default)]
     pub(super) modified_index: u64,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    expiration: Option<String>,
+    pub(super) expiration: Option<String>,
     #[serde(default, skip_serializing_if = "is_zero")]
     pub(super) ttl: i64,
 }

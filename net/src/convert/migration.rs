@@ -2,8 +2,9 @@
 
 use std::time::SystemTime;
 
-use cairn_core::api::{MigrationOp, MigrationStatus, SourceAuth, SourceChange, V2Op};
-use cairn_core::bolt::auth::{decode_role, decode_user};
+use cairn_core::api::{MigrationOp, MigrationStatus, SourceAuth, SourceChange, SwitchOp, V2Op};
+use cairn_core::bolt::auth::{decode_role, decode_user, encode_role, encode_user};
+use cairn_core::switch::Attempt;
 use cairn_core::types::{KeyValue, Revision};
 use cairn_core::v2;
 use tonic::Status;
@@ -28,14 +29,72 @@ pub fn migration_op(command: pb::Command) -> Result<MigrationOp, Status> {
             let leases = leases.into_iter().map(|lease| (lease.id, lease.ttl)).collect();
             MigrationOp::Leases { first, leases }
         }
-        Step::V2Keys(pb::V2Keys { first, keys }) => {
+        Step::V2Keys(pb::V2Keys { first, keys, .. }) => {
             let ops = keys.into_iter().map(v2_op).collect::<Result<_, _>>()?;
             MigrationOp::V2 { first, ops }
         }
         Step::Open(pb::Open { revision, auth: source }) => {
             MigrationOp::Open { revision, auth: source.map(auth).transpose()? }
         }
+        Step::Switch(switch) => MigrationOp::Switch(switch_op(switch)?),
     })
+}
+
+fn switch_op(switch: pb::Switch) -> Result<SwitchOp, Status> {
+    use pb::switch::Step;
+    let attempt = Attempt(switch.attempt);
+    Ok(match switch.step.ok_or_else(|| Status::invalid_argument("the command has no step"))? {
+        Step::Start(pb::Start { token }) => SwitchOp::Start { previous: attempt, token },
+        Step::Leases(pb::Leases { leases, .. }) => {
+            SwitchOp::Leases { attempt, leases: leases.iter().map(|lease| (lease.id, lease.ttl)).collect() }
+        }
+        Step::V2Keys(pb::V2Keys { keys, index, .. }) => {
+            let nodes = keys.into_iter().map(v2_node).collect::<Result<_, _>>()?;
+            SwitchOp::V2 { attempt, index, nodes, now: unix_now() }
+        }
+        Step::Open(pb::Open { revision, auth: source }) => {
+            SwitchOp::Open { attempt, revision, auth: source.map(auth).transpose()? }
+        }
+        Step::Abort(pb::Abort {}) => SwitchOp::Abort { attempt },
+        Step::Release(pb::Release { all: true, .. }) => SwitchOp::ReleaseAll,
+        Step::Release(pb::Release { leases, .. }) => SwitchOp::Release { leases },
+    })
+}
+
+/// Encodes a step of the switch, for the client.
+pub fn switch_step(op: SwitchOp) -> pb::command::Step {
+    use pb::switch::Step;
+    let (Attempt(attempt), step) = match op {
+        SwitchOp::Start { previous, token } => (previous, Step::Start(pb::Start { token })),
+        SwitchOp::Leases { attempt, leases } => {
+            let leases = leases.into_iter().map(|(id, ttl)| pb::Lease { id, ttl }).collect();
+            (attempt, Step::Leases(pb::Leases { first: false, leases }))
+        }
+        SwitchOp::V2 { attempt, index, nodes, .. } => {
+            let keys = nodes.into_iter().map(|node| pb::V2Key {
+                path: node.path.bytes(),
+                directory: node.value.is_none(),
+                value: node.value.unwrap_or_default(),
+                ttl: node.ttl.unwrap_or(0),
+                created_index: node.created,
+                modified_index: node.modified,
+            });
+            (attempt, Step::V2Keys(pb::V2Keys { first: false, keys: keys.collect(), index }))
+        }
+        SwitchOp::Open { attempt, revision, auth } => {
+            let auth = auth.map(|auth| pb::Auth {
+                enabled: auth.enabled,
+                revision: auth.revision,
+                users: auth.users.iter().map(|(name, user)| encode_user(name, user).into()).collect(),
+                roles: auth.roles.iter().map(|(name, role)| encode_role(name, role).into()).collect(),
+            });
+            (attempt, Step::Open(pb::Open { revision, auth }))
+        }
+        SwitchOp::Abort { attempt } => (attempt, Step::Abort(pb::Abort {})),
+        SwitchOp::Release { leases } => (Attempt::NONE, Step::Release(pb::Release { leases, all: false })),
+        SwitchOp::ReleaseAll => (Attempt::NONE, Step::Release(pb::Release { leases: Vec::new(), all: true })),
+    };
+    pb::command::Step::Switch(pb::Switch { attempt, step: Some(step) })
 }
 
 fn change(change: pb::Change) -> SourceChange {
@@ -51,13 +110,23 @@ fn change(change: pb::Change) -> SourceChange {
     SourceChange { sub: change.sub, deleted: change.deleted, kv }
 }
 
-fn v2_op(key: pb::V2Key) -> Result<V2Op, Status> {
+fn v2_node(key: pb::V2Key) -> Result<v2::CopiedNode, Status> {
     let path =
         v2::Path::new(&key.path).ok_or_else(|| Status::invalid_argument("a path has too many levels"))?;
     let ttl = Some(key.ttl).filter(|ttl| *ttl > 0);
-    let command = v2::Command::Set { path, dir: key.directory, value: key.value, ttl, refresh: false };
+    let value = (!key.directory).then_some(key.value);
+    Ok(v2::CopiedNode { path, value, ttl, created: key.created_index, modified: key.modified_index })
+}
+
+fn v2_op(key: pb::V2Key) -> Result<V2Op, Status> {
+    let v2::CopiedNode { path, value, ttl, .. } = v2_node(key)?;
+    let (dir, value) = (value.is_none(), value.unwrap_or_default());
+    Ok(V2Op { command: v2::Command::Set { path, dir, value, ttl, refresh: false }, now: unix_now() })
+}
+
+fn unix_now() -> v2::UnixNanos {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    Ok(V2Op { command, now: i64::try_from(since.as_nanos()).unwrap_or(i64::MAX) })
+    i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
 }
 
 fn auth(auth: pb::Auth) -> Result<SourceAuth, Status> {
@@ -70,7 +139,14 @@ fn auth(auth: pb::Auth) -> Result<SourceAuth, Status> {
 
 /// How far a target is, towards the wire.
 pub fn migration_status(status: MigrationStatus) -> pb::StatusResponse {
-    let MigrationStatus { source, open, last, revision, is_empty } = status;
+    let MigrationStatus { source, open, last, revision, is_empty, attempt, held_leases } = status;
     let last = Some(pb::Position { main: last.main, sub: last.sub });
-    pb::StatusResponse { source, open, last, revision, empty: is_empty }
+    pb::StatusResponse { source, open, last, revision, empty: is_empty, attempt: attempt.0, held_leases }
+}
+
+/// The inverse of [`migration_status`], for the client.
+pub fn migration_status_of(response: pb::StatusResponse) -> MigrationStatus {
+    let pb::StatusResponse { source, open, last, revision, empty, attempt, held_leases } = response;
+    let last = last.map_or(Revision::default(), |last| Revision::new(last.main, last.sub));
+    MigrationStatus { source, open, last, revision, is_empty: empty, attempt: Attempt(attempt), held_leases }
 }

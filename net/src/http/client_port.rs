@@ -256,6 +256,10 @@ impl ClientHttp {
     /// One read of a key that need not exist. It goes to the member below the layer that checks
     /// permissions, so it works with authentication on.
     async fn read(&self, serializable: bool) -> Result<(), String> {
+        // A closed target of a migration is live but not ready. Liveness probes use the serializable read.
+        if !serializable && self.now().is_migrating {
+            return Err(cairn_core::error::Error::Migrating.to_string());
+        }
         let probe = self.admission.probe(serializable, self.probe_timeout);
         match tokio::time::timeout(self.probe_timeout, probe).await {
             Ok(Ok(_)) => Ok(()),

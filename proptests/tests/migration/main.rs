@@ -10,4 +10,5 @@ mod live;
 mod refusals;
 mod restore;
 mod site;
+mod switch;
 mod takeover;

@@ -92,6 +92,7 @@ fn status() -> Status {
         published: true,
         removed: false,
         is_migrating: false,
+        held_leases: 0,
         cluster_version: Some("3.7.0".to_owned()),
         alarms: vec![AlarmMember { member_id: 0xcd, alarm: AlarmKind::NoSpace }],
         members: vec![member(0xab), member(0xcd)],

@@ -99,6 +99,7 @@ impl ClusterView {
         });
         json!({
             "id": hex(status.cluster_id), "member": hex(status.member_id), "leader": hex(status.leader),
+            "heldLeases": status.held_leases,
             "migrating": status.is_migrating, "alarms": alarms.collect::<Vec<_>>(), "members": members,
             "stages": latency::stages(&self.metrics.encode()),
         })

@@ -1,0 +1,60 @@
+//! The id of an attempt to switch.
+//!
+//! It is also the member id of the attempt's fence, the CORRUPT alarm that blocks writes at the source. So every
+//! attempt has its own fence, and the source's alarm list tells fences from real alarms and one target from another.
+
+use serde::{Deserialize, Serialize};
+
+const PREFIX: u64 = 0xca12;
+const PREFIX_SHIFT: u32 = 48;
+const COUNTER_BITS: u32 = 20;
+
+/// A reserved prefix (16 bits), a random number for the target (28 bits) and a counter (20 bits).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Attempt(pub u64);
+
+impl Attempt {
+    /// The value before a target's first attempt.
+    pub const NONE: Self = Self(0);
+
+    /// The target's next attempt; `None` if the counter is exhausted. Only the first attempt uses `random`.
+    pub fn next(self, random: u64) -> Option<Self> {
+        if self == Self::NONE {
+            let target = random % (1 << (PREFIX_SHIFT - COUNTER_BITS));
+            return Some(Self((PREFIX << PREFIX_SHIFT) | (target << COUNTER_BITS) | 1));
+        }
+        Some(Self(self.0 + 1)).filter(|next| next.has_target_of(self))
+    }
+
+    /// Whether this attempt is `last` or an earlier attempt of the same target.
+    pub(super) fn is_up_to(self, last: Self) -> bool {
+        self.has_target_of(last) && self.0 <= last.0
+    }
+
+    /// Checks the member ids of the source's CORRUPT alarms.
+    ///
+    /// # Errors
+    /// An alarm is not a fence of this attempt's target.
+    pub fn check_alarms(self, alarms: &[u64]) -> Result<(), String> {
+        match alarms.iter().find(|id| !Self(**id).has_target_of(self)) {
+            None => Ok(()),
+            Some(id) if Self(*id).is_fence() => Err(format!(
+                "a switch to another target has blocked the source (CORRUPT alarm {id:x}): run `cairnctl migrate \
+                 --abort` with that target, or stop that target and run `etcdctl alarm disarm` at the source"
+            )),
+            Some(id) => Err(format!(
+                "the source has a CORRUPT alarm for member {id:x}: compare the members with `etcdctl endpoint hashkv \
+                 --cluster`, replace a damaged member, then run `etcdctl alarm disarm`"
+            )),
+        }
+    }
+
+    /// Whether a member id has the reserved prefix.
+    pub fn is_fence(self) -> bool {
+        self.0 >> PREFIX_SHIFT == PREFIX
+    }
+
+    fn has_target_of(self, other: Self) -> bool {
+        self.is_fence() && self.0 >> COUNTER_BITS == other.0 >> COUNTER_BITS
+    }
+}

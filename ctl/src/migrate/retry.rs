@@ -1,0 +1,96 @@
+//! Timeouts and retries for the requests of a migration, all of which are safe to repeat.
+//!
+//! The switch retries through its state machine; the other phases use [`retry`] with the same limits.
+
+use std::sync::LazyLock;
+use std::time::Duration;
+
+use cairn_core::switch::{Failure, RETRY_PAUSE, RETRY_TIMEOUT};
+use cairn_core::time::Time;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::{Code, Response, Status};
+
+use crate::error::{CtlError, EXIT_ERROR, Outcome, is_of_endpoint, status_text};
+use crate::failover::Connection;
+
+const CHECK_PERIOD: Duration = Duration::from_secs(5);
+
+/// The result of one try.
+pub(super) type Tried<T> = Result<T, Failure>;
+
+impl From<CtlError> for Failure {
+    fn from(error: CtlError) -> Self {
+        Self::Permanent(error.text)
+    }
+}
+
+/// The monotonic clock for the state machines.
+pub(super) fn now() -> Time {
+    static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+    Time(0) + START.elapsed()
+}
+
+/// Repeats a call while its failures are transient.
+pub(super) async fn retry<T>(mut call: impl AsyncFnMut() -> Tried<T>) -> Outcome<T> {
+    let mut since = None;
+    loop {
+        match call().await {
+            Ok(value) => return Ok(value),
+            Err(Failure::Transient(_))
+                if since.get_or_insert_with(Instant::now).elapsed() < RETRY_TIMEOUT =>
+            {
+                sleep(RETRY_PAUSE).await;
+            }
+            Err(Failure::Transient(text) | Failure::Permanent(text)) => {
+                return Err(CtlError::new(EXIT_ERROR, text));
+            }
+        }
+    }
+}
+
+/// Makes a call with a timeout.
+pub(super) async fn within<T>(
+    limit: Duration,
+    connection: &Connection,
+    call: impl Future<Output = Result<Response<T>, Status>>,
+) -> Tried<T> {
+    let result = timeout(limit, call).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("")));
+    match result {
+        Ok(response) => Ok(response.into_inner()),
+        Err(status) => Err(failure(connection, &status).await),
+    }
+}
+
+/// Runs a call that may take any time, such as a hash, for as long as the cluster responds to `check`.
+pub(super) async fn while_responding<T, U>(
+    call: impl Future<Output = T>,
+    check: impl AsyncFn() -> Tried<U>,
+) -> Tried<T> {
+    let checks = async {
+        loop {
+            sleep(CHECK_PERIOD).await;
+            check().await?;
+        }
+    };
+    tokio::select! {
+        done = call => Ok(done),
+        failed = checks => failed,
+    }
+}
+
+/// Classifies an error. After a transient one, the connection moves to the next endpoint.
+pub(super) async fn failure(connection: &Connection, status: &Status) -> Failure {
+    let is_transient = is_of_endpoint(status)
+        || status.code() == Code::DeadlineExceeded
+        || ["too many requests", "future revision"].iter().any(|text| status.message().contains(text));
+    // etcd 3.4 sends some authentication errors with the code Unknown.
+    if !is_transient
+        || status.message().starts_with("auth:")
+        || status.message().contains("user name is empty")
+    {
+        return Failure::Permanent(status_text(status));
+    }
+    // The watch may be reconnecting, which locks the connection until an endpoint accepts.
+    let _ = timeout(RETRY_PAUSE, connection.leave()).await;
+    Failure::Transient(status_text(status))
+}

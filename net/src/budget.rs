@@ -1,46 +1,72 @@
-//! The memory that answers in flight may take together.
+//! The memory that large responses in flight may take together.
 //!
-//! Whoever builds a long answer claims its bytes first, and a claim ends when the bytes were handed to the
-//! client's socket. When nothing is left, claims wait in the order in which they came; one whose client has gone, or
-//! has no time left, gives its place up.
+//! The bytes of a large response are claimed before it is built, and released when they reach the client's socket. So
+//! the release depends on the client, and three rules keep one client from blocking others:
 //!
-//! Invariant: claims that had to be asked for are together never more than the budget. A claim of more than that gets
-//! all of it, so that every answer has its turn.
+//! - A connection is charged at most its *share*, three eighths of the budget. Once it holds that much, its further
+//!   claims wait for its own responses. A response of any size has its turn, but only two connections hold a full share.
+//! - Connections that wait are served in turn. Small claims may overtake within the remaining quarter, which never
+//!   delays a large claim for good.
+//! - While a claim waits for the budget, connections whose clients have stopped reading keep one share together. The
+//!   others are closed, so a single stalled connection never is.
+//!
+//! Invariant: no claim is granted that would raise the sum of the charges above the budget.
 
-use std::collections::VecDeque;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_core::error::Error;
 use tokio::sync::oneshot;
+use tokio::time::timeout;
 
-/// What is shorter is answered without a claim.
+use crate::fair::Source;
+
+/// A smaller response needs no claim.
 pub const UNCLAIMED_BYTES_MAX: usize = 64 << 10;
-/// Claims that may wait.
+/// Claims of one connection that may wait.
 const WAITING_MAX: usize = 4096;
-/// A client waits for memory until this part of its time is left: the refusal must reach it, and an answer that begins
+/// Claims of all connections that may wait.
+const ALL_WAITING_MAX: usize = 4 * WAITING_MAX;
+/// A client waits for memory until this part of its time is left: the refusal must reach it, and a response that begins
 /// later would hardly be in time.
 const TIME_LEFT: u32 = 10;
+/// A client has stopped reading when it has taken no byte of its large responses for this long.
+const STALLED_AFTER: Duration = Duration::from_secs(5);
+/// How often waiting claims look for such clients.
+const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// See the module. Clones share it.
 #[derive(Clone)]
-pub struct Budget(Arc<Shared>);
-
-struct Shared {
-    bytes_max: usize,
-    refused: AtomicU64,
-    state: Mutex<State>,
-}
+pub struct Budget(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    claimed: usize,
+    bytes_max: usize,
+    share: usize,
+    /// The connections that hold or await memory, by their numbers; 0 is the member itself.
+    accounts: BTreeMap<u64, Account>,
+    /// The accounts with waiting claims, in the order of their turns.
+    turns: VecDeque<u64>,
+    /// The sum of all charges, and the sum of those below a full share.
+    charged: usize,
+    charged_below_share: usize,
+    usage: Usage,
+    /// Whether a thread is in [`Budget::grant_waiting`].
+    granting: bool,
+    stalls_checked: Option<Instant>,
+}
+
+#[derive(Default)]
+struct Account {
+    source: Option<Source>,
+    held: usize,
     waiting: VecDeque<Waiting>,
-    /// Somebody starts what can be started.
-    starting: bool,
 }
 
 struct Waiting {
@@ -49,13 +75,15 @@ struct Waiting {
 }
 
 /// A part of the budget, until it is dropped.
+#[derive(Debug)]
 pub struct Claim {
     budget: Budget,
+    source: Option<Source>,
     bytes: usize,
 }
 
 /// What is known of a budget.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
     /// Bytes that are claimed.
     pub claimed: usize,
@@ -63,113 +91,197 @@ pub struct Usage {
     pub waiting: usize,
     /// Claims that were refused because too many waited, or their clients had no time left.
     pub refused: u64,
+    /// Connections that were closed because their clients had stopped reading.
+    pub closed: u64,
 }
 
 impl fmt::Debug for Budget {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Budget").field("bytes_max", &self.0.bytes_max).finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for Claim {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Claim").field(&self.bytes).finish()
+        f.debug_struct("Budget").finish_non_exhaustive()
     }
 }
 
 impl Budget {
     /// A budget of so many bytes.
     pub fn new(bytes_max: usize) -> Self {
-        Self(Arc::new(Shared { bytes_max, refused: AtomicU64::new(0), state: Mutex::default() }))
+        let bytes_max = bytes_max.max(8);
+        Self(Arc::new(Mutex::new(State { bytes_max, share: bytes_max / 8 * 3, ..State::default() })))
     }
 
-    /// Claims bytes if there are as many left and nobody waits for them.
-    pub fn try_claim(&self, bytes: usize) -> Option<Claim> {
-        let bytes = bytes.min(self.0.bytes_max);
+    /// Claims bytes for `source` if they fit into its share and the budget, and no other claim waits for them.
+    pub fn try_claim(&self, source: Option<&Source>, bytes: usize) -> Option<Claim> {
         let mut state = self.state();
-        let free = state.waiting.is_empty() && bytes <= self.left(&state);
-        free.then(|| self.grant(&mut state, bytes))
+        let held = state.accounts.get(&key(source)).map_or(0, |account| account.held);
+        let fits = held + bytes <= state.share && state.charged + bytes <= state.bytes_max;
+        (fits && !state.is_contended()).then(|| self.grant(&mut state, source.cloned(), bytes))
     }
 
-    /// Claims bytes that exist already, however many there are; others wait for longer then.
+    /// Claims bytes that exist already for the current connection, however many there are.
     pub fn take(&self, bytes: usize) -> Claim {
-        self.grant(&mut self.state(), bytes)
+        self.grant(&mut self.state(), Source::current(), bytes)
     }
 
-    /// Waits for a claim, but no longer than a client can that waits for `limit`. Who drops the future leaves the queue.
+    /// Waits for a claim for the current connection, whose client's timeout is `limit`. Dropping the future leaves the
+    /// queue.
     ///
     /// # Errors
-    /// [`Error::TooManyRequests`] when the time is over or too many wait.
+    /// [`Error::TooManyRequests`] when the time is over or too many claims wait.
     pub async fn claim(&self, bytes: usize, limit: Option<Duration>) -> Result<Claim, Error> {
-        let claim = async { (&mut self.queue(bytes)?.claim).await.ok() };
+        let claim = async {
+            let mut place = self.queue(Source::current(), bytes)?;
+            loop {
+                match timeout(STALL_CHECK_INTERVAL, &mut place.claim).await {
+                    Ok(claim) => return claim.ok(),
+                    Err(_) => self.close_stalled(STALLED_AFTER),
+                }
+            }
+        };
         let claim = match limit {
             None => claim.await,
-            Some(limit) => tokio::time::timeout(limit - limit / TIME_LEFT, claim).await.ok().flatten(),
+            Some(limit) => timeout(limit - limit / TIME_LEFT, claim).await.ok().flatten(),
         };
         claim.ok_or_else(|| {
-            self.0.refused.fetch_add(1, Ordering::Relaxed);
+            self.state().usage.refused += 1;
             Error::TooManyRequests
         })
     }
 
     /// How it is used.
     pub fn usage(&self) -> Usage {
-        let state = self.state();
-        let refused = self.0.refused.load(Ordering::Relaxed);
-        Usage { claimed: state.claimed, waiting: state.waiting.len(), refused }
+        self.state().usage
     }
 
-    /// A place at the end of the queue, if that is not too long.
-    fn queue(&self, bytes: usize) -> Option<Place<'_>> {
+    /// A place at the end of the connection's queue, if there is room.
+    fn queue(&self, source: Option<Source>, bytes: usize) -> Option<Place<'_>> {
         let (granted, claim) = oneshot::channel();
         let mut state = self.state();
-        if state.waiting.len() >= WAITING_MAX {
-            return None;
-        }
-        state.waiting.push_back(Waiting { bytes: bytes.min(self.0.bytes_max), granted });
+        // However many claims of others wait, a connection can queue one.
+        let room = if state.usage.waiting < ALL_WAITING_MAX { WAITING_MAX } else { 1 };
+        state.update(source.as_ref(), |account| {
+            (account.waiting.len() < room).then(|| account.waiting.push_back(Waiting { bytes, granted }))
+        })?;
         drop(state);
-        self.start_waiting();
-        Some(Place { budget: self, claim })
+        self.grant_waiting();
+        Some(Place { budget: self, source, claim })
     }
 
-    fn left(&self, state: &State) -> usize {
-        self.0.bytes_max.saturating_sub(state.claimed)
+    fn grant(&self, state: &mut State, source: Option<Source>, bytes: usize) -> Claim {
+        state.update(source.as_ref(), |account| account.held += bytes);
+        Claim { budget: self.clone(), source, bytes }
     }
 
-    fn grant(&self, state: &mut State, bytes: usize) -> Claim {
-        state.claimed += bytes;
-        Claim { budget: self.clone(), bytes }
-    }
-
-    /// Who has gone gives its claim back at once, which leaves the next one to whoever is at it here: each would
-    /// otherwise be started from within the one before it.
-    fn start_waiting(&self) {
+    /// A claim whose client has gone is dropped here, which calls this again: the flag turns that recursion into a loop.
+    fn grant_waiting(&self) {
         let mut state = self.state();
-        if std::mem::replace(&mut state.starting, true) {
+        if std::mem::replace(&mut state.granting, true) {
             return;
         }
-        loop {
-            let left = self.left(&state);
-            let Some(next) = state.waiting.pop_front_if(|next| next.bytes <= left) else {
-                state.starting = false;
-                return;
-            };
-            let claim = self.grant(&mut state, next.bytes);
+        while let Some((source, next)) = state.pop_grantable() {
+            let claim = self.grant(&mut state, source, next.bytes);
             drop(state);
             drop(next.granted.send(claim));
             state = self.state();
         }
+        state.granting = false;
     }
 
-    /// Nothing panics while it holds the lock.
+    /// Closes the connections that have been stalled longest, until the others are charged one share at most.
+    fn close_stalled(&self, stalled_min: Duration) {
+        let mut state = self.state();
+        if state.stalls_checked.is_some_and(|at| at.elapsed() < STALL_CHECK_INTERVAL) || !state.is_contended()
+        {
+            return;
+        }
+        state.stalls_checked = Some(Instant::now());
+        let stalled = state.accounts.values().filter_map(|account| {
+            let source = account.source.clone().filter(|source| !source.is_closed())?;
+            Some((source.stalled_for().filter(|time| *time >= stalled_min)?, source, account.held))
+        });
+        let (mut stalled, mut charged) = (stalled.collect::<Vec<_>>(), 0);
+        stalled.sort_by_key(|(time, ..)| *time);
+        stalled.retain(|(.., held)| {
+            charged += state.share.min(*held);
+            charged > state.share
+        });
+        state.usage.closed += stalled.len() as u64;
+        drop(state);
+        for (_, source, bytes) in stalled {
+            source.close();
+            let remote = source.address().map(tracing::field::display);
+            tracing::warn!(
+                remote,
+                bytes,
+                "closed a connection that does not read its responses; others need the memory"
+            );
+        }
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.state.lock().unwrap_or_else(PoisonError::into_inner)
+        crate::panics::lock(&self.0)
+    }
+}
+
+fn key(source: Option<&Source>) -> u64 {
+    source.map_or(0, Source::number)
+}
+
+impl State {
+    /// Changes an account, and everything that is derived from the accounts.
+    fn update<T>(&mut self, source: Option<&Source>, change: impl FnOnce(&mut Account) -> T) -> T {
+        let (key, share) = (key(source), self.share);
+        let account = self
+            .accounts
+            .entry(key)
+            .or_insert_with(|| Account { source: source.cloned(), ..Account::default() });
+        let (held_before, waiting_before) = (account.held, account.waiting.len());
+        let result = change(account);
+        let (held, waiting) = (account.held, account.waiting.len());
+        let below_share = |held| if held < share { held } else { 0 };
+        self.charged = self.charged - held_before.min(share) + held.min(share);
+        self.charged_below_share = self.charged_below_share - below_share(held_before) + below_share(held);
+        self.usage.claimed = self.usage.claimed - held_before + held;
+        self.usage.waiting = self.usage.waiting - waiting_before + waiting;
+        match (waiting_before, waiting) {
+            (0, 1..) => self.turns.push_back(key),
+            (1.., 0) => self.turns.retain(|other| *other != key),
+            _ => {}
+        }
+        if (held, waiting) == (0, 0) {
+            self.accounts.remove(&key);
+        }
+        result
+    }
+
+    /// Whether a claim waits for the budget, rather than for its own connection's responses.
+    fn is_contended(&self) -> bool {
+        self.turns.iter().any(|key| self.accounts[key].held < self.share)
+    }
+
+    /// Removes the next claim that can be granted from its queue.
+    fn pop_grantable(&mut self) -> Option<(Option<Source>, Waiting)> {
+        let mut room = self.bytes_max.saturating_sub(self.charged);
+        let room_to_overtake = (self.bytes_max - 2 * self.share).saturating_sub(self.charged_below_share);
+        let turn = self.turns.iter().position(|key| {
+            let Account { held, waiting, .. } = &self.accounts[key];
+            if *held >= self.share {
+                return false;
+            }
+            let fits = waiting[0].bytes.min(self.share - held) <= room;
+            room = room.min(room_to_overtake);
+            fits
+        })?;
+        let key = self.turns.remove(turn)?;
+        self.turns.push_back(key);
+        let source = self.accounts[&key].source.clone();
+        let next = self.update(source.as_ref(), |account| account.waiting.pop_front())?;
+        Some((source, next))
     }
 }
 
 /// A place in the queue, until it is dropped.
 struct Place<'a> {
     budget: &'a Budget,
+    source: Option<Source>,
     claim: oneshot::Receiver<Claim>,
 }
 
@@ -177,8 +289,10 @@ impl Drop for Place<'_> {
     fn drop(&mut self) {
         if !self.claim.is_terminated() {
             self.claim.close();
-            self.budget.state().waiting.retain(|waiting| !waiting.granted.is_closed());
-            self.budget.start_waiting();
+            let leave =
+                |account: &mut Account| account.waiting.retain(|waiting| !waiting.granted.is_closed());
+            self.budget.state().update(self.source.as_ref(), leave);
+            self.budget.grant_waiting();
         }
     }
 }
@@ -188,134 +302,37 @@ impl Claim {
     pub fn split(&mut self, bytes: usize) -> Self {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
-        Self { budget: self.budget.clone(), bytes }
+        Self { budget: self.budget.clone(), source: self.source.clone(), bytes }
     }
 
-    /// More of the same budget, for bytes that have to be made now; see [`Budget::take`].
+    /// More for the same connection, for bytes that have to be made now; see [`Budget::take`].
     pub fn more(&self, bytes: usize) -> Self {
-        self.budget.take(bytes)
+        self.budget.grant(&mut self.budget.state(), self.source.clone(), bytes)
     }
 
     /// The same bytes, which keep this claim for as long as they or parts of them are kept.
     pub fn hold(self, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
-        Arc::new(self).share(bytes)
-    }
-
-    /// The same for a claim that others keep too.
-    pub fn share(self: &Arc<Self>, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
-        struct Held<T>(T, #[expect(dead_code, reason = "it is there to be dropped")] Arc<Claim>);
+        struct Held<T>(T, #[expect(dead_code, reason = "it is there to be dropped")] Claim);
         impl<T: AsRef<[u8]>> AsRef<[u8]> for Held<T> {
             fn as_ref(&self) -> &[u8] {
                 self.0.as_ref()
             }
         }
-        Bytes::from_owner(Held(bytes, self.clone()))
+        Bytes::from_owner(Held(bytes, self))
+    }
+
+    /// Has the listener keep this claim until `response` was sent.
+    pub(crate) fn attach<T>(self, mut response: tonic::Response<T>) -> tonic::Response<T> {
+        response.extensions_mut().insert(Arc::new(self));
+        response
     }
 }
 
 impl Drop for Claim {
     fn drop(&mut self) {
         if self.bytes > 0 {
-            self.budget.state().claimed -= self.bytes;
-            self.budget.start_waiting();
+            self.budget.state().update(self.source.as_ref(), |account| account.held -= self.bytes);
+            self.budget.grant_waiting();
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use futures::FutureExt;
-
-    use super::*;
-
-    fn usage(budget: &Budget) -> (usize, usize) {
-        let usage = budget.usage();
-        (usage.claimed, usage.waiting)
-    }
-
-    #[tokio::test]
-    async fn claims_wait_in_order_and_none_is_passed_over() {
-        let budget = Budget::new(100);
-        let a = budget.claim(60, None).await.unwrap();
-        let mut large = Box::pin(budget.claim(1000, None));
-        let mut small = Box::pin(budget.claim(10, None));
-        assert!((&mut large).now_or_never().is_none());
-        assert!((&mut small).now_or_never().is_none(), "it would fit, and waits for its turn");
-        assert!(budget.try_claim(1).is_none());
-        assert_eq!(usage(&budget), (60, 2));
-        drop(a);
-        let mut large = large.await.unwrap();
-        assert_eq!(usage(&budget), (100, 1));
-        let part = large.split(95);
-        drop(large);
-        assert!((&mut small).now_or_never().is_none());
-        drop(part);
-        small.await.unwrap();
-        assert_eq!(usage(&budget), (0, 0));
-    }
-
-    #[tokio::test]
-    async fn who_has_gone_leaves_the_queue_at_once() {
-        let budget = Budget::new(100);
-        let held = budget.try_claim(50);
-        let mut large = Box::pin(budget.claim(100, None));
-        let mut small = Box::pin(budget.claim(50, None));
-        assert!((&mut large).now_or_never().is_none() && (&mut small).now_or_never().is_none());
-        drop(large);
-        let small = (&mut small).now_or_never().unwrap().unwrap();
-        assert_eq!(usage(&budget), (100, 0));
-        // One that was granted and never taken comes back too.
-        let mut late = Box::pin(budget.claim(50, None));
-        assert!((&mut late).now_or_never().is_none());
-        drop(small);
-        assert_eq!(usage(&budget), (100, 0));
-        drop((late, held));
-        assert_eq!(usage(&budget), (0, 0));
-    }
-
-    #[tokio::test]
-    async fn a_client_is_refused_before_its_time_is_over() {
-        let budget = Budget::new(100);
-        let held = budget.try_claim(100);
-        let limit = Duration::from_millis(500);
-        let claim = tokio::time::timeout(limit, budget.claim(1, Some(limit))).await.unwrap();
-        assert_eq!(claim.unwrap_err(), Error::TooManyRequests);
-        assert_eq!(budget.usage(), Usage { claimed: 100, waiting: 0, refused: 1 });
-        drop(held);
-        assert!(budget.claim(1, Some(Duration::from_secs(10))).await.is_ok());
-    }
-
-    #[test]
-    fn what_exists_already_delays_others() {
-        let budget = Budget::new(100);
-        let exists = budget.take(150);
-        assert!(budget.try_claim(1).is_none());
-        assert_eq!(usage(&budget), (150, 0));
-        drop(exists);
-        assert!(budget.try_claim(100).is_some());
-    }
-
-    #[test]
-    fn bytes_keep_their_claim_until_the_last_part_is_gone() {
-        let budget = Budget::new(100);
-        let mut bytes = budget.try_claim(50).unwrap().hold(vec![7; 50]);
-        let part = bytes.split_to(10);
-        drop(bytes);
-        assert_eq!((budget.usage().claimed, &part[..]), (50, &[7; 10][..]));
-        drop(part);
-        assert_eq!(budget.usage().claimed, 0);
-    }
-
-    #[test]
-    fn too_many_are_refused() {
-        let budget = Budget::new(1);
-        let held = budget.try_claim(1);
-        let mut waiting: Vec<_> = (0..WAITING_MAX).map(|_| Box::pin(budget.claim(1, None))).collect();
-        assert!(waiting.iter_mut().all(|claim| claim.now_or_never().is_none()));
-        let refused = budget.claim(1, None).now_or_never().unwrap();
-        assert_eq!(refused.unwrap_err(), Error::TooManyRequests);
-        drop(held);
-        assert!(waiting.into_iter().all(|claim| claim.now_or_never().unwrap().is_ok()));
-        assert_eq!(usage(&budget), (0, 0));
     }
 }

@@ -18,6 +18,7 @@ pub mod listener;
 pub mod long;
 pub mod name_servers;
 pub mod nesting;
+pub mod panics;
 pub mod peer;
 mod prefixed;
 pub mod proto;

@@ -8,10 +8,12 @@
 //! sends nothing is closed after [`ListenerOptions::header_timeout`].
 
 mod bind;
+mod body;
 mod calls;
 mod gathered;
 mod headers;
 mod running;
+mod slots;
 #[cfg(test)]
 mod tests;
 mod turns;
@@ -24,32 +26,32 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
 use futures::stream::{FuturesUnordered, StreamExt};
 use http::{Request, Response, Version, header};
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::body::Incoming;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tonic::service::Routes;
 use tonic::transport::server::TcpConnectInfo;
 use tower::ServiceExt;
 
-use crate::budget::Claim;
+use self::body::OutBody;
 use crate::connection_threads::ConnectionThreads;
 use crate::fair::{Counts, Source};
 use crate::http2::{authority, pings};
 use crate::prefixed;
 use crate::routes::Pages;
-use crate::services::{Direct, Method, ReplyBody};
+use crate::services::{Direct, Method};
 use crate::tls::{Accepted, Acceptor, PeerCertificate, plain_text};
 
 pub use bind::{BindError, SocketOptions};
+pub use slots::{Slot, Slots};
 
 /// How often the log may tell that no more connections are taken.
 const FULL_WARNING_PAUSE: Duration = Duration::from_secs(60);
@@ -101,6 +103,8 @@ pub struct ListenerOptions {
     /// One permit for each connection; the same for several listeners if they share the bound. Who comes when
     /// there is none waits in the socket's queue.
     pub connections: Option<Arc<Semaphore>>,
+    /// A limit in which idle connections are closed to make room, for ports without long-lived requests.
+    pub slots: Option<Arc<Slots>>,
     /// Where connections are served; without them, by the runtime that accepts them.
     pub threads: Option<ConnectionThreads>,
     /// Counts the connections that are held back.
@@ -121,6 +125,7 @@ impl Default for ListenerOptions {
             connection_window_bytes: 16 << 20,
             frame_bytes_max: 64 << 10,
             connections: None,
+            slots: None,
             threads: None,
             held_back: None,
         }
@@ -269,6 +274,14 @@ struct Serve {
     phases: watch::Receiver<Phase>,
 }
 
+/// An accepted connection.
+struct Client {
+    info: TcpConnectInfo,
+    source: Source,
+    permit: Option<OwnedSemaphorePermit>,
+    slot: Option<Arc<Slot>>,
+}
+
 /// Resolves when `phase` is reached or the handle is gone.
 async fn reached(phases: &mut watch::Receiver<Phase>, phase: Phase) {
     let _ = phases.wait_for(|now| *now >= phase).await;
@@ -318,13 +331,18 @@ impl Serve {
             match accepted {
                 Ok((open, info)) => {
                     let serve = self.clone();
-                    let connection = async move {
-                        let _permit = permit;
+                    let source = Source::new(info.remote_addr.map(|address| address.ip()));
+                    let slot = match &self.options.slots {
+                        Some(slots) => Some(slots.take(source.clone()).await),
+                        None => None,
+                    };
+                    let client = Client { info, source: source.clone(), permit, slot };
+                    let connection = source.serve(async move {
                         match open() {
-                            Ok(stream) => serve.secure(stream, info).await,
+                            Ok(stream) => serve.secure(stream, client).await,
                             Err(error) => tracing::warn!(%error, "cannot serve a connection"),
                         }
-                    };
+                    });
                     match &self.options.threads {
                         Some(threads) => threads.serve(connection),
                         None => drop(tokio::spawn(connection)),
@@ -340,20 +358,20 @@ impl Serve {
     }
 
     /// Performs the TLS handshake, if there is to be one, and serves the connection.
-    async fn secure<S>(self: Arc<Self>, stream: S, info: TcpConnectInfo)
+    async fn secure<S>(self: Arc<Self>, stream: S, client: Client)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let (tls, plain) = match &self.options.encryption {
-            Encryption::Off => return self.connection(stream, info, None).await,
+            Encryption::Off => return self.connection(stream, client, None).await,
             Encryption::Required(tls) => (tls.clone(), false),
             Encryption::Optional(tls) => (tls.clone(), true),
         };
         // In a box, so that the task of a plain connection needs no room for it.
-        Box::pin(self.handshake(tls, plain, stream, info)).await;
+        Box::pin(self.handshake(tls, plain, stream, client)).await;
     }
 
-    async fn handshake<S>(self: Arc<Self>, tls: Acceptor, plain: bool, stream: S, info: TcpConnectInfo)
+    async fn handshake<S>(self: Arc<Self>, tls: Acceptor, plain: bool, stream: S, client: Client)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
@@ -361,23 +379,19 @@ impl Serve {
         let (timeout, max) = (self.options.header_timeout, self.options.handshakes_max);
         let accepted = tokio::select! {
             () = reached(&mut phases, Phase::Draining) => return,
-            accepted = tls.accept(stream, info.remote_addr, timeout, max) => accepted,
+            accepted = tls.accept(stream, client.info.remote_addr, timeout, max) => accepted,
         };
         let (stream, certificate): (Boxed, _) = match accepted {
             Ok(Accepted::Tls(stream, certificate)) => (stream, certificate),
             Ok(Accepted::Plain(stream)) if plain => (Box::new(stream), None),
-            Ok(Accepted::Plain(_)) => return plain_text().log(info.remote_addr),
-            Err(rejection) => return rejection.log(info.remote_addr),
+            Ok(Accepted::Plain(_)) => return plain_text().log(client.info.remote_addr),
+            Err(rejection) => return rejection.log(client.info.remote_addr),
         };
-        self.connection(stream, info, certificate).await;
+        self.connection(stream, client, certificate).await;
     }
 
-    async fn connection<S>(
-        self: Arc<Self>,
-        stream: S,
-        info: TcpConnectInfo,
-        certificate: Option<PeerCertificate>,
-    ) where
+    async fn connection<S>(self: Arc<Self>, stream: S, client: Client, certificate: Option<PeerCertificate>)
+    where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let mut phases = self.phases.clone();
@@ -387,7 +401,7 @@ impl Serve {
         };
         let Ok(Ok(stream)) = prefixed else { return };
         let is_http2 = stream.is_http2();
-        let source = Source::new(info.remote_addr.map(|address| address.ip()));
+        let Client { info, source, permit, slot } = client;
         // In a set, because that polls it only when it was woken, not with each read.
         let mut draining: FuturesUnordered<_> =
             std::iter::once(reached(&mut phases, Phase::Draining)).collect();
@@ -399,7 +413,7 @@ impl Serve {
         let mut closing = self.phases.clone();
         let stream = turns::InTurn::new(stream, source.clone(), self.options.held_back.clone());
         let stream = pings::Policed::new(
-            unread::Unread::new(stream),
+            unread::Unread::new(stream, permit),
             self.options.keepalive_min_time.filter(|_| is_http2),
         );
         let stream = gathered::Gathered::new(authority::Repaired::new(stream, is_http2), is_http2);
@@ -414,7 +428,11 @@ impl Serve {
                 let is_grpc = is_grpc(&request);
                 let method = serve.direct.as_ref().and(Direct::method(&request)).filter(|_| is_grpc);
                 executor.keep_next(method.is_some() || is_grpc && Direct::renews_leases(&request));
-                async move { serve.respond(request, is_grpc, method, info, certificate).await }
+                let busy = slot.clone().map(Slot::busy);
+                async move {
+                    let _busy = busy;
+                    serve.respond(request, is_grpc, method, info, certificate).await
+                }
             })
         };
         let builder = self.builder(executor.clone());
@@ -509,46 +527,6 @@ fn turn<C: Future>(
     let ended = calls.poll(cx, |cx| connection.as_mut().poll(cx));
     out.flush(cx);
     ended
-}
-
-/// The body of a response.
-enum OutBody {
-    Direct(ReplyBody),
-    /// With the memory that it takes, if that is much: its bytes keep it, for they outlive the body.
-    Routed(axum::body::Body, Option<Arc<Claim>>),
-}
-
-impl Body for OutBody {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        match self.get_mut() {
-            Self::Direct(body) => Pin::new(body).poll_frame(context),
-            Self::Routed(body, None) => Pin::new(body).poll_frame(context),
-            Self::Routed(body, Some(claim)) => {
-                let frame = ready!(Pin::new(body).poll_frame(context));
-                Poll::Ready(frame.map(|frame| Ok(frame?.map_data(|data| claim.share(data)))))
-            }
-        }
-    }
-
-    fn is_end_stream(&self) -> bool {
-        match self {
-            Self::Direct(body) => body.is_end_stream(),
-            Self::Routed(body, _) => body.is_end_stream(),
-        }
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        match self {
-            Self::Direct(body) => body.size_hint(),
-            Self::Routed(body, _) => body.size_hint(),
-        }
-    }
 }
 
 fn is_grpc<B>(request: &Request<B>) -> bool {

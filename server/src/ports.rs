@@ -15,7 +15,7 @@ use cairn_net::http::client_port::{self, ClientHttp};
 use cairn_net::http::gateway;
 use cairn_net::http::peer_port;
 use cairn_net::http::v2::{MessageStats, V2Http};
-use cairn_net::listener::{Encryption, Grpc, Listener, ListenerOptions, Serving, SocketOptions};
+use cairn_net::listener::{Encryption, Grpc, Listener, ListenerOptions, Serving, Slots, SocketOptions};
 use cairn_net::routes::{Pages, Port as Kind, RouteTable};
 use cairn_net::services::{self, Direct, ServerInfo};
 use cairn_net::tls::Acceptor;
@@ -220,7 +220,8 @@ impl Served {
         };
         // Whoever watches over the member gets through when its clients have taken all their connections.
         let metrics_options = ListenerOptions {
-            connections: Some(Arc::new(Semaphore::new(METRICS_CONNECTIONS_MAX))),
+            connections: None,
+            slots: Some(Arc::new(Slots::new(METRICS_CONNECTIONS_MAX))),
             handshakes_max: METRICS_CONNECTIONS_MAX / 2,
             ..options.clone()
         };

@@ -15,7 +15,7 @@ pub fn main() -> ExitCode {
     if init::is_first() {
         return init::run();
     }
-    abort_on_panic();
+    cairn_net::panics::install_hook();
     // Variables of others may be anything; what is no text cannot be a value of ours.
     let text = |value: OsString| value.to_string_lossy().into_owned();
     let env: BTreeMap<String, String> =
@@ -58,13 +58,4 @@ fn run(process: impl Future<Output = ExitCode>) -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-/// A panic is a bug, and a member that lost one of its threads to it must not look alive.
-fn abort_on_panic() {
-    let report = std::panic::take_hook();
-    std::panic::set_hook(Box::new(move |panic| {
-        report(panic);
-        std::process::abort();
-    }));
 }

@@ -10,6 +10,8 @@ use cairn_core::api::Secret;
 use cairn_core::error::Error;
 use tokio::sync::Semaphore;
 
+use crate::fair::Source;
+
 /// How many may wait for a thread.
 const WAITING_MAX: usize = 1000;
 /// bcrypt ignores what follows.
@@ -56,9 +58,10 @@ impl Passwords {
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
         let _place = self.places.clone().try_acquire_owned().map_err(|_| Error::TooManyRequests)?;
         let thread = self.threads.clone().acquire_owned().await.map_err(|_| Error::Stopped)?;
+        let source = Source::current().unwrap_or_else(|| Source::new(None));
         let done = tokio::task::spawn_blocking(move || {
             let _thread = thread;
-            work()
+            source.run(work)
         });
         done.await.map_err(|_| Error::Stopped)
     }

@@ -10,6 +10,7 @@ mod source;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 pub use limits::{RateLimits, Rates};
+pub(crate) use source::Unsent;
 pub use source::{Place, Source, has_many_unanswered};
 
 /// How often clients were held back since the start.

@@ -2,18 +2,21 @@
 //!
 //! The tasks of a connection run within [`Source::run`], so that whatever they ask of the member knows its source
 //! without being told. A call holds a [`Place`] while it counts as unanswered, and who reads the connection can wait
-//! until few places are taken.
+//! until few places are taken. A panic in one of these tasks closes the connection ([`panics`]).
 //!
 //! Invariant: a place that is dropped, by whomever and for whatever reason, is free again.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::net::IpAddr;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
 
 use futures::task::AtomicWaker;
+
+use crate::panics;
 
 /// Unanswered calls with which a connection counts as one that asks much.
 const MUCH: usize = 64;
@@ -47,6 +50,11 @@ struct Connection {
     /// Somebody waits until no more than this many are taken; `usize::MAX` when nobody does.
     awaited: AtomicUsize,
     waiting: AtomicWaker,
+    closed: AtomicBool,
+    /// The task that owns the socket.
+    owner: AtomicWaker,
+    /// The number of [`Unsent`] chunks, and since when they have made no progress.
+    unsent: Mutex<(usize, Instant)>,
 }
 
 impl Source {
@@ -59,6 +67,9 @@ impl Source {
             taken: AtomicUsize::new(0),
             awaited: AtomicUsize::new(usize::MAX),
             waiting: AtomicWaker::new(),
+            closed: AtomicBool::new(false),
+            owner: AtomicWaker::new(),
+            unsent: Mutex::new((0, Instant::now())),
         }))
     }
 
@@ -88,7 +99,11 @@ impl Source {
         struct Before(Option<Source>);
         impl Drop for Before {
             fn drop(&mut self) {
-                CURRENT.set(self.0.take());
+                if let Some(source) = CURRENT.replace(self.0.take())
+                    && std::thread::panicking()
+                {
+                    panics::report(&source);
+                }
             }
         }
         let _before = Before(CURRENT.replace(Some(self.clone())));
@@ -97,16 +112,46 @@ impl Source {
 
     /// Makes a task the doing of the connection that starts it.
     pub(crate) fn inherited<F: Future>(task: F) -> impl Future<Output = F::Output> {
-        Self::within(Self::current(), task)
-    }
-
-    /// Runs a task on behalf of a connection.
-    pub(crate) fn within<F: Future>(source: Option<Self>, task: F) -> impl Future<Output = F::Output> {
-        let mut task = Box::pin(task);
+        let (source, mut task) = (Self::current(), Box::pin(task));
         poll_fn(move |cx| match &source {
             Some(source) => source.run(|| task.as_mut().poll(cx)),
             None => task.as_mut().poll(cx),
         })
+    }
+
+    /// Runs the task that owns the connection's socket, and drops it when the connection is closed.
+    pub fn serve(self, task: impl Future<Output = ()>) -> impl Future<Output = ()> {
+        let mut task = Box::pin(task);
+        poll_fn(move |cx| {
+            self.0.owner.register(cx.waker());
+            if self.is_closed() { Poll::Ready(()) } else { self.run(|| task.as_mut().poll(cx)) }
+        })
+    }
+
+    /// Closes the connection, from any thread.
+    pub(crate) fn close(&self) {
+        self.0.closed.store(true, Ordering::SeqCst);
+        self.0.owner.wake();
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.0.closed.load(Ordering::SeqCst)
+    }
+
+    /// Notes that a chunk of a large response waits for the client of the current connection.
+    pub(crate) fn unsent() -> Option<Unsent> {
+        let source = Self::current()?;
+        match &mut *panics::lock(&source.0.unsent) {
+            none @ (0, _) => *none = (1, Instant::now()),
+            (chunks, _) => *chunks += 1,
+        }
+        Some(Unsent(source))
+    }
+
+    /// How long the client has taken nothing of its large responses; `None` if no chunk waits for it.
+    pub(crate) fn stalled_for(&self) -> Option<Duration> {
+        let (chunks, since) = *panics::lock(&self.0.unsent);
+        (chunks > 0).then(|| since.elapsed())
     }
 
     /// How many places are taken.
@@ -126,6 +171,22 @@ impl Source {
         }
         self.0.awaited.store(usize::MAX, Ordering::SeqCst);
         Poll::Ready(())
+    }
+}
+
+/// A chunk of a large response that the client has not taken, until it is dropped.
+pub(crate) struct Unsent(Source);
+
+impl Unsent {
+    /// The client has taken some of the chunk.
+    pub(crate) fn note_progress(&self) {
+        panics::lock(&self.0.0.unsent).1 = Instant::now();
+    }
+}
+
+impl Drop for Unsent {
+    fn drop(&mut self) {
+        panics::lock(&self.0.0.unsent).0 -= 1;
     }
 }
 

@@ -2,7 +2,7 @@
 //! literals.
 //!
 //! It owns one direction's dynamic table and never assumes that its input is well formed: what it reads
-//! comes from the network, and a panic would end the process.
+//! comes from the network.
 //!
 //! Invariant: the encoder never refers to or adds to a dynamic table, so its reader's stays empty.
 

@@ -66,7 +66,7 @@ impl<S: AsyncWrite + Unpin> Gathered<S> {
         }
     }
 
-    /// Only the connection's task has it, and a panic ends the process.
+    /// Only the connection's task has it, and a panic ends that task.
     fn held(&self) -> MutexGuard<'_, Held<S>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -56,9 +56,10 @@ thread_local! {
 pub(super) fn take<T>(work: impl FnOnce() -> T) -> (T, bool) {
     LEFT.set(REQUESTS_MAX);
     UNREAD.set(READ_BYTES_MAX);
-    let done = work();
-    WAITING.set(false);
-    let left = LEFT.replace(usize::MAX).min(UNREAD.replace(usize::MAX));
+    let (done, left) = crate::panics::finally(work, || {
+        WAITING.set(false);
+        LEFT.replace(usize::MAX).min(UNREAD.replace(usize::MAX))
+    });
     (done, left == 0)
 }
 

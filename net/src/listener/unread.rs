@@ -11,6 +11,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::OwnedSemaphorePermit;
 
 /// What is read of a client while the server cannot write to it.
 const READ_BYTES_MAX: usize = 4 << 20;
@@ -22,11 +23,13 @@ pub(super) struct Unread<S> {
     blocked: Option<usize>,
     /// Who wants to read on once a write succeeds.
     reader: Option<Waker>,
+    /// Counts the connection for as long as the socket is open, also after an upgrade to a WebSocket.
+    _permit: Option<OwnedSemaphorePermit>,
 }
 
 impl<S> Unread<S> {
-    pub(super) fn new(stream: S) -> Self {
-        Self { stream, blocked: None, reader: None }
+    pub(super) fn new(stream: S, permit: Option<OwnedSemaphorePermit>) -> Self {
+        Self { stream, blocked: None, reader: None, _permit: permit }
     }
 
     fn wrote<T>(&mut self, written: Poll<T>) -> Poll<T> {
@@ -98,7 +101,7 @@ mod tests {
     #[tokio::test]
     async fn a_client_is_read_as_far_as_it_reads() {
         let (mut client, server) = tokio::io::duplex(1 << 20);
-        let mut server = Unread::new(server);
+        let mut server = Unread::new(server, None);
         server.write_all(&vec![1; 1 << 20]).await.unwrap();
         assert!(server.write_all(b"more").now_or_never().is_none(), "the client has not read");
         let mut buffer = vec![0; 1 << 20];

@@ -23,7 +23,7 @@ mod watch_check;
 
 use std::fmt::Write as _;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use axum::Router;
@@ -119,7 +119,7 @@ impl GrpcProxy {
     }
 
     fn cache(&self) -> std::sync::MutexGuard<'_, Cache> {
-        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+        crate::panics::lock(&self.cache)
     }
 
     /// Whether a member answers a read; the reason if none does.
@@ -155,6 +155,12 @@ impl GrpcProxy {
         add("cache_hits_total", "gauge", "Total number of cache hits", &hits);
         add("cache_keys_total", "gauge", "Total number of keys/ranges cached", &keys);
         add("cache_misses_total", "gauge", "Total number of cache misses", &misses);
+        add(
+            "connection_panics_total",
+            "counter",
+            "Panics that ended a connection",
+            &crate::panics::contained(),
+        );
         let events = counts.events.load(Relaxed);
         add("events_coalescing_total", "counter", "Total number of events coalescing", &events);
         let watchers = counts.coalesced.load(Relaxed);

@@ -6,8 +6,9 @@
 //!
 //! Invariant: a connection to an advertised URL carries no request before the server has named the expected cluster.
 
+use std::collections::HashMap;
 use std::error::Error as _;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -28,6 +29,7 @@ use tower::{Service, ServiceExt as _};
 use super::login::Login;
 use crate::advertised;
 use crate::dial::Dialer;
+use crate::fair::Source;
 use crate::proto::etcdserverpb::cluster_client::ClusterClient;
 use crate::proto::etcdserverpb::watch_client::WatchClient;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
@@ -63,6 +65,11 @@ const REPEATABLE: [&str; 19] = [
     "/grpc.health.v1.Health/Check",
 ];
 
+/// Streams that hold memory of the member until the client has read them.
+const BULK_STREAMS: [&str; 2] = ["/etcdserverpb.KV/RangeStream", "/etcdserverpb.Maintenance/Snapshot"];
+/// HTTP/2's largest window, so that unread streams do not block the others on their connection.
+const CONNECTION_WINDOW_BYTES: u32 = u32::MAX >> 1;
+
 /// See the module. Clones share everything.
 #[derive(Clone, Debug)]
 pub struct Pool(Arc<Shared>, Option<Arc<Login>>);
@@ -82,11 +89,24 @@ struct Member {
     /// The cluster that advertised the URL; `None` for a given endpoint.
     cluster: Option<ClusterId>,
     channel: tokio::sync::Mutex<Option<Channel>>,
+    /// Further connections to the member, by the client connection whose bulk streams they carry.
+    dedicated: Mutex<HashMap<u64, Weak<Member>>>,
 }
 
 impl Member {
     fn new(url: String, cluster: Option<ClusterId>) -> Arc<Self> {
-        Arc::new(Self { url, cluster, channel: tokio::sync::Mutex::new(None) })
+        Arc::new(Self { url, cluster, channel: tokio::sync::Mutex::new(None), dedicated: Mutex::default() })
+    }
+
+    /// The same member over a connection for `client` alone. A member shares out its response memory by connection, so
+    /// a client that stops reading would otherwise hold the share of the whole proxy.
+    fn dedicated_to(&self, client: &Source) -> Arc<Self> {
+        let mut dedicated = self.dedicated.lock().unwrap_or_else(PoisonError::into_inner);
+        dedicated.retain(|_, member| member.strong_count() > 0);
+        let known = dedicated.get(&client.number()).and_then(Weak::upgrade);
+        let member = known.unwrap_or_else(|| Self::new(self.url.clone(), self.cluster));
+        dedicated.insert(client.number(), Arc::downgrade(&member));
+        member
     }
 
     /// The connection, which is made if there is none. Concurrent requests wait for one attempt.
@@ -99,6 +119,7 @@ impl Member {
             endpoint
                 .connect_timeout(DIAL_TIMEOUT)
                 .tcp_nodelay(true)
+                .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
                 .http2_keep_alive_interval(Duration::from_secs(10))
                 .keep_alive_timeout(Duration::from_secs(5))
         };
@@ -278,9 +299,11 @@ impl Pool {
     async fn send(&self, path: Uri, headers: HeaderMap, body: Bytes) -> Result<http::Response<Body>, Status> {
         let repeatable = REPEATABLE.contains(&path.path());
         let members = self.lock().clone();
+        let client = Source::current().filter(|_| BULK_STREAMS.contains(&path.path()));
         let mut unavailable = None;
         for member in members {
-            let mut channel = match member.connect(&self.0.dialer).await {
+            let link = client.as_ref().map_or_else(|| member.clone(), |client| member.dedicated_to(client));
+            let mut channel = match link.connect(&self.0.dialer).await {
                 Ok(channel) => channel,
                 Err(why) => {
                     self.refused(&member, &why);
@@ -300,13 +323,20 @@ impl Pool {
                     self.leave(&member);
                     unavailable = Some(response);
                 }
+                Ok(response) if client.is_some() => {
+                    let keep_link = move |frame| {
+                        let _ = &link;
+                        frame
+                    };
+                    return Ok(response.map(|body| Body::new(body.map_frame(keep_link))));
+                }
                 Ok(response) => return Ok(response),
                 // The client chose the deadline, so it says nothing about the member.
                 Err(error) if error.source().is_some_and(|source| source.is::<tonic::TimeoutExpired>()) => {
                     return Err(Status::deadline_exceeded("context deadline exceeded"));
                 }
                 Err(error) => {
-                    member.forget().await;
+                    link.forget().await;
                     self.leave(&member);
                     if !repeatable && !was_never_sent(&error) {
                         return Err(Status::unavailable(format!(

@@ -1,11 +1,13 @@
 //! Watch streams of clients: a task each reads the requests and hands them to the [`Hub`] of the client's credentials.
 
 use std::collections::HashMap;
+use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::extract::Request;
+use futures::FutureExt as _;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
@@ -22,6 +24,7 @@ use super::pool::is_refusal;
 use super::watch_check::WatchCheck;
 use super::{CREDENTIALS, Pool, WatchCounts, credentials};
 use crate::codec::MessageCodec;
+use crate::fair::Source;
 use crate::proto::etcdserverpb::watch_client::WatchClient;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{WatchRequest, WatchResponse};
@@ -71,9 +74,12 @@ impl Watches {
                 let needs_leader = metadata.get("hasleader").is_some_and(|value| value == "true");
                 let open = Say::Open { client, out: out.clone(), needs_leader };
                 hub.send(open).map_err(|_| Status::unavailable("the proxy is busy, try again"))?;
+                let to_hub = hub.clone();
+                let reading = Source::inherited(async move { read(requests, client, &check, &to_hub).await });
                 tokio::spawn(async move {
                     tokio::select! {
-                        () = read(requests, client, &check, &hub) => out.closed().await,
+                        // A panic closes the connection, and the hub must still forget the client.
+                        _ = AssertUnwindSafe(reading).catch_unwind() => out.closed().await,
                         () = out.closed() => {}
                     }
                     let _ = hub.send(Say::Close { client });

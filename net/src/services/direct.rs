@@ -397,6 +397,14 @@ pub(crate) struct ReplyBody {
 }
 
 impl ReplyBody {
+    /// Whether the response has claimed memory.
+    pub(crate) fn is_large(&self) -> bool {
+        match &self.reply {
+            Some(Reply::Message(message)) => message.len() > UNCLAIMED_BYTES_MAX,
+            reply => reply.is_some(),
+        }
+    }
+
     fn response(reply: Reply) -> Response<Self> {
         let mut response = Response::new(Self { reply: Some(reply), trailers: true });
         let content_type = const { HeaderValue::from_static("application/grpc") };

@@ -1,6 +1,5 @@
 //! The KV service.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use cairn_core::api::{Request, ResponseBody};
@@ -60,11 +59,11 @@ fn claim(reply: &mut Reply) -> Option<Claim> {
 
 /// A response that the listener keeps a claim with until it was sent.
 fn claimed<T>(message: T, claim: Option<Claim>) -> Response<T> {
-    let mut response = Response::new(message);
-    if let Some(claim) = claim {
-        response.extensions_mut().insert(Arc::new(claim));
+    let response = Response::new(message);
+    match claim {
+        Some(claim) => claim.attach(response),
+        None => response,
     }
-    response
 }
 
 /// Reads keys for a client that waits for `limit`; a long answer may come in frames.
@@ -133,8 +132,8 @@ impl Kv for KvService {
         let (metadata, _, wire) = request.into_parts();
         let range = readable(&member, wire)?;
         let limit = guard::deadline(metadata.as_ref());
-        let chunks = range_stream::open(&member, range, limit).await?;
-        Ok(member.streaming(&metadata, chunks))
+        let (chunks, claim) = range_stream::open(&member, range, limit).await?;
+        Ok(claim.attach(member.streaming(&metadata, chunks)))
     }
 
     async fn put(&self, request: Incoming<PutRequest>) -> Result<Response<PutResponse>, Status> {

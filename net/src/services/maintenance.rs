@@ -26,6 +26,8 @@ const CHUNK_BYTES: usize = 32 * 1024;
 const BATCH_CHUNKS: usize = 8;
 /// Batches that wait for a slow client.
 const BATCHES_QUEUED: usize = 2;
+/// What the queues of a snapshot hold. The claim also limits the threads that wait for slow clients.
+const SNAPSHOT_BYTES: usize = 2 << 20;
 
 /// See the module.
 #[derive(Debug)]
@@ -89,6 +91,7 @@ impl Maintenance for MaintenanceService {
         let member = self.0.asked_by(&request);
         let mut reply = member.request(Request::Snapshot).await?;
         let Some(view) = reply.view.take() else { return Err(mismatch(&reply)) };
+        let claim = member.info.answers.claim(SNAPSHOT_BYTES, None).await.map_err(convert::status)?;
         let (messages, out) = mpsc::channel(BATCHES_QUEUED);
         let info = member.info.clone();
         let send = move || {
@@ -102,7 +105,8 @@ impl Maintenance for MaintenanceService {
             }
         };
         bulk::spawn("snapshot-send", send).map_err(|error| Status::unavailable(error.to_string()))?;
-        Ok(member.streaming(request.metadata(), ReceiverStream::new(out).flat_map(futures::stream::iter)))
+        let chunks = ReceiverStream::new(out).flat_map(futures::stream::iter);
+        Ok(claim.attach(member.streaming(request.metadata(), chunks)))
     }
 
     async fn move_leader(

@@ -2,8 +2,8 @@
 //!
 //! The view is taken after a read of the same consistency and for the same caller has passed, and is read at
 //! that read's revision, so a stream is as linearizable as a range and shows no more than one. The keys are counted once,
-//! then each chunk is read when the client has come near it. The reading runs on a thread that may
-//! block and stops when the client is gone.
+//! then each chunk is read when the client has come near it. No thread waits for the client, and the reading
+//! stops when the client is gone.
 //!
 //! Invariant: a stream takes a few chunks and no more, whatever the range holds, and claims them first. Only
 //! the last chunk carries the header, `more` and `count`.
@@ -12,14 +12,16 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::api::{Header, RangeRequest, RangeResponse, Request, ResponseBody, SortOrder, SortTarget};
+use cairn_core::error::Error;
 use cairn_core::mvcc::StoreView;
-use futures::{Stream, StreamExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 
-use super::{Member, expect_body};
+use super::{Member, Views, expect_body};
+use crate::budget::Claim;
 use crate::convert;
+use crate::fair::Source;
 use crate::proto::etcdserverpb::{self as pb, RangeStreamResponse};
 
 /// Rows of the first chunk.
@@ -38,7 +40,7 @@ pub(super) async fn open(
     member: &Member,
     mut range: RangeRequest,
     limit: Option<Duration>,
-) -> Result<impl Stream<Item = Chunk> + Send + 'static, Status> {
+) -> Result<(ReceiverStream<Chunk>, Claim), Status> {
     let filtered = range.min_mod_revision != 0
         || range.max_mod_revision != 0
         || range.min_create_revision != 0
@@ -69,28 +71,36 @@ pub(super) async fn open(
     let claim = member.info.answers.claim(STREAM_BYTES, limit).await.map_err(convert::status)?;
     let (chunks, out) = mpsc::channel(CHUNKS_QUEUED);
     let member = member.clone();
-    tokio::task::spawn_blocking(move || {
-        if let Err(status) = read(&member, &view, range, header, &chunks) {
+    tokio::spawn(Source::inherited(async move {
+        if let Err(status) = read(&member, view, range, header, &chunks).await {
             // A client that is gone needs no error.
-            let _ = chunks.blocking_send(Err(status));
+            let _ = chunks.send(Err(status)).await;
         }
-    });
-    Ok(ReceiverStream::new(out).inspect(move |_| {
-        // It ends with the stream.
-        let _ = &claim;
-    }))
+    }));
+    Ok((ReceiverStream::new(out), claim))
+}
+
+/// Reads from storage on a thread that may block.
+async fn blocking<T: Send + 'static>(
+    member: &Member,
+    view: &StoreView,
+    read: impl FnOnce(&dyn Views, &StoreView) -> Result<T, Error> + Send + 'static,
+) -> Result<T, Status> {
+    let (views, view) = (member.info.views.clone(), view.clone());
+    let result = tokio::task::spawn_blocking(move || read(&*views, &view)).await;
+    result.unwrap_or(Err(Error::Stopped)).map_err(convert::status)
 }
 
 /// Reads the whole range and sends it; ends early when the client is gone.
-fn read(
+async fn read(
     member: &Member,
-    view: &StoreView,
+    view: StoreView,
     range: RangeRequest,
     header: Header,
     chunks: &mpsc::Sender<Chunk>,
 ) -> Result<(), Status> {
     let all = RangeRequest { count_only: true, ..range.clone() };
-    let count = member.info.views.range(view, &all).map_err(convert::status)?.count;
+    let count = blocking(member, &view, move |views, view| views.range(view, &all)).await?.count;
     let wanted = match range.limit {
         _ if range.count_only => 0,
         limit if limit > 0 => limit.min(count),
@@ -104,7 +114,10 @@ fn read(
         let kvs = if left == 0 {
             Vec::new()
         } else {
-            member.info.views.slice(view, &rest, rows_max.min(left), bytes_max).map_err(convert::status)?
+            blocking(member, &view, move |views, view| {
+                views.slice(view, &rest, rows_max.min(left), bytes_max)
+            })
+            .await?
         };
         let next = kvs.last().map(|row| after(&row.key));
         sent += i64::try_from(kvs.len()).unwrap_or(i64::MAX);
@@ -116,7 +129,7 @@ fn read(
             let part = RangeResponse { kvs, more: false, count: 0 };
             pb::RangeResponse { header: None, ..convert::range_response(Header::default(), part) }
         };
-        let gone = chunks.blocking_send(Ok(RangeStreamResponse { range_response: Some(response) })).is_err();
+        let gone = chunks.send(Ok(RangeStreamResponse { range_response: Some(response) })).await.is_err();
         match next {
             Some(next) if !last && !gone => start = next,
             _ => return Ok(()),

@@ -25,6 +25,7 @@ use tower::Service;
 use super::{Member, Outgoing, guard};
 use crate::admission::{WatchControl, WatchStream};
 use crate::convert;
+use crate::fair::Source;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::watch_server::{Watch, WatchServer};
 use crate::proto::etcdserverpb::{WatchRequest, WatchResponse};
@@ -61,7 +62,7 @@ impl Watch for WatchService {
         let (go_on, may_go_on) = mpsc::channel(1);
         let target = watcher.control();
         let end = member.end(&metadata).boxed();
-        tokio::spawn(async move {
+        tokio::spawn(Source::inherited(async move {
             tokio::select! {
                 result = forward(requests, &target, &to_body, may_go_on) => {
                     if let Err(status) = result {
@@ -71,7 +72,7 @@ impl Watch for WatchService {
                 }
                 () = to_body.closed() => {}
             }
-        });
+        }));
         let body = Responses::new(member.clone(), watcher, said, go_on, end);
         let mut response: Response<Self::WatchStream> = Response::new(Box::pin(futures::stream::empty()));
         response.extensions_mut().insert(Prepared(Arc::new(Mutex::new(Some(body)))));

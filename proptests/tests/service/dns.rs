@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_proptests::process::{Cluster, Ports, Program, Side};
 
-use super::run::{ctl, eventually, query, resolve, send};
+use super::run::{ctl, eventually, query, resolve, send, txn};
 
 fn start(port: u16, more: &[&str]) -> Cluster {
     let listen = format!("--listen-dns-urls=udp://127.0.0.1:{port},tcp://127.0.0.1:{port}");
@@ -111,4 +111,40 @@ fn malformed_packets_do_no_harm() {
     stream.read_exact(&mut answer).unwrap();
     assert_eq!((answer[2], answer[5] & 15), (0x12, 0));
     assert!(known());
+}
+
+#[test]
+fn stored_records_neither_end_nor_block_the_member() {
+    let port = Ports::free().client;
+    let cluster = start(port, &[]);
+    let url = cluster.client_url(0);
+    let alias =
+        |n| format!("put /skydns/test/skydns/n{}/{1} {{\"host\":\"n{1}.skydns.test\"}}\n", n / 11, n % 11);
+    let quoted = |line: String| line.replace('"', "\\\"").replace('{', "\"{").replace('}', "}\"");
+    txn(&url, &format!("\n{}\n\n", (0..121).map(alias).map(quoted).collect::<String>()));
+    for n in [1, 2] {
+        ctl(
+            &url,
+            &format!(r#"put /skydns/test/skydns/web/{n} '{{"host":"10.0.0.{n}","weight":{}}}'"#, i64::MAX),
+        );
+    }
+    eventually("the records are known", || resolve(port, "2.web.skydns.test").ok());
+    let ask = |name, kind| {
+        send(port, &query(name, kind), Duration::from_secs(30)).map(|answer| (answer[3] & 15, answer[7]))
+    };
+    assert_eq!(ask("web.skydns.test", 33), Some((0, 2)), "two SRV records");
+    assert_eq!(ask("1.n0.skydns.test", 5), Some((0, 1)), "each alias is valid");
+    for kind in [1, 33] {
+        assert_eq!(ask("n0.skydns.test", kind), Some((2, 0)), "SERVFAIL for names that all list each other");
+    }
+}
+
+#[test]
+fn a_response_comes_from_the_address_that_was_asked() {
+    let port = Ports::free().client;
+    let _cluster = start(port, &[&format!("--listen-dns-urls=udp://0.0.0.0:{port}")]);
+    let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    socket.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
+    socket.send_to(&query("web.skydns.test", 1), ("127.0.0.2", port)).unwrap();
+    assert_eq!(socket.recv_from(&mut [0; 512]).unwrap().1, ([127, 0, 0, 2], port).into());
 }

@@ -14,4 +14,5 @@ mod recovery;
 mod replace;
 mod run;
 mod sockets;
+mod stalled;
 mod watchers;

@@ -3,7 +3,7 @@
 //! Names of other domains that an answer leads to are left for the forwarder ([`Item::Alias`], [`Item::Ask`]); nothing
 //! here waits.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -13,7 +13,7 @@ use hickory_proto::rr::rdata::{A, AAAA, CNAME, MX, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
 use super::service::Kind;
-use super::table::{Found, Missing, Table, grouped};
+use super::table::{Found, Missing, Table, Work, grouped};
 
 /// Names that may follow one another.
 const ALIASES_MAX: usize = 8;
@@ -84,6 +84,18 @@ impl Zones {
 
     /// Answers a question about a name of `zone`.
     pub(super) fn answer(&self, zone: &Name, name: &Name, kind: RecordType) -> Answer {
+        Query { table: &self.table, work: Work::default() }.answer(zone, name, kind)
+    }
+}
+
+/// One question being answered. Aliases can multiply each other, so its work is limited as well as its depth.
+struct Query<'a> {
+    table: &'a Table,
+    work: Work,
+}
+
+impl Query<'_> {
+    fn answer(&self, zone: &Name, name: &Name, kind: RecordType) -> Answer {
         let mut additionals = Vec::new();
         let found = match kind {
             RecordType::A | RecordType::AAAA | RecordType::TXT => {
@@ -98,11 +110,12 @@ impl Zones {
             // Tells a name without such records from one that does not exist.
             _ => self.resolve(zone, name, RecordType::A, &mut Vec::new()).map(|_| Vec::new()),
         };
-        let (code, answers) = match found {
+        let (code, answers) = match self.work.check().and(found) {
             Ok(answers) => (ResponseCode::NoError, answers),
             Err(Missing::Name) => (ResponseCode::NXDomain, Vec::new()),
             Err(Missing::Failure(why)) => {
                 tracing::warn!(name = %name, why, "cannot answer a DNS query");
+                additionals.clear();
                 (ResponseCode::ServFail, Vec::new())
             }
         };
@@ -112,7 +125,7 @@ impl Zones {
 
     /// The services of a name that have something to say to a question of that type.
     fn find(&self, name: &Name, exact: bool, kind: RecordType) -> Result<Vec<Found>, Missing> {
-        let mut found = self.table.find(&labels(name), exact)?;
+        let mut found = self.table.find(&labels(name), exact, &self.work)?;
         found.retain(|found| {
             (kind == RecordType::TXT && !found.service.text.is_empty()) || !found.service.host.is_empty()
         });
@@ -210,9 +223,7 @@ impl Zones {
     fn help(&self, zone: &Name, target: &Name, additionals: &mut Vec<Item>) {
         for kind in [RecordType::A, RecordType::AAAA] {
             if zone.zone_of(target) {
-                let known = self.resolve(zone, target, kind, &mut Vec::new()).unwrap_or_default();
-                additionals
-                    .extend(known.into_iter().filter(|item| !additionals.contains(item)).collect::<Vec<_>>());
+                additionals.extend(self.resolve(zone, target, kind, &mut Vec::new()).unwrap_or_default());
             } else {
                 additionals.push(Item::Ask(target.clone(), kind));
             }
@@ -232,36 +243,27 @@ impl Zones {
         for found in found {
             let Some(target) = self.target(&found) else { continue };
             let record = Record::from_rdata(name.clone(), found.ttl, data(&found, target.clone()));
-            let is_known = |items: &[Item], new: &Record| {
-                items.iter().any(
-                    |item| matches!(item, Item::Record(old) if old.name == new.name && old.data == new.data),
-                )
-            };
-            if !is_known(&records, &record) {
-                records.push(Item::Record(record));
-            }
+            records.push(Item::Record(record));
             match found.service.kind() {
-                Kind::Address(ip) => {
-                    let record = address(&target, found.ttl, ip);
-                    if !is_known(additionals, &record) {
-                        additionals.push(Item::Record(record));
-                    }
-                }
+                Kind::Address(ip) => additionals.push(Item::Record(address(&target, found.ttl, ip))),
                 _ if helped.insert(target.clone()) => self.help(zone, &target, additionals),
                 _ => {}
             }
         }
+        deduplicate(&mut records);
+        deduplicate(additionals);
         records
     }
 
     fn services(&self, zone: &Name, name: &Name, additionals: &mut Vec<Item>) -> Records {
         let mut found = self.find(name, false, RecordType::SRV)?;
-        let weight = |found: &Found| if found.service.weight == 0 { 100 } else { found.service.weight };
-        let total = |priority: i64, all: &[Found]| -> i64 {
-            all.iter().filter(|found| found.service.priority == priority).map(weight).sum()
-        };
-        let totals: std::collections::HashMap<i64, i64> =
-            found.iter().map(|one| (one.service.priority, total(one.service.priority, &found))).collect();
+        // Stored weights can be any 64-bit number.
+        let weight =
+            |found: &Found| if found.service.weight == 0 { 100 } else { i128::from(found.service.weight) };
+        let mut totals = HashMap::<i64, i128>::new();
+        for found in &found {
+            *totals.entry(found.service.priority).or_default() += weight(found);
+        }
         found.retain(|found| found.service.port != -1);
         let record = |found: &Found, target: Name| {
             // Weights are shares of a hundred.
@@ -270,7 +272,7 @@ impl Zones {
             let short = |number: i64| number as u16;
             RData::SRV(SRV::new(
                 short(found.service.priority),
-                short(share),
+                share as u16,
                 short(found.service.port),
                 target,
             ))
@@ -293,6 +295,16 @@ impl Zones {
         }
         Ok(self.pointing(zone, zone, found, additionals, |_, target| RData::NS(NS(target))))
     }
+}
+
+/// Keeps the first of equal records, whatever their TTLs.
+fn deduplicate(items: &mut Vec<Item>) {
+    let mut seen = HashSet::new();
+    items.retain(|item| match item {
+        Item::Record(record) => seen.insert((record.name.clone(), record.data.clone(), None)),
+        Item::Alias(record, _, kind) => seen.insert((record.name.clone(), record.data.clone(), Some(*kind))),
+        Item::Ask(..) => true,
+    });
 }
 
 /// The record of a domain.

@@ -11,11 +11,13 @@ mod service;
 mod table;
 #[cfg(test)]
 mod tests;
+mod udp;
 
 use std::sync::Arc;
 
 use cairn_net::follow::Change;
 use cairn_net::name_servers::NameServers;
+use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -39,6 +41,20 @@ pub(crate) struct Dns {
 #[derive(Debug)]
 pub(crate) struct Serving {
     _tasks: JoinSet<()>,
+    _threads: Threads,
+}
+
+/// Queries have a runtime of their own, so that expensive ones delay neither peers nor clients.
+#[derive(Debug)]
+struct Threads(Option<Runtime>);
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        // A plain drop would block, which a task must not.
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
 }
 
 impl Dns {
@@ -63,6 +79,11 @@ impl Dns {
         let (out, mut changes) = mpsc::channel(CHANGES_QUEUED);
         let prefix = options.prefix.clone();
         tasks.spawn(follow(format!("{prefix}/"), out));
+        let runtime = Builder::new_multi_thread().thread_name("dns").enable_all().build();
+        let runtime =
+            runtime.map_err(|error| format!("cannot start the threads of the DNS server: {error}"))?;
+        let (handle, threads) = (runtime.handle().clone(), Threads(Some(runtime)));
+        let _entered = handle.enter();
         let table = Arc::new(Table::new(prefix));
         let zones = Zones::new(options.domains, table.clone());
         tasks.spawn(async move {
@@ -71,6 +92,6 @@ impl Dns {
             }
         });
         sockets.serve(Arc::new(zones), Arc::new(NameServers::new(options.forward)), &mut tasks)?;
-        Ok(Serving { _tasks: tasks })
+        Ok(Serving { _tasks: tasks, _threads: threads })
     }
 }

@@ -8,24 +8,30 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_net::fair::Source;
+use cairn_net::listener::{Slot, Slots};
 use cairn_net::name_servers::NameServers;
+use cairn_net::panics;
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, Record};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::answer::{Answer, Item, Zones};
 use super::options::Transport;
+use super::udp;
 
 /// Queries that wait for other name servers.
 const FORWARDED_MAX: usize = 2048;
-/// TCP connections; more wait in the socket's queue.
+/// TCP connections; idle ones make room for more.
 const CONNECTIONS_MAX: usize = 512;
 /// How long a TCP connection may be silent.
 const IDLE_MAX: Duration = Duration::from_secs(10);
+/// How long other name servers may take for all the names in one section of an answer.
+const LOOKUPS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The largest datagram that networks carry whole; what clients offer above it is not used.
 const UDP_BYTES_MAX: u16 = 1232;
 /// The length of a header.
@@ -60,7 +66,7 @@ impl Sockets {
         let mut sockets = Self { udp: Vec::new(), tcp: Vec::new() };
         for (transport, address) in addresses {
             let bound = match transport {
-                Transport::Udp => std::net::UdpSocket::bind(address).and_then(|socket| {
+                Transport::Udp => udp::bind(address).and_then(|socket| {
                     socket.set_nonblocking(true)?;
                     sockets.udp.push(socket);
                     Ok(())
@@ -86,8 +92,8 @@ impl Sockets {
         let server = Arc::new(Server { zones, forwarder, forwarded });
         let wrong = |error: io::Error| error.to_string();
         for socket in self.udp {
-            let socket = Arc::new(UdpSocket::from_std(socket).map_err(wrong)?);
             let address = socket.local_addr().map_err(wrong)?;
+            let socket = Arc::new(udp::Socket::new(socket).map_err(wrong)?);
             tracing::info!(%address, "answering DNS queries over UDP");
             // One reads while another answers.
             for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
@@ -105,47 +111,45 @@ impl Sockets {
 }
 
 impl Server {
-    async fn serve_udp(self: Arc<Self>, socket: Arc<UdpSocket>) {
+    async fn serve_udp(self: Arc<Self>, socket: Arc<udp::Socket>) {
         let mut buffer = vec![0; 65_535];
         loop {
-            let Ok((len, client)) = socket.recv_from(&mut buffer).await else { continue };
-            let packet = &buffer[..len];
-            match self.next(packet, true) {
+            let Ok((len, route)) = socket.receive(&mut buffer).await else { continue };
+            let (packet, source) = (&buffer[..len], Source::new(route.client()));
+            match panics::contain(&source, || self.next(packet, true)).unwrap_or(Next::Ignore) {
                 Next::Ignore => {}
-                // A client that cannot be reached asks again.
-                Next::Send(answer) => drop(socket.send_to(&answer, client).await),
+                Next::Send(answer) => socket.respond(&answer, &route).await,
                 next => {
                     let Ok(permit) = self.forwarded.clone().try_acquire_owned() else { continue };
                     let (server, socket, packet) = (self.clone(), socket.clone(), packet.to_vec());
-                    tokio::spawn(async move {
+                    tokio::spawn(source.serve(async move {
                         let _permit = permit;
                         if let Some(answer) = server.finish(next, &packet, true).await {
-                            let _ = socket.send_to(&answer, client).await;
+                            socket.respond(&answer, &route).await;
                         }
-                    });
+                    }));
                 }
             }
         }
     }
 
     async fn serve_tcp(self: Arc<Self>, listener: TcpListener) {
-        let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+        let slots = Slots::new(CONNECTIONS_MAX);
         loop {
-            let Ok(permit) = connections.clone().acquire_owned().await else { return };
-            let Ok((stream, _)) = listener.accept().await else {
+            let Ok((stream, client)) = listener.accept().await else {
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             };
-            let server = self.clone();
-            tokio::spawn(async move {
-                let _permit = permit;
+            let (server, source) = (self.clone(), Source::new(Some(client.ip())));
+            let slot = slots.take(source.clone()).await;
+            tokio::spawn(source.serve(async move {
                 // The client has gone, or says nothing.
-                let _ = server.serve_connection(stream).await;
-            });
+                let _ = server.serve_connection(stream, slot).await;
+            }));
         }
     }
 
-    async fn serve_connection(&self, mut stream: TcpStream) -> io::Result<()> {
+    async fn serve_connection(&self, mut stream: TcpStream, slot: Arc<Slot>) -> io::Result<()> {
         loop {
             let packet = async {
                 let mut packet = vec![0; stream.read_u16().await?.into()];
@@ -153,8 +157,10 @@ impl Server {
                 Ok::<_, io::Error>(packet)
             };
             let packet = timeout(IDLE_MAX, packet).await.map_err(io::Error::other)??;
+            let busy = slot.clone().busy();
             let next = self.next(&packet, false);
             let Some(answer) = self.finish(next, &packet, false).await else { return Ok(()) };
+            drop(busy);
             let len = u16::try_from(answer.len()).map_err(io::Error::other)?;
             let framed = [&len.to_be_bytes(), &answer[..]].concat();
             timeout(IDLE_MAX, stream.write_all(&framed)).await.map_err(io::Error::other)??;
@@ -205,8 +211,11 @@ impl Server {
                 }
             },
             Next::Complete(query, answer) => {
-                let answers = self.complete(answer.answers).await;
-                let additionals = self.complete(answer.additionals).await;
+                let Ok(answers) = timeout(LOOKUPS_TIMEOUT, self.complete(answer.answers)).await else {
+                    return sent(refuse_question(&query, ResponseCode::ServFail, over_udp));
+                };
+                let additionals =
+                    timeout(LOOKUPS_TIMEOUT, self.complete(answer.additionals)).await.unwrap_or_default();
                 sent(encode(&query, answer.code, answers, additionals, answer.authority, over_udp))
             }
         }

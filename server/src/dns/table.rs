@@ -2,6 +2,7 @@
 //!
 //! A name is found by its path: all keys below it, or else the key itself.
 
+use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap};
 use std::sync::{PoisonError, RwLock};
 
@@ -47,6 +48,30 @@ pub(super) enum Missing {
     Name,
     /// The keys are not known yet, or a value is no service.
     Failure(String),
+}
+
+/// Records that one query may read, over all names that it leads to. A DNS message holds about 4,000.
+const RECORDS_MAX: usize = 20_000;
+/// The work of a record besides its bytes, and of a lookup.
+const RECORD_WORK: usize = 1024;
+
+/// The work that a query has done, in bytes read.
+#[derive(Debug, Default)]
+pub(super) struct Work(Cell<usize>);
+
+impl Work {
+    fn add(&self, work: usize) -> Result<(), Missing> {
+        self.0.set(self.0.get() + work);
+        self.check()
+    }
+
+    /// Fails if the query has exceeded its limit.
+    pub(super) fn check(&self) -> Result<(), Missing> {
+        if self.0.get() > RECORDS_MAX * RECORD_WORK {
+            return Err(Missing::Failure("the name leads to too many records".to_owned()));
+        }
+        Ok(())
+    }
 }
 
 impl Table {
@@ -95,7 +120,8 @@ impl Table {
 
     /// The services of a name: those below it, or with `exact` the one at it. A label `*` or `any` stands for every
     /// label.
-    pub(super) fn find(&self, labels: &[String], exact: bool) -> Result<Vec<Found>, Missing> {
+    pub(super) fn find(&self, labels: &[String], exact: bool, work: &Work) -> Result<Vec<Found>, Missing> {
+        work.add(RECORD_WORK)?;
         let is_wild = |label: &String| label == "*" || label == "any";
         let fixed = labels.iter().rposition(is_wild).map_or(0, |last| last + 1);
         let path = self.path(&labels[fixed..]);
@@ -107,7 +133,9 @@ impl Table {
         let mut found: Vec<(&String, &Entry)> = match exact {
             true => Vec::new(),
             false => {
-                rows.services.range(below.clone()..).take_while(|(key, _)| key.starts_with(&below)).collect()
+                let rows =
+                    rows.services.range(below.clone()..).take_while(|(key, _)| key.starts_with(&below));
+                rows.map(|row| work.add(row.0.len()).map(|()| row)).collect::<Result<_, _>>()?
             }
         };
         if found.is_empty() {
@@ -126,10 +154,11 @@ impl Table {
         }
         let entry = |(key, entry): (&String, &Entry)| match &entry.service {
             Ok(service) => {
+                work.add(RECORD_WORK + service.host.len() + service.text.len() + service.group.len())?;
                 let ttl = service.ttl(rows.leases.get(&entry.lease).copied());
                 Ok(Found { key: key.clone(), service: service.clone(), ttl })
             }
-            Err(why) => Err(Missing::Failure(format!("{key}: {why}"))),
+            Err(why) => work.add(why.len()).and(Err(Missing::Failure(format!("{key}: {why}")))),
         };
         found.into_iter().map(entry).collect()
     }

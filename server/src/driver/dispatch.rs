@@ -36,12 +36,13 @@ impl Driver {
             Output::StartRead { id } => {
                 let turn = self.turn();
                 let waiter = self.waiters.get_mut(&id);
+                let source = waiter.as_ref().and_then(|waiter| waiter.source.clone());
                 let in_frames = waiter.is_some_and(|waiter| {
                     waiter.passage.reads(turn);
                     waiter.in_frames
                 });
                 if let Some(task) = self.node.take_read(id)
-                    && !self.workers.reads.start(ReadJob::new(id, task, in_frames))
+                    && !self.workers.reads.start(ReadJob::new(id, task, in_frames, source))
                 {
                     self.answer(id, Err(Error::TooManyRequests));
                 }

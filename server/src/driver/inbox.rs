@@ -19,6 +19,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use cairn_net::fair::has_many_unanswered;
+use cairn_net::panics;
 use crossbeam_channel::{Receiver, Sender};
 
 use super::rounds::Rounds;
@@ -159,10 +160,11 @@ impl<M: Machine> Inbox<M> {
     /// another has the turn.
     pub(crate) fn gather(&self, work: &mut dyn FnMut()) {
         let outer = GATHERING.replace(Some((self.address(), false)));
-        work();
-        if let Some((_, true)) = GATHERING.replace(outer) {
-            self.0.run_for_bringer();
-        }
+        panics::finally(work, || {
+            if let Some((_, true)) = GATHERING.replace(outer) {
+                self.0.run_for_bringer();
+            }
+        });
     }
 
     /// What was sent to a machine that has not started.
@@ -196,7 +198,7 @@ impl<M: Machine> Shared<M> {
 
     /// Runs the machine for a while, unless who brought the event has kept its thread busy enough.
     fn run_for_bringer(&self) {
-        if has_many_unanswered() { self.hand_over() } else { self.run(Some(SLICE_MAX)) }
+        if has_many_unanswered() { self.hand_over() } else { panics::fatal(|| self.run(Some(SLICE_MAX))) }
     }
 
     /// Runs the machine until nothing is left, or until `slice` is over.
@@ -318,7 +320,7 @@ impl<M: Machine> Running<M> {
     }
 }
 
-/// A panic ends the process, so nobody meets a poisoned lock.
+/// A panic in the loop ends the process, so nobody meets a poisoned lock.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use cairn_core::error::Fatal;
 use cairn_core::node::Input;
+use cairn_net::panics;
 
 use super::log_thread::{LogJob, Writer};
 use super::{Event, Inbox};
@@ -103,10 +104,11 @@ impl LogLane {
             return work();
         }
         OFFER.set(Offer::Made);
-        work();
-        if OFFER.replace(Offer::None) == Offer::Taken {
-            self.step_here();
-        }
+        panics::finally(work, || {
+            if OFFER.replace(Offer::None) == Offer::Taken {
+                self.step_here();
+            }
+        });
     }
 
     /// No job comes any more: the log is closed after those that wait.
@@ -224,7 +226,7 @@ impl LogLane {
     }
 }
 
-/// A panic ends the process, so nobody meets a poisoned lock.
+/// A panic in the log ends the process, so nobody meets a poisoned lock.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -10,6 +10,8 @@ mod inbox;
 mod log_lane;
 mod log_thread;
 mod pace;
+#[cfg(test)]
+mod panic_tests;
 pub(crate) mod peer_calls;
 mod peers;
 mod reads;
@@ -112,6 +114,8 @@ pub(crate) struct Workers {
 struct Waiter {
     reply: Responder,
     in_frames: bool,
+    /// The connection that a large response is charged to.
+    source: Option<Source>,
     passage: Passage,
     /// Of a write only. What a read waits for may be that its client takes answers, for which it has to be read.
     _place: Option<Place>,
@@ -188,7 +192,8 @@ impl Driver {
                 self.next_id += 1;
                 let passage = Passage::new(self.started, asked, turn, &request);
                 let writes = matches!(request, Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_));
-                let waiter = Waiter { reply, in_frames, passage, _place: writes.then_some(place) };
+                let source = place.source().filter(|_| in_frames).cloned();
+                let waiter = Waiter { reply, source, in_frames, passage, _place: writes.then_some(place) };
                 self.waiters.insert(self.next_id, waiter);
                 Input::Request { id: self.next_id, caller, request, timeout }
             }

@@ -16,6 +16,7 @@ use cairn_core::mvcc::{Bounded, Planned};
 use cairn_core::node::{Input, Job, ReadTask};
 use cairn_net::budget::{Budget, Claim, UNCLAIMED_BYTES_MAX};
 use cairn_net::bulk;
+use cairn_net::fair::Source;
 use cairn_net::handle::Reply;
 use cairn_net::long::{Answered, Later, Long};
 use cairn_net::row_frames::{self as rows, Lists, RowSlices, SharedRows, Slice};
@@ -39,6 +40,8 @@ pub(super) struct ReadJob {
     task: ReadTask,
     /// Whether a long range may be answered in frames.
     in_frames: bool,
+    /// The connection that the frames are charged to.
+    source: Option<Source>,
     /// What the answer may take, and where it goes, if it had to wait for that.
     granted: Option<(Claim, Answered)>,
 }
@@ -66,8 +69,8 @@ fn long(header: Header, long: Long) -> Reply {
 }
 
 impl ReadJob {
-    pub(super) fn new(id: u64, task: ReadTask, in_frames: bool) -> Self {
-        Self { id, task, in_frames, granted: None }
+    pub(super) fn new(id: u64, task: ReadTask, in_frames: bool, source: Option<Source>) -> Self {
+        Self { id, task, in_frames, source, granted: None }
     }
 }
 
@@ -178,7 +181,7 @@ impl ReadPool {
         let bytes = frames.message_len();
         let (claim, answered) = match job.granted {
             Some((claim, answered)) => (claim, Some(answered)),
-            None => match (self.0.budget.try_claim(bytes), measured) {
+            None => match (self.0.budget.try_claim(job.source.as_ref(), bytes), measured) {
                 (Some(claim), _) => (claim, None),
                 (None, Some(measured)) => {
                     let rows = self.0.lists.add(range, view, measured);
@@ -236,7 +239,7 @@ impl ReadPool {
             pool.slice(slices);
             long(header, Long::Frames(Box::new(frames)))
         };
-        match self.0.budget.try_claim(rows::SLICED_BYTES) {
+        match self.0.budget.try_claim(job.source.as_ref(), rows::SLICED_BYTES) {
             Some(claim) => self.answer(job.id, None, Ok(begin(claim))),
             None => self.later(job.id, header, rows::SLICED_BYTES, move |claim, answered| {
                 let _ = answered.send(Ok(begin(claim)));

@@ -17,12 +17,17 @@ impl Answers {
     }
 
     pub(super) fn encode(&self, page: &mut Page) {
-        let Some(Usage { claimed, waiting, refused }) = self.0.get().map(Budget::usage) else { return };
+        let Some(Usage { claimed, waiting, refused, closed }) = self.0.get().map(Budget::usage) else {
+            return;
+        };
         let help = "Bytes of long answers that clients have not read yet.";
         page.sample("cairn_response_buffer_bytes", Kind::Gauge, help, &[], claimed as f64);
         let help = "Long reads that wait for memory.";
         page.sample("cairn_responses_waiting", Kind::Gauge, help, &[], waiting as f64);
         let help = "Long reads that were refused for want of memory.";
         page.sample("cairn_responses_refused_total", Kind::Counter, help, &[], refused as f64);
+        let help =
+            "Connections that were closed because they did not read responses whose memory others needed.";
+        page.sample("cairn_stalled_connections_closed_total", Kind::Counter, help, &[], closed as f64);
     }
 }

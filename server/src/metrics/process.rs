@@ -13,6 +13,7 @@ const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Adds the `process_*` and `os_fd_*` families, and the tasks of `runtimes`.
 pub(super) fn encode(page: &mut Page, runtimes: &[Handle]) {
+    encode_panics(page, "cairn_connection_panics_total");
     let read = |path: &str| fs::read_to_string(path).ok();
     let mut gauge = |name, help: &str, value: Option<f64>| {
         if let Some(value) = value {
@@ -63,6 +64,12 @@ pub(super) fn encode(page: &mut Page, runtimes: &[Handle]) {
     octets("process_network_receive_bytes_total", help, "InOctets");
     let help = "Number of bytes sent by the process over the network.";
     octets("process_network_transmit_bytes_total", help, "OutOctets");
+}
+
+/// Adds the counter of the panics that this process has survived.
+pub(super) fn encode_panics(page: &mut Page, name: &'static str) {
+    let help = "Panics that ended a connection.";
+    page.sample(name, Kind::Counter, help, &[], cairn_net::panics::contained() as f64);
 }
 
 /// A number of the table `IpExt` of `/proc/self/net/netstat`, which has its names in one line and its numbers in the next.

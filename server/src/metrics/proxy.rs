@@ -78,6 +78,7 @@ impl ProxyMetrics {
             let help = "Bucketed histogram of handling time of successful events (non-watches), by method (GET/PUT etc.).";
             page.histogram("etcd_proxy_handling_duration_seconds", help, &[("method", method)], durations);
         }
+        super::process::encode_panics(&mut page, "cairn_proxy_connection_panics_total");
         page.finish()
     }
 }

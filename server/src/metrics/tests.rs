@@ -18,6 +18,7 @@ const NOT_IN_3_4: [&str; 19] = [
     "cairn_client_connections_paused_total",
     "cairn_client_requests_delayed_total",
     "cairn_client_requests_rejected_total",
+    "cairn_connection_panics_total",
     "cairn_leases",
     "cairn_raft_term",
     "cairn_request_stage_seconds",

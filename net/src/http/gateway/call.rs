@@ -149,8 +149,8 @@ impl Call {
     }
 
     /// What the answers take, which whoever sends them keeps.
-    pub(super) fn into_claim(self) -> Option<Arc<Claim>> {
-        self.claim
+    pub(super) fn claim(&self) -> Option<Arc<Claim>> {
+        self.claim.clone()
     }
 
     /// The next answer as JSON; nothing after the last one.

@@ -81,18 +81,17 @@ impl Gateway {
         })?;
         let requests = json::read(&method, body)?;
         let mut call = Call::start(self.grpc, &method, requests, &head).await?;
-        if method.is_server_streaming() {
-            // An error before the first message has a status of its own.
-            let first = call.next().await?;
-            let mut response = respond(StatusCode::OK, JSON, call.into_lines(first));
-            response.headers_mut().insert(GRPC_TYPE, HeaderValue::from_static("application/grpc"));
-            return Ok(response);
-        }
-        let message = call.next().await?.ok_or_else(Failure::nothing)?;
-        // The status follows the message.
-        call.next().await?;
-        let mut response = respond(StatusCode::OK, JSON, message);
-        if let Some(claim) = call.into_claim() {
+        let claim = call.claim();
+        // An error before the first message has a status of its own.
+        let first = call.next().await?;
+        let mut response = if method.is_server_streaming() {
+            respond(StatusCode::OK, JSON, call.into_lines(first))
+        } else {
+            // The status follows the message.
+            call.next().await?;
+            respond(StatusCode::OK, JSON, first.ok_or_else(Failure::nothing)?)
+        };
+        if let Some(claim) = claim {
             response.extensions_mut().insert(claim);
         }
         response.headers_mut().insert(GRPC_TYPE, HeaderValue::from_static("application/grpc"));

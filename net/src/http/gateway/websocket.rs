@@ -56,8 +56,8 @@ pub(super) async fn answer(gateway: Gateway, method: Option<MethodDescriptor>, r
         let _ = answers.close().await;
     };
     // The socket gets a task of its own, whose calls still take the turns of this connection.
-    let source = Source::current();
-    upgrade.on_upgrade(move |socket| Source::within(source, serve(socket)))
+    let source = Source::current().unwrap_or_else(|| Source::new(None));
+    upgrade.on_upgrade(move |socket| source.serve(serve(socket)))
 }
 
 fn token(head: &Parts) -> Option<HeaderValue> {
@@ -127,6 +127,10 @@ async fn ask(
         if frames.is_none() {
             text.clear();
         }
+        if !text.is_empty() {
+            // Each further part has the whole document parsed again, and one read can bring thousands of parts.
+            tokio::task::yield_now().await;
+        }
     }
     Ok(())
 }
@@ -141,6 +145,7 @@ async fn reply(
 ) -> Result<(), Failure> {
     let mut call = Call::open(grpc, method, body, head).await?;
     while let Some(message) = call.next().await? {
+        let _unsent = call.claim().and_then(|_| Source::unsent());
         say(answers, if method.is_server_streaming() { result(&message) } else { message }).await;
     }
     Ok(())

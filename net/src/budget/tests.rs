@@ -1,0 +1,102 @@
+//! The budget here is 80 bytes, so a share is 30, and 20 are left for overtaking.
+
+use super::*;
+
+fn usage(budget: &Budget) -> (usize, usize) {
+    let usage = budget.usage();
+    (usage.claimed, usage.waiting)
+}
+
+/// Queues a claim of a new connection.
+fn ask(budget: &Budget, bytes: usize) -> Place<'_> {
+    budget.queue(Some(Source::new(None)), bytes).unwrap()
+}
+
+fn granted(place: &mut Place<'_>) -> Option<Claim> {
+    place.claim.try_recv().ok()
+}
+
+#[test]
+fn a_connection_with_a_full_share_delays_only_itself() {
+    let budget = Budget::new(80);
+    let mut first = ask(&budget, 1000);
+    let held = granted(&mut first).unwrap();
+    let mut own: Vec<_> = std::iter::from_fn(|| budget.queue(first.source.clone(), 30)).collect();
+    assert_eq!(usage(&budget), (1000, WAITING_MAX));
+    assert!(budget.try_claim(first.source.as_ref(), 1).is_none());
+    assert!(budget.try_claim(None, 30).is_some());
+    assert!(granted(&mut ask(&budget, 1000)).is_some());
+    drop(held);
+    assert!(own.iter_mut().all(|place| granted(place).is_some()));
+    assert!(budget.state().accounts.is_empty());
+}
+
+#[test]
+fn small_claims_overtake_a_large_one_but_cannot_starve_it() {
+    let budget = Budget::new(80);
+    let [first, second] = [1000, 25].map(|bytes| granted(&mut ask(&budget, bytes)).unwrap());
+    let mut large = ask(&budget, 1000);
+    let mut small = ask(&budget, 20);
+    assert_eq!(usage(&budget), (1025, 2), "small claims have their quarter already");
+    assert!(budget.try_claim(None, 1).is_none());
+    let _grown = second.more(5);
+    budget.grant_waiting();
+    let _small = granted(&mut small).unwrap();
+    let mut late = ask(&budget, 1);
+    drop(first);
+    let _large = granted(&mut large).unwrap();
+    assert!(granted(&mut late).is_none());
+}
+
+#[test]
+fn a_client_that_has_gone_leaves_the_queue_and_returns_its_claim() {
+    let budget = Budget::new(80);
+    let held = [20, 20, 20].map(|bytes| ask(&budget, bytes));
+    let (large, small) = (ask(&budget, 30), ask(&budget, 20));
+    assert_eq!(usage(&budget), (60, 2));
+    drop(large);
+    assert_eq!(usage(&budget), (80, 0));
+    drop((small, held));
+    assert_eq!(usage(&budget), (0, 0));
+}
+
+#[test]
+fn stalled_connections_keep_one_share_while_others_wait() {
+    let budget = Budget::new(80);
+    let held = [20; 4].map(|bytes| ask(&budget, bytes));
+    let sources = held.each_ref().map(|place| place.source.clone().unwrap());
+    let _unsent: Vec<_> = sources[1..].iter().map(|source| source.run(Source::unsent)).collect();
+    let closed = |stalled_min| {
+        budget.state().stalls_checked = None;
+        budget.close_stalled(stalled_min);
+        sources.iter().filter(|source| source.is_closed()).count()
+    };
+    assert_eq!(closed(Duration::ZERO), 0, "no claim waits");
+    let _waiting = ask(&budget, 1);
+    assert_eq!(closed(Duration::MAX), 0);
+    assert_eq!((closed(Duration::ZERO), closed(Duration::ZERO), budget.usage().closed), (2, 2, 2));
+    assert!(!sources[0].is_closed(), "its response is still being built");
+}
+
+#[tokio::test]
+async fn a_client_is_refused_before_its_time_is_over() {
+    let budget = Budget::new(80);
+    let held = budget.take(100);
+    let limit = Duration::from_millis(500);
+    let claim = timeout(limit, budget.claim(1, Some(limit))).await.unwrap();
+    assert_eq!(claim.unwrap_err(), Error::TooManyRequests);
+    assert_eq!(budget.usage(), Usage { claimed: 100, waiting: 0, refused: 1, closed: 0 });
+    drop(held);
+    assert!(budget.claim(1, Some(Duration::from_secs(10))).await.is_ok());
+}
+
+#[test]
+fn bytes_keep_their_claim_until_the_last_part_is_gone() {
+    let budget = Budget::new(80);
+    let mut bytes = budget.take(60).split(50).hold(vec![7; 50]);
+    let part = bytes.split_to(10);
+    drop(bytes);
+    assert_eq!((budget.usage().claimed, &part[..]), (50, &[7; 10][..]));
+    drop(part);
+    assert_eq!(budget.usage().claimed, 0);
+}

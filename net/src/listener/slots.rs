@@ -1,0 +1,85 @@
+//! A small limit on connections, in which idle connections make room for new ones.
+//!
+//! A connection is idle while the server is not working on a request of it: it may have sent nothing or half a request,
+//! or it may not read its response.
+//!
+//! Invariant: a connection is closed only when all slots are taken and another connection waits.
+
+use std::sync::{Arc, Mutex, Weak};
+use std::time::{Duration, Instant};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::fair::Source;
+use crate::panics::lock;
+
+/// The time that a connection has to send its request, and to read the response, while others wait.
+const IDLE_MIN: Duration = Duration::from_millis(500);
+/// How often a waiting connection looks for an idle one.
+const RETRY: Duration = Duration::from_millis(50);
+
+/// See the module.
+#[derive(Debug)]
+pub struct Slots {
+    free: Arc<Semaphore>,
+    taken: Mutex<Vec<Weak<Slot>>>,
+}
+
+/// The slot of one connection, until it is dropped.
+#[derive(Debug)]
+pub struct Slot {
+    source: Source,
+    /// The requests in progress, and when the last one ended.
+    requests: Mutex<(usize, Instant)>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Slots {
+    /// Room for `count` connections.
+    pub fn new(count: usize) -> Self {
+        Self { free: Arc::new(Semaphore::new(count)), taken: Mutex::default() }
+    }
+
+    /// Waits for a slot. If none is free, closes the connection that has been idle longest.
+    pub async fn take(&self, source: Source) -> Arc<Slot> {
+        let _permit = loop {
+            if self.free.available_permits() == 0 {
+                self.close_idle();
+            }
+            if let Ok(Ok(permit)) = tokio::time::timeout(RETRY, self.free.clone().acquire_owned()).await {
+                break permit;
+            }
+        };
+        let slot = Arc::new(Slot { source, requests: Mutex::new((0, Instant::now())), _permit });
+        let mut taken = lock(&self.taken);
+        taken.retain(|slot| slot.strong_count() > 0);
+        taken.push(Arc::downgrade(&slot));
+        slot
+    }
+
+    fn close_idle(&self) {
+        let taken = lock(&self.taken);
+        let idlest = taken.iter().filter_map(Weak::upgrade).min_by_key(|slot| *lock(&slot.requests));
+        if let Some(slot) = idlest
+            && let (0, since) = *lock(&slot.requests)
+            && since.elapsed() >= IDLE_MIN
+        {
+            slot.source.close();
+        }
+    }
+}
+
+impl Slot {
+    /// Marks the connection as busy until the result is dropped.
+    pub fn busy(self: Arc<Self>) -> impl Send {
+        struct Busy(Arc<Slot>);
+        impl Drop for Busy {
+            fn drop(&mut self) {
+                let mut requests = lock(&self.0.requests);
+                *requests = (requests.0 - 1, Instant::now());
+            }
+        }
+        lock(&self.requests).0 += 1;
+        Busy(self)
+    }
+}

@@ -1,0 +1,78 @@
+//! What a panic ends: one connection, or the process.
+//!
+//! A panic in a task that runs within a [`Source`] unwinds that task. The connection is closed, and the panic is logged
+//! and counted. Every other panic aborts, because a member that has lost a thread must not look alive.
+//!
+//! Invariant: no panic unwinds through the node or storage. A connection's task enters them only through [`fatal`].
+
+use std::cell::Cell;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard};
+
+use crate::fair::Source;
+
+static CONTAINED: AtomicU64 = AtomicU64::new(0);
+
+thread_local! {
+    /// Whether this thread is within [`fatal`].
+    static FATAL: Cell<bool> = const { Cell::new(false) };
+    /// The panic that is unwinding. The hook cannot log it, because the thread may hold the log's lock.
+    static UNREPORTED: Cell<Option<String>> = const { Cell::new(None) };
+}
+
+/// Installs the panic hook of the process.
+pub fn install_hook() {
+    let print = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |panic| {
+        let earlier = UNREPORTED.replace(Some(panic.to_string()));
+        if FATAL.get() || Source::current().is_none() || earlier.is_some() {
+            earlier.inspect(|earlier| eprintln!("{earlier}"));
+            print(panic);
+            std::process::abort();
+        }
+    }));
+}
+
+/// The number of panics that have ended only a connection.
+pub fn contained() -> u64 {
+    CONTAINED.load(Ordering::Relaxed)
+}
+
+/// Runs `work`, in which a panic aborts the process even on a connection's task.
+pub fn fatal<T>(work: impl FnOnce() -> T) -> T {
+    let outer = FATAL.replace(true);
+    let result = work();
+    FATAL.set(outer);
+    result
+}
+
+/// Runs `work`, and then `finish` as [`fatal`], even if `work` panics. For duties that other connections depend on, such
+/// as running the node's event loop.
+pub fn finally<T, U>(work: impl FnOnce() -> T, finish: impl FnOnce() -> U) -> (T, U) {
+    let result = catch_unwind(AssertUnwindSafe(work));
+    let finished = fatal(finish);
+    (result.unwrap_or_else(|panic| resume_unwind(panic)), finished)
+}
+
+/// Runs `work` for a request that has no task of its own, such as a datagram; `None` if it panics.
+pub fn contain<T>(source: &Source, work: impl FnOnce() -> T) -> Option<T> {
+    catch_unwind(AssertUnwindSafe(|| source.run(work))).ok()
+}
+
+/// Locks shared state that would give other clients wrong results after half an update. Aborts if it is poisoned.
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex
+        .lock()
+        .unwrap_or_else(|_| fatal(|| panic!("an earlier panic has interrupted an update of shared state")))
+}
+
+/// Handles a panic that unwinds out of a task of `source`.
+pub(crate) fn report(source: &Source) {
+    if let Some(panic) = UNREPORTED.take() {
+        CONTAINED.fetch_add(1, Ordering::Relaxed);
+        let remote = source.address().map(tracing::field::display);
+        tracing::error!(remote, panic, "closed a connection after a panic; please report this bug");
+        source.close();
+    }
+}

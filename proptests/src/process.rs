@@ -7,7 +7,7 @@
 //! ports, which makes member and cluster ids (hashes of the peer URLs) equal on both sides.
 
 use std::fs::File;
-use std::io::{Read, Write};
+use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -353,10 +353,14 @@ pub fn http_get(port: u16, path: &str) -> Option<String> {
     let mut stream = TcpStream::connect_timeout(&address, Duration::from_secs(1)).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(8))).ok()?;
     write!(stream, "GET {path} HTTP/1.0\r\nHost: 127.0.0.1\r\n\r\n").ok()?;
-    let mut answer = Vec::new();
+    let (mut stream, mut head) = (BufReader::new(stream), String::new());
+    while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head).is_ok_and(|bytes| bytes > 0) {}
+    // etcd's peer port may close the connection only five seconds after the response.
+    let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: ")?.parse().ok());
+    let mut body = Vec::new();
     // A read that times out leaves what has come so far.
-    let _ = stream.read_to_end(&mut answer);
-    Some(String::from_utf8_lossy(&answer).into_owned())
+    let _ = stream.take(length.unwrap_or(u64::MAX)).read_to_end(&mut body);
+    Some(head + &String::from_utf8_lossy(&body))
 }
 
 /// A statically bootstrapped cluster of server processes of one side.

@@ -7,6 +7,7 @@
 
 mod back;
 mod live;
+mod lives;
 mod refusals;
 mod restore;
 mod site;

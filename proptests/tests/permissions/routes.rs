@@ -102,7 +102,7 @@ fn example(pattern: &str) -> String {
     let Some((prefix, name)) = pattern.split_once('{') else { return pattern.to_owned() };
     let value = match name {
         "check}" => "serializable_read",
-        "file}" => "api.js",
+        "file}" => "dom.js",
         "profile}" => "cmdline",
         _ => "abc",
     };

@@ -1,5 +1,7 @@
 //! Entries as etcd writes them, and the commands that they become.
 
+use prost::Message;
+
 use cairn_core::api::PutRequest;
 use cairn_core::v2::Path;
 

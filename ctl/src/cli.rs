@@ -296,6 +296,9 @@ pub(crate) enum Command {
     /// Copies a running cluster into a new one, and switches over to it
     #[command(override_usage = "--to=URL [options]", display_order = BEYOND_ETCDCTL)]
     Migrate(migrate::MigrateArgs),
+    /// Commands for a data directory that was taken over from etcd
+    #[command(subcommand, override_usage = "<subcommand>", display_order = BEYOND_ETCDCTL)]
+    Takeover(crate::takeover::TakeoverCommand),
     /// Checks the log of a data directory against its database
     #[command(display_order = BEYOND_ETCDCTL)]
     Verify(utl::VerifyArgs),

@@ -30,6 +30,7 @@ mod replace;
 mod role;
 mod run;
 mod snapshot;
+mod takeover;
 mod txn;
 mod usage;
 mod user;
@@ -125,6 +126,7 @@ async fn dispatch(cli: Cli, line: &[OsString]) -> Outcome {
         Command::Snapshot(command) => maintenance::snapshot(&client, command).await,
         Command::MakeMirror(args) => mirror::run(&client, &args).await,
         Command::Migrate(args) => migrate::run(&client, &args).await,
+        Command::Takeover(command) => takeover::run(&client, command).await,
         Command::Check(command) => check::run(&client, command).await,
         Command::Lock(args) => concurrency::lock(&client, args).await,
         Command::Elect(args) => concurrency::elect(&client, args).await,

@@ -22,6 +22,8 @@ use crate::snapshot::SnapshotFile;
 
 /// How many changes pass between two reports of progress.
 const PROGRESS_ROWS: u64 = 10_000;
+/// The approximate size of a row without its key and value.
+const ROW_BYTES: usize = 40;
 
 /// Hears how many changes were read, of how many; the number is 0 until the file was read once.
 pub type Progress<'a> = &'a mut dyn FnMut(u64, u64);
@@ -129,6 +131,32 @@ impl<'a> Source<'a> {
         Ok(compacted)
     }
 
+    fn leases(&self) -> Result<Vec<Lease>, String> {
+        let lease = |row: Row| {
+            let (key, value) = row?;
+            let lease = rows::decode_lease(&value).map_err(|error| self.describe(&error))?;
+            if Lease::key(lease.id)[..] != key[..] {
+                return Err(self.describe(&"a lease is not where its id belongs"));
+            }
+            Ok(Lease { id: lease.id, ttl: lease.ttl, remaining_ttl: lease.remaining })
+        };
+        self.rows("lease")?.map(lease).collect()
+    }
+
+    /// Reads and checks everything that [`fill`] reads. Returns the revision, and an estimate of the bytes that the new
+    /// database and the scratch file take.
+    pub(crate) fn survey(&self) -> Result<(i64, u64), String> {
+        self.auth()?;
+        let (mut last, mut bytes) = (Revision::default(), self.leases()?.len() * ROW_BYTES);
+        self.changes(|at, tombstone, kv| {
+            Import::check(last, at, tombstone, kv).map_err(|fatal| self.describe(&fatal.0))?;
+            // A key is written to the history, the index and the scratch file.
+            (last, bytes) = (at, bytes + 3 * (kv.key.len() + ROW_BYTES) + kv.value.len());
+            Ok(())
+        })?;
+        Ok((last.main.max(self.compacted()?).max(1), bytes as u64))
+    }
+
     /// Users and roles, and whether they matter.
     ///
     /// # Errors
@@ -163,14 +191,12 @@ pub(crate) fn fill(
 ) -> Result<Imported, String> {
     let mut imported = Imported::default();
     let mut small = Batch::default();
-    for row in source.rows("lease")? {
-        let (key, value) = row?;
-        let lease = rows::decode_lease(&value).map_err(|error| source.describe(&error))?;
-        let lease = Lease { id: lease.id, ttl: lease.ttl, remaining_ttl: lease.remaining };
-        if Lease::key(lease.id)[..] != key[..] {
-            return Err(source.describe(&"a lease is not where its id belongs"));
-        }
-        small.changes.push((Table::Leases, key, Some(lease.encode().into())));
+    for lease in source.leases()? {
+        small.changes.push((
+            Table::Leases,
+            Bytes::copy_from_slice(&Lease::key(lease.id)),
+            Some(lease.encode().into()),
+        ));
         imported.leases += 1;
     }
     let auth = source.auth()?;

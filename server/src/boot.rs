@@ -6,6 +6,8 @@
 //! Invariant: the log is created last. A process that dies during its first start leaves no log, and
 //! the next start begins again (`without_log.rs`).
 
+mod dry_run;
+mod preflight;
 mod takeover;
 mod without_log;
 
@@ -34,6 +36,7 @@ use crate::data_dir::{self, DataDir};
 use crate::driver::hex;
 use crate::wal_disk::{DiskTimes, FsDisk};
 
+pub(crate) use self::dry_run::dry_run;
 pub(crate) use self::takeover::take_over;
 
 /// How long one peer may take to describe the cluster.
@@ -227,11 +230,7 @@ async fn found(config: &Config, dir: &DataDir, disk: FsDisk, dialer: &Dialer) ->
 /// The first start of a member that was added to a running cluster: state comes from the leader.
 async fn join(config: &Config, dir: &DataDir, disk: FsDisk, dialer: &Dialer) -> Result<Booted, String> {
     let (cluster, local) = configured_cluster(config)?;
-    let urls: Vec<String> = cluster
-        .members()
-        .filter(|member| member.id != local.id)
-        .flat_map(|member| member.peer_urls.clone())
-        .collect();
+    let urls = other_urls(&cluster, &local);
     let (id, joined) = describe_cluster(&cluster, &urls, dialer).await?;
     let own = joined
         .members()
@@ -259,7 +258,11 @@ async fn describe_cluster(
             match fetch_members(dialer, std::slice::from_ref(url), FETCH_TIMEOUT).await {
                 Err(error) => silent = error.to_string(),
                 Ok((id, members)) => match cluster.join(id, &members, same_urls) {
-                    Ok(joined) => return Ok((id, joined)),
+                    Ok(joined) => {
+                        let mut report = preflight::Report::default();
+                        report.check_peers(dialer, std::slice::from_ref(url)).await;
+                        return report.result().map(|()| (id, joined));
+                    }
                     Err(error) => {
                         let listed: Vec<String> = members.iter().map(describe).collect();
                         refused = Some((id, listed, error));
@@ -370,11 +373,7 @@ fn same_urls(left: &[String], right: &[String]) -> Result<(), String> {
 
 /// A cluster that runs already must be joined, not founded again.
 async fn refuse_second_bootstrap(cluster: &Cluster, local: &Member, dialer: &Dialer) -> Result<(), String> {
-    let urls: Vec<String> = cluster
-        .members()
-        .filter(|member| member.id != local.id)
-        .flat_map(|member| member.peer_urls.clone())
-        .collect();
+    let urls = other_urls(cluster, local);
     // No answer means that the peers have not started yet, as it should be.
     let Ok((id, members)) = fetch_members(dialer, &urls, FOUND_TIMEOUT).await else { return Ok(()) };
     let known = members.iter().find(|member| member.id == local.id);
@@ -382,6 +381,14 @@ async fn refuse_second_bootstrap(cluster: &Cluster, local: &Member, dialer: &Dia
         return Err(format!("member {:x} has already been bootstrapped", local.id));
     }
     Ok(())
+}
+
+fn other_urls(cluster: &Cluster, local: &Member) -> Vec<String> {
+    cluster
+        .members()
+        .filter(|member| member.id != local.id)
+        .flat_map(|member| member.peer_urls.clone())
+        .collect()
 }
 
 fn describe(member: &Member) -> String {

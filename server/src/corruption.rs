@@ -1,8 +1,11 @@
 //! Compares the members' data by their hashes (`InitialCorruptCheck`, `--corrupt-check-time`,
-//! `CompactHashCheck`): before a member serves, and on the leader again and again.
+//! `CompactHashCheck`): before a member serves, and on the leader again and again. Without any flag, a member
+//! compares itself with its peers once after each start (`divergence.rs`).
 //!
 //! Two hashes are compared only if they cover the same history after the same compaction. A member that
 //! does not answer, is behind, or has compacted further is not judged: no alarm is raised by a failure.
+
+mod divergence;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -93,7 +96,7 @@ impl Checks {
 
     /// Starts the comparisons that are configured to go on.
     pub(crate) fn spawn(self, config: &Config, handle: &Handle) -> Vec<JoinHandle<()>> {
-        let mut tasks = Vec::new();
+        let mut tasks = vec![tokio::spawn(self.clone().check_divergence(handle.clone()))];
         if !config.corrupt_check_time.is_zero() {
             tasks.push(tokio::spawn(self.clone().monitor(handle.clone(), config.corrupt_check_time)));
         }

@@ -38,6 +38,19 @@ pub fn main() -> ExitCode {
         }
         Loaded::Run { config, notices } => (*config, notices),
     };
+    if config.dry_run {
+        // Opening the configured log outputs would create files.
+        let log = crate::log::LogConfig {
+            outputs: vec![crate::log::LogOutput::Stderr],
+            rotation: None,
+            level: crate::log::LogLevel::Warn,
+            ..config.log
+        };
+        if crate::log::init(&log).is_ok() {
+            crate::log::write_notices(&notices);
+        }
+        return run(crate::boot::dry_run(config));
+    }
     let profiled = if config.enable_pprof { profile::restart_with_profiles() } else { Ok(()) };
     if let Err(error) = crate::log::init(&config.log) {
         eprintln!("{error}");

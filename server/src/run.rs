@@ -45,7 +45,7 @@ pub async fn run(config: Config) -> ExitCode {
 
 async fn start(config: Config) -> Result<End, String> {
     let dir = DataDir::new(&config.data_dir, config.wal_dir.as_deref());
-    boot::take_over(&config, &dir)?;
+    boot::take_over(&config, &dir).await?;
     if dir.is_of_proxy() || (config.proxy.mode != ProxyMode::Off && !dir.is_of_member()) {
         return proxy::run_http(&config, None).await.map(End::Signal);
     }

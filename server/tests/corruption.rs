@@ -168,6 +168,36 @@ fn a_member_that_differs_is_found() {
     assert!(line.contains(&cluster.members[victim].peer), "the alarm is for {line}");
 }
 
+#[test]
+fn a_member_that_has_diverged_is_found_with_default_flags() {
+    // It has missed changes at the same log index, or has another value at the same revision.
+    let lose_revisions = |data: &Path| {
+        let (storage, _) = BackendFile::open(&data.join("member/snap/db")).unwrap();
+        let row =
+            (Table::Meta, cairn_core::mvcc::META_REVISION.into(), Some(2_i64.to_be_bytes().to_vec().into()));
+        TreeBackend::open(storage, TreeOptions::default())
+            .unwrap()
+            .commit(&Batch { changes: vec![row] })
+            .unwrap();
+    };
+    for (diverge, what) in [(lose_revisions as fn(&Path), "revisions differ"), (damage, "hashes differ")] {
+        let mut cluster = Cluster::new();
+        (0..3).for_each(|member| cluster.start(member, &[]));
+        (0..3).for_each(|member| cluster.await_put(member));
+        until("the comparisons", || {
+            (0..3).all(|member| cluster.log(member).contains("keys agree")).then_some(())
+        });
+        cluster.etcdctl(2, "defrag").expect("it flushes what is applied");
+        cluster.kill(2);
+        diverge(&cluster.path(2, ".etcd"));
+        cluster.start(2, &[]);
+        until("an alarm", || {
+            cluster.etcdctl(0, "alarm list").ok().filter(|alarms| alarms.contains("CORRUPT"))
+        });
+        until(what, || cluster.log(2).contains(what).then_some(()));
+    }
+}
+
 /// The whole cluster starts at once: nobody can be asked, and everybody starts.
 #[test]
 fn a_cluster_that_starts_as_a_whole_is_not_held_up() {

@@ -55,6 +55,19 @@ impl<'a> Import<'a> {
         Self { backend, scratch: Scratch::new(scratch) }
     }
 
+    /// Checks a change that follows the one at `last`, without importing it.
+    ///
+    /// # Errors
+    /// The source contradicts itself.
+    pub fn check(last: Revision, at: Revision, tombstone: bool, kv: &KeyValue) -> Result<(), Fatal> {
+        let valid =
+            if kv.key.is_empty() { !tombstone && kv.is_bump_marker() } else { tombstone || kv.version > 0 };
+        if at <= last || at.sub < 0 || kv.create_revision < 0 || !valid {
+            return Err(Fatal(format!("the change at revision {}.{} is not valid", at.main, at.sub)));
+        }
+        Ok(())
+    }
+
     /// Begins the first pass.
     pub fn keys(&self) -> KeyPass<'_> {
         let last = Revision::new(0, 0);
@@ -77,11 +90,7 @@ impl<'a> KeyPass<'a> {
     /// # Errors
     /// The source contradicts itself, or the scratch file cannot be written.
     pub fn change(&mut self, at: Revision, tombstone: bool, kv: &KeyValue) -> Result<(), Fatal> {
-        let valid =
-            if kv.key.is_empty() { !tombstone && kv.is_bump_marker() } else { tombstone || kv.version > 0 };
-        if at <= self.last || at.sub < 0 || kv.create_revision < 0 || !valid {
-            return Err(Fatal(format!("the change at revision {}.{} is not valid", at.main, at.sub)));
-        }
+        Import::check(self.last, at, tombstone, kv)?;
         self.last = at;
         self.changes.push(&kv.key, &Note::new(at, tombstone, kv).encode())
     }

@@ -356,6 +356,11 @@ impl EtcdLog {
         self.place_of(index).map(|place| place.term).or(snapshot.map(|snapshot| snapshot.term))
     }
 
+    /// About how large an entry is; 0 if there is none.
+    pub fn entry_bytes(&self, index: u64) -> u64 {
+        self.place_of(index).map_or(0, |place| place.len.into())
+    }
+
     /// Reads an entry.
     ///
     /// # Errors

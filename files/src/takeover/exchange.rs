@@ -9,8 +9,8 @@
 //! Linux exchanges two directories in one step, but not on every file system. Where it cannot, etcd's directory first
 //! goes to `DATA/member.takeover/etcd`: then there is no `DATA/member` for a moment, and the next start goes on from that.
 //!
-//! A log that `--wal-dir` keeps elsewhere follows between the second and the third line: etcd's files go to a folder
-//! `etcd-3.4` there, and Cairn's come out of a folder `takeover`. Each file tells whose it is, so this can be done again.
+//! The same two steps replace the database of a member whose files are replaced one by one (`layout.rs`). A log that does
+//! not move with `member` follows before the last line. Each file tells whose it is, so that step can be repeated.
 
 use std::fs;
 use std::io;
@@ -18,28 +18,31 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
+use super::layout::{Layout, kept_name, move_files, rename, unused};
 use crate::data_dir::{DataDir, create_dir, sync_dir};
 use crate::etcd::{self, log::is_segment};
 
-/// Where a log that is elsewhere is built.
-const NEW_LOG: &str = "takeover";
+/// The name under which new files are built.
+const STAGING: &str = "takeover";
 
-/// The directory beside the member's, in which the new files are built.
+/// The directory in which the new files are built.
 pub(super) struct Staging {
-    root: PathBuf,
+    layout: Layout,
     path: PathBuf,
-    /// Where the log is, if it is not in the member's directory.
-    log: Option<PathBuf>,
 }
 
 impl Staging {
-    pub(super) fn new(dir: &DataDir) -> Self {
-        let log = Some(dir.wal().to_owned()).filter(|log| *log != dir.root().join("member/wal"));
-        Self { root: dir.root().to_owned(), path: dir.root().join("member.takeover"), log }
+    pub(super) fn new(layout: Layout) -> Self {
+        Self { path: layout.beside(STAGING), layout }
     }
 
-    fn member(&self) -> PathBuf {
-        self.root.join("member")
+    pub(super) fn exists(&self) -> bool {
+        self.path.exists()
+    }
+
+    /// What replaces [`Layout::live`].
+    fn built(&self) -> PathBuf {
+        self.path.join(if self.layout.by_file { "member/snap/db" } else { "member" })
     }
 
     /// Where etcd's files are after an exchange in two steps.
@@ -47,114 +50,90 @@ impl Staging {
         self.path.join("etcd")
     }
 
-    fn failed(&self, error: &io::Error) -> String {
-        format!("cannot take over {}: {error}", self.root.display())
-    }
-
-    /// Completes what an earlier process had exchanged but not named.
-    pub(super) fn finish_interrupted(&self) -> Result<(), String> {
-        if !self.path.exists() {
-            return Ok(());
-        }
-        if self.aside().exists() {
-            if !self.member().exists() {
-                fs::rename(self.path.join("member"), self.member()).map_err(|error| self.failed(&error))?;
-            }
-            return self.keep(&self.aside(), &version_of(&self.aside())).map(drop);
+    /// Where etcd's files are if the exchange has begun and not ended.
+    pub(super) fn displaced(&self) -> io::Result<Option<PathBuf>> {
+        if self.layout.database(&self.aside()).exists() {
+            return Ok(Some(self.aside()));
         }
         let staged = DataDir::new(&self.path.to_string_lossy(), None);
-        if etcd::is_of_etcd(&staged).map_err(|error| self.failed(&error))? {
-            let old = self.path.join("member");
-            return self.keep(&old, &version_of(&old)).map(drop);
+        Ok(etcd::is_of_etcd(&staged)?.then(|| self.built()))
+    }
+
+    /// Completes an exchange that has begun, and returns where the old files are. Otherwise removes the new files.
+    pub(super) fn finish(&self) -> io::Result<Option<PathBuf>> {
+        if !self.exists() {
+            return Ok(None);
         }
+        let kept = self.displaced()?.map(|old| self.complete(&old)).transpose()?;
         self.discard();
-        Ok(())
+        Ok(kept)
     }
 
     /// An empty directory for the new files.
-    pub(super) fn prepare(&self) -> Result<DataDir, String> {
+    pub(super) fn prepare(&self) -> io::Result<DataDir> {
         self.discard();
-        create_dir(&self.path).map_err(|error| self.failed(&error))?;
-        let path = self.path.to_str().ok_or("the data directory's name is not UTF-8")?;
-        let log = self.log.as_ref().map(|log| log.join(NEW_LOG).to_string_lossy().into_owned());
-        Ok(DataDir::new(path, log.as_deref()))
+        create_dir(&self.path)?;
+        let log = self.layout.log.as_ref().map(|log| log.join(STAGING).to_string_lossy().into_owned());
+        Ok(DataDir::new(&self.path.to_string_lossy(), log.as_deref()))
     }
 
     /// Removes new files that are not complete.
     pub(super) fn discard(&self) {
-        if let Some(log) = &self.log {
-            let _ = fs::remove_dir_all(log.join(NEW_LOG));
+        if let Some(log) = &self.layout.log {
+            let _ = fs::remove_dir_all(log.join(STAGING));
         }
         let _ = fs::remove_dir_all(&self.path);
     }
 
-    /// Makes the new files the member's. Returns where the old ones are.
-    pub(super) fn exchange(&self, version: &str) -> Result<PathBuf, String> {
-        let (member, new) = (self.member(), self.path.join("member"));
-        let old = match renameat_with(CWD, &new, CWD, &member, RenameFlags::EXCHANGE) {
-            Ok(()) => new,
-            Err(_) => {
-                fs::rename(&member, self.aside()).map_err(|error| self.failed(&error))?;
-                fs::rename(&new, &member).map_err(|error| self.failed(&error))?;
-                self.aside()
-            }
-        };
-        self.keep(&old, version)
-    }
-
-    /// Leaves the member without files.
-    pub(super) fn put_aside(&self) -> Result<(), String> {
-        self.keep(&self.member(), "").map(drop)
-    }
-
-    /// Gives the old files their name, and removes what is left of the takeover.
-    fn keep(&self, old: &Path, version: &str) -> Result<PathBuf, String> {
-        if let Some(log) = &self.log {
-            exchange_log(log, version)
-                .map_err(|error| format!("cannot take over {}: {error}", log.display()))?;
+    /// The step after which the takeover can only be completed, by [`Staging::finish`]. An error changes nothing.
+    pub(super) fn commit(&self) -> io::Result<()> {
+        let live = self.layout.live();
+        if self.layout.by_file {
+            create_dir(&self.aside())?;
+            return fs::rename(live, self.layout.database(&self.aside()));
         }
-        let name = old_name("member.etcd", version);
-        let names = std::iter::once(name.clone()).chain((2..).map(|number| format!("{name}.{number}")));
-        let kept = names.map(|name| self.root.join(name)).find(|path| !path.exists());
-        let kept = kept.expect("the numbers do not end");
-        sync_dir(&self.root).map_err(|error| self.failed(&error))?;
-        fs::rename(old, &kept).map_err(|error| self.failed(&error))?;
-        self.discard();
-        sync_dir(&self.root).map_err(|error| self.failed(&error))?;
+        renameat_with(CWD, self.built(), CWD, &live, RenameFlags::EXCHANGE)
+            .or_else(|_| fs::rename(&live, self.aside()))
+    }
+
+    fn complete(&self, old: &Path) -> io::Result<PathBuf> {
+        let (base, live) = (&self.layout.base, self.layout.live());
+        [old, &self.path, base].into_iter().try_for_each(sync_dir)?;
+        if old == self.aside() && self.built().exists() {
+            if live.exists() {
+                // An etcd that was started between the two steps has made it.
+                rename(&live, &unused(&self.layout.beside("stray")))?;
+            }
+            if self.layout.by_file {
+                move_files(base, old, |_| Ok(true))?;
+            }
+            rename(&self.built(), &live)?;
+        }
+        let name = kept_name(&version_of(&self.layout.database(old)));
+        if let Some(log) = &self.layout.log {
+            exchange_log(log, &name)?;
+        }
+        let kept = unused(&self.layout.beside(&name));
+        rename(old, &kept)?;
         Ok(kept)
     }
 }
 
-fn old_name(name: &str, version: &str) -> String {
-    if version.is_empty() { name.to_owned() } else { format!("{name}-{version}") }
-}
-
 /// Puts the new log in the place of the old one, as far as that has not been done.
-fn exchange_log(log: &Path, version: &str) -> io::Result<()> {
-    let (new, old) = (log.join(NEW_LOG), log.join(old_name("etcd", version)));
+fn exchange_log(log: &Path, kept: &str) -> io::Result<()> {
+    let new = log.join(STAGING);
     if !new.exists() {
         return Ok(());
     }
-    create_dir(&old)?;
-    for entry in fs::read_dir(log)? {
-        let path = entry?.path();
-        let prepared = path.extension().is_some_and(|extension| extension == "tmp");
-        if path.is_file() && (prepared || is_segment(&path)?) {
-            fs::rename(&path, old.join(path.file_name().unwrap_or_default()))?;
-        }
-    }
-    sync_dir(&old)?;
-    for entry in fs::read_dir(&new)? {
-        let path = entry?.path();
-        fs::rename(&path, log.join(path.file_name().unwrap_or_default()))?;
-    }
-    sync_dir(log)?;
+    let is_prepared = |path: &Path| path.extension().is_some_and(|extension| extension == "tmp");
+    move_files(log, &log.join(kept), |path| Ok(is_prepared(path) || is_segment(path)?))?;
+    move_files(&new, log, |_| Ok(true))?;
     fs::remove_dir(&new)
 }
 
-/// The version that wrote the files of a `member` directory.
-fn version_of(member: &Path) -> String {
-    let file = crate::snapshot::SnapshotFile::open(&member.join("snap/db"));
+/// The version of etcd that wrote a database.
+pub(super) fn version_of(database: &Path) -> String {
+    let file = crate::snapshot::SnapshotFile::open(database);
     let version =
         file.and_then(|file| Ok(crate::import::Source::open(&file)?.version()?.unwrap_or_default()));
     version.unwrap_or_default()
@@ -185,7 +164,7 @@ mod tests {
         ] {
             let root = between(new, old);
             let dir = DataDir::new(root.path().to_str().unwrap(), None);
-            Staging::new(&dir).finish_interrupted().unwrap();
+            Staging::new(Layout::of(&dir)).finish().unwrap();
             let read = |member: &str| fs::read(root.path().join(member).join("snap/db")).unwrap();
             assert_eq!(read("member"), b"new", "{new} {old}");
             assert_eq!(read("member.etcd").len(), 20, "{new} {old}");
@@ -198,7 +177,7 @@ mod tests {
         let root = between("member", "member.takeover/member");
         let log = tempfile::tempdir().unwrap();
         let segment = [&[4, 0, 0, 0, 0, 0, 0, 0x84, 8, 4, 0x10, 0][..], &[0; 20]].concat();
-        fs::create_dir(log.path().join(NEW_LOG)).unwrap();
+        fs::create_dir(log.path().join(STAGING)).unwrap();
         // One of the new segments has been moved before.
         for (name, bytes) in
             [("0-0.wal", &segment[..]), ("1.tmp", b""), ("1-1.wal", b"new"), ("takeover/2-2.wal", b"new")]
@@ -206,7 +185,7 @@ mod tests {
             fs::write(log.path().join(name), bytes).unwrap();
         }
         let dir = DataDir::new(root.path().to_str().unwrap(), log.path().to_str());
-        Staging::new(&dir).finish_interrupted().unwrap();
+        Staging::new(Layout::of(&dir)).finish().unwrap();
         let names = |dir: &Path| {
             let mut names: Vec<_> =
                 fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
@@ -219,10 +198,34 @@ mod tests {
     }
 
     #[test]
+    fn an_exchange_on_a_volume_is_completed_from_the_volume_alone() {
+        let volume = between("snap/takeover/member", "");
+        let staging = || {
+            let root = tempfile::tempdir().unwrap();
+            std::os::unix::fs::symlink(volume.path(), root.path().join("member")).unwrap();
+            (Staging::new(Layout::of(&DataDir::new(root.path().to_str().unwrap(), None))), root)
+        };
+        staging().0.commit().unwrap();
+        staging().0.finish().unwrap();
+        assert_eq!(fs::read(volume.path().join("snap/db")).unwrap(), b"new");
+        assert_eq!(fs::read(volume.path().join("snap/etcd/db")).unwrap().len(), 20);
+    }
+
+    #[test]
+    fn a_takeover_in_progress_is_not_cleaned_up_by_another_process() {
+        let root = between("member.takeover/member", "member");
+        let dir = DataDir::new(root.path().to_str().unwrap(), None);
+        let _first = crate::takeover::layout::lock(&dir).unwrap();
+        let options = crate::takeover::Options { translate: |_, _| Ok(None), learners_max: 1 };
+        assert!(crate::takeover::begin(&dir, options).unwrap_err().contains("in use by another process"));
+        assert!(root.path().join("member.takeover/member/snap/db").exists());
+    }
+
+    #[test]
     fn what_was_not_exchanged_is_given_up() {
         let root = between("member.takeover/member", "member");
         let dir = DataDir::new(root.path().to_str().unwrap(), None);
-        Staging::new(&dir).finish_interrupted().unwrap();
+        Staging::new(Layout::of(&dir)).finish().unwrap();
         assert!(etcd::is_of_etcd(&dir).unwrap());
         assert!(!root.path().join("member.takeover").exists());
     }
@@ -231,9 +234,11 @@ mod tests {
     fn directories_are_exchanged_and_names_are_not_used_twice() {
         let root = between("member.takeover/member", "member");
         let dir = DataDir::new(root.path().to_str().unwrap(), None);
-        fs::create_dir(root.path().join("member.etcd-3.4")).unwrap();
-        let kept = Staging::new(&dir).exchange("3.4").unwrap();
-        assert_eq!(kept, root.path().join("member.etcd-3.4.2"));
+        fs::create_dir(root.path().join("member.etcd")).unwrap();
+        let staging = Staging::new(Layout::of(&dir));
+        staging.commit().unwrap();
+        let kept = staging.finish().unwrap().unwrap();
+        assert_eq!(kept, root.path().join("member.etcd.2"));
         assert!(!etcd::is_of_etcd(&dir).unwrap());
     }
 }

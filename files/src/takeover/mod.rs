@@ -1,7 +1,8 @@
 //! Makes an etcd member's directory Cairn's: the start on a directory that etcd 3.4 to 3.7 wrote.
 //!
-//! The new files are built beside the old ones (`build`), and take their place in one step (`exchange`). The old ones
-//! stay as they are, under another name, until the operator removes them.
+//! The old files are read and checked first (`plan`, `ambiguous`, `space`). Then the new files are built beside them
+//! (`build`) and take their place (`exchange`). The old ones stay as they are, under another name, until the operator
+//! removes them or brings them back (`undo`).
 //!
 //! **Invariant:** until the exchange nothing has changed, and after it everything has. Whatever ends the process, the
 //! next start goes on from the one or the other.
@@ -9,20 +10,25 @@
 mod ambiguous;
 mod build;
 mod exchange;
+mod layout;
 mod plan;
+mod space;
+pub mod undo;
 
 use std::fs::File;
-use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use cairn_core::api::Member;
 use cairn_core::command::Command;
 use cairn_core::wal::Metadata;
 
 use self::exchange::Staging;
+use self::layout::Layout;
 use self::plan::Plan;
+pub use self::space::check_writable;
 use crate::data_dir::DataDir;
 use crate::etcd::{self, log::EtcdEntry};
-use crate::import::{Imported, Progress};
+use crate::import::{Imported, Progress, Source};
 
 /// What an operator can do when the files cannot be read.
 const ADVICE: &str = "Nothing was changed. If a file is damaged and other members have the data, remove this member from the \
@@ -65,27 +71,151 @@ pub struct TakenOver {
     pub kept: PathBuf,
 }
 
-/// Takes over a member's directory if it is an etcd's; `None` if it is not.
+/// What a start finds in a data directory.
+#[derive(Debug)]
+pub enum Found {
+    /// No files of etcd.
+    Nothing,
+    /// The empty database of an etcd whose first start failed. etcd would start as a new member too.
+    Unused,
+    /// A takeover that was interrupted after its files were built.
+    Interrupted,
+    /// Files of etcd that can be taken over.
+    Etcd(Box<Takeover>),
+}
+
+/// A takeover whose source has been read and checked.
+#[derive(Debug)]
+pub struct Takeover {
+    plan: Plan,
+    layout: Layout,
+    /// The revision of etcd's database.
+    pub revision: i64,
+    /// An estimate of the space that the new files take.
+    pub bytes: u64,
+}
+
+impl Takeover {
+    /// The version that wrote the files, such as `3.4`; empty if they do not say.
+    pub fn version(&self) -> &str {
+        &self.plan.version
+    }
+
+    /// The other members of the cluster.
+    pub fn peers(&self) -> impl Iterator<Item = &Member> {
+        self.plan.latest.members().filter(|member| member.id != self.plan.commands.log.metadata.member_id)
+    }
+}
+
+/// A takeover that holds the locks of the data directory and of etcd's database.
+#[derive(Debug)]
+pub struct Locked {
+    /// What was found.
+    pub takeover: Takeover,
+    _locks: Vec<File>,
+}
+
+impl Locked {
+    /// Builds the new files and makes them the member's.
+    ///
+    /// # Errors
+    /// They cannot be written. The text says whether anything was changed.
+    pub fn convert(self, progress: Progress<'_>) -> Result<TakenOver, String> {
+        let Takeover { plan, layout, .. } = self.takeover;
+        let (version, members, applied, last) =
+            (plan.version.clone(), plan.latest.members().len(), plan.start.index, plan.last());
+        let (ids, torn) = (plan.commands.log.metadata, plan.commands.log.torn.clone());
+        let (base, staging) = (layout.base.clone(), Staging::new(layout));
+        let built = staging.prepare().map_err(|error| error.to_string()).and_then(|target| {
+            let built = build::build(plan, &target, progress)?;
+            staging.commit().map(|()| built).map_err(|error| error.to_string())
+        });
+        let (data, v2_nodes) = built.map_err(|error| {
+            staging.discard();
+            format!(
+                "cannot write the new files in {}: {error}. Nothing was changed, and etcd's files are intact. Check the \
+                 free space and the permissions, then start again",
+                base.display()
+            )
+        })?;
+        let kept = staging.finish().map_err(|error| incomplete(&base, &error))?;
+        let kept = kept.ok_or("etcd's files were moved during the takeover")?;
+        Ok(TakenOver { version, ids, data, members, v2_nodes, applied, last, torn, kept })
+    }
+}
+
+fn incomplete(path: &Path, error: &std::io::Error) -> String {
+    format!("cannot take over {}: {error}. The next start continues the takeover", path.display())
+}
+
+/// Completes an interrupted takeover, or locks and checks the files of an etcd; `None` if there is nothing to convert.
 ///
 /// # Errors
-/// What is wrong with which file, and what to do. Nothing was changed.
-pub fn take_over(
-    dir: &DataDir,
-    options: Options,
-    progress: Progress<'_>,
-) -> Result<Option<TakenOver>, String> {
-    let staging = Staging::new(dir);
-    staging.finish_interrupted()?;
+/// What is wrong with which file, and what to do.
+pub fn begin(dir: &DataDir, options: Options) -> Result<Option<Locked>, String> {
+    let mut locks = layout::lock(dir)?;
+    finish_interrupted(dir)?;
     let failed = |error: std::io::Error| format!("{}: {error}", dir.root().display());
-    if !etcd::is_of_etcd(dir).map_err(failed)? {
-        return Ok(None);
+    if etcd::is_of_etcd(dir).map_err(failed)? {
+        // etcd locks its database in the same way.
+        let file = open_database(dir)?;
+        file.try_lock().map_err(|_| {
+            format!(
+                "{} is in use by a running etcd: stop it, then start this member again",
+                dir.backend().display()
+            )
+        })?;
+        locks.push(file);
     }
-    let locked = lock(dir)?;
+    match inspect(dir, options)? {
+        Found::Nothing | Found::Interrupted => Ok(None),
+        Found::Unused => {
+            let layout = Layout::of(dir);
+            layout::rename(&layout.live(), &layout::unused(&layout.beside("etcd"))).map_err(failed)?;
+            Ok(None)
+        }
+        Found::Etcd(takeover) => Ok(Some(Locked { takeover: *takeover, _locks: locks })),
+    }
+}
+
+fn finish_interrupted(dir: &DataDir) -> Result<(), String> {
+    let finish = |layout| Staging::new(layout).finish().map(drop);
+    Layout::both(dir).into_iter().try_for_each(finish).map_err(|error| incomplete(dir.root(), &error))
+}
+
+/// Whether an etcd or a Cairn is running on the directory.
+pub fn is_in_use(dir: &DataDir) -> bool {
+    [dir.backend(), dir.root().join("member/lock")]
+        .iter()
+        .flat_map(File::open)
+        .any(|file| layout::is_taken(&file))
+}
+
+/// Reads and checks the files of an etcd. It takes no lock and writes nothing.
+///
+/// # Errors
+/// Why a takeover is refused, and what to do.
+pub fn inspect(dir: &DataDir, options: Options) -> Result<Found, String> {
+    let failed = |error: std::io::Error| format!("{}: {error}", dir.root().display());
+    for layout in Layout::both(dir) {
+        if layout.beside(undo::UNDO).exists() {
+            return Err(format!(
+                "an undo in {} was interrupted: run cairnctl takeover undo again",
+                dir.root().display()
+            ));
+        }
+        if Staging::new(layout).displaced().map_err(failed)?.is_some() {
+            return Ok(Found::Interrupted);
+        }
+    }
+    if !etcd::is_of_etcd(dir).map_err(failed)? {
+        return Ok(Found::Nothing);
+    }
+    open_database(dir)?;
+    check_volumes(dir)?;
     if !etcd::has_log(dir).map_err(failed)? {
-        // A first start that failed: etcd would begin anew as well.
         if plan::is_empty(&dir.backend())? {
-            staging.put_aside()?;
-            return Ok(None);
+            return Ok(Found::Unused);
         }
         return Err(format!(
             "there is no log in {}, but {} holds the data of an etcd. Nothing was changed. Is the log's volume mounted, and \
@@ -97,8 +227,11 @@ pub fn take_over(
             dir.backend().display()
         ));
     }
-    let plan = Plan::read(dir, options).map_err(|error| format!("{error}. {ADVICE}"))?;
-    if let Some((index, what)) = ambiguous::find(&plan)? {
+    let unreadable = |error: String| format!("{error}. {ADVICE}");
+    let plan = Plan::read(dir, options).map_err(unreadable)?;
+    let (revision, database_bytes) =
+        Source::open(&plan.database).and_then(|source| source.survey()).map_err(unreadable)?;
+    if let Some((index, what)) = ambiguous::find(&plan).map_err(unreadable)? {
         return Err(format!(
             "entry {index} of the log in {} is not in etcd's database yet, and some releases of etcd apply it while others \
              refuse it: it is {what}. Nothing was changed. Start etcd again, change any key, stop etcd with SIGTERM, and \
@@ -106,23 +239,45 @@ pub fn take_over(
             dir.wal().display()
         ));
     }
-    let (version, members, applied, last) =
-        (plan.version.clone(), plan.latest.members().len(), plan.start.index, plan.last());
-    let (ids, torn) = (plan.commands.log.metadata, plan.commands.log.torn.clone());
-    let target = staging.prepare()?;
-    let (data, v2_nodes) = build::build(plan, &target, progress).map_err(|error| {
-        staging.discard();
-        format!("{error}. {ADVICE}")
-    })?;
-    let kept = staging.exchange(&version)?;
-    drop(locked);
-    Ok(Some(TakenOver { version, ids, data, members, v2_nodes, applied, last, torn, kept }))
+    let log_bytes =
+        (plan.start.index + 1..=plan.last()).map(|index| plan.commands.log.entry_bytes(index)).sum();
+    let layout = Layout::of(dir);
+    check_writable(&dir.root().join("member"))
+        .and_then(|()| space::check(&layout, database_bytes, log_bytes))
+        .map_err(|error| format!("{error}. Nothing was changed"))?;
+    Ok(Found::Etcd(Box::new(Takeover { plan, layout, revision, bytes: database_bytes + log_bytes })))
 }
 
-/// Keeps an etcd away, and finds one that runs: it locks its database in the same way.
-fn lock(dir: &DataDir) -> Result<File, String> {
+/// Refuses the arrangements of volumes in which a takeover would lose writes.
+fn check_volumes(dir: &DataDir) -> Result<(), String> {
+    if layout::is_volume(&dir.backend()) {
+        return Err(format!(
+            "{} is a link or a mount point, so it cannot be replaced on its volume. Nothing was changed. Link or mount the \
+             directory {} instead",
+            dir.backend().display(),
+            dir.snap().display()
+        ));
+    }
+    // Commit `878263f` renamed `member` with the mount points in it, and wrote to the parent's file system.
+    let [plain, _] = Layout::both(dir);
+    for part in ["snap", "wal"] {
+        let mount = plain.live().join(part);
+        let was_mount =
+            |kept: &PathBuf| kept.join(part).read_dir().is_ok_and(|mut files| files.next().is_none());
+        if layout::is_volume(&mount) && plain.kept().iter().any(was_mount) {
+            return Err(format!(
+                "the volume at {} has etcd's old files and hides the newer files of an earlier takeover. Nothing was \
+                 changed. Unmount it, replace its contents with the files that appear, and mount it again",
+                mount.display()
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn open_database(dir: &DataDir) -> Result<File, String> {
     let path = dir.backend();
-    let failed = |error: std::io::Error| match error.kind() {
+    File::open(&path).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => format!(
             "{} is missing, although {} has the log of an etcd. Is the volume mounted? If the database is lost, remove this \
              member from the cluster and add it again with an empty data directory. Nothing was changed",
@@ -130,15 +285,5 @@ fn lock(dir: &DataDir) -> Result<File, String> {
             dir.wal().display()
         ),
         _ => format!("cannot open {}: {error}", path.display()),
-    };
-    let file = File::open(&path).map_err(failed)?;
-    file.try_lock().map_err(|_| {
-        format!("{} is in use by a running etcd: stop it, then start this member again", path.display())
-    })?;
-    // Another process may have finished a takeover between the look at the files and the lock.
-    let there = std::fs::metadata(&path).map_err(failed)?;
-    if there.ino() != file.metadata().map_err(failed)?.ino() {
-        return Err(format!("{} was just taken over by another process", dir.root().display()));
-    }
-    Ok(file)
+    })
 }

@@ -32,6 +32,7 @@ use crate::snapshot::SnapshotFile;
 const WITHOUT_V2: u32 = 6;
 
 /// What a takeover will import.
+#[derive(Debug)]
 pub(super) struct Plan {
     /// The version that wrote the files, such as `3.4`; empty if they do not say.
     pub(super) version: String,
@@ -111,6 +112,7 @@ impl Plan {
 }
 
 /// etcd's log, read as commands.
+#[derive(Debug)]
 pub(super) struct Commands {
     pub(super) log: EtcdLog,
     wal: PathBuf,
@@ -170,7 +172,7 @@ pub(super) fn is_empty(path: &Path) -> Result<bool, String> {
 }
 
 /// Opens a database and reads up to which entry it has applied the log.
-fn database(path: &Path) -> Result<(SnapshotFile, u64), String> {
+pub(super) fn database(path: &Path) -> Result<(SnapshotFile, u64), String> {
     let file = SnapshotFile::open(path)?;
     let row = Source::open(&file)?.value("meta", rows::CONSISTENT_INDEX)?;
     let index = row.map_or(Ok(0), |row| row.as_ref().try_into().map(u64::from_be_bytes));
@@ -238,7 +240,7 @@ fn state_at(
 }
 
 /// The members that the database lists.
-fn stored_cluster(source: &Source<'_>, cluster_id: u64) -> Result<Cluster, String> {
+pub(super) fn stored_cluster(source: &Source<'_>, cluster_id: u64) -> Result<Cluster, String> {
     let (mut members, mut removed) = (Vec::new(), Vec::new());
     for row in source.rows("members")? {
         members.push(rows::decode_member(&row?.1).map_err(|error| source.describe(&error))?);

@@ -1,4 +1,4 @@
-//! Asks a running cluster for its members before this member joins.
+//! Asks a running cluster for its members before this member joins, and finds out which program a peer runs.
 //!
 //! All peers are asked at once and the first full answer wins: one that has bound its port and does not
 //! serve it yet must not delay the others. Nothing is cached.
@@ -60,17 +60,53 @@ pub fn fetch_members<'a>(
     })
 }
 
-async fn ask(dialer: &Dialer, url: &str) -> Result<(ClusterId, Vec<Member>), String> {
+/// What listens at a peer URL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PeerKind {
+    /// An etcd.
+    Etcd,
+    /// Another HTTP server, such as Cairn.
+    Other,
+    /// There was no HTTP response, for this reason.
+    Silent(String),
+}
+
+/// Probes all `urls` at once. Both programs report etcd's version, but only etcd serves the paths below `/raft`.
+pub fn probe_peers<'a>(
+    dialer: &'a Dialer,
+    urls: &'a [String],
+    timeout: Duration,
+) -> BoxFuture<'a, Vec<(&'a String, PeerKind)>> {
+    let probe = move |url: &'a String| async move {
+        let kind = match tokio::time::timeout(timeout, get(dialer, url, "/raft/probing")).await {
+            Ok(Ok(response)) if response.status().is_success() => PeerKind::Etcd,
+            Ok(Ok(_)) => PeerKind::Other,
+            Ok(Err(reason)) => PeerKind::Silent(reason),
+            Err(_) => PeerKind::Silent("no response in time".to_owned()),
+        };
+        (url, kind)
+    };
+    Box::pin(futures::future::join_all(urls.iter().map(probe)))
+}
+
+async fn get(
+    dialer: &Dialer,
+    url: &str,
+    path: &str,
+) -> Result<http::Response<hyper::body::Incoming>, String> {
     let target = Target::parse(url)?;
-    let request =
-        Request::get("/members").header(header::HOST, target.authority()).body(Empty::<Bytes>::new());
+    let request = Request::get(path).header(header::HOST, target.authority()).body(Empty::<Bytes>::new());
     let request = request.map_err(|error| error.to_string())?;
     let stream = dialer.connect(&target, Protocol::Http1).await.map_err(|error| error.to_string())?;
     let (mut client, connection) =
         http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
     // It ends with the client.
     tokio::spawn(connection);
-    let response = client.send_request(request).await.map_err(|error| error.to_string())?;
+    client.send_request(request).await.map_err(|error| error.to_string())
+}
+
+async fn ask(dialer: &Dialer, url: &str) -> Result<(ClusterId, Vec<Member>), String> {
+    let response = get(dialer, url, "/members").await?;
     if !response.status().is_success() {
         return Err(format!("unexpected status {}", response.status()));
     }

@@ -6,10 +6,13 @@
 #![allow(clippy::unwrap_used, reason = "the whole file is a test")]
 
 mod back;
+mod histories;
 mod live;
 mod lives;
+mod preflight;
 mod refusals;
 mod restore;
 mod site;
 mod switch;
 mod takeover;
+mod undo;

@@ -69,6 +69,11 @@ impl Site {
         self.members.drain(..).for_each(Member::terminate);
     }
 
+    /// Kills the first member; the others keep running.
+    pub(crate) fn kill_first(&mut self) {
+        self.members.remove(0);
+    }
+
     /// Ends all members without a warning.
     pub(crate) fn kill(&mut self) {
         self.members.clear();

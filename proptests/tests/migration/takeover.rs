@@ -21,7 +21,7 @@ fn files(folder: &Path) -> BTreeMap<String, Vec<u8>> {
     found
 }
 
-fn below(folder: &Path) -> BTreeMap<String, Vec<u8>> {
+pub(crate) fn below(folder: &Path) -> BTreeMap<String, Vec<u8>> {
     let prefix = folder.display().to_string();
     files(folder).into_iter().map(|(path, bytes)| (path[prefix.len()..].to_owned(), bytes)).collect()
 }

@@ -1,10 +1,11 @@
-//! The start on a directory that an etcd wrote: its files become Cairn's before anything else looks at them.
+//! The start on a directory that an etcd wrote: its files become Cairn's, unless the member could not run afterwards.
 
 use cairn_core::command::Command;
 use cairn_files::etcd::log::{EtcdEntry, EtcdEntryKind};
-use cairn_files::takeover::{Options, TakenOver, take_over as take_over_files};
+use cairn_files::takeover::{Options, TakenOver, Takeover, begin};
 use cairn_net::convert::etcd_log::{self, EntryPlace};
 
+use super::preflight::{Report, Verdict};
 use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::driver::hex;
@@ -19,19 +20,41 @@ fn translate(cluster_id: u64, entry: &EtcdEntry) -> Result<Option<Command>, Stri
     }
 }
 
+pub(super) fn options(config: &Config) -> Options {
+    Options { translate, learners_max: usize::try_from(config.max_learners).unwrap_or(1) }
+}
+
+/// The URLs of the members that this one will work with.
+pub(super) fn peer_urls(config: &Config, takeover: &Takeover) -> Vec<String> {
+    if config.force_new_cluster {
+        return Vec::new();
+    }
+    takeover.peers().flat_map(|member| member.peer_urls.clone()).collect()
+}
+
 /// Takes over the member's directory if an etcd wrote it.
 ///
 /// # Errors
-/// What is wrong with its files and what to do. They are as they were.
-pub(crate) fn take_over(config: &Config, dir: &DataDir) -> Result<(), String> {
-    let options = Options { translate, learners_max: usize::try_from(config.max_learners).unwrap_or(1) };
+/// What is wrong with its files, its flags or its peers, and what to do.
+pub(crate) async fn take_over(config: &Config, dir: &DataDir) -> Result<(), String> {
+    let Some(locked) = begin(dir, options(config))? else { return Ok(()) };
+    let mut report = Report::default();
+    if let Some(dialer) = report.check_host(config, dir) {
+        report.check_peers(&dialer, &peer_urls(config, &locked.takeover)).await;
+    }
+    report.result().map_err(|error| {
+        format!("{error}. Nothing was changed: etcd can still start on {}", dir.root().display())
+    })?;
+    for (_, warning) in report.lines.iter().filter(|(verdict, _)| *verdict == Verdict::Warning) {
+        tracing::warn!("{warning}");
+    }
     let mut announced = false;
     let mut progress = |changes: u64, _| {
         if !std::mem::replace(&mut announced, true) {
             tracing::info!(data_dir = %dir.root().display(), changes, "importing the data of an etcd");
         }
     };
-    let Some(taken) = take_over_files(dir, options, &mut progress)? else { return Ok(()) };
+    let taken = locked.convert(&mut progress)?;
     let TakenOver { version, ids, data, members, v2_nodes, applied, last, torn, kept } = taken;
     if let Some(torn) = torn {
         tracing::warn!(torn, "the log of the etcd ended with a write that was cut off");
@@ -51,6 +74,7 @@ pub(crate) fn take_over(config: &Config, dir: &DataDir) -> Result<(), String> {
         "applied-index" = applied,
         "last-index" = last,
         "old-files" = %kept.display(),
+        undo = "cairnctl takeover undo needs the old files",
         "took over the data directory of an etcd; its old files are kept and may be removed"
     );
     Ok(())

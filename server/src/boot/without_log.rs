@@ -11,16 +11,12 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::ops::Bound;
-use std::path::Path;
-use std::sync::Arc;
 
-use cairn_core::backend::tree::TreeBackend;
 use cairn_core::backend::{Backend, Table};
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::Store;
 use cairn_core::node::applied_position;
 
-use crate::backend_file::{self, BackendFile};
 use crate::data_dir::DataDir;
 
 /// The length of a database without a commit.
@@ -31,17 +27,22 @@ const HEADS_BYTES: u64 = 8 << 10;
 /// # Errors
 /// The file cannot be looked at or removed.
 pub(super) fn clear(dir: &DataDir) -> Result<Option<String>, String> {
+    let (path, found) = (dir.backend(), find(dir)?);
+    if found.is_none() && path.exists() {
+        fs::remove_file(&path).map_err(|error| format!("cannot remove {}: {error}", path.display()))?;
+    }
+    Ok(found)
+}
+
+/// The same without removing anything.
+pub(super) fn find(dir: &DataDir) -> Result<Option<String>, String> {
     let path = dir.backend();
     let len = match fs::metadata(&path) {
         Ok(file) => file.len(),
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(format!("{}: {error}", path.display())),
     };
-    let found = if len <= HEADS_BYTES { None } else { used(&path).unwrap_or_else(|error| Some(error.0)) };
-    if found.is_none() {
-        fs::remove_file(&path).map_err(|error| format!("cannot remove {}: {error}", path.display()))?;
-    }
-    Ok(found)
+    Ok(if len <= HEADS_BYTES { None } else { used(dir).unwrap_or_else(|error| Some(error.0)) })
 }
 
 /// Why a member does not start over a database that was `found` in use.
@@ -57,10 +58,8 @@ pub(super) fn refusal(dir: &DataDir, found: &str) -> String {
 }
 
 /// What tells that a member has worked with the database, if anything does.
-fn used(path: &Path) -> Result<Option<String>, Fatal> {
-    let (file, _) =
-        BackendFile::open(path).map_err(|error| Fatal(format!("it cannot be opened: {error}")))?;
-    let backend = Arc::new(TreeBackend::open(file, backend_file::options(true))?);
+fn used(dir: &DataDir) -> Result<Option<String>, Fatal> {
+    let backend = cairn_files::verify::open_untouched(dir).map_err(Fatal)?;
     let rows = backend.view()?;
     let mut members = 0;
     for row in rows.range(Table::Members, Bound::Unbounded, Bound::Unbounded)? {

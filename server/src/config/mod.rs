@@ -171,6 +171,8 @@ pub struct Config {
     /// `None`: no scheduled backups.
     pub backup: Option<BackupOptions>,
     pub auto_promote: bool,
+    /// Whether the start is only checked.
+    pub dry_run: bool,
     pub strict_reconfig_check: bool,
     pub force_new_cluster: bool,
     pub max_learners: i64,
@@ -277,8 +279,13 @@ fn load_with(
     if values.bool("version") {
         return Loaded::Exit { code: 0, stdout: version::banner(), stderr: String::new() };
     }
+    // A configuration file overrides flags and variables, but must not turn a dry run into a start.
+    let dry_run = values.bool("dry-run")
+        || env.get("ETCD_DRY_RUN").is_some_and(|value| flags::parse_bool(value) == Some(true));
     match resolve(values, env, read_file, default_host, &mut notices) {
-        Ok(config) => Loaded::Run { config: Box::new(config), notices },
+        Ok(config) => {
+            Loaded::Run { config: Box::new(Config { dry_run: dry_run || config.dry_run, ..config }), notices }
+        }
         Err(error) => error.into_exit(),
     }
 }

@@ -287,6 +287,7 @@ pub static FLAGS: &[Flag] = &[
     flag("Unsafe", "force-new-cluster", "false", Bool, "3.4", Works, "Keep the data, forget all other members. Loses writes they alone have."),
     flag("Unsafe", "unsafe-no-fsync", "false", Bool, "3.4", Works, "Do not wait for disks. A crash loses data."),
     // Other
+    flag("Other", "dry-run", "false", Bool, "cairn", Works, "Report whether a start would succeed, and exit. Writes nothing."),
     flag("Other", "config-file", "", Str, "3.4", Works, "YAML file; when given, other flags and variables are ignored."),
     flag("Other", "version", "false", Bool, "3.4", Works, "Print versions and exit."),
     // Deprecated

@@ -36,6 +36,8 @@ pub(crate) fn report(metrics: &Metrics) -> Value {
         "applied": status.applied,
         "revision": status.revision,
         "compacted": status.compact_revision,
+        "authRevision": status.auth_revision,
+        "members": status.members.iter().map(|member| (hex(member.id), member.is_learner)).collect::<Vec<_>>(),
         "keys": counts.keys,
         "dbSize": status.db_size,
         "dbSizeInUse": status.db_size_in_use,

@@ -93,6 +93,7 @@ pub(super) fn build(
         proxy: roles::proxy(values)?,
         dns: roles::dns(values)?,
         backup: roles::backup(values)?,
+        dry_run: values.bool("dry-run"),
         auto_promote: values.bool("auto-promote"),
         strict_reconfig_check: values.bool("strict-reconfig-check"),
         force_new_cluster: values.bool("force-new-cluster"),

@@ -1,0 +1,69 @@
+//! Checks, without writing, that the new files can be written.
+
+use std::os::unix::fs::MetadataExt;
+use std::path::Path;
+
+use cairn_core::wal::WalOptions;
+use rustix::fs::{Access, access, statvfs};
+
+use super::layout::Layout;
+
+/// What the member needs on each volume for its first writes.
+const RESERVE_BYTES: u64 = 2 << 20;
+
+/// Checks that a path can be written, or created with the directories above it.
+///
+/// # Errors
+/// It cannot.
+pub fn check_writable(path: &Path) -> Result<(), String> {
+    let existing = path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
+    if existing != path && !existing.is_dir() {
+        return Err(format!("{} is not a directory", existing.display()));
+    }
+    access(existing, Access::WRITE_OK)
+        .map_err(|error| format!("cannot write to {}: {error}", existing.display()))
+}
+
+/// Checks that the volumes have room for a database and a log of these sizes.
+pub(super) fn check(layout: &Layout, database_bytes: u64, log_bytes: u64) -> Result<(), String> {
+    // The member raises NOSPACE unless the log has room for its active segment and the next one.
+    let log_bytes = log_bytes + 2 * WalOptions::default().segment_bytes;
+    // Blocks of the database are not completely full.
+    let database_bytes = database_bytes + database_bytes / 4;
+    let log = layout.log.as_ref().unwrap_or(&layout.base);
+    let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
+    let shared = device(log) == device(&layout.base);
+    for (folder, own) in [(&layout.base, database_bytes), (log, log_bytes)] {
+        check_writable(folder)?;
+        let needed = RESERVE_BYTES + if shared { database_bytes + log_bytes } else { own };
+        let volume = statvfs(folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+        let free = volume.f_bavail.saturating_mul(volume.f_frsize);
+        // Some file systems report no size.
+        if volume.f_blocks > 0 && free < needed {
+            return Err(format!(
+                "not enough space in {}: the takeover needs about {} MiB, and {} MiB are free. Free some space or enlarge \
+                 the volume",
+                folder.display(),
+                needed.div_ceil(1 << 20),
+                free >> 20
+            ));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_volume_that_is_too_small_is_named() {
+        let folder = tempfile::tempdir().unwrap();
+        let layout = Layout { base: folder.path().to_owned(), by_file: false, log: None };
+        check(&layout, 1, 1).unwrap();
+        for (database, log) in [(1 << 62, 0), (0, 1 << 62)] {
+            let error = check(&layout, database, log).unwrap_err();
+            assert!(error.contains(&format!("not enough space in {}", folder.path().display())), "{error}");
+        }
+    }
+}

@@ -1,0 +1,207 @@
+//! Gives a data directory back to etcd: the files that a takeover kept return to their place.
+//!
+//! The first step renames them to `undo`. While that name exists Cairn does not start, and another undo continues
+//! with the remaining steps. Cairn's files are set aside under the name `cairn`; nothing is deleted.
+
+use std::fs::{self, File};
+use std::io;
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use cairn_core::api::Member;
+use cairn_core::backend::Table;
+use cairn_core::cluster::Cluster;
+use cairn_core::command::{Command, Op};
+use cairn_core::mvcc::Store;
+use cairn_core::wal::Recovered;
+
+use super::exchange::version_of;
+use super::layout::{self, Layout, kept_name, move_files, rename, unused};
+use super::plan;
+use crate::data_dir::{DataDir, sync_dir};
+use crate::etcd::log::{EtcdLog, is_segment};
+use crate::import::Source;
+use crate::{etcd, verify};
+
+/// The name of etcd's files during an undo.
+pub(super) const UNDO: &str = "undo";
+
+/// An undo that holds the locks of the data directory and has changed nothing yet.
+#[derive(Debug)]
+pub struct Undo {
+    /// The directory with etcd's files.
+    pub kept: PathBuf,
+    /// What the undo discards; `None` if it continues an interrupted undo.
+    pub loss: Option<Loss>,
+    layout: Layout,
+    _locks: Vec<File>,
+}
+
+/// What Cairn has done since the takeover.
+#[derive(Debug)]
+pub struct Loss {
+    /// The revision of etcd's database.
+    pub etcd_revision: i64,
+    /// The revision of Cairn's database, or why it cannot be read.
+    pub revision: Result<i64, String>,
+    /// The number of entries that Cairn has added to the log, or why it cannot be read.
+    pub entries: Result<u64, String>,
+    /// Whether Cairn may have voted or appended. Raft is not safe if a single member forgets that.
+    pub participated: bool,
+    /// The other members.
+    pub peers: Vec<Member>,
+}
+
+impl Undo {
+    /// Locks the directory, and finds and checks etcd's files.
+    ///
+    /// # Errors
+    /// The member is running, or has no usable files of etcd.
+    pub fn prepare(dir: &DataDir) -> Result<Self, String> {
+        let root = dir.root().display();
+        let mut locks = layout::lock(dir)?;
+        if let Ok(file) = File::open(dir.root().join("member/lock")) {
+            if layout::is_taken(&file) {
+                return Err(format!(
+                    "data directory {root} is in use by another process: stop the member first"
+                ));
+            }
+            locks.push(file);
+        }
+        super::finish_interrupted(dir)?;
+        if let Some(layout) = Layout::both(dir).into_iter().find(|layout| layout.beside(UNDO).exists()) {
+            let kept = layout.beside(UNDO);
+            if !layout.log.clone().unwrap_or_else(|| kept.join("wal")).exists() {
+                return Err(format!("an undo in {root} was interrupted: repeat it with the same --wal-dir"));
+            }
+            return Ok(Self { kept, loss: None, layout, _locks: locks });
+        }
+        if etcd::is_of_etcd(dir).map_err(|error| format!("{root}: {error}"))? {
+            return Err(format!("{root} holds the files of an etcd: there is no takeover to undo"));
+        }
+        let log = if dir.wal().exists() { verify::read_log(dir) } else { Err("it is missing".to_owned()) };
+        let (layout, kept, old_log) = newest_kept(dir, log.as_ref().ok())?;
+        let loss = loss(dir, &log, &layout.database(&kept), &old_log)?;
+        Ok(Self { kept, loss: Some(loss), layout, _locks: locks })
+    }
+
+    /// Brings etcd's files back. Returns the directories to which Cairn's files were moved.
+    ///
+    /// # Errors
+    /// A file cannot be renamed. Another undo continues from there.
+    pub fn run(self) -> io::Result<Vec<PathBuf>> {
+        let layout = &self.layout;
+        let (undo, mut aside) = (layout.beside(UNDO), vec![unused(&layout.beside("cairn"))]);
+        rename(&self.kept, &undo)?;
+        // The database moves last, so that each step before it can be repeated.
+        let database = layout.database(&undo);
+        let old_log = kept_log(layout, &undo);
+        if let Some(log) = &layout.log
+            && database.exists()
+            && old_log.exists()
+        {
+            aside.push(unused(&log.join("cairn")));
+            move_files(log, &aside[1], |path| Ok(!is_segment(path)?))?;
+            move_files(&old_log, log, |_| Ok(true))?;
+            fs::remove_dir(old_log)?;
+        }
+        if layout.by_file {
+            if database.exists() {
+                move_files(&layout.base, &aside[0], |path| {
+                    Ok(path.file_stem().is_some_and(|stem| stem == "db"))
+                })?;
+                move_files(&undo, &layout.base, |path| Ok(path != database))?;
+                rename(&database, &layout.live())?;
+            }
+            fs::remove_dir(&undo)?;
+            sync_dir(&layout.base)?;
+        } else {
+            if layout.live().exists() {
+                rename(&layout.live(), &aside[0])?;
+            }
+            rename(&undo, &layout.live())?;
+        }
+        aside.retain(|path| path.exists());
+        Ok(aside)
+    }
+}
+
+/// The directory of the log that belongs to kept files.
+fn kept_log(layout: &Layout, kept: &Path) -> PathBuf {
+    match &layout.log {
+        Some(log) => log.join(kept_name(&version_of(&layout.database(kept)))),
+        None => kept.join("wal"),
+    }
+}
+
+/// The files of this member's latest takeover.
+fn newest_kept(dir: &DataDir, own: Option<&Recovered>) -> Result<(Layout, PathBuf, EtcdLog), String> {
+    let mut found = Vec::new();
+    let mut refusal = format!("{} has no files that a takeover kept", dir.root().display());
+    for layout in Layout::both(dir) {
+        for kept in layout.kept() {
+            // The database of a first start that failed has no log.
+            if kept.is_file()
+                || !kept_log(&layout, &kept).exists() && plan::is_empty(&layout.database(&kept)) == Ok(true)
+            {
+                refusal = format!("{} has no log. Is --wal-dir the member's?", kept.display());
+                continue;
+            }
+            let log = EtcdLog::open(&kept_log(&layout, &kept)).map_err(|error| {
+                format!(
+                    "cannot read the log that belongs to {}: {error}. Is --wal-dir the member's?",
+                    kept.display()
+                )
+            })?;
+            if own.is_none_or(|own| own.metadata == log.metadata) {
+                let (_, applied) = plan::database(&layout.database(&kept))?;
+                found.push(((log.hard_state.term, log.last(), applied), (layout.clone(), kept, log)));
+            } else {
+                refusal = format!("{} belongs to another member or cluster", kept.display());
+            }
+        }
+    }
+    found.into_iter().max_by_key(|(position, _)| *position).map(|(_, files)| files).ok_or(refusal)
+}
+
+/// Compares Cairn's files, which may be damaged, with etcd's.
+fn loss(
+    dir: &DataDir,
+    log: &Result<Recovered, String>,
+    database: &Path,
+    old: &EtcdLog,
+) -> Result<Loss, String> {
+    let (file, applied) = plan::database(database)?;
+    let source = Source::open(&file)?;
+    let (etcd_revision, _) = source.survey()?;
+    let entries = log.as_ref().map_err(String::clone).map(|log| {
+        let old_last = old.last().max(applied);
+        let new = log.entries.iter().filter(|entry| old.term(entry.index) != Some(entry.term));
+        log.log_start.index.saturating_sub(old_last) + new.count() as u64
+    });
+    let same_vote = |log: &Recovered| {
+        (log.hard_state.term, log.hard_state.vote) == (old.hard_state.term, old.hard_state.vote)
+    };
+    let participated = entries != Ok(0) || !log.as_ref().is_ok_and(same_vote);
+    let (revision, cluster) = match read_state(dir, old.metadata.cluster_id) {
+        Ok((revision, cluster)) => (Ok(revision), cluster),
+        Err(error) => (Err(error), plan::stored_cluster(&source, old.metadata.cluster_id)?),
+    };
+    let mut latest = cluster.clone();
+    for entry in log.iter().flat_map(|log| &log.entries) {
+        if let Ok(Command { op: Op::Member(change), .. }) = Command::decode(&entry.data) {
+            // The database may have the change already.
+            let _ = latest.apply(&change);
+        }
+    }
+    let members = latest.members().chain(cluster.members().filter(|member| latest.is_removed(member.id)));
+    let peers = members.filter(|member| member.id != old.metadata.member_id).cloned().collect();
+    Ok(Loss { etcd_revision, revision, entries, participated, peers })
+}
+
+/// The revision and the members in Cairn's database.
+fn read_state(dir: &DataDir, cluster_id: u64) -> Result<(i64, Cluster), String> {
+    let view = Store::open(verify::open_untouched(dir)?).map_err(|fatal| fatal.0)?.view();
+    let rows = view.rows(Some((Table::Members, Bytes::new()))).collect::<Result<Vec<_>, _>>();
+    Ok((view.revision(), Cluster::load(cluster_id, rows.map_err(|fatal| fatal.0)?)?))
+}

@@ -1,0 +1,146 @@
+//! `--dry-run`: reports whether a start with these flags would succeed, and what could not be checked.
+//!
+//! It writes nothing and holds no lock, so it works beside the running etcd or Cairn that the start is to replace.
+
+use std::io::Write as _;
+use std::process::ExitCode;
+
+use cairn_core::node::{self, Node};
+use cairn_core::time::Time;
+use cairn_files::takeover::{self as files, Found};
+use cairn_files::{etcd, verify};
+use cairn_net::dial::Dialer;
+
+use super::preflight::{Report, Verdict};
+use super::{takeover, without_log};
+use crate::config::{ClusterState, Config, ProxyMode};
+use crate::data_dir::DataDir;
+
+/// How often the files of a running etcd are read before the check gives up.
+const READS_MAX: usize = 4;
+
+/// Prints the report. The exit code says whether the start would succeed.
+pub(crate) async fn dry_run(mut config: Config) -> ExitCode {
+    let dir = DataDir::new(&config.data_dir, config.wal_dir.as_deref());
+    let mut report = Report { running: files::is_in_use(&dir), ..Report::default() };
+    report.add(Verdict::Passed, "the flags are valid");
+    report.check_directory("data directory", dir.root());
+    if dir.is_of_proxy() || (config.proxy.mode != ProxyMode::Off && !dir.is_of_member()) {
+        config.listen_peer_urls.clear();
+        report.check_host(&config, &dir);
+        report.add(Verdict::Unchecked, "the members behind the proxy");
+    } else {
+        report.check_directory("WAL directory", dir.wal());
+        let dialer = report.check_host(&config, &dir).unwrap_or_default();
+        if let Err(error) = check_data(&mut report, &config, &dir, &dialer).await {
+            report.add(Verdict::Failed, error);
+        }
+        report.add(Verdict::Unchecked, "whether a quorum of members will be running");
+    }
+    let mut out = String::new();
+    for (verdict, text) in &report.lines {
+        let label = match verdict {
+            Verdict::Passed => "ok",
+            Verdict::Warning => "warning",
+            Verdict::Unchecked => "not checked",
+            Verdict::Failed => "FAILED",
+        };
+        out.extend([label, ": ", text, "\n"]);
+    }
+    let (code, outcome) = match report.result() {
+        Err(_) => (ExitCode::FAILURE, "fail"),
+        Ok(()) if report.running => (ExitCode::SUCCESS, "succeed once the running server is stopped"),
+        Ok(()) => (ExitCode::SUCCESS, "succeed"),
+    };
+    // The exit code has the result even if the reader has gone away.
+    let _ =
+        writeln!(std::io::stdout(), "{out}A start with these flags would {outcome}. Nothing was written.");
+    code
+}
+
+async fn check_data(
+    report: &mut Report,
+    config: &Config,
+    dir: &DataDir,
+    dialer: &Dialer,
+) -> Result<(), String> {
+    if dir.is_of_member() && dir.root().join("proxy").exists() {
+        return Err("invalid datadir. Both member and proxy directories exist.".to_owned());
+    }
+    dir.check_complete()?;
+    let Some(found) = inspect(report, config, dir)? else { return Ok(()) };
+    let has_log = etcd::has_log(dir).map_err(|error| format!("{}: {error}", dir.wal().display()))?;
+    match found {
+        Found::Etcd(found) => {
+            let (version, revision, space) = (found.version(), found.revision, found.bytes.div_ceil(1 << 20));
+            report.add(
+                Verdict::Passed,
+                format!("the data of etcd {version} at revision {revision} can be taken over"),
+            );
+            report.add(
+                Verdict::Passed,
+                format!("there is space for the new log and about {space} MiB of data"),
+            );
+            if report.running {
+                report.add(Verdict::Unchecked, "what the running etcd writes until it is stopped");
+            }
+            report.check_peers(dialer, &takeover::peer_urls(config, &found)).await;
+        }
+        Found::Interrupted => {
+            report.add(Verdict::Unchecked, "the files of an interrupted takeover, which the start completes")
+        }
+        Found::Nothing if report.running => report.add(Verdict::Unchecked, "the files of the running Cairn"),
+        Found::Nothing if has_log => {
+            report.check("the log and the database belong together", check_member(dir));
+        }
+        Found::Nothing => match without_log::find(dir)? {
+            Some(_) if config.force_new_cluster => {
+                report.add(Verdict::Unchecked, "a new cluster from the database alone")
+            }
+            Some(found) => return Err(without_log::refusal(dir, &found)),
+            None => check_new_member(report, config, dialer).await?,
+        },
+        Found::Unused => check_new_member(report, config, dialer).await?,
+    }
+    Ok(())
+}
+
+/// A running etcd reuses pages while they are read, so only an error that repeats itself counts.
+fn inspect(report: &mut Report, config: &Config, dir: &DataDir) -> Result<Option<Found>, String> {
+    let mut last = String::new();
+    for _ in 0..READS_MAX {
+        match files::inspect(dir, takeover::options(config)) {
+            Err(error) if report.running && error != last => last = error,
+            result => return result.map(Some),
+        }
+    }
+    report.add(
+        Verdict::Unchecked,
+        "etcd's files, which changed while they were read: repeat the dry run under less load",
+    );
+    Ok(None)
+}
+
+/// Starts a node on Cairn's files. The node does no I/O, and repairs of the files stay in memory.
+fn check_member(dir: &DataDir) -> Result<(), String> {
+    let (log, backend) = (verify::read_log(dir)?, verify::open_untouched(dir)?);
+    super::check_owner(dir, log.metadata.member_id, &backend, &log.entries)?;
+    let config = node::Config::new(log.metadata.member_id, log.metadata.cluster_id, 0, 0);
+    Node::start(config, log.into(), backend, Time(0)).map(drop).map_err(|fatal| fatal.0)
+}
+
+async fn check_new_member(report: &mut Report, config: &Config, dialer: &Dialer) -> Result<(), String> {
+    report.add(Verdict::Warning, "the data directory has no data, so the start creates a new member");
+    let discovery = &config.discovery;
+    if !discovery.url.is_empty() || discovery.registry.is_some() || !discovery.srv.is_empty() {
+        report.add(Verdict::Unchecked, "the discovery of the other members");
+        return Ok(());
+    }
+    let (cluster, local) = super::configured_cluster(config)?;
+    match config.initial_cluster_state {
+        ClusterState::New => super::refuse_second_bootstrap(&cluster, &local, dialer).await,
+        ClusterState::Existing => {
+            super::describe_cluster(&cluster, &super::other_urls(&cluster, &local), dialer).await.map(drop)
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Checks of what a start needs besides its data: ports, certificates, output files and peers.
+//!
+//! A takeover runs them before it converts anything, and `--dry-run` prints them. They write nothing, and do not
+//! disturb a server that is running with the same flags.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use cairn_files::takeover::check_writable;
+use cairn_net::auth::Jwt;
+use cairn_net::dial::Dialer;
+use cairn_net::http::fetch::{PeerKind, probe_peers};
+use cairn_net::listener::{Listener, SocketOptions};
+
+use crate::config::{Config, Tls};
+use crate::data_dir::DataDir;
+use crate::dns::Dns;
+use crate::log::LogOutput;
+use crate::security::Security;
+
+/// How long a peer may take to respond before it counts as unreachable.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The result of one check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Passed,
+    /// The start succeeds, but the operator has to act.
+    Warning,
+    Unchecked,
+    Failed,
+}
+
+/// The results of the checks.
+#[derive(Default)]
+pub(super) struct Report {
+    /// Whether a server, which is to be stopped before the start, is running on the data directory.
+    pub(super) running: bool,
+    pub(super) lines: Vec<(Verdict, String)>,
+}
+
+impl Report {
+    pub(super) fn add(&mut self, verdict: Verdict, text: impl Into<String>) {
+        self.lines.push((verdict, text.into()));
+    }
+
+    /// Records a result; `what` describes a success.
+    pub(super) fn check<T>(&mut self, what: impl Into<String>, result: Result<T, String>) -> Option<T> {
+        match &result {
+            Ok(_) => self.add(Verdict::Passed, what),
+            Err(error) => self.add(Verdict::Failed, error),
+        }
+        result.ok()
+    }
+
+    /// Fails with the text of every failed check.
+    pub(super) fn result(&self) -> Result<(), String> {
+        let failed = self.lines.iter().filter(|(verdict, _)| *verdict == Verdict::Failed);
+        let failed: Vec<&str> = failed.map(|(_, text)| text.as_str()).collect();
+        if failed.is_empty() { Ok(()) } else { Err(failed.join("; ")) }
+    }
+
+    /// Checks what the flags name on this host. Returns the dialer for peers if the certificates are usable.
+    pub(super) fn check_host(&mut self, config: &Config, dir: &DataDir) -> Option<Dialer> {
+        self.check_ports(config);
+        for output in &config.log.outputs {
+            if let LogOutput::File(path) = output {
+                self.check_file("log file", Path::new(path));
+            }
+        }
+        if let Some(path) = &config.audit_log {
+            self.check_file("audit log", path);
+        }
+        if let Some(backup) = &config.backup {
+            self.check_directory("backup directory", &backup.folder);
+        }
+        if let Some(jwt) = config.jwt.clone() {
+            self.check("the keys for JWT tokens are usable", Jwt::open(jwt));
+        }
+        self.check_certificates(config, dir)
+    }
+
+    /// Checks that no peer is an etcd. A peer that cannot be reached does not block the start.
+    pub(super) async fn check_peers(&mut self, dialer: &Dialer, urls: &[String]) {
+        for (url, kind) in probe_peers(dialer, urls, PROBE_TIMEOUT).await {
+            match kind {
+                PeerKind::Etcd => self.add(
+                    if self.running { Verdict::Warning } else { Verdict::Failed },
+                    format!(
+                        "the peer at {url} is an etcd, and members of etcd and Cairn cannot work together: stop etcd on all \
+                         members before Cairn starts on any"
+                    ),
+                ),
+                PeerKind::Other => self.add(Verdict::Passed, format!("the peer at {url} is not an etcd")),
+                PeerKind::Silent(why) => self.add(Verdict::Unchecked, format!("the peer at {url} cannot be reached: {why}")),
+            }
+        }
+    }
+
+    pub(super) fn check_directory(&mut self, what: &str, path: &Path) {
+        let result = if path.is_file() { Err("it is a file".to_owned()) } else { check_writable(path) };
+        self.check_path(what, path, result);
+    }
+
+    fn check_file(&mut self, what: &str, path: &Path) {
+        let has_parent = path.parent().is_none_or(|parent| parent.as_os_str().is_empty() || parent.is_dir());
+        let result = match (path.is_dir(), has_parent) {
+            (true, _) => Err("it is a directory".to_owned()),
+            (_, false) => Err("its directory does not exist".to_owned()),
+            _ => check_writable(path),
+        };
+        self.check_path(what, path, result);
+    }
+
+    fn check_path(&mut self, what: &str, path: &Path, result: Result<(), String>) {
+        let name = format!("the {what} {}", path.display());
+        self.check(
+            format!("{name} can be written"),
+            result.map_err(|error| format!("cannot use {name}: {error}")),
+        );
+    }
+
+    fn check_ports(&mut self, config: &Config) {
+        // They stay bound until the end, which finds an address that two flags name.
+        let mut bound = Vec::new();
+        for urls in [
+            &config.listen_peer_urls,
+            &config.listen_client_urls,
+            &config.listen_client_http_urls,
+            &config.listen_metrics_urls,
+        ] {
+            let addresses: BTreeMap<_, _> =
+                urls.iter().map(|url| (format!("{}{}", url.host_port(), url.path), url)).collect();
+            for (address, url) in addresses {
+                if url.is_unix() {
+                    // Binding would replace the socket of the running server.
+                    self.check_file("socket", Path::new(address.trim_end_matches('/')));
+                    continue;
+                }
+                // SO_REUSEPORT would take connections away from the running server.
+                let listener = Listener::bind(&url.to_string(), &SocketOptions::default());
+                bound.extend(self.check_bound(
+                    &address,
+                    listener.map_err(|error| error.to_string()),
+                    config.socket_reuse_port,
+                ));
+            }
+        }
+        if let Some(dns) = Dns::bind(&config.dns).transpose() {
+            self.check_bound("the DNS port", dns, false);
+        }
+    }
+
+    fn check_bound<T>(&mut self, address: &str, bound: Result<T, String>, shared: bool) -> Option<T> {
+        if (self.running || shared) && bound.as_ref().is_err_and(|error| error.contains("in use")) {
+            self.add(Verdict::Unchecked, format!("{address} is in use, presumably by the running server"));
+            return None;
+        }
+        self.check(format!("{address} is free"), bound)
+    }
+
+    fn check_certificates(&mut self, config: &Config, dir: &DataDir) -> Option<Dialer> {
+        // Opening a side with generated certificates may write them.
+        let mut config = config.clone();
+        if config.peer_tls.auto || config.client_tls.auto {
+            self.check_directory("directory for generated certificates", &dir.root().join("fixtures"));
+        }
+        let exists = |tls: &mut Tls, side: &str| {
+            let folder = dir.root().join("fixtures").join(side);
+            let [cert, key] = ["cert.pem", "key.pem"].map(|name| folder.join(name));
+            let exists = cert.exists() && key.exists();
+            (tls.auto, tls.options.skip_verification) = (false, true);
+            (tls.options.client_cert_auth, tls.options.trusted_ca_file) = (false, None);
+            (tls.options.cert_file, tls.options.key_file) = exists.then_some((cert, key)).unzip();
+            exists
+        };
+        if config.peer_tls.auto && !exists(&mut config.peer_tls, "peer") {
+            config.listen_peer_urls.clear();
+        }
+        if config.client_tls.auto && !exists(&mut config.client_tls, "client") {
+            (config.listen_client_urls, config.listen_client_http_urls, config.listen_metrics_urls) =
+                Default::default();
+        }
+        let security = self.check("the TLS configuration is usable", Security::open(&config, dir))?;
+        for expired in security.expiring().iter().filter(|certificate| certificate.days < 0) {
+            self.add(
+                Verdict::Warning,
+                format!("the {} certificate {} has expired", expired.usage, expired.certificate.subject),
+            );
+        }
+        if security.client.is_some() || security.peer.is_some() {
+            self.add(Verdict::Unchecked, "the certificates that clients and peers will present");
+        }
+        Some(security.dialer)
+    }
+}

@@ -1,0 +1,192 @@
+//! Compares a member with each peer once after its start, in the background.
+//!
+//! A takeover by commit `878263f` could leave members with different states at the same log index, and nothing in their
+//! files shows it. Such members may have no revision in common, so counters that only grow are compared by log index
+//! before the hashes are. A difference in keys or users raises the alarm CORRUPT; one in leases or members is logged.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use cairn_core::node::Status;
+use cairn_core::types::MemberId;
+use cairn_net::handle::Handle;
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+
+use super::Checks;
+use crate::driver::hex;
+use crate::driver::peer_calls::{Hash, other_members, own_hash, peer_hash, peer_report};
+
+/// The pause before the first round, which doubles in each. A peer that starts later runs the comparison itself.
+const FIRST_PAUSE: Duration = Duration::from_millis(500);
+const ROUNDS: u32 = 9;
+/// The round from which a difference is reported although some peers have not been compared.
+const PATIENT_ROUNDS: u32 = 3;
+const REPORT_RETRY: Duration = Duration::from_millis(100);
+
+/// How a peer's data relates to this member's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Comparison {
+    Same,
+    /// The peer has seen fewer or more changes at the same log index, or as many but other ones.
+    Differs(Ordering),
+}
+
+impl Checks {
+    pub(super) async fn check_divergence(self, handle: Handle) {
+        let mut status = self.status.clone();
+        let mut compared = BTreeMap::new();
+        for round in 0..ROUNDS {
+            sleep(FIRST_PAUSE * (1 << round)).await;
+            let serving =
+                status.wait_for(|status| status.published && status.leader != 0 && !status.is_migrating);
+            let Ok((local, peers)) = serving.await.map(|status| (status.member_id, other_members(&status)))
+            else {
+                return;
+            };
+            compared.retain(|id, _| peers.contains(id));
+            let mut own = None;
+            for id in &peers {
+                if !compared.contains_key(id)
+                    && let Some(comparison) = self.compare_peer(&handle, *id, &mut own).await
+                {
+                    compared.insert(*id, comparison);
+                }
+            }
+            let (complete, suspects) = (compared.len() == peers.len(), suspects(local, &compared));
+            if suspects.is_empty() && complete {
+                if !peers.is_empty() {
+                    tracing::info!("this member's keys agree with those of its peers");
+                }
+                return;
+            }
+            if !suspects.is_empty() && (complete || round >= PATIENT_ROUNDS) {
+                let alarms =
+                    futures::future::try_join_all(suspects.into_iter().map(|id| self.accuse(&handle, id)));
+                match alarms.await {
+                    Ok(_) => return,
+                    Err(error) => {
+                        tracing::warn!(error, "cannot raise the alarm for a member that has diverged")
+                    }
+                }
+            }
+        }
+        tracing::info!("this member's keys could not be compared with those of every peer");
+    }
+
+    /// `None` if the peer cannot be compared at the moment. `own` keeps this member's hash for the next peer.
+    async fn compare_peer(
+        &self,
+        handle: &Handle,
+        id: MemberId,
+        own: &mut Option<Hash>,
+    ) -> Option<Comparison> {
+        let (before, peer, after) = timeout(self.timeout, self.enclose_report(id)).await.ok()??;
+        let report = |what: &str| {
+            tracing::error!(
+                "remote-peer-id" = hex(id),
+                "local-member-revision" = after.revision,
+                "remote-peer-revision" = peer["revision"].as_i64(),
+                "local-member-keys" = after.store_counts.keys,
+                "remote-peer-keys" = peer["keys"].as_i64(),
+                "this member and a peer have diverged: their {what} differ; replace the member whose data is wrong"
+            );
+        };
+        if peer["applied"] == after.applied {
+            let members: Vec<_> =
+                after.members.iter().map(|member| (hex(member.id), member.is_learner)).collect();
+            for (what, own) in [("leases", json!(after.leases)), ("members", json!(members))] {
+                if peer.get(what).is_some_and(|theirs| *theirs != own) {
+                    report(what);
+                }
+            }
+        }
+        // Members of a sound etcd may count changes of users differently, so only their existence is compared.
+        let has_users = |revision: u64| i64::from(revision > 1);
+        for (what, low, theirs, high) in [
+            ("revisions", before.revision, peer["revision"].as_i64(), after.revision),
+            (
+                "users",
+                has_users(before.auth_revision),
+                peer["authRevision"].as_u64().map(has_users),
+                has_users(after.auth_revision),
+            ),
+        ] {
+            if let Some(theirs) = theirs.filter(|theirs| !(low..=high).contains(theirs)) {
+                report(what);
+                return Some(Comparison::Differs(theirs.cmp(&low)));
+            }
+        }
+        if before.revision == 1 {
+            return Some(Comparison::Same);
+        }
+        let own = match *own {
+            Some(own) => own,
+            None => *own.insert(own_hash(handle, before.revision).await.ok()?),
+        };
+        let theirs = peer_hash(self.peers.transport(), id, own.hash_revision, self.timeout).await.ok()?;
+        if theirs.compact_revision != own.compact_revision {
+            return None;
+        }
+        if theirs.hash == own.hash {
+            return Some(Comparison::Same);
+        }
+        report("hashes");
+        Some(Comparison::Differs(Ordering::Equal))
+    }
+
+    /// A peer's report, between two states of this member whose applied indexes enclose the peer's.
+    async fn enclose_report(&self, id: MemberId) -> Option<(Status, Value, Status)> {
+        let mut status = self.status.clone();
+        let before = status.borrow().clone();
+        loop {
+            let peer = peer_report(self.peers.transport(), id, self.timeout).await.ok()?;
+            let applied = peer["applied"].as_u64()?;
+            if applied >= before.applied {
+                let after = status.wait_for(|status| status.applied >= applied).await.ok()?.clone();
+                // A migration may clear the history.
+                return (!before.is_migrating && !after.is_migrating).then_some((before, peer, after));
+            }
+            sleep(REPORT_RETRY).await;
+        }
+    }
+}
+
+/// The members to raise the alarm for; 0 stands for one that cannot be told. A majority alone is no proof, because
+/// every member that was added after a takeover may lack the same data.
+fn suspects(local: MemberId, compared: &BTreeMap<MemberId, Comparison>) -> Vec<MemberId> {
+    let agreeing = compared.values().filter(|comparison| **comparison == Comparison::Same).count();
+    let votes = (compared.len() - agreeing).cmp(&(agreeing + 1));
+    let suspect = |(id, comparison): (&MemberId, &Comparison)| {
+        let Comparison::Differs(changes) = *comparison else { return None };
+        Some(match changes.then(votes) {
+            _ if changes == votes.reverse() => 0,
+            Ordering::Less => *id,
+            _ => local,
+        })
+    };
+    let mut suspects: Vec<MemberId> = compared.iter().filter_map(suspect).collect();
+    suspects.dedup();
+    suspects
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Comparison::{Differs, Same};
+    use super::Ordering::{Equal, Greater, Less};
+    use super::*;
+
+    #[test]
+    fn a_member_is_named_only_if_nothing_speaks_for_it() {
+        let named = |peers: &[Comparison]| suspects(1, &(2..).zip(peers.iter().copied()).collect());
+        assert_eq!(named(&[Same, Same]), [0; 0]);
+        assert_eq!(named(&[Differs(Less)]), [2]);
+        assert_eq!(named(&[Differs(Greater)]), [1]);
+        assert_eq!(named(&[Differs(Equal)]), [0]);
+        assert_eq!(named(&[Same, Differs(Equal)]), [3]);
+        assert_eq!(named(&[Differs(Equal), Differs(Equal)]), [1]);
+        assert_eq!(named(&[Differs(Less), Differs(Less)]), [0], "the majority lacks data");
+        assert_eq!(named(&[Same, Differs(Greater)]), [0]);
+    }
+}

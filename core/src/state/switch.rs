@@ -43,8 +43,7 @@ impl SwitchState {
         let damaged =
             || Fatal("a row of the migration's switch is damaged or written by a newer version".to_owned());
         let body = row.strip_prefix(&[FORMAT]).ok_or_else(damaged)?;
-        let ((attempt, owner), _) =
-            bincode::serde::decode_from_slice(body, bincode::config::standard()).map_err(|_| damaged())?;
+        let ((attempt, owner), _) = crate::decode::from_slice(body).map_err(|_| damaged())?;
         let rows = store.scan(Table::Meta)?;
         let ids = rows.iter().filter_map(|(key, _)| key.strip_prefix(META_HELD));
         let held = ids.map(|id| id.try_into().map(LeaseId::from_be_bytes).map_err(|_| damaged()));

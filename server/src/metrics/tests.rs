@@ -12,7 +12,7 @@ use cairn_net::http::v2::KeysServed;
 use super::*;
 
 /// Of newer lines of etcd than the one that is installed, and Cairn's own.
-const NOT_IN_3_4: [&str; 19] = [
+const NOT_IN_3_4: [&str; 20] = [
     "cairn_audit_log_dropped_total",
     "cairn_backend_flushed_index",
     "cairn_client_connections_paused_total",

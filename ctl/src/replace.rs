@@ -66,6 +66,7 @@ pub(crate) async fn run(client: &Client, args: &ReplaceArgs) -> Outcome {
     }
     let mut members = list(client).await?;
     let old = find(&members, &old)?;
+    check_urls(&members, old, &name, &urls)?;
     let (mut refused, mut told) = (false, false);
     let mut failing_since = None;
     loop {
@@ -173,6 +174,21 @@ fn find(members: &[Member], old: &str) -> Outcome<u64> {
             format!("no member has the ID or the name {old:?}; if it was removed already, give its ID"),
         )),
     }
+}
+
+/// Refuses the peer URLs of another voter, which would pass for the new member of an interrupted replacement.
+fn check_urls(members: &[Member], old: u64, name: &str, urls: &[String]) -> Outcome {
+    let voters = members.iter().filter(|member| member.id != old && !member.is_learner);
+    for other in voters.filter(|member| !member.name.is_empty() && member.name != name) {
+        if let Some(url) = other.peer_urls.iter().find(|url| urls.contains(url)) {
+            let advice = "give other peer URLs, or that name if it is the new member";
+            return Err(CtlError::new(
+                EXIT_ERROR,
+                format!("{url} belongs to member {}: {advice}", other.name),
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// Whether none of a member's client URLs answers.

@@ -60,7 +60,7 @@ pub(crate) async fn run(client: &Client, TakeoverCommand::Undo(args): TakeoverCo
             loss.etcd_revision
         ))?;
         print_line(&describe(loss))?;
-        if loss.participated && !loss.peers.is_empty() {
+        if loss.participated && !(loss.peers.is_empty() && loss.etcd_peers.is_empty()) {
             check_cluster(client, loss, args.whole_cluster).await?;
         }
         if !args.yes {
@@ -123,7 +123,14 @@ async fn check_cluster(client: &Client, loss: &Loss, whole_cluster: bool) -> Out
             "{rule}: stop all members, and run the command with --whole-cluster on each"
         )));
     }
-    print_line(&format!("The takeover must also be undone at {}.", urls.join(", ")))
+    for peer in &loss.etcd_peers {
+        print_line(&format!("The takeover must also be undone at {}.", peer.peer_urls.join(",")))?;
+    }
+    for peer in loss.peers.iter().filter(|peer| loss.etcd_peers.iter().all(|old| old.id != peer.id)) {
+        let urls = peer.peer_urls.join(",");
+        print_line(&format!("The member at {urls} was added after the takeover and must stay stopped."))?;
+    }
+    Ok(())
 }
 
 /// Whether a process listens at a URL, which can be told without a certificate.

@@ -50,6 +50,8 @@ pub struct Loss {
     pub participated: bool,
     /// The other members.
     pub peers: Vec<Member>,
+    /// The other members at the time of the takeover, which etcd will expect.
+    pub etcd_peers: Vec<Member>,
 }
 
 impl Undo {
@@ -183,9 +185,10 @@ fn loss(
         (log.hard_state.term, log.hard_state.vote) == (old.hard_state.term, old.hard_state.vote)
     };
     let participated = entries != Ok(0) || !log.as_ref().is_ok_and(same_vote);
+    let stored = plan::stored_cluster(&source, old.metadata.cluster_id)?;
     let (revision, cluster) = match read_state(dir, old.metadata.cluster_id) {
         Ok((revision, cluster)) => (Ok(revision), cluster),
-        Err(error) => (Err(error), plan::stored_cluster(&source, old.metadata.cluster_id)?),
+        Err(error) => (Err(error), stored.clone()),
     };
     let mut latest = cluster.clone();
     for entry in log.iter().flat_map(|log| &log.entries) {
@@ -196,7 +199,11 @@ fn loss(
     }
     let members = latest.members().chain(cluster.members().filter(|member| latest.is_removed(member.id)));
     let peers = members.filter(|member| member.id != old.metadata.member_id).cloned().collect();
-    Ok(Loss { etcd_revision, revision, entries, participated, peers })
+    // A restore by etcd 3.4 leaves the members of the previous cluster in the database.
+    let known =
+        stored.members().filter(|member| latest.member(member.id).is_some() || latest.is_removed(member.id));
+    let etcd_peers = known.filter(|member| member.id != old.metadata.member_id).cloned().collect();
+    Ok(Loss { etcd_revision, revision, entries, participated, peers, etcd_peers })
 }
 
 /// The revision and the members in Cairn's database.

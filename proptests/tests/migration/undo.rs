@@ -108,3 +108,26 @@ fn after_a_vote_the_undo_is_for_the_whole_stopped_cluster() {
     site.start(Side::Etcd);
     assert_eq!(value(&site), "etcd\n");
 }
+
+#[test]
+fn the_undo_names_the_members_that_etcd_had() {
+    let mut site = Site::of_etcd(1);
+    let add = |site: &Site| {
+        let url = cairn_proptests::process::Ports::free().peer_url();
+        ctl(&site.url(0), &["member", "add", "other", "--learner", "--peer-urls", &url]);
+        url
+    };
+    let removed = add(&site);
+    ctl(&site.url(0), &["put", "key", "etcd"]);
+    site.stop();
+    site.start(Side::Ours);
+    let list = ctl(&site.url(0), &["member", "list"]);
+    let (id, _) = list.lines().find(|line| line.contains(&removed)).unwrap().split_once(',').unwrap();
+    ctl(&site.url(0), &["member", "remove", id]);
+    site.stop();
+    undo(&site, 0, &["--whole-cluster"], &format!("must also be undone at {removed}."));
+    site.start(Side::Ours);
+    let added = add(&site);
+    site.stop();
+    undo(&site, 0, &["--whole-cluster"], &format!("{added} was added after the takeover"));
+}

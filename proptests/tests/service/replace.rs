@@ -36,6 +36,21 @@ fn a_member_is_replaced_by_one_command() {
 }
 
 #[test]
+fn the_peer_url_of_another_member_is_refused() {
+    let ports = [Ports::free(), Ports::free(), Ports::free()];
+    let cluster = Cluster::start(Side::Ours, &ports, &[]);
+    let url = cluster.client_url(0);
+    let started = || ctl(&url, "member list").matches(", started, ").count();
+    eventually("all members have started", || (started() == 3).then_some(()));
+    let mut command = Command::new(cairnctl());
+    command.args(["--endpoints", &url, "member", "replace", "m2", "m3", "--peer-urls", &ports[1].peer_url()]);
+    let output = command.output().expect("cairnctl runs");
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains("belongs to member m1"), "{error}");
+    assert_eq!(started(), 3);
+}
+
+#[test]
 fn learners_are_promoted_without_being_asked() {
     let flags = ["--auto-promote".to_owned()];
     let mut cluster = Cluster::start(Side::Ours, &[Ports::free()], &flags);

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cairn_net::proto::etcdserverpb as pb;
 use cairn_net::proto::etcdserverpb::lease_client::LeaseClient;
+use cairn_net::proxy::needs_login;
 use clap::{Args, Subcommand};
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
@@ -249,6 +250,17 @@ pub(crate) async fn keep(
 
 /// Renews a lease once; a TTL of 0 or less says that it is gone.
 async fn renew(connection: &Connection, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
+    match send_renewal(connection, id).await {
+        // A lease can outlive its holder's token. The next connection logs in again.
+        Err(status) if needs_login(status.message()) => {
+            connection.leave().await;
+            send_renewal(connection, id).await
+        }
+        outcome => outcome,
+    }
+}
+
+async fn send_renewal(connection: &Connection, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
     let request = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
     let mut answers = LeaseClient::new(connection.clone()).lease_keep_alive(request).await?.into_inner();
     let answer = answers.message().await?;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use cairn_net::proto::etcdserverpb as pb;
 use cairn_net::proto::etcdserverpb::watch_client::WatchClient;
 use cairn_net::proto::etcdserverpb::watch_request::RequestUnion;
+use cairn_net::proxy::needs_login;
 use tokio::sync::mpsc::{Sender, channel};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
@@ -60,6 +61,7 @@ impl Follower {
     /// # Errors
     /// The server refuses the request.
     pub(crate) async fn next(&mut self) -> Outcome<pb::WatchResponse> {
+        let mut may_log_in = true;
         loop {
             let received = match &mut self.stream {
                 Some(stream) => stream.message().await,
@@ -71,6 +73,18 @@ impl Follower {
                     Err(status) => Err(status),
                 },
             };
+            let reason = match &received {
+                Ok(Some(response)) => response.cancel_reason.as_str(),
+                Ok(None) => "",
+                Err(status) => status.message(),
+            };
+            if may_log_in && needs_login(reason) {
+                // The token may have expired during a long copy. The next connection logs in again.
+                may_log_in = false;
+                self.stream = None;
+                self.connection.leave().await;
+                continue;
+            }
             match received {
                 Ok(Some(response)) => {
                     let is_first = response.created && !response.canceled;

@@ -24,12 +24,13 @@ pub(super) enum Address {
     Socket(String),
 }
 
-/// An endpoint as a URL: `host:port` gets `https` if `is_tls`, else `http`.
+/// An endpoint as a URL: `host:port` gets `https` if `is_tls`, else `http`. `:port` is on the local host.
 pub fn with_scheme(endpoint: &str, is_tls: bool) -> String {
     if endpoint.contains("://") || split_unix(endpoint).is_some() {
         return endpoint.to_owned();
     }
-    format!("{}://{endpoint}", if is_tls { "https" } else { "http" })
+    let host = if endpoint.starts_with(':') { "localhost" } else { "" };
+    format!("{}://{host}{endpoint}", if is_tls { "https" } else { "http" })
 }
 
 impl Target {
@@ -116,6 +117,7 @@ mod tests {
         let socket = |path: &str| Address::Socket(path.to_owned());
         for (endpoint, host, address, is_tls) in [
             ("a:1", "a", Address::Port(1), false),
+            (":1", "localhost", Address::Port(1), false),
             ("https://[::1]", "::1", Address::Port(443), true),
             ("unix:a:1", "a", socket("a:1"), false),
             ("unixs://127.0.0.1:2379", "127.0.0.1", socket("127.0.0.1:2379"), true),

@@ -438,7 +438,8 @@ impl Hub {
         let waits_in_vain = |client: &Client| client.needs_leader && since.elapsed() > LEADERLESS_MAX;
         let failed = self.clients.iter().filter(|(_, client)| refused || waits_in_vain(client));
         for client in failed.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.fail(client, status.clone());
+            let resumes = needs_login(status.message()) && !self.clients[&client].watchers.is_empty();
+            self.fail(client, if resumes { resume_with_new_token() } else { status.clone() });
         }
     }
 
@@ -479,8 +480,7 @@ impl Hub {
                 client.watchers.remove(&watcher.id);
             }
             if watcher.announced && response.created && needs_login(&response.cancel_reason) {
-                // The token is too old to move the watcher. After this code, clients log in and resume.
-                self.fail(watcher.client, Status::unavailable("the watch must be resumed with a new token"));
+                self.fail(watcher.client, resume_with_new_token());
                 continue;
             }
             if !watcher.announced && !response.created {
@@ -584,6 +584,11 @@ impl Hub {
             self.drop_if_empty(id);
         }
     }
+}
+
+/// Ends a stream whose token is too old to move its watchers. After this code, clients log in and resume.
+fn resume_with_new_token() -> Status {
+    Status::unavailable("the watch must be resumed with a new token")
 }
 
 #[cfg(test)]

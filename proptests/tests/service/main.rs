@@ -15,4 +15,5 @@ mod replace;
 mod run;
 mod sockets;
 mod stalled;
+mod tokens;
 mod watchers;

@@ -68,6 +68,12 @@ pub(super) fn enable_auth(endpoint: &str) {
     }
 }
 
+/// Invalidates the tokens of `root:r` by setting the same password again.
+pub(super) fn invalidate_tokens(endpoint: &str) {
+    let line = format!("--endpoints={endpoint} --user=root:r user passwd root --interactive=false");
+    run_with(Command::new(etcdctl()), &line, "r\n").expect("root may change its password");
+}
+
 /// What our client prints, which must succeed.
 pub(super) fn ours(endpoint: &str, line: &str) -> String {
     let mut command = Command::new(cairnctl());

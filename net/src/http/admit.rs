@@ -2,6 +2,8 @@
 //!
 //! The handler runs only for an admitted request, and finds its [`ClientHandle`] in the request's extensions.
 
+use std::time::Duration;
+
 use axum::extract::{Request, State};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::Response;
@@ -14,6 +16,10 @@ use tonic::transport::server::TcpConnectInfo;
 use super::gateway;
 use crate::admission::{Admission, ClientHandle, Policy};
 use crate::auth::Credentials;
+
+/// Limits for reading the body of a refused request.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+const DRAIN_BYTES_MAX: usize = 64 << 10;
 
 /// Puts admission in front of a handler.
 pub(crate) fn before(handler: MethodRouter, admission: Admission, policy: Policy) -> MethodRouter {
@@ -31,7 +37,11 @@ async fn middleware(
             head.extensions.insert(client);
             next.run(Request::from_parts(head, body)).await
         }
-        Err(error) => refusal(error),
+        Err(error) => {
+            // An unread body resets an HTTP/2 stream, and curl 7 then drops the response.
+            let _ = tokio::time::timeout(DRAIN_TIMEOUT, axum::body::to_bytes(body, DRAIN_BYTES_MAX)).await;
+            refusal(error)
+        }
     }
 }
 

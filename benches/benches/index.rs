@@ -18,7 +18,7 @@ use cairn_core::backend::Backend;
 use cairn_core::backend::tree::{TreeBackend, TreeOptions};
 use cairn_core::mvcc::Store;
 use cairn_core::rng::Rng;
-use cairn_files::backend_file::BackendFile;
+use cairn_datadir::backend_file::BackendFile;
 use criterion::{Criterion, SamplingMode, Throughput, criterion_group, criterion_main};
 
 const SIZES: [u64; 4] = [10_000, 100_000, 1_000_000, 10_000_000];

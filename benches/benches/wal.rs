@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use cairn_core::disk::{Disk, MemDisk};
 use cairn_core::wal::{Append, HardState, LogEntry, Metadata, Wal, WalOptions};
-use cairn_files::wal_disk::FsDisk;
+use cairn_datadir::wal_disk::FsDisk;
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
 

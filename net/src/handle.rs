@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::audit::Entry;
 use crate::fair::Place;
-use crate::long::Long;
+use crate::large_reply::LargeReply;
 use crate::stages::{self, Stages};
 
 /// Names a watch stream on this member; never reused.
@@ -29,7 +29,7 @@ pub struct Reply {
     /// Present for `Request::Snapshot` only.
     pub view: Option<StoreView>,
     /// What a long answer has besides.
-    pub long: Option<Long>,
+    pub long: Option<LargeReply>,
 }
 
 /// What becomes of a request.
@@ -78,7 +78,7 @@ pub(crate) struct Submission {
     pub(crate) timeout: Option<Duration>,
     /// How long a large response may wait for memory.
     pub(crate) limit: Option<Duration>,
-    /// Whether a large range may be answered by [`Long::Frames`].
+    /// Whether a large range may be answered by [`LargeReply::Frames`].
     pub(crate) in_frames: bool,
     pub(crate) audit: Option<Box<Entry>>,
 }
@@ -94,7 +94,7 @@ pub enum Call {
         request: Request,
         /// How long the caller waits; `None` for the server's own limit.
         timeout: Option<Duration>,
-        /// Whether a long range may be answered by [`Long::Frames`].
+        /// Whether a long range may be answered by [`LargeReply::Frames`].
         in_frames: bool,
         /// When the member was asked.
         asked: Instant,
@@ -182,13 +182,13 @@ pub struct MemberStatus {
 }
 
 /// Runs its argument; what that submits from its thread, the member handles at its end, all at once.
-pub type Gather = dyn Fn(&mut dyn FnMut()) + Send + Sync;
+pub type BatchFn = dyn Fn(&mut dyn FnMut()) + Send + Sync;
 
 /// A clonable way to the member, for the member's own tasks.
 #[derive(Clone)]
 pub struct Handle {
     submit: Arc<dyn Fn(Call) -> Result<(), Error> + Send + Sync>,
-    gather: Option<Arc<Gather>>,
+    gather: Option<Arc<BatchFn>>,
     status: watch::Receiver<MemberStatus>,
     next_stream: Arc<AtomicU64>,
 }
@@ -211,7 +211,7 @@ impl Handle {
 
     /// The same handle for a member that takes calls in batches.
     #[must_use]
-    pub fn gathering(self, gather: Arc<Gather>) -> Self {
+    pub fn with_batching(self, gather: Arc<BatchFn>) -> Self {
         Self { gather: Some(gather), ..self }
     }
 
@@ -253,7 +253,9 @@ impl Handle {
                 Answer { result: Err(Error::Stopped), stages }
             });
             let result = match result {
-                Ok(Reply { long: Some(Long::Later(later)), .. }) => Box::pin(later.answer(limit)).await,
+                Ok(Reply { long: Some(LargeReply::Deferred(later)), .. }) => {
+                    Box::pin(later.answer(limit)).await
+                }
                 result => result,
             };
             stages::note(asked, stages);

@@ -14,8 +14,8 @@ pub mod follow;
 pub mod handle;
 pub mod http;
 pub mod http2;
+pub mod large_reply;
 pub mod listener;
-pub mod long;
 pub mod name_servers;
 pub mod nesting;
 pub mod panics;
@@ -32,5 +32,3 @@ pub mod stages;
 pub mod tls;
 pub mod trace;
 mod wake_flag;
-
-pub use cairn_background as bulk;

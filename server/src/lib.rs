@@ -30,4 +30,4 @@ pub mod views;
 
 pub use run::run;
 
-pub(crate) use cairn_files::{backend_file, data_dir, wal_disk};
+pub(crate) use cairn_datadir::{backend_file, data_dir, wal_disk};

@@ -265,7 +265,7 @@ fn handle(inbox: &Inbox, log: &LogLane) -> (watch::Sender<MemberStatus>, Handle)
     };
     let (batches, batch_log) = (inbox.clone(), log.clone());
     let gather = move |work: &mut dyn FnMut()| batch_log.offer(|| batches.gather(work));
-    (sender, Handle::new(Arc::new(submit), receiver).gathering(Arc::new(gather)))
+    (sender, Handle::new(Arc::new(submit), receiver).with_batching(Arc::new(gather)))
 }
 
 fn server_info(

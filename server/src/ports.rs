@@ -297,7 +297,7 @@ pub(crate) fn pages(
         Arc::new(move |event| metrics.keys(event))
     };
     ClientHttp {
-        v2: V2Http::new(admission.clone(), config.enable_v2, Arc::new(messages)).telling(keys),
+        v2: V2Http::new(admission.clone(), config.enable_v2, Arc::new(messages)).with_observer(keys),
         admission,
         vars: Arc::new(move || debug_vars::page(&status.borrow())),
         checked: {

@@ -21,7 +21,6 @@ use cairn_core::bolt::write::{Plan, WriteError};
 use cairn_core::error::{Error, Fatal};
 use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, Ranged, Selected, StoreView};
 use cairn_core::types::{KeyValue, Revision};
-use cairn_net::bulk;
 use cairn_net::services::{Export, Views};
 use tokio::sync::mpsc::{self, Receiver, Sender};
 
@@ -121,7 +120,7 @@ impl Views for StoreViews {
         let plan = Plan::new(&rows.buckets(), &rows).map_err(|error| self.write_error(error))?;
         let (sender, chunks) = mpsc::channel(CHUNKS_MAX);
         let views = self.clone();
-        bulk::spawn("snapshot", move || {
+        cairn_background::spawn("snapshot", move || {
             let _open = views.metrics.view_opened();
             match write(&plan, &rows, &sender) {
                 Ok(()) => views.metrics.snapshot_streamed(started.elapsed()),

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use cairn_core::backend::tree::{TreeBackend, TreeOptions};
 use cairn_core::backend::{Backend, Batch, Table};
-use cairn_files::backend_file::BackendFile;
+use cairn_datadir::backend_file::BackendFile;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const POLL: Duration = Duration::from_millis(50);

@@ -14,7 +14,7 @@ use cairn_core::backend::Backend;
 use cairn_core::backend::tree::{TreeBackend, TreeOptions};
 use cairn_core::cluster::Cluster;
 use cairn_core::node::bootstrap_batch;
-use cairn_files::backend_file::BackendFile;
+use cairn_datadir::backend_file::BackendFile;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -16,8 +16,8 @@ use cairn_core::command;
 use cairn_core::mvcc::Store;
 use cairn_core::node::applied_position;
 use cairn_core::wal::{Wal, WalOptions};
-use cairn_files::backend_file::BackendFile;
-use cairn_files::wal_disk::FsDisk;
+use cairn_datadir::backend_file::BackendFile;
+use cairn_datadir::wal_disk::FsDisk;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 

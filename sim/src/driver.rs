@@ -218,7 +218,7 @@ impl Cluster {
         process.scheduled = process.scheduled && wakeup;
         let local = process.clock.local(now);
         self.trace.note(&[1, now, id, local.0, process.inbox.len() as u64]);
-        process.node.tell_clock(local, unix(now));
+        process.node.set_wall_clock(local, unix(now));
         let (mut inputs, before) = (0, work::done());
         let applied = process.node.progress().applied;
         while let Some(input) = process.inbox.pop_front() {

@@ -4,7 +4,7 @@ use cairn_checkers::page::Kind;
 use cairn_core::api::{AlarmKind, RangeRequest};
 use cairn_core::command::Op as CommandOp;
 use cairn_core::mvcc::{Ranged, StoreView};
-use cairn_core::node::{AuthNews, NodeEvent, Output, Role};
+use cairn_core::node::{AuthUpdate, NodeEvent, Output, Role};
 use cairn_core::types::{KeyRange, MemberId};
 
 use crate::checker::lease;
@@ -31,7 +31,9 @@ impl Cluster {
             match output {
                 Output::Repair { entries, .. } => process.log.repair(entries.iter().map(|(_, entry)| entry)),
                 Output::InstallSnapshot => process.installing = true,
-                Output::Auth(AuthNews::State { enabled, revision }) => process.users = (*enabled, *revision),
+                Output::Auth(AuthUpdate::State { enabled, revision }) => {
+                    process.users = (*enabled, *revision)
+                }
                 Output::Event(NodeEvent::SnapshotInstalled { index }) => {
                     // The log was told, unless it agrees with a state that took the place of its damage.
                     process.log.keep(*index + 1, process.log.last());

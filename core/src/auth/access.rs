@@ -18,7 +18,7 @@ pub type Identity<'a> = (&'a str, u64);
 
 /// What a request needs beside keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum Privilege {
     /// Nothing: anybody may ask.
     Anybody,
     /// To be somebody.

@@ -41,7 +41,7 @@ impl Node {
             ))
         })?;
         self.plant_in(&mut command.op);
-        let origin = Origin { id: command.id, place: applied::place(&command.op) };
+        let origin = Origin { id: command.id, place: apply_counts::place(&command.op) };
         match self.state.apply(at, command, self.now)? {
             Step::Done(applied) => self.follow(origin, applied),
             Step::Long(command) => {

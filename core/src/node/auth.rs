@@ -6,7 +6,7 @@ use crate::api::{AuthOp, AuthRequest, AuthResponse, ResponseBody};
 use crate::error::Error;
 use crate::feature::Feature;
 use crate::planted::{self, Bug};
-use crate::state::AuthNews;
+use crate::state::AuthUpdate;
 
 impl Node {
     /// A request for authentication, whose `pending` is ready to wait for its command.
@@ -51,8 +51,8 @@ impl Node {
     }
 
     /// Publishes what changed, and ends the watchers that the new state no longer allows.
-    pub(super) fn publish_auth(&mut self, news: AuthNews) {
-        let judges = matches!(news, AuthNews::State { enabled: true, .. });
+    pub(super) fn publish_auth(&mut self, news: AuthUpdate) {
+        let judges = matches!(news, AuthUpdate::State { enabled: true, .. });
         self.emit(Output::Auth(news));
         if judges && !planted::on(Bug::AuthWatchGoesOn) {
             let state = &self.state;

@@ -151,7 +151,7 @@ impl Config {
             lease_ttl_min: i64::try_from(lease_ttl_min).unwrap_or(i64::MAX),
             lessor: self.lessor.clone(),
             apply_rows_max: self.apply_rows_max,
-            leases_judged_max: self.inline_rows_max,
+            leases_checked_max: self.inline_rows_max,
         }
     }
 

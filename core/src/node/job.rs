@@ -15,7 +15,7 @@ use crate::api::Response;
 use crate::backend::overlay::SpentRows;
 use crate::error::{Error, Fatal};
 use crate::mvcc::{CompactedHash, StoreView};
-use crate::state::{LongCommand, LongDone};
+use crate::state::{LargeCommand, LargeCommandDone};
 use crate::watch::{Window, WindowTask};
 
 /// Work for any thread; see the module.
@@ -25,7 +25,7 @@ pub struct Job(Work);
 #[derive(Debug)]
 pub(super) enum Work {
     /// A command that visits many rows.
-    Apply { number: u64, command: Box<LongCommand> },
+    Apply { number: u64, command: Box<LargeCommand> },
     /// History for watchers that catch up.
     History { task: Box<WindowTask>, view: StoreView },
     /// A long read for another member.
@@ -44,7 +44,7 @@ pub struct JobDone(Arc<Mutex<Option<Done>>>);
 
 #[derive(Debug)]
 pub(super) enum Done {
-    Applied { number: u64, done: Box<LongDone> },
+    Applied { number: u64, done: Box<LargeCommandDone> },
     History { window: Box<Window> },
     Hash { hash: CompactedHash },
     Read { id: u64, result: Box<Result<Response, Error>> },

@@ -27,9 +27,9 @@
 //! **Invariant:** `compacted <= flushed <= applied <= min(committed, persisted) <= last`.
 
 mod accepted;
-mod applied;
 mod apply;
-mod applying;
+mod apply_counts;
+mod apply_queue;
 mod auth;
 mod config;
 mod consensus;
@@ -79,7 +79,7 @@ use crate::types::{KeyRange, MemberId, Term};
 use crate::wal::{self, Damaged, HardState, LogEntry, LogStart};
 use crate::watch::WatchHub;
 
-pub use applied::{APPLIED_OPS, AppliedOps};
+pub use apply_counts::{APPLIED_OPS, AppliedOps};
 pub use config::{AutoCompaction, Config};
 pub use force::force_new_cluster;
 pub use input::Input;
@@ -90,7 +90,7 @@ pub use read::ReadTask;
 pub use status::{Progress, Role, Status, Wakeup, WakeupReason};
 
 pub use crate::state::{
-    AuthNews, Replay, alarm_key, applied_position, bootstrap_batch, cluster_batch, decode_alarms,
+    AuthUpdate, Replay, alarm_key, applied_position, bootstrap_batch, cluster_batch, decode_alarms,
 };
 
 use consensus::Consensus;
@@ -144,7 +144,7 @@ pub struct Node {
     /// The last other leader, and when it was lost.
     lost_leader: Option<(MemberId, Time)>,
 
-    applying: applying::Applying,
+    apply_queue: apply_queue::ApplyQueue,
     jobs: job::Jobs,
     hashing: hash::Hashing,
     requests: Requests,
@@ -237,7 +237,7 @@ impl Node {
             role: Role::Follower,
             leader: 0,
             term: 0,
-            applying: applying::Applying::default(),
+            apply_queue: apply_queue::ApplyQueue::default(),
             jobs: job::Jobs::default(),
             hashing: hash::Hashing::default(),
             lost_leader: None,
@@ -413,7 +413,7 @@ impl Node {
             }
             PeerMessage::Forward { id, request } => self.handle_forward(from, id, Caller::Anonymous, request),
             PeerMessage::ForwardReply { id, result } => self.handle_forward_reply(id, result),
-            PeerMessage::RepairAsk { entries } => self.handle_repair_ask(from, entries),
+            PeerMessage::RepairRequest { entries } => self.handle_repair_ask(from, entries),
             PeerMessage::RepairReply { term, answers } => self.handle_repair_reply(from, term, answers),
             PeerMessage::RepairOffer { applied } => self.handle_repair_offer(from, applied),
             PeerMessage::RepairState { index } => self.handle_repair_state(from, index),
@@ -445,7 +445,7 @@ impl Node {
     fn create_watcher(&mut self, stream: u64, caller: Caller, request: &WatchCreateRequest) {
         let made = match self.permits_watcher(&caller, request) {
             Ok(()) => {
-                self.watch.belongs_to(stream, caller.lasting());
+                self.watch.set_owner(stream, caller.lasting());
                 let view = self.state.store().view();
                 self.watch.create(stream, request, self.now, &view)
             }

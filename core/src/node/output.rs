@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::AuthNews;
+use super::AuthUpdate;
 use crate::api::{Response, WatchBatch};
 use crate::backend::overlay::Flush;
 use crate::error::{Error, Fatal};
@@ -115,7 +115,7 @@ pub enum Output {
         id: MemberId,
     },
     /// Users, tokens or permissions changed. It comes before the answer to who changed them.
-    Auth(AuthNews),
+    Auth(AuthUpdate),
     /// Something that an operator wants to read in the log, or a metric counts.
     Event(NodeEvent),
     /// The process must stop at once, with this message.

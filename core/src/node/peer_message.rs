@@ -71,9 +71,9 @@ pub(super) enum PeerMessage {
     /// Its answer.
     ForwardReply { id: CommandId, result: Result<ResponseBody, Error> },
     /// A member whose log rotted asks for these entries.
-    RepairAsk { entries: Vec<EntryId> },
+    RepairRequest { entries: Vec<EntryId> },
     /// What the sender, whose durable term this is, has of them.
-    RepairReply { term: Term, answers: Vec<RepairAnswer> },
+    RepairReply { term: Term, answers: Vec<RepairResponse> },
     /// The sender cannot give an entry that it was asked for, and has applied what is up to this index.
     RepairOffer { applied: Index },
     /// Nobody could give the entry at this index: a member that has offered its state is asked for it.
@@ -87,7 +87,7 @@ pub(super) enum PeerMessage {
 /// What a member has in the place of an entry that another one asks for. It says nothing of an entry
 /// that it has compacted, or whose bytes it has lost as well.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum RepairAnswer {
+pub(super) enum RepairResponse {
     /// The entry.
     Have(LogEntry),
     /// None at this index, or one of another term.

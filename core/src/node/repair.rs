@@ -23,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::consensus::Consensus;
-use super::peer_message::{PeerMessage, RepairAnswer};
+use super::peer_message::{PeerMessage, RepairResponse};
 use super::raft_log::RaftLog;
 use super::snapshot::recover_log;
 use super::{Node, NodeEvent, Output, Recovered};
@@ -138,14 +138,14 @@ impl Repair {
     }
 
     /// What this member can say of an entry while its own log is not whole.
-    fn answer(&self, id: EntryId) -> Option<RepairAnswer> {
+    fn answer(&self, id: EntryId) -> Option<RepairResponse> {
         let Recovered { log_start, entries, .. } = &self.recovered;
         let place = usize::try_from(id.index.checked_sub(log_start.index + 1)?).ok()?;
         match entries.get(place) {
             Some(entry) if entry.term == id.term => {
-                (!self.missing.contains_key(&id.index)).then(|| RepairAnswer::Have(entry.clone()))
+                (!self.missing.contains_key(&id.index)).then(|| RepairResponse::Have(entry.clone()))
             }
-            _ => Some(RepairAnswer::Absent(id.index)),
+            _ => Some(RepairResponse::Absent(id.index)),
         }
     }
 }
@@ -194,7 +194,7 @@ impl Node {
         let Some(&next) = next else { return };
         repair.asked = next;
         let entries = repair.missing.values().take(ASK_MAX).map(|damaged| damaged.id).collect();
-        self.send(next, &PeerMessage::RepairAsk { entries });
+        self.send(next, &PeerMessage::RepairRequest { entries });
     }
 
     pub(super) fn handle_repair_ask(&mut self, from: MemberId, entries: Vec<EntryId>) {
@@ -207,10 +207,10 @@ impl Node {
                 Some(repair) => repair.answer(id),
                 None => self.repair_answer(id),
             };
-            if let Some(RepairAnswer::Have(entry)) = &answer {
+            if let Some(RepairResponse::Have(entry)) = &answer {
                 bytes += entry.size();
             }
-            offers |= !matches!(answer, Some(RepairAnswer::Have(_))) && id.index <= applied;
+            offers |= !matches!(answer, Some(RepairResponse::Have(_))) && id.index <= applied;
             answers.extend(answer);
             if bytes >= ANSWER_BYTES_MAX {
                 break;
@@ -233,19 +233,19 @@ impl Node {
     }
 
     /// What this member has in an entry's place; `None` when that is not to be said for certain.
-    fn repair_answer(&self, id: EntryId) -> Option<RepairAnswer> {
+    fn repair_answer(&self, id: EntryId) -> Option<RepairResponse> {
         let log = self.consensus.log();
         if id.index < log.first() {
             return None;
         }
         if !self.consensus.has_entry(id.index, id.term) {
             // The term that goes with the answer is a promise only when it is durable.
-            return (self.append.durable == self.append.emitted).then_some(RepairAnswer::Absent(id.index));
+            return (self.append.durable == self.append.emitted).then_some(RepairResponse::Absent(id.index));
         }
-        log.entry(id.index).map(|entry| RepairAnswer::Have(entry.clone()))
+        log.entry(id.index).map(|entry| RepairResponse::Have(entry.clone()))
     }
 
-    pub(super) fn handle_repair_reply(&mut self, from: MemberId, term: Term, answers: Vec<RepairAnswer>) {
+    pub(super) fn handle_repair_reply(&mut self, from: MemberId, term: Term, answers: Vec<RepairResponse>) {
         let voters = self.voters();
         let peers = self.peers.len();
         if self.snapshots.installing.is_some() {
@@ -256,7 +256,7 @@ impl Node {
         let mut left_out = Vec::new();
         for answer in answers {
             match answer {
-                RepairAnswer::Have(entry) => {
+                RepairResponse::Have(entry) => {
                     let Some(damaged) = repair.missing.get(&entry.index).filter(|one| one.is(&entry)) else {
                         continue;
                     };
@@ -267,7 +267,7 @@ impl Node {
                     let place = repair.entry_mut(entry.index);
                     *place.expect("what is missing is in the log") = entry;
                 }
-                RepairAnswer::Absent(index) => {
+                RepairResponse::Absent(index) => {
                     let hard_state = repair.recovered.hard_state;
                     let asked = repair.missing.contains_key(&index) && voters.contains(&from);
                     if !asked || index <= hard_state.commit || term <= hard_state.term {

@@ -205,7 +205,7 @@ impl Node {
     /// says where the log begins, is written after that.
     pub(super) fn install_snapshot(&mut self, number: u64, append: Append, held: Vec<RaftMessage>) {
         let Some(start) = append.log_start else { return };
-        self.applying.clear();
+        self.apply_queue.clear();
         let ready = Some(Accepted { number, append, held });
         self.snapshots.installing = Some(Installing { index: start.index, ready });
         self.emit(Output::InstallSnapshot);

@@ -59,6 +59,6 @@ impl Node {
 
     /// Whether so much is committed and waits that this member must not take more.
     pub(super) fn is_silent(&self) -> bool {
-        self.applying.bytes() >= self.config.log_bytes_max
+        self.apply_queue.bytes() >= self.config.log_bytes_max
     }
 }

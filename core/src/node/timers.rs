@@ -159,8 +159,9 @@ impl Node {
             // A slice of work ended without an output that would have brought the driver back.
             return Some(Wakeup { at: self.now, reason: WakeupReason::Watch });
         }
-        let may_flush =
-            self.flush.takes_flush(false) && self.snapshots.installing.is_none() && !self.applying.is_away();
+        let may_flush = self.flush.takes_flush(false)
+            && self.snapshots.installing.is_none()
+            && !self.apply_queue.is_away();
         let flush =
             self.flush.oldest.filter(|_| may_flush).map(|oldest| {
                 (oldest + self.config.flush_age_max).min(self.flush.newest + IDLE).max(self.now)
@@ -335,7 +336,7 @@ impl Node {
 
     /// Starts a flush, a compaction or a defragmentation when one is due.
     pub(super) fn maintain_storage(&mut self) {
-        if self.failed || self.snapshots.installing.is_some() || self.applying.is_away() {
+        if self.failed || self.snapshots.installing.is_some() || self.apply_queue.is_away() {
             return;
         }
         let pending = self.state.store().pending();

@@ -1,7 +1,7 @@
 //! The v2 store on its way through the member: reads, long polls, and the expiry of keys.
 //!
 //! The leader proposes to remove what has expired. It goes by the clock that its driver tells it
-//! ([`Node::tell_clock`]); all members remove what the command's time says.
+//! ([`Node::set_wall_clock`]); all members remove what the command's time says.
 //!
 //! **Invariant:** a long poll is answered by the first event at or after its index, whether that came before it
 //! or after it, or is told to ask again.
@@ -52,7 +52,7 @@ fn nanos(duration: Duration) -> i64 {
 impl Node {
     /// The driver's clock shows this time of day. The driver tells it at wakeups, so that the node follows when
     /// the clock is set.
-    pub fn tell_clock(&mut self, now: Time, unix: UnixNanos) {
+    pub fn set_wall_clock(&mut self, now: Time, unix: UnixNanos) {
         self.v2.clock = Some((now, unix));
     }
 

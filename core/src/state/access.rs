@@ -11,7 +11,7 @@ use bytes::Bytes;
 
 use super::Replicated;
 use crate::api::{AlarmAction, AuthOp, AuthRequest, Request, Secret};
-use crate::auth::access::{self, Identity, Need, Standing};
+use crate::auth::access::{self, Identity, Need, Privilege};
 use crate::caller::Caller;
 use crate::command::Op;
 use crate::error::{Error, Fatal};
@@ -22,7 +22,7 @@ type Verdict = Result<(), Error>;
 
 /// What changed for those who tell users apart before their requests reach the member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum AuthNews {
+pub enum AuthUpdate {
     /// Whether authentication is on, and the revision of users and roles.
     State {
         /// Whether requests need permissions.
@@ -46,8 +46,8 @@ pub enum AuthNews {
 
 impl Replicated {
     /// The present state of authentication, for those who tell users apart.
-    pub fn auth_state(&self) -> AuthNews {
-        AuthNews::State { enabled: self.auth.is_enabled(), revision: self.auth.revision() }
+    pub fn auth_state(&self) -> AuthUpdate {
+        AuthUpdate::State { enabled: self.auth.is_enabled(), revision: self.auth.revision() }
     }
 
     /// Whether the caller may watch a range.
@@ -75,24 +75,24 @@ impl Replicated {
         let standing = match op {
             Op::Put(put) => {
                 access::put_needs(put, &mut needs);
-                Standing::Known
+                Privilege::Known
             }
             Op::DeleteRange(delete) => {
                 access::delete_needs(delete, &mut needs);
-                Standing::Known
+                Privilege::Known
             }
             Op::Txn(txn) => {
                 access::txn_needs(txn, &mut needs);
-                Standing::Known
+                Privilege::Known
             }
             Op::LeaseRevoke { id } => {
                 needs.extend((!planted::on(Bug::AuthLeaseRevoke)).then_some(Need::WriteAttached(*id)));
-                Standing::Known
+                Privilege::Known
             }
-            Op::LeaseGrant { .. } => Standing::Known,
-            Op::Auth(AuthOp::IssueToken { .. }) => Standing::Member,
+            Op::LeaseGrant { .. } => Privilege::Known,
+            Op::Auth(AuthOp::IssueToken { .. }) => Privilege::Member,
             // Members propose these by themselves, and no client can ask for them.
-            Op::LeaseCheckpoint(_) | Op::Publish { .. } => Standing::Anybody,
+            Op::LeaseCheckpoint(_) | Op::Publish { .. } => Privilege::Anybody,
             // The version is set by a member; what a client asks for is a downgrade.
             Op::ClusterVersion(_)
             | Op::Compact { .. }
@@ -100,9 +100,9 @@ impl Replicated {
             | Op::Member(_)
             | Op::EnableFeature(_)
             | Op::Migrate(_)
-            | Op::Auth(_) => Standing::Root,
+            | Op::Auth(_) => Privilege::Root,
             // The v2 store has users of its own.
-            Op::V2(_) => Standing::Anybody,
+            Op::V2(_) => Privilege::Anybody,
         };
         self.judge(caller, standing, &needs)
     }
@@ -123,39 +123,39 @@ impl Replicated {
         let standing = match request {
             Request::Range(range) => {
                 access::range_needs(range, &mut needs);
-                Standing::Known
+                Privilege::Known
             }
             Request::Txn(txn) => {
                 access::txn_needs(txn, &mut needs);
-                Standing::Known
+                Privilege::Known
             }
             Request::LeaseKeepAlive { id } => {
                 needs.push(Need::WriteAttached(*id));
-                Standing::Known
+                Privilege::Known
             }
             Request::LeaseTimeToLive { id, keys } => {
                 let shown = *keys && !planted::on(Bug::AuthLeaseKeys);
                 needs.extend(shown.then_some(Need::ReadAttached(*id)));
-                Standing::Known
+                Privilege::Known
             }
             Request::LeaseLeases => {
                 // To look at the keys of very many leases would hold up everybody else: those are listed for who
                 // may read everything.
-                if self.lessor.count() > self.options.leases_judged_max {
+                if self.lessor.count() > self.options.leases_checked_max {
                     needs.push(Need::Read(KeyRange::From(Bytes::from_static(&[0]))));
                 } else {
                     needs.extend(self.lessor.leases().into_iter().map(Need::ReadAttached));
                 }
-                Standing::Known
+                Privilege::Known
             }
-            Request::MemberList { .. } | Request::Status => Standing::Known,
-            Request::Alarm(alarm) if alarm.action == AlarmAction::Get => Standing::Known,
+            Request::MemberList { .. } | Request::Status => Privilege::Known,
+            Request::Alarm(alarm) if alarm.action == AlarmAction::Get => Privilege::Known,
             Request::Auth(auth) => return Ok(self.permits_question(caller, auth)),
             Request::Put(_)
             | Request::DeleteRange(_)
             | Request::LeaseGrant { .. }
             | Request::LeaseRevoke { .. }
-            | Request::V2(_) => Standing::Anybody,
+            | Request::V2(_) => Privilege::Anybody,
             Request::Compact { .. }
             | Request::MemberAdd { .. }
             | Request::MemberRemove { .. }
@@ -169,7 +169,7 @@ impl Replicated {
             | Request::Snapshot
             | Request::EnableFeature(_)
             | Request::Migrate(_)
-            | Request::Downgrade { .. } => Standing::Root,
+            | Request::Downgrade { .. } => Privilege::Root,
         };
         self.judge(caller, standing, &needs)
     }
@@ -188,13 +188,13 @@ impl Replicated {
         }
     }
 
-    fn judge(&self, caller: &Caller, standing: Standing, needs: &[Need]) -> Result<Verdict, Fatal> {
+    fn judge(&self, caller: &Caller, standing: Privilege, needs: &[Need]) -> Result<Verdict, Fatal> {
         let who = identity(caller);
         let stands = match standing {
-            Standing::Anybody => Ok(()),
-            Standing::Known => self.auth.check_known(who),
-            Standing::Root => self.auth.check_root(who),
-            Standing::Member => Err(Error::PermissionDenied),
+            Privilege::Anybody => Ok(()),
+            Privilege::Known => self.auth.check_known(who),
+            Privilege::Root => self.auth.check_root(who),
+            Privilege::Member => Err(Error::PermissionDenied),
         };
         if stands.is_err() || needs.is_empty() {
             return Ok(stands);

@@ -1,6 +1,6 @@
 //! From a command to what follows from it.
 
-use super::{AuthNews, LongCommand, Replicated};
+use super::{AuthUpdate, LargeCommand, Replicated};
 use crate::api::{
     AlarmAction, AlarmMember, AuthOp, AuthResponse, ResponseBody, Secret, V2Op, V2Response, V2Result,
 };
@@ -23,7 +23,7 @@ pub enum Step {
     Done(Applied),
     /// It visits many rows: to be run on another thread. Nothing else may be applied or flushed before
     /// [`Replicated::adopt`].
-    Long(Box<LongCommand>),
+    Long(Box<LargeCommand>),
 }
 
 /// What follows from a command.
@@ -100,7 +100,7 @@ pub enum Effect {
         target: String,
     },
     /// Users, tokens or permissions changed.
-    Auth(AuthNews),
+    Auth(AuthUpdate),
     /// The cluster is the target of a migration: it serves no clients.
     MigrationBegun {
         /// The source.
@@ -262,11 +262,11 @@ impl Replicated {
         match op {
             AuthOp::IssueToken { user, prefix, .. } => {
                 let token = Secret(format!("{}.{}", prefix.0, self.applied.index));
-                effects.push(Effect::Auth(AuthNews::Token { user: user.clone(), token: token.clone() }));
+                effects.push(Effect::Auth(AuthUpdate::Token { user: user.clone(), token: token.clone() }));
                 return Ok(ResponseBody::Auth(AuthResponse::Token(token)));
             }
             AuthOp::UserDelete { name } | AuthOp::UserChangePassword { name, .. } => {
-                effects.push(Effect::Auth(AuthNews::Revoked { user: name.clone() }));
+                effects.push(Effect::Auth(AuthUpdate::Revoked { user: name.clone() }));
             }
             _ => {}
         }

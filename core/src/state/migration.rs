@@ -9,7 +9,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::{AuthNews, Effect, Replicated};
+use super::{AuthUpdate, Effect, Replicated};
 use crate::api::{
     AuthOp, AuthRequest, MigrationOp, MigrationRequest, MigrationStatus, Request, ResponseBody, SourceAuth,
     SourceChange, V2Op,
@@ -286,7 +286,7 @@ impl Replicated {
         let revision = revision.max(self.auth.revision() + 1);
         users.iter_mut().for_each(|(_, user)| user.since = revision);
         let revoked =
-            self.auth.users().map(|(name, _)| Effect::Auth(AuthNews::Revoked { user: name.clone() }));
+            self.auth.users().map(|(name, _)| Effect::Auth(AuthUpdate::Revoked { user: name.clone() }));
         effects.extend(revoked);
         let next = Auth::restored(enabled, revision, users, roles);
         let before = std::mem::replace(&mut self.auth, next);

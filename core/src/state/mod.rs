@@ -26,7 +26,7 @@
 mod access;
 mod alarms;
 mod apply;
-mod long;
+mod large;
 mod migration;
 mod position;
 mod switch;
@@ -54,10 +54,10 @@ use crate::types::{ClusterId, Index};
 use crate::v2::V2Store;
 use crate::wal::LogStart;
 
-pub use access::AuthNews;
+pub use access::AuthUpdate;
 pub use alarms::{alarm_key, decode_alarms};
 pub use apply::{Applied, Changes, Effect, Step};
-pub use long::{LongCommand, LongDone};
+pub use large::{LargeCommand, LargeCommandDone};
 pub use position::{Voters, applied_position, bootstrap_batch, cluster_batch};
 pub use translated::Replay;
 pub use version::{downgrade_command, parse_version};
@@ -78,10 +78,10 @@ pub struct StateOptions {
     /// Limits of the leases' upkeep.
     pub lessor: LessorOptions,
     /// Rows that a command may visit at once; 4 KiB of values count as a row. One that visits more is a
-    /// [`LongCommand`].
+    /// [`LargeCommand`].
     pub apply_rows_max: usize,
     /// Leases whose keys are looked at to answer who may know of them.
-    pub leases_judged_max: usize,
+    pub leases_checked_max: usize,
 }
 
 /// The replicated state of one member. See the module's documentation.

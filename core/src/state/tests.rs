@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{Applied, AuthNews, Changes, Effect, Replicated, StateOptions, Step};
+use super::{Applied, AuthUpdate, Changes, Effect, Replicated, StateOptions, Step};
 use crate::api::{
     AlarmAction, AlarmKind, AlarmMember, AuthOp, DeleteRangeRequest, DowngradeAction, Member, MigrationOp,
     Permission, PermissionKind, PutRequest, RequestOp, ResponseBody, Secret, TxnRequest, V2Op,
@@ -33,7 +33,7 @@ fn options() -> StateOptions {
         lease_ttl_min: 2,
         lessor: LessorOptions::default(),
         apply_rows_max: 100,
-        leases_judged_max: 100,
+        leases_checked_max: 100,
     }
 }
 
@@ -268,7 +268,7 @@ fn the_first_command_of_a_feature_puts_it_into_use() {
     let (mut state, _) = founded();
     let add = |name: &str| Op::Auth(AuthOp::RoleAdd { name: name.to_owned() });
     let first = apply(&mut state, add("r"));
-    let changed = Effect::Auth(AuthNews::State { enabled: false, revision: 2 });
+    let changed = Effect::Auth(AuthUpdate::State { enabled: false, revision: 2 });
     assert_eq!(first.effects, [Effect::FeatureEnabled(Feature::Auth), changed]);
     assert_eq!(apply(&mut state, add("s")).effects.len(), 1);
     assert!(state.uses(Feature::Auth) && !state.uses(Feature::V2));

@@ -16,7 +16,7 @@
 mod codec;
 mod extent;
 mod log;
-mod mend;
+mod repair;
 mod replay;
 #[cfg(test)]
 mod tests;

@@ -22,7 +22,7 @@ use super::extent::Extent;
 use super::log::{
     Active, Segment, parse_segment_name, segment_name, segment_names, void_replaced, write_zeros,
 };
-use super::mend::{Hole, Mended, mend};
+use super::repair::{Hole, Repaired, repair};
 use super::{Append, Damaged, EntryId, HardState, Recovered, TailReport, WalError};
 use crate::disk::{Disk, DiskFile, SECTOR};
 use crate::planted::{self, Bug};
@@ -148,7 +148,7 @@ impl State {
             let last = link.number + 1 == next.previous_batches;
             let chain = last.then_some(next.previous_chain);
             (offset, link) = self
-                .mend(opened, offset, &link, chain, &mut segment, fsync)?
+                .repair(opened, offset, &link, chain, &mut segment, fsync)?
                 .ok_or_else(|| WalError::corrupt(&opened.name, offset, what, entry))?;
         }
         let same_end = link.chain == next.previous_chain
@@ -202,7 +202,7 @@ impl State {
                 link.number + 1
             );
             (offset, link) = self
-                .mend(&opened, offset, &link, None, &mut segment, fsync)?
+                .repair(&opened, offset, &link, None, &mut segment, fsync)?
                 .ok_or_else(|| WalError::corrupt(&opened.name, offset, what, entry))?;
             // The batch that told it apart from a torn one follows it.
             last_batch = None;
@@ -236,7 +236,7 @@ impl State {
 
     /// Takes in a batch that was durable and is damaged, and restores what it says of itself; where
     /// the next one is. `chain` is what follows it when nothing in the segment does.
-    fn mend<F: DiskFile>(
+    fn repair<F: DiskFile>(
         &mut self,
         opened: &Opened<F>,
         offset: u64,
@@ -259,8 +259,8 @@ impl State {
         }
         let bytes = Bytes::from(opened.read(offset, (end - offset) as usize)?);
         let chain = next.map(|(_, chain)| chain).or(chain);
-        let Some(mended) = mend(&bytes, link, chain, &self.extent) else { return Ok(None) };
-        let Mended { head, batch, holes, head_bytes, trailer_bytes } = mended;
+        let Some(repaired) = repair(&bytes, link, chain, &self.extent) else { return Ok(None) };
+        let Repaired { head, batch, holes, head_bytes, trailer_bytes } = repaired;
         self.apply(&opened.name, offset, &head, &batch, segment)?;
         for hole in holes {
             let at = offset + hole.offset;

@@ -219,7 +219,7 @@ impl WatchHub {
     }
 
     /// Says on whose behalf the watchers of a stream are made.
-    pub fn belongs_to(&mut self, stream: u64, caller: Caller) {
+    pub fn set_owner(&mut self, stream: u64, caller: Caller) {
         if let Some(state) = self.streams.get_mut(&stream) {
             state.caller = caller;
         }

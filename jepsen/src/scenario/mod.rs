@@ -38,7 +38,6 @@ pub use wiped_disk::WipedDisk;
 
 use std::time::{Duration, Instant};
 
-use cairn_net::bulk;
 use tokio::sync::oneshot;
 
 use crate::Failure;
@@ -99,6 +98,7 @@ pub(crate) fn apart<T: Send + 'static>(
         // Nobody waits for it any more when the scenario has failed.
         let _ = done.send(runtime.block_on(client));
     };
-    bulk::spawn("apart", work).map_err(|error| Failure::new(format!("no thread for a client: {error}")))?;
+    cairn_background::spawn("apart", work)
+        .map_err(|error| Failure::new(format!("no thread for a client: {error}")))?;
     Ok(result)
 }

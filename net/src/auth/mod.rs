@@ -22,7 +22,7 @@ use base64::engine::general_purpose::STANDARD;
 use cairn_core::api::{AuthOp, AuthRequest, AuthResponse, Request, ResponseBody, Secret};
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
-use cairn_core::node::AuthNews;
+use cairn_core::node::AuthUpdate;
 
 use crate::handle::{Handle, Reply};
 pub(crate) use credentials::{Credentials, basic};
@@ -87,17 +87,17 @@ impl Authenticator {
     }
 
     /// Takes note of what the member has applied.
-    pub fn learn(&self, news: AuthNews) {
+    pub fn learn(&self, news: AuthUpdate) {
         match news {
-            AuthNews::State { enabled, revision } => {
+            AuthUpdate::State { enabled, revision } => {
                 self.revision.store(revision, Ordering::Release);
                 self.enabled.store(enabled, Ordering::Release);
                 if !enabled {
                     self.simple.clear();
                 }
             }
-            AuthNews::Token { user, token } => self.simple.add(&user, token, self.revision()),
-            AuthNews::Revoked { user } => self.simple.revoke(&user),
+            AuthUpdate::Token { user, token } => self.simple.add(&user, token, self.revision()),
+            AuthUpdate::Revoked { user } => self.simple.revoke(&user),
         }
     }
 

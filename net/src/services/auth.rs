@@ -78,7 +78,7 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthEnableRequest>,
     ) -> Result<Response<pb::AuthEnableResponse>, Status> {
-        let header = change(&self.0.asked_by(&request), AuthOp::Enable).await?;
+        let header = change(&self.0.for_caller(&request), AuthOp::Enable).await?;
         Ok(Response::new(pb::AuthEnableResponse { header }))
     }
 
@@ -86,7 +86,7 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthDisableRequest>,
     ) -> Result<Response<pb::AuthDisableResponse>, Status> {
-        let header = change(&self.0.asked_by(&request), AuthOp::Disable).await?;
+        let header = change(&self.0.for_caller(&request), AuthOp::Disable).await?;
         Ok(Response::new(pb::AuthDisableResponse { header }))
     }
 
@@ -94,7 +94,7 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthStatusRequest>,
     ) -> Result<Response<pb::AuthStatusResponse>, Status> {
-        let (header, answer) = ask(&self.0.asked_by(&request), AuthRequest::Status).await?;
+        let (header, answer) = ask(&self.0.for_caller(&request), AuthRequest::Status).await?;
         let AuthResponse::Status { enabled, revision } = answer else { return Err(mismatch()) };
         let header = Some(convert::header(header));
         Ok(Response::new(pb::AuthStatusResponse { header, enabled, auth_revision: revision }))
@@ -104,7 +104,7 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthenticateRequest>,
     ) -> Result<Response<pb::AuthenticateResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         let (reply, token) = member.handle.login(&name, password).await.map_err(convert::status)?;
         let header = Some(convert::header(reply.response.header));
@@ -115,7 +115,7 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthUserAddRequest>,
     ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let pb::AuthUserAddRequest { name, password, options, hashed_password } = request.into_inner();
         let password = match options {
             Some(options) if options.no_password => None,
@@ -129,7 +129,7 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthUserGetRequest>,
     ) -> Result<Response<pb::AuthUserGetResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let (header, answer) = ask(&member, AuthRequest::UserGet { name: request.into_inner().name }).await?;
         let AuthResponse::User { roles } = answer else { return Err(mismatch()) };
         Ok(Response::new(pb::AuthUserGetResponse { header: Some(convert::header(header)), roles }))
@@ -139,7 +139,7 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthUserListRequest>,
     ) -> Result<Response<pb::AuthUserListResponse>, Status> {
-        let (header, answer) = ask(&self.0.asked_by(&request), AuthRequest::UserList).await?;
+        let (header, answer) = ask(&self.0.for_caller(&request), AuthRequest::UserList).await?;
         let AuthResponse::Users(users) = answer else { return Err(mismatch()) };
         Ok(Response::new(pb::AuthUserListResponse { header: Some(convert::header(header)), users }))
     }
@@ -148,7 +148,7 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthUserDeleteRequest>,
     ) -> Result<Response<pb::AuthUserDeleteResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let header = change(&member, AuthOp::UserDelete { name: request.into_inner().name }).await?;
         Ok(Response::new(pb::AuthUserDeleteResponse { header }))
     }
@@ -157,7 +157,7 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthUserChangePasswordRequest>,
     ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let pb::AuthUserChangePasswordRequest { name, password, hashed_password } = request.into_inner();
         // As in etcd, a change to the empty password stores an empty hash, which no password matches.
         let password = match password.is_empty() && hashed_password.is_empty() {
@@ -172,7 +172,7 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthUserGrantRoleRequest>,
     ) -> Result<Response<pb::AuthUserGrantRoleResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let pb::AuthUserGrantRoleRequest { user, role } = request.into_inner();
         let header = change(&member, AuthOp::UserGrantRole { user, role }).await?;
         Ok(Response::new(pb::AuthUserGrantRoleResponse { header }))
@@ -182,7 +182,7 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthUserRevokeRoleRequest>,
     ) -> Result<Response<pb::AuthUserRevokeRoleResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let pb::AuthUserRevokeRoleRequest { name, role } = request.into_inner();
         let header = change(&member, AuthOp::UserRevokeRole { user: name, role }).await?;
         Ok(Response::new(pb::AuthUserRevokeRoleResponse { header }))
@@ -192,7 +192,7 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthRoleAddRequest>,
     ) -> Result<Response<pb::AuthRoleAddResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let header = change(&member, AuthOp::RoleAdd { name: request.into_inner().name }).await?;
         Ok(Response::new(pb::AuthRoleAddResponse { header }))
     }
@@ -201,7 +201,7 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthRoleGetRequest>,
     ) -> Result<Response<pb::AuthRoleGetResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let (header, answer) = ask(&member, AuthRequest::RoleGet { role: request.into_inner().role }).await?;
         let AuthResponse::Role { permissions } = answer else { return Err(mismatch()) };
         let perm = permissions.into_iter().map(wire_permission).collect();
@@ -212,7 +212,7 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthRoleListRequest>,
     ) -> Result<Response<pb::AuthRoleListResponse>, Status> {
-        let (header, answer) = ask(&self.0.asked_by(&request), AuthRequest::RoleList).await?;
+        let (header, answer) = ask(&self.0.for_caller(&request), AuthRequest::RoleList).await?;
         let AuthResponse::Roles(roles) = answer else { return Err(mismatch()) };
         Ok(Response::new(pb::AuthRoleListResponse { header: Some(convert::header(header)), roles }))
     }
@@ -221,7 +221,7 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthRoleDeleteRequest>,
     ) -> Result<Response<pb::AuthRoleDeleteResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let header = change(&member, AuthOp::RoleDelete { name: request.into_inner().role }).await?;
         Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
     }
@@ -230,7 +230,7 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<pb::AuthRoleGrantPermissionResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let pb::AuthRoleGrantPermissionRequest { name, perm } = request.into_inner();
         let permission = perm.ok_or(Error::PermissionNotGiven).and_then(permission);
         let op = AuthOp::RoleGrantPermission { role: name, permission: permission.map_err(convert::status)? };
@@ -242,7 +242,7 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthRoleRevokePermissionRequest>,
     ) -> Result<Response<pb::AuthRoleRevokePermissionResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let pb::AuthRoleRevokePermissionRequest { role, key, range_end } = request.into_inner();
         let op = AuthOp::RoleRevokePermission { role, range: KeyRange::new(key, range_end) };
         let header = change(&member, op).await?;

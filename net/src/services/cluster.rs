@@ -38,7 +38,7 @@ impl Cluster for ClusterService {
         &self,
         request: Incoming<MemberAddRequest>,
     ) -> Result<Response<MemberAddResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let MemberAddRequest { peer_ur_ls, is_learner } = request.into_inner();
         // The time makes the new member's id differ from that of an earlier one at the same URLs.
         let unix_seconds = SystemTime::now()
@@ -60,7 +60,7 @@ impl Cluster for ClusterService {
         &self,
         request: Incoming<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let (header, members) =
             members(&member, Request::MemberRemove { id: request.into_inner().id }).await?;
         Ok(Response::new(MemberRemoveResponse { header, members }))
@@ -70,7 +70,7 @@ impl Cluster for ClusterService {
         &self,
         request: Incoming<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let MemberUpdateRequest { id, peer_ur_ls } = request.into_inner();
         let (header, members) = members(&member, Request::MemberUpdate { id, peer_urls: peer_ur_ls }).await?;
         Ok(Response::new(MemberUpdateResponse { header, members }))
@@ -80,7 +80,7 @@ impl Cluster for ClusterService {
         &self,
         request: Incoming<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let linearizable = request.into_inner().linearizable;
         let (header, members) = members(&member, Request::MemberList { linearizable }).await?;
         Ok(Response::new(MemberListResponse { header, members }))
@@ -90,7 +90,7 @@ impl Cluster for ClusterService {
         &self,
         request: Incoming<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let (header, members) =
             members(&member, Request::MemberPromote { id: request.into_inner().id }).await?;
         Ok(Response::new(MemberPromoteResponse { header, members }))

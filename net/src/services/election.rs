@@ -39,7 +39,7 @@ impl Election for ElectionService {
         &self,
         request: Incoming<CampaignRequest>,
     ) -> Result<Response<CampaignResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let CampaignRequest { name, lease, value } = request.into_inner();
         let contender = recipe::Contender {
             name: name.clone(),
@@ -58,7 +58,7 @@ impl Election for ElectionService {
         &self,
         request: Incoming<ProclaimRequest>,
     ) -> Result<Response<ProclaimResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let ProclaimRequest { leader, value } = request.into_inner();
         let leader = required(leader)?;
         let header = recipe::proclaim(&member.handle, leader.key, leader.rev, leader.lease, value)
@@ -68,7 +68,7 @@ impl Election for ElectionService {
     }
 
     async fn leader(&self, request: Incoming<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let prefix = recipe::prefix(&request.into_inner().name);
         let (header, rows) = recipe::oldest(&member.handle, &prefix).await.map_err(recipe::unknown)?;
         match rows.kvs.into_iter().next() {
@@ -83,7 +83,7 @@ impl Election for ElectionService {
         &self,
         request: Incoming<LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let (metadata, _, request) = request.into_parts();
         let (changes, out) = mpsc::channel(CHANGES_QUEUED);
         let observed = member.clone();
@@ -100,7 +100,7 @@ impl Election for ElectionService {
     }
 
     async fn resign(&self, request: Incoming<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let leader = required(request.into_inner().leader)?;
         let header = recipe::resign(&member.handle, leader.key, leader.rev).await.map_err(recipe::unknown)?;
         Ok(Response::new(ResignResponse { header: Some(convert::header(header)) }))

@@ -11,7 +11,7 @@ use super::{Member, Outgoing, expect_body, guard, range_stream};
 use crate::budget::Claim;
 use crate::convert;
 use crate::handle::Reply;
-use crate::long::Long;
+use crate::large_reply::LargeReply;
 use crate::proto::etcdserverpb::kv_server::Kv;
 use crate::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
@@ -52,7 +52,7 @@ fn ask(
 /// The memory of a reply's body.
 fn claim(reply: &mut Reply) -> Option<Claim> {
     match reply.long.take() {
-        Some(Long::Claimed(claim)) => Some(claim),
+        Some(LargeReply::Claimed(claim)) => Some(claim),
         _ => None,
     }
 }
@@ -73,7 +73,7 @@ pub(super) async fn range_in_frames(
     limit: Option<Duration>,
 ) -> Result<RangeReply, Status> {
     let reply = ask(member, Request::Range(readable(member, wire)?), limit, true).await?;
-    if let Some(Long::Frames(frames)) = reply.long {
+    if let Some(LargeReply::Frames(frames)) = reply.long {
         return Ok(RangeReply::Frames(frames));
     }
     let (header, rows) = expect_body!(reply, ResponseBody::Range(body) => body);
@@ -113,7 +113,7 @@ pub(super) async fn txn(
 #[tonic::async_trait]
 impl Kv for KvService {
     async fn range(&self, request: Incoming<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let limit = guard::deadline(request.metadata().as_ref());
         let range = readable(&member, request.into_inner())?;
         let mut reply = ask(&member, Request::Range(range), limit, false).await?;
@@ -128,7 +128,7 @@ impl Kv for KvService {
         &self,
         request: Incoming<RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let (metadata, _, wire) = request.into_parts();
         let range = readable(&member, wire)?;
         let limit = guard::deadline(metadata.as_ref());
@@ -137,7 +137,7 @@ impl Kv for KvService {
     }
 
     async fn put(&self, request: Incoming<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         put(&member, request.into_inner()).await.map(Response::new)
     }
 
@@ -145,12 +145,12 @@ impl Kv for KvService {
         &self,
         request: Incoming<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         delete_range(&member, request.into_inner()).await.map(Response::new)
     }
 
     async fn txn(&self, request: Incoming<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let limit = guard::deadline(request.metadata().as_ref());
         let (response, claim) = txn(&member, request.into_inner(), limit).await?;
         Ok(claimed(response, claim))
@@ -160,7 +160,7 @@ impl Kv for KvService {
         &self,
         request: Incoming<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let CompactionRequest { revision, physical } = request.into_inner();
         let reply = member.request(Request::Compact { revision, physical }).await?;
         let (header, ()) = expect_body!(reply, ResponseBody::Compact => ());

@@ -33,7 +33,7 @@ impl Lease for LeaseService {
         &self,
         request: Incoming<LeaseGrantRequest>,
     ) -> Result<Response<LeaseGrantResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let LeaseGrantRequest { id, ttl } = request.into_inner();
         let reply = member.request(Request::LeaseGrant { id, ttl }).await?;
         let (header, (id, ttl)) = expect_body!(reply, ResponseBody::LeaseGrant { id, ttl } => (id, ttl));
@@ -45,7 +45,7 @@ impl Lease for LeaseService {
         &self,
         request: Incoming<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let reply = member.request(Request::LeaseRevoke { id: request.into_inner().id }).await?;
         let (header, ()) = expect_body!(reply, ResponseBody::LeaseRevoke => ());
         Ok(Response::new(LeaseRevokeResponse { header: Some(convert::header(header)) }))
@@ -57,7 +57,7 @@ impl Lease for LeaseService {
         &self,
         request: Incoming<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let (metadata, _, requests) = request.into_parts();
         Ok(member.streaming(&metadata, renewals(member.clone(), requests)))
     }
@@ -66,7 +66,7 @@ impl Lease for LeaseService {
         &self,
         request: Incoming<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let request = || Request::LeaseTimeToLive { id, keys };
         let first = member.handle.request(request(), None);
@@ -83,7 +83,7 @@ impl Lease for LeaseService {
         &self,
         request: Incoming<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let reply = member.request(Request::LeaseLeases).await?;
         let (header, leases) = expect_body!(reply, ResponseBody::LeaseLeases { leases } => leases);
         let header = Some(convert::header(header));

@@ -16,7 +16,7 @@ pub(super) struct LockService(pub(super) Member);
 #[tonic::async_trait]
 impl Lock for LockService {
     async fn lock(&self, request: Incoming<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let LockRequest { name, lease } = request.into_inner();
         let expired = Error::Other("mutex: session is expired".to_owned());
         let contender = recipe::Contender { name, lease, value: None, expired };
@@ -25,7 +25,7 @@ impl Lock for LockService {
     }
 
     async fn unlock(&self, request: Incoming<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let delete = DeleteRangeRequest { key: request.into_inner().key, ..DeleteRangeRequest::default() };
         let reply =
             member.handle.request(Request::DeleteRange(delete), None).await.map_err(recipe::unknown)?;

@@ -11,6 +11,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request as Incoming, Response, Status};
 
 use super::{Export, Member, Outgoing, expect_body, mismatch};
+use crate::convert;
 use crate::proto::etcdserverpb::downgrade_request::DowngradeAction as Action;
 use crate::proto::etcdserverpb::maintenance_server::Maintenance;
 use crate::proto::etcdserverpb::{
@@ -18,7 +19,6 @@ use crate::proto::etcdserverpb::{
     HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse,
     SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
-use crate::{bulk, convert};
 
 /// What one message of a snapshot carries.
 const CHUNK_BYTES: usize = 32 * 1024;
@@ -36,7 +36,7 @@ pub(super) struct MaintenanceService(pub(super) Member);
 #[tonic::async_trait]
 impl Maintenance for MaintenanceService {
     async fn alarm(&self, request: Incoming<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let alarm = convert::alarm_request(request.into_inner()).map_err(convert::status)?;
         let reply = member.request(Request::Alarm(alarm)).await?;
         let (header, alarms) = expect_body!(reply, ResponseBody::Alarm { alarms } => alarms);
@@ -45,7 +45,7 @@ impl Maintenance for MaintenanceService {
     }
 
     async fn status(&self, request: Incoming<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let reply = member.request(Request::Status).await?;
         let (header, status) = expect_body!(reply, ResponseBody::Status(status) => status);
         let info = &member.info;
@@ -56,7 +56,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Incoming<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let reply = member.request(Request::Defragment).await?;
         expect_body!(reply, ResponseBody::Defragment => ());
         // Empty, as in etcd.
@@ -64,14 +64,14 @@ impl Maintenance for MaintenanceService {
     }
 
     async fn hash(&self, request: Incoming<HashRequest>) -> Result<Response<HashResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let reply = member.request(Request::Hash).await?;
         let (header, hash) = expect_body!(reply, ResponseBody::Hash { hash } => hash);
         Ok(Response::new(HashResponse { header: Some(convert::header(header)), hash }))
     }
 
     async fn hash_kv(&self, request: Incoming<HashKvRequest>) -> Result<Response<HashKvResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let reply = member.request(Request::HashKv { revision: request.into_inner().revision }).await?;
         let (header, (hash, compact_revision, hash_revision)) = expect_body!(
             reply,
@@ -88,7 +88,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Incoming<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let mut reply = member.request(Request::Snapshot).await?;
         let Some(view) = reply.view.take() else { return Err(mismatch(&reply)) };
         let claim = member.info.answers.claim(SNAPSHOT_BYTES, None).await.map_err(convert::status)?;
@@ -104,7 +104,8 @@ impl Maintenance for MaintenanceService {
                 let _ = messages.blocking_send(vec![Err(Status::unknown(format!("snapshot: {error}")))]);
             }
         };
-        bulk::spawn("snapshot-send", send).map_err(|error| Status::unavailable(error.to_string()))?;
+        cairn_background::spawn("snapshot-send", send)
+            .map_err(|error| Status::unavailable(error.to_string()))?;
         let chunks = ReceiverStream::new(out).flat_map(futures::stream::iter);
         Ok(claim.attach(member.streaming(request.metadata(), chunks)))
     }
@@ -113,7 +114,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Incoming<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let reply = member.request(Request::MoveLeader { target: request.into_inner().target_id }).await?;
         expect_body!(reply, ResponseBody::MoveLeader => ());
         Ok(Response::new(MoveLeaderResponse { header: None }))
@@ -123,7 +124,7 @@ impl Maintenance for MaintenanceService {
         &self,
         request: Incoming<DowngradeRequest>,
     ) -> Result<Response<DowngradeResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let DowngradeRequest { action, version } = request.into_inner();
         let action = match Action::try_from(action) {
             Ok(Action::Validate) => DowngradeAction::Validate,
@@ -159,7 +160,7 @@ fn send_snapshot(
         if batch.len() == BATCH_CHUNKS && messages.blocking_send(std::mem::take(&mut batch)).is_err() {
             return Ok(());
         }
-        bulk::pause();
+        cairn_background::pause();
     }
     batch.push(Ok(message(Bytes::copy_from_slice(&digest.finalize()), 0, version)));
     let _ = messages.blocking_send(batch);

@@ -21,11 +21,11 @@ async fn ask(member: &Member, request: MigrationRequest) -> Result<Response<Stat
 #[tonic::async_trait]
 impl Migration for MigrationService {
     async fn status(&self, request: Incoming<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        ask(&self.0.asked_by(&request), MigrationRequest::Status).await
+        ask(&self.0.for_caller(&request), MigrationRequest::Status).await
     }
 
     async fn apply(&self, request: Incoming<Command>) -> Result<Response<StatusResponse>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let op = convert::migration_op(request.into_inner())?;
         ask(&member, MigrationRequest::Change(op)).await
     }

@@ -198,7 +198,7 @@ struct Member {
 
 impl Member {
     /// The same member, asked on behalf of whoever sent `request`.
-    fn asked_by<T>(&self, request: &tonic::Request<T>) -> Self {
+    fn for_caller<T>(&self, request: &tonic::Request<T>) -> Self {
         self.for_client(request.extensions().get().cloned().expect("the guard admits every call"))
     }
 

@@ -55,7 +55,7 @@ impl Watch for WatchService {
         &self,
         request: Incoming<Streaming<WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let member = self.0.asked_by(&request);
+        let member = self.0.for_caller(&request);
         let (metadata, _, requests) = request.into_parts();
         let watcher = WatchStream::open(&member.handle).map_err(convert::status)?;
         let (to_body, said) = mpsc::channel(1);

@@ -10,7 +10,7 @@ mod generate;
 mod run;
 mod watches;
 
-use cairn_proptests::process::{Cluster, Ports, Side};
+use cairn_e2e::process::{Cluster, Ports, Side};
 use generate::Generator;
 use run::Run;
 

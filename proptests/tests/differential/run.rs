@@ -273,7 +273,7 @@ impl Run {
     }
 
     fn diverged(&mut self, what: &str, etcd: &str, ours: &str) {
-        let diff = cairn_proptests::diff::lines(etcd, ours);
+        let diff = cairn_e2e::diff::lines(etcd, ours);
         let context: Vec<String> = self.recent.iter().cloned().collect();
         self.divergences.push(format!(
             "op {}: {what} (current revision {}, compacted {}); - etcd, + ours\n{diff}the operations before, and this one last:\n  {}\n",

@@ -3,7 +3,7 @@
 //! The leader writes them, so there is one at a time, and a new leader continues the schedule. A backup is due when
 //! the folder has none since the schedule's last time; a folder that all members share therefore gets each backup
 //! once, and with a folder each the next leader may write one more. The file counts after it was read back
-//! (`files/src/export.rs`). Files with a date in the future do not count.
+//! (`server/datadir/src/export.rs`). Files with a date in the future do not count.
 
 mod schedule;
 
@@ -13,9 +13,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
 
 use cairn_core::api::Request;
-use cairn_files::snapshot::SnapshotStatus;
-use cairn_files::{backups, data_dir, export};
-use cairn_net::bulk;
+use cairn_datadir::snapshot::SnapshotStatus;
+use cairn_datadir::{backups, data_dir, export};
 use cairn_net::handle::Handle;
 use tokio::process::Command;
 use tokio::sync::oneshot;
@@ -147,7 +146,7 @@ impl Backups {
             }
             let _ = done.send(result);
         };
-        bulk::spawn("backup", work).map_err(|error| format!("cannot start a thread: {error}"))?;
+        cairn_background::spawn("backup", work).map_err(|error| format!("cannot start a thread: {error}"))?;
         written.await.map_err(|_| "the writing thread has ended".to_owned())?
     }
 

@@ -7,8 +7,8 @@ use std::process::ExitCode;
 
 use cairn_core::node::{self, Node};
 use cairn_core::time::Time;
-use cairn_files::takeover::{self as files, Found};
-use cairn_files::{etcd, verify};
+use cairn_datadir::takeover::{self as files, Found};
+use cairn_datadir::{etcd, verify};
 use cairn_net::dial::Dialer;
 
 use super::preflight::{Report, Verdict};

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use cairn_files::takeover::check_writable;
+use cairn_datadir::takeover::check_writable;
 use cairn_net::auth::Jwt;
 use cairn_net::dial::Dialer;
 use cairn_net::http::fetch::{PeerKind, probe_peers};

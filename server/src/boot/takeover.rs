@@ -1,8 +1,8 @@
 //! The start on a directory that an etcd wrote: its files become Cairn's, unless the member could not run afterwards.
 
 use cairn_core::command::Command;
-use cairn_files::etcd::log::{EtcdEntry, EtcdEntryKind};
-use cairn_files::takeover::{Options, TakenOver, Takeover, begin};
+use cairn_datadir::etcd::log::{EtcdEntry, EtcdEntryKind};
+use cairn_datadir::takeover::{Options, TakenOver, Takeover, begin};
 use cairn_net::convert::etcd_log::{self, EntryPlace};
 
 use super::preflight::{Report, Verdict};

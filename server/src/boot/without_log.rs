@@ -59,7 +59,7 @@ pub(super) fn refusal(dir: &DataDir, found: &str) -> String {
 
 /// What tells that a member has worked with the database, if anything does.
 fn used(dir: &DataDir) -> Result<Option<String>, Fatal> {
-    let backend = cairn_files::verify::open_untouched(dir).map_err(Fatal)?;
+    let backend = cairn_datadir::verify::open_untouched(dir).map_err(Fatal)?;
     let rows = backend.view()?;
     let mut members = 0;
     for row in rows.range(Table::Members, Bound::Unbounded, Bound::Unbounded)? {

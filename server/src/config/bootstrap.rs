@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
-pub use cairn_files::peer_urls::resolve_host;
-pub(crate) use cairn_files::peer_urls::same_endpoints;
+pub use cairn_datadir::peer_urls::resolve_host;
+pub(crate) use cairn_datadir::peer_urls::same_endpoints;
 
 use super::flags::quote;
 use super::urls::{Url, parse_map};

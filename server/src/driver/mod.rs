@@ -279,7 +279,7 @@ impl Machine for Driver {
                 // What is due is due by the clock, not since the batch began.
                 let now = self.now();
                 self.note_pace(now);
-                self.node.tell_clock(now, unix_nanos());
+                self.node.set_wall_clock(now, unix_nanos());
                 self.node.handle(now, Input::Wakeup);
             }
             Event::Input(input) => {

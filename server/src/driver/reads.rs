@@ -15,10 +15,9 @@ use cairn_core::error::{Error, Fatal};
 use cairn_core::mvcc::{Bounded, Planned};
 use cairn_core::node::{Input, Job, ReadTask};
 use cairn_net::budget::{Budget, Claim, UNCLAIMED_BYTES_MAX};
-use cairn_net::bulk;
 use cairn_net::fair::Source;
 use cairn_net::handle::Reply;
-use cairn_net::long::{Answered, Later, Long};
+use cairn_net::large_reply::{DeferredReply, LargeReply, ReplySender};
 use cairn_net::row_frames::{self as rows, Lists, RowSlices, SharedRows, Slice};
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 
@@ -43,7 +42,7 @@ pub(super) struct ReadJob {
     /// The connection that the frames are charged to.
     source: Option<Source>,
     /// What the answer may take, and where it goes, if it had to wait for that.
-    granted: Option<(Claim, Answered)>,
+    granted: Option<(Claim, ReplySender)>,
 }
 
 /// A few threads that run reads; clones share them.
@@ -63,7 +62,7 @@ fn whole(response: Response) -> Reply {
 }
 
 /// A reply whose body is elsewhere.
-fn long(header: Header, long: Long) -> Reply {
+fn long(header: Header, long: LargeReply) -> Reply {
     let body = ResponseBody::Range(RangeResponse::default());
     Reply { long: Some(long), ..whole(Response { header, body }) }
 }
@@ -79,7 +78,7 @@ fn run_reads(queue: Receiver<ReadJob>, shared: &Weak<Shared>, metrics: &Metrics)
     for job in queue {
         let Some(pool) = shared.upgrade().map(ReadPool) else { return };
         let _open = metrics.view_opened();
-        let done = bulk::run(SHORT, || pool.run(job));
+        let done = cairn_background::run(SHORT, || pool.run(job));
         if done.unwrap_or_else(|fatal| pool.0.events.send(Event::Fatal(fatal))).is_err() {
             return;
         }
@@ -99,7 +98,7 @@ fn run_slices(queue: Receiver<RowSlices>, shared: &Weak<Shared>, metrics: &Metri
                 }
             }
         }
-        bulk::pause();
+        cairn_background::pause();
     }
 }
 
@@ -123,7 +122,7 @@ impl ReadPool {
             thread::Builder::new().name(name).spawn(move || run_reads(jobs, &shared, &count))?;
             let (jobs, shared, count) = (rests.clone(), Arc::downgrade(&pool.0), metrics.clone());
             // Not of a lower priority: on a busy machine a client would wait for each slice.
-            let run = move || bulk::run(Duration::ZERO, || run_slices(jobs, &shared, &count));
+            let run = move || cairn_background::run(Duration::ZERO, || run_slices(jobs, &shared, &count));
             thread::Builder::new().name(format!("slice-{number}")).spawn(run)?;
         }
         Ok(pool)
@@ -134,7 +133,8 @@ impl ReadPool {
     pub(super) fn run_job(&self, job: Job) {
         let events = self.0.events.clone();
         let run = move || {
-            let done = if job.is_background() { bulk::run(SHORT, || job.run()) } else { job.run() };
+            let done =
+                if job.is_background() { cairn_background::run(SHORT, || job.run()) } else { job.run() };
             let event = match done {
                 Ok(done) => done.map(|done| Event::Input(Input::JobDone { done })),
                 Err(fatal) => Some(Event::Fatal(fatal)),
@@ -192,7 +192,7 @@ impl ReadPool {
             },
         };
         writer.claim(claim);
-        let sent = self.answer(job.id, answered, Ok(long(header, Long::Frames(Box::new(frames)))));
+        let sent = self.answer(job.id, answered, Ok(long(header, LargeReply::Frames(Box::new(frames)))));
         writer.write()?;
         Ok(sent)
     }
@@ -207,7 +207,9 @@ impl ReadPool {
                 let job = ReadJob { granted: None, ..job };
                 return Ok(self.wait(job, BODY_COPIES * bytes));
             }
-            Ok(Bounded::Whole(response)) => Ok(Reply { long: claim.map(Long::Claimed), ..whole(response) }),
+            Ok(Bounded::Whole(response)) => {
+                Ok(Reply { long: claim.map(LargeReply::Claimed), ..whole(response) })
+            }
             Err(error) => Err(error),
         };
         Ok(self.answer(job.id, answered, result))
@@ -217,7 +219,7 @@ impl ReadPool {
     fn answer(
         &self,
         id: u64,
-        answered: Option<Answered>,
+        answered: Option<ReplySender>,
         result: Result<Reply, Error>,
     ) -> Result<(), Stopped> {
         match answered {
@@ -237,7 +239,7 @@ impl ReadPool {
             let (mut frames, slices) = rows::begin(header, rows);
             frames.claim(claim);
             pool.slice(slices);
-            long(header, Long::Frames(Box::new(frames)))
+            long(header, LargeReply::Frames(Box::new(frames)))
         };
         match self.0.budget.try_claim(job.source.as_ref(), rows::SLICED_BYTES) {
             Some(claim) => self.answer(job.id, None, Ok(begin(claim))),
@@ -266,10 +268,10 @@ impl ReadPool {
         id: u64,
         header: Header,
         bytes: usize,
-        begin: impl FnOnce(Claim, Answered) + Send + 'static,
+        begin: impl FnOnce(Claim, ReplySender) + Send + 'static,
     ) -> Result<(), Stopped> {
-        let later = Later::new(self.0.budget.clone(), bytes, begin);
-        self.answer(id, None, Ok(long(header, Long::Later(later))))
+        let later = DeferredReply::new(self.0.budget.clone(), bytes, begin);
+        self.answer(id, None, Ok(long(header, LargeReply::Deferred(later))))
     }
 
     /// Sends the next slice at once if it is at hand, and else when a thread has read it.

@@ -19,7 +19,6 @@ use cairn_core::error::Fatal;
 use cairn_core::mvcc::{compact_batch, compact_rows};
 use cairn_core::node::Input;
 use cairn_core::types::Revision;
-use cairn_net::bulk;
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded, select};
 
 use super::{Event, Inbox};
@@ -230,7 +229,7 @@ impl Worker {
             let began = Instant::now();
             let rows_max = compact_rows(self.storage.compaction_rows_max, self.storage.backend.size().total);
             // Unlike a flush, for which memory waits, it can take its time.
-            let (batch, next) = bulk::run(Duration::ZERO, || {
+            let (batch, next) = cairn_background::run(Duration::ZERO, || {
                 let view = self.storage.backend.view()?;
                 let (batch, next) = compact_batch(view.as_ref(), from, to, rows_max)?;
                 drop(view);
@@ -290,7 +289,7 @@ impl Worker {
         };
         let mut too_much = false;
         thread::scope(|scope| {
-            let copy = match bulk::spawn_scoped(scope, "defragment", copy) {
+            let copy = match cairn_background::spawn_scoped(scope, "defragment", copy) {
                 Ok(copy) => copy,
                 Err(error) => return (Err(error.to_string()), None),
             };

@@ -161,7 +161,7 @@ fn open(backend: &Arc<MemBackend>) -> Replicated {
         lease_ttl_min: 2,
         lessor: LessorOptions::default(),
         apply_rows_max: 100,
-        leases_judged_max: 100,
+        leases_checked_max: 100,
     };
     Replicated::open(backend.clone(), options).expect(IN_MEMORY)
 }

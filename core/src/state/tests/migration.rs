@@ -189,7 +189,7 @@ fn a_target_serves_no_clients_before_it_is_open() {
     let auth = Some(SourceAuth { enabled: true, revision: 40, users, roles: Vec::new() });
     let opened = apply(&mut state, Op::Migrate(MigrationOp::Open { revision: 0, auth }));
     assert!(opened.result.is_ok(), "{opened:?}");
-    let news = Effect::Auth(AuthNews::State { enabled: true, revision: 40 });
+    let news = Effect::Auth(AuthUpdate::State { enabled: true, revision: 40 });
     let ended = Effect::MigrationEnded { revision: 0 };
     assert_eq!(opened.effects, [news, ended]);
     assert_eq!(state.lessor().leases(), [5]);

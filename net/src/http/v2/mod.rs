@@ -88,7 +88,7 @@ impl V2Http {
 
     /// The same API, which tells about requests for keys.
     #[must_use]
-    pub fn telling(self, tell: Arc<dyn Fn(KeysEvent) + Send + Sync>) -> Self {
+    pub fn with_observer(self, tell: Arc<dyn Fn(KeysEvent) + Send + Sync>) -> Self {
         Self { tell, ..self }
     }
 

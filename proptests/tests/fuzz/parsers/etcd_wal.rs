@@ -6,8 +6,8 @@ use cairn_core::bolt::message::{Field, fields};
 use cairn_core::command::Command;
 use cairn_core::v2::import::read_store;
 use cairn_core::wal::LogStart;
-use cairn_files::etcd::log::EtcdLog;
-use cairn_files::etcd::snap::EtcdSnap;
+use cairn_datadir::etcd::log::EtcdLog;
+use cairn_datadir::etcd::snap::EtcdSnap;
 use cairn_net::convert::etcd_log::{self, EntryPlace};
 use serde_json::{Value, json};
 

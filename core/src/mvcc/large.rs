@@ -1,0 +1,81 @@
+//! Which commands visit so many rows that they are no work for the event loop. The answer costs no more than
+//! a look at as many rows as it may do.
+
+use std::ops::ControlFlow;
+
+use super::view::{Looks, StoreView};
+use crate::api::{CompareTarget, DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
+use crate::error::Fatal;
+use crate::types::KeyRange;
+
+/// Whether a transaction does anything that may take more than a few rows.
+pub fn has_ranges(txn: &TxnRequest) -> bool {
+    let is_range = |op: &RequestOp| match op {
+        RequestOp::Range(range) => !range.range_end.is_empty() || range.revision > 0,
+        RequestOp::DeleteRange(delete) => !delete.range_end.is_empty(),
+        RequestOp::Txn(txn) => has_ranges(txn),
+        RequestOp::Put(_) => false,
+    };
+    txn.compare.iter().any(|compare| !compare.range_end.is_empty())
+        || txn.success.iter().chain(&txn.failure).any(is_range)
+}
+
+impl StoreView {
+    /// Whether a deletion visits more than `rows_max` rows.
+    ///
+    /// # Errors
+    /// The backend failed or a row is corrupt.
+    pub fn is_large_deletion(&self, delete: &DeleteRangeRequest, rows_max: usize) -> Result<bool, Fatal> {
+        let mut looks = Looks::new(Some(rows_max));
+        self.look_at(&delete.range(), i64::MAX, delete.prev_kv, &mut looks)?;
+        Ok(looks.is_over())
+    }
+
+    /// Whether a transaction visits more than `rows_max` rows, whichever way it goes.
+    ///
+    /// # Errors
+    /// The backend failed or a row is corrupt.
+    pub fn is_large_txn(&self, txn: &TxnRequest, rows_max: usize) -> Result<bool, Fatal> {
+        let mut looks = Looks::new(Some(rows_max));
+        self.look_at_txn(txn, &mut looks)?;
+        Ok(looks.is_over())
+    }
+
+    fn look_at_txn(&self, txn: &TxnRequest, looks: &mut Looks) -> Result<(), Fatal> {
+        for compare in txn.compare.iter().filter(|compare| !compare.range_end.is_empty()) {
+            let range = KeyRange::new(compare.key.clone(), compare.range_end.clone());
+            self.look_at(&range, i64::MAX, matches!(compare.target, CompareTarget::Value(_)), looks)?;
+        }
+        for op in txn.success.iter().chain(&txn.failure) {
+            match op {
+                RequestOp::Range(range) => self.look_at_range(range, looks)?,
+                RequestOp::DeleteRange(delete) => {
+                    self.look_at(&delete.range(), i64::MAX, delete.prev_kv, looks)?;
+                }
+                RequestOp::Txn(txn) => self.look_at_txn(txn, looks)?,
+                RequestOp::Put(_) => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn look_at_range(&self, range: &RangeRequest, looks: &mut Looks) -> Result<(), Fatal> {
+        if self.check_revision(range.revision).is_err() {
+            return Ok(());
+        }
+        let revision = if range.revision > 0 { range.revision } else { i64::MAX };
+        self.look_at(&range.range(), revision, !range.keys_only && !range.count_only, looks)
+    }
+
+    /// Visits a range as far as `looks` allow.
+    fn look_at(&self, range: &KeyRange, revision: i64, values: bool, looks: &mut Looks) -> Result<(), Fatal> {
+        let mut bytes = 0;
+        let bytes_max = looks.bytes_left();
+        self.visit_within(range, revision, looks, |_, version| {
+            bytes += if values { version.value_len as usize } else { 0 };
+            Ok(if bytes > bytes_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
+        })?;
+        looks.row(bytes);
+        Ok(())
+    }
+}

@@ -1,0 +1,120 @@
+//! Commands that visit so many rows that they are no work for an event loop. Another thread applies them to a
+//! branch of the store, which becomes visible at once.
+//!
+//! Until it is adopted no other command is applied and nothing is flushed, and every reader sees the state as it
+//! was before: so the command stays atomic for reads, flushes and snapshots.
+
+use std::collections::BTreeSet;
+
+use super::{Applied, Changes, Effect, Replicated};
+use crate::api::{RequestOp, ResponseBody, TxnRequest};
+use crate::command::Op;
+use crate::error::{Error, Fatal};
+use crate::lease::Lease;
+use crate::mvcc::{self, Store};
+use crate::planted::{self, Bug};
+use crate::types::LeaseId;
+use crate::wal::LogStart;
+
+/// A command with all that it needs, for any thread.
+#[derive(Debug)]
+pub struct LargeCommand {
+    at: LogStart,
+    op: Op,
+    store: Store,
+    leases: BTreeSet<LeaseId>,
+    effects: Vec<Effect>,
+}
+
+/// A command that was applied to a branch, to be handed to [`Replicated::adopt`].
+#[derive(Debug)]
+pub struct LargeCommandDone {
+    at: LogStart,
+    store: Store,
+    revoked: Option<LeaseId>,
+    result: Result<ResponseBody, Error>,
+    changed: bool,
+    effects: Vec<Effect>,
+}
+
+impl LargeCommand {
+    /// Applies the command to its branch.
+    ///
+    /// # Errors
+    /// The backend cannot be read; the process must stop.
+    pub fn run(self) -> Result<LargeCommandDone, Fatal> {
+        let Self { at, op, mut store, leases, effects } = self;
+        let mut revoked = None;
+        let outcome = match op {
+            Op::DeleteRange(delete) => store.delete_range(&delete)?,
+            Op::Txn(txn) => store.txn(&txn, &|id| leases.contains(&id))?,
+            Op::LeaseRevoke { id } => {
+                revoked = Some(id);
+                store.revoke_lease(id)?
+            }
+            other => unreachable!("{other:?} never takes long"),
+        };
+        let changed = !outcome.changes.is_empty();
+        Ok(LargeCommandDone { at, store, revoked, result: outcome.result, changed, effects })
+    }
+}
+
+impl Replicated {
+    /// Whether a command visits more rows than it may at once.
+    pub(super) fn takes_long(&self, op: &Op) -> Result<bool, Fatal> {
+        let rows_max = self.options.apply_rows_max;
+        match op {
+            _ if planted::on(Bug::ApplyInOneTurn) => Ok(false),
+            Op::DeleteRange(delete) if !delete.range_end.is_empty() => {
+                self.store.view().is_large_deletion(delete, rows_max)
+            }
+            Op::Txn(txn) if mvcc::has_ranges(txn) => self.store.view().is_large_txn(txn, rows_max),
+            // Imported keys may name a lease that does not exist.
+            Op::LeaseRevoke { id } if self.lessor.contains(*id) => {
+                Ok(self.store.view().lease_keys(*id, Some(rows_max))?.is_none())
+            }
+            _ => Ok(false),
+        }
+    }
+
+    pub(super) fn branch(&self, at: LogStart, op: Op, effects: Vec<Effect>) -> LargeCommand {
+        let mut leases = BTreeSet::new();
+        if let Op::Txn(txn) = &op {
+            leases_of(txn, &mut leases);
+            leases.retain(|id| self.lessor.contains(*id));
+        }
+        LargeCommand { at, op, store: self.store.branch(), leases, effects }
+    }
+
+    /// A command that another thread has applied becomes visible, and counts as applied.
+    ///
+    /// # Panics
+    /// Another command was applied since.
+    pub fn adopt(&mut self, done: LargeCommandDone) -> Applied {
+        let LargeCommandDone { at, store, revoked, result, changed, mut effects } = done;
+        assert_eq!(at.index, self.applied.index + 1, "nothing else is applied meanwhile");
+        self.store.adopt(store);
+        self.applied = at;
+        if let Some(id) = revoked {
+            self.lessor.revoke(id).expect("it existed when the entry came up, and nothing was applied since");
+            self.write([Lease::no_row(id)]);
+            self.end_hold(id);
+            effects.push(Effect::LeaseRevoked { id });
+        }
+        let changes = if changed { Changes::InHistory } else { Changes::default() };
+        Applied { result, changes, events: Vec::new(), effects }
+    }
+}
+
+/// The leases that a transaction may attach keys to.
+fn leases_of(txn: &TxnRequest, leases: &mut BTreeSet<LeaseId>) {
+    for op in txn.success.iter().chain(&txn.failure) {
+        match op {
+            RequestOp::Put(put) => {
+                leases.insert(put.lease);
+            }
+            RequestOp::Txn(txn) => leases_of(txn, leases),
+            RequestOp::Range(_) | RequestOp::DeleteRange(_) => {}
+        }
+    }
+}

@@ -1,0 +1,238 @@
+//! Patroni, which keeps the leader of a PostgreSQL cluster in Cairn: the standby takes over when the primary dies.
+//!
+//! Three members of Cairn, two database nodes. The section `etcd:` of Patroni's configuration speaks the v2 API, and
+//! `etcd3:` the JSON gateway. PostgreSQL refuses to run as root, so root runs Patroni as the user `postgres`.
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use cairn_e2e::process::{Cluster, POLL_INTERVAL, Ports, Program, Side, http_get};
+use rustix::process::{Pid, Signal, getuid, kill_process};
+use serde_json::{Value, json};
+
+const USER: &str = "postgres";
+/// The shortest time that Patroni accepts for the leader's key.
+const TTL_SECONDS: u64 = 20;
+/// A takeover takes the time above; the rest is for a slow machine.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+/// With the v2 API.
+pub(crate) fn with_v2() {
+    run("etcd", &["--enable-v2".to_owned()]);
+}
+
+/// With the JSON gateway.
+pub(crate) fn with_gateway() {
+    run("etcd3", &[]);
+}
+
+fn run(section: &str, flags: &[String]) {
+    let cluster = Cluster::start(Side::Ours, &[Ports::free(), Ports::free(), Ports::free()], flags);
+    let hosts: Vec<String> = (0..3).map(|member| cluster.client_url(member).replace("http://", "")).collect();
+    let site = Site { folder: tempfile::tempdir().expect("a temporary folder"), section, hosts };
+    own(site.folder.path());
+
+    let mut first = Node::start(&site, "first", Ports::free());
+    first.await_role("leader");
+    let mut second = Node::start(&site, "second", Ports::free());
+    second.await_role("replica");
+    first.sql("CREATE TABLE seen (what text); INSERT INTO seen VALUES ('before')");
+    second.await_rows("before");
+
+    let begin = Instant::now();
+    first.kill();
+    second.await_role("leader");
+    println!("the standby took over after {:.1} s", begin.elapsed().as_secs_f64());
+    second.sql("INSERT INTO seen VALUES ('after')");
+    second.await_rows("before\nafter");
+
+    // The old primary comes back as a standby of the new one.
+    let mut first = Node::start(&site, "first", first.ports);
+    first.await_role("replica");
+    first.await_rows("before\nafter");
+}
+
+/// What both nodes share.
+struct Site<'a> {
+    folder: tempfile::TempDir,
+    /// Of Patroni's configuration.
+    section: &'a str,
+    hosts: Vec<String>,
+}
+
+/// A database under Patroni; dropping it ends both.
+struct Node {
+    name: &'static str,
+    /// The database listens on the first one, Patroni on the second one.
+    ports: Ports,
+    data: PathBuf,
+    patroni: Program,
+}
+
+impl Node {
+    fn start(site: &Site<'_>, name: &'static str, ports: Ports) -> Self {
+        let folder = site.folder.path().join(name);
+        if !folder.exists() {
+            std::fs::create_dir(&folder).expect("the temporary folder is writable");
+            own(&folder);
+        }
+        let data = folder.join("data");
+        let file = folder.join("patroni.yml");
+        let configuration = configuration(site, name, ports, &folder, &data);
+        // JSON is YAML too.
+        std::fs::write(&file, configuration.to_string()).expect("the temporary folder is writable");
+        let file = file.to_str().expect("the path is ASCII");
+        let patroni = if getuid().is_root() {
+            let user =
+                [&format!("--reuid={USER}"), &format!("--regid={USER}"), "--init-groups", "patroni", file];
+            Program::start(Path::new("setpriv"), &folder, "patroni", &user)
+        } else {
+            Program::start(Path::new("patroni"), &folder, "patroni", &[file])
+        };
+        Self { name, ports, data, patroni }
+    }
+
+    /// Waits until Patroni's members agree that this node has a role and runs.
+    fn await_role(&mut self, role: &str) {
+        let (port, name) = (self.ports.peer, self.name);
+        self.await_that(&format!("{name} is not the {role}"), || {
+            let answer = http_get(port, "/cluster")?;
+            let cluster: Value = serde_json::from_str(answer.split_once("\r\n\r\n")?.1).ok()?;
+            let member = cluster["members"].as_array()?.iter().find(|member| member["name"] == name)?.clone();
+            let runs = ["running", "streaming"].iter().any(|state| member["state"] == *state);
+            (runs && member["role"] == role).then_some(())
+        });
+    }
+
+    /// Waits until the table has these rows.
+    fn await_rows(&mut self, rows: &str) {
+        let port = self.ports.client;
+        self.await_that(&format!("{} has other rows than {rows:?}", self.name), || {
+            (psql(port, "SELECT what FROM seen").ok()?.trim() == rows).then_some(())
+        });
+    }
+
+    fn sql(&self, statements: &str) {
+        if let Err(error) = psql(self.ports.client, statements) {
+            panic!("{statements}: {error}\n{}", self.patroni.log());
+        }
+    }
+
+    fn await_that(&mut self, otherwise: &str, mut holds: impl FnMut() -> Option<()>) {
+        let deadline = Instant::now() + PATIENCE;
+        while holds().is_none() {
+            let ended = self.patroni.exit_status();
+            let in_time = ended.is_none() && Instant::now() < deadline;
+            assert!(in_time, "{otherwise} ({ended:?})\n{}", self.patroni.log());
+            std::thread::sleep(POLL_INTERVAL * 5);
+        }
+    }
+
+    /// Kills Patroni and the database at once, as a machine that loses its power.
+    fn kill(&mut self) {
+        self.patroni.kill();
+        if let Some(postgres) = self.postgres() {
+            kill_process(postgres, Signal::KILL).expect("the database runs");
+        }
+    }
+
+    /// The process of the database, which is no child of Patroni. The file may be that of one which has ended.
+    fn postgres(&self) -> Option<Pid> {
+        let file = std::fs::read_to_string(self.data.join("postmaster.pid")).ok()?;
+        let id: i32 = file.lines().next()?.trim().parse().ok()?;
+        let works_in = std::fs::read_link(format!("/proc/{id}/cwd")).ok()?;
+        (works_in == self.data).then(|| Pid::from_raw(id))?
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        self.patroni.kill();
+        let deadline = Instant::now() + PATIENCE;
+        while let Some(postgres) = self.postgres() {
+            // It may end on its own meanwhile. This signal ends it without a checkpoint.
+            let _ = kill_process(postgres, Signal::QUIT);
+            if Instant::now() > deadline {
+                eprintln!("the database {} does not end", self.name);
+                return;
+            }
+            std::thread::sleep(POLL_INTERVAL * 5);
+        }
+    }
+}
+
+/// Patroni's configuration of a node, with its shortest times.
+fn configuration(site: &Site<'_>, name: &str, ports: Ports, folder: &Path, data: &Path) -> Value {
+    let (database, api) = (format!("127.0.0.1:{}", ports.client), format!("127.0.0.1:{}", ports.peer));
+    json!({
+        "scope": "accounts",
+        "name": name,
+        "restapi": { "listen": api, "connect_address": api },
+        site.section: { "hosts": site.hosts },
+        "bootstrap": {
+            "dcs": {
+                "ttl": TTL_SECONDS,
+                "loop_wait": 1,
+                "retry_timeout": 3,
+                "postgresql": { "use_pg_rewind": true, "parameters": { "fsync": "off" } },
+            },
+            "initdb": ["data-checksums", { "encoding": "UTF8" }, { "locale": "C" }],
+        },
+        "postgresql": {
+            "listen": database,
+            "connect_address": database,
+            "data_dir": data,
+            "bin_dir": programs(),
+            "pgpass": folder.join("pgpass"),
+            "authentication": {
+                "superuser": { "username": USER, "password": "secret" },
+                "replication": { "username": "replicator", "password": "secret" },
+            },
+            "parameters": { "unix_socket_directories": folder },
+            "pg_hba": ["local all all trust", "host all all 127.0.0.1/32 trust",
+                "host replication all 127.0.0.1/32 trust"],
+        },
+    })
+}
+
+/// Where Debian puts the programs of PostgreSQL; the newest version counts.
+fn programs() -> PathBuf {
+    let versions =
+        std::fs::read_dir("/usr/lib/postgresql").expect("Debian's package postgresql is installed");
+    let number = |path: &PathBuf| path.file_name()?.to_str()?.parse::<u32>().ok();
+    let newest = versions.flatten().map(|entry| entry.path()).max_by_key(number);
+    newest.expect("Debian's package postgresql is installed").join("bin")
+}
+
+/// Gives a folder to the user under whom the database runs.
+fn own(folder: &Path) {
+    if getuid().is_root() {
+        let status = Command::new("chown").arg(format!("{USER}:{USER}")).arg(folder).status();
+        assert!(
+            status.is_ok_and(|status| status.success()),
+            "Debian's package postgresql makes the user {USER}"
+        );
+    }
+}
+
+/// What a database answers, or why it does not.
+fn psql(port: u16, statements: &str) -> Result<String, String> {
+    let mut command = Command::new("psql");
+    command.args([
+        "-h",
+        "127.0.0.1",
+        "-p",
+        &port.to_string(),
+        "-U",
+        USER,
+        "-d",
+        "postgres",
+        "-XAtqc",
+        statements,
+    ]);
+    let output =
+        command.env("PGCONNECT_TIMEOUT", "5").stdin(Stdio::null()).output().expect("psql is installed");
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+    if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
+}

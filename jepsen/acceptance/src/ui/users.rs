@@ -1,0 +1,84 @@
+//! A login: what a user without permissions, one with a few, and root are shown, and which pages may change keys.
+
+use cairn_e2e::process::{Cluster, Ports, Side, cairnctl};
+
+use super::browser::Browser;
+
+fn login(browser: &mut Browser, name: &str) {
+    browser.fill("#user", name);
+    browser.fill("#password", "wrong");
+    browser.click("button", "Log in");
+    browser.until_text("[role=alert]", "authentication failed");
+    browser.fill("#password", name);
+    browser.click("button", "Log in");
+    browser.until_text("#session", name);
+}
+
+pub(crate) fn run() {
+    let mut cluster = Cluster::start(Side::Ours, &[Ports::free()], &["--ui-writable".to_owned()]);
+    let url = cluster.client_url(0);
+    let ctl = |words: &str| {
+        let words = words.split(' ');
+        let done = std::process::Command::new(cairnctl()).args(["--endpoints", &url]).args(words).output();
+        let done = done.expect("cairnctl runs");
+        assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+    };
+    ctl("put /app/name one");
+    ctl("put /secret/name two");
+    for user in ["root", "ann", "bob"] {
+        ctl(&format!("user add {user}:{user}"));
+    }
+    ctl("role add app");
+    ctl("role grant-permission app read /app/ --prefix");
+    ctl("user grant-role ann app");
+    ctl("user grant-role root root");
+    ctl("auth enable");
+
+    let mut browser = Browser::start();
+    browser.open(&format!("{url}/ui"));
+    browser.until_text("main", "Log in");
+    assert!(!browser.text("body").contains("Healthy"));
+    browser.check_accessible();
+    // Bob has no role: the state of the cluster, as `cairnctl endpoint status` tells it to him, and no key.
+    login(&mut browser, "bob");
+    browser.until_text(".verdict", "Healthy");
+    browser.click("nav a", "Keys");
+    browser.until_text(".tree", "permission denied");
+    browser.until_text(".tree", "The roles of bob allow no reading.");
+    browser.until_text(".live", "permission denied");
+    assert!(!browser.text("body").contains("/app"));
+    browser.click("button", "Log out");
+    browser.until_text("main", "Log in");
+
+    // Ann may read a part, and is led to it.
+    login(&mut browser, "ann");
+    browser.until_text(".tree", "ann may read:");
+    browser.click(".links button", "/app/");
+    browser.click(".row", "name");
+    browser.until_text(".key .value", "one");
+    browser.click(".controls button", "Edit");
+    browser.fill("textarea", "mine");
+    browser.click(".controls button", "Save");
+    browser.until_text(".controls .error", "permission denied");
+    browser.fill("#prefix", "/secret/");
+    browser.click("button", "Open");
+    browser.until_text(".tree", "permission denied");
+    // A token that the member no longer knows leads to the login.
+    cluster.members()[0].restart();
+    browser.eval("sessionStorage.setItem('cairn-token', 'unknown.1')");
+    browser.click("nav a", "Status");
+    browser.until_text("main", "The login has expired.");
+
+    login(&mut browser, "root");
+    browser.click("nav a", "Keys");
+    browser.click(".row", "/secret/");
+    browser.click(".row", "name");
+    browser.click(".controls button", "Edit");
+    browser.fill("textarea", "three");
+    browser.click(".controls button", "Save");
+    browser.until_text(".key .value", "three");
+    browser.click(".controls button", "Delete");
+    browser.click(".controls button", "Delete it");
+    browser.until_text(".key", "There is no such key.");
+    browser.close();
+}

@@ -1,0 +1,110 @@
+//! The three ways from etcd to Cairn.
+//!
+//! Each ends alike: every member is compared with etcd, one is replaced, and every member is compared again.
+
+use std::path::Path;
+use std::process::Command;
+
+use cairn_core::rng::Rng;
+use cairn_e2e::process::{Side, cairnctl};
+use cairn_net::proto::etcdserverpb as pb;
+
+use super::cluster::{Cluster, run};
+use super::state::State;
+use super::{Journal, pick};
+use crate::site::ROOT;
+
+pub(super) struct Ways<'a> {
+    pub(super) folder: &'a Path,
+    pub(super) rng: Rng,
+    pub(super) journal: &'a Journal,
+}
+
+impl Ways<'_> {
+    pub(super) fn restore(&mut self, snapshot: &[u8], expected: &State) {
+        let mut cluster = self.new_cluster("restore");
+        cluster.restore(&cairnctl(), snapshot, &[]);
+        cluster.start_all();
+        self.check(&mut cluster, None, expected);
+    }
+
+    pub(super) fn migrate(&mut self, source: &Cluster, expected: &State) {
+        let mut cluster = self.new_cluster("live");
+        cluster.start_all();
+        let [from, to] = [source, &cluster]
+            .map(|side| side.nodes[pick(&mut self.rng, &side.serving())].ports.client_url());
+        run(Command::new(cairnctl())
+            .args(["migrate", "--switch", "--from", &from, "--to", &to, "--user", ROOT])
+            .args(["--dial-timeout=30s", "--command-timeout=30s"]));
+        self.check(&mut cluster, None, expected);
+    }
+
+    /// Starts Cairn on the directories of a stopped etcd. The member `deposed` leads, since its log is the least regular.
+    pub(super) fn take_over(&mut self, cluster: &mut Cluster, deposed: Option<u64>, expected: &State) {
+        cluster.binary = Side::Ours.binary();
+        cluster.start_all();
+        let leader = cluster.select(|node| Some(node.id) == deposed).pop();
+        self.check(cluster, leader, expected);
+    }
+
+    fn new_cluster(&mut self, name: &str) -> Cluster {
+        Cluster::new(
+            Side::Ours.binary(),
+            &self.folder.join(name),
+            pick(&mut self.rng, &[1, 1, 3]),
+            Vec::new(),
+        )
+    }
+
+    fn check(&mut self, cluster: &mut Cluster, leader: Option<usize>, expected: &State) {
+        for index in cluster.serving() {
+            compare(cluster, index, expected);
+        }
+        if self.rng.chance(1, 3) {
+            self.journal.record("Cairn: kill of all members", "");
+            cluster.kill_all();
+            cluster.start_all();
+        }
+        cluster.move_leader(leader.unwrap_or(pick(&mut self.rng, &cluster.serving())));
+        self.replace_member(cluster);
+        let mut hashes = Vec::new();
+        for index in cluster.serving() {
+            // Only a leader answers from its own leases.
+            cluster.move_leader(index);
+            hashes.push(compare(cluster, index, expected));
+        }
+        assert!(hashes.iter().all(|hash| *hash == hashes[0]), "the members' hashes differ: {hashes:?}");
+        cluster.client().must(pb::PutRequest { key: "moved".into(), ..Default::default() });
+        for node in &cluster.nodes {
+            let found = node.client().must(pb::RangeRequest { key: "moved".into(), ..Default::default() });
+            assert_eq!(
+                found.kvs[0].create_revision,
+                expected.revision + 1,
+                "the next revision at {}",
+                node.name
+            );
+        }
+    }
+
+    /// Afterwards all members run and vote, a learner that came from etcd too.
+    fn replace_member(&mut self, cluster: &mut Cluster) {
+        let old = pick(&mut self.rng, &cluster.serving());
+        if let Some(learner) = cluster.select(|node| node.is_learner).pop() {
+            self.journal.record("Cairn: promotion of etcd's learner", &cluster.nodes[learner].name);
+            cluster.promote(learner);
+        }
+        let new = cluster.add(true);
+        let names = format!("{} by {}", cluster.nodes[old].name, cluster.nodes[new].name);
+        self.journal.record("Cairn: replacement of a member", names);
+        cluster.promote(new);
+        cluster.remove(old);
+    }
+}
+
+/// Compares one member; returns its hash.
+fn compare(cluster: &Cluster, index: usize, expected: &State) -> u32 {
+    let state = State::read(cluster.nodes[index].client());
+    state.assert_equals(expected, &cluster.nodes[index].name);
+    cluster.assert_members(index);
+    state.hash
+}

@@ -1,0 +1,153 @@
+//! `backup list`, `verify` and `restore`: work on the files of scheduled backups, without a server.
+
+use std::fmt::Write as _;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use cairn_datadir::backups::{self, Backup, Position};
+use clap::Subcommand;
+
+use crate::cli::Words;
+use crate::client::Client;
+use crate::error::{CtlError, EXIT_ERROR, Outcome};
+use crate::output::{self, Format, json::Object, table};
+use crate::snapshot::{self, RestoreArgs};
+
+/// How far the clock of a backup's writer may be ahead of this machine's.
+const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
+
+/// The sub-commands of `backup`.
+#[derive(Debug, Subcommand)]
+pub(crate) enum BackupCommand {
+    /// Lists the backups of a directory, the oldest first
+    List(Words),
+    /// Reads backups and checks that they are whole: a file, or all of a directory
+    Verify(Words),
+    /// Makes a data directory out of a backup: a file, or the newest whole one of a directory
+    Restore(Box<RestoreArgs>),
+}
+
+/// Runs a sub-command.
+pub(crate) fn run(client: &Client, command: BackupCommand) -> Outcome {
+    match command {
+        BackupCommand::List(words) => list(client, &words),
+        BackupCommand::Verify(words) => verify(client, &words),
+        BackupCommand::Restore(args) => restore(*args),
+    }
+}
+
+fn failed(error: String) -> CtlError {
+    CtlError::new(EXIT_ERROR, error)
+}
+
+fn path(words: &Words, command: &str) -> Outcome<PathBuf> {
+    match words.args.as_slice() {
+        [path] => Ok(path.into()),
+        _ => Err(CtlError::args(format!("backup {command} requires exactly one argument"))),
+    }
+}
+
+fn list(client: &Client, words: &Words) -> Outcome {
+    let found = backups::list(&path(words, "list")?).map_err(failed)?;
+    let row = |backup: &Backup| vec![backup.name.clone(), output::size(backup.bytes)];
+    let rows: Vec<_> = found.iter().map(row).collect();
+    match client.format {
+        Format::Simple => {
+            let lines: String = rows.iter().map(|row| format!("{}\n", row.join(", "))).collect();
+            output::print(lines.as_bytes())
+        }
+        Format::Table => output::print(table::draw(&["NAME", "SIZE"], &rows).as_bytes()),
+        Format::Json => {
+            let backup = |backup: &Backup| {
+                Object::new().opt_text("name", &backup.name).raw("bytes", backup.bytes).end()
+            };
+            output::print_line(&Object::new().opt_list("backups", &found, backup).end())
+        }
+        Format::Fields | Format::Protobuf => Err(client.format.unsupported()),
+    }
+}
+
+/// The backups that a path stands for.
+fn meant(path: &Path) -> Outcome<Vec<PathBuf>> {
+    let metadata = path.metadata().map_err(|error| failed(format!("{}: {error}", path.display())))?;
+    if !metadata.is_dir() {
+        return Ok(vec![path.to_owned()]);
+    }
+    let found = backups::list(path).map_err(failed)?;
+    match found.is_empty() {
+        true => Err(failed(format!("{} has no backup", path.display()))),
+        false => Ok(found.into_iter().map(|backup| backup.path).collect()),
+    }
+}
+
+fn verify(client: &Client, words: &Words) -> Outcome {
+    if client.format != Format::Simple {
+        return Err(client.format.unsupported());
+    }
+    let (mut report, mut damaged) = (String::new(), 0);
+    for path in meant(&path(words, "verify")?)? {
+        let line = match backups::verify(&path) {
+            Ok(status) => format!(
+                "{}: whole, revision {}, {}",
+                path.display(),
+                status.revision,
+                output::size(status.size)
+            ),
+            Err(error) => {
+                damaged += 1;
+                format!("{}: damaged: {error}", path.display())
+            }
+        };
+        let _ = writeln!(report, "{line}");
+    }
+    output::print(report.as_bytes())?;
+    if damaged == 0 { Ok(()) } else { Err(failed(format!("{damaged} backups are damaged"))) }
+}
+
+fn restore(mut args: RestoreArgs) -> Outcome {
+    let given = path(&args.words, "restore")?;
+    if given.is_dir() {
+        let newest = choose(&given).map_err(failed)?;
+        eprintln!("restoring {}", newest.display());
+        args.words.args = vec![newest.into()];
+    }
+    snapshot::restore(args)
+}
+
+/// The newest intact backup of a folder. Empty backups and those dated in the future are the last choice.
+fn choose(folder: &Path) -> Result<PathBuf, String> {
+    let all = backups::list(folder)?;
+    if all.is_empty() {
+        return Err(format!("{} has no backup", folder.display()));
+    }
+    let now = backups::name(SystemTime::now() + CLOCK_SKEW_MAX);
+    let mut ranked: Vec<_> = all.iter().rev().map(|backup| (backup, Position::of(&backup.path))).collect();
+    ranked.sort_by_key(|(backup, position)| {
+        (position.as_ref().is_ok_and(|at| at.is_empty()), backup.name > now)
+    });
+    let mut rest = ranked.into_iter();
+    let intact = rest.find_map(|(backup, position)| {
+        let position = backups::verify(&backup.path).and(position);
+        let position = position.inspect_err(|error| eprintln!("left out {}: {error}", backup.path.display()));
+        Some((backup, position.ok()?))
+    });
+    let (chosen, position) = intact.ok_or_else(|| format!("{} has no whole backup", folder.display()))?;
+    for (other, at) in rest.filter_map(|(backup, position)| Some((backup, position.ok()?))) {
+        if at.is_ahead_of(position) && backups::verify(&other.path).is_ok() {
+            return Err(format!(
+                "{} (revision {}) has data that the newest backup {} (revision {}) lacks; name the file to restore",
+                other.path.display(),
+                at.revision,
+                chosen.path.display(),
+                position.revision
+            ));
+        }
+        if other.name > chosen.name {
+            let why = if at.is_empty() { "empty" } else { "dated in the future" };
+            eprintln!("left out {}: the backup is {why}", other.path.display());
+        } else if other.is_protected() && !chosen.is_protected() {
+            eprintln!("note: {} was kept, and may have data that newer backups lack", other.path.display());
+        }
+    }
+    Ok(chosen.path.clone())
+}

@@ -1,0 +1,263 @@
+//! The backend's file under the engine: plain reads, writes and syncs, and one thing of our own.
+//!
+//! It notes when the disk is full, so that the storage thread can tell a condition that passes from a
+//! failure that does not. The data directory's lock keeps other processes out, so no lock is held here.
+//! A tool that copies a running member holds a shared lock on the file, and the engine keeps that tool's blocks.
+//!
+//! What is large is done in pieces, because the log waits for it: for the disk, so a copy is synced while
+//! it is written; and for a core, so a file whose name is gone gives its space back step by step.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::{FileExt, MetadataExt};
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
+
+use cairn_core::backend::tree::TreeOptions;
+use cairn_core::disk::DiskFile;
+
+use crate::data_dir::private_file;
+
+/// What is known of a file's disk, shared by the file and those who watch over it.
+#[derive(Clone, Debug, Default)]
+pub struct FileState {
+    full: Arc<AtomicBool>,
+    busy_nanoseconds: Arc<AtomicU64>,
+    given_up: Arc<AtomicBool>,
+    replaced: Arc<AtomicBool>,
+}
+
+impl FileState {
+    /// Whether a write has failed for want of space since this was last asked.
+    pub fn was_full(&self) -> bool {
+        self.full.swap(false, Ordering::Relaxed)
+    }
+
+    /// The time that was spent in writes and syncs.
+    pub fn busy(&self) -> Duration {
+        Duration::from_nanos(self.busy_nanoseconds.load(Ordering::Relaxed))
+    }
+
+    /// Lets every further change of the file fail, because nobody wants it any more.
+    pub fn give_up(&self) {
+        self.given_up.store(true, Ordering::Relaxed);
+    }
+
+    /// The next change fails as on a full disk, and those after it for good.
+    #[doc(hidden)]
+    pub fn pretend_full(&self) {
+        self.full.store(true, Ordering::Relaxed);
+        self.give_up();
+    }
+
+    /// Another file has taken the name of this one, whose space may be given back after its last use.
+    pub fn replaced(&self) {
+        self.replaced.store(true, Ordering::Relaxed);
+    }
+}
+
+/// How much of a copy may wait in memory for its way to the disk: the disk is done with it before a
+/// write notices.
+const AHEAD_BYTES: u64 = 64 << 10;
+/// How much space is given back at once: the kernel lets go of its cache meanwhile, and of its core only
+/// afterwards. 16 MiB take 5 to 12 ms.
+const SHRINK_BYTES: u64 = 256 << 10;
+
+/// How a member runs the engine over such a file.
+pub fn options(fsync: bool) -> TreeOptions {
+    TreeOptions { fsync, pause: cairn_background::pause, ..TreeOptions::default() }
+}
+
+/// One open file.
+#[derive(Debug)]
+pub struct BackendFile {
+    file: Arc<File>,
+    state: FileState,
+    /// In a copy: what was written and not handed to the disk.
+    ahead: Option<AtomicU64>,
+}
+
+impl BackendFile {
+    /// Opens or creates it, readable by its owner only.
+    ///
+    /// # Errors
+    /// It cannot be opened.
+    pub fn open(path: &Path) -> io::Result<(Self, FileState)> {
+        let state = FileState::default();
+        let file = Arc::new(private_file(path)?);
+        Ok((Self { file, state: state.clone(), ahead: None }, state))
+    }
+
+    /// Opens an existing file for reading. While the file is open, a running member does not overwrite the blocks of
+    /// its last commit.
+    ///
+    /// # Errors
+    /// The file cannot be opened.
+    pub fn read_only(path: &Path) -> io::Result<Self> {
+        let file = File::open(path)?;
+        // Without the lock, an overwritten block is still detected by its checksum.
+        let _ = file.try_lock_shared();
+        Ok(Self { file: Arc::new(file), state: FileState::default(), ahead: None })
+    }
+
+    /// Creates a new copy of a database, which is made while a log is written. What another copy may have
+    /// left there is gone.
+    ///
+    /// # Errors
+    /// It cannot be opened.
+    pub fn for_copy(path: &Path) -> io::Result<(Self, FileState)> {
+        let (mut file, state) = Self::open(path)?;
+        file.file.set_len(0)?;
+        file.ahead = Some(AtomicU64::new(0));
+        Ok((file, state))
+    }
+
+    fn hand_to_disk(&self, len: u64) -> io::Result<()> {
+        let Some(ahead) = &self.ahead else { return Ok(()) };
+        if ahead.fetch_add(len, Ordering::Relaxed) + len < AHEAD_BYTES {
+            return Ok(());
+        }
+        ahead.store(0, Ordering::Relaxed);
+        self.change(File::sync_data)
+    }
+
+    fn change(&self, change: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
+        if self.state.given_up.load(Ordering::Relaxed) {
+            return Err(io::Error::other("the file has been given up"));
+        }
+        let started = Instant::now();
+        let changed = change(&self.file);
+        let took = u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX);
+        self.state.busy_nanoseconds.fetch_add(took, Ordering::Relaxed);
+        changed.inspect_err(|error| {
+            if error.kind() == io::ErrorKind::StorageFull {
+                self.state.full.store(true, Ordering::Relaxed);
+            }
+        })
+    }
+}
+
+impl DiskFile for BackendFile {
+    fn len(&self) -> io::Result<u64> {
+        Ok(self.file.metadata()?.len())
+    }
+
+    fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
+        cairn_background::pause();
+        self.file.read_at(buf, offset)
+    }
+
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.change(|file| file.set_len(len))
+    }
+
+    fn sync_data(&self) -> io::Result<()> {
+        self.change(File::sync_data)
+    }
+
+    fn write_all_at(&self, offset: u64, buf: &[u8]) -> io::Result<()> {
+        cairn_background::pause();
+        self.change(|file| file.write_all_at(buf, offset))?;
+        self.hand_to_disk(buf.len() as u64)
+    }
+
+    fn has_external_reader(&self) -> bool {
+        let locked = self.file.try_lock().map(|()| self.file.unlock());
+        matches!(locked, Err(std::fs::TryLockError::WouldBlock))
+    }
+}
+
+impl Drop for BackendFile {
+    /// A file that was replaced is gone with its last handle, and its space with it. The number of names
+    /// alone does not tell: some network file systems say 0 for every file, and a replaced one may have
+    /// another name.
+    fn drop(&mut self) {
+        let replaced = self.state.replaced.load(Ordering::Relaxed);
+        if replaced && self.file.metadata().is_ok_and(|meta| meta.nlink() == 0) && !self.has_external_reader()
+        {
+            let file = self.file.clone();
+            // Without a thread the space comes back all the same, in one piece.
+            let _ = cairn_background::spawn("reclaim", move || shrink(&file));
+        }
+    }
+}
+
+/// Gives a file's space back in steps, each of which is over before the next begins.
+fn shrink(file: &File) {
+    let mut len = file.metadata().map_or(0, |meta| meta.len());
+    while len > 0 {
+        len = len.saturating_sub(SHRINK_BYTES);
+        if file.set_len(len).and_then(|()| file.sync_all()).is_err() {
+            return;
+        }
+        cairn_background::pause();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_replaced_file_without_a_name_gives_its_space_back() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("db");
+        for (replaced, unlinked) in [(false, false), (true, false), (false, true), (true, true)] {
+            let (file, state) = BackendFile::for_copy(&path).unwrap();
+            file.write_all_at(0, &vec![7; 3 * SHRINK_BYTES as usize]).unwrap();
+            let (len, handle) = (file.len().unwrap(), file.file.clone());
+            if replaced {
+                state.replaced();
+            }
+            if unlinked {
+                std::fs::remove_file(&path).unwrap();
+            }
+            drop(file);
+            if replaced && unlinked {
+                let deadline = Instant::now() + Duration::from_secs(30);
+                while handle.metadata().unwrap().len() > 0 {
+                    assert!(Instant::now() < deadline, "its space does not come back");
+                    std::thread::yield_now();
+                }
+            } else {
+                // A thread that gives space back has a handle of its own.
+                assert_eq!((handle.metadata().unwrap().len(), Arc::strong_count(&handle)), (len, 1));
+            }
+        }
+    }
+
+    #[test]
+    fn an_external_reader_keeps_its_blocks_and_the_file_stops_growing() {
+        use cairn_core::backend::tree::TreeBackend;
+        use cairn_core::backend::{Backend as _, Batch, Table};
+
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("db");
+        let writer = TreeBackend::open(BackendFile::open(&path).unwrap().0, options(false)).unwrap();
+        let commit = |byte: u8| {
+            let row = |key: u8| (Table::Index, vec![key].into(), Some(vec![byte; 1000].into()));
+            writer.commit(&Batch { changes: (0..200).map(row).collect() }).unwrap();
+        };
+        commit(0);
+        let size = writer.size().total;
+        let reader = crate::verify::open_database(&path).unwrap();
+        (1..40).for_each(commit);
+        let view = reader.view().unwrap();
+        for key in 0..200 {
+            assert_eq!(view.get(Table::Index, &[key]).unwrap().unwrap(), vec![0; 1000]);
+        }
+        assert!(writer.size().total < 5 * size);
+    }
+
+    #[test]
+    fn a_copy_that_was_given_up_takes_nothing_more() {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, state) = BackendFile::for_copy(&dir.path().join("copy")).unwrap();
+        file.write_all_at(0, b"x").unwrap();
+        state.give_up();
+        assert!(file.write_all_at(1, b"x").is_err() && file.sync_data().is_err());
+        assert_eq!(file.len().unwrap(), 1);
+    }
+}

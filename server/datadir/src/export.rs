@@ -1,0 +1,95 @@
+//! Writes snapshot files in etcd's format: from a view, from a data directory, or from a copied database.
+//!
+//! Invariant: a snapshot gets its name only after it was synced, read back and verified.
+
+use std::fs::{self, File};
+use std::io::{BufWriter, Write as _};
+use std::path::Path;
+
+use cairn_core::bolt::export::Snapshot;
+use cairn_core::bolt::write::{Plan, Rows, WriteError};
+use cairn_core::mvcc::StoreView;
+use cairn_core::node::apply_offline;
+use sha2::{Digest as _, Sha256};
+
+use crate::data_dir::{DataDir, new_private_file, sync_parent};
+use crate::member_files::MemberFiles;
+use crate::snapshot::{SnapshotFile, SnapshotStatus, is_cairn_database};
+
+/// How much is written between two syncs, so that a log on the same disk never waits for long.
+const CHUNK_BYTES: usize = 256 << 10;
+
+/// Writes the state in a member's database and log. Returns how many of the applied entries the log does not
+/// record as committed.
+///
+/// # Errors
+/// The member's files are missing or damaged, or the snapshot cannot be written.
+pub fn from_member(dir: &DataDir, path: &Path) -> Result<usize, String> {
+    MemberFiles::read(dir, |MemberFiles { ids, backend, log }| {
+        if log.log_start.index == 0 && log.entries.is_empty() {
+            return Err(format!("the member in {} has not received any data", dir.root().display()));
+        }
+        let view = apply_offline(ids, backend, &log.entries).map_err(|fatal| fatal.0)?;
+        from_view(view, path)?;
+        Ok(log.entries.iter().filter(|entry| entry.index > log.hard_state.commit).count())
+    })
+}
+
+/// Writes the state of a view.
+///
+/// # Errors
+/// The view cannot be read, or the snapshot cannot be written. No partial file remains.
+pub fn from_view(view: StoreView, path: &Path) -> Result<SnapshotStatus, String> {
+    if path.exists() && (!path.is_file() || is_cairn_database(path)) {
+        return Err(format!("{} exists and is not a snapshot; choose another file name", path.display()));
+    }
+    let rows = Snapshot::new(view).map_err(|fatal| fatal.0)?;
+    let unfinished = path.with_added_extension("part");
+    let failed = |error: std::io::Error| format!("cannot write {}: {error}", unfinished.display());
+    let mut file = new_private_file(&unfinished).map_err(failed)?;
+    let written = write_database(&file, &unfinished, &rows.buckets(), &rows).and_then(|digest| {
+        file.write_all(&digest).and_then(|()| file.sync_all()).map_err(failed)?;
+        let status = crate::backups::verify(&unfinished)?;
+        fs::rename(&unfinished, path).and_then(|()| sync_parent(path)).map_err(failed)?;
+        Ok(status)
+    });
+    written.inspect_err(|_| drop(fs::remove_file(&unfinished)))
+}
+
+/// Writes a view to a file in `folder` that disappears when it is closed.
+pub(crate) fn temporary(view: StoreView, folder: &Path) -> Result<SnapshotFile, String> {
+    let rows = Snapshot::new(view).map_err(|fatal| fatal.0)?;
+    let path = folder.join("export.tmp");
+    let file =
+        new_private_file(&path).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+    let opened = write_database(&file, &path, &rows.buckets(), &rows).and_then(|_| SnapshotFile::open(&path));
+    let _ = fs::remove_file(&path);
+    opened
+}
+
+/// Writes a bbolt database and returns its SHA-256. `path` is for error messages.
+pub(crate) fn write_database(
+    file: &File,
+    path: &Path,
+    buckets: &[&str],
+    rows: &dyn Rows,
+) -> Result<[u8; 32], String> {
+    let sink = |error: std::io::Error| WriteError::Sink(error.to_string());
+    let (mut out, mut digest, mut unsynced) = (BufWriter::with_capacity(CHUNK_BYTES, file), Sha256::new(), 0);
+    let written = Plan::new(buckets, rows).and_then(|plan| {
+        plan.write(buckets, rows, &mut |pages| {
+            digest.update(pages);
+            out.write_all(pages).map_err(sink)?;
+            unsynced += pages.len();
+            if unsynced >= CHUNK_BYTES {
+                unsynced = 0;
+                out.flush().and_then(|()| file.sync_data()).map_err(sink)?;
+                cairn_background::pause();
+            }
+            Ok(())
+        })?;
+        out.flush().map_err(sink)
+    });
+    written.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+    Ok(digest.finalize().into())
+}

@@ -33,7 +33,7 @@ groups:
           severity: warning
         annotations:
           summary: "{{ $labels.job }} has changed its leader {{ $value }} times within 15 minutes."
-          description: "Heartbeats are late: look at CPU, disk and network, or raise --election-timeout (docs/tuning.md)."
+          description: "Heartbeats are late: check CPU, disk and network, or raise --election-timeout (docs/tuning.md)."
       - alert: etcdMemberCommunicationSlow
         expr: histogram_quantile(0.99, rate(etcd_network_peer_round_trip_time_seconds_bucket{job=~".*(etcd|cairn).*"}[5m])) > 0.15
         for: 10m
@@ -73,7 +73,7 @@ groups:
           severity: critical
         annotations:
           summary: "The database of {{ $labels.instance }} has used {{ $value }}% of its quota."
-          description: "Compact and defragment, or raise the quota, before the alarm NOSPACE stops all writes (docs/alarms.md)."
+          description: "Compact and defragment, or raise the quota, before the NOSPACE alarm stops all writes (docs/alarms.md)."
       - alert: etcdHighNumberOfFailedGRPCRequests
         expr: 100 * sum(rate(grpc_server_handled_total{job=~".*(etcd|cairn).*",grpc_code=~"Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"}[5m])) without (grpc_type, grpc_code) / sum(rate(grpc_server_handled_total{job=~".*(etcd|cairn).*"}[5m])) without (grpc_type, grpc_code) > 5
         for: 10m
@@ -89,4 +89,4 @@ groups:
           severity: warning
         annotations:
           summary: "A certificate of {{ $labels.instance }} expires in {{ $value }} days."
-          description: "Replace the file; the server reads it again by itself (docs/tls.md)."
+          description: "Replace the file; the server reloads it automatically (docs/tls.md)."

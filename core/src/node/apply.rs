@@ -4,7 +4,7 @@
 //! The state changes in [`crate::state`] only. Nothing here decides about a result.
 
 use super::request::Wait;
-use super::{Node, NodeEvent, Role, applied};
+use super::{Node, NodeEvent, Role, apply_counts};
 use crate::api::{AlarmMember, Request, RequestOp, ResponseBody};
 use crate::command::{Command, CommandId, Op};
 use crate::error::{Error, Fatal};

@@ -1,9 +1,11 @@
-//! How fast histories are judged. The history is right, so all of it is looked at: puts and linearizable
-//! reads, as many of one as of the other, of 20 keys, three at any time, every hundredth put unanswered.
+//! Measures the history checkers. The history is valid, so the checkers process all of it. It has equal
+//! numbers of puts and linearizable reads on 20 keys, three concurrent operations, and an unknown outcome for
+//! one put in a hundred.
 //!
-//! - `checkers/revisions/OPERATIONS`: the order that revisions give, with the search for each write's
-//!   effect; `elem/s` is operations a second;
-//! - `checkers/search/OPERATIONS`: Wing and Gong's search, key by key; `elem/s` is operations a second.
+//! - `checkers/revisions/OPERATIONS`: the revision order check, including the search for each write's effect.
+//! - `checkers/search/OPERATIONS`: Wing and Gong's linearizability search, key by key.
+//!
+//! `elem/s` is operations per second.
 
 use std::time::Duration;
 
@@ -15,9 +17,9 @@ use cairn_core::rng::Rng;
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 
 const KEYS: u64 = 20;
-/// Steps of the search of one key: more than it needs.
+/// The search budget per key, which is more than the search needs.
 const STEPS: u64 = 10_000_000;
-/// Between two calls, and from a call to its return: operations overlap those before and after.
+/// The time between two calls, and the duration of an operation. Each operation overlaps its neighbours.
 const PACE: u64 = 10;
 const TIME: u64 = 25;
 

@@ -1,12 +1,12 @@
-//! The key index on disk: how the cost of one key depends on how many there are.
+//! Measures how the cost of accessing the on-disk key index depends on the number of keys.
 //!
-//! - `index/get/KEYS`: time of one read of a random key among KEYS; `elem/s` is reads a second;
-//! - `index/put/KEYS`: time of 10,000 puts of 16 bytes to random ones of KEYS keys, with the flush of all
-//!   of them into the file at the end (the syncs do nothing); `elem/s` is puts a second.
+//! - `index/get/KEYS`: one read of a random key. `elem/s` is reads per second.
+//! - `index/put/KEYS`: 10,000 puts of 16 bytes to random keys and their flush to the file, without syncs.
+//!   `elem/s` is puts per second.
 //!
-//! The engine has its usual cache, so with 10,000,000 keys most reads miss it and are served by
-//! the kernel's. Writing those keys takes minutes: they are written once, into a folder
-//! `cairn-bench-index-*` in the directory for temporary files (1 to 2 GB), and kept there for the next run.
+//! The engine has its default cache, so with 10,000,000 keys most reads are served by the kernel's page
+//! cache. Writing that many keys takes minutes, so they are written once to `cairn-bench-index-*` in the
+//! temporary directory (1 to 2 GB) and reused by later runs.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,12 +22,13 @@ use cairn_datadir::backend_file::BackendFile;
 use criterion::{Criterion, SamplingMode, Throughput, criterion_group, criterion_main};
 
 const SIZES: [u64; 4] = [10_000, 100_000, 1_000_000, 10_000_000];
-/// With fewer keys the file is made anew for each run.
+/// Files with fewer keys are recreated for each run.
 const KEPT_FROM: u64 = 10_000_000;
-/// Another layout of the keys or of the file needs another number.
+/// Increment this when the key layout or the file format changes.
 const VERSION: u32 = 2;
 const PUTS: u64 = 10_000;
-/// Rows of one flush while the keys are written: more than the node's, because they come in order.
+/// Rows per flush while the keys are loaded. This is more than a node flushes, because the keys arrive in
+/// order.
 const FILL_ROWS: u64 = 500_000;
 
 struct Bench {
@@ -86,13 +87,13 @@ impl Bench {
     }
 }
 
-/// The file with the keys, written if it is not there.
+/// Returns the path of the cached database with `keys` keys, and creates the database if necessary.
 fn kept(keys: u64) -> PathBuf {
     let folder = std::env::temp_dir().join(format!("cairn-bench-index-{keys}-v{VERSION}"));
     let (file, complete) = (folder.join("db"), folder.join("complete"));
     if !complete.exists() {
         eprintln!("index: writing {keys} keys into {}, once", folder.display());
-        // What is there was not finished.
+        // Remove the remains of an interrupted run.
         let _ = std::fs::remove_dir_all(&folder);
         std::fs::create_dir_all(&folder).expect("the directory for temporary files is writable");
         Bench::open(&file, keys).fill();
@@ -102,12 +103,13 @@ fn kept(keys: u64) -> PathBuf {
 }
 
 fn index(criterion: &mut Criterion) {
-    // `cargo test --benches` only tries whether everything runs.
+    // `cargo test --benches` only checks that the benchmarks run.
     let tried = std::env::args().any(|argument| argument == "--test");
     let mut group = criterion.benchmark_group("index");
     group.sample_size(10).warm_up_time(Duration::from_millis(500));
     group.measurement_time(Duration::from_secs(2));
-    // As many runs in each sample: the usual growing numbers make five times as many of long ones.
+    // Use the same number of iterations in each sample. Criterion's default of growing samples would run five
+    // times as many slow iterations.
     group.sampling_mode(SamplingMode::Flat);
     let sizes = if tried { &SIZES[..1] } else { &SIZES };
     for &keys in sizes {

@@ -1,13 +1,13 @@
-//! The multi-version store alone: no log, no consensus, no wire.
+//! Measures the multi-version store without the log, consensus or the network.
 //!
-//! - `put`: time of 10,000 puts of 128 bytes to random ones of 100,000 keys, with one flush to the
-//!   backend at the end, as the node does after 50,000 rows; `elem/s` is puts a second.
-//! - `range/1`, `range/100`: time of one range of that many keys, half of them in the overlay.
-//! - `txn`: time of 1,000 transactions of one compare, one put and one range, with the same flush;
-//! - `compaction`: time of the physical compaction of 10,000 changes that other puts have superseded, in
-//!   batches of 1,000 rows; `elem/s` is changes a second.
+//! - `put`: 10,000 puts of 128 bytes to random keys out of 100,000, followed by one flush to the backend. A
+//!   node flushes after 50,000 rows at most. `elem/s` is puts per second.
+//! - `range/1`, `range/100`: one range of that many keys, half of which are in the overlay.
+//! - `txn`: 1,000 transactions with one compare, one put and one range, followed by a flush.
+//! - `compaction`: the physical compaction of 10,000 superseded changes in batches of 1,000 rows. `elem/s` is
+//!   changes per second.
 //!
-//! Backends: `mem` (ordered maps) and `tree` (the engine on memory: its code without a disk).
+//! The backends are `mem` (ordered maps) and `tree` (the storage engine on an in-memory file).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -40,7 +40,7 @@ fn key(number: u64) -> Bytes {
 }
 
 impl Bench {
-    /// A store whose keys are in the backend, and every second one again in the overlay.
+    /// Creates a store with all keys in the backend and a newer version of every second key in the overlay.
     fn new(backend: Arc<dyn Backend>) -> Self {
         let store = Store::open(backend.clone()).expect("an empty store opens");
         let mut bench = Self { store, backend, rng: Rng::new(1), value: vec![7; 128].into() };
@@ -71,14 +71,14 @@ impl Bench {
         self.store.flushed().expect("memory does not fail");
     }
 
-    /// Compacts logically, to the newest revision.
+    /// Compacts logically to the newest revision.
     fn start_compaction(&mut self) {
         let newest = self.store.revision();
         self.store.compact(newest).expect("memory does not fail").expect("it is not compacted");
         self.flush();
     }
 
-    /// Removes what is superseded, as the storage thread does.
+    /// Removes the superseded rows, as the storage thread does.
     fn finish_compaction(&mut self) {
         let due = self.store.compaction_due().expect("its revision is flushed");
         self.store.compaction_started();
@@ -130,7 +130,8 @@ fn mvcc(criterion: &mut Criterion) {
         let mut group = criterion.benchmark_group(format!("mvcc/{name}"));
         group.sample_size(10).warm_up_time(Duration::from_millis(250));
         group.measurement_time(Duration::from_millis(1500));
-        // As many runs in each sample: the usual growing numbers make five times as many of long ones.
+        // Use the same number of iterations in each sample. Criterion's default of growing samples would run
+        // five times as many slow iterations.
         group.sampling_mode(SamplingMode::Flat);
         for rows in [1, 100] {
             group.throughput(Throughput::Elements(rows));
@@ -155,7 +156,7 @@ fn mvcc(criterion: &mut Criterion) {
                 bench.flush();
             });
         });
-        // What the others left behind is not measured.
+        // Compact the history of the previous benchmarks outside of the measurement.
         bench.start_compaction();
         bench.finish_compaction();
         group.throughput(Throughput::Elements(PUTS));

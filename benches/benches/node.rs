@@ -1,9 +1,9 @@
-//! Whole members in memory: the core's cost of a put from the request to the reply, without wire,
-//! disk and threads.
+//! Measures complete in-memory members: the core's cost from request to reply, without network, disk or
+//! threads.
 //!
-//! `node/MEMBERS/put/VALUE_BYTES/BATCH` is the time in which BATCH puts that arrive together are
-//! answered, with one group commit; `elem/s` is puts a second. With three members it is the work of all
-//! three, one after the other. `range` is the same with linearizable reads of one key.
+//! `node/MEMBERS/put/VALUE_BYTES/BATCH` is the time to process BATCH puts that arrive together and share one
+//! group commit. `elem/s` is puts per second. With three members, the time includes the work of all three.
+//! `node/MEMBERS/range/BATCH` measures linearizable single-key reads in the same way.
 
 use std::time::Duration;
 

@@ -1,8 +1,9 @@
-//! How fast the simulator runs: three members on the real engine over simulated disks, 50 operations a
-//! second, every check on, no faults.
+//! Measures the simulator: three members with the real storage engine on simulated disks, 50 operations per
+//! second, all checks enabled and no faults.
 //!
-//! `simulation/steady` is the time of ten simulated seconds; `elem/s` is simulated seconds a second. It runs
-//! without madsim; `cargo sim speed` measures the same on it, as cluster-hours in a minute of CPU.
+//! `simulation/steady` is the time for ten simulated seconds, and `elem/s` is simulated seconds per second.
+//! This benchmark runs without madsim. `cargo sim speed` measures the same workload on madsim, in
+//! cluster-hours per CPU minute.
 
 use std::time::Duration;
 

@@ -1,9 +1,9 @@
-//! The write-ahead log alone: time of one group commit of 1, 16 or 256 entries of 256 bytes, its
-//! release and the preparation of the next segment included; `elem/s` is entries a second.
+//! Measures one group commit of 1, 16 or 256 entries of 256 bytes to the write-ahead log, including the
+//! release of old segments and the preparation of the next segment. `elem/s` is entries per second.
 //!
-//! - `mem`: on `MemDisk`, the log's own work (encoding, checksums) and a map's;
-//! - `file`: real files in the directory for temporary files, without syncs: plus the kernel's copy;
-//! - `fsync`: real files with syncs, which is what a put waits for. It measures the disk.
+//! - `mem`: on `MemDisk`, which measures encoding, checksums and an in-memory map.
+//! - `file`: real files in the temporary directory without syncs, which adds the copy into the kernel.
+//! - `fsync`: real files with syncs, as a put needs them. This mostly measures the disk.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use cairn_datadir::wal_disk::FsDisk;
 use criterion::measurement::WallTime;
 use criterion::{BenchmarkGroup, Criterion, Throughput, criterion_group, criterion_main};
 
-/// Entries that are kept before the log is released behind them.
+/// The number of entries that the log retains.
 const KEPT: u64 = 20_000;
 const GROUPS: [u64; 3] = [1, 16, 256];
 

@@ -1,9 +1,11 @@
-//! The watch hub alone: from a change to the responses that the transport would take, without a wire.
+//! Measures the watch hub, from a change to the responses for the transport, without a network.
 //!
-//! - `watch/fan-out/WATCHERS`: time of 100 changes of a key that WATCHERS watchers on up to ten streams
-//!   watch, until all responses are taken and their credit is back; `elem/s` is events a second;
-//! - `watch/match/WATCHERS`: time of 100 changes of random ones of WATCHERS keys, each watched by one
-//!   watcher: what it costs to find that one among all others; `elem/s` is events a second.
+//! - `watch/fan-out/WATCHERS`: 100 changes of one key with WATCHERS watchers on up to ten streams, until all
+//!   responses are taken and their credit is returned.
+//! - `watch/match/WATCHERS`: 100 changes of random keys out of WATCHERS keys with one watcher each. This is
+//!   the cost of finding the matching watcher.
+//!
+//! `elem/s` is events per second.
 
 use std::time::Duration;
 
@@ -20,7 +22,7 @@ use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 const CHANGES: u64 = 100;
 const STREAMS: u64 = 10;
 
-/// A store that only has a revision: nobody here catches up or asks for previous values.
+/// A store that has only a revision. No watcher here replays history or requests previous values.
 struct Newest(i64);
 
 impl HistoryReader for Newest {
@@ -69,7 +71,7 @@ impl Bench {
         bench
     }
 
-    /// Takes all responses; how many events they had.
+    /// Takes all responses and returns the number of events in them.
     fn take(&mut self) -> u64 {
         let mut events = 0;
         while let Some((stream, batch)) = self.hub.poll() {

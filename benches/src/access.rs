@@ -1,7 +1,7 @@
-//! How clients get in: the certificates of TLS, and the token of a user.
+//! The clients' credentials: TLS certificates and a user's token.
 //!
-//! Plain text and nobody without these options. A user logs in once before a load; the token then goes with each
-//! request.
+//! Without these options, clients connect in plain text and anonymously. With `--user`, the generator logs in
+//! once before a load and sends the token with each request.
 
 use std::path::PathBuf;
 
@@ -14,24 +14,24 @@ use http::HeaderValue;
 
 use crate::connection::{BenchError, connect};
 
-/// What the command line says of it.
+/// The command-line flags for credentials.
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
 pub struct AccessOptions {
-    /// The authorities that vouch for servers with `https://` endpoints; those of the system without it.
+    /// CA certificates for `https://` endpoints [default: the system's CAs].
     #[arg(long)]
     pub cacert: Option<PathBuf>,
-    /// The certificate of the clients.
+    /// Client certificate.
     #[arg(long, requires = "key")]
     pub cert: Option<PathBuf>,
-    /// The key of `--cert`.
+    /// Private key of `--cert`.
     #[arg(long, requires = "cert")]
     pub key: Option<PathBuf>,
-    /// The user who asks.
+    /// User to log in as.
     #[arg(long, value_name = "NAME:PASSWORD")]
     pub user: Option<String>,
 }
 
-/// What connections need of it. Clones share the certificates.
+/// The loaded credentials that connections use. Clones share the certificates.
 #[derive(Clone, Debug, Default)]
 pub struct Access {
     pub(crate) dialer: Dialer,
@@ -39,10 +39,10 @@ pub struct Access {
 }
 
 impl AccessOptions {
-    /// Reads the certificates, and logs in at `endpoint`.
+    /// Reads the certificates and logs in at `endpoint`.
     ///
     /// # Errors
-    /// A file cannot be used, or the server refuses the user.
+    /// A file is unusable, or the server rejects the user.
     pub async fn open(&self, endpoint: &str) -> Result<Access, BenchError> {
         let mut access = Access::default();
         if endpoint.starts_with("https://") {

@@ -1,17 +1,17 @@
-//! What a load reads of the answer to a range: its rows are counted, and not made into anything.
+//! Counts the rows of an encoded `RangeResponse` without decoding them.
 //!
-//! The generator shares the machine's cores with the servers, and nobody looks at the rows. To make 10,000 of
-//! them takes it as long as a server needs to send them, which would be counted as the server's time.
+//! The generator shares the machine's cores with the servers and does not need the rows. Decoding 10,000 rows
+//! takes as long as a server needs to send them, and that time would be attributed to the server.
 
-/// Kinds of fields.
+/// Protobuf wire types.
 const VARINT: u64 = 0;
 const FIXED_64: u64 = 1;
 const LENGTH_DELIMITED: u64 = 2;
 const FIXED_32: u64 = 5;
-/// The field that each row is, with its kind.
+/// The tag of the `kvs` field.
 const ROW: u64 = 2 << 3 | LENGTH_DELIMITED;
 
-/// The number of rows in a message, whose other fields are passed over; `None` when it is cut or no message.
+/// Returns the number of rows in a message, or `None` if the message is truncated or malformed.
 pub(crate) fn rows(mut message: &[u8]) -> Option<u64> {
     let mut rows = 0;
     while !message.is_empty() {
@@ -32,7 +32,7 @@ pub(crate) fn rows(mut message: &[u8]) -> Option<u64> {
     Some(rows)
 }
 
-/// Takes a number in base 128.
+/// Reads a varint from the front of `message`.
 fn number(message: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {

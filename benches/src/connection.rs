@@ -1,4 +1,4 @@
-//! HTTP/2 connections to the servers under load, and what can go wrong before a load begins.
+//! HTTP/2 connections to the servers under load.
 
 use std::num::NonZero;
 use std::pin::Pin;
@@ -26,40 +26,41 @@ use crate::access::Access;
 use crate::guard::READY;
 use crate::unary::Unary;
 
-/// The method that reads keys.
+/// The gRPC path of the `Range` method.
 pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
 
-/// How much is read at once. HTTP/2 alone reads 8 KiB, 360 times for an answer with 10,000 rows.
+/// The size of the read buffer. Without this buffer, HTTP/2 reads 8 KiB at a time, or 360 times for a
+/// response with 10,000 rows.
 const READ_BYTES: usize = 64 << 10;
-/// How long a server may take to accept a connection.
+/// The connect timeout.
 const CONNECT_MAX: Duration = Duration::from_secs(5);
 
-/// Why a load cannot be run.
+/// The reason why a load cannot run.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
-    /// The options contradict each other.
+    /// The options are invalid, or a step failed for the given reason.
     #[error("{0}")]
     Options(String),
-    /// No connection.
+    /// A connection could not be opened.
     #[error("cannot connect to {endpoint}: {text}; is the server running?")]
     Connect {
         /// The address.
         endpoint: String,
-        /// The error.
+        /// The error message.
         text: String,
     },
     /// A request that prepares the load failed.
     #[error("{doing} failed: {status}")]
     Prepare {
-        /// What was tried.
+        /// A description of the step.
         doing: &'static str,
-        /// The answer.
+        /// The server's error.
         status: Box<tonic::Status>,
     },
-    /// A server or a file of this machine.
+    /// An operation on a local process or file failed.
     #[error("{doing}: {source}")]
     Io {
-        /// What was tried.
+        /// A description of the step.
         doing: String,
         /// The error.
         source: std::io::Error,
@@ -67,23 +68,23 @@ pub enum BenchError {
 }
 
 impl BenchError {
-    /// For `map_err` on the replies of preparing requests.
+    /// Returns a `map_err` adapter for requests that prepare a load.
     pub fn prepare(doing: &'static str) -> impl FnOnce(tonic::Status) -> Self {
         move |status| Self::Prepare { doing, status: Box::new(status) }
     }
 
-    /// For `map_err` on system calls.
+    /// Returns a `map_err` adapter for system calls.
     pub fn io(doing: impl Into<String>) -> impl FnOnce(std::io::Error) -> Self {
         move |source| Self::Io { doing: doing.into(), source }
     }
 }
 
-/// A way to a server that clients share.
+/// A connection that several clients share.
 pub trait Link: Clone + Send + 'static {
-    /// Opens a connection that the current runtime serves.
+    /// Opens a connection that runs on the current runtime.
     fn open(endpoint: &str, access: &Access) -> impl Future<Output = Result<Self, BenchError>> + Send;
 
-    /// Sends a request and reads the reply.
+    /// Sends a range request and discards the response.
     fn range(self, request: RangeRequest) -> impl Future<Output = Result<(), Status>> + Send;
 }
 
@@ -108,8 +109,10 @@ impl Link for Unary {
     }
 }
 
-/// The open connections. Clients run where their connection does ([`Connections::runtime`]), in threads
-/// that take their tasks in turn: an operation must not wait in the generator for others to be done twice.
+/// A set of open connections, spread over single-threaded runtimes.
+///
+/// Each client runs on its connection's thread ([`Connections::runtime`]). These threads poll their tasks in
+/// order, so the generator never serves one client twice while another client waits.
 #[derive(Clone, Debug)]
 pub struct Connections<C = Connection> {
     channels: Vec<C>,
@@ -117,10 +120,10 @@ pub struct Connections<C = Connection> {
 }
 
 impl<C: Link> Connections<C> {
-    /// Opens `count` connections, to the endpoints in turn.
+    /// Opens `count` connections, assigned to the endpoints round-robin.
     ///
     /// # Errors
-    /// One of them cannot be opened.
+    /// A connection cannot be opened.
     pub async fn open(endpoints: &[String], count: usize, access: &Access) -> Result<Self, BenchError> {
         let cores = thread::available_parallelism().map_or(1, NonZero::get);
         let threads = ConnectionThreads::start("load", count.min(cores))
@@ -134,11 +137,11 @@ impl<C: Link> Connections<C> {
         Ok(Self { channels, threads })
     }
 
-    /// Sends a first request over each and reads the reply: in a short load at a low rate these would be
-    /// the slowest ones, and the p99 would be that of a new connection.
+    /// Sends one request on each connection. Otherwise the first requests would be the slowest in a short,
+    /// light load, and the p99 would measure connection setup.
     ///
     /// # Errors
-    /// A server refuses it.
+    /// A server rejects the request.
     pub async fn warm_up(&self) -> Result<(), BenchError> {
         let mut requests = JoinSet::new();
         for channel in &self.channels {
@@ -152,18 +155,19 @@ impl<C: Link> Connections<C> {
         Ok(())
     }
 
-    /// The connection of a client. It works as long as one of these connections' clones lives.
+    /// Returns a client's connection, which works as long as this set or a clone of the set exists.
     pub fn of(&self, client: usize) -> C {
         self.channels[client % self.channels.len()].clone()
     }
 
-    /// Where a client runs.
+    /// Returns the runtime on which a client runs.
     pub fn runtime(&self, client: usize) -> &Handle {
         self.threads.runtime(client % self.channels.len())
     }
 }
 
-/// An HTTP/2 connection. Its clones send on the same one, without a task between them and it.
+/// An HTTP/2 connection for tonic's generated clients. Clones share the connection directly, without the
+/// buffering task of tonic's `Channel`.
 #[derive(Clone, Debug)]
 pub struct Connection {
     requests: SendRequest<Body>,
@@ -192,10 +196,10 @@ impl Service<Request<Body>> for Connection {
     }
 }
 
-/// Opens a connection that the current runtime serves.
+/// Opens a connection that runs on the current runtime.
 ///
 /// # Errors
-/// It cannot be opened.
+/// The connection cannot be opened.
 pub async fn connect(endpoint: &str, access: &Access) -> Result<Connection, BenchError> {
     let (stream, scheme, authority) = dial(endpoint, access).await?;
     let stream = TokioIo::new(BufReader::with_capacity(READ_BYTES, stream));
@@ -203,7 +207,7 @@ pub async fn connect(endpoint: &str, access: &Access) -> Result<Connection, Benc
         http2::Builder::new(TokioExecutor::new()).timer(TokioTimer::new()).handshake(stream).await.map_err(
             |error| BenchError::Connect { endpoint: endpoint.to_owned(), text: with_sources(&error) },
         )?;
-    // Its end is told to each request.
+    // If the connection fails, each request reports the error.
     tokio::spawn(connection);
     Ok(Connection { requests, scheme, authority, token: access.token.clone() })
 }
@@ -219,7 +223,7 @@ async fn dial(endpoint: &str, access: &Access) -> Result<(Stream, Scheme, Author
     Ok((stream.map_err(|error| failed(error.to_string()))?, scheme, authority))
 }
 
-/// A transport error says little by itself.
+/// Formats an error with its sources, because a transport error alone says little.
 fn with_sources(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

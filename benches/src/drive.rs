@@ -1,11 +1,12 @@
-//! When operations start, and how long they take.
+//! Schedules operations and measures their latency.
 //!
-//! In a closed loop a client starts its next operation when the last one has ended, so a slow server is
-//! asked less often and its worst moments are measured once only (coordinated omission). In an open
-//! loop operation `n` is due at `start + n / rate` whatever happens before; `latency` counts from then,
-//! also for an operation that had to wait for a free client, and `service` from when it was sent.
+//! In a closed loop, a client starts its next operation when the previous one has finished. A slow server
+//! therefore receives fewer requests, and a stall is sampled only once (coordinated omission). In an open
+//! loop, operation `n` is due at `start + n / rate` regardless of earlier operations. `latency` counts from
+//! that due time, even if the operation had to wait for a free client, and `service` counts from when the
+//! operation was sent.
 //!
-//! Invariant: an open loop's latency never leaves out the time that an operation waited to be sent.
+//! Invariant: an open loop's latency always includes the time that an operation waited to be sent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,44 +18,44 @@ use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-/// How long an open loop goes on after its last operation was due.
+/// How long an open loop continues after its last operation was due.
 const BACKLOG_MAX: Duration = Duration::from_secs(10);
-/// The longest sleep of the pacer: it must not oversleep a due time by much.
+/// The pacer's longest sleep, which keeps it from missing a due time by much.
 const PACE_MAX: Duration = Duration::from_millis(1);
 
-/// One client.
+/// One client of a load.
 pub trait Worker: Send + 'static {
-    /// Performs operation `number` and reads its reply.
+    /// Performs operation `number` and waits for its response.
     fn operate(&mut self, number: u64) -> impl Future<Output = Result<(), Status>> + Send;
 }
 
-/// How much, and how fast.
+/// The length and rate of a load.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Plan {
-    /// Operations at most.
+    /// The maximum number of operations.
     pub total: Option<u64>,
-    /// Time at most.
+    /// The maximum duration.
     pub duration: Option<Duration>,
-    /// Operations a second; `None` for a closed loop.
+    /// Operations per second, or `None` for a closed loop.
     pub rate: Option<f64>,
 }
 
-/// What was measured. Times are in microseconds.
+/// The measurements of a load. The histograms are in microseconds.
 #[derive(Clone, Debug)]
 pub struct Measured {
-    /// From when an operation was due (closed loop: sent) to its reply.
+    /// The time from an operation's due time (in a closed loop, from sending) to its response.
     pub latency: Histogram<u64>,
-    /// From when an operation was sent to its reply.
+    /// The time from sending an operation to its response.
     pub service: Histogram<u64>,
-    /// What failed, by the error's text.
+    /// The number of failures by error message.
     pub errors: BTreeMap<String, u64>,
-    /// From the first operation's start to the last one's reply.
+    /// The time from the first operation's start to the last response.
     pub elapsed: Duration,
-    /// Replies in each second.
+    /// The number of successful operations in each second.
     pub per_second: Vec<u64>,
 }
 
-/// An empty histogram from a microsecond to ten minutes, exact to three digits.
+/// Returns an empty histogram that covers one microsecond to ten minutes with three significant digits.
 pub fn histogram() -> Histogram<u64> {
     Histogram::new_with_bounds(1, 600_000_000, 3).expect("the bounds are sound")
 }
@@ -75,7 +76,7 @@ impl Measured {
         }
     }
 
-    /// Operations that succeeded.
+    /// Returns the number of successful operations.
     pub fn done(&self) -> u64 {
         self.latency.len()
     }
@@ -119,7 +120,7 @@ impl Measured {
 struct Tickets {
     start: Instant,
     next: AtomicU64,
-    /// Operations in all.
+    /// The total number of operations.
     total: u64,
     deadline: Option<Instant>,
     open: Option<Open>,
@@ -127,12 +128,13 @@ struct Tickets {
 
 struct Open {
     rate: f64,
-    /// One permit for each operation that is due and not taken, and at the end one for each client.
+    /// Has one permit for each operation that is due and not yet taken. At the end, each client gets one more
+    /// permit so that it can exit.
     due: Semaphore,
 }
 
 impl Tickets {
-    /// The next operation with the time when it was due, or `None` at the end.
+    /// Returns the next operation's number and due time, or `None` when the load is over.
     async fn take(&self) -> Option<(u64, Instant)> {
         if let Some(open) = &self.open {
             open.due.acquire().await.ok()?.forget();
@@ -152,8 +154,8 @@ impl Tickets {
         Some((number, due))
     }
 
-    /// Makes operations due at their times; runs on a thread of its own, because a runtime's timers are
-    /// a millisecond coarse.
+    /// Releases operations at their due times. Runs on its own thread, because tokio's timers have a
+    /// resolution of one millisecond.
     fn pace(&self, clients: usize) {
         let Some(open) = &self.open else { return };
         let mut released = 0;
@@ -169,7 +171,7 @@ impl Tickets {
     }
 }
 
-/// Runs the workers until the plan is fulfilled, worker `n` in `runtime(n)`.
+/// Runs the workers until the plan is complete. Worker `n` runs on `runtime(n)`.
 pub async fn drive<'a, W: Worker>(
     workers: Vec<W>,
     runtime: impl Fn(usize) -> &'a Handle,
@@ -248,7 +250,8 @@ mod tests {
 
     #[test]
     fn an_open_loop_counts_the_time_that_operations_waited_to_be_sent() {
-        // One client that needs 5 ms an operation at 1000/s: the hundredth waits about 400 ms.
+        // One client needs 5 ms per operation at 1,000 per second, so the hundredth operation waits about 400
+        // ms.
         let plan = Plan { total: Some(100), duration: None, rate: Some(1000.0) };
         let measured = run(vec![Slow(Duration::from_millis(5))], plan);
         assert_eq!(measured.done(), 99);

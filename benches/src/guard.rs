@@ -1,7 +1,8 @@
-//! What a measured server checks of its clients, and how it is made to: certificates before its start, users after it.
+//! Sets up client authentication on a measured server: certificates before the server starts, and users
+//! afterwards.
 //!
-//! The certificates are of ECDSA, P-256, and last as long as the server's folder. The user may touch the keys of a load
-//! and no others, so that each request is judged as it would be in practice.
+//! The certificates use ECDSA P-256 and are stored in the server's temporary directory. The user may access
+//! only the load's keys, so that each request goes through a realistic permission check.
 
 use std::path::Path;
 
@@ -21,26 +22,27 @@ use crate::access::{Access, AccessOptions};
 use crate::connection::{BenchError, connect};
 use crate::options::LoadOptions;
 
-/// The user of the loads, and its password.
+/// The name and password of the user that runs the loads.
 const USER: (&str, &str) = ("bench", "bench-password");
 /// The key of the first request of a connection.
 pub(crate) const READY: &str = "ready";
 
-/// Whom a server lets in.
+/// How a server authenticates its clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Guard {
-    /// Everybody, over plain text.
+    /// Plain text without authentication.
     #[default]
     Open,
-    /// The same, and the v2 API is on.
+    /// Plain text without authentication, with the v2 API enabled.
     OpenWithV2,
-    /// Who has a certificate, over TLS.
+    /// TLS with client certificates.
     Certificates,
-    /// A user with permission for the keys of a load, over plain text.
+    /// Plain text with a user that may access the load's keys.
     Users,
 }
 
-/// Makes an authority with certificates for a server and its clients in `folder`; returns the server's flags.
+/// Creates a CA, a server certificate and a client certificate in `folder`. Returns the server's flags and
+/// the client's options.
 ///
 /// # Errors
 /// A file cannot be written.
@@ -60,7 +62,7 @@ pub(crate) fn certificates(folder: &Path) -> Result<(Vec<String>, AccessOptions)
     let mut pairs = Vec::new();
     for name in ["server", "client"] {
         let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).map_err(failed)?;
-        // etcd's gateway presents the server's certificate to the server itself.
+        // etcd's JSON gateway uses the server's certificate as its client certificate.
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
         let key = KeyPair::generate().map_err(failed)?;
@@ -78,10 +80,10 @@ pub(crate) fn certificates(folder: &Path) -> Result<(Vec<String>, AccessOptions)
     Ok((flags, AccessOptions { cacert: Some(ca), cert: Some(cert), key: Some(key), user: None }))
 }
 
-/// Makes the users of a server that has none, and turns authentication on.
+/// Creates the users on a new server and enables authentication.
 ///
 /// # Errors
-/// The server refuses something.
+/// The server rejects a request.
 pub(crate) async fn users(endpoint: &str) -> Result<AccessOptions, BenchError> {
     let mut client = AuthClient::new(connect(endpoint, &Access::default()).await?);
     let mut steps = async || -> Result<(), Status> {

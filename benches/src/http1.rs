@@ -1,6 +1,6 @@
-//! Clients of the APIs without gRPC: the v2 API and the JSON gateway, each over an HTTP/1.1 connection that stays open.
+//! Load clients for the v2 API and the JSON gateway. Each client has a persistent HTTP/1.1 connection.
 //!
-//! The requests are what curl and the client libraries send. Answers are read to their end and not decoded.
+//! The requests match those of curl and the client libraries. Responses are read completely but not decoded.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -22,7 +22,7 @@ use crate::workload::Keys;
 const FORM: &str = "application/x-www-form-urlencoded";
 const JSON: &str = "application/json";
 
-/// A client with a connection of its own.
+/// A client with its own connection.
 #[derive(Debug)]
 pub struct HttpWorker {
     requests: SendRequest<Full<Bytes>>,
@@ -30,15 +30,15 @@ pub struct HttpWorker {
     call: HttpCall,
     keys: Keys,
     rng: Rng,
-    /// As it stands in a request.
+    /// The value, encoded as the request needs it.
     value: String,
 }
 
 impl HttpWorker {
-    /// Client `number` of a load; the current runtime serves its connection.
+    /// Connects client `number` of a load. The connection runs on the current runtime.
     ///
     /// # Errors
-    /// There is no connection in plain text.
+    /// The plain-text connection cannot be opened.
     pub async fn open(
         endpoint: &str,
         call: HttpCall,
@@ -52,20 +52,20 @@ impl HttpWorker {
         stream.set_nodelay(true).map_err(|error| failed(error.to_string()))?;
         let handshake = http1::handshake(TokioIo::new(stream)).await;
         let (requests, connection) = handshake.map_err(|error| failed(error.to_string()))?;
-        // Its end is told to each request.
+        // If the connection fails, each request reports the error.
         tokio::spawn(connection);
         let mut rng = Rng::derive(options.seed, &[number]);
-        // Letters need no escape anywhere, and are as long in a form as they are.
+        // Letters need no escaping, so the value has the same length in a form.
         let letters: String =
             (0..options.val_size.most()).map(|_| char::from(b'a' + rng.below(26) as u8)).collect();
         let value = if call == HttpCall::JsonPut { STANDARD.encode(letters) } else { letters };
         Ok(Self { requests, address, call, keys, rng, value })
     }
 
-    /// Sends the request for a key and reads the answer.
+    /// Sends the request for key `number` and reads the response.
     ///
     /// # Errors
-    /// The server refused it, or has gone.
+    /// The server rejects the request, or the connection fails.
     pub async fn send(&mut self, number: u64) -> Result<(), Status> {
         let key = self.keys.key(number);
         let (method, path, kind, body) = match self.call {
@@ -95,7 +95,7 @@ impl HttpWorker {
         let response = self.requests.send_request(request).await.map_err(gone)?;
         let status = response.status();
         let body = response.into_body().collect().await.map_err(gone)?.to_bytes();
-        // The gateway answers a range that finds nothing as well.
+        // The gateway also returns 200 for a range that matches no key.
         let found = self.call != HttpCall::JsonRange || body.windows(5).any(|part| part == b"\"kvs\"");
         match status.is_success() && found {
             true => Ok(()),

@@ -1,4 +1,4 @@
-//! One load from its options to its report.
+//! Runs one load, from its options to its report.
 
 use std::time::Instant;
 
@@ -16,13 +16,13 @@ use crate::unary::Unary;
 use crate::watch::Watchers;
 use crate::workload::{Keys, KvWorker};
 
-/// Operations of a load that has neither a total nor a duration.
+/// The number of operations if neither `--total` nor `--duration` is given.
 const TOTAL: u64 = 10_000;
 
-/// Connects, prepares, runs and measures.
+/// Connects, writes the required keys, runs the load and reports its measurements.
 ///
 /// # Errors
-/// The load could not begin. What fails later is in the report.
+/// The load could not start. Later failures are counted in the report.
 pub async fn run(kind: Kind, options: &LoadOptions) -> Result<Report, BenchError> {
     check(kind, options)?;
     if !options.filled {
@@ -79,7 +79,7 @@ pub async fn run(kind: Kind, options: &LoadOptions) -> Result<Report, BenchError
     Ok(Report::new(kind, options, &measured, used(options, before, measured.done())?))
 }
 
-/// A load of the KV service, with the watchers that hear of it.
+/// Runs a load on the KV service, with watchers if it is a watch load.
 async fn run_kv(
     kind: Kind,
     options: &LoadOptions,
@@ -94,7 +94,7 @@ async fn run_kv(
         KvWorker::new(connections.of(client), kind, keys.clone(), options, client as u64, epoch)
     };
     let workers: Vec<KvWorker> = (0..options.clients).map(worker).collect();
-    // Their streams end with it.
+    // These connections must outlive the watch streams.
     let watching;
     let watchers = match kind {
         Kind::Watch { streams, watchers } => {
@@ -121,7 +121,7 @@ async fn run_kv(
 /// Writes the keys that a load reads, if it reads any.
 ///
 /// # Errors
-/// As [`run`].
+/// The options are invalid, or the keys cannot be written.
 pub async fn fill(kind: Kind, options: &LoadOptions) -> Result<(), BenchError> {
     check(kind, options)?;
     if kind == Kind::Http(HttpCall::V2Get) {
@@ -162,7 +162,7 @@ fn check(kind: Kind, options: &LoadOptions) -> Result<(), BenchError> {
     }
 }
 
-/// This process and the server.
+/// Returns the resource usage of this process and the summed usage of the servers.
 fn usage(options: &LoadOptions) -> Result<(Usage, Option<Usage>), BenchError> {
     let of =
         |pid| process::usage(pid).map_err(BenchError::io(format!("reading what process {pid} has used")));

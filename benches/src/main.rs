@@ -1,10 +1,11 @@
-//! `cairn-bench`: loads for anything that speaks etcd's gRPC API, and a comparison of etcd with Cairn.
+//! `cairn-bench`: a load generator for etcd's API, a comparison of Cairn with etcd, and stress scenarios. See
+//! [`cairn_benches`] for an overview.
 //!
-//! Exits with 1 when a load could not be run and with 2 when operations failed.
+//! The exit status is 1 if a load could not run or a scenario failed, and 2 if operations failed.
 
 use std::process::ExitCode;
 
-// An operation of a load allocates often, and the system's allocator takes a seventh of the time for it.
+// The generator allocates often, and the system allocator would take a seventh of its CPU time.
 use cairn_allocator as _;
 use cairn_benches::compare::{CompareOptions, compare};
 use cairn_benches::connection::BenchError;
@@ -12,7 +13,7 @@ use cairn_benches::load;
 use cairn_benches::options::{Consistency, HttpCall, Kind, LoadOptions};
 use clap::{Parser, Subcommand};
 
-/// Loads for anything that speaks etcd's gRPC API.
+/// Load generator and benchmarks for servers with etcd's API.
 #[derive(Debug, Parser)]
 #[command(version, max_term_width = 100)]
 struct Cli {
@@ -27,25 +28,25 @@ enum Command {
         #[command(flatten)]
         load: LoadOptions,
     },
-    /// Reads keys, after writing them all once.
+    /// Reads keys, after writing each key once.
     Range {
         #[command(flatten)]
         load: LoadOptions,
         /// Linearizable or serializable reads.
         #[arg(long, value_enum, default_value_t)]
         consistency: Consistency,
-        /// Keys that one range covers.
+        /// Number of keys in each range.
         #[arg(long, default_value_t = 1)]
         rows: u64,
     },
-    /// Runs transactions: one compare, then reads and writes.
+    /// Runs transactions with one compare, followed by reads and writes.
     Txn {
         #[command(flatten)]
         load: LoadOptions,
-        /// Ranges of one key in a transaction.
+        /// Single-key ranges per transaction.
         #[arg(long, default_value_t = 1)]
         reads: u32,
-        /// Puts in a transaction.
+        /// Puts per transaction.
         #[arg(long, default_value_t = 1)]
         writes: u32,
     },
@@ -56,54 +57,54 @@ enum Command {
         /// Linearizable or serializable reads.
         #[arg(long, value_enum, default_value_t)]
         consistency: Consistency,
-        /// How many of a hundred operations read.
+        /// Percentage of operations that are reads.
         #[arg(long, default_value_t = 90, value_parser = clap::value_parser!(u64).range(0..=100))]
         read_percent: u64,
     },
-    /// Writes keys and measures how soon watchers hear of it.
+    /// Writes keys and measures how soon watchers receive the events.
     Watch {
         #[command(flatten)]
         load: LoadOptions,
-        /// Watch streams.
+        /// Number of watch streams.
         #[arg(long, default_value_t = 1)]
         streams: usize,
-        /// Watchers on each stream, all of them over all keys.
+        /// Watchers per stream; each watcher covers all keys.
         #[arg(long, default_value_t = 1)]
         watchers: usize,
     },
-    /// Keeps one lease a client alive.
+    /// Renews one lease per client.
     Lease {
         #[command(flatten)]
         load: LoadOptions,
-        /// The leases' time to live, in seconds.
+        /// TTL of the leases in seconds.
         #[arg(long, default_value_t = 60)]
         ttl: i64,
     },
-    /// Reads two keys and writes them back if neither has changed, until that succeeds.
+    /// Reads two keys and writes them back if neither has changed, retrying on conflict.
     Stm {
         #[command(flatten)]
         load: LoadOptions,
     },
-    /// Takes and gives back locks of the lock service; the keys are their names.
+    /// Acquires and releases locks of the lock service; the keys are the lock names.
     Lock {
         #[command(flatten)]
         load: LoadOptions,
     },
-    /// Opens connections, over TLS if the endpoint says `https`, and reads one key over each.
+    /// Opens connections, with TLS for `https` endpoints, and reads one key on each.
     Connect {
         #[command(flatten)]
         load: LoadOptions,
     },
-    /// Sends requests of the v2 API or the JSON gateway, each client over an HTTP/1.1 connection of its own.
+    /// Sends v2 API or JSON gateway requests; each client has its own HTTP/1.1 connection.
     Http {
         #[command(flatten)]
         load: LoadOptions,
-        /// The request.
+        /// The request to send.
         #[arg(long, value_enum)]
         call: HttpCall,
     },
-    /// Runs etcd and Cairn in turn on the same disk and compares them; exits with 2 if a bound that must
-    /// hold does not, or a run failed.
+    /// Runs etcd and Cairn alternately on the same disk and compares them; exits with 2 if a required bound
+    /// is violated or a run fails.
     Compare {
         #[command(flatten)]
         options: CompareOptions,
@@ -157,7 +158,7 @@ async fn run_comparison(options: &CompareOptions) -> Result<u64, BenchError> {
     if let Some(folder) = &options.results {
         eprintln!("written: {}.*", outcome.write(folder)?.display());
     }
-    // A quick run shows that all rows can be measured; its figures mean nothing.
+    // A quick run only shows that all rows work, so its figures are not checked.
     Ok(if options.quick { outcome.failed_runs() } else { outcome.failures() } as u64)
 }
 

@@ -1,6 +1,6 @@
-//! What a load is made of, as the command line names it.
+//! The options of a load.
 //!
-//! The defaults are here once: the command line shows them, and `compare` builds on them.
+//! The defaults are defined once, in [`LoadOptions::default`]. The command line and `compare` both use them.
 
 use std::time::Duration;
 
@@ -9,61 +9,63 @@ use clap::{Args, ValueEnum};
 use crate::access::AccessOptions;
 use crate::size::Size;
 
-/// What all loads have in common.
+/// The options that all loads share.
 #[derive(Args, Clone, Debug, PartialEq)]
 pub struct LoadOptions {
-    /// Client addresses, with or without `http://`; connections go to them in turn.
+    /// Client addresses, with or without `http://`; connections are assigned round-robin.
     #[arg(long, value_delimiter = ',', default_values_t = LoadOptions::default().endpoints)]
     pub endpoints: Vec<String>,
-    /// HTTP/2 connections.
+    /// Number of HTTP/2 connections.
     #[arg(long, default_value_t = LoadOptions::default().conns)]
     pub conns: usize,
-    /// Clients, spread over the connections. Each has at most one operation under way.
+    /// Number of clients, spread over the connections. Each client has at most one operation in flight.
     #[arg(long, default_value_t = LoadOptions::default().clients)]
     pub clients: usize,
-    /// Stop after this many operations [default: 10000, if there is no --duration].
+    /// Stop after this many operations [default: 10000, unless --duration is given].
     #[arg(long)]
     pub total: Option<u64>,
     /// Stop after this many seconds.
     #[arg(long, value_parser = seconds)]
     pub duration: Option<Duration>,
-    /// Open loop: start this many operations a second whether or not earlier ones have ended, and count
-    /// latency from when each was due. Without it a client starts the next one when the last has ended.
+    /// Open loop: start this many operations per second even if earlier ones have not finished, and measure
+    /// latency from each operation's due time. By default, a client starts an operation when its previous one
+    /// has finished.
     #[arg(long)]
     pub rate: Option<f64>,
-    /// Bytes of a key, the prefix included: a number, or as for values. A key has its size for good.
+    /// Key size in bytes, including the prefix; same syntax as --val-size. A given key always has the same
+    /// size.
     #[arg(long, default_value_t = LoadOptions::default().key_size)]
     pub key_size: Size,
-    /// Bytes of a value: a number, LEAST-MOST for all sizes between as likely, or LEAST-MOST:EXPONENT to
-    /// prefer small ones as Zipf's law does.
+    /// Value size in bytes: a number, MIN-MAX for uniformly distributed sizes, or MIN-MAX:EXPONENT for a Zipf
+    /// distribution that prefers small sizes.
     #[arg(long, default_value_t = LoadOptions::default().val_size)]
     pub val_size: Size,
-    /// Distinct keys.
+    /// Number of distinct keys.
     #[arg(long, default_value_t = LoadOptions::default().keys)]
     pub keys: u64,
-    /// What every key begins with.
+    /// Prefix of all keys.
     #[arg(long, default_value_t = LoadOptions::default().prefix)]
     pub prefix: String,
     /// Use the keys in order instead of at random.
     #[arg(long)]
     pub sequential: bool,
-    /// Prefer low keys as Zipf's law does, with this exponent below 1 (YCSB's is 0.99); without it all
-    /// keys are as likely.
+    /// Choose keys from a Zipf distribution with this exponent, which must be below 1 (YCSB uses 0.99). By
+    /// default, keys are chosen uniformly.
     #[arg(long, conflicts_with = "sequential")]
     pub zipf: Option<f64>,
-    /// The keys that the load reads are there, and none is written first.
+    /// Assume that the keys exist, and do not write them before a read load.
     #[arg(long)]
     pub filled: bool,
-    /// The seed of the random keys.
+    /// Seed of the random choices.
     #[arg(long, default_value_t = LoadOptions::default().seed)]
     pub seed: u64,
-    /// Report the CPU time, memory and dirtied pages of these processes (the servers) as well, in sum.
+    /// Also report the summed CPU time, memory and dirtied pages of these server processes.
     #[arg(long = "server-pid", value_delimiter = ',')]
     pub server_pids: Vec<u32>,
     /// Print the report as JSON.
     #[arg(long)]
     pub json: bool,
-    /// Certificates and the user.
+    /// The clients' credentials.
     #[command(flatten)]
     pub access: AccessOptions,
 }
@@ -92,17 +94,17 @@ impl Default for LoadOptions {
     }
 }
 
-/// Which reads.
+/// The consistency of reads.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Consistency {
-    /// Linearizable: the answer is at least as new as the request.
+    /// Linearizable: the response reflects all writes that finished before the request.
     #[default]
     L,
-    /// Serializable: whatever the member has.
+    /// Serializable: the response reflects the member's local state.
     S,
 }
 
-/// A request of the APIs without gRPC.
+/// A request to one of the HTTP APIs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum HttpCall {
     /// Reads a key of the v2 API.
@@ -115,56 +117,56 @@ pub enum HttpCall {
     JsonPut,
 }
 
-/// What a load does.
+/// The kind of operation that a load performs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Writes one key.
     Put,
     /// Reads `rows` keys, one by default.
     Range {
-        /// Which reads.
+        /// The consistency of the reads.
         consistency: Consistency,
-        /// Keys that one range covers.
+        /// The number of keys in each range.
         rows: u64,
     },
-    /// One compare, then reads and writes.
+    /// Runs a transaction with one compare, followed by reads and writes.
     Txn {
-        /// Ranges of one key in a transaction.
+        /// Single-key ranges per transaction.
         reads: u32,
-        /// Puts in a transaction.
+        /// Puts per transaction.
         writes: u32,
     },
-    /// Ranges of one key and puts.
+    /// Reads or writes a single key.
     Mixed {
-        /// Which reads.
+        /// The consistency of the reads.
         consistency: Consistency,
-        /// How many of a hundred operations read.
+        /// The percentage of operations that are reads.
         read_percent: u64,
     },
-    /// Puts whose events are awaited.
+    /// Writes one key while watchers wait for the event.
     Watch {
-        /// Watch streams.
+        /// The number of watch streams.
         streams: usize,
-        /// Watchers on each, all of them over all keys.
+        /// Watchers per stream. Each watcher covers all keys.
         watchers: usize,
     },
-    /// Reads two keys and writes them back if neither has changed, until that succeeds.
+    /// Reads two keys and writes them back if neither has changed, retrying on conflict.
     Stm,
-    /// Takes and gives back a lock of the lock service; the keys are the locks' names.
+    /// Acquires and releases a lock of the lock service. The keys are the lock names.
     Lock,
-    /// Opens a connection, reads one key over it, and closes it.
+    /// Opens a connection, reads one key and closes the connection.
     Connect,
-    /// Requests over HTTP/1.1.
+    /// Sends a request over HTTP/1.1.
     Http(HttpCall),
-    /// Keeps one lease a client alive.
+    /// Renews the client's lease.
     Lease {
-        /// The leases' time to live, in seconds.
+        /// The TTL of the leases in seconds.
         ttl: i64,
     },
 }
 
 impl Kind {
-    /// The name on the command line.
+    /// Returns the load's name in reports.
     pub fn name(self) -> &'static str {
         match self {
             Self::Put => "put",
@@ -184,7 +186,7 @@ impl Kind {
         }
     }
 
-    /// Whether operations change keys, so that something is written to a disk.
+    /// Returns whether the operations change keys and therefore write to the disk.
     pub fn writes_keys(self) -> bool {
         let reads = matches!(
             self,
@@ -195,17 +197,17 @@ impl Kind {
         !reads && !matches!(self, Self::Lease { .. } | Self::Connect)
     }
 
-    /// Whether the keys must exist before the load begins.
+    /// Returns whether the keys must exist before the load starts.
     pub fn reads_keys(self) -> bool {
         let reads = matches!(self, Self::Range { .. } | Self::Txn { .. } | Self::Mixed { .. } | Self::Stm);
         reads || matches!(self, Self::Http(HttpCall::V2Get | HttpCall::JsonRange))
     }
 }
 
-/// Seconds, with or without a fraction or an `s`.
+/// Parses a number of seconds with an optional fraction and an optional `s` suffix.
 ///
 /// # Errors
-/// It is no such number.
+/// The string is not a valid duration.
 pub fn seconds(text: &str) -> Result<Duration, String> {
     let number = text.strip_suffix('s').unwrap_or(text);
     let seconds: f64 = number.parse().map_err(|_| format!("{text} is no number of seconds"))?;

@@ -1,24 +1,24 @@
-//! What a process has used, from `/proc`.
+//! Reads a process's resource usage from `/proc`.
 
 use std::fs;
 use std::io;
 use std::time::Duration;
 
-/// Ticks a second of the times in `/proc/PID/stat`: fixed by Linux's interface on the machines that
-/// Cairn runs on, whatever the kernel's own rate.
+/// Clock ticks per second in `/proc/PID/stat`. Linux fixes this value on all supported platforms, regardless
+/// of the kernel's timer frequency.
 pub(crate) const TICKS: u64 = 100;
 
-/// What a process has used so far.
+/// The resources that a process has used so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// User and system time of all its threads.
+    /// User and system time of all threads.
     pub cpu: Duration,
-    /// Memory that it has now.
+    /// Current resident memory.
     pub rss_bytes: u64,
-    /// The most that it ever had.
+    /// Peak resident memory.
     pub rss_peak_bytes: u64,
-    /// Page cache that it dirtied, in bytes. The kernel counts whole folios, which may be many times
-    /// what is written to the disk: good for comparing a server with itself, not with another.
+    /// Bytes of page cache that the process dirtied. The kernel counts whole folios, which can be many times
+    /// the bytes written to the disk. Use this value to compare runs of one server, not different servers.
     pub dirtied_bytes: u64,
 }
 
@@ -34,14 +34,14 @@ impl std::ops::Add for Usage {
     }
 }
 
-/// Reads it.
+/// Reads the resource usage of process `pid`.
 ///
 /// # Errors
-/// There is no such process, or it belongs to someone else.
+/// The process does not exist or cannot be inspected.
 pub fn usage(pid: u32) -> io::Result<Usage> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    // Without permission to read it there is nothing to report of that; the rest still counts.
+    // This file needs extra permissions. Without them, report the other values only.
     let io = fs::read_to_string(format!("/proc/{pid}/io")).unwrap_or_default();
     let cpu = cpu(&stat).ok_or_else(|| io::Error::other(format!("cannot read the times in {stat:?}")))?;
     Ok(Usage {
@@ -53,7 +53,7 @@ pub fn usage(pid: u32) -> io::Result<Usage> {
 }
 
 fn cpu(stat: &str) -> Option<Duration> {
-    // The name may hold spaces and brackets; what follows the last bracket is regular.
+    // The command name may contain spaces and parentheses, so parse from the last parenthesis.
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_whitespace().skip(11);
     let mut ticks = || fields.next()?.parse::<u64>().ok();

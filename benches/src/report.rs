@@ -1,4 +1,4 @@
-//! What a load reports, as a table for people and JSON for programs. Times are in microseconds.
+//! The report of a load, as a text table or as JSON. Times are in microseconds.
 
 use std::collections::BTreeMap;
 
@@ -11,10 +11,10 @@ use crate::options::{Kind, LoadOptions};
 use crate::process::Usage;
 use crate::watch::Watched;
 
-/// Quantiles of the whole histogram in each half of the way to its end.
+/// The number of reported quantiles per halving of the distance to 100%.
 const QUANTILE_TICKS: u32 = 5;
 
-/// A histogram in a few numbers.
+/// Summary statistics of a histogram.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 #[allow(missing_docs)]
 pub struct Summary {
@@ -49,21 +49,21 @@ impl From<&Histogram<u64>> for Summary {
     }
 }
 
-/// What a process used during the load.
+/// The resources that a process used during the load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
 pub struct Used {
-    /// User and system microseconds for each operation that succeeded.
+    /// User and system microseconds per successful operation.
     pub cpu_us_per_op: f64,
-    /// Page cache dirtied for each operation that succeeded; see [`Usage::dirtied_bytes`].
+    /// Page cache dirtied per successful operation; see [`Usage::dirtied_bytes`].
     pub dirtied_bytes_per_op: f64,
-    /// Memory at the end.
+    /// Resident memory at the end of the load.
     pub rss_bytes: u64,
-    /// The most memory it ever had.
+    /// Peak resident memory of the process.
     pub rss_peak_bytes: u64,
 }
 
 impl Used {
-    /// The difference of two readings.
+    /// Computes the usage between two readings.
     pub fn new(before: Usage, after: Usage, operations: u64) -> Self {
         let operations = operations.max(1) as f64;
         Self {
@@ -79,44 +79,44 @@ impl Used {
 /// The result of one load.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub struct Report {
-    /// What was done.
+    /// The name of the load.
     pub load: String,
     /// `closed` or `open`.
     #[serde(rename = "loop")]
     pub pace: &'static str,
-    /// HTTP/2 connections.
+    /// The number of HTTP/2 connections.
     pub conns: usize,
-    /// Clients.
+    /// The number of clients.
     pub clients: usize,
-    /// Operations that succeeded.
+    /// The number of successful operations.
     pub operations: u64,
-    /// What failed, by the error's text.
+    /// The number of failures by error message.
     pub errors: BTreeMap<String, u64>,
-    /// How long the load took.
+    /// The duration of the load.
     pub seconds: f64,
-    /// Successes a second.
+    /// Successful operations per second.
     pub throughput: f64,
-    /// From when an operation was due (closed loop: sent) to its reply.
+    /// The time from an operation's due time (in a closed loop, from sending) to its response.
     pub latency_us: Summary,
-    /// From when an operation was sent to its reply.
+    /// The time from sending an operation to its response.
     pub service_us: Summary,
-    /// Of a closed loop: the latencies that clients would have seen too if they had gone on asking, one
-    /// operation each median latency, while one was slow (the HDR histogram's correction).
+    /// For a closed loop, the latency corrected for coordinated omission. HdrHistogram adds the operations
+    /// that a client would have sent during a slow operation, at intervals of the median latency.
     pub corrected_us: Option<Summary>,
-    /// The whole histogram of `latency_us`: pairs of a quantile and the latency.
+    /// The complete histogram of `latency_us`, as pairs of quantile and latency.
     pub latency_quantiles: Vec<(f64, u64)>,
-    /// From the sending of a put to its event at a watcher.
+    /// The time from sending a put to receiving its event at a watcher.
     pub watch_us: Option<Summary>,
-    /// Successes in each second.
+    /// The number of successful operations in each second.
     pub per_second: Vec<u64>,
-    /// What this process used.
+    /// The generator's resource usage.
     pub generator: Used,
-    /// What the server used.
+    /// The servers' resource usage.
     pub server: Option<Used>,
 }
 
 impl Report {
-    /// A report of what was measured.
+    /// Creates the report of a finished load.
     pub fn new(kind: Kind, options: &LoadOptions, measured: &Measured, used: (Used, Option<Used>)) -> Self {
         let seconds = measured.elapsed.as_secs_f64();
         let latency = &measured.latency;
@@ -145,18 +145,18 @@ impl Report {
         }
     }
 
-    /// Adds what the watchers saw.
+    /// Adds the watchers' measurements.
     pub fn add_watched(&mut self, watched: Watched) {
         self.watch_us = Some((&watched.latency).into());
         self.errors.extend(watched.errors);
     }
 
-    /// Failed operations and lost events.
+    /// Returns the number of failed operations and lost events.
     pub fn failures(&self) -> u64 {
         self.errors.values().sum()
     }
 
-    /// The report for people.
+    /// Renders the report as text.
     pub fn table(&self) -> String {
         let mut text = format!(
             "{}, {} loop, {} connections, {} clients: {} operations in {:.2} s, {:.0}/s, {} errors\n",
@@ -211,19 +211,19 @@ impl Report {
     }
 }
 
-/// Bytes in MiB.
+/// Converts bytes to MiB.
 pub fn mebibytes(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }
 
-/// A table in Markdown.
+/// Creates an empty Markdown table.
 pub fn plain_table(header: &[&str]) -> Table {
     let mut table = Table::new();
     table.load_preset(presets::ASCII_MARKDOWN).set_header(header);
     table
 }
 
-/// Aligns the numbers of a finished table.
+/// Right-aligns all columns of a finished table except the first.
 pub fn right(table: &mut Table) {
     for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
@@ -280,7 +280,8 @@ mod tests {
             Measured { service: latency.clone(), latency, errors, elapsed, per_second: vec![500, 500] };
         let used = || (Used::default(), None);
         let closed = Report::new(Kind::Put, &LoadOptions::default(), &measured, used());
-        // One second of silence hid a thousand operations, which would have waited half of it on average.
+        // The one-second stall suppressed a thousand operations, which would have waited half a second on
+        // average.
         assert_eq!(closed.latency_us.p99, 1_000);
         let corrected = closed.corrected_us.unwrap();
         assert!((1_900..2_100).contains(&corrected.count), "{corrected:?}");

@@ -1,4 +1,4 @@
-//! Clients whose operations are not of the KV service: leases that are kept alive, locks, and connections.
+//! Load clients for lease renewals, locks and new connections.
 
 use cairn_net::proto::etcdserverpb::kv_client::KvClient;
 use cairn_net::proto::etcdserverpb::lease_client::LeaseClient;
@@ -18,7 +18,7 @@ use crate::guard::READY;
 use crate::workload::Keys;
 use cairn_core::rng::Rng;
 
-/// A client that connects, reads one key, and goes.
+/// A client that connects, reads one key and disconnects.
 #[derive(Debug)]
 pub struct ConnectWorker {
     endpoint: String,
@@ -26,7 +26,7 @@ pub struct ConnectWorker {
 }
 
 impl ConnectWorker {
-    /// A client of this endpoint.
+    /// Creates a client for `endpoint`.
     pub fn new(endpoint: String, access: Access) -> Self {
         Self { endpoint, access }
     }
@@ -41,7 +41,7 @@ impl Worker for ConnectWorker {
     }
 }
 
-/// A client that keeps one lease alive over one stream.
+/// A client that renews one lease on one stream.
 #[derive(Debug)]
 pub struct LeaseWorker {
     id: i64,
@@ -50,17 +50,17 @@ pub struct LeaseWorker {
 }
 
 impl LeaseWorker {
-    /// Grants the lease and opens the stream.
+    /// Grants the lease and opens the keepalive stream.
     ///
     /// # Errors
-    /// Either failed.
+    /// One of the requests fails.
     pub async fn open(channel: Connection, ttl: i64) -> Result<Self, BenchError> {
         let mut client = LeaseClient::new(channel);
         let grant = LeaseGrantRequest { ttl, id: 0 };
         let granted = client.lease_grant(grant).await.map_err(BenchError::prepare("granting a lease"))?;
         let id = granted.into_inner().id;
         let (requests, outgoing) = mpsc::channel(4);
-        // etcd answers with the stream's headers only once it has something to say.
+        // etcd sends the stream's response headers only with the first response.
         let first = requests.send(LeaseKeepAliveRequest { id }).await;
         first.expect("the receiver is right here");
         let opened = client.lease_keep_alive(ReceiverStream::new(outgoing)).await;
@@ -87,7 +87,7 @@ impl Worker for LeaseWorker {
     }
 }
 
-/// A client that takes locks and gives them back.
+/// A client that acquires and releases locks.
 #[derive(Debug)]
 pub struct LockWorker {
     locks: LockClient<Connection>,
@@ -97,10 +97,10 @@ pub struct LockWorker {
 }
 
 impl LockWorker {
-    /// Grants the lease that the locks belong to.
+    /// Grants the lease that the client's locks are attached to.
     ///
     /// # Errors
-    /// It was refused.
+    /// The server rejects the grant.
     pub async fn open(channel: Connection, keys: Keys, rng: Rng) -> Result<Self, BenchError> {
         let grant = LeaseGrantRequest { ttl: 600, id: 0 };
         let granted = LeaseClient::new(channel.clone()).lease_grant(grant).await;

@@ -1,7 +1,7 @@
-//! How long keys and values are: always the same, or drawn between two bounds.
+//! The sizes of keys and values, either fixed or drawn from a range.
 //!
-//! Written as `256`, `64-4096` (all sizes as likely) or `64-4096:0.9` (small ones preferred, as Zipf's law
-//! with that exponent has it).
+//! The syntax is `256`, `64-4096` (uniformly distributed) or `64-4096:0.9` (a Zipf distribution with that
+//! exponent, which prefers small sizes).
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,10 +10,10 @@ use cairn_core::rng::Rng;
 
 use crate::zipf::Zipf;
 
-/// Most bytes: more than any server takes, and little enough to be allocated.
+/// The largest size: more than any server accepts, but small enough to allocate.
 const MOST: usize = 64 << 20;
 
-/// A size, or what it is drawn from.
+/// A fixed size or a distribution of sizes.
 #[derive(Clone, Copy, Debug)]
 pub struct Size {
     least: usize,
@@ -22,22 +22,22 @@ pub struct Size {
 }
 
 impl Size {
-    /// Always the same.
+    /// Creates a fixed size.
     pub const fn fixed(size: usize) -> Self {
         Self { least: size, most: size, zipf: None }
     }
 
-    /// The smallest.
+    /// Returns the smallest size.
     pub fn least(&self) -> usize {
         self.least
     }
 
-    /// The largest.
+    /// Returns the largest size.
     pub fn most(&self) -> usize {
         self.most
     }
 
-    /// One of them.
+    /// Draws a size.
     pub fn pick(&self, rng: &mut Rng) -> usize {
         let sizes = (self.most - self.least) as u64 + 1;
         let above = match &self.zipf {

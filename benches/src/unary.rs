@@ -1,12 +1,14 @@
-//! Unary gRPC calls over an HTTP/2 connection, for a fraction of what a general client costs.
+//! A minimal HTTP/2 client for unary gRPC calls that costs a fraction of a general client.
 //!
-//! The generator shares the machine's cores with the server. With `tonic` a get costs the generator more CPU time
-//! than the server, so most of what a faster server saves does not show. Here one task per connection writes
-//! together what its clients have queued, and wakes them with their answers; header blocks are sent as references to
-//! the server's table, as Go's client does it.
+//! The generator shares the machine's cores with the server. With `tonic`, a get costs the generator more CPU
+//! time than the server, which would hide most of a faster server's advantage. Here, one task per connection
+//! writes all queued requests together and wakes the callers with their responses. Headers are sent as
+//! references to the server's HPACK table, as Go's client sends them.
 //!
-//! Invariant: requests are written in the order in which their header blocks were encoded. It speaks to servers that
-//! keep to HTTP/2 and to its default table size, and does not defend itself against others.
+//! Invariant: requests are written in the order in which their header blocks were encoded.
+//!
+//! The client assumes a server that conforms to HTTP/2 and has the default HPACK table size. It is not
+//! hardened against other servers.
 
 use std::collections::{HashMap, VecDeque};
 use std::future::poll_fn;
@@ -27,23 +29,23 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const HEAD_BYTES: usize = 9;
 const HEADER_BYTES_MAX: usize = 1 << 20;
 const READ_BYTES: usize = 64 << 10;
-/// The largest frame that every server takes.
+/// The largest frame that every server accepts.
 const FRAME_BYTES_MAX: usize = 16 << 10;
-/// What a connection, and a stream without other settings, may send before the server grants more.
+/// HTTP/2's initial flow-control window of a connection and of a stream.
 const WINDOW_BYTES: i64 = 65_535;
-/// What the server may send before it is granted more: no answer ever waits for that.
+/// The receive window. It is so large that no response waits for flow control.
 const GRANTED_BYTES: u32 = i32::MAX as u32;
-/// How much has come when the connection is granted more.
+/// The connection's receive window is replenished after this many bytes.
 const GRANT_BYTES: u32 = 1 << 29;
-/// What the server's table of headers holds, and the cost of an entry beside its text.
+/// The size of the server's HPACK table, and the overhead of an entry.
 const TABLE_BYTES: usize = 4096;
 const ENTRY_BYTES: usize = 32;
-/// Entries of the table that HTTP/2 itself defines.
+/// The number of entries in HPACK's static table.
 const STATIC_ENTRIES: usize = 61;
-/// A gRPC message begins with whether it is compressed, and its length.
+/// The length of a gRPC message's prefix: a compression flag and the message length.
 const PREFIX_BYTES: usize = 5;
 
-// Kinds of frames, their flags and settings.
+// Frame types, flags and settings.
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
@@ -60,7 +62,7 @@ const PRIORITY: u8 = 0x20;
 const SETTING_TABLE: u16 = 1;
 const SETTING_WINDOW: u16 = 4;
 
-/// A connection. Its clones send on the same one, which closes with the last of them.
+/// A connection. Clones share the connection, which closes when the last clone is dropped.
 #[derive(Clone)]
 pub struct Unary(Arc<Callers>);
 
@@ -83,22 +85,22 @@ impl std::fmt::Debug for Unary {
 type Answer = Result<Bytes, Status>;
 
 struct Shared {
-    /// The headers of each request, but for its path.
+    /// The headers of every request, except the path.
     fields: Vec<(&'static str, String)>,
-    /// What the server's table holds, the oldest first.
+    /// A copy of the server's HPACK table, oldest entry first.
     table: Vec<(&'static str, String)>,
     table_bytes: usize,
     https: bool,
     next_stream: u32,
     out: Vec<u8>,
-    /// Bodies that are not sent, or not whole.
+    /// Request bodies that are not completely sent.
     sending: VecDeque<Sending>,
     window: i64,
     stream_window: i64,
     waiting: HashMap<u32, Waiting>,
-    /// Wakes the task of the connection.
+    /// Wakes the connection's task.
     task: Option<Waker>,
-    /// Why there will be no more answers.
+    /// The reason why the connection has closed.
     ended: Option<Status>,
 }
 
@@ -122,7 +124,7 @@ fn frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
     out.extend_from_slice(payload);
 }
 
-/// A text of a header block: its length, whose first byte has seven bits for it, and its bytes.
+/// Appends an HPACK string literal: the length as an integer with a 7-bit prefix, then the bytes.
 fn text(block: &mut Vec<u8>, text: &[u8]) {
     match text.len() {
         len @ ..127 => block.push(len as u8),
@@ -140,7 +142,7 @@ fn text(block: &mut Vec<u8>, text: &[u8]) {
 }
 
 impl Unary {
-    /// Takes over a new connection, which the current runtime serves.
+    /// Takes over a new connection and runs it on the current runtime.
     pub fn start(
         stream: impl AsyncRead + AsyncWrite + Send + 'static,
         authority: &str,
@@ -176,10 +178,10 @@ impl Unary {
         Self(Arc::new(Callers(shared)))
     }
 
-    /// Calls the method at `path` and returns the message of its answer.
+    /// Calls the method at `path` and returns the encoded response message.
     ///
     /// # Errors
-    /// The server's, or the connection has ended.
+    /// The server returns an error, or the connection has closed.
     pub async fn call(&self, path: &'static str, request: &impl Message) -> Answer {
         let (answer, answered) = oneshot::channel();
         let mut body = Vec::with_capacity(PREFIX_BYTES + request.encoded_len());
@@ -207,7 +209,7 @@ impl Shared {
         }
         let stream = self.next_stream;
         self.next_stream += 2;
-        // The method is POST.
+        // The static table's entries for POST and for the scheme.
         let mut block = vec![0x83, if self.https { 0x87 } else { 0x86 }];
         self.field(&mut block, ":path", path);
         let fields = std::mem::take(&mut self.fields);
@@ -227,7 +229,8 @@ impl Shared {
         }
     }
 
-    /// Writes a header as a reference to the server's table, where the first request puts it.
+    /// Encodes a header. The first use adds the header to the server's table, and later uses refer to that
+    /// entry.
     fn field(&mut self, block: &mut Vec<u8>, name: &'static str, value: &str) {
         if let Some(at) = self.table.iter().position(|entry| entry.0 == name && entry.1 == value) {
             let index = STATIC_ENTRIES + self.table.len() - at;
@@ -245,7 +248,7 @@ impl Shared {
         }
     }
 
-    /// Queues as much of the bodies as the server takes.
+    /// Queues as much of the request bodies as the flow-control windows allow.
     fn send_bodies(&mut self) {
         let (out, window) = (&mut self.out, &mut self.window);
         self.sending.retain_mut(|sending| {
@@ -276,18 +279,18 @@ impl Shared {
     }
 }
 
-/// What was read and is not understood yet.
+/// The state of the connection's receiving side.
 struct Incoming {
     bytes: Vec<u8>,
     headers: Decoder,
-    /// A header block that goes on in the next frame.
+    /// A header block that may continue in the next frame.
     block: Vec<u8>,
     ends_stream: bool,
-    /// Bytes since the connection was granted more.
+    /// Bytes received since the last window update.
     taken: u32,
 }
 
-/// The task of a connection: it ends with the connection, or when nobody can call any more.
+/// Runs a connection until it fails or the last [`Unary`] handle is dropped.
 async fn serve(connection: Arc<Mutex<Shared>>, stream: impl AsyncRead + AsyncWrite) {
     let mut stream = pin!(stream);
     let mut incoming = Incoming {
@@ -317,7 +320,8 @@ async fn serve(connection: Arc<Mutex<Shared>>, stream: impl AsyncRead + AsyncWri
                 written = 0;
                 let mut shared = lock(&connection);
                 std::mem::swap(&mut writing, &mut shared.out);
-                // Clients wake this task only if there is something to write and nobody is at it.
+                // Register the waker only while idle, so that callers do not wake a task that is already
+                // writing.
                 shared.task = writing.is_empty().then(|| cx.waker().clone());
                 if writing.is_empty() && !was_read {
                     return match &shared.ended {
@@ -353,7 +357,7 @@ fn read(
 }
 
 impl Incoming {
-    /// Takes in all whole frames.
+    /// Processes all complete frames.
     fn take(&mut self, shared: &mut Shared) -> Result<(), String> {
         let mut bytes = std::mem::take(&mut self.bytes);
         let mut rest = &bytes[..];
@@ -461,7 +465,7 @@ impl Incoming {
         Ok(())
     }
 
-    /// Headers, or the trailers that end an answer.
+    /// Handles a complete header block. Trailers finish the call.
     fn headers(&mut self, shared: &mut Shared, stream: u32) -> Result<(), String> {
         let fields = self.headers.decode(&self.block, HEADER_BYTES_MAX);
         let fields = fields.map_err(|error| error.to_string())?;
@@ -484,7 +488,7 @@ impl Incoming {
     }
 }
 
-/// What the trailers say, which do not say that all went well.
+/// Converts the trailers of a failed call to a status.
 fn refusal(fields: &[Field]) -> Status {
     let pairs = fields.iter().filter_map(|field| {
         let name = HeaderName::from_bytes(&field.name).ok()?;

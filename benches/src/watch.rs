@@ -1,7 +1,7 @@
-//! How long an event takes from the put that caused it to a watcher.
+//! Measures the time from sending a put to receiving its event at a watcher.
 //!
-//! Each value begins with the time when its put was sent, so the latency includes the put's way into
-//! the server. Both ends are in this process: there is one clock.
+//! Each value starts with the time at which its put was sent, so the latency includes the put itself. The
+//! writers and the watchers run in this process and share one clock.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,17 +21,17 @@ use tonic::Streaming;
 use crate::connection::{BenchError, Connection, Connections};
 use crate::drive::{histogram, record};
 
-/// How long the end of a load waits without hearing of an event before it calls the rest lost.
+/// At the end of a load, outstanding events count as lost if no event arrives for this long.
 const SILENCE_MAX: Duration = Duration::from_secs(10);
 
-/// What the watchers saw.
+/// The watchers' measurements.
 #[derive(Clone, Debug)]
 pub struct Watched {
-    /// From the sending of a put to its event's arrival, in microseconds.
+    /// The time from sending a put to receiving its event, in microseconds.
     pub latency: Histogram<u64>,
-    /// Events that arrived.
+    /// The number of received events.
     pub events: u64,
-    /// What failed.
+    /// The number of failures by error message.
     pub errors: BTreeMap<String, u64>,
 }
 
@@ -40,7 +40,7 @@ struct Stream {
     responses: Streaming<WatchResponse>,
 }
 
-/// The open streams; events are counted from the opening on.
+/// A set of open watch streams that count their events.
 #[derive(Debug)]
 pub struct Watchers {
     received: Arc<AtomicU64>,
@@ -49,11 +49,11 @@ pub struct Watchers {
 }
 
 impl Watchers {
-    /// Opens `streams` streams with `watchers` watchers each over `range`, and waits until all of them
-    /// exist.
+    /// Opens `streams` streams with `watchers` watchers each on `range`, and waits until all watchers are
+    /// created.
     ///
     /// # Errors
-    /// A stream cannot be opened or a watcher is refused.
+    /// A stream cannot be opened, or the server rejects a watcher.
     pub async fn open(
         connections: &Connections,
         streams: usize,
@@ -72,7 +72,7 @@ impl Watchers {
         Ok(Self { received, stop, tasks })
     }
 
-    /// Waits for `expected` events, ends the streams and says what they saw.
+    /// Waits for `expected` events, closes the streams and returns their measurements.
     pub async fn finish(self, expected: u64) -> Watched {
         let mut last = (self.received.load(Ordering::Relaxed), Instant::now());
         while last.0 < expected && last.1.elapsed() < SILENCE_MAX {

@@ -1,4 +1,4 @@
-//! The operations: which keys, which requests, and what counts as a success.
+//! The KV operations of a load: the choice of keys, the requests, and the checks of their responses.
 
 use std::ops::Range;
 use std::time::Instant;
@@ -22,7 +22,7 @@ use crate::zipf::Zipf;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
 const TXN: &str = "/etcdserverpb.KV/Txn";
-/// Puts in one transaction when keys are written beforehand; etcd allows 128 operations.
+/// Puts per transaction when keys are written in advance. etcd allows 128 operations.
 const FILL_OPS: u64 = 100;
 
 /// The keys of a load.
@@ -44,8 +44,10 @@ enum Choice {
 }
 
 impl Keys {
+    /// Creates the key set that `options` describe.
+    ///
     /// # Errors
-    /// The keys do not fit into their size.
+    /// The key size is too small for the number of keys, or the Zipf exponent is out of range.
     pub fn new(options: &LoadOptions) -> Result<Self, BenchError> {
         let digits = options.key_size.least().saturating_sub(options.prefix.len());
         let needed = options.keys.saturating_sub(1).max(1).ilog10() as usize + 1;
@@ -70,10 +72,10 @@ impl Keys {
         Ok(Self { prefix, digits, size: options.key_size, count: options.keys, choice })
     }
 
-    /// Key `number`.
+    /// Returns key `number`.
     pub fn key(&self, number: u64) -> Bytes {
-        // Whoever names a key means the same bytes, so its size depends on its number alone. What makes
-        // it longer comes last and leaves the order as it is.
+        // All clients must build the same bytes for a key, so its size depends only on its number. The
+        // padding comes last and does not affect the order.
         let size = self.size.pick(&mut Rng::derive(0, &[number]));
         let mut key = BytesMut::with_capacity(size);
         key.put_slice(&self.prefix);
@@ -82,13 +84,13 @@ impl Keys {
         key.freeze()
     }
 
-    /// The keys as a range: from the prefix to the byte after the largest digit.
+    /// Returns the range that covers all keys. It ends at the byte after the digit 9.
     pub fn all(&self) -> (Bytes, Bytes) {
         let end = [&self.prefix[..], b":"].concat();
         (self.prefix.clone(), end.into())
     }
 
-    /// The key of an operation.
+    /// Chooses the number of the key for an operation.
     pub fn pick(&self, rng: &mut Rng, operation: u64) -> u64 {
         match self.choice {
             Choice::Sequential => operation % self.count,
@@ -105,15 +107,15 @@ pub struct KvWorker {
     kind: Kind,
     keys: Keys,
     rng: Rng,
-    /// The longest value; others are its beginning.
+    /// The largest value. Smaller values are prefixes of this value.
     value: Bytes,
     val_size: Size,
-    /// Where the times in a watch load's values count from.
+    /// The origin of the timestamps in a watch load's values.
     epoch: Instant,
 }
 
 impl KvWorker {
-    /// Client `number` of a load.
+    /// Creates client `number` of a load.
     pub fn new(
         server: Unary,
         kind: Kind,
@@ -128,10 +130,10 @@ impl KvWorker {
         Self { server, kind, keys, rng, value, val_size, epoch }
     }
 
-    /// Writes the keys of `numbers` once.
+    /// Writes each key in `numbers` once.
     ///
     /// # Errors
-    /// A transaction failed.
+    /// A transaction fails.
     pub async fn fill(&mut self, numbers: Range<u64>) -> Result<(), BenchError> {
         for first in numbers.clone().step_by(FILL_OPS as usize) {
             let puts = first..(first + FILL_OPS).min(numbers.end);
@@ -155,7 +157,7 @@ impl KvWorker {
         let mut range = RangeRequest { key: self.keys.key(number), ..RangeRequest::default() };
         if rows > 1 {
             let end = number + rows;
-            // A key after the last one may need a digit more and would sort before it.
+            // The key after the last key may need another digit and would then sort too early.
             range.range_end = if end < self.keys.count { self.keys.key(end) } else { self.keys.all().1 };
         }
         range
@@ -174,7 +176,8 @@ impl KvWorker {
         if found == rows { Ok(()) } else { Err(Status::not_found("keys that were written are not there")) }
     }
 
-    /// The second key is read at the first one's revision, as etcd's client does.
+    /// Runs one STM transaction. The second key is read at the revision of the first read, as etcd's client
+    /// does.
     async fn stm(&mut self, operation: u64) -> Result<(), Status> {
         let first = self.keys.pick(&mut self.rng, operation);
         let second = (first + 1 + self.rng.below(self.keys.count - 1)) % self.keys.count;
@@ -207,7 +210,7 @@ impl KvWorker {
 
     fn txn(&mut self, operation: u64, reads: u32, writes: u32) -> TxnRequest {
         let mut success = Vec::new();
-        // Two puts of one key are refused, so the keys of a transaction follow each other.
+        // A transaction must not put the same key twice, so use consecutive keys.
         let first = self.keys.pick(&mut self.rng, operation);
         for put in 0..u64::from(writes) {
             success.push(self.put_op((first + put) % self.keys.count));

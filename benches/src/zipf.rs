@@ -1,6 +1,7 @@
-//! Zipf's law over numbered keys: key `n` is drawn in proportion to `1 / (n + 1)^exponent`.
+//! A Zipf distribution over numbered keys: key `n` is drawn in proportion to `1 / (n + 1)^exponent`.
 //!
-//! The method is Gray's (SIGMOD 1994), which needs one sum over all keys at the start and nothing later.
+//! The algorithm is from Gray et al. (SIGMOD 1994). It needs one sum over all keys at the start and constant
+//! time per draw.
 
 use cairn_core::rng::Rng;
 
@@ -15,7 +16,7 @@ pub struct Zipf {
 }
 
 impl Zipf {
-    /// The law over `count` keys; `exponent` lies between 0 and 1.
+    /// Creates a distribution over `count` keys. `exponent` must be between 0 and 1.
     pub fn new(count: u64, exponent: f64) -> Self {
         let zeta = |count: u64| (1..=count).map(|n| (n as f64).powf(-exponent)).sum::<f64>();
         let (all, two) = (zeta(count), zeta(count.min(2)));
@@ -23,9 +24,9 @@ impl Zipf {
         Self { count: count as f64, exponent, zeta: all, alpha: 1.0 / (1.0 - exponent), eta }
     }
 
-    /// A key.
+    /// Draws a key's number.
     pub fn pick(&self, rng: &mut Rng) -> u64 {
-        // 53 bits, as many as a float holds.
+        // Use 53 bits, the precision of an `f64`.
         let uniform = (rng.next_u64() >> 11) as f64 / (1_u64 << 53) as f64;
         let scaled = uniform * self.zeta;
         if scaled < 1.0 {
@@ -50,7 +51,7 @@ mod tests {
         for _ in 0..100_000 {
             drawn[zipf.pick(&mut rng) as usize] += 1;
         }
-        // 1 / zeta(1000, 0.99) is 0.129; the tenth key is drawn a tenth as often.
+        // 1 / zeta(1000, 0.99) is 0.129. The tenth key is drawn a tenth as often as the first.
         assert!((12_000..14_000).contains(&drawn[0]), "{}", drawn[0]);
         assert!((900..1_700).contains(&drawn[9]), "{}", drawn[9]);
         assert!(drawn[999] < drawn[9]);

@@ -1,9 +1,9 @@
-//! Decides whether a history of operations can be explained by the cluster's own list of changes.
+//! Checks a history of client operations against the change log that the cluster reports.
 //!
-//! The judging is done by `cairn-checkers`, with the same checkers that the simulator uses; this module
-//! says what the load's operations are in their terms, and shows what was near a contradiction.
+//! The checks are those of `cairn-checkers`, which the simulator uses too. This module converts the load's
+//! operations to the checkers' types and prints the operations around a violation.
 //!
-//! Every write carries a value that no other write has, which is how a change names its operation.
+//! Every write has a unique value, so each change identifies the operation that caused it.
 
 use std::fmt;
 
@@ -15,49 +15,49 @@ use cairn_checkers::{
 use crate::client::Event;
 use crate::report;
 
-/// The key that all writers count up by compare-and-swap.
+/// The key that all writers increment by compare-and-swap.
 pub const COUNTER: &str = "cairn-jepsen/counter";
 
-/// What an operation tried to do.
+/// The request of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Put a value that is used once.
+    /// Puts a unique value.
     Put(String),
-    /// Put a value that is used once if the key's last change was at this revision.
+    /// Puts a unique value if the key's modification revision equals the given revision.
     Swap(i64, String),
-    /// Read the key, linearizably.
+    /// Reads the key linearizably.
     Read,
 }
 
-/// What the client knows of an operation afterwards.
+/// The result of an operation as the client observed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Known {
-    /// A write took effect at this revision.
+    /// The write took effect at this revision.
     Wrote(i64),
-    /// At this revision, this was the key's state (or it was not there); also a swap that did not match.
+    /// A read, or a swap whose comparison failed, returned this state of the key at this revision.
     Saw(i64, Option<Kv>),
-    /// The server refused it.
+    /// The server rejected the request.
     Refused(String),
-    /// Nobody told.
+    /// The request may or may not have taken effect.
     Unknown(String),
 }
 
-/// One operation of the history; times are nanoseconds since the load began.
+/// One operation of the history. Times are nanoseconds since the load started.
 #[derive(Clone, Debug)]
 pub struct Op {
-    /// The writer that attempted it.
+    /// The writer that sent the request.
     pub writer: u32,
-    /// The member that it was sent to.
+    /// The member that received the request.
     pub endpoint: String,
     /// The key.
     pub key: String,
-    /// What was attempted.
+    /// The request.
     pub kind: Kind,
     /// When the request was sent.
     pub start: u64,
-    /// When its outcome was known.
+    /// When the response or error arrived.
     pub end: u64,
-    /// The outcome.
+    /// The result.
     pub known: Known,
 }
 
@@ -65,42 +65,42 @@ impl fmt::Display for Op {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let (start, end) = (self.start as f64 / 1e6, self.end as f64 / 1e6);
         write!(f, "{start:>10.2}..{end:<10.2} ms writer {:>2} ", self.writer)?;
-        // Dots pad the values; they only make a line long.
+        // Values are padded with dots, which would only lengthen the line.
         let text = format!("{} {} {:?} -> {:?}", self.endpoint, self.key, self.kind, self.known);
         f.write_str(&text.replace("....", ""))
     }
 }
 
-/// A contradiction, with the operations around it.
+/// A consistency violation with the operations around it.
 #[derive(Debug)]
 pub struct Violation {
-    /// What cannot be explained.
+    /// A description of the violation.
     pub what: String,
-    /// The history around it, one operation a line.
+    /// The surrounding history, one operation per line.
     pub around: String,
 }
 
-/// How much a check has looked at.
+/// Counts of the operations that a check covered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Writes that were acknowledged.
+    /// Acknowledged writes.
     pub wrote: usize,
-    /// Reads (and swaps that did not match) that were answered.
+    /// Successful reads, including swaps whose comparison failed.
     pub saw: usize,
-    /// Operations that were refused.
+    /// Rejected operations.
     pub refused: usize,
-    /// Operations whose outcome is unknown.
+    /// Operations with an unknown outcome.
     pub unknown: usize,
-    /// How many of the unknown ones took effect.
+    /// Operations with an unknown outcome that took effect.
     pub unknown_effective: usize,
-    /// Changes that the cluster tells of.
+    /// Changes that the cluster reported.
     pub events: usize,
 }
 
-/// Checks a whole history against the cluster's changes and its final state.
+/// Checks a complete history against the cluster's changes and its final state.
 ///
 /// # Errors
-/// The first contradiction found.
+/// Returns the first violation found.
 pub fn check(ops: &[Op], events: &[Event], state: &[Kv]) -> Result<Summary, Violation> {
     let mut verdicts = Verdicts::default();
     let judged = judge(&operations(ops), events, state, &mut verdicts);
@@ -121,7 +121,7 @@ pub fn check(ops: &[Op], events: &[Event], state: &[Kv]) -> Result<Summary, Viol
     Ok(summary)
 }
 
-/// What each operation did, if the checkers find no contradiction.
+/// Runs all checkers and returns the revision at which each operation took effect, if it did.
 fn judge(
     operations: &[Operation],
     events: &[Event],
@@ -139,7 +139,7 @@ fn judge(
     Ok(effects)
 }
 
-/// A load's history in the words of the checkers.
+/// Converts a load's history to the checkers' representation.
 pub fn operations(ops: &[Op]) -> Vec<Operation> {
     ops.iter().zip(0..).map(operation).collect()
 }

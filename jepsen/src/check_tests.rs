@@ -1,5 +1,5 @@
-//! The load's operations reach the checkers as what they are: a history of each kind of contradiction.
-//! The checkers themselves are tested where they live.
+//! Tests the conversion of operations for the checkers, with one history for each kind of violation. The
+//! checkers have their own tests in `cairn-checkers`.
 
 use super::*;
 
@@ -15,7 +15,7 @@ fn event(key: &str, value: &str, revision: i64) -> Event {
     Event { key: key.to_owned(), value: value.to_owned(), revision }
 }
 
-/// The state that changes make.
+/// Returns the state that results from `events`.
 fn state(events: &[Event]) -> Vec<Kv> {
     let changes: Vec<Change> = events.iter().map(change).collect();
     Replay::new(&changes).unwrap().range(&Keys::From(String::new()), i64::MAX)
@@ -68,10 +68,10 @@ fn real_time_order_is_kept() {
     let events = [event("b", "2", 2), event("a", "1", 3)];
     let ops = [put(0, 10, "a", "1", Known::Wrote(3)), put(11, 20, "b", "2", Known::Wrote(2))];
     assert!(complaint(&ops, &events).contains("stands at revision 2"));
-    // The same revisions are fine when the two were under way together.
+    // The same revisions are valid if the two writes overlapped.
     let ops = [put(0, 10, "a", "1", Known::Wrote(3)), put(9, 20, "b", "2", Known::Wrote(2))];
     check(&ops, &events, &state(&events)).unwrap();
-    // A write of unknown outcome cannot take effect before it was sent, either.
+    // A write with an unknown outcome cannot take effect before it was sent either.
     let ops = [put(0, 10, "a", "1", Known::Wrote(3)), put(11, 20, "b", "2", lost())];
     assert!(complaint(&ops, &events).contains("stands at revision 2"));
 }

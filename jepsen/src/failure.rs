@@ -1,11 +1,11 @@
-//! What a scenario hands back: figures when it held, otherwise a failure with its evidence.
+//! The result of a scenario: [`Figures`] if it passed, or a [`Failure`] with evidence.
 //!
-//! A failure collects notes on its way up (the seed, the members' log tails, the operations around
-//! it), so that one printed page is enough to start looking.
+//! A failure collects notes as it propagates (the seed, the ends of the members' logs, the surrounding
+//! operations), so that its printed form is enough to start debugging.
 
 use std::fmt;
 
-/// Why a scenario did not hold, and the evidence that was collected.
+/// The reason why a scenario failed, with the collected evidence.
 #[derive(Debug)]
 pub struct Failure {
     what: String,
@@ -13,17 +13,17 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// A failure that no evidence has been added to yet.
+    /// Creates a failure without evidence.
     pub fn new(what: impl Into<String>) -> Self {
         Self { what: what.into(), notes: Vec::new() }
     }
 
-    /// What did not hold.
+    /// Returns the reason without the evidence.
     pub fn what(&self) -> &str {
         &self.what
     }
 
-    /// Adds one piece of evidence; it is printed below the failure.
+    /// Adds a piece of evidence, which is printed below the reason.
     #[must_use]
     pub fn note(mut self, note: impl Into<String>) -> Self {
         self.notes.push(note.into());
@@ -65,7 +65,7 @@ impl Figures {
         self.0.push((name.into(), value.to_string()));
     }
 
-    /// All measurements, by their names.
+    /// Returns all measurements as pairs of name and value.
     pub fn all(&self) -> &[(String, String)] {
         &self.0
     }

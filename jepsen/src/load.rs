@@ -1,8 +1,8 @@
-//! Concurrent writers whose every operation is recorded.
+//! Concurrent writers that record every operation.
 //!
-//! A writer owns a sequence of keys and shares one counter with all others; it has one operation
-//! under way at a time and no value is used twice, which is what `check` relies on. After an error
-//! it moves to the next member. All choices come from the seed.
+//! Each writer owns a set of keys and shares one counter with all other writers. A writer has one request in
+//! flight at a time and never reuses a value; [`crate::check`] relies on both. After an error, the writer
+//! switches to the next member. All random choices derive from the seed.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, RwLock};
@@ -16,28 +16,28 @@ use crate::Failure;
 use crate::check::{COUNTER, Kind, Known, Op};
 use crate::client::{Client, Outcome, kv, put_op, revision};
 
-/// The prefix of all keys that a load touches.
+/// The prefix of all keys that a load uses.
 pub const PREFIX: &str = "cairn-jepsen/";
 
-/// The members that a load may talk to; a scenario changes it while the load runs.
+/// The members that a load sends requests to. A scenario may change the list while the load runs.
 pub type Endpoints = Arc<RwLock<Vec<Client>>>;
 
-/// What a load does.
+/// The parameters of a load.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// Writers, each with one operation under way.
+    /// The number of writers.
     pub writers: u32,
-    /// Keys of each writer; it goes around them.
+    /// The number of keys that each writer cycles through.
     pub keys: u64,
     /// Bytes of padding in each value.
     pub value_bytes: usize,
-    /// Pause of a writer between two operations.
+    /// A writer's pause between two operations.
     pub pause: Duration,
-    /// Where all choices come from.
+    /// The seed of all random choices.
     pub seed: u64,
 }
 
-/// What the writers are told to do.
+/// The instruction that a [`Load`] broadcasts to its writers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
     Work,
@@ -45,14 +45,14 @@ enum Mode {
     Stop,
 }
 
-/// A load that is running.
+/// A running load.
 #[derive(Debug)]
 pub struct Load {
     begin: Instant,
     ops: Arc<Mutex<Vec<Op>>>,
     newest_acked_start: watch::Receiver<u64>,
     mode: watch::Sender<Mode>,
-    /// Writers that hold, with no operation under way.
+    /// The number of writers that are paused and have no request in flight.
     holding: watch::Receiver<u32>,
     tasks: Vec<JoinHandle<()>>,
 }
@@ -85,24 +85,24 @@ impl Load {
         Self { begin, ops, newest_acked_start, mode, holding, tasks }
     }
 
-    /// When the clock of the history began.
+    /// Returns the instant from which the history's times are counted.
     pub fn begin(&self) -> Instant {
         self.begin
     }
 
-    /// Now, on the clock of the history.
+    /// Returns the current time on the history's clock.
     pub fn now(&self) -> u64 {
         nanos(self.begin.elapsed())
     }
 
-    /// How long after `at` an operation that began after `at` was acknowledged.
+    /// Waits until a write that started after `at` is acknowledged, and returns the time since `at`.
     pub async fn acked_after(&mut self, at: u64, limit: Duration) -> Option<Duration> {
         let newer = self.newest_acked_start.wait_for(|start| *start > at);
         tokio::time::timeout(limit, newer).await.ok()?.ok()?;
         Some(Duration::from_nanos(self.now() - at))
     }
 
-    /// Lets each writer finish its operation and begin no other before [`Load::resume`].
+    /// Lets each writer finish its operation and pauses it until [`Load::resume`].
     ///
     /// # Errors
     /// A writer does not finish within `limit`.
@@ -115,7 +115,7 @@ impl Load {
         }
     }
 
-    /// Lets the writers go on.
+    /// Resumes the paused writers.
     pub fn resume(&self) {
         self.mode.send_replace(Mode::Work);
     }
@@ -133,7 +133,7 @@ impl Load {
         true
     }
 
-    /// The longest time from the start of an attempt that failed to its writer's next success.
+    /// Returns the longest time from the start of a failed attempt to the same writer's next success.
     pub fn longest_failure(&self) -> Duration {
         let mut failing: BTreeMap<u32, u64> = BTreeMap::new();
         let mut longest = 0;
@@ -148,23 +148,23 @@ impl Load {
         Duration::from_nanos(failing.into_values().map(|since| now - since).fold(longest, u64::max))
     }
 
-    /// Operations that have ended so far.
+    /// Returns the number of completed operations.
     pub fn count(&self) -> usize {
         self.ops.lock().expect("no holder of this lock can panic").len()
     }
 
-    /// The operations that ended last, one a line.
+    /// Formats the last `count` completed operations, one per line.
     pub fn tail(&self, count: usize) -> String {
         let ops = self.ops.lock().expect("no holder of this lock can panic");
         ops.iter().skip(ops.len().saturating_sub(count)).map(|op| format!("  {op}\n")).collect()
     }
 
-    /// Lets each writer finish its operation and returns the whole history.
+    /// Lets each writer finish its operation and returns the complete history.
     pub async fn stop(&mut self) -> Vec<Op> {
         self.mode.send_replace(Mode::Stop);
         for task in self.tasks.drain(..) {
-            // A writer that panicked has said so on standard error; its operations are missing then
-            // and the checker sees changes that nobody wrote.
+            // A writer's panic has already been printed. Its last operation is then missing from the history,
+            // so the checker may report a change without a writer.
             let _ = task.await;
         }
         std::mem::take(&mut *self.ops.lock().expect("no holder of this lock can panic"))
@@ -177,7 +177,7 @@ struct Writer {
     endpoints: Endpoints,
     chosen: usize,
     rng: Rng,
-    /// The counter's latest known change, to compare with.
+    /// The counter's last known value and modification revision, for the next compare-and-swap.
     counter: Option<(u64, i64)>,
     begin: Instant,
     ops: Arc<Mutex<Vec<Op>>>,
@@ -221,7 +221,7 @@ impl Writer {
             self.ops.lock().expect("no holder of this lock can panic").push(op);
             if failed {
                 self.chosen += 1;
-                // Else all writers would spend the machine on refused connections.
+                // Back off, or the writers would use all CPU time on refused connections.
                 tokio::time::sleep(Duration::from_millis(5 + self.rng.below(10))).await;
             }
             if !self.plan.pause.is_zero() {
@@ -282,7 +282,7 @@ async fn read(client: &Client, key: &str) -> Known {
     }
 }
 
-/// Replaces the counter if its last change is at `compared`, else reads it, in one transaction.
+/// Writes the counter if its modification revision is `compared` and reads it otherwise, in one transaction.
 async fn swap(client: &Client, compared: i64, value: &str) -> Known {
     let compare = pb::Compare {
         result: pb::compare::CompareResult::Equal.into(),
@@ -298,7 +298,7 @@ async fn swap(client: &Client, compared: i64, value: &str) -> Known {
         Outcome::Ok(response) if response.succeeded => Known::Wrote(revision(&response.header)),
         Outcome::Ok(response) => match response.responses.into_iter().next().and_then(|one| one.response) {
             Some(pb::response_op::Response::ResponseRange(mut range)) => {
-                // The outer header's revision is the one of the transaction.
+                // Only the outer header has the transaction's revision.
                 range.header = response.header;
                 saw(&range)
             }

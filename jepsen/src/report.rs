@@ -1,10 +1,11 @@
-//! The report of a scenario: one page of HTML with the history, the faults and the verdicts, as the simulator
-//! writes it, whether the scenario passed or not.
+//! The HTML report of a scenario. It shows the history, the faults and the checkers' verdicts in the same
+//! format as the simulator's report, and is written whether the scenario passed or failed.
 //!
-//! Whatever a scenario does, it does under [`record`], and the functions here note it there. Outside of one, as
-//! in tests, they do nothing. A task that a scenario spawns is outside too; what it did is noted when it ends.
+//! [`record`] runs a scenario with a task-local report, and the other functions add to that report. They do
+//! nothing outside of [`record`], as in most tests. Spawned tasks do not inherit the report, so the scenario
+//! adds their results after they finish.
 //!
-//! **Invariant:** noting something changes no outcome.
+//! **Invariant:** recording never changes a scenario's outcome.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,7 +22,7 @@ tokio::task_local! {
     static CURRENT: Report;
 }
 
-/// What a scenario has noted so far; clones share it.
+/// The data recorded so far. Clones share the data.
 #[derive(Clone)]
 struct Report {
     begin: Instant,
@@ -50,7 +51,7 @@ impl Report {
 /// Runs a scenario and writes its report to `path`.
 ///
 /// # Errors
-/// The scenario's own, with the path of the report; or the report cannot be written.
+/// Returns the scenario's failure with the report's path added, or an error from writing the report.
 pub async fn record(
     scenario: impl Future<Output = Result<Figures, Failure>>,
     command: &str,
@@ -85,20 +86,20 @@ fn page(noted: &mut Noted, command: &str, outcome: &Result<Figures, Failure>, no
     page.html()
 }
 
-/// Where a scenario's report goes, if nothing else is said.
+/// Returns the default path of a scenario's report.
 pub fn default_path(scenario: &str) -> PathBuf {
     Path::new("target/jepsen-reports").join(format!("{scenario}.html"))
 }
 
-/// The number of a member in a history, from the address that clients use: FNV-1a, short enough for a number of
-/// JavaScript.
+/// Derives a member's number in a history from its client address. The number is an FNV-1a hash, truncated to
+/// fit a JavaScript number.
 pub fn member(url: &str) -> u64 {
     let address = url.split_once("://").map_or(url, |(_, address)| address);
     let hash = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
     address.bytes().fold(0xcbf2_9ce4_8422_2325, hash) >> 12
 }
 
-/// Something happened to the member at `url`, which is called `name`.
+/// Records an event on the timeline of the member `name` at `url`.
 pub fn mark(url: &str, name: &str, kind: Kind, text: &str) {
     note(|report, noted| {
         let (at, member) = (report.since_begin(Instant::now()), member(url));
@@ -109,7 +110,7 @@ pub fn mark(url: &str, name: &str, kind: Kind, text: &str) {
     });
 }
 
-/// The member at `url` was found to lead in this term.
+/// Records that the member at `url` is the leader in `term`.
 pub fn leads(url: &str, name: &str, term: u64) {
     note(|report, noted| {
         let (at, member) = (report.since_begin(Instant::now()), member(url));
@@ -126,7 +127,7 @@ pub fn leads(url: &str, name: &str, term: u64) {
     });
 }
 
-/// Adds operations whose times count from `begin`.
+/// Records operations whose times are relative to `begin`.
 pub fn operations(operations: &[Operation], begin: Instant) {
     note(|report, noted| {
         let offset = report.since_begin(begin);
@@ -140,7 +141,7 @@ pub fn operations(operations: &[Operation], begin: Instant) {
     });
 }
 
-/// Adds what checkers came to, and the contradiction that they found.
+/// Records the checkers' verdicts and the violation that they found, if any.
 pub fn verdicts(verdicts: Verdicts, violation: Option<&Violation>) {
     note(|_, noted| {
         noted.verdicts.0.extend(verdicts.0);
@@ -148,13 +149,13 @@ pub fn verdicts(verdicts: Verdicts, violation: Option<&Violation>) {
     });
 }
 
-/// Adds a property that a scenario has checked itself, and that holds for so many.
+/// Records a property that the scenario verified itself, and the number of items that it checked.
 pub fn holds(property: &str, judged: u64, what: &str) {
     note(|_, noted| noted.verdicts.holds(property, judged, what));
 }
 
 fn note(body: impl FnOnce(&Report, &mut Noted)) {
-    // Nobody listens outside of a report.
+    // Outside of `record` there is no report to add to.
     let _ = CURRENT.try_with(|report| report.with(|noted| body(report, noted)));
 }
 

@@ -1,7 +1,7 @@
-//! The rows in which a server looks at who comes: over TLS with certificates for both sides, and with users.
+//! The rows with client authentication: mutual TLS, and users with roles.
 //!
-//! Both servers get certificates of the same kind (ECDSA, P-256), and the same user, whose role covers the keys of
-//! the load and no more.
+//! Both servers get the same kind of certificate (ECDSA P-256) and the same user, whose role covers only the
+//! load's keys.
 
 use super::loads::{LINEARIZABLE, Site, Taken, cpu_us};
 use crate::connection::BenchError;

@@ -1,4 +1,4 @@
-//! The rows about what a server goes through: many keys, a restart, the loss of a leader, upkeep.
+//! The rows that measure large stores, restarts, leader failover and storage maintenance.
 
 use std::time::{Duration, Instant};
 
@@ -22,26 +22,27 @@ use crate::server::Cluster;
 use crate::unary::Unary;
 use crate::workload::{Keys, KvWorker};
 
-/// Clients that write the keys.
+/// The number of clients that write the keys.
 const FILLERS: u64 = 8;
-/// Puts a second while storage works.
+/// Puts per second during storage maintenance.
 const STALL_RATE: f64 = 1_000.0;
-/// Starts after a kill of which the median counts.
+/// The number of restarts whose median is reported.
 const STARTS: usize = 5;
-/// The same where two medians of a few dozen milliseconds are compared.
+/// The number of restarts when two medians of a few dozen milliseconds are compared.
 const STARTS_COMPARED: usize = 11;
-/// Keys that are written again before each of those kills: what is not flushed has to be applied again. No member
-/// flushes after so few: some did after 20,000, by their ids, and then had half the memory.
+/// Keys that are rewritten before each kill, so that the restart has unflushed entries to replay. The number
+/// is too low to trigger a flush. At 20,000 keys some members flush, depending on their ids, and then use
+/// half the memory.
 const KEYS_BEFORE_KILL: u64 = 15_000;
-/// How often the loads of `scale` take turns.
+/// How often the loads of `scale` alternate.
 const SCALE_TURNS: usize = 3;
-/// Until a server that was loaded has written what it puts off.
+/// The idle time after which a server has flushed its deferred writes.
 const REST: Duration = Duration::from_secs(2);
-/// Leaders that are killed in a round.
+/// The number of leaders that are killed in each round.
 const FAILOVERS: usize = 3;
-/// How often a write is tried after a leader's death.
+/// The interval between write attempts after the leader is killed.
 const FAILOVER_POLL: Duration = Duration::from_millis(10);
-/// How long a cluster may take to take writes again.
+/// How long a cluster may take to accept writes again.
 const FAILOVER_MAX: Duration = Duration::from_secs(20);
 
 /// Writes `keys` keys, each once.
@@ -71,20 +72,20 @@ fn rss_mib(cluster: &Cluster) -> Result<f64, BenchError> {
     Ok(mebibytes(usage.rss_bytes))
 }
 
-/// Memory after loading and after restarts, the times of a restart and of a full snapshot in
-/// milliseconds.
+/// Loads `keys` keys and returns the memory after loading and after a restart in MiB, then the restart time
+/// and the time of a full snapshot in milliseconds.
 async fn loaded(site: &Site<'_>, keys: u64, starts: usize) -> Result<Vec<f64>, BenchError> {
     let mut cluster = site.start(1).await?;
     fill(&cluster, keys).await?;
     let rss = rss_mib(&cluster)?;
-    // From here on what is not flushed at a kill does not depend on the number of keys.
+    // After this flush, the amount of unflushed data at a kill does not depend on the number of keys.
     tokio::time::sleep(REST).await;
     let (mut started, mut after_restart) = (Vec::with_capacity(starts), Vec::with_capacity(starts));
     for _ in 0..starts {
         fill(&cluster, keys.min(KEYS_BEFORE_KILL)).await?;
         cluster.kill(0);
         started.push(cluster.restart(0).await?.as_secs_f64() * 1e3);
-        // One range over all keys counts them, so nothing is missing that a smaller server would lack.
+        // Count all keys to verify that the restarted server has lost none.
         count(&cluster, keys).await?;
         after_restart.push(rss_mib(&cluster)?);
     }
@@ -95,7 +96,7 @@ async fn loaded(site: &Site<'_>, keys: u64, starts: usize) -> Result<Vec<f64>, B
     Ok(vec![rss, median(&after_restart), median(&started), snapshot])
 }
 
-/// Counts the keys, which must be so many.
+/// Checks that the server has exactly `keys` keys.
 async fn count(cluster: &Cluster, keys: u64) -> Result<(), BenchError> {
     let mut kv = KvClient::new(connect(cluster.endpoint(), &Access::default()).await?);
     let (key, range_end) = Keys::new(&LoadOptions { keys, ..LoadOptions::default() })?.all();
@@ -117,8 +118,8 @@ pub(super) async fn ten_times(site: Site<'_>) -> Result<Taken, BenchError> {
     Ok(vec![large[1] / small[1], large[2] / small[2]].into())
 }
 
-/// Both servers run at once, and their loads take turns, because a machine's memory is faster now and
-/// slower then.
+/// Compares the CPU time per operation in a small and a large store. Both servers run at once and their loads
+/// alternate, because the speed of the machine's memory varies over time.
 pub(super) async fn scale(site: Site<'_>) -> Result<Taken, BenchError> {
     let mut sizes = Vec::new();
     for keys in [10_000, 10 * site.options.keys] {
@@ -139,7 +140,8 @@ pub(super) async fn scale(site: Site<'_>) -> Result<Taken, BenchError> {
     Ok(vec![cost(1, 0) / cost(0, 0), cost(1, 1) / cost(0, 1)].into())
 }
 
-/// From the leader's death to the first write that was sent after it and succeeded, in milliseconds.
+/// Measures the milliseconds from killing the leader to the first successful write that was sent after the
+/// kill.
 pub(super) async fn failover(site: Site<'_>) -> Result<Taken, BenchError> {
     let mut times = Vec::new();
     for _ in 0..FAILOVERS {
@@ -161,7 +163,7 @@ pub(super) async fn failover(site: Site<'_>) -> Result<Taken, BenchError> {
                     tokio::spawn(async move {
                         let put = PutRequest { key: "failover".into(), ..PutRequest::default() };
                         if kv.put(put).await.is_ok() {
-                            // Only the first one is waited for.
+                            // The receiver is dropped after the first success.
                             let _ = done.send(killed.elapsed());
                         }
                     });
@@ -176,7 +178,8 @@ pub(super) async fn failover(site: Site<'_>) -> Result<Taken, BenchError> {
     Ok(vec![median(&times)].into())
 }
 
-/// The p99 of puts at a fixed rate while storage works, in multiples of quiet, and how long its work took.
+/// Measures the p99 of puts at a fixed rate during each kind of storage maintenance, relative to the p99
+/// without maintenance, and the duration of the maintenance.
 pub(super) async fn stalls(site: Site<'_>) -> Result<Taken, BenchError> {
     let cluster = site.start(1).await?;
     for _ in 0..4 {
@@ -198,7 +201,8 @@ pub(super) async fn stalls(site: Site<'_>) -> Result<Taken, BenchError> {
     });
     let compacting = (puts().await?, joined(compaction).await?);
 
-    // The other two are short on a small database, so they are repeated for as long as the load lasts.
+    // Defragmentation and snapshots are quick on a small database, so they are repeated for the duration of
+    // the load.
     let until = Instant::now() + site.options.duration;
     let maintenance = MaintenanceClient::new(channel.clone());
     let defragment = tokio::spawn(repeated(until, move || {
@@ -216,7 +220,7 @@ pub(super) async fn stalls(site: Site<'_>) -> Result<Taken, BenchError> {
     Ok([&all.map(|(p99, _)| p99 / quiet)[..], &times, &[quiet / 1e3]].concat().into())
 }
 
-/// Reads a whole snapshot and throws it away.
+/// Reads a complete snapshot and discards it.
 async fn snapshot(maintenance: MaintenanceClient<Connection>) -> Result<(), Status> {
     let mut maintenance = maintenance.max_decoding_message_size(usize::MAX);
     let mut chunks = maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
@@ -224,7 +228,7 @@ async fn snapshot(maintenance: MaintenanceClient<Connection>) -> Result<(), Stat
     Ok(())
 }
 
-/// Does it at least once, and again if that will be over by then; the longest time.
+/// Runs `work` once, and again while another run would finish before `until`. Returns the longest duration.
 async fn repeated<W: Future<Output = Result<(), Status>>>(
     until: Instant,
     work: impl Fn() -> W,

@@ -1,4 +1,5 @@
-//! The rows that are loads: each starts a server, prepares, runs and picks its figures.
+//! The rows that run a load. Each function starts a server, prepares its data, runs the load and selects the
+//! row's figures.
 
 use std::path::Path;
 use std::time::Duration;
@@ -12,30 +13,30 @@ use crate::options::{Consistency, HttpCall, Kind, LoadOptions};
 use crate::report::{Report, Summary, mebibytes};
 use crate::server::{Cluster, Guard};
 
-/// Puts before the row that measures what they leave behind.
+/// The number of puts that precede the measurement of the `after-puts` row.
 const PUTS_BEFORE: u64 = 100_000;
-/// How fast each point of the plot is offered.
+/// The offered rates of the plot's points, in puts per second.
 const RATES: [f64; 10] =
     [500.0, 2_000.0, 5_000.0, 10_000.0, 15_000.0, 20_000.0, 25_000.0, 30_000.0, 40_000.0, 50_000.0];
 
 pub(super) const LINEARIZABLE: Kind = Kind::Range { consistency: Consistency::L, rows: 1 };
 
-/// After so long without requests both servers have handed to the kernel what they hold back.
+/// The idle time after which both servers have passed their deferred writes to the kernel.
 const REST: Duration = Duration::from_secs(1);
 
-/// What is measured of every load.
+/// The quantities that are measured for every load.
 pub(super) const COLUMNS: [&str; 7] =
     ["ops/s", "p50 us", "p99 us", "p99.9 us", "server CPU us/op", "server RSS MiB", "disk B/op"];
 
-/// The columns' values, where there are any.
+/// The values of [`COLUMNS`]. A value is `None` if it does not apply to the load.
 pub(super) type Columns = [Option<f64>; COLUMNS.len()];
 
-/// What one run of one server gave.
+/// The measurements of one run of one server.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Taken {
-    /// The row's figures, in their order.
+    /// The row's figures, in the order of the row's definition.
     pub(super) values: Vec<f64>,
-    /// The loads that were run for them.
+    /// The loads that were run, by name.
     pub(super) loads: Vec<(&'static str, Columns)>,
 }
 
@@ -45,7 +46,7 @@ impl From<Vec<f64>> for Taken {
     }
 }
 
-/// Which server runs where.
+/// A server under test and the directory for its data.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Site<'a> {
     pub(super) server: &'static str,
@@ -59,7 +60,7 @@ impl Site<'_> {
         Cluster::start(self.program, self.parent, members).await
     }
 
-    /// A load of the usual duration on one member.
+    /// Returns the options of a load on the first member with the configured duration.
     pub(super) fn load(&self, cluster: &Cluster, conns: usize, clients: usize) -> LoadOptions {
         LoadOptions {
             endpoints: vec![cluster.endpoint().to_owned()],
@@ -72,8 +73,8 @@ impl Site<'_> {
         }
     }
 
-    /// Writes the keys that are needed and runs the load: the report, and the columns of the second table.
-    /// The keys' writing is no part of it.
+    /// Writes the keys that the load needs, then runs the load. Returns the report and the columns of the
+    /// second table. Writing the keys is not measured.
     pub(super) async fn measure(
         &self,
         kind: Kind,
@@ -102,8 +103,8 @@ impl Site<'_> {
         Ok((report, columns))
     }
 
-    /// What the disk has written once the server rests and nothing waits in the page cache, so that what
-    /// a server puts off is counted as well.
+    /// Returns the bytes written to the disk after an idle period and a sync, so that a server's deferred
+    /// writes are included.
     async fn settled_disk_bytes(&self) -> Option<u64> {
         tokio::time::sleep(REST).await;
         let sync = tokio::process::Command::new("sync").arg("-f").arg(self.parent).status().await;
@@ -111,7 +112,7 @@ impl Site<'_> {
         others::disk_bytes(self.parent)
     }
 
-    /// Short puts, so that neither connections nor files are met for the first time.
+    /// Runs a short put load, so that the measurement excludes first-use costs of connections and files.
     pub(super) async fn warm_up(&self, load: &LoadOptions) -> Result<(), BenchError> {
         let duration = Some(self.options.duration.min(Duration::from_secs(1)));
         let warm_up = LoadOptions { conns: 10, clients: 100, duration, rate: None, ..load.clone() };
@@ -119,7 +120,7 @@ impl Site<'_> {
     }
 }
 
-/// A report without failures, or what failed.
+/// Returns the report if no operation failed, and the first error otherwise.
 pub(super) fn sound(report: Report) -> Result<Report, BenchError> {
     match report.errors.iter().next() {
         None => Ok(report),
@@ -194,7 +195,7 @@ pub(super) async fn stm(site: Site<'_>) -> Result<Taken, BenchError> {
     Ok(Taken { values: vec![report.throughput], loads: vec![("stm", columns)] })
 }
 
-/// Requests over HTTP/1.1, each of the clients with a connection of its own.
+/// Measures requests over HTTP/1.1. Each client has its own connection.
 pub(super) async fn http(site: Site<'_>, call: HttpCall) -> Result<Taken, BenchError> {
     let v2 = matches!(call, HttpCall::V2Get | HttpCall::V2Set);
     let (program, guard) = match site.server {
@@ -246,20 +247,20 @@ pub(super) async fn fan_out(site: Site<'_>) -> Result<Taken, BenchError> {
 /// Latency at one offered rate of puts.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(super) struct Point {
-    /// Puts offered a second.
+    /// Puts offered per second.
     pub(super) offered: f64,
-    /// Puts done a second.
+    /// Puts completed per second.
     pub(super) done: f64,
-    /// From when a put was due to its reply, in microseconds.
+    /// The median time from a put's scheduled start to its response, in microseconds.
     pub(super) p50_us: u64,
-    /// The same.
+    /// The 99th percentile of that time.
     pub(super) p99_us: u64,
-    /// The same.
+    /// The 99.9th percentile of that time.
     pub(super) p999_us: u64,
 }
 
-/// Latency against offered load for both servers, each until it can keep up no more. Both run all the time
-/// and are asked in turn, point by point; the one that waits uses next to nothing.
+/// Measures latency at increasing offered rates, until each server can no longer keep up. Both servers run
+/// throughout and are measured alternately at each rate. The idle server uses almost no CPU time.
 pub(super) async fn offered(sites: [Site<'_>; 2]) -> Result<[Vec<Point>; 2], BenchError> {
     let mut points = [Vec::new(), Vec::new()];
     let mut clusters = Vec::new();

@@ -1,4 +1,4 @@
-//! What a comparison ran on: without it a figure means nothing.
+//! Describes the machine and the binaries of a comparison, which are needed to interpret its figures.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -10,30 +10,30 @@ use serde::Serialize;
 
 use super::outcome::median;
 
-/// Syncs in the disk's measurement.
+/// The number of syncs in the disk measurement.
 const SYNCS: usize = 200;
 
-/// The machine and the programs.
+/// The machine and the server versions.
 #[derive(Clone, Debug, Serialize)]
 pub struct Machine {
-    /// The day, UTC.
+    /// The date in UTC.
     pub date: String,
-    /// The time of the day, UTC.
+    /// The time of day in UTC.
     pub time: String,
-    /// The commit of the working directory; `-dirty` where something differs from it.
+    /// The commit of the working directory, with `-dirty` if there are uncommitted changes.
     pub commit: String,
-    /// The processor, with the number of its cores.
+    /// The processor model and the number of cores.
     pub processor: String,
     /// Memory in GiB.
     pub memory_gib: u64,
-    /// The kernel.
+    /// The kernel release.
     pub kernel: String,
-    /// What the servers say of themselves: etcd, the etcd with the v2 API, and Cairn.
+    /// The versions of etcd, of the etcd for the v2 rows, and of Cairn.
     pub versions: [String; 3],
 }
 
 impl Machine {
-    /// Looks around. What cannot be found out is told as unknown.
+    /// Inspects the machine. Values that cannot be determined are `unknown`.
     pub fn look(etcd: [&Path; 2], cairn: &Path) -> Self {
         let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
         let field = |text: &str, name: &str| {
@@ -77,19 +77,19 @@ fn first_line(command: &mut Command) -> String {
     output(command).and_then(|text| text.lines().next().map(str::to_owned)).unwrap_or_else(unknown)
 }
 
-/// What follows the words in what a program prints of its version.
+/// Returns the rest of the line that starts with `words` in a binary's `--version` output.
 fn version((program, words): (&Path, &str)) -> String {
     let text = output(Command::new(program).arg("--version")).unwrap_or_default();
     text.lines().find_map(|line| line.strip_prefix(words)).map_or_else(unknown, str::to_owned)
 }
 
-/// The median of a small write with its sync, in microseconds.
+/// Returns the median time of a 4 KiB write and its sync, in microseconds.
 pub(super) fn sync_time(parent: &Path) -> std::io::Result<u64> {
     let directory = tempfile::tempdir_in(parent)?;
     let path = directory.path().join("sync");
     let file = OpenOptions::new().write(true).create_new(true).open(path)?;
     let page = [7; 4096];
-    // The file is written before, so that a sync has no metadata to write.
+    // Write the file in advance, so that the measured syncs have no metadata to write.
     for at in 0..SYNCS as u64 {
         file.write_all_at(&page, at * 4096)?;
     }

@@ -1,12 +1,13 @@
-//! etcd and Cairn in turn on the same disk, by the rows of one table: what must hold and what is aimed at.
+//! `cairn-bench compare`: runs etcd and Cairn alternately on the same disk and checks the results against the
+//! bounds in [`ROWS`].
 //!
-//! Each row runs etcd, then Cairn, and does so again in each round, so that a machine that slows down hits
-//! both. Every run begins with an empty directory. A figure is the median over the rounds; its verdict is
-//! the ratio of the medians, Cairn's to etcd's, against the row's bounds. How fast the disk syncs is
-//! measured beside it: a comparison on a disk that lies says nothing. A run that was disturbed by other
-//! processes is repeated, and told of if it stays so.
+//! In each round, every row runs etcd and then Cairn, so that a slowdown of the machine affects both. Every
+//! run starts with an empty directory. A figure is the median over the rounds, and the ratio of Cairn's
+//! median to etcd's is checked against the row's bounds. The disk's sync time is recorded too, because
+//! results from a disk that ignores syncs are meaningless. A run that other processes disturbed is repeated,
+//! and is flagged if the disturbance persists.
 //!
-//! Invariant: a run that fails is a failure of its row in the outcome, and no other row's.
+//! Invariant: a failed run fails its own row only.
 
 mod guarded;
 mod lifecycle;
@@ -26,57 +27,57 @@ use clap::Args;
 use crate::connection::BenchError;
 use crate::options::seconds;
 
-/// A run that takes longer hangs. Loading ten million keys takes minutes.
+/// A run that takes longer is considered hung. Loading ten million keys takes minutes.
 const RUN_MAX: Duration = Duration::from_secs(1_200);
 
 pub use machine::Machine;
 pub use outcome::Outcome;
 pub use rows::{Bound, Figure, ROWS, Row};
 
-/// How to compare.
+/// The flags of `compare`.
 #[derive(Args, Clone, Debug)]
 pub struct CompareOptions {
-    /// etcd's program.
+    /// Path of the etcd binary.
     #[arg(long, default_value = "etcd")]
     pub etcd: PathBuf,
-    /// The etcd for the rows of the v2 API, which etcd has until 3.5.
+    /// Path of the etcd binary for the v2 rows; the v2 API exists up to etcd 3.5.
     #[arg(long, default_value = "etcd")]
     pub etcd_v2: PathBuf,
-    /// Cairn's program.
+    /// Path of the Cairn binary.
     #[arg(long, env = "CAIRN_BIN", default_value = "target/release/cairn")]
     pub cairn: PathBuf,
-    /// Where both keep their data, one after the other [default: the directory for temporary files].
+    /// Parent of the servers' data directories [default: the temporary directory].
     #[arg(long)]
     pub dir: Option<PathBuf>,
-    /// Rounds; each runs both servers.
+    /// Number of rounds; each round runs both servers.
     #[arg(long, default_value_t = 3)]
     pub rounds: usize,
-    /// Begin no row, and no repetition, that would not be over after so many minutes, going by how long it
-    /// took before. The first round comes first, with the plot.
+    /// Time budget. A row or repetition is not started if its previous duration would exceed the budget. The
+    /// first round and the plot have priority.
     #[arg(long, value_name = "MINUTES", value_parser = minutes)]
     pub budget: Option<Duration>,
-    /// How often a run that others disturbed is repeated.
+    /// How often a run is repeated if other processes disturbed it.
     #[arg(long, default_value_t = 2)]
     pub repeats: usize,
-    /// Seconds of each load.
+    /// Duration of each load in seconds.
     #[arg(long, value_parser = seconds, default_value = "5")]
     pub duration: Duration,
-    /// The rows to run, by name; all but `ten-million` and `scale` without it.
+    /// Names of the rows to run [default: all except `ten-million` and `scale`].
     #[arg(long, value_delimiter = ',')]
     pub rows: Vec<String>,
-    /// Run `ten-million` and `scale` as well.
+    /// Also run `ten-million` and `scale`.
     #[arg(long)]
     pub long: bool,
-    /// Keys of the row `million`.
+    /// Number of keys in the `million` row.
     #[arg(long, default_value_t = 1_000_000)]
     pub keys: u64,
-    /// One round of short loads and few keys: shows that everything runs, and proves nothing.
+    /// Smoke test: run one round with short loads and few keys. The figures are meaningless.
     #[arg(long)]
     pub quick: bool,
-    /// Also measure latency against offered load, for the plot.
+    /// Also measure latency against offered load and plot it.
     #[arg(long)]
     pub plot: bool,
-    /// A folder for the results: a text, JSON and the plot, named by date and commit. They are written after
+    /// Directory for the results (text, JSON and plot), named by date and commit. The files are updated after
     /// each round.
     #[arg(long)]
     pub results: Option<PathBuf>,
@@ -112,10 +113,10 @@ fn minutes(text: &str) -> Result<Duration, String> {
     Duration::try_from_secs_f64(minutes * 60.0).map_err(|error| error.to_string())
 }
 
-/// Runs it; tells `progress` after each step.
+/// Runs the comparison and calls `progress` after each step.
 ///
 /// # Errors
-/// There is no such row, or the results cannot be written. What fails later is in the outcome.
+/// A row name is unknown, or the results cannot be written. Failed runs are reported in the outcome instead.
 pub async fn compare(options: &CompareOptions, progress: impl Fn(&str)) -> Result<Outcome, BenchError> {
     let options = options.settled();
     let rows = options.rows()?;
@@ -145,7 +146,7 @@ pub async fn compare(options: &CompareOptions, progress: impl Fn(&str)) -> Resul
             }
             let began = Instant::now();
             for site in sites {
-                // etcd keeps an index of all keys in memory: ten million would measure the swap.
+                // etcd keeps an index of all keys in memory, so ten million keys would measure swapping.
                 if !(row.long && site.server == "etcd") {
                     comparison.run(round, row, site).await;
                 }
@@ -167,9 +168,9 @@ struct Comparison<'a, P> {
     options: &'a CompareOptions,
     outcome: Outcome,
     started: Instant,
-    /// How long each row took, both servers together.
+    /// The last duration of each row, for both servers together.
     last: BTreeMap<&'static str, Duration>,
-    /// What runs took that were repeated.
+    /// The total duration of the runs that were discarded and repeated.
     repeating: Duration,
     progress: P,
 }
@@ -180,7 +181,7 @@ impl<P: Fn(&str)> Comparison<'_, P> {
         (self.progress)(&format!("{:3}:{:02} {step}", seconds / 60, seconds % 60));
     }
 
-    /// Whether something that takes so long would be over in time.
+    /// Returns whether a step of this duration would finish within the budget.
     fn fits(&self, time: Duration) -> bool {
         self.options.budget.is_none_or(|budget| self.started.elapsed() + time <= budget)
     }
@@ -189,7 +190,8 @@ impl<P: Fn(&str)> Comparison<'_, P> {
         self.fits(self.last.get(row).copied().unwrap_or_default())
     }
 
-    /// Runs a row on one server until nothing disturbs it, or often enough.
+    /// Runs a row on one server, and repeats the run up to `--repeats` times while other processes disturb
+    /// it.
     async fn run(&mut self, round: usize, row: &'static Row, site: loads::Site<'_>) {
         let server = site.server;
         for repeat in 0..=self.options.repeats {
@@ -222,7 +224,8 @@ impl<P: Fn(&str)> Comparison<'_, P> {
         }
     }
 
-    /// Repetitions may use a fifth of the time: they must not cost the rounds that a median needs.
+    /// Returns whether a run may be repeated. Repetitions may use a fifth of the budget, so that enough
+    /// rounds remain for a median.
     fn may_repeat(&mut self, round: usize, row: &Row, took: Duration) -> bool {
         let Some(budget) = self.options.budget else { return true };
         let spent = self.repeating + took;

@@ -1,9 +1,9 @@
-//! What else the machine does while a server is measured: CPU time of everybody but this process and the
-//! servers that it started, and what the disk writes.
+//! Measures background activity during a run: the CPU time of all processes except this process and its
+//! servers, and the bytes written to the disk.
 //!
-//! A process that ends leaves its time with the one that waits for it, so the sum over all processes of
-//! their own time and their children's loses nothing, however short they live. The kernel's threads are
-//! left out: they work for the servers.
+//! When a process exits, its CPU time is added to the parent that waits for it. Summing each process's own
+//! time and its children's time therefore includes short-lived processes. Kernel threads are excluded because
+//! they work on behalf of the servers.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,14 +13,14 @@ use std::time::{Duration, Instant};
 
 use crate::process::TICKS;
 
-/// A run during which others used more than this share of a core is not trusted.
+/// A run counts as disturbed if other processes used more than this fraction of a core.
 pub(super) const SHARE_MAX: f64 = 0.15;
-/// The kernel's first thread; all of its other threads are its children.
+/// The pid of `kthreadd`, the parent of all other kernel threads.
 const KTHREADD: u32 = 2;
-/// Bytes of what `/sys` calls a sector, whatever the device's own are.
+/// The size of a sector in `/sys`, which is independent of the device's sector size.
 const SECTOR: u64 = 512;
 
-/// A reading of everybody else's CPU time.
+/// A reading of the CPU time of all other processes.
 #[derive(Debug)]
 pub(super) struct Others {
     since: Instant,
@@ -28,12 +28,12 @@ pub(super) struct Others {
 }
 
 impl Others {
-    /// Begins to watch.
+    /// Takes the initial reading.
     pub(super) fn watch() -> Self {
         Self { since: Instant::now(), cpu: cpu_of_others() }
     }
 
-    /// The cores that others have used on average since then.
+    /// Returns the average number of cores that other processes have used since the initial reading.
     pub(super) fn share(&self) -> f64 {
         let cpu = cpu_of_others().saturating_sub(self.cpu);
         cpu.as_secs_f64() / self.since.elapsed().as_secs_f64().max(1e-3)
@@ -46,7 +46,7 @@ fn cpu_of_others() -> Duration {
         .flatten()
         .filter_map(|entry| {
             let pid = entry.ok()?.file_name().to_str()?.parse().ok()?;
-            // It may end while it is looked at; then its parent has its time, or will have.
+            // The process may exit meanwhile. Its time is then added to its parent's.
             let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
             Some((pid, Process::parse(&stat)?))
         })
@@ -58,13 +58,13 @@ fn cpu_of_others() -> Duration {
 #[derive(Clone, Copy, Debug, PartialEq)]
 struct Process {
     parent: u32,
-    /// User and system time, its own and that of the children that it waited for.
+    /// User and system time of the process and of the children that it has waited for.
     ticks: u64,
 }
 
 impl Process {
     fn parse(stat: &str) -> Option<Self> {
-        // The name may hold spaces and brackets; what follows the last bracket is regular.
+        // The command name may contain spaces and parentheses, so parse from the last parenthesis.
         let (_, fields) = stat.rsplit_once(')')?;
         let fields: Vec<&str> = fields.split_whitespace().collect();
         let ticks = fields.get(11..15)?.iter().map(|field| field.parse::<u64>().unwrap_or(0)).sum();
@@ -72,11 +72,11 @@ impl Process {
     }
 }
 
-/// The time of all processes that are neither `own`, nor below it, nor the kernel's.
+/// Sums the ticks of all processes except `own`, its descendants and kernel threads.
 fn others(processes: &BTreeMap<u32, Process>, own: u32) -> u64 {
     let left_out = |pid: u32| {
         let mut pid = pid;
-        // Parents are read one after the other, so a circle is possible, if hardly.
+        // The process table is not read atomically, so it may contain a cycle. Bound the walk.
         for _ in 0..processes.len() {
             if pid == own || pid == KTHREADD {
                 return true;
@@ -91,10 +91,11 @@ fn others(processes: &BTreeMap<u32, Process>, own: u32) -> u64 {
     processes.iter().filter(|(pid, _)| !left_out(**pid)).map(|(_, process)| process.ticks).sum()
 }
 
-/// Bytes that the disk below `path` has been given to write, by anybody; `None` if `path` lies on no disk.
+/// Returns the bytes that all processes have written to the block device of `path`, or `None` if `path` is
+/// not on a block device.
 pub(super) fn disk_bytes(path: &Path) -> Option<u64> {
     let device = fs::metadata(path).ok()?.dev();
-    // As glibc takes a device number apart.
+    // Split the device number as glibc's `major` and `minor` do.
     let major = ((device >> 8) & 0xfff) | ((device >> 32) & !0xfff);
     let minor = (device & 0xff) | ((device >> 12) & 0xffff_ff00);
     let stat = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
@@ -120,7 +121,7 @@ mod tests {
             (52, process(51, 320)),
             (60, process(1, 640)),
         ]);
-        // Each has three ticks more than its first field says.
+        // Each process has three ticks in addition to its user time.
         assert_eq!(others(&processes, 50), 10 + 640 + 2 * 3);
         assert_eq!(others(&processes, 99), 10 + 80 + 160 + 320 + 640 + 5 * 3);
     }

@@ -1,4 +1,4 @@
-//! All figures of a comparison, as tables with verdicts, and as files.
+//! Collects the figures of a comparison and renders them as tables and result files.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -14,29 +14,29 @@ use crate::report::{plain_table, right};
 
 const SERVERS: [&str; 2] = ["etcd", "cairn"];
 
-/// See the module.
+/// All measurements of a comparison.
 #[derive(Clone, Debug)]
 pub struct Outcome {
     machine: Machine,
     options: CompareOptions,
-    /// The median of a write of 4 KiB and its fdatasync before each round, in microseconds.
+    /// The median time of a 4 KiB write and its fdatasync before each round, in microseconds.
     pub(super) sync_us: Vec<u64>,
-    /// By row, figure and server, one a round.
+    /// One value per round, by row, figure and server.
     figures: BTreeMap<(&'static str, &'static str, &'static str), Vec<f64>>,
-    /// By row, load and server, one a round.
+    /// One set of columns per round, by row, load and server.
     loads: BTreeMap<(&'static str, &'static str, &'static str), Vec<Columns>>,
-    /// The cores that others used, by row and server, one a round.
+    /// The cores that other processes used in each round, by row and server.
     others: BTreeMap<(&'static str, &'static str), Vec<f64>>,
-    /// Row, server and what went wrong.
+    /// The row, server and error of each failed run.
     pub(super) failed: Vec<(&'static str, &'static str, String)>,
-    /// Runs that were thrown away because of others.
+    /// The number of runs that were discarded because other processes disturbed them.
     pub(super) repeated: usize,
     pub(super) offered: Vec<(&'static str, Vec<Point>)>,
-    /// The cores that others used meanwhile.
+    /// The cores that other processes used while the plot was measured.
     pub(super) offered_others: f64,
 }
 
-/// The middle, or the mean of the two in the middle; 0 for nothing.
+/// Returns the median, or 0 for an empty slice.
 pub(super) fn median(numbers: &[f64]) -> f64 {
     let mut numbers = numbers.to_vec();
     numbers.sort_by(f64::total_cmp);
@@ -81,7 +81,8 @@ impl Outcome {
         self.figures.get(&(row.name, figure.name, server)).map_or(&[], Vec::as_slice)
     }
 
-    /// `(etcd, cairn)` medians of a figure that was measured, of etcd too if the bound is one of a ratio.
+    /// Returns a figure's `(etcd, cairn)` medians. Returns `None` if Cairn's value is missing, or if etcd's
+    /// value is missing and the bound is a ratio.
     fn medians(&self, row: &Row, figure: &Figure) -> Option<(f64, f64)> {
         let (etcd, cairn) = (self.of(row, figure, "etcd"), self.of(row, figure, "cairn"));
         let needs_etcd = matches!(figure.must, Bound::AtMost(_) | Bound::AtLeast(_));
@@ -98,18 +99,18 @@ impl Outcome {
         )
     }
 
-    /// How many of the measured figures fail what must hold, and how many runs failed.
+    /// Returns the number of figures that violate their `must` bound plus the number of failed runs.
     pub fn failures(&self) -> usize {
         let broken = self.measured().filter(|(_, figure, etcd, cairn)| !figure.must.holds(*etcd, *cairn));
         broken.count() + self.failed.len()
     }
 
-    /// How many runs failed.
+    /// Returns the number of failed runs.
     pub fn failed_runs(&self) -> usize {
         self.failed.len()
     }
 
-    /// Runs of both servers, and how many of them were disturbed.
+    /// Formats a row's `runs` and `busy` cells: the runs of each server, and the number of disturbed runs.
     fn runs(&self, row: &Row) -> (String, String) {
         let of = |server| self.others.get(&(row.name, server)).map_or(&[][..], Vec::as_slice);
         let busy = SERVERS.iter().flat_map(|server| of(server)).filter(|others| **others > SHARE_MAX).count();
@@ -117,7 +118,7 @@ impl Outcome {
         (runs, if busy == 0 { String::new() } else { busy.to_string() })
     }
 
-    /// The tables for people.
+    /// Renders the outcome as text.
     pub fn table(&self) -> String {
         let mut text = format!("{}\n\n{}\n", self.verdicts(), self.all_loads());
         for row in ROWS.iter().filter(|row| self.measured().any(|(measured, ..)| measured.name == row.name)) {
@@ -209,7 +210,7 @@ impl Outcome {
         table
     }
 
-    /// Everything that is measured of every load: medians, and Cairn's ratios to etcd's.
+    /// Renders the second table: the medians of every load's columns, and the ratios of Cairn to etcd.
     fn all_loads(&self) -> comfy_table::Table {
         let mut table = plain_table(&[&["row", "load", ""][..], &COLUMNS[..]].concat());
         let mut keys: Vec<_> = self.loads.keys().map(|(row, load, _)| (*row, *load)).collect();
@@ -296,7 +297,8 @@ impl Outcome {
         })
     }
 
-    /// Writes the text, the JSON and the plot into `folder`; returns what all their names begin with.
+    /// Writes the text, the JSON and the plot into `folder`, and returns their common path without an
+    /// extension.
     ///
     /// # Errors
     /// A file cannot be written.
@@ -324,7 +326,7 @@ fn spread(numbers: &[f64]) -> String {
     }
 }
 
-/// Three digits or more.
+/// Formats a number with at least three digits.
 fn number(number: f64) -> String {
     match number {
         number if number < 10.0 => format!("{number:.2}"),
@@ -413,7 +415,7 @@ mod tests {
         let is_ratio = |line: &str| line.contains("| ratio |") && line.contains(" 2.14 ");
         assert!(table.lines().any(is_ratio), "{table}");
         assert_eq!(outcome.json()["loads"][0]["columns"]["ops/s"][1], 2_300.0);
-        // CPU and p99 are as high as etcd's.
+        // The CPU time and the p99 equal etcd's, which violates two bounds.
         assert_eq!(outcome.failures(), 2);
     }
 }

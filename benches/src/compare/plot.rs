@@ -1,4 +1,5 @@
-//! Latency against offered load as a picture: for each server the median and the p99, the latter dashed.
+//! Plots latency against offered load. Each server has a solid line for the median and a dashed line for the
+//! p99.
 
 use std::fmt::Write;
 
@@ -12,7 +13,7 @@ const TOP: f64 = 40.0;
 const BOTTOM: f64 = 50.0;
 const COLORS: [&str; 2] = ["#c0392b", "#1f6fb2"];
 
-/// The picture. The load is linear; the latency is logarithmic, in milliseconds.
+/// Renders the plot as SVG. The load axis is linear, and the latency axis is logarithmic in milliseconds.
 pub(super) fn svg(servers: &[(&'static str, Vec<Point>)]) -> String {
     let points = || servers.iter().flat_map(|(_, points)| points);
     let load_max = points().map(|point| point.offered).fold(1.0, f64::max);
@@ -28,7 +29,7 @@ pub(super) fn svg(servers: &[(&'static str, Vec<Point>)]) -> String {
         "<svg xmlns=\"http://www.w3.org/2000/svg\" viewBox=\"0 0 {WIDTH} {HEIGHT}\" font-family=\"sans-serif\" \
          font-size=\"12\">\n<rect width=\"{WIDTH}\" height=\"{HEIGHT}\" fill=\"white\"/>\n"
     );
-    // Writing into a string does not fail.
+    // Writing to a `String` cannot fail.
     for power in low as i32..=high as i32 {
         let ms = 10_f64.powi(power);
         let _ = write!(

@@ -1,4 +1,5 @@
-//! The table: what each row measures, what must hold and what is aimed at, beside etcd 3.7.
+//! The rows of the comparison: each row's workload, its figures, and their required and target bounds
+//! relative to etcd 3.7.
 
 use std::pin::Pin;
 
@@ -8,24 +9,24 @@ use crate::connection::BenchError;
 use crate::options::HttpCall;
 use crate::server::Guard;
 
-/// The figures of one run of one server, in the order of the row's.
+/// A run of one row on one server.
 pub(super) type Measuring<'a> = Pin<Box<dyn Future<Output = Result<Taken, BenchError>> + Send + 'a>>;
 
-/// A bound of a figure.
+/// A bound on a figure.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Bound {
-    /// Cairn's is at most so many times etcd's.
+    /// Cairn's value is at most this multiple of etcd's.
     AtMost(f64),
-    /// Cairn's is at least so many times etcd's.
+    /// Cairn's value is at least this multiple of etcd's.
     AtLeast(f64),
-    /// Cairn's own figure is below this; etcd's stands beside it.
+    /// Cairn's value is below this limit. etcd's value is only displayed.
     Below(f64),
-    /// Nothing is demanded: the figure is there to be known.
+    /// The figure is informational.
     Free,
 }
 
 impl Bound {
-    /// Whether the bound holds.
+    /// Returns whether the bound holds.
     pub fn holds(self, etcd: f64, cairn: f64) -> bool {
         match self {
             Self::AtMost(ratio) => cairn <= etcd * ratio,
@@ -47,27 +48,27 @@ impl std::fmt::Display for Bound {
     }
 }
 
-/// A number of a row.
+/// One measured quantity of a row.
 #[derive(Debug)]
 pub struct Figure {
-    /// What it is, with its unit.
+    /// The figure's name, including its unit.
     pub name: &'static str,
-    /// What has to hold.
+    /// The required bound.
     pub must: Bound,
-    /// What would be better.
+    /// The target bound.
     pub aim: Bound,
 }
 
-/// A row of the table.
+/// A workload with its figures.
 pub struct Row {
-    /// For `--rows`.
+    /// The name that `--rows` accepts.
     pub name: &'static str,
-    /// The work.
+    /// A description of the workload.
     pub work: &'static str,
-    /// What is measured of it.
+    /// The measured figures.
     pub figures: &'static [Figure],
-    /// Takes minutes and etcd has no part in it, so it is run only when asked for and in the first round
-    /// only.
+    /// Whether the row takes minutes. Such a row runs only on request, only for Cairn and only in the first
+    /// round.
     pub long: bool,
     pub(super) measure: for<'a> fn(Site<'a>) -> Measuring<'a>,
 }

@@ -1,7 +1,7 @@
-//! Client programs that must get the same answers from Cairn as from etcd.
+//! Client libraries that must get the same responses from Cairn as from etcd.
 //!
-//! A script prints what its library returned. It runs against both servers, one after the other on the same ports, so
-//! that names, addresses and indexes are equal, and the outputs must be equal too.
+//! Each script prints what its library returned. The script runs against both servers in turn on the same
+//! ports, so that names, addresses and indexes are equal. The two outputs must be identical.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -9,31 +9,32 @@ use std::process::{Command, Stdio};
 use cairn_e2e::diff;
 use cairn_e2e::process::{Cluster, Ports, Side};
 
-/// Debian's own Python, whose packages `apt-get` installs; another one may come first on the path.
+/// Debian's Python, which sees the packages that `apt-get` installs. Another Python may come first on the
+/// path.
 const PYTHON: &str = "/usr/bin/python3";
-/// The version whose calls the script uses.
+/// The library version that the script is written for.
 const ETCD3GW: &str = "etcd3gw==2.8.0";
-/// Where clients looked for etcd before it had port 2379.
+/// etcd's client port before it moved to 2379.
 const OLD_PORT: u16 = 4001;
 
-/// The library for the v2 API.
+/// Tests python-etcd, which uses the v2 API.
 pub(crate) fn python_etcd() {
     expect_same(Path::new(PYTHON), include_str!("scripts/use_python_etcd.py"), None);
 }
 
-/// The library for the JSON gateway, which Debian does not have in this version.
+/// Tests etcd3gw, which uses the JSON gateway. Debian does not package this version.
 pub(crate) fn etcd3gw() {
     let folder = tempfile::tempdir().expect("a temporary folder");
     let python = install(folder.path(), ETCD3GW);
     expect_same(&python, include_str!("scripts/use_etcd3gw.py"), None);
 }
 
-/// The requests of a flannel that knows the v2 API only.
+/// Replays the requests of a flannel version that supports only the v2 API.
 pub(crate) fn flannel() {
     expect_same(Path::new(PYTHON), include_str!("scripts/act_as_flannel.py"), Some(OLD_PORT));
 }
 
-/// Puts a package of PyPI into an environment of its own, and returns its interpreter.
+/// Installs a PyPI package into a new virtual environment and returns the environment's interpreter.
 fn install(folder: &Path, package: &str) -> PathBuf {
     let environment = folder.join("environment");
     run(Command::new(PYTHON).args(["-m", "venv"]).arg(&environment));
@@ -49,7 +50,8 @@ fn install(folder: &Path, package: &str) -> PathBuf {
     python
 }
 
-/// Runs a script against both servers, which listen on one more port if it needs that, and compares the outputs.
+/// Runs a script against both servers and compares the outputs. The servers also listen on `port`, if one is
+/// given.
 fn expect_same(python: &Path, script: &str, port: Option<u16>) {
     let ports = Ports::free();
     let mut flags = vec!["--enable-v2".to_owned()];

@@ -1,7 +1,8 @@
-//! The Debian package in a clean Debian: what is where, the service as its unit runs it, an upgrade, a removal.
+//! Tests the Debian package on a clean Debian system: installed files, the service, an upgrade and removal.
 //!
-//! The system is made by debootstrap in a folder of its own, from the mirror that apt on this machine uses, and its
-//! processes have namespaces of their own. No systemd runs there: this file reads the unit, and does what it says.
+//! debootstrap creates the system in a temporary directory from this machine's apt mirror, and the system's
+//! processes run in their own namespaces. systemd does not run there, so this module reads the unit file and
+//! starts the service as the unit specifies.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -32,7 +33,7 @@ pub(crate) fn run() {
     debian.run("etcdctl put greeting hello");
     service.stop();
 
-    // The administrator's settings and the data outlive a newer version, with or without the service.
+    // The administrator's settings and the data must survive an upgrade.
     let settings = fs::read_to_string(debian.path(SETTINGS)).expect("the settings are installed");
     let settings = settings + "ETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:2379\n";
     fs::write(debian.path(SETTINGS), &settings).expect("the system is ours");
@@ -53,7 +54,7 @@ pub(crate) fn run() {
     debian.run("apt-get purge -y cairn");
     assert!(!debian.path(SETTINGS).exists() && debian.path(DATA).exists());
 
-    // Names that belong to another package stay what they are.
+    // The package must not replace or remove a file that belongs to another package.
     let tree = folder.path().join("other");
     fs::create_dir_all(tree.join("usr/bin")).expect("a new folder");
     fs::write(tree.join("usr/bin/etcd"), "another server").expect("a new file");
@@ -64,7 +65,8 @@ pub(crate) fn run() {
     assert_eq!(fs::read(debian.path("usr/bin/etcd")).expect("it was not ours"), b"another server");
 }
 
-/// A package of another name or version: the same files, or those of other trees, and no scripts then.
+/// Rebuilds `package` with another name and version. If `trees` is not empty, its files replace the package's
+/// files and maintainer scripts.
 fn renamed(package: &Path, folder: &Path, name: &str, version: &str, trees: &[PathBuf]) -> PathBuf {
     let tree = folder.join(format!("{name}-{version}"));
     output(Command::new("dpkg-deb").arg("-R").arg(package).arg(&tree));
@@ -112,12 +114,12 @@ fn check_files(debian: &Debian) {
     assert_eq!(debian.run(completed), "existing\n");
 }
 
-/// A Debian system whose processes have namespaces of their own.
+/// A Debian system whose processes run in their own namespaces.
 struct Debian {
     root: PathBuf,
-    /// Keeps the namespaces, and ends all that runs there when it ends.
+    /// Holds the namespaces open. Killing this process kills all processes in the namespaces.
     keeper: Child,
-    /// The first process inside.
+    /// The pid of the system's init process.
     first: String,
 }
 
@@ -126,7 +128,7 @@ impl Debian {
         let (release, mirror) = mirror();
         let mut debootstrap = Command::new("debootstrap");
         output(debootstrap.arg("--variant=minbase").arg(release).arg(root).arg(mirror));
-        // The installer of a real system writes it.
+        // On a real system, the installer writes this file.
         fs::write(root.join("etc/hosts"), "127.0.0.1 localhost\n").expect("the system is ours");
         let inside =
             "ip link set lo up && mount -t proc proc \"$0/proc\" && exec chroot \"$0\" sleep infinity";
@@ -136,7 +138,7 @@ impl Debian {
         let children = format!("/proc/{0}/task/{0}/children", keeper.id());
         let first = until("a system of its own", || {
             let first = fs::read_to_string(&children).ok()?.trim().to_owned();
-            // Before that, its root is still that of this machine.
+            // Until the process has become `sleep`, its root directory is still the host's.
             let name = fs::read_to_string(format!("/proc/{first}/comm")).ok()?;
             (name == "sleep\n").then_some(first)
         });
@@ -147,7 +149,7 @@ impl Debian {
         self.root.join(path)
     }
 
-    /// A command inside; arguments follow.
+    /// Returns a command that runs inside the system. The caller appends the program and its arguments.
     fn command(&self) -> Command {
         let mut command = Command::new("nsenter");
         command.args(["--target", &self.first, "--mount", "--net", "--pid", "--root", "env", "-i"]);
@@ -156,12 +158,12 @@ impl Debian {
         command
     }
 
-    /// The output of a line of bash, which has to succeed.
+    /// Runs a line of bash inside the system and returns its output. Panics if the line fails.
     fn run(&self, line: &str) -> String {
         output(self.command().args(["bash", "-ec", line]))
     }
 
-    /// Installs as an administrator does; there is no network, so nothing else can be needed.
+    /// Installs a package with apt. The system has no network, which proves that no other package is needed.
     fn install(&self, package: &Path) {
         fs::copy(package, self.path("root/package.deb")).expect("the system is ours");
         self.run("apt-get install -y --no-install-recommends /root/package.deb");
@@ -175,7 +177,7 @@ impl Drop for Debian {
     }
 }
 
-/// The release of this machine and the mirror that apt has for it.
+/// Returns this machine's Debian release and apt's mirror for that release.
 fn mirror() -> (String, String) {
     let system = fs::read_to_string("/etc/os-release").expect("this machine is a Debian");
     let release = system.lines().find_map(|line| line.strip_prefix("VERSION_CODENAME="));
@@ -188,7 +190,8 @@ fn mirror() -> (String, String) {
     (release, mirror.expect("apt has a mirror for this release").to_owned())
 }
 
-/// The server as systemd would run it: the unit's command, user, variables and limits, and a socket for its news.
+/// The server, run as systemd would run it: with the unit's command, user, variables and limits, and with an
+/// `sd_notify` socket.
 struct Service {
     process: Child,
     log: PathBuf,
@@ -213,7 +216,7 @@ impl Service {
         let log = debian.path("run/log");
         let mut command = debian.command();
         command.arg("NOTIFY_SOCKET=/run/notify").args(variables);
-        // Only systemd may raise the limit on open files everywhere; root of a container may not.
+        // Raising the limit on open files may fail for a container's root user.
         let prepare = format!("echo $$ >/run/pid; ulimit -n {} || true; exec \"$@\"", unit["LimitNOFILE"]);
         command.args(["sh", "-c", &prepare, "sh", "setpriv", "--clear-groups", "--no-new-privs"]);
         command.args([&format!("--reuid={}", unit["User"]), &format!("--regid={}", unit["Group"])]);
@@ -229,7 +232,7 @@ impl Service {
         let length = socket.recv(&mut told).unwrap_or_else(|error| panic!("{error}\n{}", service.log()));
         let told = String::from_utf8_lossy(&told[..length]).into_owned();
         assert!(told.lines().any(|line| line == "READY=1"), "{told}");
-        // It is ready when it says so, not before.
+        // The server must be healthy as soon as it reports readiness.
         debian.run("cairnctl endpoint health");
         service
     }
@@ -238,7 +241,7 @@ impl Service {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 
-    /// Systemd takes the end by the signal that it sent for a good one.
+    /// Stops the service. Like systemd, this accepts termination by SIGTERM as a clean exit.
     fn stop(mut self) {
         output(&mut self.stop);
         let status = self.process.wait().expect("it was started");

@@ -1,7 +1,8 @@
-//! The image under Debian's runc, as an unprivileged user: the server as the first process of a container.
+//! Tests the container image under runc as an unprivileged user, with the server as the container's init
+//! process.
 //!
-//! The archive is unpacked as an engine does it, by its own index. The command line is the usual one of etcd's image:
-//! its binary, its flags, and a volume for the data.
+//! The archive is unpacked by following its OCI index, as a container engine does. The command line is the
+//! usual one for etcd's image, with the same binary path, flags and data volume.
 
 use std::fs::{self, File};
 use std::os::unix::fs::{PermissionsExt, chown};
@@ -13,7 +14,7 @@ use tempfile::TempDir;
 
 use crate::packaging::{build, output, until};
 
-/// A user that no other file of this machine belongs to.
+/// A user id that owns no other file on this machine.
 const USER: u32 = 47_112;
 const FLAGS: [&str; 13] = [
     "--data-dir=/etcd-data",
@@ -46,13 +47,13 @@ pub(crate) fn run() {
     let status = container.end();
     assert!(status.success(), "{status}\n{}", container.log());
 
-    // The defaults have to work too, and the data is still there.
+    // The default addresses must work too, and the data must still exist.
     container.start(&["--data-dir=/etcd-data", "--name=etcd-reg"]);
     let get = ["/usr/local/bin/etcdctl", "get", "greeting", "--print-value-only"];
     assert_eq!(until("an answer", || container.exec(&get)), "hello\n");
     container.end();
 
-    // A volume of somebody else: enough that it can be written to, and a reason when it cannot.
+    // A volume of another user works if it is writable. Otherwise the error must name the cause.
     let volume = container.new_volume(0o777);
     container.start(&FLAGS);
     until("a put", || container.exec(&["/usr/local/bin/etcdctl", "put", "greeting", "hello"]));
@@ -67,11 +68,11 @@ pub(crate) fn run() {
     );
 }
 
-/// The image, unpacked, and what runs in it.
+/// The unpacked image and its running container.
 struct Container {
-    /// With the file system, the configuration, and the state of the runtime.
+    /// The directory with the root file system, the configuration and runc's state.
     bundle: PathBuf,
-    /// What the image says of its programs.
+    /// The image's runtime configuration.
     config: Value,
     volume: PathBuf,
     process: Option<Child>,
@@ -89,7 +90,7 @@ impl Container {
             let text = fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
             serde_json::from_slice(&text).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
         };
-        // Each blob is named by what it holds.
+        // Each blob is named by the digest of its content.
         let blob = |descriptor: &Value| {
             let digest = descriptor["digest"].as_str().and_then(|digest| digest.strip_prefix("sha256:"));
             let digest = digest.expect("a descriptor has a digest");
@@ -110,7 +111,7 @@ impl Container {
         Self { bundle, config, volume, process: None }
     }
 
-    /// The runtime, as a user without privileges.
+    /// Returns a command that runs runc as the unprivileged user.
     fn runtime(&self) -> Command {
         let mut command = Command::new("setpriv");
         command.args([format!("--reuid={USER}"), format!("--regid={USER}")]).arg("--clear-groups");
@@ -122,7 +123,7 @@ impl Container {
         command
     }
 
-    /// An empty volume that belongs to root, which the container has no name for.
+    /// Replaces the volume with an empty one owned by root, a user that is not mapped into the container.
     fn new_volume(&mut self, mode: u32) -> PathBuf {
         fs::remove_dir_all(&self.volume).expect("nobody uses it");
         fs::create_dir(&self.volume).expect("it was removed");
@@ -131,7 +132,7 @@ impl Container {
         self.volume.clone()
     }
 
-    /// Starts the image's own command with more arguments, with networks and processes of its own.
+    /// Starts the image's default command with extra flags, in its own network and pid namespaces.
     fn start(&mut self, flags: &[&str]) {
         let path = self.bundle.join("config.json");
         let _ = fs::remove_file(&path);
@@ -155,7 +156,7 @@ impl Container {
             );
         };
         bind(&self.volume, "/etcd-data");
-        // The image has no shell; `waits_for_orphans` needs one.
+        // The image has no shell, but `waits_for_orphans` needs a shell.
         for program in ["/bin/sh", "/bin/sleep"] {
             bind(&fs::canonicalize(program).expect("this machine has it"), program);
         }
@@ -167,13 +168,13 @@ impl Container {
         self.process = Some(command.spawn().expect("setpriv is installed"));
     }
 
-    /// What a program inside prints, if it succeeds.
+    /// Runs a command in the container and returns its output if it succeeds.
     fn exec(&self, command: &[&str]) -> Option<String> {
         let done = self.runtime().args(["exec", "cairn"]).args(command).output().expect("runc is installed");
         done.status.success().then(|| String::from_utf8_lossy(&done.stdout).into_owned())
     }
 
-    /// What others leave behind belongs to the first process, which has to take notice of its end.
+    /// Checks that the server, as the init process, reaps orphaned processes.
     fn waits_for_orphans(&self) {
         let state: Value =
             serde_json::from_str(&output(self.runtime().args(["state", "cairn"]))).expect("JSON");
@@ -190,7 +191,7 @@ impl Container {
         until("the end of the orphan", || (!has_orphan()).then_some(()));
     }
 
-    /// Asks it to end, as an engine does.
+    /// Stops the container with SIGTERM, as a container engine does.
     fn end(&mut self) -> ExitStatus {
         output(self.runtime().args(["kill", "cairn", "TERM"]));
         self.wait()

@@ -1,8 +1,10 @@
-//! `cairn-acceptance [SCENARIO...]`: runs Cairn under the programs that its users run.
+//! `cairn-acceptance [SCENARIO...]` tests Cairn with the software that its users run: client libraries,
+//! Patroni, a browser, dpkg and a container runtime.
 //!
-//! These scenarios need databases, browsers or much space, so they are not part of `cargo test`. Each one is a
-//! function in a file of its own that panics when something is wrong. The table below names them, and says which
-//! ones are short enough for CI. The README of this folder lists the Debian packages that they need.
+//! These scenarios need databases, browsers or much disk space, so they are not part of `cargo test`. A
+//! scenario is a function that panics on failure. [`SCENARIOS`] lists the scenarios and marks those that are
+//! short enough for CI. Servers are started with [`cairn_harness`]. This crate's README lists the Debian
+//! packages that each scenario needs.
 
 mod clients;
 mod debian;
@@ -20,7 +22,7 @@ use clap::Parser;
 struct Scenario {
     name: &'static str,
     about: &'static str,
-    /// Whether `--short` runs it.
+    /// Whether `--short` includes the scenario.
     short: bool,
     run: fn(),
 }
@@ -90,16 +92,16 @@ const SCENARIOS: &[Scenario] = &[
     },
 ];
 
-/// Runs Cairn under the programs that its users run.
+/// Tests Cairn with client libraries, Patroni, a browser, dpkg and runc.
 #[derive(Debug, Parser)]
 #[command(name = "cairn-acceptance", version)]
 struct Options {
-    /// The scenarios to run; all without this
+    /// The scenarios to run [default: all]
     names: Vec<String>,
-    /// Only those that CI runs
+    /// Run only the short scenarios, as CI does
     #[arg(long)]
     short: bool,
-    /// Print the names and what they are about
+    /// List the scenarios instead of running them
     #[arg(long)]
     list: bool,
 }
@@ -124,7 +126,7 @@ fn main() -> ExitCode {
         }
         println!("=== {}: {}", scenario.name, scenario.about);
         let begin = Instant::now();
-        // A scenario panics when something is wrong; the message has been printed by then.
+        // A failing scenario panics, and the panic hook has already printed the message.
         let verdict = match std::thread::spawn(scenario.run).join() {
             Ok(()) => "passed",
             Err(_) => {

@@ -1,4 +1,4 @@
-//! What the scenarios of the packages share: the scripts that build them, and waiting.
+//! Helpers for the scenarios that test the Debian package and the image.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use cairn_e2e::process::{POLL_INTERVAL, Side};
 
-/// How long anything that has to happen may take.
+/// The timeout for any expected event.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The output of a command, which has to succeed.
+/// Runs a command and returns its output. Panics if the command fails.
 pub(crate) fn output(command: &mut Command) -> String {
     let done = command.output().unwrap_or_else(|error| panic!("{command:?}: {error}"));
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -18,7 +18,8 @@ pub(crate) fn output(command: &mut Command) -> String {
     said
 }
 
-/// Runs a script of `server/packaging/` on the binaries under test; the path that it prints.
+/// Runs a script from `server/packaging/` on the binaries under test and returns the path that the script
+/// prints.
 pub(crate) fn build(script: &str, target: &Path) -> PathBuf {
     let binary = Side::Ours.binary().canonicalize().expect("the server is built");
     let binaries = binary.ancestors().nth(2).expect("it stands in target/release");
@@ -27,7 +28,7 @@ pub(crate) fn build(script: &str, target: &Path) -> PathBuf {
     PathBuf::from(printed.trim())
 }
 
-/// Waits until something is there.
+/// Polls until `look` returns a value.
 pub(crate) fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + PATIENCE;
     loop {

@@ -1,7 +1,8 @@
-//! Patroni, which keeps the leader of a PostgreSQL cluster in Cairn: the standby takes over when the primary dies.
+//! Tests a PostgreSQL failover with Patroni, which stores its leader lock in Cairn.
 //!
-//! Three members of Cairn, two database nodes. The section `etcd:` of Patroni's configuration speaks the v2 API, and
-//! `etcd3:` the JSON gateway. PostgreSQL refuses to run as root, so root runs Patroni as the user `postgres`.
+//! The setup has three Cairn members and two database nodes. The `etcd:` section of Patroni's configuration
+//! selects the v2 API, and `etcd3:` selects the JSON gateway. PostgreSQL refuses to run as root, so root runs
+//! Patroni as the user `postgres`.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -12,17 +13,17 @@ use rustix::process::{Pid, Signal, getuid, kill_process};
 use serde_json::{Value, json};
 
 const USER: &str = "postgres";
-/// The shortest time that Patroni accepts for the leader's key.
+/// The shortest TTL that Patroni accepts for the leader key.
 const TTL_SECONDS: u64 = 20;
-/// A takeover takes the time above; the rest is for a slow machine.
+/// A failover takes about one TTL. The rest is a margin for slow machines.
 const PATIENCE: Duration = Duration::from_secs(120);
 
-/// With the v2 API.
+/// Runs the scenario with the v2 API.
 pub(crate) fn with_v2() {
     run("etcd", &["--enable-v2".to_owned()]);
 }
 
-/// With the JSON gateway.
+/// Runs the scenario with the JSON gateway.
 pub(crate) fn with_gateway() {
     run("etcd3", &[]);
 }
@@ -47,24 +48,24 @@ fn run(section: &str, flags: &[String]) {
     second.sql("INSERT INTO seen VALUES ('after')");
     second.await_rows("before\nafter");
 
-    // The old primary comes back as a standby of the new one.
+    // The old primary rejoins as a standby of the new primary.
     let mut first = Node::start(&site, "first", first.ports);
     first.await_role("replica");
     first.await_rows("before\nafter");
 }
 
-/// What both nodes share.
+/// The settings that both nodes share.
 struct Site<'a> {
     folder: tempfile::TempDir,
-    /// Of Patroni's configuration.
+    /// The section of Patroni's configuration that names the store: `etcd` or `etcd3`.
     section: &'a str,
     hosts: Vec<String>,
 }
 
-/// A database under Patroni; dropping it ends both.
+/// A database managed by Patroni. Dropping the node stops both processes.
 struct Node {
     name: &'static str,
-    /// The database listens on the first one, Patroni on the second one.
+    /// The database listens on the client port, and Patroni's API listens on the peer port.
     ports: Ports,
     data: PathBuf,
     patroni: Program,
@@ -80,7 +81,7 @@ impl Node {
         let data = folder.join("data");
         let file = folder.join("patroni.yml");
         let configuration = configuration(site, name, ports, &folder, &data);
-        // JSON is YAML too.
+        // JSON is valid YAML.
         std::fs::write(&file, configuration.to_string()).expect("the temporary folder is writable");
         let file = file.to_str().expect("the path is ASCII");
         let patroni = if getuid().is_root() {
@@ -93,7 +94,7 @@ impl Node {
         Self { name, ports, data, patroni }
     }
 
-    /// Waits until Patroni's members agree that this node has a role and runs.
+    /// Waits until Patroni reports that this node is running with `role`.
     fn await_role(&mut self, role: &str) {
         let (port, name) = (self.ports.peer, self.name);
         self.await_that(&format!("{name} is not the {role}"), || {
@@ -105,7 +106,7 @@ impl Node {
         });
     }
 
-    /// Waits until the table has these rows.
+    /// Waits until the table contains exactly these rows.
     fn await_rows(&mut self, rows: &str) {
         let port = self.ports.client;
         self.await_that(&format!("{} has other rows than {rows:?}", self.name), || {
@@ -129,7 +130,7 @@ impl Node {
         }
     }
 
-    /// Kills Patroni and the database at once, as a machine that loses its power.
+    /// Kills Patroni and the database together, as a power failure would.
     fn kill(&mut self) {
         self.patroni.kill();
         if let Some(postgres) = self.postgres() {
@@ -137,7 +138,7 @@ impl Node {
         }
     }
 
-    /// The process of the database, which is no child of Patroni. The file may be that of one which has ended.
+    /// Returns the pid of the running database, which is not a child of Patroni. The pid file may be stale.
     fn postgres(&self) -> Option<Pid> {
         let file = std::fs::read_to_string(self.data.join("postmaster.pid")).ok()?;
         let id: i32 = file.lines().next()?.trim().parse().ok()?;
@@ -151,7 +152,7 @@ impl Drop for Node {
         self.patroni.kill();
         let deadline = Instant::now() + PATIENCE;
         while let Some(postgres) = self.postgres() {
-            // It may end on its own meanwhile. This signal ends it without a checkpoint.
+            // The database may exit on its own meanwhile. SIGQUIT stops it without a checkpoint.
             let _ = kill_process(postgres, Signal::QUIT);
             if Instant::now() > deadline {
                 eprintln!("the database {} does not end", self.name);
@@ -162,7 +163,7 @@ impl Drop for Node {
     }
 }
 
-/// Patroni's configuration of a node, with its shortest times.
+/// Returns a node's Patroni configuration with the shortest allowed timeouts.
 fn configuration(site: &Site<'_>, name: &str, ports: Ports, folder: &Path, data: &Path) -> Value {
     let (database, api) = (format!("127.0.0.1:{}", ports.client), format!("127.0.0.1:{}", ports.peer));
     json!({
@@ -196,7 +197,7 @@ fn configuration(site: &Site<'_>, name: &str, ports: Ports, folder: &Path, data:
     })
 }
 
-/// Where Debian puts the programs of PostgreSQL; the newest version counts.
+/// Returns the binary directory of the newest PostgreSQL version that Debian has installed.
 fn programs() -> PathBuf {
     let versions =
         std::fs::read_dir("/usr/lib/postgresql").expect("Debian's package postgresql is installed");
@@ -205,7 +206,7 @@ fn programs() -> PathBuf {
     newest.expect("Debian's package postgresql is installed").join("bin")
 }
 
-/// Gives a folder to the user under whom the database runs.
+/// Makes the database user the owner of a directory.
 fn own(folder: &Path) {
     if getuid().is_root() {
         let status = Command::new("chown").arg(format!("{USER}:{USER}")).arg(folder).status();
@@ -216,7 +217,7 @@ fn own(folder: &Path) {
     }
 }
 
-/// What a database answers, or why it does not.
+/// Runs SQL statements and returns their output or the error message.
 fn psql(port: u16, statements: &str) -> Result<String, String> {
     let mut command = Command::new("psql");
     command.args([

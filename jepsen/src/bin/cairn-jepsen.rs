@@ -1,6 +1,8 @@
-//! `cairn-jepsen SCENARIO [flags]`: runs one scenario against the binary that `CAIRN_BIN` names, prints its
-//! figures and writes its report; the exit status is 1 when it did not hold. `cairn-jepsen --endpoints URL,...`
-//! tests a cluster that runs already.
+//! `cairn-jepsen SCENARIO [flags]` runs one fault scenario, prints its figures and writes an HTML report. The
+//! exit status is 1 if the scenario failed. `cairn-jepsen --endpoints URL,...` tests a cluster that is
+//! already running.
+//!
+//! The scenarios are in [`cairn_jepsen::scenario`].
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -14,11 +16,11 @@ use cairn_jepsen::scenario::{
 use cairn_jepsen::{Failure, Figures, report};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
-/// Runs real server processes under faults and checks what they kept.
+/// Runs real server processes under faults and checks that they lose no data.
 #[derive(Debug, Parser)]
 #[command(name = "cairn-jepsen", version)]
 struct Cli {
-    /// Where the report goes; target/jepsen-reports/SCENARIO.html without this
+    /// Where to write the report [default: target/jepsen-reports/SCENARIO.html]
     #[arg(long, global = true, value_name = "FILE")]
     report: Option<PathBuf>,
     #[command(subcommand)]
@@ -27,23 +29,23 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// kill -9 of the leader, again and again, under writers
+    /// Repeatedly kill the leader of three members under load
     KillLeader(KillLeader),
-    /// a member loses its disk and is added again
+    /// Wipe a member's disk and add the member again
     WipedDisk(WipedDisk),
-    /// two of three members are lost for good; the third is forced to go on alone and grows again
+    /// Lose two of three members, restart the third with --force-new-cluster and grow the cluster again
     ForceNew(ForceNew),
-    /// 1 -> 3 -> 5 -> 3 members under writers
+    /// Resize the cluster from 1 to 3, 5 and back to 3 members under load
     GrowShrink(GrowShrink),
-    /// kill -9 of a single member, again and again, under writers
+    /// Repeatedly kill a single-member cluster under load
     KillSingle(KillSingle),
-    /// gRPC proxies that own keys, ours and etcd's, are killed under writers
+    /// Kill leasing gRPC proxies of Cairn and etcd under load
     Leasing(Leasing),
-    /// a follower's log rots and is repaired from the others (Cairn only)
+    /// Corrupt a follower's log and check that the other members repair it (Cairn only)
     RottenLog(RottenLog),
-    /// the binaries of three members are replaced one at a time, forward, back and forward again
+    /// Perform a rolling upgrade, a downgrade and a second upgrade under load
     Upgrade(Upgrade),
-    /// ten thousand watchers, and clients that stop reading
+    /// Run ten thousand watchers while two clients stop reading
     Watchers(Watchers),
     /// a million keys: memory, disk, restart, and puts beside a full range
     Big(Big),
@@ -55,11 +57,11 @@ enum Command {
     Lists(Lists),
     /// one client sends twenty times what the server can do, beside others
     Overload(Overload),
-    /// full disk, damaged files, a directory in use
+    /// Test a full disk, corrupt files and a data directory that is in use
     Environment(Environment),
-    /// a cluster that runs already, Cairn or etcd, by its --endpoints
+    /// Test a running Cairn or etcd cluster at --endpoints
     Running(Running),
-    /// the client that `watchers` stops
+    /// The client process that the `watchers` scenario suspends
     #[command(hide = true)]
     CountEvents(CountEvents),
 }

@@ -1,8 +1,9 @@
-//! A million keys: memory, disk, restart, and small puts beside a range over everything.
+//! Measures a store with a million keys: memory, disk space, restart time, and the latency of small puts
+//! during a range over all keys.
 //!
-//! When etcd is on the path it runs the same steps in the same run, so that each figure has one to
-//! stand beside. A server that is busy with a long range must still send heartbeats (the term does
-//! not change) and answer small puts nearly as soon as ever (by their 99th percentile).
+//! Unless `--alone` is given, etcd runs the same steps for comparison. While a server processes the large
+//! range, it must keep sending heartbeats, so that the term does not change. With `--p99-ratio-max`, the p99
+//! of small puts is bounded too.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,46 +19,46 @@ use crate::{Failure, Figures, report};
 
 const PREFIX: &str = "big/";
 
-/// Operations of one transaction: etcd's own limit.
+/// Operations per transaction. This is etcd's default limit.
 const BATCH: usize = 128;
 
-/// Transactions under way while loading.
+/// Concurrent transactions while the keys are loaded.
 const LOADERS: usize = 16;
 
-/// A load, or one range over everything, may take this long.
+/// The timeout for loading the keys and for one range over all keys.
 const LONG: Duration = Duration::from_secs(900);
 
 /// The flags of `big`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Big {
-    /// Keys to load.
+    /// Number of keys to load.
     #[arg(long, default_value_t = 1_000_000)]
     pub keys: usize,
-    /// Bytes in each value.
+    /// Size of each value in bytes.
     #[arg(long, default_value_t = 256)]
     pub value_bytes: usize,
-    /// Members.
+    /// Number of members.
     #[arg(long, default_value_t = 3)]
     pub members: usize,
-    /// Seconds of small puts, with and without the range.
+    /// Seconds of small puts in each phase, with and without the range.
     #[arg(long, default_value_t = 20)]
     pub seconds: u64,
-    /// Concurrent small putters.
+    /// Number of clients that send small puts.
     #[arg(long, default_value_t = 4)]
     pub putters: usize,
-    /// How much longer the 99th percentile of Cairn's small puts may become beside the range.
+    /// Fail if the range multiplies the p99 of Cairn's small puts by this factor or more.
     #[arg(long, default_value_t = 2.0)]
     pub p99_ratio_max: f64,
-    /// Do not run etcd beside it.
+    /// Do not run etcd for comparison.
     #[arg(long)]
     pub alone: bool,
 }
 
 impl Big {
-    /// Runs the scenario, on etcd as well if that is another binary.
+    /// Runs the scenario on `binary` and, for comparison, on etcd.
     ///
     /// # Errors
-    /// A step fails, a key is missing, or the leader changes under the range.
+    /// A step fails, a key is missing, the leader changes during the range, or the latency bound is exceeded.
     pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
         let mut figures = self.one(binary).await?;
         if !self.alone
@@ -70,7 +71,8 @@ impl Big {
     }
 
     async fn one(&self, binary: &Binary) -> Result<Figures, Failure> {
-        // One transaction is 40 kB, so etcd's default of 2 GiB would do; the quota is not the test.
+        // A transaction has only 40 kB, so the default quota of 2 GiB would suffice. The quota is raised
+        // because it is not under test.
         let extra = ["--quota-backend-bytes", "8589934592"];
         let mut cluster = Cluster::start(binary, self.members, &extra).await?;
         let outcome = self.steps(&mut cluster, binary).await;
@@ -144,7 +146,7 @@ impl Big {
         Ok(())
     }
 
-    /// Measures small puts without and with the range; returns the ratio of their p99.
+    /// Measures small puts without and with the range, and returns the ratio of their p99 latencies.
     async fn range_beside_puts(
         &self,
         cluster: &Cluster,
@@ -207,7 +209,7 @@ impl Big {
         Ok(ratio)
     }
 
-    /// Latencies of small puts for some seconds.
+    /// Sends small puts for `--seconds` and returns their latencies.
     async fn small_puts(&self, url: &str) -> Result<Vec<Duration>, Failure> {
         let end = Instant::now() + Duration::from_secs(self.seconds);
         let mut putters = Vec::new();
@@ -219,7 +221,7 @@ impl Big {
                     let begin = Instant::now();
                     client.put(&format!("small/{putter}"), "value").await.or_fail("a small put")?;
                     took.push(begin.elapsed());
-                    // Paced, so that the puts are a probe and not the load.
+                    // The puts are paced because they are a probe, not the load.
                     tokio::time::sleep(Duration::from_millis(2)).await;
                 }
                 Ok::<_, Failure>(took)
@@ -237,7 +239,7 @@ fn key_name(key: usize) -> String {
     format!("{PREFIX}{key:010}")
 }
 
-/// Tries to get the last key from this member alone until it answers.
+/// Polls one member with serializable reads until it returns the last key.
 async fn first_get(url: &str, keys: usize) -> Result<(), Failure> {
     let client = Client::new(url, EVENTUALLY);
     let deadline = Instant::now() + LONG;

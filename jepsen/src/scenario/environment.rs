@@ -1,8 +1,10 @@
-//! A full disk, damaged files, a directory in use: what the server says and what it keeps.
+//! Tests a full disk, corrupt files and a data directory that is in use.
 //!
-//! The messages are printed for any binary; the contract is asserted for Cairn only, since etcd
-//! checks less of its files when it starts. What holds for both: nothing that was acknowledged is
-//! gone once the environment is in order again.
+//! The server's error messages are printed for any binary. Their content is asserted for Cairn only, because
+//! etcd verifies less of its files at startup. For both servers, every acknowledged write must be present
+//! once the disk has space again.
+//!
+//! The full disk is a small tmpfs, and mounting it requires root.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -19,35 +21,35 @@ use crate::{Failure, Figures, report};
 
 const PREFIX: &str = "env/";
 
-/// How long a start on damaged files may take to fail or to succeed.
+/// How long a server with corrupt files may take to either exit or become healthy.
 const VERDICT: Duration = Duration::from_secs(20);
 
 /// The flags of `environment`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Environment {
-    /// The size of the disk that is filled.
+    /// Size of the disk that is filled, in MiB.
     #[arg(long, default_value_t = 192)]
     pub disk_mib: u64,
-    /// How much is written before files are damaged: enough for a closed log segment.
+    /// MiB to write before files are corrupted; must be enough to close a log segment.
     #[arg(long, default_value_t = 80)]
     pub written_mib: usize,
 }
 
-/// What a start on files that are not in order led to.
+/// The result of starting a server on corrupt or locked files.
 enum Start {
-    /// The process ended by itself, after these lines.
+    /// The process exited with this code and log.
     Failed { code: Option<i32>, said: String },
-    /// It is healthy.
+    /// The server became healthy.
     Healthy,
-    /// Neither within the time.
+    /// The process neither exited nor became healthy in time.
     Undecided,
 }
 
-/// What reads of damaged data led to; each is the first of its kind.
+/// The first problem of each kind that occurred while corrupt data was read.
 struct Reads {
-    /// A key whose value is another than what was written, or none.
+    /// A key that is missing or has a different value than was written.
     wrong: Option<String>,
-    /// A key that could not be read, and what the server said.
+    /// A key that could not be read, with the error and the server's log.
     failed: Option<(String, String)>,
 }
 
@@ -55,7 +57,8 @@ impl Environment {
     /// Runs the scenario.
     ///
     /// # Errors
-    /// An acknowledged write is gone or, for Cairn, a message does not say what it should.
+    /// An acknowledged write is lost, the tmpfs cannot be mounted, or a message of Cairn lacks a required
+    /// detail.
     pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
         let mut checks = vec![
             ("a directory in use", self.second_process(binary).await),
@@ -69,7 +72,7 @@ impl Environment {
         ] {
             checks.push((what, self.damaged_database(binary, what, damage).await));
         }
-        // Each stands alone, so all that fail are told at once.
+        // The checks are independent, so all failures are reported together.
         let mut figures = Figures::default();
         let mut failed = Vec::new();
         for (what, outcome) in checks {
@@ -124,7 +127,7 @@ impl Environment {
         let value = "x".repeat(256 << 10);
         let mut acked = 0;
         let mut refusal = None;
-        // Twice the disk: it has to fill up before.
+        // The puts add up to twice the disk's size, so one of them must fail.
         for number in 0..self.disk_mib * 8 {
             match home.client().put(&format!("{PREFIX}{number:06}"), &format!("{number:06}{value}")).await {
                 Outcome::Ok(_) => acked = number + 1,
@@ -136,7 +139,7 @@ impl Environment {
         }
         let refusal = refusal.ok_or_else(|| home.explain("the disk never became full", &figures))?;
         figures.add("full disk: acknowledged before, then", format!("{acked} puts, {refusal}"));
-        // A process that cannot write its log has to end; give it the time to say why.
+        // A process that cannot write its log must exit. Give it time to log the reason.
         let deadline = Instant::now() + Duration::from_secs(5);
         while home.server.running() && Instant::now() < deadline {
             tokio::time::sleep(POLL).await;
@@ -161,7 +164,7 @@ impl Environment {
         if ended {
             home.server.start()?;
         }
-        // The alarm of a server that goes on stays until it is disarmed, and keeps /health false.
+        // If the server kept running, its alarm keeps /health false until the alarm is disarmed.
         home.client().disarm().await.ok();
         if let Err(failure) = home.server.healthy(EVENTUALLY).await {
             return Err(home.explain(&failure.to_string(), &figures));
@@ -187,8 +190,8 @@ impl Environment {
 
     async fn damaged_log(&self, binary: &Binary) -> Result<Figures, Failure> {
         let (mut home, written) = self.filled(binary).await?;
-        // A server may release segments when it has flushed what they hold, so the kill comes in the
-        // middle of writes, at a moment when some are there.
+        // A server may release segments once their entries are flushed. Keep writing until several segments
+        // exist, and kill the server at that moment.
         let value = "y".repeat(1 << 20);
         let mut extra = 0;
         while segments_of(&home.server)?.len() < 3 && extra < 100 {
@@ -212,7 +215,7 @@ impl Environment {
             Start::Failed { code, said }
                 if *code != Some(0) && said.contains(&name_of(closed)) && said.contains("offset") => {}
             _ if !binary.cairn => {}
-            // The backend holds what the damaged entry did, so the entry is not needed.
+            // The backend already contains the effect of the corrupt entry, so the entry is not needed.
             Start::Healthy => {
                 let reads = home.read_damaged(&written).await?;
                 if reads.wrong.is_some() || reads.failed.is_some() {
@@ -243,14 +246,15 @@ impl Environment {
         describe(&mut figures, &format!("{what}: start"), &start);
         match start {
             Start::Failed { code, said } => {
-                // A wrong magic number is at offset 0; a file that is cut off has no offset to name.
+                // A wrong magic number implies offset 0, and a truncated file has no offset to report.
                 let place = ["offset", "truncated", "magic number"].iter().any(|word| said.contains(word));
                 let named = said.contains("snap/db") && place;
                 if binary.cairn && (code == Some(0) || !named) {
                     return Err(home.explain("the failure must name the file and the offset", &figures));
                 }
             }
-            // Damage may be where no start looks: then the read that meets it has to fail.
+            // Startup does not read the whole file. The read that reaches the corrupt bytes must fail
+            // instead.
             Start::Healthy => match home.read_damaged(&written).await? {
                 Reads { wrong: Some(key), .. } => {
                     figures.add(format!("{what}: data after the start"), format!("DAMAGED: {key}"));
@@ -282,7 +286,7 @@ impl Environment {
         Ok(figures)
     }
 
-    /// A member that has written some data, and that data.
+    /// Starts a member, writes `--written-mib` to it, and returns the member and its current values.
     async fn filled(&self, binary: &Binary) -> Result<(Home, Vec<Event>), Failure> {
         let mut home = Home::new(binary)?;
         home.start().await?;
@@ -295,15 +299,15 @@ impl Environment {
     }
 }
 
-/// What the values that fill the database consist of, so that one can be found in its file.
+/// The pattern that values are made of, so that a value can be located in the database file.
 const MARK: &str = "a-value-to-be-found";
 
-/// Damages a database file; where.
+/// Corrupts a database file and returns the offset of the corruption.
 type Damage = fn(&Path) -> Result<u64, Failure>;
 
 fn damage_value(db: &Path) -> Result<u64, Failure> {
-    // A value is a megabyte of repeated marks, so a look at every few kilobytes finds each of them. The
-    // newest one is taken: an older value of its key may be read by nobody.
+    // Each value is a megabyte of repeated markers, so sampling every 16 KiB finds all values. Corrupt the
+    // newest value, because superseded values may never be read.
     let bytes = fs::read(db)?;
     let mark_at = |step: usize| {
         let window = &bytes[step..(step + 2 * (MARK.len() + 6)).min(bytes.len())];
@@ -338,7 +342,7 @@ fn flip(path: &Path, at: u64) -> Result<(), Failure> {
     Ok(file.sync_all()?)
 }
 
-/// The log's segments, the one being written last.
+/// Returns the log's segment files in order. The last segment is the active one.
 fn segments_of(server: &Server) -> Result<Vec<PathBuf>, Failure> {
     let entries = fs::read_dir(server.data.join("member/wal"))?;
     let paths = entries.filter_map(|entry| entry.ok().map(|entry| entry.path()));
@@ -356,7 +360,7 @@ fn describe(figures: &mut Figures, what: &str, start: &Start) {
     let text = match start {
         Start::Failed { code, said } => {
             let lines: Vec<&str> = said.lines().filter(|line| !line.trim().is_empty()).collect();
-            // What comes after the first complaint is a stack or the way out.
+            // The lines after the first error are a stack trace or shutdown messages.
             let reason = lines.iter().find(|line| {
                 let line = line.to_lowercase();
                 ["fatal", "panic", "\"error\"", "error:", " c | "].iter().any(|mark| line.contains(mark))
@@ -370,7 +374,7 @@ fn describe(figures: &mut Figures, what: &str, start: &Start) {
     figures.add(what, text);
 }
 
-/// A single member in a directory of its own; the fields drop in this order.
+/// A single member in its own directory. The field order matters: the process is killed before the unmount.
 struct Home {
     server: Server,
     mount: Option<Mount>,
@@ -405,7 +409,8 @@ impl Home {
         Ok(response.kvs.iter().map(Event::from).collect())
     }
 
-    /// Reads each key by itself; a member that ends over one is started again for the others.
+    /// Reads each key separately. If a read makes the member exit, the member is restarted for the remaining
+    /// keys.
     async fn read_damaged(&mut self, written: &[Event]) -> Result<Reads, Failure> {
         let mut reads = Reads { wrong: None, failed: None };
         for event in written {
@@ -418,7 +423,7 @@ impl Home {
                     }
                 }
                 Outcome::Refused(error) | Outcome::Unknown(error) => {
-                    // What the process said is written when it has ended, if it ends at all.
+                    // If the process exits, its log is complete only afterwards.
                     let ended = self.server.exited(VERDICT).await.is_ok();
                     let said = format!("{error}\n{}", self.server.log());
                     reads.failed.get_or_insert((event.key.clone(), said));
@@ -446,11 +451,11 @@ async fn verdict(server: &mut Server) -> Start {
     }
 }
 
-/// A small file system in memory, unmounted when dropped.
+/// A small in-memory file system that is unmounted on drop.
 struct Mount(PathBuf);
 
 impl Mount {
-    /// None when this process may not mount.
+    /// Mounts a tmpfs of `mib` MiB at `at`.
     fn tmpfs(at: &Path, mib: u64) -> Result<Option<Self>, Failure> {
         fs::create_dir_all(at)?;
         let size = format!("size={mib}m,mode=0700");

@@ -1,9 +1,10 @@
-//! Two of three members are lost for good; the third becomes a cluster of its own and grows again.
+//! Permanently loses two of three members, restarts the third with `--force-new-cluster`, and grows the
+//! cluster again.
 //!
-//! The writers pause before the loss until the survivor has everything that was acknowledged: what
-//! the lost members alone had is lost by the nature of the thing. Last comes a write outside of the
-//! history, because etcd drops the entries above the commit index that its log holds, and that is
-//! behind by one entry when nothing follows it. Cairn keeps that write too.
+//! Before the loss, the writers pause until the survivor has every acknowledged write, because data that only
+//! the lost members had cannot be recovered. One extra write outside of the history follows. etcd discards
+//! entries above the commit index stored in its log, and that index lags by one entry on an idle cluster.
+//! Cairn must keep the extra write too.
 
 use std::fs;
 use std::time::Duration;
@@ -15,19 +16,19 @@ use crate::process::Binary;
 use crate::scenario::{insist, ms};
 use crate::{Failure, Figures};
 
-/// The key of the write that comes last; no writer's.
+/// The key of the extra write. No writer uses this key.
 const LAST: &str = "last";
 
 /// The flags of `force-new`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ForceNew {
-    /// Concurrent writers.
+    /// Number of concurrent writers.
     #[arg(long, default_value_t = 8)]
     pub writers: u32,
-    /// Operations before the loss, and before each new member.
+    /// Operations before the loss and before each new member is added.
     #[arg(long, default_value_t = 3_000)]
     pub between: usize,
-    /// The seed of the writers' choices.
+    /// Seed of the writers' random choices.
     #[arg(long, default_value_t = 5)]
     pub seed: u64,
 }
@@ -36,7 +37,7 @@ impl ForceNew {
     /// Runs the scenario.
     ///
     /// # Errors
-    /// A write was lost, the member does not come up alone, or the cluster does not grow.
+    /// A write is lost, the survivor does not start alone, or the cluster does not grow.
     pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
         let mut cluster = Cluster::start(binary, 3, &[]).await?;
         let plan = Plan {

@@ -1,7 +1,7 @@
-//! One member becomes three, five, and three again while writers run.
+//! Grows a cluster from one member to five and shrinks it to three under load.
 //!
-//! One of the new members comes as a learner and is promoted. The removed ones, the leader among
-//! them, have to end by themselves, cleanly, and say why.
+//! One of the new members joins as a learner and is promoted. The removed members, which include the leader,
+//! must exit cleanly on their own and log the reason.
 
 use std::time::{Duration, Instant};
 
@@ -12,19 +12,19 @@ use crate::process::{Binary, POLL, Server};
 use crate::scenario::{insist, ms};
 use crate::{Failure, Figures};
 
-/// What a removed member's log has to say.
+/// The message that a removed member must log.
 const REMOVED: &str = "permanently removed from the cluster";
 
 /// The flags of `grow-shrink`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct GrowShrink {
-    /// Concurrent writers.
+    /// Number of concurrent writers.
     #[arg(long, default_value_t = 8)]
     pub writers: u32,
-    /// Operations between two changes.
+    /// Operations between two membership changes.
     #[arg(long, default_value_t = 300)]
     pub between: usize,
-    /// The seed of the writers' choices.
+    /// Seed of the writers' random choices.
     #[arg(long, default_value_t = 3)]
     pub seed: u64,
 }
@@ -33,7 +33,7 @@ impl GrowShrink {
     /// Runs the scenario.
     ///
     /// # Errors
-    /// A write was lost, members differ, or a change does not succeed.
+    /// A write is lost, the members' data differs, or a membership change fails.
     pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
         let mut cluster = Cluster::start(binary, 1, &[]).await?;
         let plan = Plan {
@@ -119,7 +119,7 @@ async fn grow(cluster: &mut Cluster, name: &str, learner: bool) -> Result<Durati
     cluster.join(server)?;
     let place = cluster.members.len() - 1;
     if learner {
-        // A learner refuses linearizable reads, so its own /health may stay false.
+        // A learner rejects linearizable reads, so its /health may stay false until it is promoted.
         insist(&format!("promote {name}"), EVENTUALLY, || client.member_promote(added)).await?;
     }
     cluster.members[place].healthy(EVENTUALLY).await?;
@@ -128,7 +128,8 @@ async fn grow(cluster: &mut Cluster, name: &str, learner: bool) -> Result<Durati
     Ok(begin.elapsed())
 }
 
-/// Adds a member unless an attempt whose answer was lost has added it; its id.
+/// Adds a member and returns its id. Does nothing if an earlier attempt, whose response was lost, already
+/// added the member.
 async fn add_once(client: &Client, peer_url: &str, learner: bool) -> crate::client::Outcome<u64> {
     use crate::client::Outcome;
     let known = match client.member_list().await {
@@ -151,7 +152,7 @@ async fn add_once(client: &Client, peer_url: &str, learner: bool) -> crate::clie
     }
 }
 
-/// Removes a member; a leader that removes itself may go before it answers.
+/// Removes a member. A leader that removes itself may exit before it responds.
 async fn remove(client: &Client, id: u64) -> Result<(), Failure> {
     use crate::client::Outcome;
     let deadline = Instant::now() + EVENTUALLY;

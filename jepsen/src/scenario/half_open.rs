@@ -1,8 +1,9 @@
-//! Connections that never finish their TLS handshake, beside clients that do.
+//! Measures how connections that never finish their TLS handshake affect other clients.
 //!
-//! Half of them send nothing, the others the head of a handshake. One that the server closes is opened again at once,
-//! so their number stays. Phases with and without them take turns, so that a machine that slows down hits both, and
-//! the p99 of all phases of a kind is compared: of puts over open connections, and of new connections with one get.
+//! Half of these connections send nothing, and the other half send only a TLS record header. A connection
+//! that the server closes is reopened at once, so their number stays constant. Phases with and without these
+//! connections alternate, so that a slowdown of the machine affects both kinds. Two p99 latencies are
+//! compared: puts on established connections, and new connections with one get.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,38 +25,38 @@ use crate::process::{Binary, POLL, Server, free_port};
 use crate::scenario::{mib, ms, percentile};
 use crate::{Failure, Figures, report};
 
-/// The pause of a client between two puts, and between two connections.
+/// A client's pause between two puts, and between two new connections.
 const PACE: Duration = Duration::from_millis(2);
 const CONNECT_PACE: Duration = Duration::from_millis(20);
-/// A request may take this long.
+/// The timeout for connecting and for a request.
 const LIMIT: Duration = Duration::from_secs(20);
-/// The head of a handshake whose body never comes.
+/// The header of a TLS handshake record whose body is never sent.
 const HEAD: [u8; 5] = [0x16, 3, 1, 2, 0];
 
 /// The flags of `half-open`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct HalfOpen {
-    /// Connections without a handshake.
+    /// Number of half-open connections.
     #[arg(long, default_value_t = 2_000)]
     pub connections: usize,
-    /// Clients that put meanwhile.
+    /// Number of clients that send puts.
     #[arg(long, default_value_t = 8)]
     pub clients: usize,
-    /// How often the two phases take turns.
+    /// Number of rounds; each round has a phase without and a phase with half-open connections.
     #[arg(long, default_value_t = 4)]
     pub rounds: usize,
-    /// Milliseconds of a phase.
+    /// Duration of a phase in milliseconds.
     #[arg(long, default_value_t = 4_000)]
     pub phase: u64,
-    /// The most that a p99 may grow to, in multiples of that without these connections.
+    /// Fail if the half-open connections multiply a p99 by this factor or more.
     #[arg(long, default_value_t = 2.0)]
     pub p99_ratio_max: f64,
-    /// What each of them may cost the server, in KiB.
+    /// Server memory that each half-open connection may use, in KiB.
     #[arg(long, default_value_t = 20)]
     pub kib_each: u64,
 }
 
-/// How long puts and new connections took.
+/// The latencies of puts and of new connections.
 #[derive(Debug, Default)]
 struct Times {
     puts: Vec<Duration>,
@@ -66,9 +67,9 @@ impl HalfOpen {
     /// Runs the scenario.
     ///
     /// # Errors
-    /// Others wait longer, the server grows, or a request fails.
+    /// A latency or the server's memory exceeds its bound, or a request fails.
     pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
-        // The server inherits it.
+        // Raise the limit on open files. The server inherits the limit.
         let limit = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit })
             .map_err(|error| Failure::new(format!("raising the limit on open files: {error}")))?;
@@ -85,7 +86,7 @@ impl HalfOpen {
     }
 
     async fn take_turns(&self, server: &Server, address: &str) -> Result<Figures, Failure> {
-        // Nobody can verify a certificate that a member made for itself.
+        // The certificate of `--auto-tls` is self-signed and cannot be verified.
         let tls = TlsOptions { skip_verification: true, ..TlsOptions::default() };
         let dialer: Dialer = Connector::open(&tls).map_err(|error| Failure::new(error.to_string()))?.into();
         let url = format!("https://{address}");
@@ -93,7 +94,7 @@ impl HalfOpen {
         for _ in 0..self.clients {
             clients.push(connect(&dialer, &url).await?);
         }
-        // Buffers and threads are there when the first phase begins.
+        // Warm up, so that buffers and threads exist before the first measured phase.
         self.phase(&clients, &dialer, &url, &mut Times::default()).await?;
         let (mut alone, mut beside, mut grown) = (Times::default(), Times::default(), 0);
         for _ in 0..self.rounds {
@@ -177,9 +178,9 @@ async fn connect(dialer: &Dialer, url: &str) -> Result<KvClient<Channel>, Failur
     channel.map(KvClient::new).map_err(|error| Failure::new(format!("connect to {url}: {error}")))
 }
 
-/// Connections that stay half open, until this is dropped.
+/// Connections that stay half open until this value is dropped.
 struct Held {
-    // Dropping it ends the tasks.
+    // Dropping the set aborts the tasks.
     _tasks: JoinSet<()>,
     open: Arc<AtomicUsize>,
 }
@@ -192,12 +193,12 @@ impl Held {
             let (address, open) = (address.to_owned(), open.clone());
             tasks.spawn(async move {
                 loop {
-                    // One that cannot be opened is missed by `check`.
+                    // `check` detects connections that could not be opened.
                     let Ok(mut stream) = TcpStream::connect(&address).await else { return };
                     let sent = if number % 2 == 0 { Ok(()) } else { stream.write_all(&HEAD).await };
                     open.fetch_add(usize::from(sent.is_ok()), Ordering::Relaxed);
                     let mut rest = Vec::new();
-                    // Whatever the server says, it is over.
+                    // The read returns when the server closes the connection. The result is irrelevant.
                     let _ = stream.read_to_end(&mut rest).await;
                     open.fetch_sub(usize::from(sent.is_ok()), Ordering::Relaxed);
                 }
@@ -214,7 +215,7 @@ impl Held {
         Ok(held)
     }
 
-    /// A few may just be opened again.
+    /// Checks that the connections are open. A tenth of them may be reconnecting.
     fn check(&self, count: usize) -> Result<(), Failure> {
         match self.open.load(Ordering::Relaxed) {
             open if open >= count * 9 / 10 => Ok(()),

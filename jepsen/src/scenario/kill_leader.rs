@@ -1,7 +1,7 @@
-//! Kills the leader of three members again and again under writers.
+//! Repeatedly kills the leader of three members under load.
 //!
-//! Each time it measures from the kill to the acknowledgement of a write that began after it, then
-//! starts the member again and waits for it: two of three have to be there for the next kill.
+//! Each round measures the time from the kill until a write that started after the kill is acknowledged. The
+//! member is then restarted and must catch up, so that a quorum survives the next kill.
 
 use std::time::Duration;
 
@@ -16,22 +16,22 @@ use crate::{Failure, Figures, report};
 /// The flags of `kill-leader`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct KillLeader {
-    /// How often the leader is killed.
+    /// Number of kills.
     #[arg(long, default_value_t = 20)]
     pub kills: u32,
-    /// Concurrent writers.
+    /// Number of concurrent writers.
     #[arg(long, default_value_t = 32)]
     pub writers: u32,
-    /// Writes must resume within this time; two election timeouts by default.
+    /// Writes must resume within this many milliseconds; the default is two election timeouts.
     #[arg(long, default_value_t = 2_000)]
     pub resume_ms: u64,
     /// Operations between two kills.
     #[arg(long, default_value_t = 500)]
     pub between: usize,
-    /// The seed of the writers' choices.
+    /// Seed of the writers' random choices.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
-    /// The writers know only a proxy of this kind: `grpc-proxy` or `gateway`.
+    /// Send all requests through a proxy of this kind: `grpc-proxy` or `gateway`.
     #[arg(long, default_value = "")]
     pub proxy: String,
 }
@@ -40,7 +40,7 @@ impl KillLeader {
     /// Runs the scenario.
     ///
     /// # Errors
-    /// A write was lost, members differ, or writes resumed too late.
+    /// A write is lost, the members' data differs, or writes resume too late.
     pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
         let mut cluster = Cluster::start(binary, 3, &[]).await?;
         let _proxy = match self.proxy.as_str() {
@@ -80,7 +80,7 @@ impl KillLeader {
             figures.add(format!("kill {kill}: {name}, term {term}; next ack after"), ms(gap));
             gaps.push(gap);
             if gap.as_millis() > u128::from(self.resume_ms) {
-                // At once, while the logs still end with what took so long.
+                // Fail at once, while the ends of the logs still show the cause of the delay.
                 let what = format!("writes resumed later than {} ms after kill {kill}", self.resume_ms);
                 return Err(Failure::new(what).note(figures.to_string()));
             }

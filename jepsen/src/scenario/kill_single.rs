@@ -1,7 +1,7 @@
-//! Kills a single member again and again under writers.
+//! Repeatedly kills a single-member cluster under load.
 //!
-//! With one member there is nobody to copy from: each acknowledged write has to come back from this
-//! disk, and each start has to be clean, whatever the last write before the kill was.
+//! A single member has no peer to copy from. It must recover every acknowledged write from its own disk, and
+//! it must restart without errors wherever the kill interrupted it.
 
 use std::time::Duration;
 
@@ -11,25 +11,25 @@ use crate::process::Binary;
 use crate::scenario::{ms, percentile};
 use crate::{Failure, Figures, report};
 
-/// A restart that takes longer than this is not clean.
+/// A restarted member must be healthy within this time.
 const READY: Duration = Duration::from_secs(10);
 
 /// The flags of `kill-single`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct KillSingle {
-    /// How often the member is killed.
+    /// Number of kills.
     #[arg(long, default_value_t = 100)]
     pub kills: u32,
-    /// Concurrent writers.
+    /// Number of concurrent writers.
     #[arg(long, default_value_t = 16)]
     pub writers: u32,
-    /// At most this many operations between two kills.
+    /// Maximum number of operations between two kills.
     #[arg(long, default_value_t = 400)]
     pub between: u64,
-    /// `--snapshot-count` of the member: so low that snapshots are cut short by kills, too.
+    /// The member's `--snapshot-count`; low, so that kills also interrupt snapshots.
     #[arg(long, default_value_t = 1_000)]
     pub snapshot_count: u64,
-    /// The seed of the writers' choices and of the moments of the kills.
+    /// Seed of the writers' random choices and of the kill times.
     #[arg(long, default_value_t = 4)]
     pub seed: u64,
 }
@@ -38,7 +38,7 @@ impl KillSingle {
     /// Runs the scenario.
     ///
     /// # Errors
-    /// A write was lost, or a restart is not clean.
+    /// A write is lost, or a restart is slow or logs an error.
     pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
         let count = self.snapshot_count.to_string();
         let mut cluster = Cluster::start(binary, 1, &["--snapshot-count", &count]).await?;

@@ -1,8 +1,9 @@
-//! Two gRPC proxies that own keys, ours and etcd's, in front of one member: each revokes what the other one owns.
+//! Runs two leasing gRPC proxies, normally Cairn's and etcd's, in front of one member. Each proxy revokes the
+//! other's ownership of keys.
 //!
-//! Clients read and write a few keys through both, and each of them is killed once. Every key has to stay linearizable.
-//! A proxy's answer from memory has the revision at which it learned of the key, so keys are judged one by one, by the
-//! revisions of their last changes.
+//! Clients read and write a few keys through both proxies, and each proxy is killed once. Every key must stay
+//! linearizable. A cached response carries the revision at which the proxy fetched the key, so keys are
+//! checked individually, by their modification revisions.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, RwLock};
@@ -23,50 +24,51 @@ use crate::proxy::Proxy;
 use crate::scenario::ms;
 use crate::{Failure, Figures, report};
 
-/// Where the leasing keys are.
+/// The prefix of the keys that record ownership.
 const PREFIX: &str = "_leasing/";
-/// The choice of an operation that is a put.
+/// An operation is chosen by a number below 100: smaller numbers read, this number puts, and larger numbers
+/// swap.
 const PUT: u64 = 98;
-/// The pause of a client between two operations, so that keys are owned and revoked many times.
+/// A client's pause between two operations, which lets proxies acquire and revoke keys many times.
 const PAUSE: Duration = Duration::from_millis(3);
-/// The steps that the search may take for each key.
+/// The maximum number of steps of the linearizability search for each key.
 const BUDGET: u64 = 20_000_000;
-/// The seconds for which a proxy of etcd is granted its lease.
+/// The TTL of the lease of etcd's proxy, in seconds.
 const ETCD_TTL: i64 = 60;
 
 /// The flags of `leasing`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Leasing {
-    /// Concurrent clients.
+    /// Number of concurrent clients.
     #[arg(long, default_value_t = 8)]
     pub clients: u32,
-    /// Keys that all of them share.
+    /// Number of keys that all clients share.
     #[arg(long, default_value_t = 6)]
     pub keys: u64,
     /// Operations between two faults.
     #[arg(long, default_value_t = 5_000)]
     pub operations: usize,
-    /// The seed of the clients' choices.
+    /// Seed of the clients' random choices.
     #[arg(long, default_value_t = 9)]
     pub seed: u64,
 }
 
-/// Whom a client asks.
+/// A proxy or member that clients send requests to.
 #[derive(Clone)]
 struct Endpoint {
     client: Client,
-    /// It carries a put of a key that it does not own out twice, as etcd's proxy does.
+    /// Whether the endpoint executes a put twice if it does not own the key, as etcd's proxy does.
     puts_twice: bool,
 }
 
-/// What the clients share.
+/// The state that all clients share.
 #[derive(Clone)]
 struct Shared {
     begin: Instant,
     proxies: Arc<RwLock<Vec<Endpoint>>>,
     history: Arc<Mutex<Vec<Operation>>>,
     numbers: Arc<AtomicU64>,
-    /// Clients only read.
+    /// While this is set, clients only read.
     calm: Arc<AtomicBool>,
 }
 
@@ -75,9 +77,9 @@ impl Shared {
         self.history.lock().expect("no holder of this lock can panic").len()
     }
 
-    /// From now on clients use these proxies alone.
+    /// Directs all further requests to these proxies.
     fn use_only(&self, proxies: &[&Proxy]) {
-        // A write may wait until the lease of a dead proxy has ended.
+        // The timeout is long because a write may wait until a dead proxy's lease expires.
         let target = |proxy: &&Proxy| Endpoint {
             client: Client::new(&proxy.url, EVENTUALLY),
             puts_twice: !proxy.cairn,
@@ -106,7 +108,7 @@ impl Leasing {
     /// Runs the scenario.
     ///
     /// # Errors
-    /// A key is not linearizable, or writes did not go on.
+    /// A key is not linearizable, or the clients stop making progress.
     pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
         let cluster = Cluster::start(binary, 1, &[]).await?;
         let shared = Shared {
@@ -182,7 +184,7 @@ impl Leasing {
         self.let_own(shared, &theirs, &member).await?;
         shared.use_only(&[&ours]);
         theirs.kill();
-        // Its lease would end by itself, in a minute.
+        // Revoke the dead proxy's lease instead of waiting a minute for its expiry.
         let owned = member.range(prefix_range(PREFIX)).await.or_fail("read the leasing keys")?;
         let mut leases: Vec<i64> = owned.kvs.iter().map(|kv| kv.lease).collect();
         leases.sort_unstable();
@@ -195,7 +197,7 @@ impl Leasing {
         let took = shared.progress(self.operations, "the other proxy was killed").await?;
         figures.add(format!("{} proxy killed", other.label()), ms(took));
 
-        // Nobody else is left to own the keys.
+        // No other proxy is left to own the keys.
         self.let_own(shared, &ours, &member).await?;
         shared.progress(self.operations / 10, "our proxy owns all keys").await?;
         if binary.cairn {
@@ -216,7 +218,7 @@ impl Leasing {
         }
     }
 
-    /// Has clients read through a proxy until every key is owned, by it or by the other one.
+    /// Makes the clients read through `proxy` until every key is owned by one of the proxies.
     async fn let_own(&self, shared: &Shared, proxy: &Proxy, member: &Client) -> Result<(), Failure> {
         shared.calm.store(true, Relaxed);
         shared.use_only(&[proxy]);
@@ -248,7 +250,7 @@ impl Leasing {
         }
     }
 
-    /// Reads, writes or swaps a key, and records that.
+    /// Reads, writes or swaps a key and records the operation.
     async fn operate(&self, shared: &Shared, target: &Endpoint, key: u64, choice: u64, who: u32) {
         let client = &target.client;
         let number = shared.numbers.fetch_add(1, Relaxed);
@@ -266,7 +268,7 @@ impl Leasing {
     }
 }
 
-/// The operations on the same key at about the same time as the first one of a violation.
+/// Formats the operations on the same key that started around the first operation of a violation.
 fn around(history: &[Operation], violation: &Violation) -> String {
     let number = violation.operations.first().copied().unwrap_or_default();
     let Some(shown) = history.iter().find(|op| op.number == number) else { return String::new() };
@@ -282,7 +284,7 @@ fn around(history: &[Operation], violation: &Violation) -> String {
     near.iter().map(|op| format!("  {op}\n")).collect()
 }
 
-/// Waits until a proxy answers.
+/// Waits until a proxy serves reads.
 async fn serves(proxy: &Proxy) -> Result<(), Failure> {
     let (client, deadline) = (Client::new(&proxy.url, Duration::from_secs(5)), Instant::now() + EVENTUALLY);
     loop {
@@ -333,7 +335,7 @@ async fn read(client: &Client, key: String) -> (Action, Known) {
     (reading(&key), outcome)
 }
 
-/// Puts a value, in a transaction if a put alone would be carried out `twice`.
+/// Puts a value. Uses a transaction if the endpoint would execute a plain put `twice`.
 async fn put(client: &Client, key: String, value: String, twice: bool) -> (Action, Known) {
     let written = |header: &Option<pb::ResponseHeader>| Known::Ok {
         revision: revision(header),
@@ -354,7 +356,8 @@ async fn put(client: &Client, key: String, value: String, twice: bool) -> (Actio
     (putting(&key, &value), outcome)
 }
 
-/// Replaces a value that it has read, if that is still there, and tells what it replaced.
+/// Reads a key and then swaps its value if the key is unchanged. The transaction also returns the previous
+/// value.
 async fn swap(client: &Client, key: String, value: String) -> (Action, Known) {
     let at = match client.read(&key).await {
         Outcome::Ok(range) => range.kvs.first().map_or(0, |kv| kv.mod_revision),

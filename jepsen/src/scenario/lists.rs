@@ -1,8 +1,10 @@
-//! Many clients list all keys at once, and the server has little memory.
+//! Many clients list all keys at once from a server with little memory.
 //!
-//! The control group decides what small puts may take: there the same lists go to a second server on the same
-//! machine, so that the clients and the copying cost the putters the same. The clients count rows and bytes as they
-//! come and keep none.
+//! The server must survive, and every list must be complete. The latency of small puts is compared with a
+//! control run, in which the lists go to a second server on the same machine and so use the same CPU time.
+//! The listing clients count rows and bytes as they arrive and store nothing.
+//!
+//! The memory limit is a cgroup, which requires root.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,41 +25,41 @@ use crate::scenario::{apart, mib, ms, percentile};
 use crate::{Failure, Figures};
 
 const PREFIX: &str = "lists/";
-/// Operations of one transaction: etcd's own limit.
+/// Operations per transaction. This is etcd's default limit.
 const BATCH: usize = 128;
 
-/// Batches that are written at the same time: the disk is what they wait for.
+/// Concurrent transactions while the keys are loaded. They mostly wait for the disk.
 const LOADERS: usize = 16;
-/// The clients share the cores with the server, and large frames cost both less.
+/// The clients share the cores with the server, and large frames save CPU time for both.
 const FRAME_BYTES_MAX: u32 = 1 << 20;
 
 /// The flags of `lists`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Lists {
-    /// Clients that list everything at the same time.
+    /// Number of clients that list all keys at the same time.
     #[arg(long, default_value_t = 300)]
     pub clients: usize,
-    /// Keys that each of them lists.
+    /// Number of keys.
     #[arg(long, default_value_t = 300_000)]
     pub keys: usize,
-    /// Bytes in each value.
+    /// Size of each value in bytes.
     #[arg(long, default_value_t = 1024)]
     pub value_bytes: usize,
-    /// What the server may use, in MiB.
+    /// The server's memory limit in MiB.
     #[arg(long, default_value_t = 256)]
     pub memory_mib: u64,
-    /// How long the lists may take.
+    /// Timeout of the lists in seconds.
     #[arg(long, default_value_t = 900)]
     pub seconds_max: u64,
-    /// How much longer the 99th percentile of small puts may be than beside a second server that gets the lists.
+    /// Fail if the p99 of small puts exceeds that of the control run by more than this factor.
     #[arg(long, default_value_t = 2.0)]
     pub p99_ratio_max: f64,
-    /// Do not run etcd beside it.
+    /// Do not run etcd for comparison.
     #[arg(long)]
     pub alone: bool,
 }
 
-/// What came of the lists.
+/// The result of one round of lists.
 struct Listed {
     whole: usize,
     first_error: Option<String>,
@@ -66,17 +68,17 @@ struct Listed {
 }
 
 impl Lists {
-    /// Runs the scenario, on etcd as well if that is another binary.
+    /// Runs the scenario on `binary` and, for comparison, on etcd.
     ///
     /// # Errors
-    /// The server dies, a list is not whole, or small puts take too long.
+    /// The server dies, a list is incomplete, or the latency bound is exceeded.
     pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
         let mut figures = Figures::default();
         if !self.alone
             && binary.cairn
             && let Some(etcd) = Binary::etcd()
         {
-            // It may die: that is what is to be seen.
+            // etcd may run out of memory. That is reported as a figure and is not a failure.
             let (limit, mut cluster) = self.limited(&etcd).await?;
             match self.load(&cluster.members[0].client_url).await {
                 Ok(()) => {
@@ -87,7 +89,7 @@ impl Lists {
             }
             drop((cluster, limit));
         }
-        // In this order, so that the group is empty when it is removed.
+        // The cluster is dropped before the limit, so the cgroup is empty when it is removed.
         let (_limit, mut cluster) = self.limited(binary).await?;
         self.load(&cluster.members[0].client_url).await?;
         let control = {
@@ -131,7 +133,7 @@ impl Lists {
         figures.add(format!("{label}: {} puts, p50, p99", puts.len()), format!("{}, {}", ms(p50), ms(p99)));
     }
 
-    /// A server with little memory.
+    /// Starts a server with the memory limit.
     async fn limited(&self, binary: &Binary) -> Result<(MemoryLimit, Cluster), Failure> {
         let cluster = Cluster::start(binary, 1, &[]).await?;
         let limit = MemoryLimit::new(cluster.members[0].pid(), self.memory_mib << 20)?;
@@ -157,7 +159,7 @@ impl Lists {
         loaders.join_all().await.into_iter().collect()
     }
 
-    /// All lists of one server, and small puts to the other one meanwhile.
+    /// Runs all lists against `listed` while sending small puts to `put`.
     async fn list(&self, listed: &Cluster, put: &Cluster) -> Result<Listed, Failure> {
         let stop = Arc::new(AtomicBool::new(false));
         let putting = {
@@ -166,7 +168,7 @@ impl Lists {
                 let mut took = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
                     let begin = Instant::now();
-                    // A server that died answers none.
+                    // Puts fail if the server has died.
                     if client.put("small", "value").await.ok().is_none() && stop.load(Ordering::Relaxed) {
                         break;
                     }
@@ -200,7 +202,7 @@ impl Lists {
     }
 }
 
-/// Asks for everything, and counts what comes.
+/// Requests all keys and counts the rows as they arrive.
 async fn list_all(address: String, keys: usize) -> Result<(), String> {
     let text = |error: &dyn std::error::Error| error.to_string();
     let stream = tokio::net::TcpStream::connect(&address).await.map_err(|error| text(&error))?;
@@ -238,15 +240,15 @@ async fn list_all(address: String, keys: usize) -> Result<(), String> {
     }
 }
 
-/// Counts the rows of a message that comes in pieces.
+/// Counts the rows of a `RangeResponse` that arrives in chunks.
 #[derive(Default)]
 struct Rows {
     rows: usize,
-    /// Bytes of the message that have not come.
+    /// Bytes of the message that have not arrived yet.
     left: usize,
-    /// Bytes that belong to the field that was begun.
+    /// Remaining bytes of the current field.
     skip: usize,
-    /// What came of a prefix or a field's head.
+    /// The received part of the gRPC prefix or of a field's header.
     head: Vec<u8>,
     begun: bool,
 }
@@ -271,7 +273,7 @@ impl Rows {
                 continue;
             }
             self.left -= 1;
-            // The field's number and kind take one byte, a number after it ends with a byte below 128.
+            // The tag takes one byte. The varint after the tag ends with a byte below 128.
             if self.head.len() > 1 && *first < 128 {
                 let number =
                     self.head[1..].iter().rev().fold(0, |sum, byte| sum << 7 | usize::from(byte & 127));
@@ -285,7 +287,7 @@ impl Rows {
     }
 }
 
-/// A control group of the kernel that one process is in; dropping it removes the group.
+/// A cgroup that limits the memory of one process. Dropping the value removes the cgroup.
 struct MemoryLimit(PathBuf);
 
 impl MemoryLimit {
@@ -313,7 +315,7 @@ impl MemoryLimit {
 
 impl Drop for MemoryLimit {
     fn drop(&mut self) {
-        // A group whose process lives stays, and does no harm.
+        // Removal fails if the process is still alive. The leftover cgroup is harmless.
         let _ = std::fs::remove_dir(&self.0);
     }
 }

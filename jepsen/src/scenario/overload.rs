@@ -1,8 +1,8 @@
-//! One client sends far more than the server can do, beside others that do not.
+//! One greedy client sends far more than the server can process, while ordinary clients use the same server.
 //!
-//! What the others may lose is decided by a control run: there the greedy client loads a second server on the same
-//! machine, so that what it costs the processors is the same. Phases of both kinds take turns, because a machine that
-//! slows down has to hit both. Some leases are renewed all the time, and none may expire.
+//! The ordinary clients' throughput and latency are compared with a control phase, in which the greedy client
+//! loads a second server on the same machine and so uses the same CPU time. Both kinds of phase alternate, so
+//! that a slowdown of the machine affects both. Several leases are renewed throughout, and none may expire.
 
 mod flood;
 
@@ -19,44 +19,44 @@ use crate::scenario::{ms, percentile};
 use crate::{Failure, Figures, report};
 use flood::{Flood, Flooded};
 
-/// How long the capacity is measured.
+/// How long the server's capacity is measured.
 const MEASURED: Duration = Duration::from_secs(2);
-/// What passes after a client has begun before the others are measured.
+/// The time between starting the greedy client and measuring the ordinary clients.
 const SETTLED: Duration = Duration::from_millis(500);
 
 /// The flags of `overload`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Overload {
-    /// What the greedy client sends, in multiples of what the server can do.
+    /// The greedy client's request rate, as a multiple of the server's capacity.
     #[arg(long, default_value_t = 20.0)]
     pub times: f64,
-    /// The other clients: each puts and gets in turn, and waits for every answer.
+    /// Number of ordinary clients; each alternates puts and gets and waits for every response.
     #[arg(long, default_value_t = 8)]
     pub clients: usize,
-    /// Leases that are renewed meanwhile.
+    /// Number of leases that are renewed throughout.
     #[arg(long, default_value_t = 10)]
     pub leases: usize,
-    /// Seconds for which each of them is granted; it is renewed three times in them.
+    /// TTL of the leases in seconds; each lease is renewed three times per TTL.
     #[arg(long, default_value_t = 3)]
     pub ttl: i64,
-    /// How often the two phases take turns.
+    /// Number of rounds; each round has a control phase and an overload phase.
     #[arg(long, default_value_t = 4)]
     pub rounds: usize,
-    /// Milliseconds of a phase.
+    /// Duration of a phase in milliseconds.
     #[arg(long, default_value_t = 4_000)]
     pub phase: u64,
-    /// What the others have to keep of their throughput.
+    /// Fraction of their throughput that the ordinary clients must keep.
     #[arg(long, default_value_t = 0.8)]
     pub throughput_min: f64,
-    /// The most that their 99th percentile may grow to, in multiples of that of the control run.
+    /// Fail if the ordinary clients' p99 exceeds that of the control phases by more than this factor.
     #[arg(long, default_value_t = 2.0)]
     pub p99_ratio_max: f64,
-    /// Members of the cluster.
+    /// Number of members.
     #[arg(long, default_value_t = 1)]
     pub members: usize,
 }
 
-/// What the phases of a kind brought.
+/// The combined measurements of all phases of one kind.
 #[derive(Default)]
 struct Phases {
     took: Vec<Duration>,
@@ -78,7 +78,7 @@ impl Overload {
     /// Runs the scenario.
     ///
     /// # Errors
-    /// The others lose too much, a lease expires, the leader changes, or a request of the others fails.
+    /// The ordinary clients slow down too much or get an error, a lease expires, or the leader changes.
     pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
         let cluster = Cluster::start(binary, self.members, &[]).await?;
         let outcome = self.take_turns(binary, &cluster).await;
@@ -147,7 +147,7 @@ impl Overload {
         Ok(figures)
     }
 
-    /// The others use the server at `url` while the greedy client loads the one at `loaded`.
+    /// Measures the ordinary clients at `url` while the greedy client floods the server at `loaded`.
     async fn phase(&self, url: &str, loaded: &str, rate: f64, phases: &mut Phases) -> Result<(), Failure> {
         let greedy = Flood::start(loaded, Some(rate))?;
         tokio::time::sleep(SETTLED).await;
@@ -166,7 +166,7 @@ impl Overload {
     }
 }
 
-/// Puts and gets in turn; how long each took.
+/// Alternates puts and gets until `end`, and returns their latencies.
 async fn ordinary(client: Client, number: usize, end: Instant) -> Result<Vec<Duration>, Failure> {
     let key = format!("overload/{number}");
     let mut took = Vec::new();
@@ -181,14 +181,14 @@ async fn ordinary(client: Client, number: usize, end: Instant) -> Result<Vec<Dur
     Ok(took)
 }
 
-/// Keeps leases on one connection until told to stop; how many were lost.
+/// Renews leases on one connection until `stop` is set, and returns how many expired.
 async fn renew(client: Client, leases: usize, ttl: i64, stop: Arc<AtomicBool>) -> Result<usize, Failure> {
     let mut kept = JoinSet::new();
     for _ in 0..leases {
         let lease = client.grant(ttl).await.or_fail("grant a lease")?.id;
         let (client, stop) = (client.clone(), stop.clone());
         kept.spawn(async move {
-            // One that has expired has no time left.
+            // Renewing an expired lease returns a TTL of zero.
             while client.renew(lease).await.or_fail("renew a lease")? > 0 {
                 if stop.load(Ordering::Relaxed) {
                     return Ok(true);

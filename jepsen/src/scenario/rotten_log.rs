@@ -1,6 +1,8 @@
-//! Bytes of a follower's log rot while it is down; it gets the entries again from the others.
+//! Corrupts a follower's log while the follower is down. The follower must fetch the entries from the other
+//! members.
 //!
-//! The rot is in one of the last entries, under load, so that the backend does not hold it yet.
+//! The corruption is in one of the last entries written under load, so the backend usually does not contain
+//! its effect yet.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,23 +15,23 @@ use crate::scenario::ms;
 use crate::{Failure, Figures};
 
 const VALUE_BYTES: usize = 512;
-/// What the server says when every entry is whole again.
+/// The server's log messages when it has repaired the log and when it has found the corruption.
 const REPAIRED: &str = "repaired the log from other members";
 const DAMAGED: &str = "an entry of the log is damaged";
 
 /// The flags of `rotten-log`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct RottenLog {
-    /// How often a log rots.
+    /// Number of times that a log is corrupted.
     #[arg(long, default_value_t = 10)]
     pub rounds: u32,
-    /// Concurrent writers.
+    /// Number of concurrent writers.
     #[arg(long, default_value_t = 8)]
     pub writers: u32,
-    /// Operations before each rot.
+    /// Operations before each corruption.
     #[arg(long, default_value_t = 1_000)]
     pub between: usize,
-    /// The seed of the writers' choices.
+    /// Seed of the writers' random choices.
     #[arg(long, default_value_t = 6)]
     pub seed: u64,
 }
@@ -38,7 +40,7 @@ impl RottenLog {
     /// Runs the scenario.
     ///
     /// # Errors
-    /// A write was lost, members differ, or a member does not repair its log.
+    /// A write is lost, the members' data differs, or a member does not repair its log.
     pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
         let mut cluster = Cluster::start(binary, 3, &[]).await?;
         let plan = Plan {
@@ -70,7 +72,7 @@ impl RottenLog {
             server.healthy(EVENTUALLY).await?;
             let (name, log) = (server.name.clone(), server.log());
             cluster.caught_up(rotten, leader, EVENTUALLY).await?;
-            // The backend may have been written just before the end: then nothing is missing.
+            // If the backend was flushed just before the kill, the entry is not needed and is not repaired.
             if let (Some(damaged), Some(whole)) = (time_of(&log, DAMAGED), time_of(&log, REPAIRED)) {
                 repaired += 1;
                 figures
@@ -94,7 +96,7 @@ fn rot(data: &Path) -> Result<(), Failure> {
     let segment = segments.last().ok_or_else(|| Failure::new("no log to rot"))?;
     let mut bytes = fs::read(segment)?;
     let padding = [b'.'; VALUE_BYTES];
-    // Not the last: without a batch after it, that would be a torn one.
+    // Skip the last values: corruption in the final batch looks like a torn write.
     let place = (0..bytes.len()).rev().filter(|at| bytes[*at..].starts_with(&padding)).nth(20);
     let place = place.ok_or_else(|| Failure::new("no values in the log"))?;
     bytes[place + 5] ^= 4;
@@ -102,7 +104,7 @@ fn rot(data: &Path) -> Result<(), Failure> {
     Ok(())
 }
 
-/// When the first line that says `what` was written.
+/// Returns the time of day of the first log line that contains `what`.
 fn time_of(log: &str, what: &str) -> Option<Duration> {
     let line = log.lines().find(|line| line.contains(what))?;
     let (_, rest) = line.split_once("\"ts\":\"")?;

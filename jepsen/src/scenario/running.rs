@@ -1,7 +1,8 @@
-//! A cluster that runs already, given by its clients' URLs: of Cairn, or a real etcd.
+//! Tests a Cairn or etcd cluster that is already running, given its client URLs.
 //!
-//! Writers work on it for a while, and the history is judged as in the other scenarios. Faults are the operator's:
-//! whoever wants some kills members meanwhile. All keys are under one prefix, which is emptied before and after.
+//! Writers run for a while, and their history is checked as in the other scenarios. This scenario injects no
+//! faults, but the operator may kill members meanwhile. All keys share one prefix, which is deleted before
+//! and after the run.
 
 use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
@@ -16,22 +17,22 @@ use crate::load::{Endpoints, Load, PREFIX, Plan};
 use crate::process::POLL;
 use crate::{Failure, Figures, report};
 
-/// How long one attempt of a writer may take.
+/// The timeout of a writer's request.
 const ATTEMPT: Duration = Duration::from_secs(5);
 
 /// The flags of `running`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Running {
-    /// The client URLs of all members, comma separated.
+    /// Client URLs of all members, separated by commas.
     #[arg(long, value_delimiter = ',', required = true)]
     pub endpoints: Vec<String>,
-    /// How long the writers work.
+    /// Duration of the load in seconds.
     #[arg(long, default_value_t = 10)]
     pub seconds: u64,
-    /// Concurrent writers.
+    /// Number of concurrent writers.
     #[arg(long, default_value_t = 8)]
     pub writers: u32,
-    /// The seed of the writers' choices.
+    /// Seed of the writers' random choices.
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
 }
@@ -40,7 +41,7 @@ impl Running {
     /// Runs the scenario.
     ///
     /// # Errors
-    /// A member does not answer, no write was acknowledged, a write was lost, or members differ.
+    /// A member does not respond, no write is acknowledged, a write is lost, or the members' data differs.
     pub async fn run(&self) -> Result<Figures, Failure> {
         let urls = self.endpoints.iter().map(|endpoint| url(endpoint)).collect::<Result<Vec<_>, _>>()?;
         let urls: Vec<&str> = urls.iter().map(String::as_str).collect();
@@ -72,7 +73,7 @@ impl Running {
     }
 }
 
-/// An endpoint as `etcdctl` takes it.
+/// Converts an endpoint in `etcdctl`'s syntax to a URL.
 fn url(endpoint: &str) -> Result<String, Failure> {
     match endpoint.split_once("://") {
         None => Ok(format!("http://{endpoint}")),
@@ -81,7 +82,7 @@ fn url(endpoint: &str) -> Result<String, Failure> {
     }
 }
 
-/// Deletes all keys of a load; the revision after that.
+/// Deletes all keys of the load and returns the resulting revision.
 async fn empty(client: &Client) -> Result<i64, Failure> {
     let (key, range_end) = (PREFIX.into(), prefix_end(PREFIX).into());
     let delete = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
@@ -90,7 +91,8 @@ async fn empty(client: &Client) -> Result<i64, Failure> {
     Ok(revision(&deleted.into_inner().header))
 }
 
-/// Waits until all members have the same data up to one revision; that and the hash. Others may write meanwhile.
+/// Waits until all members report the same hash at one revision, and returns that revision and the hash.
+/// Other clients may keep writing.
 async fn equal_hashes(clients: &[Client]) -> Result<(i64, u32), Failure> {
     let deadline = Instant::now() + EVENTUALLY;
     loop {

@@ -1,8 +1,8 @@
-//! The slowest put beside work that is large because of what clients ask for or have stored.
+//! Measures the slowest put while the server processes an expensive request.
 //!
-//! One client puts a small value every few milliseconds while another one asks for something long. The
-//! leader has to go on sending heartbeats (its term does not change) and answering. At last a member that
-//! was cut off with many waiting writes finds the others again.
+//! One client puts a small value every few milliseconds while another client sends the expensive request. The
+//! leader must keep responding and keep sending heartbeats, so that the term does not change. In the last
+//! step, a member that was isolated with many pending writes rejoins the others.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -19,49 +19,50 @@ use crate::process::{Binary, POLL, signal};
 use crate::scenario::ms;
 use crate::{Failure, Figures, report};
 
-/// Operations of one transaction: etcd's own limit.
+/// Operations per transaction. This is etcd's default limit.
 const BATCH: usize = 128;
-/// Requests under way while loading.
+/// Concurrent requests while data is loaded.
 const LOADERS: usize = 64;
-/// No server gives a request up sooner.
+/// The shortest time after which a server times a request out.
 const TIMES_OUT: Duration = Duration::from_secs(5);
-/// The pause between two puts that measure.
+/// The pause between two probing puts.
 const PACE: Duration = Duration::from_millis(2);
-/// A load, or one long request, may take this long.
+/// The timeout for loading data and for one expensive request.
 const LONG: Duration = Duration::from_secs(900);
 
 /// The flags of `stalls`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Stalls {
-    /// The counts of a release: 300 large values, 1,000 streams over 50,000 events, 1,000,000 versions and
-    /// keys, 50,000 waiting writes. The flags below are not looked at then.
+    /// Use the full sizes and ignore the size flags: 300 large values, 1,000 streams over 50,000 events,
+    /// 1,000,000 versions and keys, and 50,000 pending writes.
     #[arg(long)]
     pub full: bool,
-    /// Values of 1.2 MB that a watcher reads from the beginning.
+    /// Number of 1.2 MB values that a watcher replays.
     #[arg(long, default_value_t = 40)]
     pub large_values: usize,
-    /// Streams that catch up.
+    /// Number of watch streams that replay history.
     #[arg(long, default_value_t = 100)]
     pub streams: usize,
-    /// Events that they catch up over.
+    /// Number of events in that history.
     #[arg(long, default_value_t = 5_000)]
     pub events: usize,
-    /// Versions of the key that is read at its first revision.
+    /// Number of versions of the key that is read at its first revision.
     #[arg(long, default_value_t = 20_000)]
     pub versions: usize,
-    /// Keys that are deleted at once.
+    /// Number of keys that one request deletes.
     #[arg(long, default_value_t = 50_000)]
     pub keys: usize,
-    /// Writes that wait at the member that is cut off.
+    /// Number of pending writes at the isolated member.
     #[arg(long, default_value_t = 5_000)]
     pub waiting: usize,
-    /// The longest that a put may take, in milliseconds; beside the deletion it is etcd's time if that is more.
+    /// Maximum latency of a put in milliseconds. During the deletion, etcd's latency is the bound if it is
+    /// higher.
     #[arg(long, default_value_t = 250)]
     pub put_ms: u64,
-    /// The longest until the member that was cut off answers a put, in milliseconds.
+    /// Maximum time until the isolated member accepts a put again, in milliseconds.
     #[arg(long, default_value_t = 1_000)]
     pub resume_ms: u64,
-    /// Do not delete the keys of etcd as well.
+    /// Do not measure the deletion on etcd for comparison.
     #[arg(long)]
     pub alone: bool,
 }
@@ -142,7 +143,7 @@ impl Stalls {
         Ok(())
     }
 
-    /// A watcher reads large values from the beginning.
+    /// Returns the slowest put while a watcher replays large values.
     async fn watch_large(&self, cluster: &Cluster) -> Result<Duration, Failure> {
         let url = leader_url(cluster).await?;
         let value = "v".repeat(1_200_000);
@@ -163,7 +164,8 @@ impl Stalls {
         .await
     }
 
-    /// Many streams begin far behind; nobody reads more than the first events.
+    /// Returns the slowest put while many streams start far in the past. Each stream reads only its first
+    /// events.
     async fn catch_up(&self, cluster: &Cluster) -> Result<Duration, Failure> {
         let url = leader_url(cluster).await?;
         let first = Client::new(&url, LONG).put("event/", "first").await.or_fail("put")?;
@@ -172,7 +174,8 @@ impl Stalls {
         beside(&url, async {
             let mut streams = Vec::new();
             for _ in 0..self.streams {
-                // What one stream leaves unread would stop the others on its connection.
+                // Each stream has its own connection, because unread events would block the other streams of
+                // a connection.
                 let client = Client::with_small_windows(&url, LONG);
                 streams.push(Watching::open(&client, "event/", first).await?);
             }
@@ -184,7 +187,7 @@ impl Stalls {
         .await
     }
 
-    /// A key with many versions is read at its first one.
+    /// Returns the slowest put while a key with many versions is read at its first revision.
     async fn read_old(&self, cluster: &Cluster) -> Result<Duration, Failure> {
         let url = leader_url(cluster).await?;
         let client = Client::new(&url, LONG);
@@ -213,7 +216,7 @@ impl Stalls {
         .await
     }
 
-    /// Many keys are deleted by one request.
+    /// Returns the slowest put while one request deletes many keys.
     async fn delete_keys(&self, cluster: &Cluster) -> Result<Duration, Failure> {
         let url = leader_url(cluster).await?;
         load(&url, self.keys, "key/", 20).await?;
@@ -221,7 +224,7 @@ impl Stalls {
         beside(&url, async {
             let (key, range_end) = ("key/".into(), prefix_end("key/").into());
             let delete = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
-            // Like any other request it may be answered by a time-out, and is carried out all the same.
+            // The request may time out and still be applied, so poll for its effect.
             let _ = client.kv().delete_range(delete).await;
             let deadline = Instant::now() + LONG;
             while Instant::now() < deadline {
@@ -236,7 +239,8 @@ impl Stalls {
         .await
     }
 
-    /// The other members stop for a while; how long the one that is left needs afterwards.
+    /// Suspends all members but one, and returns how long that member takes to accept a put after they
+    /// resume.
     async fn cut_off(&self, cluster: &Cluster) -> Result<Duration, Failure> {
         let (leader, ..) = cluster.leader(EVENTUALLY).await?;
         let left = (leader + 1) % cluster.members.len();
@@ -252,14 +256,14 @@ impl Stalls {
                 let mut asked = tokio::task::JoinSet::new();
                 for number in (writer..waiting).step_by(LOADERS) {
                     let client = client.clone();
-                    // Whether a write that nobody could commit happens is open.
+                    // The outcome of a write without a quorum is undefined.
                     asked.spawn(async move { drop(client.put(&format!("waiting/{number}"), "value").await) });
                 }
                 while asked.join_next().await.is_some() {}
                 Ok::<(), Failure>(())
             }));
         }
-        // Longer than the time-out of a request.
+        // The isolation lasts longer than the server's request timeout.
         tokio::time::sleep(Duration::from_secs(8)).await;
         others.iter().for_each(|pid| signal(*pid, "CONT"));
         let begin = Instant::now();
@@ -280,7 +284,7 @@ async fn leader_url(cluster: &Cluster) -> Result<String, Failure> {
     Ok(cluster.members[leader].client_url.clone())
 }
 
-/// Puts small values while something else goes on; how long the slowest took.
+/// Sends small puts while `work` runs, and returns the highest latency.
 async fn beside(url: &str, work: impl Future<Output = Result<(), Failure>>) -> Result<Duration, Failure> {
     let stop = Arc::new(AtomicBool::new(false));
     let putting = {
@@ -291,7 +295,8 @@ async fn beside(url: &str, work: impl Future<Output = Result<(), Failure>>) -> R
                 let begin = Instant::now();
                 let put = client.put("probe", "value").await;
                 let took = begin.elapsed();
-                // One that its server gave up counts with the time that it has waited.
+                // A put that the server timed out is not an error here. Its waiting time counts as its
+                // latency.
                 if took < TIMES_OUT {
                     put.or_fail("a small put")?;
                 }
@@ -308,7 +313,7 @@ async fn beside(url: &str, work: impl Future<Output = Result<(), Failure>>) -> R
     slowest
 }
 
-/// Puts so many keys, in transactions.
+/// Writes `keys` keys in transactions.
 async fn load(url: &str, keys: usize, prefix: &'static str, value_bytes: usize) -> Result<(), Failure> {
     let mut loaders = Vec::new();
     for loader in 0..LOADERS {
@@ -334,9 +339,9 @@ async fn finish(tasks: Vec<tokio::task::JoinHandle<Result<(), Failure>>>) -> Res
     Ok(())
 }
 
-/// A watcher of a prefix.
+/// A watch on a prefix.
 struct Watching {
-    // Dropping it would end the stream.
+    // Dropping the sender would end the stream.
     _requests: mpsc::Sender<pb::WatchRequest>,
     responses: Streaming<pb::WatchResponse>,
 }
@@ -353,7 +358,7 @@ impl Watching {
         Ok(Self { _requests: requests, responses })
     }
 
-    /// Waits for events; how many came.
+    /// Waits for the next response with events and returns their number.
     async fn read(&mut self) -> Result<usize, Failure> {
         loop {
             let next = tokio::time::timeout(LONG, self.responses.message()).await;

@@ -1,7 +1,7 @@
-//! Replaces the binaries of three members one at a time: forward, back, and forward again.
+//! Performs a rolling upgrade of three members, a rolling downgrade, and a second upgrade.
 //!
-//! Meanwhile writers write, watchers follow every change from member to member, and clients keep leases
-//! alive. Before the way back the cluster is told so (`Downgrade`), as an operator would do it.
+//! Meanwhile, writers write, watchers follow every change across member restarts, and clients keep leases
+//! alive. The scenario enables the downgrade with the `Downgrade` call first, as an operator would.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -20,40 +20,41 @@ use crate::process::{Binary, POLL};
 use crate::scenario::ms;
 use crate::{Failure, Figures, report};
 
-/// Seconds that a lease lasts without its holder.
+/// The TTL of the leases in seconds.
 const LEASE_TTL: i64 = 5;
 
 /// The flags of `upgrade`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Upgrade {
-    /// The older server binary, with which the cluster begins.
+    /// The older server binary, with which the cluster starts. It must differ from the binary under test.
     #[arg(long)]
     pub old: PathBuf,
-    /// Concurrent writers.
+    /// Number of concurrent writers.
     #[arg(long, default_value_t = 16)]
     pub writers: u32,
-    /// Clients that watch every change.
+    /// Number of clients that watch every change.
     #[arg(long, default_value_t = 6)]
     pub watchers: usize,
-    /// Clients that keep a lease alive.
+    /// Number of clients that keep a lease alive.
     #[arg(long, default_value_t = 6)]
     pub leases: usize,
-    /// No writer may fail for longer than this; two election timeouts by default.
+    /// No writer may fail for more than this many milliseconds; the default is two election timeouts.
     #[arg(long, default_value_t = 2_000)]
     pub fail_ms: u64,
-    /// Operations between two replacements.
+    /// Operations between two member restarts.
     #[arg(long, default_value_t = 1_000)]
     pub between: usize,
-    /// The seed of the writers' choices.
+    /// Seed of the writers' random choices.
     #[arg(long, default_value_t = 6)]
     pub seed: u64,
 }
 
 impl Upgrade {
-    /// Runs the scenario; `binary` is the newer one.
+    /// Runs the scenario with `binary` as the newer version.
     ///
     /// # Errors
-    /// A write or an event was lost, a lease ended, or a writer failed for too long.
+    /// Both binaries are identical, a write or an event is lost, a lease expires, or a writer fails for too
+    /// long.
     pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
         let old = Binary::at(self.old.clone())?;
         let mut cluster = Cluster::start(&old, 3, &[]).await?;
@@ -100,8 +101,9 @@ impl Upgrade {
                 cluster.caught_up(place, (place + 1) % 3, EVENTUALLY).await?;
             }
             if way != "forward" && downgrading(cluster).await? {
-                // Either the older version knows the job too, or it has not run for long enough to write anything into the
-                // database, from which the newer one would see that the job is over. The operator ends it.
+                // The downgrade stays enabled if the older version supports downgrades too, or if it ran too
+                // briefly to write to the database, which is how the newer version detects completion. An
+                // operator cancels the downgrade in that case.
                 let cancelled = cluster.client(0).downgrade(DowngradeAction::Cancel, "").await;
                 cancelled.or_fail("cancel the downgrade")?;
             }
@@ -125,13 +127,13 @@ impl Upgrade {
         Ok(figures)
     }
 
-    /// The members with the leader last, so that it changes as seldom as it can.
+    /// Returns the members' indexes with the leader last, to minimize leader changes.
     async fn leader_last(&self, cluster: &Cluster) -> Result<Vec<usize>, Failure> {
         let (leader, ..) = cluster.leader(EVENTUALLY).await?;
         Ok((1..=3).map(|step| (leader + step) % 3).collect())
     }
 
-    /// Tells the cluster that an older version is about to take over.
+    /// Enables a downgrade to the previous minor version.
     async fn downgrade(&self, cluster: &Cluster) -> Result<(), Failure> {
         let status = cluster.client(0).status().await.or_fail("ask for the version")?;
         let mut version = status.version.split('.').map(str::parse::<u64>);
@@ -149,7 +151,7 @@ async fn downgrading(cluster: &Cluster) -> Result<bool, Failure> {
     Ok(status.downgrade_info.is_some_and(|info| info.enabled))
 }
 
-/// Compares what each watcher saw with the whole list of changes.
+/// Compares the events that each watcher received with the complete change log.
 async fn check_events(cluster: &Cluster, followers: Vec<Follower>) -> Result<usize, Failure> {
     let all = cluster.client(0).range(prefix_range(PREFIX)).await.or_fail("read the last revision")?;
     let newest = all.kvs.iter().map(|kv| kv.mod_revision).max().unwrap_or(0);
@@ -178,7 +180,7 @@ fn endpoint(endpoints: &Endpoints, number: usize) -> Client {
     endpoints[number % endpoints.len()].clone()
 }
 
-/// A client that watches every change, and goes on at another member when its stream breaks.
+/// A client that watches every change and resumes at the next member when its stream breaks.
 struct Follower {
     seen: Arc<Mutex<Vec<Event>>>,
     newest: watch::Receiver<i64>,
@@ -192,7 +194,7 @@ impl Follower {
         let (events, endpoints) = (seen.clone(), endpoints.clone());
         let task = tokio::spawn(async move {
             for attempt in first.. {
-                // Why a stream broke does not matter: what counts is that nothing is missing in the end.
+                // The stream's error is irrelevant. The final comparison detects missing events.
                 let _ = follow(&endpoint(&endpoints, attempt), &events, &reached).await;
                 tokio::time::sleep(POLL).await;
             }
@@ -212,7 +214,7 @@ impl Follower {
     }
 }
 
-/// Adds events after the last one that was seen, until the stream ends.
+/// Watches from the last received revision and appends events until the stream ends.
 async fn follow(
     client: &Client,
     events: &Mutex<Vec<Event>>,
@@ -242,7 +244,7 @@ async fn follow(
     Ok(())
 }
 
-/// A client that keeps a lease alive, at another member when one fails.
+/// A client that keeps a lease alive and switches to the next member after an error.
 struct Holder {
     key: String,
     created: i64,
@@ -269,7 +271,7 @@ impl Holder {
         Ok(Self { key, created, task })
     }
 
-    /// The key must be there as it was put: a lease that had ended would have deleted it.
+    /// Checks that the leased key still exists. A lease expiry would have deleted the key.
     async fn finish(self, cluster: &Cluster) -> Result<(), Failure> {
         let found = cluster.client(0).read(&self.key).await.or_fail("read a leased key")?;
         self.task.abort();

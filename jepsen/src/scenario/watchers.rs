@@ -1,9 +1,9 @@
-//! Many watchers, and two clients that stop reading.
+//! Runs many watchers while two clients stop reading.
 //!
-//! Every stream watches every key, one watcher a key, so that each put is sent once to each stream.
-//! One client of this process never reads its stream; a second one, a process of its own, is
-//! stopped by a signal. The server has to bound what it keeps for them, and once they read again
-//! they get every event, or are told that what they miss was compacted away.
+//! Every stream has one watcher per key, so each put is sent once to each stream. One client in this process
+//! does not read its stream. A second client runs as a separate process and is suspended with SIGSTOP. The
+//! server must bound the memory that it uses for both. When they resume, they must receive every event or a
+//! cancellation that reports a compaction.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -30,31 +30,31 @@ const PREFIX: &str = "watched/";
 /// The flags of `watchers`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Watchers {
-    /// Streams, the stalled one included.
+    /// Number of streams, including the stalled stream.
     #[arg(long, default_value_t = 100)]
     pub streams: usize,
-    /// Keys, and so watchers on each stream.
+    /// Number of keys, which is also the number of watchers per stream.
     #[arg(long, default_value_t = 100)]
     pub keys: usize,
-    /// Events in all.
+    /// Total number of puts.
     #[arg(long, default_value_t = 20_000)]
     pub events: usize,
-    /// Bytes in each value.
+    /// Size of each value in bytes.
     #[arg(long, default_value_t = 1_024)]
     pub value_bytes: usize,
-    /// The server may grow by at most this much.
+    /// Maximum growth of the server's memory in MiB.
     #[arg(long, default_value_t = 512)]
     pub growth_mib: u64,
-    /// Compact before the stalled clients read again, so that they may be told so.
+    /// Compact before the stalled clients resume, so that their watchers may be cancelled.
     #[arg(long)]
     pub compact: bool,
 }
 
 impl Watchers {
-    /// Runs the scenario; `own` is the `cairn-jepsen` binary, for the client that is stopped.
+    /// Runs the scenario. `own` is the path of `cairn-jepsen`, which runs the suspended client.
     ///
     /// # Errors
-    /// An event is missing or out of order, or the server keeps too much.
+    /// An event is missing or out of order, or the server uses too much memory.
     pub async fn run(&self, binary: &Binary, own: Option<PathBuf>) -> Result<Figures, Failure> {
         let cluster = Cluster::start(binary, 1, &[]).await?;
         let outcome = self.watch(&cluster, own).await;
@@ -124,7 +124,7 @@ impl Watchers {
         Ok(figures)
     }
 
-    /// Puts all events, a few keys at a time; the last revision.
+    /// Sends all puts from several concurrent clients and returns the last revision.
     async fn put_all(&self, url: &str, server: &Server) -> Result<i64, Failure> {
         const PUTTERS: usize = 16;
         let mut putters = Vec::new();
@@ -158,7 +158,7 @@ fn key_name(key: usize) -> String {
 
 /// One watch stream with a watcher for every key.
 struct Stream {
-    // Dropping it would end the stream.
+    // Dropping the sender would end the stream.
     _requests: mpsc::Sender<pb::WatchRequest>,
     responses: Streaming<pb::WatchResponse>,
     keys: usize,
@@ -183,8 +183,8 @@ impl Stream {
         Ok(Self { _requests: requests, responses, keys })
     }
 
-    /// Reads until every key has had `each` events, in order and with nothing left out, or until a
-    /// watcher is cancelled because the events that it waits for were compacted.
+    /// Reads until every key has had `each` events, in order and without gaps, or until a watcher is
+    /// cancelled because its events were compacted.
     async fn read_all(mut self, each: usize, seen: &AtomicU64) -> Result<Read, Failure> {
         let mut keys: BTreeMap<String, (usize, i64)> = BTreeMap::new();
         let mut left = each * self.keys;
@@ -195,7 +195,7 @@ impl Stream {
             let response = response.ok_or_else(|| Failure::new("the watch stream ended"))?;
             match (response.canceled, response.compact_revision) {
                 (false, _) => {}
-                // A cancel without a compact revision is a lost watcher.
+                // A cancellation without a compact revision means that the server lost the watcher.
                 (true, 0) => return Err(Failure::new(format!("cancelled: {}", response.cancel_reason))),
                 (true, compacted) => return Ok(Read::Compacted(compacted)),
             }
@@ -217,7 +217,8 @@ impl Stream {
         Ok(Read::All)
     }
 
-    /// Starts to read after all was put: everything comes, or a cancel that says it was compacted.
+    /// Starts reading after all puts are done. Expects either every event or a cancellation that reports a
+    /// compaction.
     async fn late(self, each: usize, limit: Duration) -> Result<String, Failure> {
         let seen = AtomicU64::new(0);
         let reading = tokio::time::timeout(limit, self.read_all(each, &seen)).await;
@@ -233,28 +234,28 @@ impl Stream {
 
 /// How reading a stream ended.
 enum Read {
-    /// Every event came.
+    /// Every event arrived.
     All,
-    /// A watcher was cancelled: its events up to this revision are compacted.
+    /// A watcher was cancelled because the store is compacted up to this revision.
     Compacted(i64),
 }
 
-/// The hidden subcommand that the stopped client runs: reads all events and says how it went.
+/// The hidden subcommand that the suspended client runs. It reads all events and prints the result.
 #[derive(Clone, Debug, clap::Args)]
 pub struct CountEvents {
     /// The member's client address.
     #[arg(long)]
     pub url: String,
-    /// Keys to watch.
+    /// Number of keys to watch.
     #[arg(long)]
     pub keys: usize,
-    /// Events to expect.
+    /// Number of events to expect.
     #[arg(long)]
     pub events: usize,
 }
 
 impl CountEvents {
-    /// Reads the events; the parent process stops this one meanwhile.
+    /// Reads the events. The parent process suspends and resumes this process meanwhile.
     ///
     /// # Errors
     /// An event is missing or out of order.

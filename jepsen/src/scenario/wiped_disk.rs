@@ -1,4 +1,4 @@
-//! A member loses its disk and comes back as a new member with an empty one.
+//! Wipes a member's data directory under load. The member is removed and rejoins as a new member.
 
 use std::fs;
 use std::time::Duration;
@@ -13,19 +13,19 @@ use crate::{Failure, Figures};
 /// The flags of `wiped-disk`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct WipedDisk {
-    /// How often a member loses its disk.
+    /// Number of times that a disk is wiped.
     #[arg(long, default_value_t = 3)]
     pub rounds: u32,
-    /// Concurrent writers.
+    /// Number of concurrent writers.
     #[arg(long, default_value_t = 8)]
     pub writers: u32,
-    /// Operations before each loss.
+    /// Operations before each wipe.
     #[arg(long, default_value_t = 3_000)]
     pub between: usize,
-    /// `--snapshot-count` of the members: so low that a new member needs a snapshot.
+    /// The members' `--snapshot-count`; low, so that a new member needs a snapshot.
     #[arg(long, default_value_t = 500)]
     pub snapshot_count: u64,
-    /// The seed of the writers' choices.
+    /// Seed of the writers' random choices.
     #[arg(long, default_value_t = 2)]
     pub seed: u64,
 }
@@ -34,7 +34,7 @@ impl WipedDisk {
     /// Runs the scenario.
     ///
     /// # Errors
-    /// A write was lost, members differ, or the member does not come back.
+    /// A write is lost, the members' data differs, or the member does not rejoin.
     pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
         let count = self.snapshot_count.to_string();
         let mut cluster = Cluster::start(binary, 3, &["--snapshot-count", &count]).await?;
@@ -56,7 +56,7 @@ impl WipedDisk {
             if !load.progress(self.between, EVENTUALLY).await {
                 return Err(Failure::new(format!("no load before round {round}")));
             }
-            // The first loss hits a follower, the second the leader, and so on.
+            // Odd rounds wipe a follower, and even rounds wipe the leader.
             let (leader, ..) = cluster.leader(EVENTUALLY).await?;
             let lost = if round % 2 == 1 { (leader + 1) % 3 } else { leader };
             let status = cluster.client(lost).status().await.or_fail("status of the member to wipe")?;

@@ -1,4 +1,4 @@
-"""The requests of flannel before version 0.7, with the parameters that its client library sends."""
+"""Replays the requests of flannel before version 0.7, with the parameters that its client library sends."""
 
 import http.client
 import json
@@ -17,7 +17,7 @@ class Host:
         self.address = address
         self.connection = http.client.HTTPConnection("127.0.0.1", 4001, timeout=30)
 
-    def ask(self, method, path, query, form=None):
+    def request(self, method, path, query, form=None):
         target = f"{NETWORK}{path}?{urllib.parse.urlencode(sorted(query.items()))}"
         body = form and urllib.parse.urlencode(sorted(form.items()))
         self.connection.request(method, target, body, FORM if form else {})
@@ -25,10 +25,10 @@ class Host:
         return response.status, int(response.headers["X-Etcd-Index"]), json.loads(response.read())
 
     def config(self):
-        return self.ask("GET", "/config", {"quorum": "true", "recursive": "false", "sorted": "false"})
+        return self.request("GET", "/config", {"quorum": "true", "recursive": "false", "sorted": "false"})
 
     def subnets(self):
-        return self.ask("GET", "/subnets", {"quorum": "true", "recursive": "true", "sorted": "false"})
+        return self.request("GET", "/subnets", {"quorum": "true", "recursive": "true", "sorted": "false"})
 
     def lease(self):
         data = {"PublicIP": self.address, "BackendType": "vxlan", "BackendData": {"VtepMAC": "5e:1f:b2:4c:39:01"}}
@@ -36,26 +36,26 @@ class Host:
 
     def create(self, subnet, ttl=DAY):
         form = {"value": self.lease(), "ttl": ttl}
-        return self.ask("PUT", f"/subnets/{subnet}", {"prevExist": "false"}, form)
+        return self.request("PUT", f"/subnets/{subnet}", {"prevExist": "false"}, form)
 
     def renew(self, subnet, index, ttl=DAY):
         form = {"value": self.lease(), "ttl": ttl}
-        return self.ask("PUT", f"/subnets/{subnet}", {"prevIndex": index}, form)
+        return self.request("PUT", f"/subnets/{subnet}", {"prevIndex": index}, form)
 
     def watch(self, after):
         query = {"recursive": "true", "wait": "true", "waitIndex": after + 1}
-        return self.ask("GET", "/subnets", query)
+        return self.request("GET", "/subnets", query)
 
 
-def show(what, answer):
-    status, index, body = answer
+def show(what, response):
+    status, index, body = response
     for node in (body.get("node"), body.get("prevNode")):
         if node and "nodes" in node:
-            # etcd lists them in another order each time.
+            # etcd lists the nodes in a different order each time.
             node["nodes"].sort(key=lambda child: child["key"])
         for one in [node, *node.get("nodes", [])] if node else []:
             if one.pop("expiration", None):
-                # A renewal or a read may come in a later second.
+                # A renewal or a read may happen in a later second, which changes the TTL.
                 one["ttl"] = "a day" if one["ttl"] > DAY - 60 else "soon"
     print(what, status, index, json.dumps(body, sort_keys=True))
 
@@ -63,10 +63,10 @@ def show(what, answer):
 first, second, operator = Host("10.0.1.10"), Host("10.0.1.11"), Host("")
 show("no network", first.config())
 network = {"Network": "10.5.0.0/16", "SubnetLen": 24, "Backend": {"Type": "vxlan"}}
-show("network", operator.ask("PUT", "/config", {}, {"value": json.dumps(network)}))
+show("network", operator.request("PUT", "/config", {}, {"value": json.dumps(network)}))
 show("config", first.config())
 
-# Each host takes a free subnet. Two may want the same one.
+# Each host takes a free subnet. Two hosts may choose the same subnet.
 show("no subnets", first.subnets())
 created = first.create("10.5.34.0-24")
 show("created", created)
@@ -75,10 +75,10 @@ show("other", second.create("10.5.35.0-24"))
 listed = first.subnets()
 show("subnets", listed)
 
-# A renewal is an event for the others, and so is a subnet whose host has gone.
+# Other hosts receive an event for a renewal and for an expired subnet.
 index = created[2]["node"]["modifiedIndex"]
 show("renewed", first.renew("10.5.34.0-24", index))
-show("renewed by somebody else", second.renew("10.5.34.0-24", index))
+show("renewed by another host", second.renew("10.5.34.0-24", index))
 event = second.watch(listed[1])
 show("event", event)
 show("short", operator.create("10.5.36.0-24", ttl=1))
@@ -87,9 +87,9 @@ show("event", event)
 event = second.watch(event[2]["node"]["modifiedIndex"])
 assert event[2]["action"] == "expire", event
 
-# Events that a host missed are gone after a thousand others: it lists again and watches from there.
+# The server keeps the last thousand events. A host that missed more lists again and watches from there.
 for number in range(1001):
-    operator.ask("PUT", "/elsewhere", {}, {"value": number})
+    operator.request("PUT", "/elsewhere", {}, {"value": number})
 missed = first.watch(listed[1])
 show("too old", missed)
 assert missed[2]["errorCode"] == 401, missed

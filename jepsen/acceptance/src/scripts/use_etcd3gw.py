@@ -1,4 +1,4 @@
-"""What programs do with etcd3gw, which speaks to the JSON gateway. Prints what the library returned."""
+"""Makes typical calls with etcd3gw, which uses the JSON gateway, and prints their results."""
 
 import sys
 import threading

@@ -1,4 +1,4 @@
-"""What programs do with python-etcd. Prints what the library returned, without what differs between clusters."""
+"""Makes typical calls with python-etcd and prints their results, except for values that differ between clusters."""
 
 import sys
 import threading
@@ -54,7 +54,7 @@ client.write("/short", "x", ttl=1)
 gone = client.watch("/short", timeout=10)
 print("expired", gone.action, gone.key, gone._prev_node.value)
 
-# Watches: of the past, and of what another thread does while this one waits.
+# Watches on past events, and on writes that another thread makes meanwhile.
 index = client.write("/seen/a", "1").modifiedIndex
 client.write("/seen/b", "2")
 show("past", client.watch("/seen", index=index + 1, recursive=True))
@@ -76,7 +76,7 @@ for event in client.eternal_watch("/seen", index=index + 2, recursive=True):
         break
 writer.join()
 
-# Locks are keys in order, with watches between them.
+# Locks, which the library builds from in-order keys and watches.
 first, second = etcd.Lock(client, "job"), etcd.Lock(etcd.Client(port=port), "job")
 print("lock", first.acquire(blocking=True, lock_ttl=30), first.is_acquired)
 print("taken", second.acquire(blocking=False))
@@ -86,7 +86,7 @@ first.release()
 waiter.join()
 second.release()
 
-# What it asks about the cluster.
+# Cluster information.
 print("machines", client.machines == [f"http://127.0.0.1:{port}"])
 print("members", [(member["name"], member["clientURLs"] == [f"http://127.0.0.1:{port}"])
                   for member in client.members.values()])

@@ -1,5 +1,5 @@
-// Returns what somebody with poor sight, a phone or no mouse would stumble over: text with too little contrast, and a
-// page that is wider than its window.
+// Returns the page's accessibility problems: text with too little contrast, and content that is wider than the
+// window.
 (() => {
   const found = [];
   const channels = (color) => color.match(/[\d.]+/g).map(Number);
@@ -10,7 +10,7 @@
     });
     return 0.2126 * linear[0] + 0.7152 * linear[1] + 0.0722 * linear[2];
   };
-  const ground = (element) => {
+  const background = (element) => {
     for (let at = element; at; at = at.parentElement) {
       const color = channels(getComputedStyle(at).backgroundColor);
       if (color[3] !== 0) return color;
@@ -20,7 +20,7 @@
   for (const element of document.querySelectorAll("body *")) {
     const written = [...element.childNodes].some((node) => node.nodeType === Node.TEXT_NODE && node.data.trim());
     if (!written || !element.checkVisibility()) continue;
-    const [one, other] = [luminance(channels(getComputedStyle(element).color)), luminance(ground(element))];
+    const [one, other] = [luminance(channels(getComputedStyle(element).color)), luminance(background(element))];
     const contrast = (Math.max(one, other) + 0.05) / (Math.min(one, other) + 0.05);
     if (contrast < 4.5) found.push(`${element.innerText.slice(0, 40)}: contrast ${contrast.toFixed(1)}`);
   }

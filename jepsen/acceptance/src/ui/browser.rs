@@ -1,8 +1,8 @@
-//! A headless Chromium with one page, driven over its DevTools protocol.
+//! Drives a headless Chromium with one page through the DevTools protocol.
 //!
-//! It can reach the loopback interface only. What the page does is asked for, not waited for: [`Browser::until`] looks
-//! again until something holds. Errors of scripts and refusals of the page's policy are remembered, and end the
-//! scenario in [`Browser::close`].
+//! The browser can reach only the loopback interface. Tests poll the page with [`Browser::until`] instead of
+//! sleeping. Script errors and content security policy violations are collected and fail the scenario in
+//! [`Browser::close`].
 
 use std::net::TcpStream;
 use std::path::Path;
@@ -15,11 +15,11 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 use tungstenite::{Message, WebSocket};
 
-/// How long something may take to appear.
+/// The timeout for an expected change of the page.
 const PATIENCE: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// See the module.
+/// A running Chromium process with a DevTools session for its page.
 pub(crate) struct Browser {
     child: Child,
     socket: WebSocket<TcpStream>,
@@ -36,7 +36,7 @@ impl Browser {
         command.args(["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage"]);
         command.args(["--no-first-run", "--disable-background-networking", "--disable-component-update"]);
         command.args(["--disable-sync", "--disable-extensions", "--hide-scrollbars", "--lang=en"]);
-        // Servers of a scenario sign their own certificates; nobody else can be reached.
+        // The scenario's servers use self-signed certificates, and no other host is reachable.
         command.args(["--ignore-certificate-errors", "--no-proxy-server"]);
         command.arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost");
         command.arg("--remote-debugging-port=0").arg(format!("--user-data-dir={}", profile.path().display()));
@@ -84,7 +84,7 @@ impl Browser {
             Some("Runtime.exceptionThrown") => {
                 self.complaints.push(event["params"]["exceptionDetails"].to_string());
             }
-            // That a member does not answer is a part of the scenarios.
+            // Network errors are expected, because the scenarios kill members.
             Some("Log.entryAdded") if entry["level"] == "error" && entry["source"] != "network" => {
                 self.complaints.push(entry["text"].to_string());
             }
@@ -92,15 +92,15 @@ impl Browser {
         }
     }
 
-    /// Opens a page; it may still be loading.
+    /// Opens a page without waiting for it to load.
     pub(crate) fn open(&mut self, url: &str) {
-        // An address that differs in its fragment only would not be loaded.
+        // Leave the page first, because a URL that differs only in its fragment would not be reloaded.
         self.command("Page.navigate", json!({ "url": "about:blank" }));
         let opened = self.command("Page.navigate", json!({ "url": url }));
         assert!(opened.get("errorText").is_none(), "{url}: {}", opened["errorText"]);
     }
 
-    /// The value of an expression, which may be a promise.
+    /// Evaluates a JavaScript expression and returns its value. A promise is awaited.
     pub(crate) fn eval(&mut self, expression: &str) -> Value {
         let parameters = json!({ "expression": expression, "awaitPromise": true, "returnByValue": true });
         let mut answer = self.command("Runtime.evaluate", parameters);
@@ -108,7 +108,7 @@ impl Browser {
         answer["result"]["value"].take()
     }
 
-    /// Looks again until an expression holds, and says how long that took.
+    /// Polls until an expression is true and returns the elapsed time.
     pub(crate) fn until(&mut self, expression: &str) -> Duration {
         let begun = Instant::now();
         loop {
@@ -124,19 +124,19 @@ impl Browser {
         }
     }
 
-    /// Waits until a part of the page has a text.
+    /// Waits until the element that matches `selector` contains `text`.
     pub(crate) fn until_text(&mut self, selector: &str, text: &str) -> Duration {
         let (selector, text) = (json!(selector), json!(text));
         self.until(&format!("document.querySelector({selector})?.innerText.includes({text})"))
     }
 
-    /// What is to be read in a part of the page.
+    /// Returns the visible text of the element that matches `selector`.
     pub(crate) fn text(&mut self, selector: &str) -> String {
         let text = self.eval(&format!("document.querySelector({})?.innerText", json!(selector)));
         text.as_str().unwrap_or_default().to_owned()
     }
 
-    /// Clicks on the first element that fits a selector and has a text, once there is one.
+    /// Waits for an element that matches `selector` and contains `text`, and clicks the first such element.
     pub(crate) fn click(&mut self, selector: &str, text: &str) {
         let found = format!(
             "[...document.querySelectorAll({})].find(e => e.innerText.includes({}))",
@@ -147,7 +147,7 @@ impl Browser {
         self.eval(&format!("{found}.click()"));
     }
 
-    /// Fills a field.
+    /// Sets the value of an input field.
     pub(crate) fn fill(&mut self, selector: &str, text: &str) {
         let (selector, text) = (json!(selector), json!(text));
         self.until(&format!("document.querySelector({selector})"));
@@ -160,14 +160,14 @@ impl Browser {
         self.command("Emulation.setDeviceMetricsOverride", size);
     }
 
-    /// Chooses between the light and the dark colours.
+    /// Selects the light or the dark colour scheme.
     pub(crate) fn dark(&mut self, dark: bool) {
         let scheme = if dark { "dark" } else { "light" };
         let features = json!([{ "name": "prefers-color-scheme", "value": scheme }]);
         self.command("Emulation.setEmulatedMedia", json!({ "features": features }));
     }
 
-    /// Saves a picture, of the whole page or of the window, if `CAIRN_SCREENSHOTS` names a folder.
+    /// Saves a screenshot of the whole page or of the viewport if `CAIRN_SCREENSHOTS` names a directory.
     pub(crate) fn picture(&mut self, name: &str, whole: bool) {
         let Some(folder) = std::env::var_os("CAIRN_SCREENSHOTS") else { return };
         let shot = json!({ "format": "png", "captureBeyondViewport": whole });
@@ -177,7 +177,7 @@ impl Browser {
         std::fs::write(Path::new(&folder).join(name), decoded).expect("the folder can be written to");
     }
 
-    /// Ends the browser; panics if a script has failed, or did what the page's policy forbids.
+    /// Closes the browser. Panics if a script failed or violated the content security policy.
     pub(crate) fn close(mut self) {
         self.eval("1");
         assert!(self.complaints.is_empty(), "the browser complains: {:#?}", self.complaints);
@@ -191,7 +191,7 @@ impl Drop for Browser {
     }
 }
 
-/// Connects to a browser that has just been started; it writes its port and path into its profile.
+/// Connects to a newly started browser, which writes its DevTools port and path into its profile.
 fn connect(profile: &Path) -> WebSocket<TcpStream> {
     let begun = Instant::now();
     loop {

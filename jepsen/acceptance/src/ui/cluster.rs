@@ -1,4 +1,5 @@
-//! Three members with TLS: healthy, without the one that led, without the one that serves the page, and full.
+//! Tests the status page of three members with TLS: healthy, after losing the leader, after losing the member
+//! that serves the page, and with a full database.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use serde_json::json;
 
 use super::browser::Browser;
 
-/// How soon the page shows that a member is gone.
+/// The page must show a lost member within this time.
 const NOTICED: Duration = Duration::from_secs(8);
 const QUOTA: u64 = 48 << 20;
 
@@ -72,7 +73,7 @@ impl Members {
     }
 }
 
-/// Writes and reads from the page itself, one request after the other, until it is left or shows an alarm.
+/// A script that sends sequential writes and reads from the page until the page is closed or shows an alarm.
 const LOAD: &str = "void (async () => {
     const body = (document) => ({ method: 'POST', body: JSON.stringify(document) });
     while (!document.querySelector('.verdict.alarm')) {
@@ -84,7 +85,7 @@ const LOAD: &str = "void (async () => {
     }
 })()";
 
-/// Fills the database until it is refused.
+/// A script that fills the database until a put is rejected.
 const FILL: &str = "(async () => {
     for (let at = 0; at < 200; at++) {
         const body = JSON.stringify({ key: btoa('/large/' + at), value: btoa('x'.repeat(1000000)) });
@@ -100,7 +101,7 @@ pub(crate) fn run() {
     browser.until_text(".verdict", "Healthy");
     browser.eval("fetch('/v3/lease/grant', { method: 'POST', body: '{\"TTL\":600}' }).then(() => 1)");
     browser.eval(LOAD);
-    // The drawings and latencies have something to show after a few looks.
+    // The charts and latencies need a few polls before they show data.
     browser.until("document.querySelector('.line polyline')?.points.numberOfItems > 7");
     for known in
         ["All 3 members answer", "infra0", "infra1", "infra2", "Leader", "fsync", "The newest was written"]
@@ -134,13 +135,13 @@ pub(crate) fn run() {
     browser.check_accessible();
     browser.picture("ui-degraded.png", true);
 
-    // The one that serves the page: there is a way to the others.
+    // When the member that serves the page dies, the page must link to the other members.
     members.launch(leader);
     members.await_ready(leader);
     browser.until_text(".verdict", "Healthy");
     members.running[here] = None;
     browser.until_text(".verdict", "does not answer");
-    // They stand in the order of the members' IDs.
+    // The links are ordered by member id, so sort them for the comparison.
     let links = browser.eval("[...document.querySelectorAll('.links a')].map(a => a.href).sort()");
     let others = [0, 1, 2].into_iter().filter(|at| *at != here).map(|at| members.page(at));
     let mut others: Vec<String> = others.collect();

@@ -1,4 +1,4 @@
-//! What an open page costs a member that has nothing else to do.
+//! Measures the CPU time that an open status page costs an otherwise idle member.
 
 use std::time::{Duration, Instant};
 
@@ -7,20 +7,20 @@ use cairn_e2e::process::{Cluster, Ports, Side, http_get};
 use super::browser::Browser;
 
 const MEASURED: Duration = Duration::from_secs(30);
-/// The most that a page may cost, as a share of one core.
+/// The maximum cost of a page, as a fraction of one core.
 const SHARE_MAX: f64 = 0.01;
 
-/// The CPU time that the member has used, in seconds.
+/// Returns the member's CPU time in seconds.
 fn used(port: u16) -> f64 {
     let metrics = http_get(port, "/metrics").expect("the member answers");
     let line = metrics.lines().find_map(|line| line.strip_prefix("process_cpu_seconds_total "));
     line.and_then(|seconds| seconds.parse().ok()).expect("a metric of etcd")
 }
 
-/// The share of a core that the member uses.
+/// Measures the fraction of a core that the member uses.
 fn share(port: u16) -> f64 {
     let (begun, before) = (Instant::now(), used(port));
-    // The passing of time is what is measured.
+    // This sleep is the measurement interval.
     std::thread::sleep(MEASURED);
     (used(port) - before) / begun.elapsed().as_secs_f64()
 }

@@ -1,11 +1,11 @@
-//! The key browser: names and values that contain markup and controls, and a million keys.
+//! Tests the key browser with markup and control characters in keys and values, and with a million keys.
 
 use cairn_e2e::process::{Cluster, Ports, Side};
 use serde_json::{Value, json};
 
 use super::browser::Browser;
 
-/// Puts keys with what browsers and readers may take for something else.
+/// A script that writes keys and values that a browser or a reader could misinterpret.
 const STRANGE: &str = r#"(async () => {
     const put = (key, value) => fetch('/v3/kv/put', { method: 'POST', body: JSON.stringify({ key, value }) });
     const utf8 = (text) => btoa(String.fromCharCode(...new TextEncoder().encode(text)));
@@ -17,7 +17,7 @@ const STRANGE: &str = r#"(async () => {
     for (const value of ['one', 'two', 'three']) await put(utf8('strange/often'), utf8(value));
 })()"#;
 
-/// Puts a part of a million keys, in the manner of Kubernetes, with one transaction.
+/// A script that writes 10,000 Kubernetes-style keys in one transaction.
 const PART: &str = r#"(async (part) => {
     const kinds = ['configmaps', 'events', 'pods', 'secrets', 'services'];
     const success = [];
@@ -39,7 +39,7 @@ pub(crate) fn run() {
     browser.eval(STRANGE);
     browser.until_text(".live", "changed");
     browser.click("button", "Count again");
-    // The only branch opens by itself.
+    // A single branch expands automatically.
     browser.until("document.querySelectorAll('.leaf').length === 5");
     strange(&mut browser);
     history(&mut browser);
@@ -48,7 +48,7 @@ pub(crate) fn run() {
     browser.close();
 }
 
-/// Opens a key and returns its value as it is shown.
+/// Opens a key and returns its displayed value.
 fn value(browser: &mut Browser, name: &str) -> String {
     browser.click(".leaf", name);
     browser.until(&format!("document.querySelector('.key h2')?.innerText.includes({})", json!(name)));
@@ -57,7 +57,7 @@ fn value(browser: &mut Browser, name: &str) -> String {
 
 fn strange(browser: &mut Browser) {
     let attack = "<img src=x onerror=\"window.hacked=1\"><script>window.hacked=1</script>";
-    // Slashes would make a branch of it.
+    // The key has no slashes, because they would split it into branches.
     assert_eq!(value(browser, &attack.replace('/', "|")), attack);
     assert_eq!(browser.eval("document.querySelectorAll('main img, main script').length"), 0);
     assert_eq!(value(browser, "\\u{202e}gnp.exe\\x00\\n\\x1b[31m"), "a bell\\x07 and a turn\\u{202e}");
@@ -70,7 +70,7 @@ fn strange(browser: &mut Browser) {
     browser.click("label", "Bytes");
     browser.until_text(".key .value", "7b 22 69 64");
     assert_eq!(browser.eval("window.hacked"), Value::Null);
-    // What is shown can be typed.
+    // The displayed escapes are accepted as input.
     browser.fill("#prefix", "strange/\\xff");
     browser.click("button", "Open");
     browser.until("document.querySelectorAll('.leaf').length === 1");
@@ -91,7 +91,7 @@ fn history(browser: &mut Browser) {
 
 fn writing(browser: &mut Browser) {
     let put = "fetch('/v3/kv/put', { method: 'POST', body: JSON.stringify({ key: btoa('strange/often'), value: btoa('four') }) })";
-    // Somebody else's change is shown at once, but does not take away what is being written.
+    // Another client's change appears at once but does not discard an edit in progress.
     browser.eval(&format!("{put}.then(() => 1)"));
     browser.until_text(".key .value", "four");
     browser.click(".controls button", "Edit");

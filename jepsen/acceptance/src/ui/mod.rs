@@ -1,6 +1,6 @@
-//! The status page in Chromium: what it shows of a cluster, of keys and to users, and what it costs.
+//! Tests the status page in Chromium: cluster state, the key browser, permissions and CPU cost.
 //!
-//! `CAIRN_SCREENSHOTS=docs/images` saves the pictures of the documentation.
+//! `CAIRN_SCREENSHOTS=docs/images` saves the screenshots for the documentation.
 
 mod browser;
 mod cluster;
@@ -17,12 +17,13 @@ pub(crate) use self::cost::run as cost;
 pub(crate) use self::keys::run as keys;
 pub(crate) use self::users::run as users;
 
-/// Roles that say nothing without a name.
+/// The ARIA roles that need an accessible name.
 const NAMED: [&str; 9] =
     ["button", "link", "textbox", "radio", "table", "navigation", "region", "heading", "meter"];
 
 impl Browser {
-    /// Panics if the page is hard to use for somebody who sees little, has a small window or listens to it.
+    /// Panics if the page has low contrast, overflows a narrow window, or has elements that a screen reader
+    /// cannot name.
     fn check_accessible(&mut self) {
         for (width, dark) in [(1280, false), (1280, true), (360, false)] {
             self.resize(width, 900, width < 500);

@@ -1,4 +1,5 @@
-//! A login: what a user without permissions, one with a few, and root are shown, and which pages may change keys.
+//! Tests the login, and what a user without permissions, a user with limited permissions and root may see and
+//! change.
 
 use cairn_e2e::process::{Cluster, Ports, Side, cairnctl};
 
@@ -39,7 +40,7 @@ pub(crate) fn run() {
     browser.until_text("main", "Log in");
     assert!(!browser.text("body").contains("Healthy"));
     browser.check_accessible();
-    // Bob has no role: the state of the cluster, as `cairnctl endpoint status` tells it to him, and no key.
+    // Bob has no role. He sees the cluster's state, as with `cairnctl endpoint status`, but no keys.
     login(&mut browser, "bob");
     browser.until_text(".verdict", "Healthy");
     browser.click("nav a", "Keys");
@@ -50,7 +51,7 @@ pub(crate) fn run() {
     browser.click("button", "Log out");
     browser.until_text("main", "Log in");
 
-    // Ann may read a part, and is led to it.
+    // Ann may read one prefix, and the page links to that prefix.
     login(&mut browser, "ann");
     browser.until_text(".tree", "ann may read:");
     browser.click(".links button", "/app/");
@@ -63,7 +64,7 @@ pub(crate) fn run() {
     browser.fill("#prefix", "/secret/");
     browser.click("button", "Open");
     browser.until_text(".tree", "permission denied");
-    // A token that the member no longer knows leads to the login.
+    // A token that the member no longer knows leads back to the login form.
     cluster.members()[0].restart();
     browser.eval("sessionStorage.setItem('cairn-token', 'unknown.1')");
     browser.click("nav a", "Status");

@@ -1,10 +1,10 @@
-//! A client that sends requests at a rate, whatever becomes of them.
+//! A client that sends requests at a fixed rate without waiting for responses.
 //!
-//! It speaks just enough HTTP/2 to be cheap: the headers of all requests are the same bytes, and of the answers it counts
-//! the ends. What it could not send in time it sends as soon as its socket takes it, and what the socket does not take
-//! is a number here, not memory.
+//! The client implements only as much HTTP/2 as it needs, to be cheap: requests are encoded in advance, and
+//! responses are only counted. When the client falls behind, it sends as fast as the socket allows. The
+//! backlog is a counter and uses no memory.
 //!
-//! Invariant: one thread writes and one reads, so no answer is waited for.
+//! Invariant: one thread writes and another thread reads, so sending never waits for a response.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -28,16 +28,16 @@ const END_STREAM: u8 = 1;
 const END_HEADERS: u8 = 4;
 const ACK: u8 = 1;
 const HEADER_BYTES: usize = 9;
-/// The window of a connection before anybody changes it.
+/// HTTP/2's initial flow-control window of a connection.
 const WINDOW: i64 = 65_535;
-/// Requests that are written together.
+/// Requests per write to the socket.
 const TOGETHER: usize = 32;
-/// Keys that it uses.
+/// The number of distinct requests: a put and a get for each key.
 const KEYS: usize = 1_000;
-/// What it waits for when it is not behind.
+/// How long the writer sleeps when no request is due or the window is too small.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// The client, while it sends.
+/// A running greedy client.
 pub(super) struct Flood {
     stream: TcpStream,
     counted: Arc<Counted>,
@@ -48,13 +48,13 @@ pub(super) struct Flood {
 #[derive(Default)]
 struct Counted {
     answered: AtomicU64,
-    /// What the server takes of messages before it gives more.
+    /// The bytes of DATA frames that the server's flow-control window still allows.
     window: AtomicI64,
-    /// The server has ended the connection.
+    /// Whether the server has closed the connection.
     ended: AtomicBool,
 }
 
-/// What became of the requests.
+/// The statistics of a stopped [`Flood`].
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Flooded {
     pub(super) answered: u64,
@@ -63,14 +63,15 @@ pub(super) struct Flooded {
 }
 
 impl Flooded {
-    /// Answers in a second.
+    /// Returns the responses per second.
     pub(super) fn rate(&self) -> f64 {
         self.answered as f64 / self.took.as_secs_f64().max(1e-9)
     }
 }
 
 impl Flood {
-    /// Sends puts and gets in turn to the server at `url`, so many in a second, or as many as the socket takes.
+    /// Starts to send alternating puts and gets to `url` at `rate` per second, or as fast as possible without
+    /// a rate.
     pub(super) fn start(url: &str, rate: Option<f64>) -> Result<Self, Failure> {
         let address = url.trim_start_matches("http://").to_owned();
         let mut stream = TcpStream::connect(&address)?;
@@ -78,7 +79,7 @@ impl Flood {
         let counted = Arc::new(Counted { window: AtomicI64::new(WINDOW), ..Counted::default() });
         let mut hello = PREFACE.to_vec();
         hello.extend(frame(SETTINGS, 0, 0, &[]));
-        // The answers of a run fit into one window.
+        // The window is large enough for all responses of a run.
         hello.extend(frame(WINDOW_UPDATE, 0, 0, &(i32::MAX as u32 - WINDOW as u32).to_be_bytes()));
         hello.extend(frame(SETTINGS, ACK, 0, &[]));
         stream.write_all(&hello)?;
@@ -95,12 +96,12 @@ impl Flood {
         Ok(Self { stream, counted, begin, threads: vec![reader, writer] })
     }
 
-    /// Stops it.
+    /// Stops the client and returns its statistics.
     pub(super) fn stop(self) -> Flooded {
         let took = self.begin.elapsed();
         let answered = self.counted.answered.load(Ordering::Relaxed);
         let flooded = Flooded { answered, took, ended: self.counted.ended.load(Ordering::Relaxed) };
-        // Both threads end with the connection.
+        // Both threads exit when the connection closes.
         let _ = self.stream.shutdown(Shutdown::Both);
         self.threads.into_iter().for_each(|thread| thread.join().expect("a client does not panic"));
         flooded
@@ -125,7 +126,7 @@ fn write(mut stream: TcpStream, counted: &Counted, address: &str, rate: Option<f
             let (request, stream) = (&requests[sent % KEYS], (2 * sent as u32 + 1).to_be_bytes());
             let first = bytes.len();
             bytes.extend_from_slice(request);
-            // The headers' frame, then the message's.
+            // Set the stream id in the HEADERS frame and in the DATA frame.
             let second = first + HEADER_BYTES + length(&request[..HEADER_BYTES]);
             for at in [first, second] {
                 bytes[at + 5..at + HEADER_BYTES].copy_from_slice(&stream);
@@ -173,7 +174,7 @@ fn read(mut stream: TcpStream, counted: &Counted) {
     counted.ended.store(true, Ordering::Relaxed);
 }
 
-/// The length of a frame's payload.
+/// Returns the length of a frame's payload.
 fn length(frame: &[u8]) -> usize {
     usize::from(frame[0]) << 16 | usize::from(frame[1]) << 8 | usize::from(frame[2])
 }
@@ -186,7 +187,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-/// A put or a get without its stream.
+/// Encodes the frames of a put or a get, with a stream id of zero.
 fn request(address: &str, number: usize) -> Vec<u8> {
     let key = format!("flood/{:04}", number / 2).into_bytes();
     let (path, message) = if number.is_multiple_of(2) {
@@ -196,7 +197,7 @@ fn request(address: &str, number: usize) -> Vec<u8> {
         let range = pb::RangeRequest { key: key.into(), ..Default::default() };
         ("/etcdserverpb.KV/Range", range.encode_to_vec())
     };
-    // POST and http, then literals that no table keeps.
+    // HPACK: the static entries for POST and http, then literals without indexing.
     let mut headers = vec![0x83, 0x86];
     let mut literal = |name: &[u8], value: &str| {
         headers.extend_from_slice(name);

@@ -1,0 +1,38 @@
+//! The test harness: launches Cairn and etcd as real processes and talks to them.
+//!
+//! End-to-end tests, differential tests, fault scenarios and benchmarks all start their servers here. The harness
+//! knows a server only by its command line and its ports, so the same code drives Cairn and etcd.
+//!
+//! - [`Cluster`] is a set of members in a temporary directory. Most tests begin with [`Cluster::start`].
+//! - [`Member`] is one server's configuration and files. It outlives its processes, so it can be killed,
+//!   reconfigured and restarted.
+//! - [`Process`] is any child process with a log file, such as a proxy. Dropping it kills the process.
+//! - [`programs`] finds binaries and runs commands. Under cargo it rebuilds `cairn` and `cairnctl` first, so a test
+//!   never runs a stale binary.
+//! - [`grpc`] and [`http`] are the test clients.
+//! - [`poll`] and [`Deadline`] wait for a condition; [`Ports`] and [`free_port`] allocate loopback ports.
+//! - [`diff`] formats the difference between two outputs.
+//!
+//! Failures are returned as an [`Error`] that includes the end of the relevant log. Blocking functions may be called
+//! from async code; those that wait for long also have an `_async` form, which lets other tasks run meanwhile.
+
+mod cluster;
+mod diff;
+mod error;
+pub mod grpc;
+pub mod http;
+mod member;
+mod ports;
+mod process;
+pub mod programs;
+mod wait;
+
+pub use rustix::process::Signal;
+
+pub use self::cluster::Cluster;
+pub use self::diff::diff;
+pub use self::error::{Error, Result};
+pub use self::member::{Member, initial_cluster};
+pub use self::ports::{Ports, free_port, loopback_url};
+pub use self::process::{Process, signal};
+pub use self::wait::{Deadline, TIMEOUT, block_on, poll};

@@ -1,8 +1,9 @@
-//! What the audit log is told of a request: who did what to which keys, and how it ended.
+//! Audit records: which caller did what to which keys, and with what result.
 //!
-//! Writes are recorded, and whatever was refused. Nothing here waits: who keeps the record takes it or drops it.
+//! All writes and all rejected requests are recorded. Recording never blocks: the [`Audit`] sink accepts a
+//! record or drops it.
 //!
-//! Invariant: no value, password, hash or token is in a [`Record`].
+//! Invariant: a [`Record`] contains no value, password, hash or token.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,42 +18,42 @@ use cairn_core::error::{Code, Error};
 use cairn_core::types::KeyRange;
 use cairn_core::v2::Command;
 
-/// Keys of a transaction that are named; more are counted.
+/// The maximum number of key ranges that a record lists. Further ranges are only counted.
 const RANGES_MAX: usize = 16;
 
-/// Keeps records.
+/// A sink for audit records.
 pub trait Audit: Send + Sync {
-    /// Keeps a record, or drops it if that would take time.
+    /// Stores a record, or drops it if storing would block.
     fn record(&self, record: Record);
 }
 
 /// One line of the audit log.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Record {
-    /// When it came.
+    /// When the request arrived.
     pub time: SystemTime,
-    /// Whose credentials it had.
+    /// The authenticated caller.
     pub caller: Caller,
-    /// Where it came from.
+    /// The client's address.
     pub address: Option<SocketAddr>,
-    /// The gRPC method that does this, the v2 action, or the HTTP method and path.
+    /// The equivalent gRPC method, the v2 action, or the HTTP method and path.
     pub method: String,
-    /// The keys that it writes, or was to read.
+    /// The keys that the request writes, or tried to read.
     pub ranges: Vec<KeyRange>,
-    /// Keys and ranges beyond those named.
+    /// The number of ranges omitted from `ranges`.
     pub more_ranges: usize,
-    /// The user, role, member or lease that it is about.
+    /// The user, role, member or lease that the request concerns.
     pub subject: Option<String>,
-    /// The store's revision afterwards.
+    /// The store's revision after the request.
     pub revision: Option<i64>,
-    /// Why it failed.
+    /// The error, if the request failed.
     pub error: Option<String>,
-    /// How long it took.
+    /// How long the request took.
     pub duration: Duration,
 }
 
 impl Record {
-    /// The record of an anonymous request that begins now.
+    /// Creates the record of an anonymous request that starts now.
     pub(crate) fn new(method: &str, subject: Option<String>) -> Self {
         Self {
             time: SystemTime::now(),
@@ -68,7 +69,7 @@ impl Record {
         }
     }
 
-    /// The same for a request to the node, and whether that request writes.
+    /// Creates the record of a request to the node. Also returns whether the request writes.
     pub(crate) fn of_request(request: &Request) -> (Self, bool) {
         let (method, subject, writes) = describe(request);
         let mut ranges = Vec::new();
@@ -84,7 +85,7 @@ pub struct Entry {
     log: Arc<dyn Audit>,
     record: Record,
     started: Instant,
-    /// False for a read that was not refused.
+    /// Whether the record will be written. False for a read that was not rejected.
     kept: bool,
     ended: bool,
 }
@@ -138,7 +139,7 @@ impl Drop for Entry {
     }
 }
 
-/// Whether an error refuses the caller, not the request.
+/// Returns whether an error concerns the caller's identity or permissions rather than the request.
 pub(crate) fn is_refusal(error: &Error) -> bool {
     let by_permission = matches!(error.code(), Code::PermissionDenied | Code::Unauthenticated);
     by_permission
@@ -148,7 +149,7 @@ pub(crate) fn is_refusal(error: &Error) -> bool {
         )
 }
 
-/// The method, what it is about, and whether it changes anything.
+/// Returns the method, the subject, and whether the request changes anything.
 fn describe(request: &Request) -> (&'static str, Option<String>, bool) {
     let lease = |id: &i64| Some(format!("lease {id:x}"));
     let member = |id: &u64| Some(format!("member {id:x}"));
@@ -224,7 +225,8 @@ fn describe_auth(request: &AuthRequest) -> (&'static str, Option<String>, bool) 
     (method, subject, true)
 }
 
-/// The keys that a request names: of a transaction those that it may write, or all if it only reads.
+/// Collects the keys that a request names. For a transaction, these are the keys that it may write or, if it
+/// is read-only, the keys that it reads.
 fn touched(request: &Request, ranges: &mut Vec<KeyRange>) {
     match request {
         Request::Range(range) => ranges.push(range.range()),

@@ -1,14 +1,16 @@
-//! The memory that large responses in flight may take together.
+//! The memory budget that all large responses in flight share.
 //!
-//! The bytes of a large response are claimed before it is built, and released when they reach the client's socket. So
-//! the release depends on the client, and three rules keep one client from blocking others:
+//! The bytes of a large response are claimed before it is built, and released when they reach the client's
+//! socket. The release therefore depends on the client. Three rules keep one client from blocking others:
 //!
-//! - A connection is charged at most its *share*, three eighths of the budget. Once it holds that much, its further
-//!   claims wait for its own responses. A response of any size has its turn, but only two connections hold a full share.
-//! - Connections that wait are served in turn. Small claims may overtake within the remaining quarter, which never
-//!   delays a large claim for good.
-//! - While a claim waits for the budget, connections whose clients have stopped reading keep one share together. The
-//!   others are closed, so a single stalled connection never is.
+//! - A connection is charged at most its *share*, three eighths of the budget. Once it holds that much, its
+//!   further claims wait until its own responses are sent. A response of any size is served eventually, but
+//!   only two connections can hold a full share.
+//! - Waiting connections are served round-robin. Small claims may overtake within the remaining quarter of
+//!   the budget, which cannot starve a large claim.
+//! - While a claim waits for the budget, stalled connections (whose clients have stopped reading) may hold
+//!   one share in total. Stalled connections beyond that are closed, so a single stalled connection is never
+//!   closed.
 //!
 //! Invariant: no claim is granted that would raise the sum of the charges above the budget.
 
@@ -27,21 +29,21 @@ use tokio::time::timeout;
 
 use crate::fair::Source;
 
-/// A smaller response needs no claim.
+/// Responses up to this size need no claim.
 pub const UNCLAIMED_BYTES_MAX: usize = 64 << 10;
-/// Claims of one connection that may wait.
+/// The maximum number of waiting claims of one connection.
 const WAITING_MAX: usize = 4096;
-/// Claims of all connections that may wait.
+/// The maximum number of waiting claims of all connections.
 const ALL_WAITING_MAX: usize = 4 * WAITING_MAX;
-/// A client waits for memory until this part of its time is left: the refusal must reach it, and a response that begins
-/// later would hardly be in time.
+/// A claim fails when only this fraction (1/10) of the client's timeout remains: the error must still reach
+/// the client, and a response that starts later is unlikely to arrive in time.
 const TIME_LEFT: u32 = 10;
-/// A client has stopped reading when it has taken no byte of its large responses for this long.
+/// A connection is stalled if its client has read no byte of its large responses for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
-/// How often waiting claims look for such clients.
+/// How often waiting claims check for stalled connections.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// See the module. Clones share it.
+/// A memory budget for large responses. Clones share the budget.
 #[derive(Clone)]
 pub struct Budget(Arc<Mutex<State>>);
 
@@ -49,11 +51,11 @@ pub struct Budget(Arc<Mutex<State>>);
 struct State {
     bytes_max: usize,
     share: usize,
-    /// The connections that hold or await memory, by their numbers; 0 is the member itself.
+    /// The connections that hold or await memory, by connection number. Number 0 is the member itself.
     accounts: BTreeMap<u64, Account>,
-    /// The accounts with waiting claims, in the order of their turns.
+    /// The accounts with waiting claims, in round-robin order.
     turns: VecDeque<u64>,
-    /// The sum of all charges, and the sum of those below a full share.
+    /// The sum of all charges, and the sum of the charges below a full share.
     charged: usize,
     charged_below_share: usize,
     usage: Usage,
@@ -74,7 +76,7 @@ struct Waiting {
     granted: oneshot::Sender<Claim>,
 }
 
-/// A part of the budget, until it is dropped.
+/// A part of the budget, which is released on drop.
 #[derive(Debug)]
 pub struct Claim {
     budget: Budget,
@@ -82,16 +84,16 @@ pub struct Claim {
     bytes: usize,
 }
 
-/// What is known of a budget.
+/// Usage statistics of a budget.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Usage {
-    /// Bytes that are claimed.
+    /// The bytes currently claimed.
     pub claimed: usize,
-    /// Claims that wait.
+    /// The number of waiting claims.
     pub waiting: usize,
-    /// Claims that were refused because too many waited, or their clients had no time left.
+    /// The number of claims rejected because the queue was full or the client's timeout was about to expire.
     pub refused: u64,
-    /// Connections that were closed because their clients had stopped reading.
+    /// The number of connections closed because their clients had stopped reading.
     pub closed: u64,
 }
 
@@ -102,13 +104,14 @@ impl fmt::Debug for Budget {
 }
 
 impl Budget {
-    /// A budget of so many bytes.
+    /// Creates a budget of `bytes_max` bytes.
     pub fn new(bytes_max: usize) -> Self {
         let bytes_max = bytes_max.max(8);
         Self(Arc::new(Mutex::new(State { bytes_max, share: bytes_max / 8 * 3, ..State::default() })))
     }
 
-    /// Claims bytes for `source` if they fit into its share and the budget, and no other claim waits for them.
+    /// Claims bytes for `source` if they fit into its share and the budget, and no other claim is waiting for
+    /// the budget.
     pub fn try_claim(&self, source: Option<&Source>, bytes: usize) -> Option<Claim> {
         let mut state = self.state();
         let held = state.accounts.get(&key(source)).map_or(0, |account| account.held);
@@ -116,16 +119,16 @@ impl Budget {
         (fits && !state.is_contended()).then(|| self.grant(&mut state, source.cloned(), bytes))
     }
 
-    /// Claims bytes that exist already for the current connection, however many there are.
+    /// Claims bytes for the current connection regardless of the limits. For memory that is already
+    /// allocated.
     pub fn take(&self, bytes: usize) -> Claim {
         self.grant(&mut self.state(), Source::current(), bytes)
     }
 
-    /// Waits for a claim for the current connection, whose client's timeout is `limit`. Dropping the future leaves the
-    /// queue.
+    /// Waits for a claim for the current connection. Dropping the future leaves the queue.
     ///
     /// # Errors
-    /// [`Error::TooManyRequests`] when the time is over or too many claims wait.
+    /// [`Error::TooManyRequests`] if the client's timeout is about to expire or too many claims are waiting.
     pub async fn claim(&self, bytes: usize, limit: Option<Duration>) -> Result<Claim, Error> {
         let claim = async {
             let mut place = self.queue(Source::current(), bytes)?;
@@ -146,16 +149,16 @@ impl Budget {
         })
     }
 
-    /// How it is used.
+    /// Returns the usage statistics.
     pub fn usage(&self) -> Usage {
         self.state().usage
     }
 
-    /// A place at the end of the connection's queue, if there is room.
+    /// Appends a claim to the connection's queue; `None` if the queue is full.
     fn queue(&self, source: Option<Source>, bytes: usize) -> Option<Place<'_>> {
         let (granted, claim) = oneshot::channel();
         let mut state = self.state();
-        // However many claims of others wait, a connection can queue one.
+        // A connection can always queue one claim, however many claims of other connections are waiting.
         let room = if state.usage.waiting < ALL_WAITING_MAX { WAITING_MAX } else { 1 };
         state.update(source.as_ref(), |account| {
             (account.waiting.len() < room).then(|| account.waiting.push_back(Waiting { bytes, granted }))
@@ -170,7 +173,8 @@ impl Budget {
         Claim { budget: self.clone(), source, bytes }
     }
 
-    /// A claim whose client has gone is dropped here, which calls this again: the flag turns that recursion into a loop.
+    /// Grants as many waiting claims as possible. A claim whose client has disconnected is dropped here,
+    /// which calls this function again; the `granting` flag turns that recursion into a loop.
     fn grant_waiting(&self) {
         let mut state = self.state();
         if std::mem::replace(&mut state.granting, true) {
@@ -185,7 +189,8 @@ impl Budget {
         state.granting = false;
     }
 
-    /// Closes the connections that have been stalled longest, until the others are charged one share at most.
+    /// Closes the connections that have been stalled longest, until the remaining stalled connections hold at
+    /// most one share.
     fn close_stalled(&self, stalled_min: Duration) {
         let mut state = self.state();
         if state.stalls_checked.is_some_and(|at| at.elapsed() < STALL_CHECK_INTERVAL) || !state.is_contended()
@@ -226,7 +231,7 @@ fn key(source: Option<&Source>) -> u64 {
 }
 
 impl State {
-    /// Changes an account, and everything that is derived from the accounts.
+    /// Changes an account, and updates the totals that are derived from the accounts.
     fn update<T>(&mut self, source: Option<&Source>, change: impl FnOnce(&mut Account) -> T) -> T {
         let (key, share) = (key(source), self.share);
         let account = self
@@ -252,12 +257,12 @@ impl State {
         result
     }
 
-    /// Whether a claim waits for the budget, rather than for its own connection's responses.
+    /// Returns whether a claim is waiting for the budget, rather than for its own connection's responses.
     fn is_contended(&self) -> bool {
         self.turns.iter().any(|key| self.accounts[key].held < self.share)
     }
 
-    /// Removes the next claim that can be granted from its queue.
+    /// Dequeues the next claim that can be granted.
     fn pop_grantable(&mut self) -> Option<(Option<Source>, Waiting)> {
         let mut room = self.bytes_max.saturating_sub(self.charged);
         let room_to_overtake = (self.bytes_max - 2 * self.share).saturating_sub(self.charged_below_share);
@@ -278,7 +283,7 @@ impl State {
     }
 }
 
-/// A place in the queue, until it is dropped.
+/// A queued claim. Dropping it leaves the queue.
 struct Place<'a> {
     budget: &'a Budget,
     source: Option<Source>,
@@ -298,19 +303,19 @@ impl Drop for Place<'_> {
 }
 
 impl Claim {
-    /// A part of this claim, or what is left of it.
+    /// Splits up to `bytes` off this claim.
     pub fn split(&mut self, bytes: usize) -> Self {
         let bytes = bytes.min(self.bytes);
         self.bytes -= bytes;
         Self { budget: self.budget.clone(), source: self.source.clone(), bytes }
     }
 
-    /// More for the same connection, for bytes that have to be made now; see [`Budget::take`].
+    /// Claims additional bytes for the same connection regardless of the limits; see [`Budget::take`].
     pub fn more(&self, bytes: usize) -> Self {
         self.budget.grant(&mut self.budget.state(), self.source.clone(), bytes)
     }
 
-    /// The same bytes, which keep this claim for as long as they or parts of them are kept.
+    /// Wraps `bytes` so that this claim lives until the last reference to them is dropped.
     pub fn hold(self, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
         struct Held<T>(T, #[expect(dead_code, reason = "it is there to be dropped")] Claim);
         impl<T: AsRef<[u8]>> AsRef<[u8]> for Held<T> {
@@ -321,7 +326,7 @@ impl Claim {
         Bytes::from_owner(Held(bytes, self))
     }
 
-    /// Has the listener keep this claim until `response` was sent.
+    /// Makes the listener keep this claim until `response` has been sent.
     pub(crate) fn attach<T>(self, mut response: tonic::Response<T>) -> tonic::Response<T> {
         response.extensions_mut().insert(Arc::new(self));
         response

@@ -1,16 +1,16 @@
-//! Threads among which connections are divided, each with a runtime of its own.
+//! The threads that serve connections, each with its own single-threaded runtime.
 //!
-//! In one runtime of several threads, who polls the sockets owns what is ready, the others take from it
-//! when they have nothing left, and what is woken from outside waits until a queue is empty. Under load a
-//! few connections are then served over and over while the others wait. Here each connection has its
-//! thread, whose tasks take turns, and all have about the same number of connections.
+//! A multi-threaded runtime is unfair under load. The worker that polls the sockets keeps the ready tasks,
+//! other workers steal only when they are idle, and tasks woken from outside wait until a queue is empty. A
+//! few connections are then served repeatedly while the others wait. Here each connection is assigned to one
+//! thread, whose tasks run round-robin, and all threads have about the same number of connections.
 //!
-//! One that always has something to do would have its thread compete with others for the processors, and the connections
-//! beside it would wait whenever the system lets another thread run. So it moves to a thread for such ones, until it rests.
-//! Its socket is still watched by the runtime where it was opened.
+//! A connection that always has work makes its thread compete for a core, and the other connections of that
+//! thread wait whenever it is preempted. So a busy connection moves to a dedicated thread until it becomes
+//! idle again. Its socket stays registered with the runtime that opened it.
 //!
-//! Invariant: a connection's task and those that it starts run on one thread, so none of them works for
-//! long, or waits for anything but the runtime for more than a millisecond or so.
+//! Invariant: a connection's task and the tasks that it spawns run on one thread, so none of them may compute
+//! or block for more than about a millisecond.
 
 use std::cell::Cell;
 use std::future::poll_fn;
@@ -25,27 +25,28 @@ use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
 thread_local! {
-    /// Where the connection whose task runs here belongs, if it has said so.
+    /// The kind of thread that the current connection has requested, if any.
     static BELONGS: Cell<Option<Kind>> = const { Cell::new(None) };
 }
 
-/// What a thread's connections are like.
+/// The kind of connections that a thread serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
-    /// They wait most of the time.
+    /// Connections that are idle most of the time.
     Ordinary,
-    /// They never do.
+    /// Connections that always have work.
     Busy,
 }
 
-/// Says where the connection whose task runs here belongs. It moves when its task waits.
+/// Requests that the current connection move to a thread of this kind. It moves when its task next returns
+/// `Pending`.
 pub(crate) fn belongs(kind: Kind) {
     BELONGS.set(Some(kind));
 }
 
 type Connection = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// The threads; they end with the last clone. What runs there then is dropped.
+/// A pool of connection threads. Dropping the last clone stops the threads and drops their tasks.
 #[derive(Clone, Debug)]
 pub struct ConnectionThreads(Arc<Threads>);
 
@@ -59,11 +60,11 @@ struct Threads {
 struct One {
     runtime: Handle,
     connections: Arc<AtomicUsize>,
-    /// Its end ends the thread.
+    /// Dropping this sender stops the thread.
     _running: oneshot::Sender<()>,
 }
 
-/// Counts a connection as long as it lives.
+/// Counts a connection towards its thread until it is dropped.
 struct Seat(Arc<AtomicUsize>);
 
 impl Drop for Seat {
@@ -73,10 +74,10 @@ impl Drop for Seat {
 }
 
 impl ConnectionThreads {
-    /// Starts `count` of them, at least one, named `name-0` and so on, and `name-busy`.
+    /// Starts `count` ordinary threads (at least one) named `name-0` and so on, and the thread `name-busy`.
     ///
     /// # Errors
-    /// The system has no room for a thread or its descriptors.
+    /// A thread or its runtime cannot be created.
     pub fn start(name: &str, count: usize) -> io::Result<Self> {
         let start = |name: String| {
             let runtime = Builder::new_current_thread().enable_all().build()?;
@@ -84,7 +85,7 @@ impl ConnectionThreads {
             let one =
                 One { runtime: runtime.handle().clone(), connections: Arc::default(), _running: running };
             thread::Builder::new().name(name).spawn(move || {
-                // An error: the sender is gone.
+                // This returns an error when the sender is dropped.
                 let _: Result<(), _> = runtime.block_on(ended);
             })?;
             Ok(one)
@@ -94,18 +95,18 @@ impl ConnectionThreads {
         Ok(Self(Arc::new(Threads { ordinary, busy })))
     }
 
-    /// Serves a connection on the thread that has the fewest.
+    /// Serves a connection on the thread that has the fewest connections.
     pub fn serve(&self, connection: impl Future<Output = ()> + Send + 'static) {
         self.0.serve(Box::pin(connection), Kind::Ordinary);
     }
 
-    /// The runtimes of all threads.
+    /// Returns the runtimes of all threads.
     pub fn runtimes(&self) -> impl Iterator<Item = &Handle> {
         self.0.ordinary.iter().chain([&self.0.busy]).map(|one| &one.runtime)
     }
 
-    /// The runtime of one thread, for whoever divides connections himself: number `n` of as many as there
-    /// are, and then the first again.
+    /// Returns the runtime of ordinary thread `n`, modulo the number of threads. For callers that distribute
+    /// connections themselves.
     pub fn runtime(&self, n: usize) -> &Handle {
         &self.0.ordinary[n % self.0.ordinary.len()].runtime
     }
@@ -119,7 +120,7 @@ impl Threads {
         };
         let Some(one) = one else { return };
         one.connections.fetch_add(1, Ordering::Relaxed);
-        // The threads end though connections are left.
+        // A weak reference, so that open connections do not keep the threads alive.
         let (seat, threads) = (Seat(one.connections.clone()), Arc::downgrade(self));
         let mut connection = Some(connection);
         one.runtime.spawn(async move {
@@ -133,7 +134,8 @@ impl Threads {
                 if let Some(other) = BELONGS.take().filter(|belongs| *belongs != kind)
                     && let (Some(threads), Some(connection)) = (threads.upgrade(), connection.take())
                 {
-                    // Its new task polls it at once, so whatever wakes this one meanwhile is not missed.
+                    // The new task polls the connection immediately, so a wake-up of the old task is not
+                    // lost.
                     threads.serve(connection, other);
                     return Poll::Ready(());
                 }
@@ -174,7 +176,7 @@ mod tests {
         assert_eq!(open.keys().collect::<Vec<_>>(), ["divided-0", "divided-1", "divided-2"]);
         assert!(open.values().all(|connections| connections.len() == 3));
         drop(open.remove("divided-1"));
-        // All three have said that they end, and their seats go with their tasks.
+        // All three connections have finished. Their thread's count drops when their tasks are dropped.
         assert!((0..3).all(|_| connections.recv().unwrap().as_deref() == Some("divided-1")));
         while threads.0.ordinary[1].connections.load(Ordering::Relaxed) > 0 {
             thread::yield_now();

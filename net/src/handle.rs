@@ -1,7 +1,7 @@
 //! The member's own handle, which submits calls without a permission check. Clients go through `admission`.
 //!
-//! The server's driver owns the other end. Nothing here knows consensus or storage; nothing there
-//! knows gRPC or HTTP.
+//! The server's driver owns the other end. This is the boundary between the two: `net` knows neither
+//! consensus nor storage, and the driver knows neither gRPC nor HTTP.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,37 +18,37 @@ use crate::fair::Place;
 use crate::large_reply::LargeReply;
 use crate::stages::{self, Stages};
 
-/// Names a watch stream on this member; never reused.
+/// Identifies a watch stream on this member. Ids are never reused.
 pub type StreamId = u64;
 
-/// A reply, with the pinned view that `Request::Snapshot` asked for.
+/// The member's reply to a request.
 #[derive(Debug)]
 pub struct Reply {
     /// Header and body.
     pub response: Response,
-    /// Present for `Request::Snapshot` only.
+    /// The pinned view; present only for `Request::Snapshot`.
     pub view: Option<StoreView>,
-    /// What a long answer has besides.
+    /// Present only if the response is large.
     pub long: Option<LargeReply>,
 }
 
-/// What becomes of a request.
+/// The outcome of a request, with its timing.
 #[derive(Debug)]
 pub struct Answer {
-    /// The reply, or why there is none.
+    /// The reply or the error.
     pub result: Result<Reply, Error>,
-    /// Where its time went.
+    /// The time spent in each stage.
     pub stages: Stages,
 }
 
 impl From<Result<Reply, Error>> for Answer {
-    /// An answer that took no time.
+    /// Creates an outcome without timing.
     fn from(result: Result<Reply, Error>) -> Self {
         Self { result, stages: Stages::default() }
     }
 }
 
-/// Takes the answer to a request. It completes the audit entry, also when the client has gone.
+/// Delivers the outcome of a request. It completes the audit entry even if the client has disconnected.
 #[derive(Debug)]
 pub struct Responder {
     sender: oneshot::Sender<Answer>,
@@ -62,7 +62,7 @@ impl From<oneshot::Sender<Answer>> for Responder {
 }
 
 impl Responder {
-    /// Sends the answer; false if nobody waits for it.
+    /// Sends the outcome. Returns false if the caller is no longer waiting.
     pub fn send(self, answer: Answer) -> bool {
         if let Some(entry) = self.audit {
             entry.answered(answer.result.as_ref().map(|reply| &reply.response));
@@ -71,57 +71,57 @@ impl Responder {
     }
 }
 
-/// How a request is submitted.
+/// The options of a submitted request.
 #[derive(Default)]
 pub(crate) struct Submission {
     /// How long the node may take; `None` for the server's own timeout.
     pub(crate) timeout: Option<Duration>,
-    /// How long a large response may wait for memory.
+    /// The client's timeout, which bounds how long a large response may wait for memory.
     pub(crate) limit: Option<Duration>,
-    /// Whether a large range may be answered by [`LargeReply::Frames`].
+    /// Whether a large range may be returned as [`LargeReply::Frames`].
     pub(crate) in_frames: bool,
     pub(crate) audit: Option<Box<Entry>>,
 }
 
-/// What a service asks of the member.
+/// A message from a service to the member's driver.
 #[derive(Debug)]
 pub enum Call {
-    /// One request; the driver answers exactly once, or drops the sender when it stops.
+    /// A request. The driver responds exactly once, or drops the responder when it stops.
     Request {
-        /// On whose behalf.
+        /// The caller whose permissions apply.
         caller: Caller,
-        /// What to do.
+        /// The request.
         request: Request,
-        /// How long the caller waits; `None` for the server's own limit.
+        /// How long the caller waits; `None` for the server's own timeout.
         timeout: Option<Duration>,
-        /// Whether a long range may be answered by [`LargeReply::Frames`].
+        /// Whether a large range may be returned as [`LargeReply::Frames`].
         in_frames: bool,
-        /// When the member was asked.
+        /// When the request was submitted.
         asked: Instant,
-        /// Where it comes from. It is kept while the call counts as unanswered.
+        /// Identifies the connection. The driver keeps it for as long as the call counts as in flight.
         place: Place,
-        /// Where the answer goes.
+        /// Receives the outcome.
         reply: Responder,
     },
     /// Opens a watch stream. Responses arrive on `out` while the stream has credit.
     WatchOpen {
         /// The new stream.
         stream: StreamId,
-        /// Where its responses go, in order.
+        /// Receives the stream's responses, in order.
         out: mpsc::UnboundedSender<WatchBatch>,
     },
     /// Adds a watcher.
     WatchCreate {
         /// The stream.
         stream: StreamId,
-        /// On whose behalf.
+        /// The caller whose permissions apply.
         caller: Caller,
         /// The watcher.
         request: WatchCreateRequest,
-        /// Takes the result of the permission check.
+        /// The audit entry, which the driver ends with the result of the permission check.
         audit: Option<Box<Entry>>,
     },
-    /// Refuses a watcher whose credentials are invalid, in order with the stream's other responses.
+    /// Rejects a watcher whose credentials are invalid, in order with the stream's other responses.
     WatchRefuse {
         /// The stream.
         stream: StreamId,
@@ -135,56 +135,56 @@ pub enum Call {
         /// The watcher.
         watch_id: i64,
     },
-    /// Asks for a progress notification that is valid for the whole stream.
+    /// Requests a progress notification for the whole stream.
     WatchProgress {
         /// The stream.
         stream: StreamId,
     },
-    /// Says that `responses` more responses were handed to the transport.
+    /// Returns credit for responses that were handed to the transport.
     WatchCredit {
         /// The stream.
         stream: StreamId,
-        /// How many.
+        /// The number of responses.
         responses: u32,
     },
-    /// Closes a stream; its watchers go with it.
+    /// Closes a stream and removes its watchers.
     WatchClose {
         /// The stream.
         stream: StreamId,
     },
 }
 
-/// What the member publishes about itself; watch channels, so that readers never wait for the node.
+/// The status that the member publishes through a watch channel, so that readers never wait for the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// The cluster.
+    /// The cluster id.
     pub cluster_id: u64,
-    /// This member.
+    /// This member's id.
     pub member_id: u64,
-    /// The leader, or 0.
+    /// The leader's id, or 0.
     pub leader: u64,
     /// The Raft term.
     pub term: u64,
     /// Whether this member is a learner.
     pub is_learner: bool,
-    /// Whether the cluster is being filled by a migration and serves no clients.
+    /// Whether the cluster is the target of a migration, and therefore serves no clients.
     pub is_migrating: bool,
-    /// The cluster's version, e.g. `3.7.0`; empty while it is not decided.
+    /// The cluster version, e.g. `3.7.0`; empty until it is decided.
     pub cluster_version: String,
-    /// Whether a NOSPACE or CORRUPT alarm is active.
+    /// The active NOSPACE and CORRUPT alarms.
     pub alarms: Vec<cairn_core::api::AlarmMember>,
-    /// Members, for the peer port's `/members`.
+    /// The members of the cluster.
     pub members: Vec<cairn_core::api::Member>,
-    /// Ids that were removed from the cluster.
+    /// The ids of removed members.
     pub removed_members: Vec<u64>,
-    /// Since when there is this leader, by the clock on the wall.
+    /// The wall-clock time of the last leader change.
     pub leader_since: Option<SystemTime>,
 }
 
-/// Runs its argument; what that submits from its thread, the member handles at its end, all at once.
+/// Runs its argument, and then has the member handle all calls that the argument submitted as one batch.
 pub type BatchFn = dyn Fn(&mut dyn FnMut()) + Send + Sync;
 
-/// A clonable way to the member, for the member's own tasks.
+/// Unrestricted access to the member, for the member's own tasks.
 #[derive(Clone)]
 pub struct Handle {
     submit: Arc<dyn Fn(Call) -> Result<(), Error> + Send + Sync>,
@@ -200,7 +200,8 @@ impl std::fmt::Debug for Handle {
 }
 
 impl Handle {
-    /// A handle whose calls go to `submit`, which must not block and fails only when the member stops.
+    /// Creates a handle that passes calls to `submit`, which must not block and may fail only when the member
+    /// stops.
     pub fn new(
         submit: Arc<dyn Fn(Call) -> Result<(), Error> + Send + Sync>,
         status: watch::Receiver<MemberStatus>,
@@ -209,13 +210,13 @@ impl Handle {
         Self { submit, gather: None, status, next_stream }
     }
 
-    /// The same handle for a member that takes calls in batches.
+    /// Enables batching of calls.
     #[must_use]
     pub fn with_batching(self, gather: Arc<BatchFn>) -> Self {
         Self { gather: Some(gather), ..self }
     }
 
-    /// Runs `work`, which must not wait; what it submits may be handled together when it ends.
+    /// Runs `work`, which must not block. The member may handle the calls that it submits as one batch.
     pub(crate) fn gather(&self, work: &mut dyn FnMut()) {
         match &self.gather {
             Some(gather) => gather(work),
@@ -223,10 +224,10 @@ impl Handle {
         }
     }
 
-    /// Sends a request; the future waits for its answer.
+    /// Submits a request immediately. The future waits for the reply.
     ///
     /// # Errors
-    /// Whatever the member answers; [`Error::Stopped`] when it stops first.
+    /// The member's error, or [`Error::Stopped`] if the member stops first.
     pub fn request(
         &self,
         request: Request,
@@ -235,7 +236,8 @@ impl Handle {
         self.ask(Caller::Internal, request, Submission { timeout, ..Submission::default() })
     }
 
-    /// The request leaves at once, so that the future, which is copied with each call around it, has no room for it.
+    /// Submits a request as `caller`. This is not an `async fn`: the future would then contain the request,
+    /// and every enclosing future would have to copy it.
     pub(crate) fn ask(
         &self,
         caller: Caller,
@@ -263,25 +265,25 @@ impl Handle {
         }
     }
 
-    /// Submits a call that has no reply of its own.
+    /// Submits a call without waiting for a reply.
     ///
     /// # Errors
-    /// [`Error::Stopped`] when the member has stopped.
+    /// [`Error::Stopped`] if the member has stopped.
     pub fn submit(&self, call: Call) -> Result<(), Error> {
         (self.submit)(call)
     }
 
-    /// A stream id that was never used before.
+    /// Returns a new stream id.
     pub fn next_stream(&self) -> StreamId {
         self.next_stream.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Looks at the member's published status. `look` must not wait.
+    /// Reads the member's published status. `read` must not block.
     pub(crate) fn with_status<T>(&self, look: impl FnOnce(&MemberStatus) -> T) -> T {
         look(&self.status.borrow())
     }
 
-    /// The member's published status.
+    /// Subscribes to the member's published status.
     pub fn status(&self) -> watch::Receiver<MemberStatus> {
         self.status.clone()
     }

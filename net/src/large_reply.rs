@@ -1,6 +1,6 @@
-//! What a reply has besides its response when it is long: its memory, or how it goes on when there is some.
+//! The member's reply to a request, and the memory accounting of large replies.
 //!
-//! Invariant: while a client waits for memory nothing was read for it, and nothing is when it has gone.
+//! Invariant: nothing is read for a client while it waits for memory, or after it has disconnected.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,23 +12,23 @@ use crate::budget::{Budget, Claim};
 use crate::handle::Reply;
 use crate::row_frames::RowFrames;
 
-/// See the module.
+/// The additional part of a reply whose response is large.
 #[derive(Debug)]
 pub enum LargeReply {
-    /// A range's whole answer, instead of the body, for callers that take it so.
+    /// The whole range response as frames, instead of the body. Only for callers that accept frames.
     Frames(Box<RowFrames>),
-    /// What the body takes, and its encoding.
+    /// The memory claim for the body and its encoding.
     Claimed(Claim),
-    /// There is no memory for the answer yet; [`crate::handle::Handle`] waits for it.
+    /// No memory is available yet. [`crate::handle::Handle`] waits for it.
     Deferred(DeferredReply),
 }
 
-/// Where the answer goes when there is one.
+/// Receives the reply once it has been built.
 pub type ReplySender = oneshot::Sender<Result<Reply, Error>>;
 
 type Begin = Box<dyn FnOnce(Claim, ReplySender) + Send>;
 
-/// An answer that needs memory first.
+/// A reply that is built only after its memory has been claimed.
 pub struct DeferredReply {
     budget: Budget,
     bytes: usize,
@@ -42,7 +42,8 @@ impl fmt::Debug for DeferredReply {
 }
 
 impl DeferredReply {
-    /// `begin` is called when `bytes` of the budget are claimed, and must not wait.
+    /// Creates a deferred reply. `start` is called once `bytes` of the budget are claimed, and must not
+    /// block.
     pub fn new(
         budget: Budget,
         bytes: usize,
@@ -51,7 +52,7 @@ impl DeferredReply {
         Self { budget, bytes, begin: Box::new(begin) }
     }
 
-    /// The answer, for a client that waits for `limit`.
+    /// Waits for the memory, within the client's timeout, and then for the reply.
     pub(crate) async fn answer(self, limit: Option<Duration>) -> Result<Reply, Error> {
         let claim = self.budget.claim(self.bytes, limit).await?;
         let (answered, answer) = oneshot::channel();

@@ -1,11 +1,14 @@
-//! One listening socket that serves gRPC and HTTP/1.1 side by side, as etcd's ports do.
+//! A listening socket that serves gRPC and HTTP on the same port, as etcd does.
 //!
-//! After the TLS handshake, if there is one ([`Encryption`]), the first bytes of a connection choose HTTP/2
-//! (prior knowledge) or HTTP/1.1; in HTTP/2 the content type chooses gRPC or the plain HTTP routes. It knows
-//! nothing of what is served, but for the calls that take the short way past the routes ([`Direct`]).
+//! After the optional TLS handshake ([`Encryption`]), the first bytes of a connection select HTTP/2 (prior
+//! knowledge) or HTTP/1.1. Within HTTP/2, the content type selects gRPC or the HTTP routes. The listener
+//! knows nothing about individual routes, except for the calls that bypass the router ([`Direct`]).
 //!
-//! Invariant: no single connection and no failing `accept` ends the listener, and a connection that
-//! sends nothing is closed after [`ListenerOptions::header_timeout`].
+//! Each poll of a connection's task is one *turn*, which does a bounded amount of work so that the
+//! connections of a thread are served fairly (see `throttle` and `calls`).
+//!
+//! Invariant: neither a connection nor a failing `accept` stops the listener, and a connection that sends
+//! nothing is closed after [`ListenerOptions::header_timeout`].
 
 mod bind;
 mod body;
@@ -53,15 +56,15 @@ use crate::tls::{Accepted, Acceptor, PeerCertificate, plain_text};
 pub use bind::{BindError, SocketOptions};
 pub use slots::{Slot, Slots};
 
-/// How often the log may tell that no more connections are taken.
+/// The minimum interval between warnings that the connection limit is reached.
 const FULL_WARNING_PAUSE: Duration = Duration::from_secs(60);
-/// Calls of one connection that were cancelled before they could be served, which the HTTP/2 library keeps
-/// until then. More than any client gives up in one burst; they take about 60 MB.
+/// How many calls of one connection may be cancelled before the server has accepted them; the HTTP/2 library
+/// keeps them until then. This exceeds any client's burst of cancellations, and takes about 60 MB.
 const CANCELLED_UNSERVED_MAX: usize = 1 << 16;
-/// What is kept of a stream for a client that takes no more; the rest waits where it comes from.
+/// The send buffer of one stream. Further data waits at its producer until the client reads.
 const SEND_BYTES_MAX: usize = 64 << 10;
 
-/// How long `accept` rests after an error such as "too many open files".
+/// The delay before `accept` is retried after an error such as "too many open files".
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// Whether connections are encrypted.
@@ -72,11 +75,11 @@ pub enum Encryption {
     Off,
     /// TLS only.
     Required(Acceptor),
-    /// Both: a connection's first byte tells them apart.
+    /// TLS or plain text, distinguished by a connection's first byte.
     Optional(Acceptor),
 }
 
-/// How connections are served.
+/// The options of a listener.
 #[derive(Clone, Debug)]
 pub struct ListenerOptions {
     /// Whether connections are encrypted.
@@ -85,29 +88,29 @@ pub struct ListenerOptions {
     pub max_concurrent_streams: u32,
     /// How long an HTTP/2 connection may be idle before it is pinged.
     pub keepalive_interval: Option<Duration>,
-    /// How long such a ping may stay unanswered.
+    /// How long to wait for the acknowledgement of such a ping.
     pub keepalive_timeout: Duration,
-    /// The least time between two pings of an HTTP/2 client; without it they are not limited.
+    /// The minimum interval between the pings of an HTTP/2 client; `None` for no limit.
     pub keepalive_min_time: Option<Duration>,
-    /// How long a client may take for its TLS handshake, to send its first bytes, and its first HTTP/1.1 request.
-    /// From then on the connection may be idle for as long as the client likes, as in etcd.
+    /// The timeout for the TLS handshake, for the first bytes, and for the first HTTP/1.1 request. After
+    /// that, the connection may be idle indefinitely, as in etcd.
     pub header_timeout: Duration,
-    /// TLS handshakes in progress; past it the oldest gives way.
+    /// The maximum number of TLS handshakes in progress. Beyond it, the oldest handshake is aborted.
     pub handshakes_max: usize,
-    /// HTTP/2 flow control of one stream.
+    /// The HTTP/2 flow-control window of one stream.
     pub stream_window_bytes: u32,
-    /// HTTP/2 flow control of one connection.
+    /// The HTTP/2 flow-control window of one connection.
     pub connection_window_bytes: u32,
     /// The largest HTTP/2 frame that is accepted.
     pub frame_bytes_max: u32,
-    /// One permit for each connection; the same for several listeners if they share the bound. Who comes when
-    /// there is none waits in the socket's queue.
+    /// Limits the number of connections, with one permit each. Listeners may share the semaphore. While no
+    /// permit is available, new connections wait in the socket's backlog.
     pub connections: Option<Arc<Semaphore>>,
-    /// A limit in which idle connections are closed to make room, for ports without long-lived requests.
+    /// A connection limit that closes idle connections to make room, for ports without long-lived requests.
     pub slots: Option<Arc<Slots>>,
-    /// Where connections are served; without them, by the runtime that accepts them.
+    /// The threads that serve connections; `None` to use the accepting runtime.
     pub threads: Option<ConnectionThreads>,
-    /// Counts the connections that are held back.
+    /// Counts how often connections are throttled.
     pub held_back: Option<Arc<Counts>>,
 }
 
@@ -135,9 +138,9 @@ impl Default for ListenerOptions {
 /// The gRPC services of a port.
 #[derive(Clone, Debug)]
 pub struct Grpc {
-    /// All of them.
+    /// The routes of all services.
     pub routes: Routes,
-    /// The short way for the calls that are made most.
+    /// The fast path for the most frequent calls.
     pub direct: Option<Direct>,
 }
 
@@ -147,7 +150,7 @@ impl From<Routes> for Grpc {
     }
 }
 
-/// A stream whose kind is not worth a copy of the code that serves it.
+/// A type-erased stream, so that rare kinds of streams share one compiled copy of the serving code.
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
@@ -159,7 +162,8 @@ enum Socket {
     Unix(std::os::unix::net::UnixListener),
 }
 
-/// A bound socket that does not accept yet, so that every address is claimed before any is served.
+/// A bound socket that does not accept connections yet, so that all addresses can be bound before any is
+/// served.
 pub struct Listener {
     socket: Socket,
 }
@@ -174,12 +178,12 @@ impl Listener {
     /// Binds the address of a listen URL: `http://host:port` or `unix://path`.
     ///
     /// # Errors
-    /// The failure in the words of etcd's log.
+    /// The address cannot be bound. The message matches etcd's.
     pub fn bind(url: &str, options: &SocketOptions) -> Result<Self, BindError> {
         Ok(Self { socket: bind::bind(url, options)? })
     }
 
-    /// The bound address; `None` for a Unix socket.
+    /// Returns the bound address; `None` for a Unix socket.
     pub fn local_addr(&self) -> Option<SocketAddr> {
         match &self.socket {
             Socket::Tcp(socket) => socket.local_addr().ok(),
@@ -187,11 +191,11 @@ impl Listener {
         }
     }
 
-    /// Serves `grpc` and `pages` until the returned handle says otherwise. Must be called inside a
-    /// runtime.
+    /// Serves the HTTP and gRPC routes until the returned handle is shut down or dropped. Must be called
+    /// inside a runtime.
     ///
     /// # Errors
-    /// When the runtime cannot register the socket.
+    /// The runtime cannot register the socket.
     pub fn serve(
         self,
         pages: impl Into<Pages>,
@@ -201,7 +205,7 @@ impl Listener {
         self.start(pages.into(), grpc.into(), options)
     }
 
-    /// Has no type parameters, so that what serves connections is compiled once, in this crate.
+    /// This function is not generic, so that the serving code is compiled once, in this crate.
     fn start(self, pages: Pages, grpc: Grpc, options: ListenerOptions) -> io::Result<Serving> {
         let (phase, phases) = watch::channel(Phase::Serving);
         let Grpc { routes, direct } = grpc;
@@ -243,7 +247,7 @@ enum Phase {
     Closed,
 }
 
-/// Stops a listener; dropping it closes everything at once.
+/// The handle of a running listener. Dropping it closes all connections immediately.
 pub struct Serving {
     phase: watch::Sender<Phase>,
 }
@@ -255,10 +259,12 @@ impl std::fmt::Debug for Serving {
 }
 
 impl Serving {
-    /// Stops accepting, lets requests in progress finish for at most `grace`, then closes what is left.
+    /// Stops accepting, waits up to `grace` for requests in progress, and then closes the remaining
+    /// connections.
     pub async fn shutdown(self, grace: Duration) {
         self.phase.send_replace(Phase::Draining);
-        // Each connection and the accept loop hold a receiver, so "closed" means that all are gone.
+        // Each connection and the accept loop hold a receiver, so the channel closes when all of them have
+        // ended.
         if tokio::time::timeout(grace, self.phase.closed()).await.is_err() {
             self.phase.send_replace(Phase::Closed);
             self.phase.closed().await;
@@ -282,12 +288,12 @@ struct Client {
     slot: Option<Arc<Slot>>,
 }
 
-/// Resolves when `phase` is reached or the handle is gone.
+/// Completes when `phase` is reached or the handle is dropped.
 async fn reached(phases: &mut watch::Receiver<Phase>, phase: Phase) {
     let _ = phases.wait_for(|now| *now >= phase).await;
 }
 
-/// Resolves after `limit` if there was no request until then.
+/// Completes after `timeout` if no request has arrived by then.
 async fn never_asked(asked: Arc<AtomicBool>, limit: Duration) {
     tokio::time::sleep(limit).await;
     if asked.load(Ordering::Relaxed) {
@@ -296,8 +302,8 @@ async fn never_asked(asked: Arc<AtomicBool>, limit: Duration) {
 }
 
 impl Serve {
-    /// Accepts until told to end. A connection's stream is made where it is served, because it belongs to
-    /// that runtime.
+    /// Accepts connections until shutdown. `accept` returns a function that creates the stream, because a
+    /// stream must be created on the runtime that serves it.
     async fn accept<S, O, A>(self: Arc<Self>, mut accept: A)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -349,7 +355,7 @@ impl Serve {
                     }
                 }
                 Err(error) => {
-                    // EMFILE and its like pass when connections close; resting avoids a hot loop.
+                    // Errors such as EMFILE persist until connections close. The delay avoids a busy loop.
                     tracing::warn!(%error, "cannot accept a connection");
                     tokio::time::sleep(ACCEPT_PAUSE).await;
                 }
@@ -357,7 +363,7 @@ impl Serve {
         }
     }
 
-    /// Performs the TLS handshake, if there is to be one, and serves the connection.
+    /// Performs the TLS handshake if TLS is configured, and serves the connection.
     async fn secure<S>(self: Arc<Self>, stream: S, client: Client)
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -367,7 +373,7 @@ impl Serve {
             Encryption::Required(tls) => (tls.clone(), false),
             Encryption::Optional(tls) => (tls.clone(), true),
         };
-        // In a box, so that the task of a plain connection needs no room for it.
+        // Boxed, to keep the task of a plain connection small.
         Box::pin(self.handshake(tls, plain, stream, client)).await;
     }
 
@@ -402,7 +408,7 @@ impl Serve {
         let Ok(Ok(stream)) = prefixed else { return };
         let is_http2 = stream.is_http2();
         let Client { info, source, permit, slot } = client;
-        // In a set, because that polls it only when it was woken, not with each read.
+        // `FuturesUnordered` polls the future only when it was woken, rather than on every read.
         let mut draining: FuturesUnordered<_> =
             std::iter::once(reached(&mut phases, Phase::Draining)).collect();
         let asked = Arc::new(AtomicBool::new(false));
@@ -472,7 +478,7 @@ impl Serve {
             request.extensions_mut().insert(certificate);
         }
         let mut request = match (&self.direct, method) {
-            // In a box, because hyper moves this future several times before it is polled.
+            // Boxed, because hyper moves this future several times before polling it.
             (Some(direct), Some(method)) => match Box::pin(direct.answer(method, request, &info)).await {
                 Ok(response) => return Ok(response.map(OutBody::Direct)),
                 Err(request) => request,
@@ -482,7 +488,7 @@ impl Serve {
         request.extensions_mut().insert(info);
         let request = if is_grpc { request.map(headers::clear_trailers) } else { request };
         let router = if is_grpc { self.grpc.clone() } else { self.http.clone() };
-        // In a box, so that the task of a direct call needs no room for it.
+        // Boxed, to keep the future of a direct call small.
         Box::pin(router.oneshot(request)).await.map(|mut response| {
             let claim = response.extensions_mut().remove();
             response.map(|body| OutBody::Routed(body, claim))
@@ -492,8 +498,8 @@ impl Serve {
     fn builder(&self, executor: calls::Executor) -> auto::Builder<calls::Executor> {
         let options = &self.options;
         let mut builder = auto::Builder::new(executor);
-        // Some tools look for Go's spelling of headers.
-        // hyper's limit for reading headers also ends idle connections: see `never_asked`.
+        // Some tools expect Go's capitalization of headers. hyper's header timeout would also close idle
+        // connections, so `no_request_within` replaces it.
         builder.http1().title_case_headers(true).header_read_timeout(None);
         builder
             .http2()
@@ -504,20 +510,20 @@ impl Serve {
             .max_frame_size(options.frame_bytes_max)
             .max_send_buf_size(SEND_BYTES_MAX)
             .max_header_list_size(headers::BYTES_MAX)
-            // Past these limits the library ends the connection, with all watches and leases on it. The second
-            // one counts for as long as the connection lives, so honest clients reach any number; `unread` has
-            // what it is for.
+            // Beyond these limits, the library closes the connection with all its watches and keepalives. The
+            // second limit counts over the connection's lifetime, so well-behaved clients would eventually
+            // reach any value; `backpressure` provides that protection instead.
             .max_pending_accept_reset_streams(CANCELLED_UNSERVED_MAX)
             .max_local_error_reset_streams(None)
             .keep_alive_interval(options.keepalive_interval)
             .keep_alive_timeout(options.keepalive_timeout)
-            // gRPC has no use for it, and etcd sends none.
+            // gRPC does not use the `Date` header, and etcd does not send it.
             .auto_date_header(false);
         builder
     }
 }
 
-/// Lets a connection and its calls do all that they can, and sends what came of it.
+/// Runs one turn of a connection and its calls, and then flushes their output.
 fn turn<C: Future>(
     calls: &mut calls::Calls,
     out: &gathered::Gathered<impl AsyncWrite + Unpin>,

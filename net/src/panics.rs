@@ -1,9 +1,10 @@
-//! What a panic ends: one connection, or the process.
+//! Decides whether a panic closes one connection or aborts the process.
 //!
-//! A panic in a task that runs within a [`Source`] unwinds that task. The connection is closed, and the panic is logged
-//! and counted. Every other panic aborts, because a member that has lost a thread must not look alive.
+//! A panic in a connection's task unwinds that task. The connection is closed, and the panic is logged and
+//! counted. Every other panic aborts, because a member that has lost a thread must not appear to be alive.
 //!
-//! Invariant: no panic unwinds through the node or storage. A connection's task enters them only through [`fatal`].
+//! Invariant: no panic unwinds through the node or storage. A connection's task enters them only through
+//! [`fatal`].
 
 use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -17,7 +18,8 @@ static CONTAINED: AtomicU64 = AtomicU64::new(0);
 thread_local! {
     /// Whether this thread is within [`fatal`].
     static FATAL: Cell<bool> = const { Cell::new(false) };
-    /// The panic that is unwinding. The hook cannot log it, because the thread may hold the log's lock.
+    /// The message of the panic that is unwinding. The hook cannot log it, because the thread may hold the
+    /// log's lock.
     static UNREPORTED: Cell<Option<String>> = const { Cell::new(None) };
 }
 
@@ -34,7 +36,7 @@ pub fn install_hook() {
     }));
 }
 
-/// The number of panics that have ended only a connection.
+/// Returns the number of panics that closed only a connection.
 pub fn contained() -> u64 {
     CONTAINED.load(Ordering::Relaxed)
 }
@@ -47,8 +49,8 @@ pub fn fatal<T>(work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Runs `work`, and then `finish` as [`fatal`], even if `work` panics. For duties that other connections depend on, such
-/// as running the node's event loop.
+/// Runs `work`, and then runs `finish` under [`fatal`], even if `work` panics. For duties that other
+/// connections depend on, such as running the node's event loop.
 pub fn finally<T, U>(work: impl FnOnce() -> T, finish: impl FnOnce() -> U) -> (T, U) {
     let result = catch_unwind(AssertUnwindSafe(work));
     let finished = fatal(finish);
@@ -60,7 +62,8 @@ pub fn contain<T>(source: &Source, work: impl FnOnce() -> T) -> Option<T> {
     catch_unwind(AssertUnwindSafe(|| source.run(work))).ok()
 }
 
-/// Locks shared state that would give other clients wrong results after half an update. Aborts if it is poisoned.
+/// Locks shared state that would give other clients wrong results after a partial update. Aborts if the mutex
+/// is poisoned.
 pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex
         .lock()

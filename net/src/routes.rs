@@ -1,9 +1,10 @@
 //! The routes of a process, each with its policy and its ports.
 //!
-//! Members and proxies register all HTTP routes and gRPC methods in a [`RouteTable`]. A listener accepts only the
-//! [`Pages`] that a table has built for a port, and the table puts admission in front of each route.
+//! Members and proxies register all HTTP routes and gRPC methods in a [`RouteTable`]. A listener accepts only
+//! the [`HttpRouter`] that a table has built for a port, and the table puts admission in front of each route.
 //!
-//! Invariant: a port serves exactly the routes that name it. The debug log lists them, and a test checks that list.
+//! Invariant: a port serves exactly the routes that are registered for it. The debug log lists them, and a
+//! test checks that list.
 
 use std::sync::Arc;
 
@@ -15,14 +16,14 @@ use crate::admission::{Admission, Policy};
 use crate::http::{admit, not_found};
 use crate::listener::Grpc;
 
-/// A kind of listener. Kinds differ in who can connect.
+/// A kind of listener. The kinds differ in which clients can connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Port {
     /// A client port for gRPC and HTTP.
     Client,
     /// The client port of a member that has a separate port for HTTP.
     ClientGrpc,
-    /// That separate port.
+    /// The separate client port for HTTP.
     ClientHttp,
     /// The metrics port, which often has no TLS.
     Metrics,
@@ -37,7 +38,7 @@ impl Port {
     pub const GRPC: &[Self] = &[Self::Client, Self::ClientGrpc];
     /// The ports of metrics and health checks.
     pub const MONITORING: &[Self] = &[Self::Client, Self::ClientHttp, Self::Metrics];
-    /// The port of other members.
+    /// The port for other members.
     pub const PEER: &[Self] = &[Self::Peer];
 }
 
@@ -46,7 +47,7 @@ impl Port {
 pub struct Pages(Router);
 
 impl Pages {
-    /// The routes as a service.
+    /// Returns the routes as a service.
     pub fn into_router(self) -> Router {
         self.0
     }
@@ -84,7 +85,7 @@ pub struct RouteTable {
 }
 
 impl RouteTable {
-    /// An empty table for a member's clients.
+    /// Creates an empty table for a member's clients.
     pub fn new(admission: Admission) -> Self {
         Self { admission: Some(admission), ..Self::default() }
     }

@@ -1,13 +1,13 @@
-//! The answer to a long range: laid out before its values are read, and sent while they are.
+//! Streams the response to a large range while its values are still being read.
 //!
-//! What the index tells of the rows is enough to know where each byte of the message goes. So its length
-//! is sent first, values are copied from where they lie to where they are sent from, in whatever order they
-//! are read, and a frame leaves when its last value is there.
+//! The index contains enough about each row to compute where every byte of the message goes. So the message
+//! length is sent first, each value is copied directly from storage into its frame, in any order, and a frame
+//! is sent as soon as its last value is in place.
 //!
-//! What is too long even to be laid out is read in [`slices`].
+//! A response that is too large even to lay out is read in slices ([`RowSlices`]).
 //!
-//! Invariant: the frames together are the message that `convert::range_response` is encoded to, or the
-//! answer ends with an error.
+//! Invariant: the concatenated frames equal the encoding of `convert::range_response`, or the response ends
+//! with an error.
 
 mod shared;
 mod slices;
@@ -33,11 +33,11 @@ use crate::budget::Claim;
 use crate::convert;
 use crate::proto::etcdserverpb as pb;
 
-/// Answers with fewer rows are not worth it.
+/// Responses with fewer rows are cheaper to encode in the usual way.
 pub const ROWS_MIN: usize = 256;
-/// A frame is closed when it has grown to this size.
+/// The target size of a frame.
 const FRAME_BYTES: usize = 64 << 10;
-/// A row as a field of the answer, then the fields of a row: each field's number and kind.
+/// Protobuf tags (field number and wire type): of a row in the response, and then of the row's fields.
 const ROW: u8 = 2 << 3 | 2;
 const KEY: u8 = 1 << 3 | 2;
 const CREATE_REVISION: u8 = 2 << 3;
@@ -49,24 +49,24 @@ const LEASE: u8 = 6 << 3;
 /// A flag and a length stand before each message.
 const PREFIX_BYTES: usize = 5;
 
-/// A message with its prefix, in frames that come when they are ready.
+/// A gRPC message with its prefix, as a stream of frames.
 #[derive(Debug)]
 pub struct RowFrames {
     message_len: usize,
-    /// Bytes that have not come yet.
+    /// The number of bytes not yet received from the writer.
     missing: usize,
     frames: mpsc::UnboundedReceiver<Part>,
-    /// What the answer may take as long as it lasts.
+    /// Memory that stays claimed for the duration of the response.
     claim: Option<Claim>,
-    /// Of an answer in slices: a part that waits for its turn.
+    /// Paces a sliced response. `waiting` is the part that waits for its turn.
     turn: Option<Turn>,
     waiting: Option<Part>,
 }
 
-/// Some bytes of the message.
+/// A part of the message.
 struct Part {
     bytes: Bytes,
-    /// Asks for more of them.
+    /// Requests the next part.
     next: Option<Box<dyn FnOnce() + Send>>,
 }
 
@@ -77,23 +77,23 @@ impl fmt::Debug for Part {
 }
 
 impl RowFrames {
-    /// A message of so many bytes behind its prefix.
+    /// Creates a message of `message_len` bytes, excluding its prefix.
     fn new(message_len: usize, frames: mpsc::UnboundedReceiver<Part>) -> Self {
         let missing = message_len + PREFIX_BYTES;
         Self { message_len, missing, frames, claim: None, turn: None, waiting: None }
     }
 
-    /// Keeps a claim until the whole answer was taken.
+    /// Keeps a claim until the whole response has been consumed.
     pub fn claim(&mut self, claim: Claim) {
         self.claim = Some(claim);
     }
 
-    /// The length of the message.
+    /// Returns the length of the message, excluding its prefix.
     pub fn message_len(&self) -> usize {
         self.message_len
     }
 
-    /// The next frame; `None` at the end, and an error when the rest will never come.
+    /// Polls for the next frame. Yields `None` at the end, or an error if the writer stopped early.
     pub(super) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, String>>> {
         if self.waiting.is_none() {
             self.waiting = ready!(self.frames.poll_recv(context));
@@ -115,18 +115,18 @@ impl RowFrames {
     }
 }
 
-/// Puts the values of an answer into its frames, for whoever reads them.
+/// Reads the values of a response and copies them into its frames.
 #[derive(Debug)]
 pub struct RowWriter<'a> {
     selected: &'a Selected<'a>,
-    /// Where each row's value is.
+    /// The position of each row's value.
     places: Vec<Place>,
     frames: Vec<Frame>,
-    /// Frames that were sent.
+    /// The number of frames sent.
     sent: usize,
     tail: Vec<u8>,
     ready: mpsc::UnboundedSender<Part>,
-    /// The memory that the frames may take.
+    /// The memory claim for the frames.
     claim: Option<Claim>,
 }
 
@@ -138,15 +138,15 @@ struct Place {
 
 #[derive(Debug)]
 struct Frame {
-    /// What is written of it, perhaps with zeros for values that are missing.
+    /// The bytes written so far, with zeros in place of missing values.
     bytes: Vec<u8>,
     len: usize,
-    /// The first row that is not written.
+    /// The first row that has not been written.
     next_row: usize,
     values_missing: usize,
 }
 
-/// Lays out an answer of one row or more, whose values' lengths are known.
+/// Lays out a response of at least one row. Returns the frames to send, and the writer that fills them.
 pub fn lay_out<'a>(top: Header, selected: &'a Selected<'a>) -> (RowFrames, RowWriter<'a>) {
     let head = pb::RangeResponse { header: Some(convert::header(top)), ..pb::RangeResponse::default() };
     let (more, count) = (selected.more(), selected.count());
@@ -170,7 +170,7 @@ pub fn lay_out<'a>(top: Header, selected: &'a Selected<'a>) -> (RowFrames, RowWr
     let message_len = len - PREFIX_BYTES;
     let first = &mut frames[0].bytes;
     first.put_u8(0);
-    // A length that does not fit is refused before this is sent.
+    // A message whose length overflows is rejected before it is sent.
     first.put_u32(message_len as u32);
     head.encode(first).expect("a vector grows");
     let (ready, received) = mpsc::unbounded_channel();
@@ -179,16 +179,16 @@ pub fn lay_out<'a>(top: Header, selected: &'a Selected<'a>) -> (RowFrames, RowWr
 }
 
 impl RowWriter<'_> {
-    /// Lets the frames keep a claim until each of them was sent.
+    /// Divides a claim among the frames, each of which keeps its part until it is sent.
     pub fn claim(&mut self, claim: Claim) {
         self.claim = Some(claim);
     }
 
-    /// Reads the values of what was laid out, and sends each frame that has all of its own. Ends early when
-    /// the client is gone.
+    /// Reads the values, and sends each frame once it is complete. Stops early if the client has
+    /// disconnected.
     ///
     /// # Errors
-    /// As [`Selected::values`]; the answer ends with an error then.
+    /// As [`Selected::values`]. The response then ends with an error.
     pub fn write(&mut self) -> Result<(), Fatal> {
         let selected = self.selected;
         selected.values(|row, value| self.put(row, value))
@@ -216,7 +216,7 @@ impl RowWriter<'_> {
         if self.ready.is_closed() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     }
 
-    /// Sends the next frame, and those behind it that were complete before it.
+    /// Sends the next frame, and any following frames that are already complete.
     fn send_complete(&mut self) {
         while let Some(frame) = self.frames.get_mut(self.sent)
             && frame.values_missing == 0
@@ -230,13 +230,13 @@ impl RowWriter<'_> {
                 Some(claim) => claim.split(bytes.len()).hold(bytes),
                 None => bytes.into(),
             };
-            // Who is gone is noticed by the caller.
+            // The caller notices a closed channel.
             let _ = self.ready.send(Part { bytes, next: None });
         }
     }
 }
 
-/// The numbers of neighbouring rows have similar sizes, so these branches are predicted.
+/// Neighbouring rows have numbers of similar size, so these branches predict well.
 fn varint_len(number: u64) -> usize {
     match number {
         ..0x80 => 1,
@@ -246,17 +246,17 @@ fn varint_len(number: u64) -> usize {
     }
 }
 
-/// What a field of so many bytes takes, with its number and length.
+/// Returns the encoded size of a bytes field, including its tag and length.
 fn bytes_len(len: usize) -> usize {
     1 + varint_len(len as u64) + len
 }
 
-/// What a field of a number takes.
+/// Returns the encoded size of an integer field.
 fn number_len(number: i64) -> usize {
     if number == 0 { 0 } else { 1 + varint_len(number as u64) }
 }
 
-/// What a row takes in the message.
+/// Returns the encoded size of a row in the response.
 pub fn row_bytes(row: &SelectedRow<'_>) -> usize {
     bytes_len(row_len(row))
 }
@@ -271,7 +271,7 @@ fn row_len(row: &SelectedRow<'_>) -> usize {
         + number_len(row.lease)
 }
 
-/// Writes a row, with zeros for a value that is missing.
+/// Writes a row, with zeros in place of a missing value.
 fn put_row(frame: &mut Vec<u8>, row: &SelectedRow<'_>, value: Option<&[u8]>) {
     frame.push(ROW);
     put_varint(frame, row_len(row) as u64);
@@ -288,7 +288,7 @@ fn put_row(frame: &mut Vec<u8>, row: &SelectedRow<'_>, value: Option<&[u8]>) {
     put_number(frame, LEASE, row.lease);
 }
 
-/// What comes before a field's bytes, if it has any.
+/// Writes the tag and length of a bytes field, unless the field is empty.
 fn put_bytes_head(frame: &mut Vec<u8>, field: u8, len: usize) {
     if len > 0 {
         frame.push(field);
@@ -316,7 +316,8 @@ mod tests {
 
     const TOP: Header = Header { cluster_id: 1, member_id: u64::MAX, revision: 3, raft_term: 0 };
 
-    /// Keys that were written in another order than their own, with values from nothing to a few frames.
+    /// Returns a store whose keys were written in random order, with values from empty to several frames
+    /// long.
     fn store(keys: u64) -> Store {
         let mut store = Store::open(std::sync::Arc::new(MemBackend::new())).unwrap();
         let mut rng = Rng::new(keys);
@@ -352,7 +353,7 @@ mod tests {
         let by_key = SortTarget::Key;
         for keys in [1, 10, 3000] {
             let store = store(keys);
-            // With one key its first version.
+            // With a single key, this selects its first version.
             let revision = store.revision() / 2 + 1;
             let requests = [
                 all.clone(),
@@ -403,7 +404,7 @@ mod tests {
             loop {
                 let mut ended = 0;
                 for (frames, more, asked, message, read) in &mut answers {
-                    // One is read when the one before it was taken.
+                    // A slice is read only after the previous slice was consumed.
                     if let Ok(slices) = asked.try_recv() {
                         assert!(asked.try_recv().is_err());
                         let more = more.clone();

@@ -1,25 +1,27 @@
-//! Where the time of a request goes inside the member, and how it reaches whoever reports on the call.
+//! The time that a request spends in each stage inside the member.
 //!
-//! The driver tells the stages with each answer. That comes several layers below the place where a call ends, but
-//! nothing waits in between: what was told last while the call was polled to its end is its own ([`told`]).
+//! The driver returns the stages with each reply. The reply arrives several layers below the code that
+//! reports the call, but no `await` lies in between. So the stages travel through a thread-local: the last
+//! value recorded during a call's final poll belongs to that call ([`timed`]).
 //!
-//! Invariant: nothing here reads a clock, allocates or locks.
+//! Invariant: this module does not read a clock, allocate or lock.
 
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
-/// Microseconds of each stage, in the order in which they follow each other. What a request did not pass is zero.
+/// The microseconds spent in each stage, in order. A stage that the request skipped is zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stages {
-    /// Until the node took it in.
+    /// Until the node accepted the request.
     pub queue: u32,
-    /// Until a command was given to this member's log: a follower's goes by way of the leader.
+    /// Until the command was appended to this member's log. A follower's command goes through the leader
+    /// first.
     pub propose: u32,
     /// Until this member's log was durable.
     pub fsync: u32,
-    /// Until a quorum had it, or had confirmed the leader for a read.
+    /// Until a quorum had the command, or had confirmed the leader for a read.
     pub agree: u32,
     /// Until the node had applied the command.
     pub apply: u32,
@@ -28,13 +30,13 @@ pub struct Stages {
 }
 
 impl Stages {
-    /// From the question to the answer.
+    /// Returns the time from submission to reply.
     pub fn total(&self) -> Duration {
         let Self { queue, propose, fsync, agree, apply, read } = *self;
         Duration::from_micros([queue, propose, fsync, agree, apply, read].map(u64::from).iter().sum())
     }
 
-    /// The time that Raft took besides this member's own log.
+    /// Returns the time spent in Raft, excluding this member's own log sync.
     pub fn raft(&self) -> Duration {
         micros(self.propose) + micros(self.agree)
     }
@@ -44,11 +46,11 @@ pub(crate) fn micros(count: u32) -> Duration {
     Duration::from_micros(count.into())
 }
 
-/// The last thing that a call has asked of the member.
+/// The timing of the last request that a call submitted to the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Asked {
     pub(crate) at: Instant,
-    /// The way to the answer.
+    /// The stages from submission to reply.
     pub(crate) stages: Stages,
 }
 
@@ -56,7 +58,7 @@ thread_local! {
     static LAST: Cell<Option<Asked>> = const { Cell::new(None) };
 }
 
-/// Ends as `call` does, and tells what the member said of its last answer.
+/// Runs `call`, and also returns the timing of the last reply that it received in its final poll.
 pub(crate) fn told<F: Future + ?Sized>(
     mut call: Pin<&mut F>,
 ) -> impl Future<Output = (F::Output, Option<Asked>)> {
@@ -66,7 +68,7 @@ pub(crate) fn told<F: Future + ?Sized>(
     })
 }
 
-/// The member was asked at that time, and has answered.
+/// Records the timing of a reply to a request that was submitted at `at`.
 pub(crate) fn note(at: Instant, stages: Stages) {
     LAST.set(Some(Asked { at, stages }));
 }

@@ -1,10 +1,10 @@
-//! Tells which part of a task was woken, so that the other parts need not be polled.
+//! Records which part of a task was woken, so that the other parts need not be polled.
 //!
-//! A task polls all its parts for each wake-up, and tonic and hyper poll a response stream several times for each
-//! message. That is costly where a poll takes locks or passes through many layers.
+//! A task polls all its parts on each wake-up, and tonic and hyper poll a response stream several times per
+//! message. That is costly if a poll takes locks or passes through many layers.
 //!
-//! Invariant: no wake-up is lost. The flag is cleared before its part is polled, and it is read after the task has
-//! registered its waker.
+//! Invariant: no wake-up is lost. The flag is cleared before its part is polled, and it is read after the
+//! task has registered its waker.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,7 +12,7 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use futures::task::AtomicWaker;
 
-/// A waker that sets a flag and wakes the registered task. A new flag is set.
+/// A waker that sets a flag and wakes the registered task. The flag is initially set.
 pub(crate) struct WakeFlag {
     shared: Arc<Shared>,
     waker: Waker,
@@ -61,7 +61,8 @@ impl WakeFlag {
 
     /// Clears the flag, and returns the context to poll with.
     pub(crate) fn clear(&self) -> Context<'_> {
-        // Not a store: the poll has to see what was done before the wake-up that it clears.
+        // A swap rather than a store, so that the poll sees all writes made before the wake-up that it
+        // clears.
         self.shared.set.swap(false, Ordering::SeqCst);
         Context::from_waker(&self.waker)
     }
@@ -75,7 +76,7 @@ impl WakeFlag {
         self.shared.set.store(true, Ordering::SeqCst);
     }
 
-    /// Wakes the task of `cx` as soon as the flag is set, which may be at once.
+    /// Wakes the task of `cx` as soon as the flag is set, which may be immediately.
     pub(crate) fn wait(&self, cx: &Context<'_>) {
         self.shared.task.register(cx.waker());
         if self.is_set() {
@@ -83,7 +84,7 @@ impl WakeFlag {
         }
     }
 
-    /// Wake-ups only set the flag until a task registers again.
+    /// Unregisters the task. Wake-ups then only set the flag.
     pub(crate) fn unregister(&self) {
         self.shared.task.take();
     }

@@ -1,16 +1,19 @@
-//! Threads that work in bulk, such as a defragmentation, a whole snapshot or a range over everything,
-//! beside those that answer clients.
+//! Low-priority threads for bulk work, such as defragmentation, snapshots and full scans.
 //!
-//! On a machine whose cores are all in use such a thread would otherwise run to the end of its slice of
-//! a few milliseconds each time, while a write waits for its turn: even at the lowest priority, for the
-//! scheduler protects a slice that has begun. So the work sleeps for a moment at each [`pause`], and goes
-//! on when nobody else wants the core.
+//! [`spawn`] and [`spawn_scoped`] start a background thread. [`run`] treats work on an ordinary thread as
+//! background work once a grace period has passed. Long loops call [`pause`] regularly.
 //!
-//! It does not yield, nor wait in ways that do: where the work is the only thread that is ready, each
-//! yield moves its virtual time ahead by a slice of its low weight, a fifth of a second. Linux 6.18 then
-//! judges all others by that time, the kernel's own threads that send a flush to the disk as well, and a
-//! write has been seen to wait for 116 ms. The idle class (`SCHED_IDLE`) is no way out: the disk serves it
-//! last, and a write then waits for a block of inodes that such a thread is writing.
+//! A low priority is not enough. When all cores are busy, the scheduler lets even the lowest-priority thread
+//! finish its time slice of a few milliseconds, and a client's write waits meanwhile. So background work
+//! sleeps briefly in [`pause`], and resumes when no other thread needs the core.
+//!
+//! Two alternatives do not work:
+//!
+//! - Yielding. If the background thread is the only runnable thread, each yield advances its virtual time by
+//!   200 ms because of its low weight. Linux 6.18 then schedules all other threads against that time,
+//!   including the kernel threads that flush the disk. A write was seen to wait for 116 ms.
+//! - `SCHED_IDLE`. The disk serves that class last, so a write can wait for an inode block that the
+//!   background thread is writing.
 
 use std::cell::Cell;
 use std::io;
@@ -19,24 +22,24 @@ use std::num::NonZeroU64;
 use std::thread::{self, Builder, JoinHandle, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-/// What is left of a core goes to the work; it never quite stops it.
+/// The nice value of background threads. They still get a small share of a busy core.
 const LEAST_URGENT: i32 = 19;
-/// How long the work keeps a core for itself.
+/// The CPU time that background work may use between two sleeps.
 const SLICE: Duration = Duration::from_micros(250);
-/// How long it sleeps then. In a virtual machine it takes 10 us and more to set the timer; if the time is
-/// over by then, the thread has not left its core, and nobody else had a turn.
+/// The length of a sleep. Setting a timer takes 10 us or more in a virtual machine, so a shorter sleep could
+/// end before the thread has left its core.
 const REST: Duration = Duration::from_micros(30);
 
 thread_local! {
-    /// When this thread is to give way, if it works in bulk.
+    /// When [`pause`] next considers sleeping; `None` outside background work.
     static GIVE_WAY: Cell<Option<Instant>> = const { Cell::new(None) };
-    /// The CPU time that it had used when it last gave way.
+    /// The thread's CPU time at its last sleep.
     static USED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
-    /// Whether its timers are as punctual as a short rest needs them.
+    /// Whether the thread's timer slack has been reduced.
     static PUNCTUAL: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Runs work that gives way to other threads at each [`pause`], if it is not over after `grace`.
+/// Runs `work` on this thread. After `grace`, its calls to [`pause`] let other threads run.
 pub fn run<T>(grace: Duration, work: impl FnOnce() -> T) -> T {
     GIVE_WAY.set(Some(Instant::now() + grace));
     let result = work();
@@ -44,10 +47,11 @@ pub fn run<T>(grace: Duration, work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// A place in long work where other threads may go first. On any other thread it does nothing.
+/// Lets other threads run if background work has used up its time slice. Does nothing outside background
+/// work.
 pub fn pause() {
     if GIVE_WAY.get().is_some_and(|due| due <= Instant::now()) {
-        // While it waited for others, they had the core.
+        // Time spent off the CPU does not count towards the slice.
         let left = SLICE.saturating_sub(cpu_time().saturating_sub(USED.get()));
         if left.is_zero() {
             rest();
@@ -57,7 +61,7 @@ pub fn pause() {
     }
 }
 
-/// What this thread has used so far.
+/// Returns the CPU time that this thread has used.
 fn cpu_time() -> Duration {
     let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
     Duration::try_from(time).unwrap_or_default()
@@ -70,7 +74,7 @@ fn rest() {
     thread::sleep(REST);
 }
 
-/// Linux lets a timer be 50 us late to save a wakeup, unless a thread has asked for less.
+/// By default, Linux lets a timer fire up to 50 us late to save wake-ups.
 #[cfg(target_os = "linux")]
 fn become_punctual() {
     const SLACK_NANOSECONDS: NonZeroU64 = NonZeroU64::MIN;
@@ -84,16 +88,16 @@ fn become_punctual() {}
 
 fn step_back() {
     GIVE_WAY.set(Some(Instant::now()));
-    // On Linux this is the thread's own; it may always be given up.
+    // On Linux the priority is per thread, and lowering it needs no privilege.
     if let Err(error) = rustix::process::setpriority_process(None, LEAST_URGENT) {
         tracing::debug!(%error, "a thread keeps its priority");
     }
 }
 
-/// Starts a thread for work in bulk.
+/// Starts a background thread.
 ///
 /// # Errors
-/// The system has no room for a thread.
+/// The thread cannot be created.
 pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     thread::Builder::new().name(name.to_owned()).spawn(move || {
         step_back();
@@ -101,10 +105,10 @@ pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<Joi
     })
 }
 
-/// The same for work that borrows.
+/// Starts a scoped background thread.
 ///
 /// # Errors
-/// The system has no room for a thread.
+/// The thread cannot be created.
 pub fn spawn_scoped<'scope, T: Send + 'scope>(
     scope: &'scope Scope<'scope, '_>,
     name: &str,

@@ -1,7 +1,7 @@
-//! The handle of an admitted request: it submits requests as the identified caller, and audits them.
+//! The handle of an admitted request. It submits requests as the identified caller, and audits them.
 //!
-//! It keeps the credentials, because a stream outlives tokens and `auth enable`. As in etcd, each message of a stream
-//! is identified again.
+//! The handle keeps the credentials, because a stream can outlive its token or span an `auth enable`. As in
+//! etcd, each message of a stream is authenticated again.
 
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use crate::audit::{Entry, Record};
 use crate::auth::Credentials;
 use crate::handle::{MemberStatus, Reply, Submission};
 
-/// A client's way to the member. Only admission can make one.
+/// A client's access to the member. Only [`Admission`] can create this handle.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientHandle {
     pub(super) admission: Admission,
@@ -31,10 +31,10 @@ pub(crate) struct ClientHandle {
 }
 
 impl ClientHandle {
-    /// Submits a request at once; the future waits for the response.
+    /// Submits a request immediately. The future waits for the response.
     ///
     /// # Errors
-    /// The member's error; [`Error::Stopped`] when the member stops first.
+    /// The member's error, or [`Error::Stopped`] if the member stops first.
     pub(crate) fn request(
         &self,
         request: Request,
@@ -43,10 +43,11 @@ impl ClientHandle {
         self.submit(request, Submission { timeout, ..Submission::default() })
     }
 
-    /// The same for a client that waits up to `limit` for a large response, and may take it in frames.
+    /// Submits a request whose response may be large. The response may wait for memory up to the client's
+    /// timeout. With `in_frames`, the caller accepts a range that is streamed in frames.
     ///
     /// # Errors
-    /// Also [`Error::TooManyRequests`] when there is no memory for the response in time.
+    /// As [`Self::request`], and [`Error::TooManyRequests`] if no memory becomes available in time.
     pub(crate) fn request_long(
         &self,
         request: Request,
@@ -76,7 +77,8 @@ impl ClientHandle {
         }
     }
 
-    /// The caller of the next request. A unary call keeps its user, so that a lock can always remove its key.
+    /// Returns the caller for the next request. A unary call keeps its user, so that a lock can always remove
+    /// its key.
     pub(super) fn current_caller(&self) -> Result<Caller, Error> {
         let auth = &self.admission.0.auth;
         let open = matches!(self.policy, Policy::Watch | Policy::Renewal) || self.caller == Caller::Anonymous;
@@ -86,10 +88,11 @@ impl ClientHandle {
         Ok(self.caller.clone())
     }
 
-    /// Checks that the caller is a user, or has the role `root`, for a route that submits no request of its own.
+    /// Checks that the caller is a user or, with `root`, has the role `root`. For routes that submit no
+    /// request of their own.
     ///
     /// # Errors
-    /// The node's refusal, which the audit log records under `method`.
+    /// The node's error, which the audit log records under `method`.
     pub(crate) async fn require(&self, method: &str, root: bool) -> Result<(), Error> {
         if !self.admission.0.auth.is_enabled() {
             return Ok(());
@@ -116,33 +119,35 @@ impl ClientHandle {
         })
     }
 
-    /// The user that the client's certificate names, if certificates name users.
+    /// Returns the user named by the client's certificate, if `--client-cert-auth` is set.
     pub(crate) fn certificate_name(&self) -> Option<&str> {
         self.admission.0.auth.certificate_name(&self.credentials)
     }
 
-    /// Applies the rate of a v2 user, and names the user in the audit log. This grants no v3 permission.
+    /// Applies the rate limit of a v2 user, and names that user in the audit log. Grants no v3 permission.
     ///
     /// # Errors
-    /// The rate is exceeded.
+    /// The rate limit is exceeded.
     pub(crate) fn admit_v2_user(&mut self, name: &str) -> Result<(), Error> {
         if self.caller != Caller::Anonymous {
             return Ok(());
         }
-        // The prefix keeps a v2 user from using up the rate of a v3 user, or passing for one in the audit log.
+        // The prefix keeps a v2 user from using up the rate of a v3 user, or impersonating that user in the
+        // audit log.
         let name = format!("v2:{name}");
         self.v2_user = Some(Caller::user(&name, 0));
         self.admission.0.limits.as_ref().map_or(Ok(()), |limits| limits.admit_user(&name, Instant::now()))
     }
 
-    /// Records a refusal, or a change that does not pass through the node.
+    /// Writes an audit record for a rejection, or for a change that does not pass through the node.
     pub(crate) fn record(&self, method: &str, subject: Option<String>, error: Option<&Error>) {
         if let Some(entry) = self.audit(None, || (Record::new(method, subject), true)) {
             entry.end(error);
         }
     }
 
-    /// Begins an entry if there is an audit log. `describe` also says whether the entry is kept without a refusal.
+    /// Starts an audit entry if the audit log is enabled. `describe` returns the record, and whether to write
+    /// it even if the request is not rejected.
     pub(super) fn audit(
         &self,
         caller: Option<&Caller>,
@@ -154,17 +159,17 @@ impl ClientHandle {
         Some(Box::new(Entry::new(log, Record { caller, address: self.address, ..record }, always)))
     }
 
-    /// The admission that made this handle.
+    /// Returns the admission that created this handle.
     pub(crate) fn admission(&self) -> &Admission {
         &self.admission
     }
 
-    /// Reads the member's published status. `look` must not wait.
+    /// Reads the member's published status. `read` must not block.
     pub(crate) fn with_status<T>(&self, look: impl FnOnce(&MemberStatus) -> T) -> T {
         self.admission.with_status(look)
     }
 
-    /// The member's published status.
+    /// Subscribes to the member's published status.
     pub(crate) fn status(&self) -> watch::Receiver<MemberStatus> {
         self.admission.status()
     }

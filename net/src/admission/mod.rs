@@ -1,10 +1,11 @@
-//! The one path by which a client's request reaches the member, whatever its protocol or route.
+//! The only path by which a client's request reaches the member, whatever its protocol or route.
 //!
-//! [`Admission::admit`] applies the rate limits and identifies the caller. It returns a [`ClientHandle`], which submits
-//! requests as that caller, so the node checks their permissions, and which records them in the audit log.
+//! [`Admission`] applies the rate limits and identifies the caller. It returns a [`ClientHandle`], which
+//! submits requests as that caller, so that the node checks their permissions, and records them in the audit
+//! log.
 //!
-//! Invariant: the member's own [`Handle`] never leaves this module. Services and HTTP handlers cannot choose a caller;
-//! the reads that they need without one are the fixed list in `own_reads`.
+//! Invariant: the member's own [`Handle`] never leaves this module, so services and HTTP handlers cannot
+//! choose a caller. `own_reads` lists the few reads that they may perform without a caller.
 
 mod client;
 mod own_reads;
@@ -27,7 +28,7 @@ use crate::auth::{Authenticator, Credentials};
 use crate::fair::RateLimits;
 use crate::handle::{Handle, MemberStatus};
 
-/// Admits the clients of a member. Clones share everything.
+/// Admits the clients of a member. Clones share their state.
 #[derive(Clone)]
 pub struct Admission(Arc<Shared>);
 
@@ -45,7 +46,7 @@ impl std::fmt::Debug for Admission {
 }
 
 impl Admission {
-    /// Admission to the member behind `handle`.
+    /// Creates the admission for the member behind `handle`.
     pub fn new(
         handle: Handle,
         auth: Arc<Authenticator>,
@@ -58,7 +59,7 @@ impl Admission {
     /// Admits a request for `method`.
     ///
     /// # Errors
-    /// A rate is exceeded or the credentials are invalid. The audit log records the refusal.
+    /// A rate limit is exceeded or the credentials are invalid. The audit log records the rejection.
     pub(crate) async fn admit(
         &self,
         method: &str,
@@ -70,7 +71,7 @@ impl Admission {
         let limits = limits.as_ref().filter(|_| policy.is_limited());
         let mut client = ClientHandle { policy, address, credentials, ..self.anonymous() };
         let admitted = async {
-            // The address comes first, so that its rate also limits the guessing of passwords.
+            // The address is checked first, so that its rate also limits password guessing.
             if let Some((limits, address)) = limits.zip(address) {
                 limits.admit_address(address.ip(), Instant::now())?;
             }
@@ -88,13 +89,13 @@ impl Admission {
         Ok(client)
     }
 
-    /// Whether authentication, rate limits and the audit log are all off. Admission then has nothing to do, and
-    /// requests may share one [`Admission::anonymous`] handle.
+    /// Returns whether authentication, rate limits and the audit log are all off. Admission then has nothing
+    /// to do, and requests may share one [`Admission::anonymous`] handle.
     pub(crate) fn is_open(&self) -> bool {
         !self.0.auth.is_enabled() && self.0.limits.is_none() && self.0.audit.is_none()
     }
 
-    /// A handle without credentials.
+    /// Returns a handle without credentials.
     pub(crate) fn anonymous(&self) -> ClientHandle {
         ClientHandle {
             admission: self.clone(),
@@ -106,17 +107,17 @@ impl Admission {
         }
     }
 
-    /// Runs `work`, which must not wait; the requests that it submits may be handled together.
+    /// Runs `work`, which must not block. The member may handle the requests that it submits as one batch.
     pub(crate) fn gather(&self, work: &mut dyn FnMut()) {
         self.0.handle.gather(work);
     }
 
-    /// Reads the member's published status. `look` must not wait.
+    /// Reads the member's published status. `read` must not block.
     pub(crate) fn with_status<T>(&self, look: impl FnOnce(&MemberStatus) -> T) -> T {
         self.0.handle.with_status(look)
     }
 
-    /// The member's published status.
+    /// Subscribes to the member's published status.
     pub(crate) fn status(&self) -> watch::Receiver<MemberStatus> {
         self.0.handle.status()
     }

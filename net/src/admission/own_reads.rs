@@ -1,6 +1,6 @@
-//! The reads that the member performs with its own authority in order to serve clients.
+//! The reads that the member performs with its own privileges in order to serve clients.
 //!
-//! Invariant: none of them writes, and none returns v3 keys before the caller's permission was checked.
+//! Invariant: no method here writes, or returns v3 keys before the caller's permission was checked.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ impl Admission {
         self.0.handle.request(Request::Range(range), Some(timeout)).await.map(drop)
     }
 
-    /// A response header with the current revision.
+    /// Returns a response header with the current revision.
     pub(crate) async fn current_header(&self) -> Result<Header, Error> {
         Ok(self.0.handle.request(Request::Status, None).await?.response.header)
     }
@@ -35,7 +35,10 @@ impl Admission {
 }
 
 impl ClientHandle {
-    /// Pins a view from which to read a range, if the caller may read that range.
+    /// Pins a view of the store, if the caller may read the given range.
+    ///
+    /// # Errors
+    /// The caller may not read the range, or the member has stopped.
     pub(crate) async fn view_for(&self, key: Bytes, range_end: Bytes) -> Result<StoreView, Error> {
         // Permissions are checked before the revision, so this request reads nothing.
         let check =

@@ -1,6 +1,6 @@
-//! A watch stream of this member, as the watch service, locks, elections and the followers of keys use it.
+//! A watch stream on this member, used by the watch service, locks, elections and the DNS server.
 //!
-//! Invariant: the member closes the stream when its owner is gone.
+//! Invariant: the member closes the stream when its owner drops it.
 
 use std::task::{Context, Poll};
 
@@ -14,7 +14,7 @@ use super::ClientHandle;
 use crate::audit::Record;
 use crate::handle::{Call, Handle, StreamId};
 
-/// A watch stream of this member that closes itself when dropped.
+/// A watch stream on this member. Dropping it closes the stream.
 #[derive(Debug)]
 pub(crate) struct WatchStream {
     control: WatchControl,
@@ -37,7 +37,7 @@ impl WatchStream {
         Ok(Self { control: WatchControl { handle: handle.clone(), client: None, stream }, responses })
     }
 
-    /// The sending half, for another task.
+    /// Returns the sending half, for use by another task.
     pub(crate) fn control(&self) -> WatchControl {
         self.control.clone()
     }
@@ -46,18 +46,17 @@ impl WatchStream {
         self.control.create(request)
     }
 
-    /// Gives back the credit of so many responses.
+    /// Returns flow-control credit for this many responses.
     pub(crate) fn credit(&self, responses: u32) -> Result<(), Error> {
         self.control.handle.submit(Call::WatchCredit { stream: self.control.stream, responses })
     }
 
-    /// The next responses; `None` when the member has stopped.
+    /// Polls for the next batch of responses; `None` when the member has stopped.
     pub(crate) fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<WatchBatch>> {
         self.responses.poll_recv(context)
     }
 
-    /// The next response of a stream with one watcher; waiting for it can be given up without losing
-    /// one.
+    /// Waits for the next response of a stream with one watcher. This method is cancel-safe.
     pub(crate) async fn next(&mut self) -> Result<WatchResponse, Error> {
         let batch = self.responses.recv().await.ok_or(Error::Stopped)?;
         debug_assert_eq!(batch.watch_ids.len(), 1, "this stream has one watcher");
@@ -67,7 +66,7 @@ impl WatchStream {
 
 impl Drop for WatchStream {
     fn drop(&mut self) {
-        // A member that has stopped has no streams.
+        // This fails only if the member has stopped, which closes all streams.
         let _ = self.control.handle.submit(Call::WatchClose { stream: self.control.stream });
     }
 }
@@ -82,7 +81,7 @@ pub(crate) struct WatchControl {
 }
 
 impl WatchControl {
-    /// Adds a watcher. A refusal arrives as a response.
+    /// Adds a watcher. A rejection arrives as a response.
     pub(crate) fn create(&self, request: WatchCreateRequest) -> Result<(), Error> {
         let stream = self.stream;
         let Some(client) = &self.client else {

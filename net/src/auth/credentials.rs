@@ -1,6 +1,7 @@
-//! The credentials that a request presents, not yet checked.
+//! The credentials that a request presents, before they are checked.
 //!
-//! A certificate belongs to the connection. It counts only if the request was made by the holder of the certificate.
+//! A certificate belongs to the connection. It counts only for requests that the certificate's holder made on
+//! its own behalf.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -16,10 +17,10 @@ const TOKEN_HEADERS: [&str; 2] = ["token", "authorization"];
 #[derive(Clone, Default)]
 pub(crate) struct Credentials {
     pub(super) token: Option<HeaderValue>,
-    /// A user's name and password.
+    /// The user name and password of HTTP basic authentication.
     pub(super) basic: Option<(String, String)>,
     pub(super) certificate: Option<PeerCertificate>,
-    /// The request was sent for somebody else, so the certificate names no v3 user.
+    /// The request was relayed on behalf of another client, so the certificate names no v3 user.
     pub(super) relayed: bool,
 }
 
@@ -30,7 +31,7 @@ impl std::fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// The credentials of a gRPC call, which an external JSON gateway may have relayed.
+    /// Extracts the credentials of a gRPC call, which an external JSON gateway may have relayed.
     pub(crate) fn of_grpc(head: &Parts) -> Self {
         Self {
             token: TOKEN_HEADERS.iter().find_map(|name| head.headers.get(*name)).cloned(),
@@ -40,7 +41,8 @@ impl Credentials {
         }
     }
 
-    /// The credentials of an HTTP request, which a proxy may have relayed, or a browser for some web page.
+    /// Extracts the credentials of an HTTP request, which a proxy may have relayed, or a browser may have
+    /// sent for a web page.
     pub(crate) fn of_http(head: &Parts) -> Self {
         let relayed =
             head.headers.contains_key("x-forwarded-for") || head.headers.contains_key(header::ORIGIN);
@@ -48,7 +50,7 @@ impl Credentials {
     }
 }
 
-/// The name and password of HTTP basic authentication.
+/// Returns the user name and password of HTTP basic authentication.
 pub(crate) fn basic(headers: &HeaderMap) -> Option<(String, String)> {
     let given = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, text) = given.split_once(' ')?;

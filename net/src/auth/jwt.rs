@@ -1,10 +1,11 @@
-//! JSON web tokens (RFC 7519) with every signature that etcd's `--auth-token` names.
+//! JSON web tokens (RFC 7519), with every signing method that etcd's `--auth-token` supports.
 //!
-//! The claims are `username`, `revision` (of the users when the password was compared) and `exp`. A member that
-//! has only the public key verifies tokens and makes none. The key files are read again when they change.
+//! The claims are `username`, `revision` (the auth revision at which the password was checked) and `exp`. A
+//! member that has only the public key verifies tokens but cannot issue them. The key files are reloaded when
+//! they change.
 //!
-//! Invariant: a token is accepted only if its header names the configured method (so `none` and a public key
-//! used as a secret are refused), and if it has all claims (etcd PR15676).
+//! Invariant: a token is accepted only if it has all required claims (etcd PR 15676) and its header names the
+//! configured method. This rejects `none`, and a public key used as an HMAC secret.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -23,7 +24,7 @@ use cairn_core::api::Secret;
 use cairn_core::error::Error;
 use serde::{Deserialize, Serialize};
 
-/// Verified tokens that are remembered: a signature takes longer to check than a get.
+/// The size of the cache of verified tokens. Checking a signature takes longer than a get.
 const VERIFIED_MAX: usize = 4096;
 
 /// The options of `--auth-token=jwt,...`.
@@ -31,15 +32,15 @@ const VERIFIED_MAX: usize = 4096;
 pub struct JwtOptions {
     /// `sign-method`, e.g. `RS256`.
     pub method: String,
-    /// `pub-key`: a file.
+    /// `pub-key`: the public key file.
     pub public_key: Option<PathBuf>,
-    /// `priv-key`: a file.
+    /// `priv-key`: the private key file.
     pub private_key: Option<PathBuf>,
-    /// `ttl`.
+    /// `ttl`: the lifetime of a token.
     pub ttl: Duration,
 }
 
-/// A signature method.
+/// A signing method.
 #[derive(Clone, Copy)]
 enum Method {
     Hmac(hmac::Algorithm),
@@ -75,7 +76,7 @@ impl Method {
     }
 }
 
-/// A key that signs.
+/// A signing key.
 enum Signer {
     Hmac(hmac::Key),
     Rsa(RsaKeyPair, &'static dyn RsaEncoding),
@@ -113,14 +114,14 @@ impl Verifier {
     }
 }
 
-/// What the files hold.
+/// The keys loaded from the files.
 struct Keys {
     signer: Option<Signer>,
     verifier: Verifier,
     files: Vec<Vec<u8>>,
-    /// Counts the reloads.
+    /// The number of reloads.
     generation: u64,
-    /// Tokens whose signature was verified, with their claims.
+    /// Tokens whose signature has been verified, with their claims.
     verified: HashMap<Secret, Claims>,
 }
 
@@ -130,7 +131,7 @@ struct Header {
     typ: Option<String>,
 }
 
-/// Fields in the order in which Go writes them.
+/// The fields are in the order in which Go writes them.
 #[derive(Clone, Serialize, Deserialize)]
 struct Claims {
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -147,7 +148,7 @@ impl Claims {
     }
 }
 
-/// See the module.
+/// Issues and verifies JSON web tokens.
 pub struct Jwt {
     options: JwtOptions,
     method: Method,
@@ -161,10 +162,10 @@ impl std::fmt::Debug for Jwt {
 }
 
 impl Jwt {
-    /// Reads the keys.
+    /// Loads the keys.
     ///
     /// # Errors
-    /// etcd's text: an option or a key is missing or wrong.
+    /// An option or a key is missing or invalid. The message is etcd's.
     pub fn open(options: JwtOptions) -> Result<Self, String> {
         let method = Method::named(&options.method).ok_or("auth: invalid auth options")?;
         let keys = read_keys(method, read_files(&options)?)?;
@@ -172,7 +173,7 @@ impl Jwt {
     }
 
     pub(super) fn reload(&self) {
-        // A file that is being replaced may be gone or half written for a moment: the old keys stay.
+        // A file may be missing or half written while it is being replaced. The old keys then stay in use.
         let Ok(files) = read_files(&self.options) else { return };
         if self.keys.read().unwrap_or_else(PoisonError::into_inner).files == files {
             return;
@@ -188,7 +189,7 @@ impl Jwt {
         }
     }
 
-    /// The user and the revision of a valid token.
+    /// Returns the user and the auth revision of a valid token.
     pub fn verify(&self, token: &str) -> Option<(String, u64)> {
         let now = unix_now();
         let name = Secret(token.to_owned());
@@ -248,7 +249,7 @@ fn unix_now() -> f64 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).map_or(0.0, |since| since.as_secs_f64())
 }
 
-/// The claims of a token with a valid signature.
+/// Returns the claims of a token if its signature is valid.
 fn read_token(token: &str, method: &str, verifier: &Verifier) -> Option<Claims> {
     let (message, signed) = token.rsplit_once('.')?;
     let (header, claims) = message.split_once('.')?;
@@ -259,7 +260,7 @@ fn read_token(token: &str, method: &str, verifier: &Verifier) -> Option<Claims> 
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()
 }
 
-/// The private and the public key's file; an empty one for each that is not named.
+/// Reads the private and the public key file. A file that is not configured reads as empty.
 fn read_files(options: &JwtOptions) -> Result<Vec<Vec<u8>>, String> {
     let read = |file: &Option<PathBuf>| match file {
         Some(file) => std::fs::read(file).map_err(|error| {
@@ -335,7 +336,7 @@ fn read_private(method: Method, pem: &[u8]) -> Option<Signer> {
     })
 }
 
-/// The public key of a key file or of a certificate.
+/// Extracts the public key from a key file or a certificate.
 fn read_public(pem: &[u8]) -> Option<Vec<u8>> {
     let (label, der) = pem_blocks(pem)
         .into_iter()
@@ -347,7 +348,7 @@ fn read_public(pem: &[u8]) -> Option<Vec<u8>> {
     Some(certificate.public_key().raw.to_vec())
 }
 
-/// The labelled blocks of a PEM file; text around them is passed over.
+/// Returns the labelled blocks of a PEM file, ignoring any text around them.
 fn pem_blocks(pem: &[u8]) -> Vec<(String, Vec<u8>)> {
     let text = String::from_utf8_lossy(pem);
     let mut blocks = Vec::new();

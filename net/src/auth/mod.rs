@@ -1,11 +1,11 @@
-//! Who a client is: tokens, passwords and certificates, before its request reaches the member.
+//! Client authentication by token, password or certificate.
 //!
-//! [`Authenticator`] turns the credentials of a request into a [`Caller`]; what that caller may do is the core's
-//! question. The member tells it of each change before it answers whoever made the change, so a client that
-//! was just told of its token can use it at once. While authentication is off a request costs one look at a
-//! flag.
+//! [`Authenticator`] turns the credentials of a request into a [`Caller`]. Authorization is left to the core.
+//! The member reports each auth change to the authenticator before it responds to the client that made the
+//! change, so a new token can be used immediately. While authentication is off, a request costs one atomic
+//! load.
 //!
-//! Invariant: no password, hash or token leaves this module in a log line or an error.
+//! Invariant: no password, hash or token appears in a log line or an error.
 
 mod credentials;
 mod jwt;
@@ -30,17 +30,17 @@ pub use jwt::{Jwt, JwtOptions};
 pub(crate) use password::Passwords;
 use simple::{Found, SimpleTokens};
 
-/// How often a password is compared again because users changed meanwhile.
+/// How often a login is attempted if users keep changing while the password is checked.
 const LOGIN_ATTEMPTS: usize = 10;
 
-/// What the flags say.
+/// The authentication flags.
 #[derive(Debug)]
 pub struct AuthOptions {
-    /// `None`: simple tokens.
+    /// `None` selects simple tokens.
     pub jwt: Option<Jwt>,
     /// How long a simple token lives after its last use.
     pub token_ttl: Duration,
-    /// What a password hash costs, 4 to 31.
+    /// The bcrypt cost of password hashes, 4 to 31.
     pub bcrypt_cost: u32,
     /// Whether the common name of a verified client certificate names a user.
     pub certificate_names: bool,
@@ -52,7 +52,7 @@ impl Default for AuthOptions {
     }
 }
 
-/// See the module.
+/// Identifies callers, checks passwords and issues tokens.
 #[derive(Debug)]
 pub struct Authenticator {
     enabled: AtomicBool,
@@ -64,7 +64,7 @@ pub struct Authenticator {
 }
 
 impl Authenticator {
-    /// Authentication is off until the member says otherwise.
+    /// Creates an authenticator. Authentication is off until [`Self::update`] enables it.
     pub fn new(options: AuthOptions) -> Self {
         Self {
             enabled: AtomicBool::new(false),
@@ -76,17 +76,17 @@ impl Authenticator {
         }
     }
 
-    /// Whether requests need permissions.
+    /// Returns whether authentication is enabled.
     pub fn is_enabled(&self) -> bool {
         self.enabled.load(Ordering::Acquire)
     }
 
-    /// The revision of users and roles that the member has applied.
+    /// Returns the auth revision that the member has applied.
     pub fn revision(&self) -> u64 {
         self.revision.load(Ordering::Acquire)
     }
 
-    /// Takes note of what the member has applied.
+    /// Records an auth change that the member has applied.
     pub fn learn(&self, news: AuthUpdate) {
         match news {
             AuthUpdate::State { enabled, revision } => {
@@ -101,15 +101,15 @@ impl Authenticator {
         }
     }
 
-    /// Reads the keys of JSON web tokens again if their files have changed. This may block.
+    /// Reloads the JWT keys if their files have changed. This may block.
     pub fn reload(&self) {
         if let Some(jwt) = &self.jwt {
             jwt.reload();
         }
     }
 
-    /// Who sent a request: the user of its password or token, else of its certificate. With `current`, a JSON web
-    /// token must be as new as the users and roles.
+    /// Identifies the caller by password or token, or else by certificate. With `current`, a JWT must be as
+    /// recent as the current auth revision.
     ///
     /// # Errors
     /// The password or token is not valid.
@@ -131,12 +131,12 @@ impl Authenticator {
         self.identify_now(credentials, current)
     }
 
-    /// The same without waiting, for a later message of an admitted call.
+    /// Like [`Self::identify`], but never waits. For later messages of an admitted call.
     pub(crate) fn identify_now(&self, credentials: &Credentials, current: bool) -> Result<Caller, Error> {
         self.find(credentials, current)?.ok_or(Error::InvalidAuthToken)
     }
 
-    /// `None` if the token may be in an entry that this member has not applied yet.
+    /// Returns `None` if the token may come from an entry that this member has not applied yet.
     fn find(&self, credentials: &Credentials, current: bool) -> Result<Option<Caller>, Error> {
         let Some(token) = &credentials.token else { return Ok(Some(self.certificate_caller(credentials))) };
         let token = token.to_str().map_err(|_| Error::InvalidAuthToken)?;
@@ -155,23 +155,23 @@ impl Authenticator {
         Ok(Some(Caller::user(&user, revision)))
     }
 
-    /// The v3 user that the certificate names.
+    /// Returns the v3 user that the certificate names.
     pub(crate) fn certificate_caller(&self, credentials: &Credentials) -> Caller {
         let name = self.certificate_name(credentials).filter(|_| !credentials.relayed);
-        // A certificate does not depend on the user's password, so no change of the password matters.
+        // A certificate does not depend on the password, so it is valid at every auth revision.
         name.map_or(Caller::Anonymous, |name| Caller::user(name, u64::MAX))
     }
 
-    /// The certificate's common name, if `--client-cert-auth` makes it a user's name.
+    /// Returns the certificate's common name, if `--client-cert-auth` makes it a user name.
     pub(crate) fn certificate_name<'a>(&self, credentials: &'a Credentials) -> Option<&'a str> {
         let name = credentials.certificate.as_ref()?.common_name();
         (self.certificate_names && !name.is_empty()).then_some(name)
     }
 
-    /// Compares a password and makes a token.
+    /// Checks a password and issues a token.
     ///
     /// # Errors
-    /// etcd's, for the client.
+    /// The error that etcd returns to the client.
     pub(crate) async fn login(
         &self,
         handle: &Handle,
@@ -181,7 +181,7 @@ impl Authenticator {
         for _ in 0..LOGIN_ATTEMPTS {
             let checked = self.check_password(handle, user, password.clone()).await?;
             match self.issue(handle, user, checked).await {
-                // The password or the user changed meanwhile.
+                // The password or the user changed in the meantime.
                 Err(Error::AuthOldRevision) => {}
                 issued => return issued,
             }
@@ -189,7 +189,7 @@ impl Authenticator {
         Err(Error::AuthOldRevision)
     }
 
-    /// Returns the auth revision at which the password was right.
+    /// Returns the auth revision at which the password was correct.
     async fn check_password(&self, handle: &Handle, user: &str, password: String) -> Result<u64, Error> {
         let question = AuthRequest::Credentials { user: user.to_owned() };
         let reply = handle.request(Request::Auth(question), None).await;
@@ -197,7 +197,7 @@ impl Authenticator {
             Ok(ResponseBody::Auth(AuthResponse::Credentials { hash, revision })) => (hash, revision),
             Ok(_) => return Err(Error::Other("cairn: unexpected reply".to_owned())),
             Err(Error::AuthFailed) => {
-                // As slow as for a user that exists, so that nobody learns who does.
+                // Take as long as for an existing user, so that timing does not reveal which users exist.
                 self.passwords.pretend(password).await?;
                 return Err(refused(user));
             }
@@ -230,13 +230,13 @@ impl Authenticator {
     /// Hashes a new password.
     ///
     /// # Errors
-    /// It is too long, or too many wait.
+    /// The password is too long, or too many hashes are queued.
     pub async fn hash(&self, password: String) -> Result<Secret, Error> {
         self.passwords.hash(password).await
     }
 }
 
-/// A hash that a client made itself: bcrypt's text in base64, as in etcd's field `hashedPassword`.
+/// Parses a hash that the client computed: a bcrypt string in base64, as in etcd's `hashedPassword` field.
 pub(crate) fn given_hash(text: &str) -> Option<Secret> {
     let hash = String::from_utf8(STANDARD.decode(text).ok()?).ok()?;
     hash.parse::<bcrypt::HashParts>().is_ok().then_some(Secret(hash))

@@ -1,7 +1,7 @@
-//! Passwords: hashed and compared with bcrypt on a few threads of their own, because each takes tens of
-//! milliseconds and more.
+//! Password hashing with bcrypt. It runs on a few blocking threads, because a hash takes tens of milliseconds
+//! or more.
 //!
-//! Invariant: as many are under way as there are permits; a bounded number waits, and the rest is refused.
+//! Invariant: the numbers of running and of queued operations are bounded. Further operations are rejected.
 
 use std::sync::Arc;
 
@@ -12,12 +12,12 @@ use tokio::sync::Semaphore;
 
 use crate::fair::Source;
 
-/// How many may wait for a thread.
+/// The maximum number of operations that wait for a thread.
 const WAITING_MAX: usize = 1000;
-/// bcrypt ignores what follows.
+/// bcrypt ignores bytes beyond this length.
 const PASSWORD_BYTES_MAX: usize = 72;
 
-/// See the module.
+/// Hashes and verifies passwords with bounded concurrency.
 #[derive(Debug)]
 pub(crate) struct Passwords {
     cost: u32,
@@ -27,7 +27,7 @@ pub(crate) struct Passwords {
 
 impl Passwords {
     pub(crate) fn new(cost: u32) -> Self {
-        // Half of the machine goes on answering other clients.
+        // Leave half of the cores for serving other clients.
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
         let places = Arc::new(Semaphore::new(cores + WAITING_MAX));
         Self { cost, threads: Arc::new(Semaphore::new(cores)), places }
@@ -40,16 +40,16 @@ impl Passwords {
         let cost = self.cost;
         let hash = self.run(move || bcrypt::hash_with_result(&password, cost)).await?;
         let hash = hash.map_err(|error| Error::Other(error.to_string()))?;
-        // Go's own name for the algorithm's version, so that etcd could read the hash.
+        // Use Go's version tag, so that etcd can read the hash.
         Ok(Secret(hash.format_for_version(Version::TwoA)))
     }
 
     pub(crate) async fn matches(&self, password: String, hash: Secret) -> Result<bool, Error> {
-        // A hash that cannot be read matches nothing.
+        // A malformed hash matches no password.
         self.run(move || bcrypt::verify(&password, &hash.0).unwrap_or(false)).await
     }
 
-    /// Takes as long as a comparison.
+    /// Takes as long as verifying a password, and discards the result.
     pub(crate) async fn pretend(&self, password: String) -> Result<(), Error> {
         let cost = self.cost;
         self.run(move || drop(bcrypt::hash(&password, cost))).await

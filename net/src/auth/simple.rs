@@ -1,7 +1,8 @@
-//! Simple tokens: random names that every member learns from the log.
+//! Simple tokens: random strings that every member learns from the log.
 //!
-//! A token is 16 random letters, a dot and the index of the entry that made it. It is kept in memory, lives for a
-//! while after its last use, and ends with the process, the password or the user.
+//! A token consists of 16 random letters, a dot, and the index of the entry that created it. Tokens are kept
+//! in memory only. A token expires some time after its last use, and is revoked when its user is deleted or
+//! changes the password.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,14 +16,14 @@ use cairn_core::caller::Caller;
 
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 const PREFIX_LETTERS: usize = 16;
-/// Below this many tokens none are swept away.
+/// Expired tokens are not removed while there are fewer tokens than this.
 const SWEEP_MIN: usize = 64;
 
-/// The random part of a token.
+/// Generates the random part of a token.
 pub(super) fn prefix() -> Result<Secret, Unspecified> {
     let random = SystemRandom::new();
     let mut letters = String::with_capacity(PREFIX_LETTERS);
-    // Bytes past the last whole multiple of 52 would make some letters likelier.
+    // Bytes beyond the last whole multiple of 52 would bias the letters.
     let fair = u8::try_from(256 / LETTERS.len() * LETTERS.len()).unwrap_or(u8::MAX);
     while letters.len() < PREFIX_LETTERS {
         let mut bytes = [0; 2 * PREFIX_LETTERS];
@@ -34,12 +35,12 @@ pub(super) fn prefix() -> Result<Secret, Unspecified> {
     Ok(Secret(letters))
 }
 
-/// What is known of a token.
+/// The result of looking up a token.
 #[derive(Debug)]
 pub(super) enum Found {
     Caller(Caller),
     Nobody,
-    /// Its entry is later than every token's that was seen here.
+    /// The token's index is above every index seen here, so its entry may not have been applied yet.
     Later,
 }
 
@@ -47,20 +48,20 @@ pub(super) enum Found {
 struct Token {
     user: String,
     caller: Caller,
-    /// Milliseconds since the start.
+    /// The expiry time, in milliseconds since the table was created.
     expires: AtomicU64,
 }
 
 #[derive(Debug, Default)]
 struct Tokens {
     by_name: HashMap<Secret, Token>,
-    /// The index of the last token.
+    /// The highest index of any token.
     last: u64,
-    /// How many tokens there may be before the expired ones are swept away.
+    /// The number of tokens at which expired tokens are removed next.
     sweep_at: usize,
 }
 
-/// See the module.
+/// The table of valid simple tokens.
 #[derive(Debug)]
 pub(super) struct SimpleTokens {
     ttl: Duration,
@@ -98,7 +99,7 @@ impl SimpleTokens {
         }
     }
 
-    /// Learns of a token; the user's identity counts as proven at the auth revision `revision`.
+    /// Adds a token. The user counts as authenticated at the auth revision `revision`.
     pub(super) fn add(&self, user: &str, token: Secret, revision: u64) {
         let (now, expires) = (self.now(), AtomicU64::new(self.expiry()));
         let mut tokens = self.tokens.write().unwrap_or_else(PoisonError::into_inner);

@@ -1,4 +1,4 @@
-//! Tokens: those of openssl's keys, and the simple ones.
+//! Tests of JSON web tokens and simple tokens.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,4 @@
-//! The budget here is 80 bytes, so a share is 30, and 20 are left for overtaking.
+//! The budget in these tests is 80 bytes, so a share is 30, and 20 are left for overtaking.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn usage(budget: &Budget) -> (usize, usize) {
     (usage.claimed, usage.waiting)
 }
 
-/// Queues a claim of a new connection.
+/// Queues a claim for a new connection.
 fn ask(budget: &Budget, bytes: usize) -> Place<'_> {
     budget.queue(Some(Source::new(None)), bytes).unwrap()
 }

@@ -1,10 +1,10 @@
-//! Members of the cluster.
+//! Conversions of cluster members.
 
 use cairn_core::api::Member;
 
 use crate::proto::etcdserverpb as pb;
 
-/// A member towards the wire.
+/// Converts a member to its protobuf message.
 pub fn member(member: Member) -> pb::Member {
     pb::Member {
         id: member.id,
@@ -15,7 +15,7 @@ pub fn member(member: Member) -> pb::Member {
     }
 }
 
-/// A list of members towards the wire.
+/// Converts a list of members to protobuf messages.
 pub fn members(members: Vec<Member>) -> Vec<pb::Member> {
     members.into_iter().map(member).collect()
 }

@@ -1,9 +1,11 @@
-//! Entries of etcd's Raft log as Cairn's commands, for a member that takes over an etcd's directory.
+//! Translates entries of etcd's Raft log into Cairn's commands, for a member that takes over an etcd data
+//! directory.
 //!
-//! Each member translates its own copy of the log, so the result depends on the entry alone: no clock, no randomness, no
-//! configuration. The commands bear an id that says whose they were (`core/src/state/translated.rs`).
+//! Each member translates its own copy of the log, so the result depends only on the entry: no clock,
+//! randomness or configuration. The commands carry an id that marks them as translated
+//! (`core/src/state/translated.rs`).
 //!
-//! Invariant: a command has the effect that the entry has in etcd, or the entry is refused with the reason.
+//! Invariant: a command has the same effect as the entry has in etcd, or the translation fails with a reason.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -22,19 +24,20 @@ use super::{alarm_request, delete_range_request, put_request, txn_request};
 use crate::proto::{authpb, etcdserverpb as pb};
 use pb::conf_change::ConfChangeType;
 
-/// The fields of a request that etcd 3.7 knows. Another one is of a later version, and must not be passed over.
+/// The request fields that etcd 3.7 knows. Any other field comes from a later version and must not be
+/// ignored.
 const KNOWN_FIELDS: [std::ops::RangeInclusive<u64>; 8] =
     [1..=11, 100..=100, 1000..=1000, 1011..=1013, 1100..=1107, 1200..=1204, 1300..=1302, 9900..=9900];
-/// The methods of the v2 API, which tell an entry that is such a request by itself.
+/// The methods of the v2 API. They identify an entry that is a bare v2 request.
 const V2_METHODS: [&[u8]; 5] = [b"PUT", b"POST", b"DELETE", b"QGET", b"SYNC"];
-/// etcd's own default. Passwords are hashed here only if etcd 3.4 has left one in the log.
+/// etcd's default cost. Passwords are hashed here only if etcd 3.4 has left a plain password in the log.
 const BCRYPT_COST: u32 = 10;
 const SECOND: i64 = 1_000_000_000;
 
-/// The place of an entry, which is the same on every member.
+/// The position of an entry, which is the same on every member.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryPlace {
-    /// The cluster.
+    /// The cluster id.
     pub cluster_id: u64,
     /// The entry's term.
     pub term: u64,
@@ -46,10 +49,10 @@ fn of_etcd(caller: Caller, op: Op) -> Command {
     Command { id: CommandId::ETCD, caller, op }
 }
 
-/// The command of a change of the membership.
+/// Translates a membership change.
 ///
 /// # Errors
-/// The bytes are no such change.
+/// The bytes are not a valid membership change.
 pub fn conf_change(data: &[u8]) -> Result<Command, String> {
     let change: pb::ConfChange = decode(data)?;
     let member = || -> Result<Member, String> {
@@ -78,10 +81,10 @@ fn is_promotion(context: &[u8]) -> Result<bool, String> {
     serde_json::from_slice(context).map(|read: Context| read.is_promote).map_err(|error| error.to_string())
 }
 
-/// The command of any other entry; `None` if it changes nothing.
+/// Translates a normal entry. Returns `None` if the entry changes nothing.
 ///
 /// # Errors
-/// The bytes are no request that etcd 3.4 to 3.7 make.
+/// The bytes are not a request of etcd 3.4 to 3.7.
 pub fn request(place: EntryPlace, data: &[u8]) -> Result<Option<Command>, String> {
     if data.is_empty() {
         return Ok(None);
@@ -113,15 +116,15 @@ pub fn request(place: EntryPlace, data: &[u8]) -> Result<Option<Command>, String
     } else if let Some(op) = data_op(&request)? {
         Some(of_etcd(user(header.auth_revision), op))
     } else if let Some(op) = auth_op(place, &request)? {
-        // etcd looks only whether the user is an administrator, not at what revision.
+        // etcd checks only whether the user is an administrator, not the auth revision.
         Some(of_etcd(user(u64::MAX), Op::Auth(op)))
     } else {
-        // These etcd judges before they are proposed, and not again.
+        // etcd checks these requests before proposing them, and not again when it applies them.
         other_op(request)?.map(|op| of_etcd(Caller::Internal, op))
     })
 }
 
-/// What needs permissions for keys.
+/// Translates the requests that need permissions for keys.
 fn data_op(request: &pb::InternalRaftRequest) -> Result<Option<Op>, String> {
     Ok(if let Some(put) = &request.put {
         Some(Op::Put(put_request(put.clone())))
@@ -204,9 +207,10 @@ fn permission(wire: authpb::Permission) -> Result<Permission, String> {
     Ok(Permission { kind, range: KeyRange::new(wire.key, wire.range_end) })
 }
 
-/// etcd 3.5 and later have the hash in the entry. 3.4 has the password, which each member hashes with a salt of its own;
-/// here all must come to the same hash, so the salt is made from the entry's place. It need not be secret, but it must
-/// not depend on the password: then it would tell something of it that is quickly computed.
+/// Returns the password hash for an entry. From etcd 3.5 on, the entry contains the hash. In 3.4 it contains
+/// the password, which each member hashes with its own salt. Cairn's members must all compute the same hash,
+/// so the salt is derived from the entry's position. The salt need not be secret, but it must not depend on
+/// the password, because it would then allow cheap guessing.
 fn hash_of(place: EntryPlace, name: &str, password: &str, hashed: &str) -> Result<Secret, String> {
     if !hashed.is_empty() {
         let hash = STANDARD.decode(hashed).map_err(|error| format!("the hash of a password: {error}"))?;
@@ -226,7 +230,7 @@ fn hash_of(place: EntryPlace, name: &str, password: &str, hashed: &str) -> Resul
     Ok(Secret(hash.format_for_version(Version::TwoA)))
 }
 
-/// A request for the v2 store. Its tree also holds the members' attributes and the cluster's version.
+/// Translates a request for the v2 store, which also holds the members' attributes and the cluster version.
 fn v2_request(request: pb::V2Request) -> Result<Option<Op>, String> {
     let sets = request.method == "PUT" && request.prev_exist.is_none();
     if let Some(path) = request.path.strip_prefix("/0/") {
@@ -248,7 +252,7 @@ fn v2_request(request: pb::V2Request) -> Result<Option<Op>, String> {
     }
     let path =
         place_of(&request.path)?.ok_or_else(|| format!("the v2 store has no place for {}", request.path))?;
-    // The entry tells when the key expires, a command how long it lives.
+    // The entry contains an expiry time, whereas a command contains a TTL.
     let expires = request.expiration != 0;
     let (ttl, now) = if expires { (Some(1), request.expiration.saturating_sub(SECOND)) } else { (None, 0) };
     let pb::V2Request { val: value, dir, recursive, refresh, .. } = request;

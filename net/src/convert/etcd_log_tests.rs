@@ -1,4 +1,4 @@
-//! Entries as etcd writes them, and the commands that they become.
+//! Tests that translate entries as etcd writes them.
 
 use prost::Message;
 

@@ -1,4 +1,4 @@
-//! Ranges, puts, deletions and transactions.
+//! Conversions of ranges, puts, deletions and transactions.
 
 use cairn_core::api::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Header, PutRequest,
@@ -17,7 +17,7 @@ use pb::range_request::{SortOrder as WireOrder, SortTarget as WireSort};
 use pb::request_op::Request as WireRequest;
 use pb::response_op::Response as WireResponse;
 
-/// A key-value pair towards the wire.
+/// Converts a key-value pair to its protobuf message.
 pub fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
     mvccpb::KeyValue {
         key: kv.key,
@@ -29,10 +29,10 @@ pub fn key_value(kv: KeyValue) -> mvccpb::KeyValue {
     }
 }
 
-/// Reads a range request.
+/// Converts a range request.
 ///
 /// # Errors
-/// [`Error::InvalidSortOption`] when an order or a target is not one of the definition's.
+/// [`Error::InvalidSortOption`] if the sort order or target is unknown.
 pub fn range_request(wire: pb::RangeRequest) -> Result<RangeRequest, Error> {
     let sort_order = match WireOrder::try_from(wire.sort_order) {
         Ok(WireOrder::None) => SortOrder::None,
@@ -97,7 +97,7 @@ impl From<RangeRequest> for pb::RangeRequest {
     }
 }
 
-/// A range's rows towards the wire.
+/// Converts a range response to its protobuf message.
 pub fn range_response(top: Header, response: RangeResponse) -> pb::RangeResponse {
     pb::RangeResponse {
         header: Some(header(top)),
@@ -107,7 +107,7 @@ pub fn range_response(top: Header, response: RangeResponse) -> pb::RangeResponse
     }
 }
 
-/// Reads a put.
+/// Converts a put request.
 pub fn put_request(wire: pb::PutRequest) -> PutRequest {
     PutRequest {
         key: wire.key,
@@ -132,12 +132,12 @@ impl From<PutRequest> for pb::PutRequest {
     }
 }
 
-/// A put's reply towards the wire.
+/// Converts a put response to its protobuf message.
 pub fn put_response(top: Header, response: PutResponse) -> pb::PutResponse {
     pb::PutResponse { header: Some(header(top)), prev_kv: response.prev_kv.map(key_value) }
 }
 
-/// Reads a deletion.
+/// Converts a delete request.
 pub fn delete_range_request(wire: pb::DeleteRangeRequest) -> DeleteRangeRequest {
     DeleteRangeRequest { key: wire.key, range_end: wire.range_end, prev_kv: wire.prev_kv }
 }
@@ -148,7 +148,7 @@ impl From<DeleteRangeRequest> for pb::DeleteRangeRequest {
     }
 }
 
-/// A deletion's reply towards the wire.
+/// Converts a delete response to its protobuf message.
 pub fn delete_range_response(top: Header, response: DeleteRangeResponse) -> pb::DeleteRangeResponse {
     pb::DeleteRangeResponse {
         header: Some(header(top)),
@@ -157,11 +157,11 @@ pub fn delete_range_response(top: Header, response: DeleteRangeResponse) -> pb::
     }
 }
 
-/// Reads a transaction.
+/// Converts a transaction request.
 ///
 /// # Errors
-/// [`Error::KeyNotFound`] for an operation that holds none (etcd's own, odd answer), and as
-/// [`range_request`] and [`compare`].
+/// [`Error::KeyNotFound`] for an empty operation, as in etcd, and the errors of [`range_request`] and
+/// [`compare`].
 pub fn txn_request(wire: pb::TxnRequest) -> Result<TxnRequest, Error> {
     if has_empty_op(&wire) {
         return Err(first_error(&wire).unwrap_or(Error::KeyNotFound));
@@ -173,7 +173,7 @@ pub fn txn_request(wire: pb::TxnRequest) -> Result<TxnRequest, Error> {
     })
 }
 
-/// Whether some operation holds none, at any depth.
+/// Returns whether any operation, at any depth, is empty.
 fn has_empty_op(wire: &pb::TxnRequest) -> bool {
     wire.success.iter().chain(&wire.failure).any(|op| match &op.request {
         None => true,
@@ -182,7 +182,7 @@ fn has_empty_op(wire: &pb::TxnRequest) -> bool {
     })
 }
 
-/// What etcd complains of first in a transaction that holds an empty operation.
+/// Returns the error that etcd reports first for a transaction with an empty operation.
 fn first_error(wire: &pb::TxnRequest) -> Option<Error> {
     if wire.compare.iter().any(|compare| compare.key.is_empty()) {
         return Some(Error::EmptyKey);
@@ -210,7 +210,7 @@ impl From<TxnRequest> for pb::TxnRequest {
     }
 }
 
-/// Reads one operation of a transaction.
+/// Converts one operation of a transaction.
 ///
 /// # Errors
 /// As [`txn_request`].
@@ -235,11 +235,11 @@ impl From<RequestOp> for pb::RequestOp {
     }
 }
 
-/// Reads one condition. `target` decides what is looked at; a union that is missing, or that belongs
-/// to another target, counts as the target's zero, as in etcd.
+/// Converts a comparison. `target` selects the field to compare. As in etcd, an operand that is missing or
+/// belongs to another target counts as zero.
 ///
 /// # Errors
-/// An unknown target or result has no meaning that could be applied.
+/// The target or the result is unknown.
 pub fn compare(wire: pb::Compare) -> Result<Compare, Error> {
     let result = match WireResult::try_from(wire.result) {
         Ok(WireResult::Equal) => CompareResult::Equal,
@@ -300,9 +300,9 @@ impl From<Compare> for pb::Compare {
     }
 }
 
-/// A transaction's reply towards the wire. The responses inside carry a header with nothing but the
-/// revision that the operation saw: the one before the transaction until its first change, the
-/// transaction's own from there on. The header of a nested transaction is empty.
+/// Converts a transaction response to its protobuf message. The header of each inner response contains only
+/// the revision that the operation saw: the previous revision until the first change, and the transaction's
+/// revision from then on. The header of a nested transaction is empty.
 pub fn txn_response(top: Header, response: TxnResponse) -> pb::TxnResponse {
     let mut seen = response.revision - i64::from(changes(&response.responses));
     let responses = response.responses;
@@ -313,7 +313,7 @@ pub fn txn_response(top: Header, response: TxnResponse) -> pb::TxnResponse {
     }
 }
 
-/// Whether any of the operations changed the store.
+/// Returns whether any of the operations changed the store.
 fn changes(responses: &[ResponseOp]) -> bool {
     responses.iter().any(|op| match op {
         ResponseOp::Range(_) => false,

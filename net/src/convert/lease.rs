@@ -1,10 +1,10 @@
-//! Leases. Most of their messages are a number or two, which the service fills in itself.
+//! Conversions of leases. Most lease messages contain only a few numbers, which the service fills in itself.
 
 use cairn_core::types::LeaseId;
 
 use crate::proto::etcdserverpb as pb;
 
-/// A list of leases towards the wire.
+/// Converts a list of leases to protobuf messages.
 pub fn leases(leases: Vec<LeaseId>) -> Vec<pb::LeaseStatus> {
     leases.into_iter().map(|id| pb::LeaseStatus { id }).collect()
 }

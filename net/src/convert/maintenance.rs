@@ -1,4 +1,4 @@
-//! Alarms and a member's status.
+//! Conversions of alarms and of a member's status.
 
 use cairn_core::api::{AlarmAction, AlarmKind, AlarmMember, AlarmRequest, Header, StatusResponse};
 use cairn_core::error::Error;
@@ -8,10 +8,10 @@ use crate::proto::etcdserverpb as pb;
 use pb::AlarmType;
 use pb::alarm_request::AlarmAction as WireAction;
 
-/// Reads an alarm request.
+/// Converts an alarm request.
 ///
 /// # Errors
-/// An action or an alarm that the definition does not have.
+/// The action or the alarm type is unknown.
 pub fn alarm_request(wire: pb::AlarmRequest) -> Result<AlarmRequest, Error> {
     let action = match WireAction::try_from(wire.action) {
         Ok(WireAction::Get) => AlarmAction::Get,
@@ -50,7 +50,7 @@ fn alarm_type(kind: AlarmKind) -> AlarmType {
     }
 }
 
-/// Active alarms towards the wire.
+/// Converts the active alarms to protobuf messages.
 pub fn alarm_members(alarms: Vec<AlarmMember>) -> Vec<pb::AlarmMember> {
     alarms
         .into_iter()
@@ -58,7 +58,7 @@ pub fn alarm_members(alarms: Vec<AlarmMember>) -> Vec<pb::AlarmMember> {
         .collect()
 }
 
-/// A member's status towards the wire; the versions are the process's, not the core's.
+/// Converts a member's status to its protobuf message. The versions come from the server, not from the core.
 pub fn status_response(
     top: Header,
     status: StatusResponse,

@@ -1,4 +1,4 @@
-//! The steps of a live migration.
+//! Conversions of the steps of a live migration.
 
 use std::time::SystemTime;
 
@@ -11,10 +11,10 @@ use tonic::Status;
 
 use crate::proto::migrationpb as pb;
 
-/// A step towards the core.
+/// Converts a migration command to the core's operation.
 ///
 /// # Errors
-/// It is none, or users, roles or paths are not what they should be.
+/// The command has no step, or contains an invalid user, role or path.
 pub fn migration_op(command: pb::Command) -> Result<MigrationOp, Status> {
     use pb::command::Step;
     Ok(match command.step.ok_or_else(|| Status::invalid_argument("the command has no step"))? {
@@ -61,7 +61,7 @@ fn switch_op(switch: pb::Switch) -> Result<SwitchOp, Status> {
     })
 }
 
-/// Encodes a step of the switch, for the client.
+/// Encodes a step of the cutover, for the client.
 pub fn switch_step(op: SwitchOp) -> pb::command::Step {
     use pb::switch::Step;
     let (Attempt(attempt), step) = match op {
@@ -137,7 +137,7 @@ fn auth(auth: pb::Auth) -> Result<SourceAuth, Status> {
     Ok(SourceAuth { enabled, revision, users, roles })
 }
 
-/// How far a target is, towards the wire.
+/// Converts a migration target's progress to its protobuf message.
 pub fn migration_status(status: MigrationStatus) -> pb::StatusResponse {
     let MigrationStatus { source, open, last, revision, is_empty, attempt, held_leases } = status;
     let last = Some(pb::Position { main: last.main, sub: last.sub });

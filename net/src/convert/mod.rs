@@ -1,11 +1,10 @@
-//! The bridge between the wire's messages and the core's types.
+//! Conversions between protobuf messages and the core's types.
 //!
-//! Requests convert both ways, because the server reads what the client and the proxies write;
-//! responses convert towards the wire only. A conversion moves bytes and never copies them, adds no
-//! policy and validates only what the core's types cannot express: enum numbers outside the
-//! definition and oneofs that are not set.
+//! Requests convert in both directions, because clients and proxies also build them. Responses convert only
+//! to protobuf. A conversion moves bytes without copying them and applies no policy. It validates only what
+//! the core's types cannot represent: unknown enum values and unset oneofs.
 //!
-//! Invariant: `to_core(to_wire(x)) == x` for every request.
+//! Invariant: converting a request to protobuf and back yields the same request.
 
 mod cluster;
 pub mod etcd_log;
@@ -34,7 +33,7 @@ pub use self::watch::{event, watch_create_request, watch_response_rest};
 
 use crate::proto::etcdserverpb as pb;
 
-/// A response header.
+/// Converts a response header to its protobuf message.
 pub fn header(header: Header) -> pb::ResponseHeader {
     pb::ResponseHeader {
         cluster_id: header.cluster_id,
@@ -44,7 +43,7 @@ pub fn header(header: Header) -> pb::ResponseHeader {
     }
 }
 
-/// The status that etcd would send for `error`: clients match on the text.
+/// Returns the status that etcd sends for `error`. Clients match on its message.
 pub fn status(error: Error) -> Status {
     Status::new(Code::from_i32(error.code() as i32), error.to_string())
 }

@@ -1,5 +1,5 @@
-//! Requests survive the way to the wire and back, through real encoding; responses and errors carry
-//! what etcd's clients look for.
+//! Tests that requests round-trip through protobuf, and that responses and errors contain what etcd's clients
+//! expect.
 
 use cairn_core::api::*;
 use cairn_core::error::{Code as CoreCode, Error};
@@ -9,7 +9,7 @@ use tonic::Code;
 
 use super::*;
 
-/// Encodes and decodes, so that field numbers and types take part.
+/// Encodes and decodes a message, so that field numbers and types are tested too.
 fn over_the_wire<M: Message + Default>(message: &M) -> M {
     M::decode(message.encode_to_vec().as_slice()).unwrap()
 }
@@ -190,7 +190,8 @@ fn a_transactions_inner_responses_carry_what_they_are_given() {
     assert!(txn.succeeded);
 }
 
-/// The header revisions inside a transaction, depth first; `None` for a nested transaction's own.
+/// Returns the header revisions inside a transaction, depth first; `None` for the header of a nested
+/// transaction.
 fn inner_revisions(responses: Vec<ResponseOp>, revision: i64) -> Vec<Option<i64>> {
     fn walk(responses: Vec<pb::ResponseOp>, out: &mut Vec<Option<i64>>) {
         use pb::response_op::Response::*;
@@ -224,19 +225,19 @@ fn a_transactions_inner_headers_change_their_revision_at_the_first_change() {
     let deleted = |deleted| ResponseOp::DeleteRange(DeleteRangeResponse { deleted, prev_kvs: vec![] });
     let put = || ResponseOp::Put(PutResponse::default());
     let txn = |responses| ResponseOp::Txn(TxnResponse { revision: 3, succeeded: true, responses });
-    // The same transaction as a real etcd answered it.
+    // The expected revisions come from a real etcd.
     assert_eq!(
         inner_revisions(vec![range(), deleted(0), txn(vec![range(), put(), deleted(0)]), range()], 3),
         [Some(2), Some(2), None, Some(2), Some(3), Some(3), Some(3)]
     );
     assert_eq!(inner_revisions(vec![range(), deleted(1)], 3), [Some(2), Some(3)]);
-    // Nothing changes: the revision is the store's throughout.
+    // Without a change, every response has the store's revision.
     assert_eq!(inner_revisions(vec![range(), deleted(0), txn(vec![range()])], 3)[..2], [Some(3), Some(3)]);
 }
 
 #[test]
 fn every_error_goes_out_with_etcds_text_and_code() {
-    // The table of etcd's client library, written out again: a change on either side must show.
+    // A copy of the table in etcd's client library, so that a change to either table fails the test.
     for (error, code, text) in [
         (Error::EmptyKey, Code::InvalidArgument, "etcdserver: key is not provided"),
         (Error::KeyNotFound, Code::InvalidArgument, "etcdserver: key not found"),

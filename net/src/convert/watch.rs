@@ -1,4 +1,4 @@
-//! Watch streams.
+//! Conversions of watch messages.
 
 use cairn_core::api::{WatchCreateRequest, WatchFilter, WatchResponse};
 use cairn_core::types::{Event, EventKind};
@@ -8,8 +8,7 @@ use crate::proto::{etcdserverpb as pb, mvccpb};
 use mvccpb::event::EventType;
 use pb::watch_create_request::FilterType;
 
-/// Reads the request for a watcher. A filter that the definition does not have filters nothing, as in
-/// etcd.
+/// Converts a request to create a watcher. As in etcd, unknown filters are ignored.
 pub fn watch_create_request(wire: pb::WatchCreateRequest) -> WatchCreateRequest {
     let filters = wire
         .filters
@@ -55,7 +54,7 @@ impl From<WatchCreateRequest> for pb::WatchCreateRequest {
     }
 }
 
-/// An event towards the wire.
+/// Converts an event to its protobuf message.
 pub fn event(event: Event) -> mvccpb::Event {
     let kind = match event.kind {
         EventKind::Put => EventType::Put,
@@ -68,8 +67,8 @@ pub fn event(event: Event) -> mvccpb::Event {
     }
 }
 
-/// A message of a watch stream towards the wire, without header, watcher and events, which are
-/// written apart.
+/// Converts a watch response to protobuf, without the header, watch id and events, which are encoded
+/// separately.
 pub fn watch_response_rest(response: &WatchResponse) -> pb::WatchResponse {
     pb::WatchResponse {
         created: response.created,

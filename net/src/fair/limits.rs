@@ -1,10 +1,10 @@
-//! How many requests a user or an address may send in a second.
+//! Request rate limits per user and per address.
 //!
-//! Each has an account that gets its rate as time passes and holds what one second brings; a request costs one.
-//! A route's policy says whether its requests count.
+//! Each user or address has a token bucket that refills at the configured rate and holds one second's worth
+//! of tokens. A request costs one token. A route's policy decides whether its requests count.
 //!
-//! Invariant: an account that is full says nothing and may be forgotten, so memory follows those who send, not those
-//! who ever sent.
+//! Invariant: a full bucket is equivalent to a new bucket and may be evicted, so memory is proportional to
+//! the number of active clients.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -15,19 +15,19 @@ use cairn_core::error::Error;
 
 use super::Counts;
 
-/// Accounts after which the full ones are looked for.
+/// The minimum number of buckets at which full buckets are evicted.
 const ACCOUNTS_KEPT: usize = 1024;
 
-/// Requests in a second; 0 is no limit.
+/// Requests per second; 0 means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rates {
-    /// Of one user, on all connections.
+    /// The limit for one user, over all connections.
     pub per_user: u64,
-    /// From one address, on all connections.
+    /// The limit for one address, over all connections.
     pub per_address: u64,
 }
 
-/// See the module.
+/// Enforces the rate limits of users and addresses.
 #[derive(Debug)]
 pub struct RateLimits {
     users: Accounts<String>,
@@ -36,13 +36,13 @@ pub struct RateLimits {
 }
 
 impl RateLimits {
-    /// The limits, or `None` when there are none.
+    /// Creates the limiter; `None` if no limit is configured.
     pub fn new(rates: Rates, counts: Arc<Counts>) -> Option<Self> {
         let (users, addresses) = (Accounts::new(rates.per_user), Accounts::new(rates.per_address));
         (rates != Rates::default()).then_some(Self { users, addresses, counts })
     }
 
-    /// Counts a request from an address, or refuses it with [`Error::TooManyRequests`].
+    /// Counts a request from an address, or rejects it with [`Error::TooManyRequests`].
     pub(crate) fn admit_address(&self, address: IpAddr, now: Instant) -> Result<(), Error> {
         if !self.addresses.pay(&address, now) {
             Counts::add(&self.counts.address_limited, 1);
@@ -51,7 +51,7 @@ impl RateLimits {
         Ok(())
     }
 
-    /// The same for a request of a user.
+    /// Counts a request of a user, or rejects it with [`Error::TooManyRequests`].
     pub(crate) fn admit_user(&self, name: &String, now: Instant) -> Result<(), Error> {
         if !self.users.pay(name, now) {
             Counts::add(&self.counts.user_limited, 1);
@@ -69,9 +69,9 @@ struct Accounts<K> {
 
 #[derive(Debug)]
 struct Open<K> {
-    /// What each had at that time.
+    /// The tokens in each bucket, and when they were counted.
     accounts: HashMap<K, (f64, Instant)>,
-    /// When there are so many, the full ones are forgotten.
+    /// The number of buckets at which full buckets are evicted next.
     kept: usize,
 }
 
@@ -80,7 +80,7 @@ impl<K: Clone + Eq + std::hash::Hash> Accounts<K> {
         Self { rate: rate as f64, open: Mutex::new(Open { accounts: HashMap::new(), kept: ACCOUNTS_KEPT }) }
     }
 
-    /// Whether `key` had enough for one request, which it then has paid.
+    /// Takes one token from the bucket of `key`. Returns false if the bucket is empty.
     fn pay(&self, key: &K, now: Instant) -> bool {
         if self.rate == 0.0 {
             return true;

@@ -1,8 +1,9 @@
-//! What keeps one client from taking the time of all others.
+//! Fairness between clients.
 //!
-//! A call knows the connection that it came from ([`Source`]). The member takes the calls of many connections in
-//! rounds, the listener pauses a connection that has too many unanswered ones, and an operator may limit how many
-//! requests a user or an address sends ([`RateLimits`]). Nothing here reads sockets or knows the member.
+//! Each call carries the connection that it came from ([`Source`]). This lets the member serve connections
+//! round-robin, and lets the listener pause a connection that has too many calls in flight. An operator can
+//! also limit the request rate of users and addresses ([`RateLimits`]). This module knows neither sockets nor
+//! the member.
 
 mod limits;
 mod source;
@@ -13,23 +14,24 @@ pub use limits::{RateLimits, Rates};
 pub(crate) use source::Unsent;
 pub use source::{Place, Source, has_many_unanswered};
 
-/// How often clients were held back since the start.
+/// Counters of how often clients were throttled.
 #[derive(Debug, Default)]
 pub struct Counts {
-    /// Calls that waited for their turn because other clients were served first.
+    /// Calls that were queued because other clients were served first.
     pub queued: AtomicU64,
-    /// Times that a connection was not read on because of its unanswered calls.
+    /// Times that reading from a connection was paused because it had too many calls in flight.
     pub paused: AtomicU64,
-    /// Reads from connections that are not busy. A busy one gives way only while this grows.
+    /// Reads from connections that are not busy. A busy connection is throttled further only while this
+    /// counter grows.
     pub(crate) ordinary_reads: AtomicU64,
-    /// Requests that were refused because of their user's rate.
+    /// Requests rejected by their user's rate limit.
     pub user_limited: AtomicU64,
-    /// Requests that were refused because of their address's rate.
+    /// Requests rejected by their address's rate limit.
     pub address_limited: AtomicU64,
 }
 
 impl Counts {
-    /// Adds to one of the numbers.
+    /// Increments one of the counters.
     pub fn add(number: &AtomicU64, count: u64) {
         number.fetch_add(count, Ordering::Relaxed);
     }

@@ -1,10 +1,11 @@
 //! The connection that a call comes from.
 //!
-//! The tasks of a connection run within [`Source::run`], so that whatever they ask of the member knows its source
-//! without being told. A call holds a [`Place`] while it counts as unanswered, and who reads the connection can wait
-//! until few places are taken. A panic in one of these tasks closes the connection ([`panics`]).
+//! A connection's tasks run within [`Source::run`], so every request that they submit is attributed to the
+//! connection implicitly. A call holds an [`InFlight`] guard while it counts as in flight, and the
+//! connection's reader can wait until few calls are in flight. A panic in one of these tasks closes the
+//! connection (see [`panics`]).
 //!
-//! Invariant: a place that is dropped, by whomever and for whatever reason, is free again.
+//! Invariant: dropping a guard decrements the count, wherever and for whatever reason it is dropped.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -18,26 +19,26 @@ use futures::task::AtomicWaker;
 
 use crate::panics;
 
-/// Unanswered calls with which a connection counts as one that asks much.
+/// A connection with more calls in flight than this is *heavy*.
 const MUCH: usize = 64;
-/// The connections that have more.
+/// The number of heavy connections.
 static ASKING_MUCH: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
-    /// The connection whose task runs on this thread.
+    /// The connection whose task is running on this thread.
     static CURRENT: RefCell<Option<Source>> = const { RefCell::new(None) };
 }
 
-/// Unanswered calls with which a connection has enough to do.
+/// The threshold of [`has_many_in_flight`].
 const MANY: usize = 200;
 
-/// Whether the connection whose task runs here has so many unanswered calls that its thread, which others share, should
-/// leave the member's work to another one.
+/// Returns whether the current connection has so many calls in flight that its thread, which other
+/// connections share, should leave the member's work to another thread.
 pub fn has_many_unanswered() -> bool {
     CURRENT.with_borrow(|source| source.as_ref().is_some_and(|source| source.taken() >= MANY))
 }
 
-/// A client's connection; clones are the same one.
+/// A client's connection. Clones refer to the same connection.
 #[derive(Clone, Debug)]
 pub struct Source(Arc<Connection>);
 
@@ -45,20 +46,20 @@ pub struct Source(Arc<Connection>);
 struct Connection {
     number: u64,
     address: Option<IpAddr>,
-    /// The places that are taken.
+    /// The number of calls in flight.
     taken: AtomicUsize,
-    /// Somebody waits until no more than this many are taken; `usize::MAX` when nobody does.
+    /// The number of calls in flight that the reader is waiting for; `usize::MAX` if it is not waiting.
     awaited: AtomicUsize,
     waiting: AtomicWaker,
     closed: AtomicBool,
     /// The task that owns the socket.
     owner: AtomicWaker,
-    /// The number of [`Unsent`] chunks, and since when they have made no progress.
+    /// The number of [`Unsent`] chunks, and when they last made progress.
     unsent: Mutex<(usize, Instant)>,
 }
 
 impl Source {
-    /// A new connection from `address`.
+    /// Registers a new connection from `address`.
     pub fn new(address: Option<IpAddr>) -> Self {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         Self(Arc::new(Connection {
@@ -73,29 +74,30 @@ impl Source {
         }))
     }
 
-    /// The connection whose task runs here.
+    /// Returns the connection whose task is running on this thread.
     pub(crate) fn current() -> Option<Self> {
         CURRENT.with_borrow(Clone::clone)
     }
 
-    /// Whether some connection of this process has many more unanswered calls than others need.
+    /// Returns whether any connection of this process has far more calls in flight than ordinary clients
+    /// need.
     pub fn any_asks_much() -> bool {
         ASKING_MUCH.load(Ordering::Relaxed) > 0
     }
 
-    /// A number that no other connection has had.
+    /// Returns the connection's unique number.
     pub fn number(&self) -> u64 {
         self.0.number
     }
 
-    /// Where the client is.
+    /// Returns the client's address.
     pub fn address(&self) -> Option<IpAddr> {
         self.0.address
     }
 
-    /// Runs `work` as this connection's doing.
+    /// Runs `work` with this connection as the current connection.
     pub(crate) fn run<T>(&self, work: impl FnOnce() -> T) -> T {
-        /// Brings back the one before, also when the work panics.
+        /// Restores the previous connection, even if `work` panics.
         struct Before(Option<Source>);
         impl Drop for Before {
             fn drop(&mut self) {
@@ -110,7 +112,7 @@ impl Source {
         work()
     }
 
-    /// Makes a task the doing of the connection that starts it.
+    /// Attributes a task to the current connection. Use this for every task that is spawned for a request.
     pub(crate) fn inherited<F: Future>(task: F) -> impl Future<Output = F::Output> {
         let (source, mut task) = (Self::current(), Box::pin(task));
         poll_fn(move |cx| match &source {
@@ -119,7 +121,7 @@ impl Source {
         })
     }
 
-    /// Runs the task that owns the connection's socket, and drops it when the connection is closed.
+    /// Runs the task that owns the connection's socket, and drops the task when the connection is closed.
     pub fn serve(self, task: impl Future<Output = ()>) -> impl Future<Output = ()> {
         let mut task = Box::pin(task);
         poll_fn(move |cx| {
@@ -128,7 +130,7 @@ impl Source {
         })
     }
 
-    /// Closes the connection, from any thread.
+    /// Closes the connection. May be called from any thread.
     pub(crate) fn close(&self) {
         self.0.closed.store(true, Ordering::SeqCst);
         self.0.owner.wake();
@@ -138,7 +140,7 @@ impl Source {
         self.0.closed.load(Ordering::SeqCst)
     }
 
-    /// Notes that a chunk of a large response waits for the client of the current connection.
+    /// Records that a chunk of a large response is waiting for the current connection's client.
     pub(crate) fn unsent() -> Option<Unsent> {
         let source = Self::current()?;
         match &mut *panics::lock(&source.0.unsent) {
@@ -148,23 +150,23 @@ impl Source {
         Some(Unsent(source))
     }
 
-    /// How long the client has taken nothing of its large responses; `None` if no chunk waits for it.
+    /// Returns how long the client has not read from its large responses; `None` if no chunk is waiting.
     pub(crate) fn stalled_for(&self) -> Option<Duration> {
         let (chunks, since) = *panics::lock(&self.0.unsent);
         (chunks > 0).then(|| since.elapsed())
     }
 
-    /// How many places are taken.
+    /// Returns the number of calls in flight.
     pub(crate) fn taken(&self) -> usize {
         self.0.taken.load(Ordering::SeqCst)
     }
 
-    /// Ready when no more than `count` places are taken.
+    /// Becomes ready when at most `count` calls are in flight.
     pub(crate) fn poll_taken(&self, cx: &Context<'_>, count: usize) -> Poll<()> {
         if self.taken() > count {
             self.0.waiting.register(cx.waker());
             self.0.awaited.store(count, Ordering::SeqCst);
-            // The last one may have gone before it could see that somebody waits.
+            // Check again: a guard may have been dropped before it could see `awaited`.
             if self.taken() > count {
                 return Poll::Pending;
             }
@@ -174,11 +176,11 @@ impl Source {
     }
 }
 
-/// A chunk of a large response that the client has not taken, until it is dropped.
+/// Marks a chunk of a large response as unsent until it is dropped.
 pub(crate) struct Unsent(Source);
 
 impl Unsent {
-    /// The client has taken some of the chunk.
+    /// Records that the client has read part of the chunk.
     pub(crate) fn note_progress(&self) {
         panics::lock(&self.0.0.unsent).1 = Instant::now();
     }
@@ -190,12 +192,12 @@ impl Drop for Unsent {
     }
 }
 
-/// Says that a call of a connection is not answered.
+/// Counts a call as in flight on its connection until it is dropped.
 #[derive(Debug, Default)]
 pub struct Place(Option<Source>);
 
 impl Place {
-    /// A place for a call of the connection whose task runs here.
+    /// Counts a call of the current connection.
     pub(crate) fn take() -> Self {
         let source = Source::current();
         if let Some(source) = &source
@@ -206,7 +208,7 @@ impl Place {
         Self(source)
     }
 
-    /// Whose place it is; `None` for what comes from no client's connection.
+    /// Returns the call's connection; `None` if the call does not come from a client.
     pub fn source(&self) -> Option<&Source> {
         self.0.as_ref()
     }

@@ -1,6 +1,4 @@
-//! Admission in front of an HTTP route.
-//!
-//! The handler runs only for an admitted request, and finds its [`ClientHandle`] in the request's extensions.
+//! The admission middleware of HTTP routes.
 
 use std::time::Duration;
 
@@ -17,11 +15,12 @@ use super::gateway;
 use crate::admission::{Admission, ClientHandle, Policy};
 use crate::auth::Credentials;
 
-/// Limits for reading the body of a refused request.
+/// Limits for reading the body of a rejected request.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const DRAIN_BYTES_MAX: usize = 64 << 10;
 
-/// Puts admission in front of a handler.
+/// Wraps a handler so that it runs only for admitted requests. The handler finds its [`ClientHandle`] in the
+/// request's extensions.
 pub(crate) fn before(handler: MethodRouter, admission: Admission, policy: Policy) -> MethodRouter {
     handler.layer(from_fn_with_state((admission, policy), middleware))
 }
@@ -63,12 +62,13 @@ async fn admit(admission: &Admission, policy: Policy, head: &Parts) -> Result<Cl
     Ok(client)
 }
 
-/// The name of a request in the audit log. The query is left out, because it may contain a value.
+/// Returns the name of a request in the audit log. The query is omitted, because it may contain a value.
 pub(super) fn audited_method(head: &Parts) -> String {
     [head.method.as_str(), head.uri.path()].join(" ")
 }
 
-/// The response to a refused request. It has the JSON gateway's form, whose `message` v2 clients also read.
+/// Builds the response to a rejected request. It has the JSON gateway's format, whose `message` field v2
+/// clients also read.
 pub(super) fn refusal(error: Error) -> Response {
     let needs_login =
         matches!(error, Error::UserEmpty | Error::UserNotFound | Error::AuthFailed | Error::AuthOldRevision);

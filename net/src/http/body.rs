@@ -1,7 +1,7 @@
-//! The body of a request in memory, up to a limit.
+//! Reads a request body into memory, up to a limit.
 //!
-//! What is longer is read on for a while and thrown away: a client that sends its whole request before it looks for
-//! an answer would otherwise find a closed connection instead of the reason.
+//! The excess of an oversized body is read and discarded, within a bound. Otherwise a client that sends its
+//! whole request before reading the response would see a closed connection instead of the error.
 
 use std::error::Error as _;
 
@@ -9,14 +9,14 @@ use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use http_body_util::BodyExt as _;
 
-/// What is read and thrown away of a body that is too long; past it the connection is closed.
+/// How much of an oversized body is discarded before the connection is closed.
 const DISCARDED_BYTES_MAX: usize = 64 << 20;
 
-/// Why there is no body.
+/// Why a body cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Unusable {
     TooLong,
-    /// It ended early, or its chunks are malformed.
+    /// The body ended early, or its chunks are malformed.
     Broken(String),
 }
 
@@ -33,7 +33,7 @@ pub(super) async fn read(mut body: Body, bytes_max: usize) -> Result<Bytes, Unus
                 break;
             }
         } else if length == data.len() {
-            // Most bodies come in one piece.
+            // Most bodies arrive in one frame, which needs no copy.
             first = data;
         } else {
             if all.is_empty() {
@@ -49,7 +49,7 @@ pub(super) async fn read(mut body: Body, bytes_max: usize) -> Result<Bytes, Unus
     }
 }
 
-/// The innermost reason of an error.
+/// Returns the message of an error's root cause.
 fn cause(error: &axum::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

@@ -1,6 +1,6 @@
 //! The client port's HTTP routes.
 //!
-//! `/health` and the linearizable checks ask the member a real read, so that "healthy" means that a
+//! `/health` and the read checks of `/livez` and `/readyz` perform a real read, so "healthy" means that a
 //! client's request would succeed.
 
 use std::borrow::Cow;
@@ -36,47 +36,47 @@ type Probe = (&'static str, &'static [&'static str]);
 const LIVEZ: Probe = ("livez", &[SERIALIZABLE_READ]);
 const READYZ: Probe = ("readyz", &[DATA_CORRUPTION, SERIALIZABLE_READ, LINEARIZABLE_READ, NON_LEARNER]);
 
-/// What a health check found.
+/// The result of a health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HealthCheck {
     /// `/health` as a whole.
     Health {
-        /// Its answer.
+        /// Whether the member is healthy.
         healthy: bool,
     },
     /// One check of `/livez` or `/readyz`.
     Named {
         /// `livez` or `readyz`.
         kind: &'static str,
-        /// The check.
+        /// The name of the check.
         name: &'static str,
-        /// What it found.
+        /// Whether the check passed.
         healthy: bool,
     },
 }
 
-/// What the routes need.
+/// The configuration and dependencies of the client port's HTTP routes.
 #[derive(Clone)]
 pub struct ClientHttp {
-    /// The member.
+    /// Access to the member.
     pub admission: Admission,
     /// Renders `/metrics`.
     pub metrics: Arc<dyn Fn() -> String + Send + Sync>,
     /// Renders `/debug/vars`.
     pub vars: Arc<dyn Fn() -> String + Send + Sync>,
-    /// Changes the level of the log; false if there is no level of that name.
+    /// Changes the log level. Returns false if the level is unknown.
     pub set_log_level: fn(&str) -> bool,
-    /// Hears of every health check.
+    /// Called with the result of every health check.
     pub checked: Arc<dyn Fn(HealthCheck) + Send + Sync>,
-    /// How long a health probe may take; etcd's is 5 s + 2 election timeouts.
+    /// The timeout of a health probe. etcd uses 5 s plus two election timeouts.
     pub probe_timeout: Duration,
-    /// `--cors`: allowed origins; none or `*` allows all.
+    /// `--cors`: the allowed origins. An empty list or `*` allows all.
     pub cors: Vec<String>,
-    /// `--host-whitelist`: accepted `Host` names; empty or `*` accepts all.
+    /// `--host-whitelist`: the accepted `Host` names. An empty list or `*` accepts all.
     pub host_whitelist: Vec<String>,
     /// etcd's v2 API.
     pub v2: V2Http,
-    /// The JSON gateway, unless it is turned off.
+    /// The JSON gateway, if it is enabled.
     pub gateway: Option<Router>,
     /// The status page, unless it is turned off. It needs the gateway.
     pub ui: Option<Ui>,
@@ -88,7 +88,7 @@ impl std::fmt::Debug for ClientHttp {
     }
 }
 
-/// The HTTP routes of the client and metrics ports.
+/// Builds the HTTP routes of the client and metrics ports.
 pub fn routes(state: ClientHttp) -> RouteTable {
     let state = Arc::new(state);
     let mut table = RouteTable::new(state.admission.clone());
@@ -115,10 +115,10 @@ pub fn routes(state: ClientHttp) -> RouteTable {
     table
 }
 
-/// Refuses unknown hosts, then adds the CORS headers, in etcd's order.
+/// Rejects unknown hosts and foreign origins, and adds the CORS headers, in etcd's order.
 async fn guard(State(state): State<Arc<ClientHttp>>, request: Request, next: Next) -> Response {
     let origin = match state.check_host(&request) {
-        // The status page is for its own origin only.
+        // The member's own page is never shared with other origins.
         Ok(origin) => origin.filter(|_| !is_ui(request.uri().path())),
         Err(refusal) => return *refusal,
     };
@@ -148,7 +148,7 @@ fn is_ui(path: &str) -> bool {
     path == "/ui" || path.starts_with("/ui/")
 }
 
-/// A `Host` without its port; an IPv6 address loses its brackets.
+/// Strips the port from a `Host` header, and the brackets from an IPv6 address.
 pub(super) fn host_name(host: &str) -> &str {
     if let Some(rest) = host.strip_prefix('[') {
         return rest.split(']').next().unwrap_or_default();
@@ -222,7 +222,7 @@ impl ClientHttp {
         self.admission.status().borrow().clone()
     }
 
-    /// The origin to allow, if any; or the refusal of a host that is not listed.
+    /// Rejects a host that is not in the whitelist. Otherwise returns the origin to allow, if any.
     fn check_host(&self, request: &Request) -> Result<Option<HeaderValue>, Box<Response>> {
         let text = |name| request.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok());
         let host = text(header::HOST).or(request.uri().authority().map(|authority| authority.as_str()));
@@ -240,7 +240,7 @@ impl ClientHttp {
         Ok(request.headers().get(header::ORIGIN).filter(|_| known).cloned())
     }
 
-    /// Why the member is not healthy, in etcd's words.
+    /// Returns why the member is unhealthy, with etcd's message.
     async fn ill(&self, serializable: bool, excluded: &[&str]) -> Option<Cow<'static, str>> {
         let status = self.now();
         let alarm = status.alarms.iter().map(|alarm| alarm_name(alarm.alarm));
@@ -253,10 +253,11 @@ impl ClientHttp {
         self.read(serializable).await.err().map(|error| format!("RANGE ERROR:{error}").into())
     }
 
-    /// One read of a key that need not exist. It goes to the member below the layer that checks
-    /// permissions, so it works with authentication on.
+    /// Reads one key, which need not exist. The read bypasses permission checks, so it works with
+    /// authentication on.
     async fn read(&self, serializable: bool) -> Result<(), String> {
-        // A closed target of a migration is live but not ready. Liveness probes use the serializable read.
+        // Before the cutover, a migration target is live but not ready. Liveness probes use the serializable
+        // read.
         if !serializable && self.now().is_migrating {
             return Err(cairn_core::error::Error::Migrating.to_string());
         }
@@ -281,7 +282,7 @@ impl ClientHttp {
         }
     }
 
-    /// Runs `checks` and reports as etcd (and Kubernetes before it) does.
+    /// Runs `checks` and reports the results in the format of etcd and Kubernetes.
     async fn checks(
         &self,
         probe: Probe,

@@ -1,4 +1,4 @@
-//! `PUT /config/local/log`: another log level without a restart, as in etcd 3.4.
+//! `PUT /config/local/log` changes the log level without a restart, as in etcd 3.4.
 
 use std::sync::Arc;
 

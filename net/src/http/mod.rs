@@ -1,7 +1,11 @@
-//! Plain HTTP beside gRPC: health, version and metrics on the client port, membership on the peer
-//! port, and the fetch of the latter when a member joins.
+//! The HTTP APIs that are served next to gRPC.
 //!
-//! Answers have the bytes that tools of real etcd expect.
+//! - [`client_port`]: health, version and metrics, and the registration of the two APIs below.
+//! - [`gateway`]: the JSON gateway to the v3 API.
+//! - [`v2`]: the v2 API.
+//! - [`peer_port`]: the member list for joining members.
+//!
+//! Responses match etcd's byte for byte, because existing tools parse them.
 
 pub(crate) mod admit;
 mod body;
@@ -25,7 +29,7 @@ use serde::Serialize;
 
 /// The etcd release whose API is served.
 pub const ETCD_VERSION: &str = "3.7.1";
-/// What stands for the cluster's version until the members have agreed on one.
+/// The cluster version that is reported until the members have agreed on a version.
 const NOT_DECIDED: &str = "not_decided";
 const TEXT: HeaderValue = HeaderValue::from_static("text/plain; charset=utf-8");
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
@@ -35,7 +39,7 @@ struct Versions<'a> {
     etcdserver: &'a str,
     etcdcluster: &'a str,
     storage: &'a str,
-    /// Says that this is not etcd itself; its clients ignore fields that they do not know.
+    /// Identifies the server as Cairn. etcd's clients ignore unknown fields.
     cairn: &'a str,
 }
 
@@ -46,7 +50,7 @@ fn respond(status: StatusCode, content_type: HeaderValue, body: impl Into<Body>)
     response
 }
 
-/// An error in the shape of Go's `http.Error`.
+/// Builds an error response in the format of Go's `http.Error`.
 fn error(status: StatusCode, text: &str) -> Response {
     let mut response = respond(status, TEXT, format!("{text}\n"));
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -57,7 +61,7 @@ pub(crate) async fn not_found() -> Response {
     error(StatusCode::NOT_FOUND, "404 page not found")
 }
 
-/// The refusal of anything but GET (and HEAD where etcd's handler takes it), if it is due.
+/// Returns a 405 response unless the method is GET, or HEAD with `head`.
 fn refuse_method(method: &Method, head: bool) -> Option<Response> {
     if method == Method::GET || (head && method == Method::HEAD) {
         return None;

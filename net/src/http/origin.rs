@@ -1,8 +1,9 @@
-//! Keeps pages of others away from a member whose own page may change keys (`--ui-writable`).
+//! Blocks cross-origin requests to a member whose own web page can change keys (`--ui-writable`).
 //!
-//! A browser tells the origin of the page that makes a request. It must be this member's own page, under a name that
-//! is known, or one that `--cors` names; `*` names nobody. A page that had its own name pointed to this member (DNS
-//! rebinding) has an origin that fits the request, but no known name. Programs send no origin and pass.
+//! A browser sends the origin of the page that makes a request. That origin must be this member under a known
+//! host name, or be listed in `--cors`; `*` does not count. With DNS rebinding, a foreign page has an origin
+//! that matches the request, but not a known host name. Non-browser clients send no origin and are
+//! unaffected.
 
 use std::net::IpAddr;
 
@@ -10,7 +11,7 @@ use http::{Request, header};
 
 use super::client_port::{ClientHttp, host_name};
 
-/// An origin with its port, which `--cors` demands and browsers leave out where it is the scheme's own.
+/// Adds the default port to an origin. `--cors` requires a port, but browsers omit the default.
 fn with_port(origin: &str) -> String {
     let has_port = origin
         .rsplit_once(':')
@@ -20,7 +21,7 @@ fn with_port(origin: &str) -> String {
 }
 
 impl ClientHttp {
-    /// Whether a request comes from a page that may not make it.
+    /// Returns whether a request comes from a web page that is not trusted.
     pub(super) fn is_foreign<B>(&self, request: &Request<B>) -> bool {
         let Some(ui) = self.ui.as_ref().filter(|ui| ui.writable) else { return false };
         let Some(origin) = request.headers().get(header::ORIGIN) else { return false };

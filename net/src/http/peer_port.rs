@@ -1,5 +1,5 @@
-//! The peer port's HTTP routes: `/members`, from which a joining member learns the cluster, and
-//! `/version`. Raft itself is gRPC; etcd's `/raft` paths are not served.
+//! The peer port's HTTP routes: `/members`, from which a joining member learns the membership, and
+//! `/version`. Raft traffic uses gRPC; etcd's `/raft` paths are not served.
 
 use axum::extract::State;
 use axum::response::Response;
@@ -45,7 +45,7 @@ impl From<MemberJson> for Member {
     }
 }
 
-/// All HTTP routes of the peer port.
+/// Builds the HTTP routes of the peer port.
 pub fn routes(status: watch::Receiver<MemberStatus>) -> RouteTable {
     let mut table = RouteTable::default();
     table.http("/members", Policy::Peer, Port::PEER, any(members).with_state(status.clone()));

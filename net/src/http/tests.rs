@@ -1,4 +1,4 @@
-//! The routes against a member that answers reads, or does not.
+//! Tests of the HTTP routes against a fake member.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::handle::{Call, Handle, MemberStatus, Reply};
 use crate::listener::{Listener, ListenerOptions, SocketOptions};
 use crate::routes::Port;
 
-/// A member whose linearizable reads fail while `quorum` is false.
+/// Returns a fake member whose linearizable reads fail unless `quorum` is true.
 fn handle(quorum: bool, status: MemberStatus) -> Handle {
     let submit = move |call| {
         let Call::Request { request: Request::Range(range), reply, .. } = call else { panic!("{call:?}") };
@@ -167,7 +167,7 @@ async fn a_joining_member_fetches_what_a_peer_serves() {
     let status = watch::channel(MemberStatus { members: members.clone(), ..led() }).1;
     let router = super::peer_port::routes(status).for_port(Port::Peer).0.into_router();
     let (_, body) = get(&router, "/members").await;
-    // The bytes that etcd 3.4.23 gives for the same two members.
+    // The bytes that etcd 3.4.23 returns for the same two members.
     let expected = concat!(
         r#"[{"id":443629905751424238,"peerURLs":["http://127.0.0.1:32380"],"name":"n1","#,
         r#""clientURLs":["http://127.0.0.1:32379"]},"#,
@@ -179,7 +179,7 @@ async fn a_joining_member_fetches_what_a_peer_serves() {
     let good = format!("http://{}", listener.local_addr().unwrap());
     let _serving = listener.serve(router, Routes::default(), ListenerOptions::default()).unwrap();
     let bad = "http://127.0.0.1:1".to_owned();
-    // A peer that has bound its port and does not serve it: nobody waits for it while another answers.
+    // A peer that has bound its port but does not serve it must not delay the response of another peer.
     let bound = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
     let silent = format!("http://{}", bound.local_addr().unwrap());
     let wait = Duration::MAX;

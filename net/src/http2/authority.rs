@@ -1,14 +1,15 @@
-//! Repairs what clients wrongly send as `:authority`, before the HTTP/2 implementation sees it.
+//! Repairs an invalid `:authority` header before the HTTP/2 library sees it.
 //!
-//! For commands that address one endpoint (`endpoint status`, `snapshot save`), Debian's etcdctl 3.4.23
-//! sends the endpoint as it was given, `http://host:port`, as the authority. A Go server takes it; h2
-//! resets the stream. So the client's bytes pass through here: the first request of a connection decides
-//! whether they pass untouched from then on or each header block is decoded and written anew.
+//! For commands that address one endpoint (`endpoint status`, `snapshot save`), Debian's etcdctl 3.4.23 sends
+//! the endpoint as given, `http://host:port`, as the authority. Go servers accept that, but h2 resets the
+//! stream. The first request of a connection decides what happens: if its authority is valid, all bytes pass
+//! through unchanged; otherwise every header block is decoded and re-encoded.
 //!
-//! It never changes what is not a header block, nor their order, and judges nothing: frames that break
-//! the protocol are left for h2 to answer as long as nothing was rewritten.
+//! Other frames and the order of frames never change. Until a block has been rewritten, protocol violations
+//! are passed on for h2 to reject.
 //!
-//! Invariant: once one block is rewritten all are, so h2's table stays empty and ours is the client's.
+//! Invariant: once one block is rewritten, all are, so h2's dynamic table stays empty and our table mirrors
+//! the client's.
 
 #[cfg(test)]
 mod tests;
@@ -25,10 +26,11 @@ use super::frame::{self, END_STREAM, Frame, HEADERS};
 use super::hpack::{self, DecodeError, Field};
 use crate::prefixed::PREFACE;
 
-/// The most that one header block may take, with its frames' headers, and when decoded. It is grpc-go's
-/// limit, and nearly the longest payload that a frame's header can tell. Tests cut such blocks at each byte.
+/// The maximum size of a header block, both encoded (with its frame headers) and decoded. This is grpc-go's
+/// limit, and just below the largest possible frame. Tests use a smaller limit, because they split such
+/// blocks at every byte.
 const BLOCK_BYTES_MAX: usize = if cfg!(test) { 64 << 10 } else { (16 << 20) - 64 };
-/// The payload that every receiver accepts; no larger frame is written.
+/// The frame size that every receiver accepts. No larger frame is written.
 const FRAME_BYTES_MAX: usize = 16 << 10;
 const READ_BYTES: usize = 8 << 10;
 
@@ -37,10 +39,10 @@ const END_HEADERS: u8 = 0x4;
 const PADDED: u8 = 0x8;
 const PRIORITY: u8 = 0x20;
 
-/// Stands for an authority of which nothing can be kept.
+/// Replaces an authority that cannot be repaired.
 const UNKNOWN: &str = "localhost";
 
-/// Why a connection on which headers are rewritten cannot go on.
+/// Why a connection whose headers are rewritten must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 enum RewriteError {
     #[error("a header block takes more than {BLOCK_BYTES_MAX} bytes")]
@@ -53,7 +55,7 @@ enum RewriteError {
     Decode(#[from] DecodeError),
 }
 
-/// `authority` as it should have been sent; `None` when it was.
+/// Returns the repaired authority, or `None` if it is already valid.
 fn repair(authority: &[u8]) -> Option<Bytes> {
     if Authority::try_from(authority).is_ok() {
         return None;
@@ -67,7 +69,7 @@ fn repair(authority: &[u8]) -> Option<Bytes> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
-    /// No header block was seen.
+    /// No header block has been seen yet.
     Undecided,
     Passing,
     Rewriting,
@@ -75,21 +77,21 @@ enum Mode {
 
 #[derive(Debug)]
 enum At {
-    /// Within the preface or a frame that passes; so many bytes are left.
+    /// Within the preface or a frame that passes through, with this many bytes left.
     Opaque(usize),
-    /// Within a frame's header, which starts here in `held`.
+    /// Within a frame header, which starts at this offset in `held`.
     FrameHeader(usize),
-    /// Within a frame of a header block, which ends here in `held`.
+    /// Within a frame of a header block, which ends at this offset in `held`.
     BlockFrame(Frame, usize),
 }
 
-/// The client's bytes in, h2's bytes out; knows nothing of sockets.
+/// Transforms the client's bytes into the bytes for h2, without doing any I/O.
 #[derive(Debug)]
 struct Rewriter {
     mode: Mode,
     at: At,
     decoder: hpack::Decoder,
-    /// The unfinished frame header, or the frames of the unfinished block as they came.
+    /// The incomplete frame header, or the original frames of the incomplete block.
     held: Vec<u8>,
     /// The stream whose block is in `held`.
     stream: Option<u32>,
@@ -106,8 +108,8 @@ impl Rewriter {
         }
     }
 
-    /// Takes some of `input` and appends to `output`. Returns how much was taken: all of it, or less after
-    /// a rewritten block, which bounds `output`.
+    /// Consumes `input` and appends to `output`. Returns the number of bytes consumed. It stops after each
+    /// rewritten block, which bounds the size of `output`.
     fn take(&mut self, input: &[u8], output: &mut Vec<u8>) -> Result<usize, RewriteError> {
         let mut rest = input;
         let mut written = false;
@@ -130,7 +132,8 @@ impl Rewriter {
         self.mode = Mode::Passing;
     }
 
-    /// Goes on to the end of `rest` or of the present part of a frame; whether it wrote a header block.
+    /// Advances to the end of `rest` or of the current part of a frame. Returns whether it wrote a header
+    /// block.
     fn step(&mut self, rest: &mut &[u8], output: &mut Vec<u8>) -> Result<bool, RewriteError> {
         match self.at {
             At::Opaque(left) => {
@@ -156,7 +159,7 @@ impl Rewriter {
         Ok(false)
     }
 
-    /// A frame's header is complete, at `start` of `held`.
+    /// Handles the complete frame header at offset `start` of `held`.
     fn frame(&mut self, start: usize, output: &mut Vec<u8>) -> Result<bool, RewriteError> {
         let frame = Frame::read(&self.held[start..]).expect("the caller saw a whole frame header");
         match self.stream {
@@ -171,16 +174,16 @@ impl Rewriter {
             _ => self.stream = Some(frame.stream),
         }
         let end = start + frame::HEADER + frame.length;
-        // Frames' headers count too, so that empty frames without end are not read either.
+        // Frame headers count too, which also bounds a sequence of empty frames.
         if end > BLOCK_BYTES_MAX {
             return Err(RewriteError::TooLarge);
         }
         self.at = At::BlockFrame(frame, end);
-        // A frame without payload is complete already.
+        // A frame without a payload is already complete.
         if frame.length == 0 { self.block_frame(frame, output) } else { Ok(false) }
     }
 
-    /// `held` ends with the whole of `last`, a frame of a block.
+    /// Handles `last`, a complete frame of a header block at the end of `held`.
     fn block_frame(&mut self, last: Frame, output: &mut Vec<u8>) -> Result<bool, RewriteError> {
         if last.flags & END_HEADERS == 0 {
             self.at = At::FrameHeader(self.held.len());
@@ -217,7 +220,7 @@ impl Rewriter {
     }
 }
 
-/// Cuts the first `count` bytes off `rest`.
+/// Splits the first `count` bytes off `rest`.
 fn split<'a>(rest: &mut &'a [u8], count: usize) -> &'a [u8] {
     let (taken, left) = rest.split_at(count);
     *rest = left;
@@ -243,7 +246,7 @@ fn write_block(fields: &[Field], flags: u8, stream: u32, output: &mut Vec<u8>) {
     }
 }
 
-/// The part of the header block in the payload of `frame`.
+/// Returns the header block fragment in the payload of `frame`.
 fn fragment(frame: Frame, payload: &[u8]) -> Result<&[u8], RewriteError> {
     if frame.kind != HEADERS {
         return Ok(payload);
@@ -260,25 +263,25 @@ fn fragment(frame: Frame, payload: &[u8]) -> Result<&[u8], RewriteError> {
     payload.get(start..end).ok_or(RewriteError::Padding)
 }
 
-/// An HTTP/2 connection's server end, whose reader sees repaired authorities.
+/// Wraps the server's end of an HTTP/2 connection, and repairs the authorities that are read from it.
 pub(crate) struct Repaired<S> {
     stream: S,
-    /// Gone once the bytes pass untouched.
+    /// `None` once the bytes pass through unchanged.
     rewrite: Option<Box<Rewrite>>,
 }
 
 struct Rewrite {
     rewriter: Rewriter,
-    /// Read and not yet taken by the rewriter.
+    /// Bytes read from the stream. The rewriter has consumed `taken` of them.
     input: Vec<u8>,
     taken: usize,
-    /// Written by the rewriter and not yet given to the reader.
+    /// The rewriter's output. The reader has received `given` bytes of it.
     output: Vec<u8>,
     given: usize,
 }
 
 impl<S> Repaired<S> {
-    /// Wraps a connection of which nothing was read, and that is left alone unless it is HTTP/2.
+    /// Wraps a connection that has not been read yet. Other protocols than HTTP/2 pass through unchanged.
     pub(crate) fn new(stream: S, is_http2: bool) -> Self {
         let rewrite = || {
             let (input, output) = (Vec::new(), Vec::new());

@@ -1,4 +1,4 @@
-//! HTTP/2 frames as far as they must be told apart: their headers, and where they end.
+//! Parses HTTP/2 frame headers and finds frame boundaries.
 
 /// The length of a frame's header.
 pub(super) const HEADER: usize = 9;
@@ -21,7 +21,7 @@ pub(super) struct Frame {
 }
 
 impl Frame {
-    /// `None` when `bytes` do not hold a whole frame header.
+    /// Parses a frame header; `None` if `bytes` is too short.
     pub(super) fn read(bytes: &[u8]) -> Option<Self> {
         let &[high, middle, low, kind, flags, a, b, c, d] = bytes.first_chunk::<HEADER>()?;
         let length = u32::from_be_bytes([0, high, middle, low]) as usize;
@@ -36,7 +36,7 @@ impl Frame {
     }
 }
 
-/// Follows the frames of one direction, however the bytes are cut.
+/// Tracks the frame boundaries in one direction of a connection, however the bytes are split.
 #[derive(Debug)]
 pub(super) struct Frames {
     header: [u8; HEADER],
@@ -46,12 +46,12 @@ pub(super) struct Frames {
 }
 
 impl Frames {
-    /// Frames begin behind so many other bytes.
+    /// Creates a tracker whose first frame starts after `left` other bytes.
     pub(super) fn after(left: usize) -> Self {
         Self { header: [0; HEADER], have: 0, left }
     }
 
-    /// Whether all frames that began have ended.
+    /// Returns whether the stream is at a frame boundary.
     pub(super) fn is_between_frames(&self) -> bool {
         self.left == 0 && self.have == 0
     }

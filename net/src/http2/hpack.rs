@@ -1,61 +1,61 @@
-//! Header compression (RFC 7541) as far as a rewriter needs it: a full decoder, and an encoder of plain
+//! The parts of HPACK (RFC 7541) that the rewriter needs: a complete decoder, and an encoder of plain
 //! literals.
 //!
-//! It owns one direction's dynamic table and never assumes that its input is well formed: what it reads
-//! comes from the network.
+//! The decoder owns the dynamic table of one direction. Its input comes from the network and is never assumed
+//! to be well formed.
 //!
-//! Invariant: the encoder never refers to or adds to a dynamic table, so its reader's stays empty.
+//! Invariant: the encoder never uses the dynamic table, so the receiver's table stays empty.
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-/// SETTINGS_HEADER_TABLE_SIZE where nobody sets it, as this server does not.
+/// The default SETTINGS_HEADER_TABLE_SIZE, which this server does not change.
 const TABLE_BYTES_MAX: usize = 4096;
-/// What an entry of the table counts for besides its bytes (section 4.1).
+/// The size of a table entry in addition to its name and value (section 4.1).
 const ENTRY_OVERHEAD: usize = 32;
-/// The first bits of a literal that is not indexed, and of one that must never be.
+/// The prefixes of a literal without indexing, and of a literal that must never be indexed.
 const LITERAL: u8 = 0x00;
 const NEVER_INDEXED: u8 = 0x10;
 
 /// One header field.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Field {
-    /// In lower case.
+    /// The name, in lower case.
     pub name: Bytes,
-    /// Any bytes.
+    /// The value, which may contain any bytes.
     pub value: Bytes,
-    /// The sender asked that no table ever holds it.
+    /// The sender requires that the field is never indexed.
     pub sensitive: bool,
 }
 
-/// Why a header block cannot be decoded; all of them end the connection.
+/// Why a header block cannot be decoded. Every error closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
-    /// The block is cut.
+    /// The block is truncated.
     #[error("the header block ends within a field")]
     Truncated,
-    /// It would not fit.
+    /// An integer exceeds the supported range.
     #[error("an integer is too large")]
     Integer,
-    /// Neither table has it.
+    /// An index is in neither the static nor the dynamic table.
     #[error("no header has this index")]
     Index,
-    /// Only a block may begin with it.
+    /// A table size update is too large, or not at the start of the block.
     #[error("the table size update is misplaced or above the setting")]
     TableSize,
-    /// Its bits are no code, or its padding is none.
+    /// A Huffman string has an invalid code or invalid padding.
     #[error("a string is not a Huffman code")]
     Huffman,
-    /// More than the reader takes.
+    /// The decoded fields exceed the caller's limit.
     #[error("the decoded headers are too large")]
     TooLarge,
 }
 
-/// The reader of one connection's header blocks, in order.
+/// Decodes the header blocks of one connection, in order.
 #[derive(Debug)]
 pub struct Decoder {
-    /// Newest first.
+    /// The dynamic table, newest entry first.
     table: VecDeque<(Bytes, Bytes)>,
     table_bytes: usize,
     table_bytes_max: usize,
@@ -68,11 +68,11 @@ impl Default for Decoder {
 }
 
 impl Decoder {
-    /// Decodes one whole block whose fields may count for at most `bytes_max`: a few bytes can name a
-    /// table entry of kilobytes again and again.
+    /// Decodes a complete block whose fields may total at most `bytes_max`. The limit is needed because a few
+    /// bytes can refer to a large table entry many times.
     ///
     /// # Errors
-    /// The block is malformed; later ones cannot be decoded either.
+    /// The block is malformed. Later blocks cannot be decoded either.
     pub fn decode(&mut self, block: &[u8], bytes_max: usize) -> Result<Vec<Field>, DecodeError> {
         let mut input = Input { rest: block };
         let mut fields = Vec::new();
@@ -147,14 +147,14 @@ impl Input<'_> {
         Ok(first)
     }
 
-    /// An integer in the low `prefix` bits and, when they are all set, the bytes that follow.
+    /// Reads an integer from the low `prefix` bits and, if they are all set, from the following bytes.
     fn integer(&mut self, prefix: u32) -> Result<usize, DecodeError> {
         let mask = (1_usize << prefix) - 1;
         let mut value = usize::from(self.byte()?) & mask;
         if value < mask {
             return Ok(value);
         }
-        // Three more bytes reach 2 MiB, above everything that is accepted here.
+        // Three more bytes can represent 2 MiB, the largest integer that is accepted.
         for shift in [0, 7, 14] {
             let byte = self.byte()?;
             value += usize::from(byte & 0x7f) << shift;
@@ -174,7 +174,7 @@ impl Input<'_> {
     }
 }
 
-/// Appends `field` as a literal that touches no table.
+/// Appends `field` as a literal that does not use the tables.
 pub fn encode(field: &Field, block: &mut Vec<u8>) {
     block.push(if field.sensitive { NEVER_INDEXED } else { LITERAL });
     for string in [&field.name, &field.value] {
@@ -198,10 +198,10 @@ fn encode_length(length: usize, block: &mut Vec<u8>) {
 
 /// The longest code of [`CODE_BITS`].
 const CODE_BITS_MAX: usize = 30;
-/// The symbol that no string may contain.
+/// The EOS symbol, which no string may contain.
 const END_OF_STRING: usize = 256;
 
-/// The length of each symbol's code (appendix B). The code is canonical, so the lengths are all of it.
+/// The length of each symbol's code (appendix B). The code is canonical, so the lengths define it completely.
 const CODE_BITS: [u8; END_OF_STRING + 1] = [
     13, 23, 28, 28, 28, 28, 28, 28, 28, 24, 30, 28, 28, 30, 28, 28, 28, 28, 28, 28, 28, 28, 30, 28, 28, 28,
     28, 28, 28, 28, 28, 28, 6, 10, 10, 12, 13, 6, 8, 11, 10, 10, 8, 11, 8, 6, 6, 6, 5, 5, 5, 6, //
@@ -215,7 +215,7 @@ const CODE_BITS: [u8; END_OF_STRING + 1] = [
     25, 25, 24, 24, 26, 23, 26, 27, 26, 26, 27, 27, 27, 27, 27, 28, 27, 27, 27, 27, 27, 26, 30,
 ];
 
-/// How many codes have each length, and the symbols in the order of their codes.
+/// The number of codes of each length, and the symbols in the order of their codes.
 const CODES: ([u32; CODE_BITS_MAX + 1], [u16; END_OF_STRING + 1]) = {
     let mut counts = [0; CODE_BITS_MAX + 1];
     let mut symbols = [0; END_OF_STRING + 1];
@@ -239,8 +239,8 @@ fn huffman_decode(string: &[u8]) -> Result<Bytes, DecodeError> {
     static COUNTS: [u32; CODE_BITS_MAX + 1] = CODES.0;
     static SYMBOLS: [u16; END_OF_STRING + 1] = CODES.1;
     let mut decoded = Vec::with_capacity(string.len() * 8 / 5);
-    // `code` is what was read of a symbol, `first` the lowest code of its length, and `index` where the
-    // symbols of that length start. No shorter code matched, so `code >= first`.
+    // `code` holds the bits read of the current symbol, `first` is the lowest code of that length, and
+    // `index` is where the symbols of that length start. No shorter code matched, so `code >= first`.
     let (mut bits, mut code, mut first, mut index) = (0, 0_u32, 0_u32, 0_u32);
     for bit in string.iter().flat_map(|byte| (0..8).rev().map(move |at| (byte >> at) & 1)) {
         bits += 1;
@@ -249,7 +249,7 @@ fn huffman_decode(string: &[u8]) -> Result<Bytes, DecodeError> {
         let count = *COUNTS.get(bits).ok_or(DecodeError::Huffman)?;
         if code < first + count {
             let symbol = SYMBOLS.get((index + code - first) as usize).ok_or(DecodeError::Huffman)?;
-            // Only the mark of the end, which may not be written, is no byte.
+            // Only the forbidden EOS symbol does not fit into a byte.
             decoded.push(u8::try_from(*symbol).map_err(|_| DecodeError::Huffman)?);
             (bits, code, first, index) = (0, 0, 0, 0);
         } else {
@@ -257,7 +257,7 @@ fn huffman_decode(string: &[u8]) -> Result<Bytes, DecodeError> {
             index += count;
         }
     }
-    // The last byte is filled up with ones, the start of the mark of the end (section 5.2).
+    // The last byte is padded with ones, a prefix of the EOS code (section 5.2).
     if bits > 7 || code + 1 != 1 << bits {
         return Err(DecodeError::Huffman);
     }
@@ -338,13 +338,13 @@ mod tests {
 
     #[test]
     fn every_byte_has_a_code() {
-        // Kraft's sum is 1 when no code is missing and none is the start of another.
+        // The Kraft sum of a complete prefix code is 1.
         let sum: u64 = CODE_BITS.iter().map(|bits| 1 << (CODE_BITS_MAX - usize::from(*bits))).sum();
         assert_eq!(sum, 1 << CODE_BITS_MAX);
         for (symbol, width) in CODE_BITS.into_iter().map(usize::from).enumerate() {
             let at = CODES.1.iter().position(|placed| usize::from(*placed) == symbol).unwrap();
             let before = &CODES.1[..at];
-            // The code is the space that the codes before it take, in units of its own length.
+            // A code equals the code space that all earlier codes take, in units of its own length.
             let units =
                 |placed: &u16| 1_u64 << (CODE_BITS_MAX - usize::from(CODE_BITS[usize::from(*placed)]));
             let code = before.iter().map(units).sum::<u64>() >> (CODE_BITS_MAX - width);
@@ -373,7 +373,7 @@ mod tests {
         assert_eq!(decoder.decode(&block, 1 << 20).unwrap(), fields);
         assert!(decoder.table.is_empty());
         for end in 0..300 {
-            // Every start of it is either whole fields or an error.
+            // Every prefix of the block is either a list of complete fields or an error.
             let decoded = decoder.decode(&block[..end], 1 << 20);
             let whole = [0, 4, 136].contains(&end);
             assert_eq!(decoded.is_ok(), whole, "{end}: {decoded:?}");

@@ -1,7 +1,7 @@
-//! What the server does to the bytes of an HTTP/2 connection below the HTTP library: it repairs the `:authority` that
-//! some clients send, and counts their pings.
+//! Stream wrappers that work on the bytes of an HTTP/2 connection, below the HTTP library.
 //!
-//! Each is a stream around the connection's stream. Frames of other kinds pass unchanged.
+//! `authority` repairs the invalid `:authority` that some clients send, and `pings` enforces the minimum ping
+//! interval. All other frames pass through unchanged.
 
 pub(crate) mod authority;
 mod frame;

@@ -1,12 +1,12 @@
-//! Punishes clients that ping too often, as grpc-go's server does: a ping that comes too early
-//! is a strike, and more than two strikes end the connection with GOAWAY, ENHANCE_YOUR_CALM.
+//! Enforces the minimum interval between a client's pings, as grpc-go's server does. An early ping is a
+//! strike, and more than two strikes close the connection with GOAWAY (ENHANCE_YOUR_CALM).
 //!
-//! hyper's HTTP/2 server has no hook for it, so both directions of the connection pass through here and
-//! their frames are followed by their headers; payloads are skipped by their length. Nothing is changed
-//! or delayed, except that the punishment is written behind what HTTP/2 has written.
+//! hyper's HTTP/2 server has no hook for this, so this wrapper follows the frame headers in both directions
+//! and skips the payloads. It changes and delays nothing, except that it appends the GOAWAY frame to hyper's
+//! output.
 //!
-//! Invariant: what the server sends between two pings wipes out the strikes, so a client that is served
-//! is never punished for keeping its connection alive.
+//! Invariant: a response between two pings resets the strikes, so a client that is being served is never
+//! disconnected for its keepalive pings.
 
 use std::collections::HashSet;
 use std::io;
@@ -19,15 +19,15 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::frame::{self, Frame, Frames};
 use crate::prefixed::PREFACE;
 
-/// Strikes that are forgiven.
+/// The number of strikes that are tolerated.
 const STRIKES_MAX: u32 = 2;
-/// How long a client without streams has to wait between two pings.
+/// The minimum ping interval of a client without open streams.
 const MIN_TIME_WITHOUT_STREAMS: Duration = Duration::from_secs(2 * 60 * 60);
 
 const ENHANCE_YOUR_CALM: u32 = 0xb;
 const DEBUG_DATA: &[u8] = b"too_many_pings";
 
-/// The rule, apart from sockets and clocks.
+/// The strike counter, independent of sockets and clocks.
 #[derive(Debug)]
 struct Strikes {
     min_time: Duration,
@@ -45,7 +45,7 @@ impl Strikes {
         Self { min_time, count: 0, served: false, last_ping: None, open, last_stream: 0 }
     }
 
-    /// A frame of the client; true if it is one ping too many.
+    /// Records a frame from the client. Returns true if it is a ping that exceeds the limit.
     fn received(&mut self, frame: Frame, now: impl FnOnce() -> Instant) -> bool {
         match frame.kind {
             frame::PING if frame.flags & frame::ACK == 0 => return self.ping(now()),
@@ -61,7 +61,7 @@ impl Strikes {
         false
     }
 
-    /// A frame of the server.
+    /// Records a frame from the server.
     fn sent(&mut self, frame: Frame) {
         let serves = matches!(frame.kind, frame::HEADERS | frame::DATA);
         self.served |= serves;
@@ -98,7 +98,7 @@ struct Police {
     strikes: Strikes,
     received: Frames,
     sent: Frames,
-    /// The punishment and how much of it is written, once it is due.
+    /// The GOAWAY frame once the limit is exceeded, and how many of its bytes have been written.
     goaway: Option<(Vec<u8>, usize)>,
 }
 
@@ -119,14 +119,14 @@ impl Police {
     }
 }
 
-/// The server's end of a connection whose client must not ping too often.
+/// Wraps the server's end of a connection, and closes it if the client pings too often.
 pub(crate) struct Policed<S> {
     stream: S,
     police: Option<Box<Police>>,
 }
 
 impl<S> Policed<S> {
-    /// Wraps a connection of which nothing was read. Without a `min_time` it is left alone.
+    /// Wraps a connection that has not been read yet. Without a `min_time`, pings are not limited.
     pub(crate) fn new(stream: S, min_time: Option<Duration>) -> Self {
         let police = min_time.map(|min_time| {
             let (strikes, received) = (Strikes::new(min_time), Frames::after(PREFACE.len()));
@@ -137,7 +137,7 @@ impl<S> Policed<S> {
 }
 
 impl<S: AsyncWrite + Unpin> Policed<S> {
-    /// Writes the punishment where it does not cut a frame, then ends the connection.
+    /// Writes a pending GOAWAY at the next frame boundary, and then fails the connection.
     fn poll_punish(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Some(police) = &mut self.police else { return Poll::Ready(Ok(())) };
         if !police.sent.is_between_frames() {
@@ -196,7 +196,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Policed<S> {
         self.stream.is_write_vectored()
     }
 
-    /// HTTP/2 flushes when it has written all that it has, the answer to the last ping too.
+    /// hyper flushes after it has written all its frames, including the acknowledgement of the last ping.
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         ready!(this.poll_punish(cx))?;
@@ -219,7 +219,7 @@ mod tests {
         Frame { length: 1, kind: frame::HEADERS, flags, stream }
     }
 
-    /// How many pings, so far apart, until one is too many.
+    /// Returns how many pings at this interval it takes to exceed the limit.
     fn pings_until_punished(strikes: &mut Strikes, apart: Duration) -> Option<u32> {
         let mut now = Instant::now();
         (1..=20).find(|_| {
@@ -263,7 +263,7 @@ mod tests {
         for stream in [1, 3] {
             strikes.received(headers(stream, 0), Instant::now);
         }
-        // Trailers of the client open nothing.
+        // The client's trailers do not open a stream.
         strikes.received(headers(1, frame::END_STREAM), Instant::now);
         strikes.received(reset(1), Instant::now);
         strikes.sent(reset(3));

@@ -1,5 +1,5 @@
-//! Binds the address of a listen URL and words failures as Go's net package does, because operators
-//! and scripts look for those words. Accepts nothing.
+//! Binds the address of a listen URL. Errors use the wording of Go's net package, because operators and
+//! scripts search for it.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -10,7 +10,7 @@ use socket2::{Domain, Protocol, SockRef, Socket as Socket2, TcpKeepalive, Type};
 
 use super::Socket;
 
-/// Connections that may wait for `accept`; the kernel caps it to its own limit.
+/// The listen backlog. The kernel caps it at its own limit.
 const BACKLOG: i32 = 4096;
 /// How long an accepted connection is idle before the kernel probes it; Go's default.
 const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
@@ -18,7 +18,7 @@ const TCP_KEEPALIVE: Duration = Duration::from_secs(15);
 /// Options that must be set before the socket is bound.
 #[derive(Clone, Copy, Debug)]
 pub struct SocketOptions {
-    /// `SO_REUSEADDR`; Go sets it always, so that a restart does not wait for old connections.
+    /// `SO_REUSEADDR`. Go always sets it, so that a restart need not wait for old connections.
     pub reuse_address: bool,
     /// `SO_REUSEPORT`: several processes may share the port.
     pub reuse_port: bool,
@@ -30,7 +30,7 @@ impl Default for SocketOptions {
     }
 }
 
-/// Why an address cannot be listened on; the text is what etcd would log.
+/// Why an address cannot be bound, with the message that etcd would log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct BindError(pub String);
@@ -76,7 +76,7 @@ fn open_tcp(address: SocketAddr, options: &SocketOptions) -> io::Result<std::net
 }
 
 fn bind_unix(path: &str) -> Result<std::os::unix::net::UnixListener, BindError> {
-    // As etcd does: whatever an earlier process left at the path goes away.
+    // As in etcd, any file that an earlier process left at the path is removed.
     let removed = match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -87,7 +87,7 @@ fn bind_unix(path: &str) -> Result<std::os::unix::net::UnixListener, BindError> 
         .map_err(|error| BindError(format!("listen unix {path}: bind: {}", reason(&error))))
 }
 
-/// The system's words without Rust's decoration, in Go's lower case.
+/// Returns the system's error message as Go prints it: in lower case, without the error number.
 fn reason(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();
@@ -95,7 +95,7 @@ fn reason(error: &io::Error) -> String {
     letters.next().map(|first| first.to_lowercase().chain(letters).collect()).unwrap_or_default()
 }
 
-/// Latency over batching, and dead clients are noticed. A refusal of either is not worth an error.
+/// Disables Nagle's algorithm and enables TCP keepalive. Failures are harmless and ignored.
 pub(super) fn tune(stream: &tokio::net::TcpStream) {
     let _ = stream.set_nodelay(true);
     let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE);

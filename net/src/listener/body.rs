@@ -1,7 +1,7 @@
-//! The body of a response, as the HTTP library gets it.
+//! The response body that is handed to the HTTP library.
 //!
-//! Invariant: while the library holds bytes of a large response, their memory stays claimed, and the connection knows
-//! since when the client has not taken any ([`Source::stalled_for`]).
+//! Invariant: while the library holds bytes of a large response, their memory stays claimed, and the
+//! connection tracks when the client last read any of them ([`Source::stalled_for`]).
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -16,7 +16,8 @@ use crate::services::ReplyBody;
 
 pub(super) enum OutBody {
     Direct(ReplyBody),
-    /// With the claim of a large response. The chunks share it, because they outlive the body.
+    /// A body from the router, with the claim of a large response. The chunks share the claim, because they
+    /// outlive the body.
     Routed(axum::body::Body, Option<Arc<Claim>>),
 }
 

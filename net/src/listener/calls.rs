@@ -1,11 +1,11 @@
-//! The calls of a connection that its own task polls, instead of a task for each.
+//! Polls calls within their connection's task, instead of spawning a task for each call.
 //!
-//! With tasks, each answer wakes the connection, which writes it before the next task has its turn: a
-//! write and a wake-up for each answer. Here all answers that have come are taken first and written
-//! together, and what the requests of one read ask of the member reaches it as one batch.
+//! With one task per call, each response wakes the connection, which writes it before the next task runs: one
+//! wake-up and one write per response. Here all ready responses are collected and written together, and the
+//! requests from one read reach the member as one batch.
 //!
-//! Invariant: only calls that mostly wait are kept here; what may work for long is a task of its own, so
-//! that it delays nothing else on its connection.
+//! Invariant: only calls that mostly wait run inline. A call that may compute for long gets its own task, so
+//! that it does not delay other calls on its connection.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,12 +18,14 @@ use crate::fair::Source;
 use crate::services::Direct;
 use crate::wake_flag::WakeFlag;
 
-/// Answered calls that are finished before their answers are written and other connections have their turn.
+/// The maximum number of calls that finish in one turn, before their responses are written and other
+/// connections run.
 const FINISHED_MAX: usize = 64;
-/// Calls that begin in one turn. Until the others have begun, nothing more is read.
+/// The maximum number of calls that start in one turn. Nothing more is read until the remaining calls have
+/// started.
 const BEGUN_MAX: usize = 256;
 
-/// hyper's executor of one connection.
+/// hyper's executor for one connection.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Executor(Arc<Arrived>);
 
@@ -40,8 +42,8 @@ impl std::fmt::Debug for Arrived {
 }
 
 impl Executor {
-    /// Whether the next future is kept for the connection's task. hyper executes a call's future as soon
-    /// as its service has made it, so this is said from within the service.
+    /// Sets whether the next future runs inline in the connection's task. hyper executes a call's future as
+    /// soon as the service has created it, so the service calls this method.
     pub(super) fn keep_next(&self, keep: bool) {
         self.0.keep.store(keep, Ordering::Relaxed);
     }
@@ -57,14 +59,15 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executo
     }
 }
 
-/// The calls that an [`Executor`] keeps.
+/// The calls that an [`Executor`] runs inline.
 pub(super) struct Calls {
     executor: Executor,
     direct: Option<Direct>,
-    /// Those that have not begun.
+    /// The calls that have not started yet.
     waiting: VecDeque<Call>,
     running: Running,
-    /// Each answer wakes the connection, which is polled later in the same turn and needs no further one.
+    /// Absorbs the wake-up that each response sends to the connection, which is polled later in the same turn
+    /// anyway.
     connection_ready: WakeFlag,
     source: Source,
     rest: Arc<Rest>,
@@ -84,7 +87,7 @@ impl Calls {
         }
     }
 
-    /// Polls the calls and `connection`, which writes what they answer and brings new ones, for one turn.
+    /// Runs one turn: polls the calls and `connection`, which writes their responses and delivers new calls.
     pub(super) fn poll<T>(
         &mut self,
         cx: &mut Context<'_>,
@@ -98,7 +101,7 @@ impl Calls {
         let (mut left, mut begin) = (FINISHED_MAX, BEGUN_MAX);
         let turn = || loop {
             self.run(&mut left);
-            // While some of those that are ready had no turn, no more begin.
+            // No new calls start while ready calls are still waiting to be polled.
             let begun = if left > 0 { begin.min(self.waiting.len()) } else { 0 };
             if begun > 0 {
                 begin -= begun;
@@ -121,9 +124,9 @@ impl Calls {
         ended
     }
 
-    /// Runs the calls until all of them wait, or until `left` more have finished.
+    /// Polls the calls until all of them are pending, or until `left` more have finished.
     fn run(&mut self, left: &mut usize) {
-        // The second pass finishes the calls that the member has answered at once.
+        // The second pass finishes the calls to which the member responded immediately.
         for _ in 0..2 {
             match &self.direct {
                 _ if !self.running.is_ready() => return,
@@ -133,7 +136,7 @@ impl Calls {
         }
     }
 
-    /// Takes over what the connection has brought; whether any call waits to begin.
+    /// Queues the calls that the connection has delivered. Returns whether any call is waiting to start.
     fn take_in(&mut self) -> bool {
         let mut arrived = self.executor.0.calls.lock().unwrap_or_else(PoisonError::into_inner);
         self.waiting.extend(arrived.drain(..));

@@ -1,11 +1,11 @@
-//! What one turn of a connection's task has to send leaves in one write.
+//! Coalesces everything that a connection sends in one turn into a single write.
 //!
-//! The HTTP/2 library flushes after each answer of 256 bytes or more. Ten small reads of one connection thus took ten
-//! system calls, which were a quarter of a read's CPU time. Here writes and flushes only gather bytes, and
-//! [`Gathered::flush`] sends them.
+//! The HTTP/2 library flushes after each response of 256 bytes or more. Ten small reads on one connection
+//! would take ten system calls, a quarter of their CPU time. Here writes and flushes only buffer bytes, and
+//! [`Coalesced::flush`] sends them.
 //!
-//! Invariant: the task that polls the connection calls `flush` before it waits. At most [`HELD_BYTES_MAX`] are held;
-//! what is longer is written at once, together with what was held.
+//! Invariant: the connection's task calls `flush` before it waits. At most [`BUFFERED_BYTES_MAX`] are
+//! buffered; a write beyond that is sent immediately, together with the buffered bytes.
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -14,24 +14,26 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// Three frames of HTTP/2's usual 16 KiB, so that a long answer takes one system call for four of them.
+/// Room for three HTTP/2 frames of the usual 16 KiB, so that a large response takes one system call per four
+/// frames.
 const HELD_BYTES_MAX: usize = 56 << 10;
-/// A larger buffer is freed when it is empty at the end of a turn, because most connections are idle.
+/// A buffer above this capacity is freed when it is empty at the end of a turn, because most connections are
+/// idle.
 const KEPT_BYTES_MAX: usize = 16 << 10;
 
-/// A stream; clones share it.
+/// A stream that coalesces writes. Clones share the stream.
 pub(super) struct Gathered<S>(Arc<Mutex<Held<S>>>);
 
 struct Held<S> {
     stream: S,
-    /// Without it everything passes at once.
+    /// If false, writes pass through unbuffered.
     gathers: bool,
     bytes: Vec<u8>,
-    /// How many of them are sent.
+    /// How many of `bytes` have been sent.
     sent: usize,
-    /// The stream may have a buffer of its own, as TLS does, which has taken bytes since it was last flushed.
+    /// Whether the stream has accepted bytes since its last flush. A TLS stream buffers them.
     unflushed: bool,
-    /// Why nothing more can be sent. The connection's next read or write tells it.
+    /// The error of a failed flush, which the next read or write returns.
     failed: Option<io::Error>,
 }
 
@@ -42,8 +44,8 @@ impl<S> Clone for Gathered<S> {
 }
 
 impl<S: AsyncWrite + Unpin> Gathered<S> {
-    /// Gathers what HTTP/2 sends. A connection of HTTP/1.1 writes once for each answer, and may leave its task for a
-    /// WebSocket.
+    /// Wraps a stream. Only HTTP/2 is coalesced: an HTTP/1.1 connection writes once per response anyway, and
+    /// may leave its task when it is upgraded to a WebSocket.
     pub(super) fn new(stream: S, is_http2: bool) -> Self {
         Self(Arc::new(Mutex::new(Held {
             stream,
@@ -55,7 +57,7 @@ impl<S: AsyncWrite + Unpin> Gathered<S> {
         })))
     }
 
-    /// Sends what is held.
+    /// Sends the buffered bytes.
     pub(super) fn flush(&self, context: &mut Context<'_>) {
         let mut held = self.held();
         if held.failed.is_none()
@@ -66,7 +68,7 @@ impl<S: AsyncWrite + Unpin> Gathered<S> {
         }
     }
 
-    /// Only the connection's task has it, and a panic ends that task.
+    /// Poisoning is ignored: only the connection's task locks the mutex, and a panic ends that task.
     fn held(&self) -> MutexGuard<'_, Held<S>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -79,7 +81,7 @@ impl<S> Held<S> {
 }
 
 impl<S: AsyncWrite + Unpin> Held<S> {
-    /// Sends all that is held, and all that the stream has buffered.
+    /// Sends the buffered bytes, and flushes the underlying stream.
     fn flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.bytes.is_empty() {
             ready!(self.send(context, &[]))?;
@@ -94,12 +96,13 @@ impl<S: AsyncWrite + Unpin> Held<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Sends all that is held with as much of `more` as the stream takes; returns how much of `more` that was.
+    /// Sends the buffered bytes, followed by as much of `more` as the stream accepts. Returns how much of
+    /// `more` was sent.
     fn send(&mut self, context: &mut Context<'_>, more: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
         loop {
             let held = &self.bytes[self.sent..];
             let stream = Pin::new(&mut self.stream);
-            // A plain write is `send`, which passes by the kernel's checks for files.
+            // A plain write uses `send`, which skips the kernel's checks for files.
             let len = ready!(match more {
                 [] => stream.poll_write(context, held),
                 _ => stream.poll_write_vectored(context, &[&[IoSlice::new(held)], more].concat()),
@@ -148,7 +151,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
         let len: usize = slices.iter().map(|slice| slice.len()).sum();
         while held.bytes.len() + len > HELD_BYTES_MAX {
             let sent = ready!(held.send(context, slices))?;
-            // Nothing of the new bytes may have been taken with the last of the old ones.
+            // The write may have ended exactly at the end of the buffered bytes.
             if sent > 0 || len == 0 {
                 return Poll::Ready(Ok(sent));
             }
@@ -165,7 +168,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
         true
     }
 
-    /// [`Gathered::flush`] does it where bytes are gathered.
+    /// Does nothing while coalescing, because [`Coalesced::flush`] sends the bytes.
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut held = self.held();
         if held.gathers { Poll::Ready(Ok(())) } else { Pin::new(&mut held.stream).poll_flush(context) }

@@ -12,10 +12,10 @@ use tonic::Status;
 
 /// The decoded size of an HTTP/2 request's headers; grpc-go's limit.
 pub(super) const BYTES_MAX: u32 = 16 << 20;
-/// Header fields of an HTTP/2 request. hyper limits HTTP/1.1 requests to 100.
+/// The maximum number of header fields in an HTTP/2 request. hyper limits HTTP/1.1 requests to 100.
 const FIELDS_MAX: usize = 4096;
 
-/// The response to a request with too many header fields.
+/// Returns an error response if a request has too many header fields.
 pub(super) fn refusal(headers: &HeaderMap, is_grpc: bool) -> Option<Response> {
     (headers.len() > FIELDS_MAX).then(|| {
         let message = format!("the request has more than {FIELDS_MAX} header fields");

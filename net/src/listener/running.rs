@@ -1,10 +1,10 @@
-//! The calls of a connection that have begun, polled until all of them wait.
+//! The started calls of a connection, which are polled until all of them are pending.
 //!
-//! `FuturesUnordered` returns early when two of its futures have woken themselves, and the HTTP/2 library makes a stream
-//! do so whenever it sends. The connection would then write its answers two at a time. So the set has a waker of its
-//! own, which tells an early return from the end of the work.
+//! `FuturesUnordered` returns early when two of its futures have woken themselves, and an HTTP/2 stream wakes
+//! itself whenever it sends. The connection would then write only two responses at a time. So the set has its
+//! own waker, which distinguishes an early return from having no work.
 //!
-//! Invariant: a call that is woken is polled in this turn, or [`Running::wait`] has the connection's task woken.
+//! Invariant: a woken call is polled in this turn, or [`Running::wait`] wakes the connection's task.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -13,12 +13,12 @@ use futures::stream::{FuturesUnordered, StreamExt};
 
 use crate::wake_flag::WakeFlag;
 
-/// Early returns after which other work has its turn all the same.
+/// The maximum number of early returns in one poll, after which other work gets to run.
 const RETURNS_MAX: usize = 32;
 
 pub(super) type Call = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// See the module.
+/// A set of started calls.
 pub(super) struct Running {
     calls: FuturesUnordered<Call>,
     ready: WakeFlag,
@@ -39,12 +39,12 @@ impl Running {
         self.calls.len()
     }
 
-    /// Whether some call may be ready.
+    /// Returns whether any call may be ready.
     pub(super) fn is_ready(&self) -> bool {
         self.ready.is_set()
     }
 
-    /// Polls the calls until all of them wait, or until `left` more have finished.
+    /// Polls the calls until all of them are pending, or until `left` more have finished.
     pub(super) fn poll(&mut self, left: &mut usize) {
         // The task is running and needs no wake-up.
         self.ready.unregister();
@@ -73,7 +73,7 @@ mod tests {
 
     use super::*;
 
-    /// A call that wakes itself so often before it ends.
+    /// Returns a call that wakes itself this many times before it finishes.
     fn restless(mut times: usize) -> Call {
         Box::pin(poll_fn(move |cx| {
             if times == 0 {
@@ -85,7 +85,7 @@ mod tests {
         }))
     }
 
-    /// Runs one turn; returns how many calls finished, and what notes a wake-up of the task.
+    /// Runs one turn. Returns the number of finished calls, and a flag that records wake-ups of the task.
     fn turn(running: &mut Running, finished_max: usize) -> (usize, WakeFlag) {
         let (mut left, task) = (finished_max, WakeFlag::new());
         running.poll(&mut left);

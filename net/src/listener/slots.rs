@@ -1,9 +1,9 @@
-//! A small limit on connections, in which idle connections make room for new ones.
+//! A small connection limit that closes idle connections to make room for new ones.
 //!
-//! A connection is idle while the server is not working on a request of it: it may have sent nothing or half a request,
-//! or it may not read its response.
+//! A connection is idle while the server is not working on one of its requests. The client may have sent
+//! nothing or half a request, or may not be reading its response.
 //!
-//! Invariant: a connection is closed only when all slots are taken and another connection waits.
+//! Invariant: a connection is closed only when all slots are taken and another connection is waiting.
 
 use std::sync::{Arc, Mutex, Weak};
 use std::time::{Duration, Instant};
@@ -13,29 +13,30 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::fair::Source;
 use crate::panics::lock;
 
-/// The time that a connection has to send its request, and to read the response, while others wait.
+/// The time that a connection has to send its request, and to read the response, while other connections are
+/// waiting.
 const IDLE_MIN: Duration = Duration::from_millis(500);
-/// How often a waiting connection looks for an idle one.
+/// How often a waiting connection checks for an idle connection to close.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// See the module.
+/// A fixed number of connection slots.
 #[derive(Debug)]
 pub struct Slots {
     free: Arc<Semaphore>,
     taken: Mutex<Vec<Weak<Slot>>>,
 }
 
-/// The slot of one connection, until it is dropped.
+/// The slot of one connection, which is freed on drop.
 #[derive(Debug)]
 pub struct Slot {
     source: Source,
-    /// The requests in progress, and when the last one ended.
+    /// The number of requests in progress, and when the last request ended.
     requests: Mutex<(usize, Instant)>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Slots {
-    /// Room for `count` connections.
+    /// Creates `count` slots.
     pub fn new(count: usize) -> Self {
         Self { free: Arc::new(Semaphore::new(count)), taken: Mutex::default() }
     }

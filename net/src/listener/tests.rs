@@ -1,4 +1,4 @@
-//! Both protocols on one port, silent clients, bind errors, Unix sockets.
+//! Tests of the listener over real sockets.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ const GET: &[u8] = b"GET /hello HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n
 async fn http1_and_grpc_share_a_port() {
     let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
     let address = listener.local_addr().unwrap();
-    // A gRPC server without services answers every method, as gRPC, with "unimplemented".
+    // A gRPC server without services responds to every method with the status "unimplemented".
     let serving = listener.serve(hello(), Routes::default(), ListenerOptions::default()).unwrap();
     let mut plain = TcpStream::connect(address).await.unwrap();
     plain.write_all(GET).await.unwrap();
@@ -47,7 +47,7 @@ async fn http1_and_grpc_share_a_port() {
 async fn an_answer_keeps_its_memory_claimed_until_it_was_sent() {
     let budget = crate::budget::Budget::new(100);
     let answers = budget.clone();
-    // More than the sockets take for a client that does not read.
+    // More than the socket buffers hold for a client that does not read.
     let long = axum::routing::get(move || {
         let mut response = Response::new(axum::body::Body::from(vec![0; 64 << 20]));
         response.extensions_mut().insert(Arc::new(answers.take(100)));
@@ -67,10 +67,10 @@ async fn an_answer_keeps_its_memory_claimed_until_it_was_sent() {
     }
 }
 
-/// An HTTP/2 client that says what it likes.
+/// An HTTP/2 client that sends raw frames.
 struct Bare(TcpStream);
 
-/// `GET /hello`, but for its end.
+/// The header block of `GET /hello`.
 const HELLO: &[u8] = b"\x82\x86\x44\x06/hello\x41\x02ab";
 const HEADERS: u8 = 1;
 const RST_STREAM: u8 = 3;
@@ -93,14 +93,14 @@ impl Bare {
         Self(stream)
     }
 
-    /// Sends `bytes` and then a request on `stream`, which must be answered.
+    /// Sends `bytes` and then a request on `stream`, and expects the response.
     async fn still_answers(&mut self, mut bytes: Vec<u8>, stream: u32) {
         bytes.extend(http2_frame(HEADERS, END_HEADERS | END_STREAM, stream, HELLO));
         self.0.write_all(&bytes).await.unwrap();
         self.answered(stream).await;
     }
 
-    /// Waits for the answer to the request on `stream`.
+    /// Waits for the response on `stream`.
     async fn answered(&mut self, stream: u32) {
         loop {
             let mut header = [0; 9];
@@ -130,7 +130,7 @@ async fn calls_that_are_given_up_or_refused_do_not_end_the_connection() {
     });
     let cancelled = cancelled.collect();
     client.still_answers(cancelled, next.next().unwrap()).await;
-    // Without a path: the library resets each of these streams.
+    // These requests have no path, so the library resets their streams.
     let malformed = next.by_ref().take(2000);
     let malformed =
         malformed.flat_map(|stream| http2_frame(HEADERS, END_HEADERS | END_STREAM, stream, b"\x82"));
@@ -170,7 +170,7 @@ async fn a_connection_that_was_used_may_be_idle() {
             let read = tokio::time::timeout(Duration::from_secs(10), used.read_buf(&mut answer)).await;
             assert_ne!(read.expect("an answer comes in time").unwrap(), 0, "it was closed");
         }
-        // The time is over when a connection that began later is closed.
+        // The timeout has passed once a connection that was opened later is closed.
         let mut silent = TcpStream::connect(address).await.unwrap();
         silent.write_all(b"GET").await.unwrap();
         silent.read_to_end(&mut Vec::new()).await.unwrap();
@@ -221,8 +221,8 @@ async fn an_authority_with_a_scheme_is_served() {
     let address = listener.local_addr().unwrap();
     let _serving = listener.serve(hello(), Routes::default(), ListenerOptions::default()).unwrap();
     let mut stream = TcpStream::connect(address).await.unwrap();
-    // The preface, empty settings, and GET /hello with an authority that enters the table; then the same
-    // request out of the table.
+    // The preface, empty settings, and GET /hello with an authority that is added to the dynamic table; then
+    // the same request, encoded from the table.
     let mut bytes = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0".to_vec();
     bytes.extend_from_slice(b"\0\0\x15\x01\x05\0\0\0\x01\x82\x86\x44\x06/hello\x41\x09http://ab");
     bytes.extend_from_slice(b"\0\0\x04\x01\x05\0\0\0\x03\x82\x86\xbf\xbe");

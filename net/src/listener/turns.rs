@@ -1,10 +1,11 @@
-//! How much of a connection is read before others have their turn.
+//! Limits how much is read from a connection before other connections get their turn.
 //!
-//! All connections of a thread share its time. One that sends without a pause gives way after some requests, and is not
-//! read on while very many of its calls are unanswered: the rest waits in its own socket, not in the server's memory.
+//! The connections of a thread share its time. A connection that sends continuously yields after a few
+//! requests. Reading also pauses while very many of its calls are in flight, so that the backlog stays in its
+//! socket rather than in the server's memory.
 //!
-//! Invariant: a connection is read on after [`PAUSE_MAX`] whatever the member does, so that a client's pings and what
-//! it says of its windows arrive.
+//! Invariant: reading resumes after at most [`PAUSE_MAX`] whatever the member does, so that the client's
+//! pings and window updates arrive.
 
 use std::cell::Cell;
 use std::io;
@@ -21,38 +22,40 @@ use tokio::time::Sleep;
 use crate::connection_threads::{self, Kind};
 use crate::fair::{Counts, Source};
 
-/// The requests that a connection's task takes in before others have their turn.
+/// The maximum number of requests that a connection accepts in one turn.
 const REQUESTS_MAX: usize = 32;
-/// What is read of a connection before others have their turn. The HTTP/2 library hands out no request until it has
-/// read all that is there, and of a client that sends without a pause there is always more.
+/// The maximum number of bytes read in one turn. The HTTP/2 library yields no request until it has read all
+/// available input, and a client that sends continuously always has more.
 const READ_BYTES_MAX: usize = 16 << 10;
-/// What is read at once of a connection whose turns end before it has nothing more: few small requests.
+/// The size of one read from a busy connection, which has more input than a turn consumes: a few small
+/// requests.
 const BUSY_READ_BYTES: usize = 2 << 10;
-/// Unanswered calls of one connection that stop its reading. It goes on with half of them.
+/// Reading pauses at this many calls in flight, and resumes at half as many.
 const UNANSWERED_MAX: usize = 1000;
-/// How long a connection always has more before it moves to the thread of such ones, and how long it then has to be without
-/// before it moves back.
+/// How long a connection must be busy before it moves to the busy thread, and how long it must then be not
+/// busy before it moves back.
 const BUSY_MIN: Duration = Duration::from_millis(20);
 const RESTED_MIN: Duration = Duration::from_secs(1);
-/// The longest time that a connection is not read because of them.
+/// The maximum length of a pause.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// The same two limits for a connection that never rests: the writes of other clients wait in the log behind its calls.
-/// The pause is short, so that such a client still gets many writes into each sync of a slow disk.
+/// Tighter limits for a connection on the busy thread, because other clients' writes queue behind its calls
+/// in the log. The pause is short, so that the connection still gets many writes into each sync of a slow
+/// disk.
 const BUSY_UNANSWERED_MAX: usize = 96;
 const BUSY_PAUSE_MAX: Duration = Duration::from_millis(2);
 /// How long after their last request other clients count as active.
 const ACTIVE_FOR: Duration = Duration::from_millis(50);
 
 thread_local! {
-    /// The requests that the connection whose task runs here may still take in.
+    /// The number of requests that the current connection may still accept in this turn.
     static LEFT: Cell<usize> = const { Cell::new(usize::MAX) };
-    /// Whether calls of it wait to begin.
+    /// Whether calls of the current connection are waiting to start.
     static WAITING: Cell<bool> = const { Cell::new(false) };
-    /// The bytes that it may still read.
+    /// The number of bytes that the current connection may still read in this turn.
     static UNREAD: Cell<usize> = const { Cell::new(usize::MAX) };
 }
 
-/// Runs a connection's task for one turn; also whether it has taken in all that it may.
+/// Runs `work` as one turn. Also returns whether the turn's quota of requests or bytes was used up.
 pub(super) fn take<T>(work: impl FnOnce() -> T) -> (T, bool) {
     LEFT.set(REQUESTS_MAX);
     UNREAD.set(READ_BYTES_MAX);
@@ -63,17 +66,18 @@ pub(super) fn take<T>(work: impl FnOnce() -> T) -> (T, bool) {
     (done, left == 0)
 }
 
-/// Counts a request of the connection whose turn it is.
+/// Counts a request against the current turn.
 pub(super) fn count_request() {
     LEFT.set(LEFT.get().saturating_sub(1));
 }
 
-/// Notes how many calls of the connection whose turn it is wait to begin. While any does, nothing more is read.
+/// Records how many calls of the current connection are waiting to start. Nothing more is read while any call
+/// is waiting.
 pub(super) fn set_waiting(calls: usize) {
     WAITING.set(calls > 0);
 }
 
-/// Whether the connection whose turn it is has to wait for the next one before it reads on.
+/// Returns whether the current connection must wait for its next turn before it reads again.
 pub(super) fn is_over() -> bool {
     LEFT.get() == 0 || UNREAD.get() == 0 || WAITING.get()
 }
@@ -82,11 +86,11 @@ fn count_read(bytes: usize) {
     UNREAD.set(UNREAD.get().saturating_sub(bytes));
 }
 
-/// The time between two turns of a busy connection, in which all others that are ready have theirs, those included whose
-/// sockets are.
+/// The gap between two turns of a busy connection, during which the runtime polls the sockets and runs all
+/// other ready connections.
 ///
-/// Answers wake its task all the time. Were it polled for each, the runtime would never run out of tasks, and would look
-/// at the sockets only after dozens of turns.
+/// Responses wake a busy connection's task constantly. If it ran on every wake-up, the runtime would never
+/// run out of tasks, and would poll the sockets only after dozens of turns.
 #[derive(Debug)]
 pub(super) struct Rest {
     over: AtomicBool,
@@ -94,26 +98,26 @@ pub(super) struct Rest {
 }
 
 impl Rest {
-    /// One that is over.
+    /// Creates a cooldown that is already over.
     pub(super) fn new() -> Arc<Self> {
         Arc::new(Self { over: AtomicBool::new(true), task: AtomicWaker::new() })
     }
 
-    /// Begins one for the task of `cx`, which is woken at its end.
+    /// Starts the cooldown. The task of `cx` is woken when it ends.
     pub(super) fn begin(self: &Arc<Self>, cx: &Context<'_>) {
         self.over.store(false, Ordering::Relaxed);
         self.task.register(cx.waker());
         let end = Waker::from(self.clone());
-        // The runtime keeps the waker until it has looked at the sockets.
+        // `yield_now` defers the wake-up until the runtime has polled the sockets.
         let _ = pin!(tokio::task::yield_now()).poll(&mut Context::from_waker(&end));
     }
 
-    /// Whether it is over; if not, its end wakes the task of `cx`.
+    /// Returns whether the cooldown is over. If it is not, the task of `cx` is woken when it ends.
     pub(super) fn is_over(&self, cx: &Context<'_>) -> bool {
         if self.over.load(Ordering::Acquire) {
             return true;
         }
-        // The connection may have moved to another thread meanwhile.
+        // The connection may have moved to another thread in the meantime.
         self.task.register(cx.waker());
         self.over.load(Ordering::Acquire)
     }
@@ -126,21 +130,22 @@ impl Wake for Rest {
     }
 }
 
-/// The server's end of a connection.
+/// Wraps the server's end of a connection, and throttles reading from it.
 pub(super) struct InTurn<S> {
     stream: S,
     source: Source,
     counts: Option<Arc<Counts>>,
     limit: Limit,
-    /// Applies as well while it is on the thread of busy ones and other clients are active.
+    /// Applies in addition to `limit` while the connection is on the busy thread and other clients are
+    /// active.
     busy_limit: Limit,
-    /// The count of their reads, and when it was last seen to grow.
+    /// The number of reads by other clients, and when it was last seen to grow.
     others: (u64, Option<Instant>),
-    /// More was there when its last turn ended.
+    /// Whether input remained at the end of the last turn.
     busy: bool,
-    /// Since when this is as it is; kept while it may move to another thread.
+    /// When `busy` last changed. Tracked only while the connection is due to move to another thread.
     since: Option<Instant>,
-    /// It has moved to the thread of busy ones.
+    /// Whether the connection is on the busy thread.
     moved: bool,
 }
 
@@ -159,7 +164,8 @@ impl<S> InTurn<S> {
         }
     }
 
-    /// Notes whether more is there than a turn takes in. A connection that stays as it is belongs among its like.
+    /// Records whether the connection is busy, and moves it to the matching thread once that state has
+    /// persisted.
     fn note(&mut self, busy: bool) {
         if self.busy != busy {
             (self.busy, self.since) = (busy, None);
@@ -182,7 +188,7 @@ impl<S> InTurn<S> {
         self.others.1.is_some_and(|at| at.elapsed() < ACTIVE_FOR)
     }
 
-    /// Ready when the member has answered enough, or has been waited for long enough.
+    /// Becomes ready when few enough calls are in flight, or when the pause has timed out.
     fn poll_answered(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         ready!(self.limit.poll(cx, &self.source, self.counts.as_deref()));
         if self.moved && self.others_are_active() {
@@ -193,14 +199,14 @@ impl<S> InTurn<S> {
     }
 }
 
-/// Stops the reading of a connection at a number of unanswered calls, until half of them are left. If that takes too
-/// long, the connection may add half as many again.
+/// Pauses reading at a number of calls in flight, until half of them remain. If the pause times out first,
+/// the connection may add half as many calls again.
 struct Limit {
     usual: usize,
     pause_max: Duration,
-    /// Unanswered calls at which reading stops.
+    /// The number of calls in flight at which reading pauses next.
     current: usize,
-    /// Reading has stopped, until then at the latest.
+    /// The timeout of the current pause.
     pause: Option<Pin<Box<Sleep>>>,
 }
 
@@ -236,7 +242,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for InTurn<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if is_over() {
-            // Whoever runs the turn has it followed by another one.
+            // No waker is needed: the code that runs the turn schedules the next turn.
             this.note(true);
             return Poll::Pending;
         }
@@ -255,7 +261,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for InTurn<S> {
             }
             return read;
         }
-        // All requests that are read at once are taken in, however many they are.
+        // Read little at a time, because all requests in one read are accepted, however many they are.
         let len = buf.remaining().min(BUSY_READ_BYTES);
         let mut part = ReadBuf::new(buf.initialize_unfilled_to(len));
         let read = Pin::new(&mut this.stream).poll_read(cx, &mut part);
@@ -330,7 +336,7 @@ mod tests {
         unanswered.truncate(UNANSWERED_MAX / 2);
         let (mut server, count) = reading.await.unwrap();
         assert_eq!(count, 4);
-        // Whatever the member does, the connection is not left alone for long.
+        // Reading resumes after the maximum pause even if the member never responds.
         unanswered.extend(places(&source, UNANSWERED_MAX));
         client.write_all(b"ping").await.unwrap();
         assert_eq!(server.read(&mut [0; 8]).await.unwrap(), 4);

@@ -1,10 +1,10 @@
-//! Stops reading from a client that does not read what it is sent.
+//! Stops reading from a client that does not read its responses.
 //!
-//! The HTTP/2 library answers each faulty frame and queues the answers without a bound. Its own remedy is to
-//! end a connection after a number of faults, however long that took, which punishes honest clients that live
-//! long. Here the connection stays, and the client's frames wait in its own socket.
+//! The HTTP/2 library responds to each invalid frame, and queues those responses without a bound. Its own
+//! remedy is to close a connection after a total number of errors, which also hits well-behaved, long-lived
+//! clients. Here the connection stays open, and the client's frames wait in its socket.
 //!
-//! Invariant: a client that reads is never delayed for longer than its reading takes.
+//! Invariant: a client that reads is never delayed for longer than its own reading takes.
 
 use std::io;
 use std::pin::Pin;
@@ -13,15 +13,15 @@ use std::task::{Context, Poll, Waker};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::OwnedSemaphorePermit;
 
-/// What is read of a client while the server cannot write to it.
+/// How much is read from a client while writes to it are blocked.
 const READ_BYTES_MAX: usize = 4 << 20;
 
-/// The server's end of a connection.
+/// Wraps the server's end of a connection, and stops reading while writes are blocked.
 pub(super) struct Unread<S> {
     stream: S,
-    /// What was read since the last write had to wait; `None` while writes succeed.
+    /// The bytes read since a write first blocked; `None` while writes succeed.
     blocked: Option<usize>,
-    /// Who wants to read on once a write succeeds.
+    /// The reader to wake when a write succeeds.
     reader: Option<Waker>,
     /// Counts the connection for as long as the socket is open, also after an upgrade to a WebSocket.
     _permit: Option<OwnedSemaphorePermit>,

@@ -1,9 +1,9 @@
-//! What connects us with each peer, to tell the end of its process from a message that was lost.
+//! Tracks the connections with each peer, to distinguish a dead process from a lost message.
 //!
-//! A process that ends takes every connection with it at once, and its port refuses new ones. Anything
-//! less, such as one direction that broke or a connection that could be made again, is no such sign.
+//! When a process dies, all its connections close at once and its port refuses new connections. Anything
+//! less, such as a failure in one direction or a successful reconnect, does not count.
 //!
-//! Invariant: a peer is called lost at most once between two connections to it.
+//! Invariant: a peer is reported as lost at most once between two connections to it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -11,29 +11,29 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use cairn_core::types::MemberId;
 use tokio::sync::Notify;
 
-/// Our connection to a peer.
+/// The state of our outgoing connection to a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Ours {
-    /// There was none since the last loss.
+    /// There has been no connection since the peer was last lost.
     #[default]
     None,
     Open,
-    /// It broke, and there was no attempt at another yet.
+    /// The connection broke, and no reconnect has been attempted yet.
     Broken,
-    /// It broke, and another could not be made.
+    /// The connection broke, and the reconnect failed.
     Refused,
 }
 
 #[derive(Debug, Default)]
 struct Contact {
     ours: Ours,
-    /// Streams that the peer opened to us.
+    /// The number of open streams from the peer to us.
     theirs: u32,
-    /// Tells who waits to dial the peer that it is there.
+    /// Notifies the task that is waiting to redial the peer that the peer is back.
     came: Arc<Notify>,
 }
 
-/// All peers.
+/// The connection state of all peers.
 #[derive(Debug, Default)]
 pub(super) struct Contacts(Mutex<BTreeMap<MemberId, Contact>>);
 
@@ -42,12 +42,12 @@ impl Contacts {
         self.0.lock().expect("no code panics while it holds the contacts")
     }
 
-    /// Our connection stands.
+    /// Records that our connection is open.
     pub(super) fn opened(&self, id: MemberId) {
         self.lock().entry(id).or_default().ours = Ours::Open;
     }
 
-    /// Our connection broke.
+    /// Records that our connection broke.
     pub(super) fn broke(&self, id: MemberId) {
         let mut peers = self.lock();
         let contact = peers.entry(id).or_default();
@@ -56,7 +56,7 @@ impl Contacts {
         }
     }
 
-    /// An attempt to connect failed; true when the peer is lost with that.
+    /// Records a failed connection attempt. Returns true if the peer is now lost.
     pub(super) fn refused(&self, id: MemberId) -> bool {
         let mut peers = self.lock();
         let contact = peers.entry(id).or_default();
@@ -66,7 +66,7 @@ impl Contacts {
         contact.lost()
     }
 
-    /// The peer opened a stream to us.
+    /// Records that the peer opened a stream to us.
     pub(super) fn accepted(&self, id: MemberId) {
         let mut peers = self.lock();
         let contact = peers.entry(id).or_default();
@@ -74,17 +74,17 @@ impl Contacts {
         contact.came.notify_one();
     }
 
-    /// Whether the peer has a stream to us.
+    /// Returns whether the peer has an open stream to us.
     pub(super) fn dials_us(&self, id: MemberId) -> bool {
         self.lock().get(&id).is_some_and(|contact| contact.theirs > 0)
     }
 
-    /// What is notified when the peer opens a stream to us.
+    /// Returns the signal that fires when the peer opens a stream to us.
     pub(super) fn came(&self, id: MemberId) -> Arc<Notify> {
         self.lock().entry(id).or_default().came.clone()
     }
 
-    /// A stream of the peer's ended; true when the peer is lost with that.
+    /// Records that a stream from the peer ended. Returns true if the peer is now lost.
     pub(super) fn ended(&self, id: MemberId) -> bool {
         let mut peers = self.lock();
         let contact = peers.entry(id).or_default();

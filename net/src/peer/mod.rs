@@ -1,11 +1,12 @@
-//! The peer transport: raft messages, snapshots and calls between the members of one cluster.
+//! The peer transport: Raft messages, snapshots and calls between the members of a cluster.
 //!
-//! [`Transport`] is the sending side and owns one task a peer; [`PeerService`] is the receiving side
-//! and is served by a [`crate::listener::Listener`]. Payloads are opaque here: the core encodes and
-//! decodes them. Every stream is checked for cluster, sender and receiver before anything is read.
+//! [`Transport`] is the sending side and owns one task per peer. [`PeerService`] is the receiving side and is
+//! served by a [`crate::listener::Listener`]. Payloads are opaque here; the core encodes and decodes them.
+//! The cluster, sender and receiver of every stream are checked before any message is read.
 //!
-//! Invariant: messages of one lane reach [`PeerEvents::message`] in the order of sending while one
-//! connection lasts; a connection that breaks loses what was in flight and says `unreachable`.
+//! Invariant: within one connection, the messages of a lane reach [`PeerEvents::messages`] in the order in
+//! which they were sent. A broken connection loses the messages in flight, and is reported by
+//! [`PeerEvents::unreachable`].
 
 mod contact;
 mod proto {
@@ -33,95 +34,95 @@ use crate::dial::Dialer;
 pub use server::{PeerServer, PeerService};
 pub use transport::Transport;
 
-/// The largest message, snapshot header or call that is accepted before it is decoded.
+/// The maximum size of a message, snapshot header or call.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
-/// The largest snapshot chunk.
+/// The maximum size of a snapshot chunk.
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;
-/// What a removed member is told; etcd's words, which operators search for.
+/// The error for a removed member. The wording is etcd's, because operators search for it.
 pub const REMOVED_TEXT: &str = "the member has been permanently removed from the cluster";
 
-/// What the transport tells the member. Calls come from runtime threads and must not block.
+/// The transport's callbacks to the member. They run on runtime threads and must not block.
 pub trait PeerEvents: Send + Sync + 'static {
-    /// Messages arrived together.
+    /// A batch of messages arrived.
     fn messages(&self, from: MemberId, messages: Vec<Bytes>);
-    /// Messages to `to` were dropped: the connection broke, could not be made, or is too slow.
+    /// Messages to `to` were dropped, because the connection broke, could not be established, or is too slow.
     fn unreachable(&self, to: MemberId);
-    /// A stream of messages of `from` broke.
+    /// A message stream from `from` broke.
     fn receive_failed(&self, from: MemberId) {
         let _ = from;
     }
-    /// Every connection with the peer broke, in both directions, and it could not be reached again.
+    /// All connections with the peer broke, in both directions, and reconnecting failed.
     fn lost(&self, peer: MemberId);
-    /// A peer opened a stream of messages, and says what it supports.
+    /// A peer opened a message stream and announced the features that it supports.
     fn announced(&self, from: MemberId, features: BTreeSet<Feature>) {
         let _ = (from, features);
     }
     /// The peer accepted our message streams.
     fn connected(&self, to: MemberId);
-    /// A peer says that this member was removed from the cluster.
+    /// A peer reports that this member was removed from the cluster.
     fn removed(&self);
-    /// Whether `id` was removed from the cluster, so that its messages are refused.
+    /// Returns whether `id` was removed from the cluster, in which case its messages are rejected.
     fn is_removed(&self, id: MemberId) -> bool;
-    /// A peer offers a snapshot. May touch the disk: it runs where blocking is allowed.
+    /// Starts receiving a snapshot that a peer offers. Unlike the other callbacks, this method may block.
     ///
     /// # Errors
-    /// Why the offer is declined; the sender sees the text.
+    /// The reason for declining the offer, which is returned to the sender.
     fn begin_snapshot(&self, from: MemberId, header: Bytes) -> Result<Box<dyn SnapshotSink>, String>;
-    /// Answers a peer's call; without an own implementation every call is declined.
+    /// Handles a peer's call. The default implementation declines every call.
     fn call(&self, from: MemberId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         let _ = (from, body);
         Box::pin(std::future::ready(Err("calls are not served by this member".to_owned())))
     }
 }
 
-/// Receives one snapshot. All methods run where blocking is allowed. A sink outlives a broken
-/// connection: the sender comes back with the same header and goes on at [`SnapshotSink::resume_at`].
-/// It is dropped unfinished when the sender offers another snapshot instead.
+/// Receives one snapshot. All methods may block. A sink outlives a broken connection: the sender reconnects
+/// with the same header and resumes at [`SnapshotSink::resume_at`]. If the sender offers a different snapshot
+/// instead, the sink is dropped unfinished.
 pub trait SnapshotSink: Send {
-    /// The next chunk wanted; every earlier one is stored.
+    /// Returns the number of the next chunk needed. All earlier chunks are stored.
     fn resume_at(&self) -> u64;
-    /// Stores chunk `seq`, whose own checksum is already verified.
+    /// Stores chunk `seq`, whose checksum has already been verified.
     ///
     /// # Errors
-    /// Why it cannot; the transfer fails and the sink is dropped.
+    /// The chunk cannot be stored. The transfer fails and the sink is dropped.
     fn chunk(&mut self, seq: u64, payload: Bytes) -> Result<(), String>;
-    /// All chunks are stored; `total_crc` is the CRC-32 of all payloads in order, to be compared.
+    /// Completes the snapshot after the last chunk. The sink must check `total_crc`, the CRC-32 of all
+    /// payloads in order.
     ///
     /// # Errors
-    /// Why the snapshot is not usable.
+    /// The snapshot is not usable.
     fn finish(self: Box<Self>, total_crc: u32) -> Result<(), String>;
 }
 
-/// Who we are and how patient the transport is.
+/// The identity, limits and timeouts of the transport.
 #[derive(Clone, Debug)]
 pub struct PeerConfig {
-    /// Our cluster; peers of another one are refused.
+    /// Our cluster id. Peers of other clusters are rejected.
     pub cluster_id: ClusterId,
-    /// This member.
+    /// This member's id.
     pub member_id: MemberId,
-    /// What it supports.
+    /// The features that this member supports.
     pub features: BTreeSet<Feature>,
-    /// Makes the connections.
+    /// Opens the connections.
     pub dialer: Dialer,
-    /// Messages that wait for one peer, in each lane, before new ones are dropped.
+    /// The maximum number of queued messages per peer and lane. Further messages are dropped.
     pub queue_messages_max: usize,
-    /// Bytes that wait for one peer, in each lane, before new ones are dropped. An empty lane takes a message
-    /// of any size.
+    /// The maximum number of queued bytes per peer and lane. An empty lane accepts a message of any size.
     pub queue_bytes_max: usize,
-    /// How long a connection attempt may take.
+    /// The timeout of a connection attempt.
     pub dial_timeout: Duration,
-    /// The first pause between attempts; it doubles.
+    /// The initial delay between connection attempts. It doubles after each failure.
     pub backoff_min: Duration,
-    /// The longest pause between attempts.
+    /// The maximum delay between connection attempts.
     pub backoff_max: Duration,
     /// How often an open connection is pinged.
     pub keepalive_interval: Duration,
-    /// How long a ping may stay unanswered before the connection counts as broken.
+    /// How long to wait for a ping's acknowledgement before the connection counts as broken.
     pub keepalive_timeout: Duration,
 }
 
 impl PeerConfig {
-    /// The defaults for one member of one cluster.
+    /// Returns the default configuration for a member.
     pub fn new(cluster_id: ClusterId, member_id: MemberId) -> Self {
         Self {
             cluster_id,

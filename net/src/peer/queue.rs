@@ -1,7 +1,8 @@
-//! One lane of messages that wait for a peer: bounded in number and bytes, never blocking the sender. Any
-//! single message has room, or what is larger than the bound could never be sent.
+//! A lane: a queue of messages for a peer, which is bounded in count and bytes and never blocks the sender.
+//! An empty lane accepts any message, because a message above the byte limit could otherwise never be sent.
 //!
-//! Invariant: what is popped is a gapless prefix of what was pushed and not refused or cleared.
+//! Invariant: messages are dequeued in order and without gaps, except for those that were rejected or
+//! cleared.
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
@@ -9,17 +10,17 @@ use std::sync::Mutex;
 use bytes::Bytes;
 use tokio::sync::Notify;
 
-/// A batch is closed when it reaches this size, so that one write stays small beside a window.
+/// The target size of a batch, which keeps one write small compared with the flow-control window.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// What became of a push.
+/// The result of a push.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Pushed {
-    /// It waits for the peer.
+    /// The message was queued.
     Queued,
-    /// No room; the first refusal since the lane had room last.
+    /// The message was dropped, as the first since the lane last had room.
     Overflow,
-    /// Still no room.
+    /// The message was dropped, and the overflow has already been reported.
     Dropped,
 }
 
@@ -30,7 +31,7 @@ struct State {
     overflowed: bool,
 }
 
-/// A bounded lane.
+/// A bounded message queue.
 pub(super) struct Lane {
     state: Mutex<State>,
     filled: Notify,
@@ -61,23 +62,23 @@ impl Lane {
         Pushed::Queued
     }
 
-    /// Forgets everything that waits: after a broken connection it is stale.
+    /// Discards all queued messages, which are stale after a broken connection.
     pub(super) fn clear(&self) {
         *self.lock() = State::default();
     }
 
-    /// Waits for messages and takes as many as fit into one batch, at least one.
+    /// Waits for messages, and returns a batch of at least one.
     pub(super) async fn batch(&self) -> Vec<Bytes> {
         loop {
             if let Some(batch) = self.take() {
                 return batch;
             }
-            // `notify_one` keeps a permit when nobody waits, so a push between is not missed.
+            // `notify_one` stores a permit if no task is waiting, so a concurrent push is not missed.
             self.filled.notified().await;
         }
     }
 
-    /// A batch of what waits already.
+    /// Returns a batch of the queued messages without waiting.
     pub(super) fn take(&self) -> Option<Vec<Bytes>> {
         let mut state = self.lock();
         let mut batch = Vec::new();

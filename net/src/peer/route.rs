@@ -1,7 +1,7 @@
-//! The route that every peer call carries in its metadata, and the check of it.
+//! The route (cluster, sender and receiver) that every peer call carries in its metadata.
 //!
-//! Invariant: a call whose route was accepted comes from a member of our cluster that was not
-//! removed, and means us and no earlier user of our address (etcd PR 17813).
+//! Invariant: a call with an accepted route comes from a member of our cluster that has not been removed. It
+//! is addressed to this member, not to an earlier member at the same address (etcd PR 17813).
 
 use std::collections::BTreeSet;
 
@@ -15,15 +15,15 @@ use super::{PeerConfig, PeerEvents, REMOVED_TEXT};
 const CLUSTER: &str = "x-etcd-cluster-id";
 const FROM: &str = "x-server-from";
 const TO: &str = "x-raft-to";
-/// Where the sender is reached; optional, for whoever does not know the sender yet.
+/// The sender's peer URLs. Optional; used by a receiver that does not know the sender yet.
 const PEER_URLS: &str = "x-peerurls";
 const PROTOCOL: &str = "x-cairn-peer-protocol";
-/// Raised by any change that an older member cannot read.
+/// Incremented for any change that an older member cannot read.
 const PROTOCOL_VERSION: u64 = 1;
-/// What the sender supports; absent in messages of commit `2c6059b`.
+/// The features that the sender supports. Release 0.1.0 does not send this field.
 const FEATURES: &str = "x-cairn-features";
 
-/// Adds the route from us to `to`.
+/// Wraps `body` in a request with the route from this member to `to`.
 pub(super) fn routed<T>(config: &PeerConfig, to: MemberId, body: T) -> Request<T> {
     let mut request = Request::new(body);
     let fields = [
@@ -40,7 +40,7 @@ pub(super) fn routed<T>(config: &PeerConfig, to: MemberId, body: T) -> Request<T
     request
 }
 
-/// Adds the sender's own URLs, if metadata can hold them.
+/// Adds the sender's peer URLs, if they are valid metadata.
 pub(super) fn add_urls<T>(request: &mut Request<T>, urls: &[String]) {
     if let Ok(value) = MetadataValue::try_from(urls.join(","))
         && !urls.is_empty()
@@ -49,7 +49,7 @@ pub(super) fn add_urls<T>(request: &mut Request<T>, urls: &[String]) {
     }
 }
 
-/// The sender's own URLs; none when it does not say them or they lead nowhere.
+/// Returns the sender's peer URLs, omitting any without a scheme and a host.
 pub(super) fn urls(metadata: &MetadataMap) -> Vec<String> {
     let text = metadata.get(PEER_URLS).and_then(|value| value.to_str().ok()).unwrap_or_default();
     let leads_somewhere = |url: &&str| {
@@ -58,7 +58,7 @@ pub(super) fn urls(metadata: &MetadataMap) -> Vec<String> {
     text.split(',').filter(leads_somewhere).map(str::to_owned).collect()
 }
 
-/// The sender, when the route is acceptable.
+/// Checks the route, and returns the sender.
 pub(super) fn check(
     config: &PeerConfig,
     events: &dyn PeerEvents,
@@ -100,18 +100,18 @@ pub(super) fn check(
     Ok(from)
 }
 
-/// What the sender supports.
+/// Returns the features that the sender supports.
 pub(super) fn features(metadata: &MetadataMap) -> BTreeSet<Feature> {
     let announced = metadata.get(FEATURES).and_then(|value| value.to_str().ok());
     announced.map(Feature::announced).unwrap_or_default()
 }
 
-/// The refusal of a removed member.
+/// Returns the error for a removed member.
 pub(super) fn removed() -> Status {
     Status::permission_denied(REMOVED_TEXT)
 }
 
-/// Whether `status` is that refusal.
+/// Returns whether `status` is the error for a removed member.
 pub(super) fn says_removed(status: &Status) -> bool {
     status.code() == Code::PermissionDenied && status.message() == REMOVED_TEXT
 }

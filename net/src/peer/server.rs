@@ -1,9 +1,8 @@
-//! The receiving side of the peer transport: checks routes, unpacks batches, feeds snapshot sinks.
+//! The receiving side of the peer transport. It checks routes, unpacks batches and feeds snapshot sinks.
 //!
-//! It never looks into a payload and never blocks a runtime thread on a disk: sinks run on the
-//! blocking pool.
+//! It never inspects a payload. Sinks run on the blocking pool, so runtime threads never wait for the disk.
 //!
-//! Invariant: at most one transfer a sender is fed at any time; a newer offer interrupts the older.
+//! Invariant: each sender has at most one transfer in progress; a newer offer interrupts the older transfer.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -23,29 +22,29 @@ use super::proto::{
 };
 use super::{MESSAGE_BYTES_MAX, PeerConfig, PeerEvents, SnapshotSink, route};
 
-/// What protobuf adds around the largest message.
+/// The allowance for protobuf framing around the largest message.
 const FRAMING_BYTES: usize = 64 << 10;
 
 /// The gRPC service to add to the peer listener's routes.
 pub type PeerServer = peer_server::PeerServer<PeerService>;
 
-/// A transfer that was cut, kept for its sender to resume.
+/// An interrupted transfer, kept so that its sender can resume it.
 struct Parked {
     header: Bytes,
     sink: Box<dyn SnapshotSink>,
 }
 
-/// One sender's place: the lock is held by the transfer in progress.
+/// The snapshot state of one sender. The transfer in progress holds the lock.
 struct Slot {
     parked: tokio::sync::Mutex<Option<Parked>>,
-    /// Counts offers; a transfer stops when it is no longer the latest.
+    /// The number of offers so far. A transfer stops when a newer offer arrives.
     offers: watch::Sender<u64>,
 }
 
-/// Takes the URLs of a peer that has opened a stream, from the peer itself.
+/// Receives the URLs that a peer announces when it opens a stream.
 pub(super) type Introduce = Arc<dyn Fn(MemberId, Vec<String>) + Send + Sync>;
 
-/// Serves peers. Clones share everything.
+/// The gRPC service for peers. Clones share their state.
 #[derive(Clone)]
 pub struct PeerService {
     config: Arc<PeerConfig>,
@@ -73,7 +72,7 @@ impl PeerService {
         Self { config, events, slots: Arc::default(), contacts, introduce, stopped }
     }
 
-    /// The service with its size limits, ready for `Routes::add_service`.
+    /// Returns the service with its size limits, ready for `Routes::add_service`.
     pub fn into_server(self) -> PeerServer {
         PeerServer::new(self)
             .max_decoding_message_size(MESSAGE_BYTES_MAX + FRAMING_BYTES)
@@ -88,7 +87,7 @@ impl PeerService {
             .clone()
     }
 
-    /// Delivers messages until the stream ends; the status says why, if the sender should know.
+    /// Delivers messages until the stream ends. An error is returned to the sender.
     async fn receive(mut self, from: MemberId, mut inbound: Streaming<MessageBatch>) -> Result<(), Status> {
         loop {
             let batch = tokio::select! {
@@ -105,7 +104,7 @@ impl PeerService {
         }
     }
 
-    /// One attempt at a transfer; parks the sink when the connection is cut.
+    /// Runs one attempt at a transfer, and parks the sink if the connection breaks.
     async fn receive_snapshot(
         mut self,
         from: MemberId,
@@ -135,7 +134,7 @@ impl PeerService {
                 _ = offers.changed() => break,
                 next = inbound.message() => next,
             };
-            // A cut, clean or not: the sender comes back for the rest.
+            // The stream ended early, cleanly or not. The sender will reconnect and resume.
             let Ok(Some(chunk)) = next else { break };
             match chunk.part {
                 Some(Part::Data(data)) => {
@@ -143,7 +142,7 @@ impl PeerService {
                         break;
                     }
                     if crc32fast::hash(&data.payload) != data.crc {
-                        // Only this chunk is bad: the sender repeats it, not the whole snapshot.
+                        // Only this chunk is corrupt, so the sender resumes here instead of starting over.
                         *place = Some(Parked { header, sink });
                         return Err(Status::unavailable(format!(
                             "snapshot chunk {} arrived with a wrong checksum",
@@ -205,10 +204,10 @@ impl Peer for PeerService {
         self.events.announced(from, route::features(request.metadata()));
         let (end, ended) = mpsc::channel(1);
         let service = self.clone();
-        // A task of its own: reading must not depend on how the response is polled.
+        // Spawn a task, so that reading does not depend on how the response is polled.
         tokio::spawn(async move {
             service.contacts.accepted(from);
-            // Before its first message, which may want an answer.
+            // Register the URLs before the first message, which may need a response.
             let urls = route::urls(request.metadata());
             if !urls.is_empty() {
                 (service.introduce)(from, urls);
@@ -231,7 +230,7 @@ impl Peer for PeerService {
         let from = route::check(&self.config, &*self.events, request.metadata())?;
         let (acks, acked) = mpsc::channel(4);
         let service = self.clone();
-        // A task of its own: when the connection breaks it lives on to park the sink.
+        // Spawn a task, which outlives a broken connection and parks the sink.
         tokio::spawn(async move {
             if let Err(status) = service.receive_snapshot(from, request.into_inner(), acks.clone()).await {
                 let _ = acks.send(Err(status)).await;

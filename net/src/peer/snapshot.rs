@@ -1,10 +1,10 @@
 //! Sends one snapshot: an offer, checksummed chunks, and the checksum of the whole.
 //!
-//! The receiver acknowledges every chunk it stored. Sent but unacknowledged chunks are kept, at most
-//! [`WINDOW_CHUNKS`] of them, which bounds memory, paces the sender to the receiver's disk, and lets a
-//! broken transfer go on where the receiver stands without reading the source again.
+//! The receiver acknowledges every chunk that it has stored. The sender keeps up to [`WINDOW_CHUNKS`]
+//! unacknowledged chunks. This bounds memory, paces the sender to the receiver's disk, and lets a broken
+//! transfer resume without reading the source again.
 //!
-//! Invariant: `kept` is the gapless run of chunks before `read`, the next one to be read.
+//! Invariant: `kept` contains the consecutive chunks just before `read`.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,11 +20,11 @@ use super::proto::{SnapshotAck, SnapshotChunk, SnapshotData, SnapshotEnd, snapsh
 use super::transport::{client, dial};
 use super::{CHUNK_BYTES_MAX, PeerConfig, route};
 
-/// Chunks in flight.
+/// The maximum number of chunks in flight.
 const WINDOW_CHUNKS: usize = 8;
-/// Attempts in a row that may fail without one more chunk stored.
+/// The maximum number of consecutive attempts that fail without storing a chunk.
 const ATTEMPTS_MAX: u32 = 8;
-/// How long the receiver may take to store a chunk, and to verify the whole.
+/// How long the receiver may take to store a chunk, or to verify the whole snapshot.
 const ACK_TIMEOUT: Duration = Duration::from_secs(60);
 
 type Report = Box<dyn FnOnce(Result<(), String>) + Send>;
@@ -53,11 +53,11 @@ impl Drop for Done {
     }
 }
 
-/// Why an attempt ended.
+/// Why an attempt failed.
 enum Failure {
     /// Another attempt may succeed.
     Retry(String),
-    /// None will.
+    /// Retrying cannot help.
     Final(String),
 }
 
@@ -73,17 +73,17 @@ impl From<Status> for Failure {
     }
 }
 
-/// One snapshot on its way.
+/// A snapshot transfer in progress.
 pub(super) struct Sending {
     config: Arc<PeerConfig>,
     to: MemberId,
     header: Bytes,
     chunks: Option<Chunks>,
-    /// The next chunk to read from the source.
+    /// The number of the next chunk to read from the source.
     read: u64,
     total_crc: crc32fast::Hasher,
     kept: VecDeque<SnapshotData>,
-    /// Everything before is stored by the receiver.
+    /// The receiver has stored all chunks before this number.
     stored: u64,
 }
 
@@ -101,7 +101,7 @@ impl Sending {
         }
     }
 
-    /// Sends until the receiver has verified everything, or nothing more can be done.
+    /// Sends until the receiver has verified the snapshot, or the transfer fails permanently.
     pub(super) async fn run(
         mut self,
         mut urls: watch::Receiver<Vec<String>>,
@@ -149,8 +149,8 @@ impl Sending {
         let mut next = start;
         let mut ended = false;
         loop {
-            // The receiver may already hold chunks that we have not read (it stored them for an
-            // earlier attempt): `chunk` reads past them, because the checksum needs every byte.
+            // The receiver may already have chunks from an earlier transfer that we have not read yet.
+            // `chunk` reads them anyway, because the checksum covers every byte.
             while !ended && next - self.stored < WINDOW_CHUNKS as u64 {
                 let part = match self.chunk(next).await? {
                     Some(data) => Part::Data(data),
@@ -171,7 +171,7 @@ impl Sending {
         }
     }
 
-    /// Chunk `seq`, kept until it is acknowledged; `None` past the last one.
+    /// Returns chunk `seq` and keeps it until it is acknowledged; `None` after the last chunk.
     async fn chunk(&mut self, seq: u64) -> Result<Option<SnapshotData>, Failure> {
         let first_kept = self.read - self.kept.len() as u64;
         if let Some(data) = seq.checked_sub(first_kept).and_then(|at| self.kept.get(at as usize)) {
@@ -185,7 +185,7 @@ impl Sending {
             })
             .await
             .map_err(|_| Failure::Final("reading the snapshot failed".to_owned()))?;
-            // An iterator that ended is not asked again.
+            // An exhausted iterator is dropped rather than polled again.
             let Some(payload) = payload else { return Ok(None) };
             self.chunks = Some(chunks);
             let payload = payload.map_err(Failure::Final)?;
@@ -209,7 +209,7 @@ impl Sending {
     fn acknowledge(&mut self, next_seq: u64) -> Result<(), Failure> {
         let first_kept = self.read - self.kept.len() as u64;
         if next_seq < first_kept {
-            // The receiver lost what it had acknowledged, e.g. it restarted.
+            // The receiver lost chunks that it had acknowledged, for example in a restart.
             return Err(Failure::Final(format!(
                 "the receiver wants chunk {next_seq}, but the earliest kept is {first_kept}"
             )));

@@ -1,4 +1,4 @@
-//! Two members on loopback: order, restart, overflow, resumed snapshots, refused routes.
+//! Tests of two transports connected over loopback.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -27,7 +27,7 @@ enum Event {
 struct Member {
     events: mpsc::UnboundedSender<Event>,
     removed: Mutex<BTreeSet<MemberId>>,
-    /// Closes the listener when this chunk is stored: a transfer that is cut in the middle.
+    /// Closes the listener when this chunk is stored, to interrupt a transfer.
     cut_at: Mutex<Option<(u64, Serving)>>,
     offers: Mutex<u32>,
 }
@@ -117,7 +117,7 @@ fn site(id: MemberId) -> Site {
 }
 
 impl Site {
-    /// Serves on `url`, or on a free port, and says where.
+    /// Serves on `url`, and returns the URL with the actual port.
     fn serve(&self, url: &str) -> (Serving, String) {
         let listener = Listener::bind(url, &SocketOptions::default()).unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -145,7 +145,7 @@ const ANY: &str = "http://127.0.0.1:0";
 async fn messages_arrive_in_order_and_calls_are_answered() {
     let (mut a, mut b) = (site(1), site(2));
     let (_serving, url) = b.serve(ANY);
-    // The first URL answers nothing: the next is tried.
+    // The first URL refuses connections, so the second is tried.
     a.transport.set_peer(2, vec!["http://127.0.0.1:1".to_owned(), url]);
     a.until(|event| *event == Event::Connected(2)).await;
     for number in 0..1000u32 {
@@ -173,7 +173,7 @@ async fn a_member_that_nobody_has_named_is_answered_until_it_is_gone() {
         a.transport.set_peer(2, vec![url_b]);
         a.transport.send(2, Bytes::from_static(b"append"));
         b.until(|event| *event == Event::Message(1, Bytes::from_static(b"append"))).await;
-        // Sent at once: the answer to a first message waits for the connection.
+        // Sent immediately: the response to a first message is queued until the connection is open.
         b.transport.send(1, Bytes::from_static(b"appended"));
         a.until(|event| *event == Event::Message(2, Bytes::from_static(b"appended"))).await;
 
@@ -184,7 +184,7 @@ async fn a_member_that_nobody_has_named_is_answered_until_it_is_gone() {
         drop(to_a);
         b.until(|event| *event == Event::Lost(1)).await;
         if named_later {
-            // It is dialled again and again, as every member.
+            // It is redialled indefinitely, like any member.
             b.until(|event| *event == Event::Unreachable(1)).await;
             b.until(|event| *event == Event::Unreachable(1)).await;
             continue;
@@ -263,7 +263,7 @@ async fn a_connection_that_broke_is_redialled_at_once_whatever_the_pause_had_bec
     a.transport.set_peer(2, vec![url]);
     a.until(|event| *event == Event::Connected(2)).await;
     serving.shutdown(Duration::ZERO).await;
-    // It broke; and it could not be made again.
+    // One event for the broken connection, and one for the failed reconnect.
     a.until(|event| *event == Event::Unreachable(2)).await;
     a.until(|event| *event == Event::Unreachable(2)).await;
 }
@@ -293,7 +293,7 @@ async fn a_peer_is_lost_when_nothing_connects_it_any_more() {
     a.until(|event| *event == Event::Connected(2)).await;
     b.until(|event| *event == Event::Connected(1)).await;
 
-    // Our connection breaks and is refused, but the peer's stands.
+    // Our connection breaks and cannot be reopened, but the peer's connection stays open.
     from_a.shutdown(Duration::ZERO).await;
     a.until(|event| *event == Event::Unreachable(2)).await;
     a.until(|event| *event == Event::Unreachable(2)).await;
@@ -322,7 +322,7 @@ async fn a_message_larger_than_the_queue_arrives() {
 #[tokio::test]
 async fn overflow_drops_and_reports() {
     let mut a = site_of(PeerConfig { queue_messages_max: 2, ..PeerConfig::new(7, 1) });
-    // Without a URL nothing is dialled, so only the full queue can say "unreachable".
+    // Without a URL nothing is dialled, so only the full queue can cause "unreachable".
     a.transport.set_peer(2, Vec::new());
     for _ in 0..2 {
         a.transport.send(2, Bytes::from_static(b"x"));
@@ -381,7 +381,7 @@ async fn a_snapshot_resumes_after_a_cut() {
     let report = Box::new(move |result| done.send(result).unwrap());
     let source = Box::new(pieces(40).into_iter().map(Ok));
     a.transport.send_snapshot(2, Bytes::from_static(b"header"), source, report);
-    // The receiver comes back on the same port once its old listener is gone.
+    // The receiver listens on the same port again once its old listener has closed.
     let service = b.transport.service().into_server();
     let restart = async {
         loop {

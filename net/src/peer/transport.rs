@@ -1,13 +1,13 @@
-//! The sending side of the peer transport: one task a peer keeps a connection with two message
-//! streams, one a lane, so that a heartbeat never waits behind a large append.
+//! The sending side of the peer transport. One task per peer maintains a connection with two message streams,
+//! one per lane, so that a heartbeat never waits behind a large append.
 //!
-//! Nothing here blocks the caller. A message that cannot be queued is dropped, which raft tolerates,
-//! and reported once an episode.
+//! No method blocks the caller. A message that cannot be queued is dropped, which Raft tolerates. Each
+//! overflow is reported once.
 //!
-//! A member that was away may be led by one that joined meanwhile. Until it has applied that membership,
-//! the peer's own streams say where the peer is (`Transport::introduce`).
+//! A member that was offline may find a leader that joined in the meantime. Until it has applied that
+//! membership change, it learns the leader's URLs from the leader's own streams (`Transport::introduce`).
 //!
-//! Invariant: `connected` is true of a peer only while both streams are open.
+//! Invariant: a peer counts as connected only while both streams are open.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -30,25 +30,26 @@ use super::queue::{Lane, Pushed};
 use super::server::PeerService;
 use super::{MESSAGE_BYTES_MAX, PeerConfig, PeerEvents, route, snapshot};
 
-/// How long the peer may take to accept a stream on a connection that stands.
+/// How long the peer may take to accept a stream on an open connection.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Room for many messages in flight: a stream's window, and the connection's.
+/// The flow-control windows of a stream and of the connection, sized for many messages in flight.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
-/// Peers that the known membership lacks; far more than a cluster gains while a member is away.
+/// The maximum number of peers outside the applied membership. This is far more than a cluster adds while a
+/// member is offline.
 const INTRODUCED_MAX: usize = 64;
 
-/// What the sending side knows of one peer.
+/// The sending side's state for one peer.
 struct Peer {
     urls: watch::Sender<Vec<String>>,
     urgent: Arc<Lane>,
     bulk: Arc<Lane>,
     link: Mutex<Option<Channel>>,
-    /// Only the peer itself has told us of it: the membership that was applied here lacks it.
+    /// The peer introduced itself, and is not in the membership that this member has applied.
     introduced: AtomicBool,
 }
 
-/// Sends to peers. Clones share everything.
+/// Sends messages, snapshots and calls to peers. Clones share their state.
 #[derive(Clone)]
 pub struct Transport {
     shared: Arc<Shared>,
@@ -59,11 +60,11 @@ struct Shared {
     events: Arc<dyn PeerEvents>,
     runtime: Handle,
     peers: Mutex<BTreeMap<MemberId, Arc<Peer>>>,
-    /// Where peers reach this member.
+    /// This member's peer URLs.
     own_urls: Arc<RwLock<Vec<String>>>,
     contacts: Arc<Contacts>,
     stopped: watch::Sender<bool>,
-    /// One for all listeners: a cut snapshot is resumed whatever listener its sender comes back to.
+    /// Shared by all listeners, so that a snapshot transfer can resume on any of them.
     service: PeerService,
 }
 
@@ -74,7 +75,7 @@ impl std::fmt::Debug for Transport {
 }
 
 impl Transport {
-    /// A transport without peers, whose tasks run on `runtime`.
+    /// Creates a transport without peers, whose tasks run on `runtime`.
     pub fn new(config: PeerConfig, events: Arc<dyn PeerEvents>, runtime: Handle) -> Self {
         let config = Arc::new(config);
         let stopped = watch::Sender::new(false);
@@ -99,17 +100,17 @@ impl Transport {
         Self { shared }
     }
 
-    /// The receiving side, which ends its streams when this transport stops.
+    /// Returns the receiving side, which ends its streams when this transport stops.
     pub fn service(&self) -> PeerService {
         self.shared.service.clone()
     }
 
-    /// Sets the URLs under which peers reach this member; each new stream to a peer carries them.
+    /// Sets this member's peer URLs, which each new stream announces.
     pub fn set_own_urls(&self, urls: Vec<String>) {
         *self.shared.own_urls.write().unwrap_or_else(PoisonError::into_inner) = urls;
     }
 
-    /// Adds a peer, or changes its URLs; they are tried in turn. We are never our own peer.
+    /// Adds a peer or changes its URLs, which are tried in rotation. This member's own id is ignored.
     pub fn set_peer(&self, id: MemberId, urls: Vec<String>) {
         let mut peers = self.shared.peers();
         match peers.get(&id) {
@@ -121,8 +122,8 @@ impl Transport {
         }
     }
 
-    /// Adds a peer that opened a stream to us and is not in the membership that was applied here, so that
-    /// it is answered. It is dropped when it is gone, unless [`Self::set_peer`] has confirmed it.
+    /// Adds a peer that opened a stream to us but is not in the applied membership, so that responses can
+    /// reach it. The peer is dropped when it disconnects, unless [`Self::set_peer`] has confirmed it.
     fn introduce(&self, id: MemberId, urls: Vec<String>) {
         let mut peers = self.shared.peers();
         match peers.get(&id) {
@@ -179,17 +180,17 @@ impl Transport {
         shared.runtime.spawn(link.run(receiver));
     }
 
-    /// Forgets a peer; its connection closes and what waits for it is dropped.
+    /// Removes a peer and closes its connection. Queued messages are sent on a best-effort basis.
     pub fn remove_peer(&self, id: MemberId) {
         self.shared.peers().remove(&id);
     }
 
-    /// Queues a message. It is dropped when the peer is unknown or too slow.
+    /// Queues a message. It is dropped if the peer is unknown or too slow.
     pub fn send(&self, to: MemberId, message: Bytes) {
         self.push(to, message, |peer| &peer.bulk);
     }
 
-    /// Queues a small message that must overtake bulk: a heartbeat, a vote, a read index.
+    /// Queues a small message that must overtake bulk traffic, such as a heartbeat, a vote or a read index.
     pub fn send_urgent(&self, to: MemberId, message: Bytes) {
         self.push(to, message, |peer| &peer.urgent);
     }
@@ -205,8 +206,8 @@ impl Transport {
         }
     }
 
-    /// Sends a snapshot on a connection of its own. `chunks` yields pieces of at most
-    /// [`super::CHUNK_BYTES_MAX`] and may block; `done` is called exactly once.
+    /// Sends a snapshot on a separate connection. `chunks` yields at most [`super::CHUNK_BYTES_MAX`] at a
+    /// time and may block. `done` is called exactly once.
     pub fn send_snapshot(
         &self,
         to: MemberId,
@@ -230,10 +231,10 @@ impl Transport {
         });
     }
 
-    /// Asks a connected peer and waits for its answer.
+    /// Calls a connected peer and waits for its response.
     ///
     /// # Errors
-    /// The peer's refusal, or that there is no connection, or that it took too long.
+    /// The peer rejected the call, is not connected, or did not respond in time.
     pub fn call(&self, to: MemberId, body: Bytes, timeout: Duration) -> BoxFuture<'_, Result<Bytes, Status>> {
         Box::pin(async move {
             let link = self.shared.peers().get(&to).and_then(|peer| peer.link().clone());
@@ -248,7 +249,7 @@ impl Transport {
         })
     }
 
-    /// Closes every connection and ends every stream, ours and the peers' to us.
+    /// Closes all connections and ends all streams, in both directions.
     pub fn stop(&self) {
         self.shared.stopped.send_replace(true);
         self.shared.peers().clear();
@@ -275,7 +276,7 @@ impl Peer {
     }
 }
 
-/// The task of one peer. It holds the peer weakly: removing the peer ends the task.
+/// The task of one peer. It holds only a weak reference, so removing the peer ends the task.
 struct Link {
     id: MemberId,
     config: Arc<PeerConfig>,
@@ -292,10 +293,11 @@ impl Link {
     async fn run(self, mut urls: watch::Receiver<Vec<String>>) {
         let mut turn = 0;
         let mut pause = Duration::ZERO;
-        // When a connection that broke was last redialled at once.
+        // When a broken connection was last redialled without a delay.
         let mut redialled: Option<Instant> = None;
         let came = self.contacts.came(self.id);
-        // The last reason that was logged: a dead peer is retried twice a second for days.
+        // The last reason that was logged. Repeats are suppressed, because a dead peer may be retried twice a
+        // second for days.
         let mut told = String::new();
         loop {
             let targets = urls.borrow_and_update().clone();
@@ -308,7 +310,7 @@ impl Link {
             let url = &targets[turn % targets.len()];
             let opened = tokio::select! {
                 opened = self.open(url) => opened,
-                // Removed, or other URLs: what we dial may be wrong.
+                // The peer was removed or its URLs changed, so this attempt may be obsolete.
                 changed = urls.changed() => match changed {
                     Ok(()) => continue,
                     Err(_) => return,
@@ -320,8 +322,8 @@ impl Link {
                     let status = self.hold(session, url, &mut urls).await;
                     let Some(status) = status else { return };
                     self.contacts.broke(self.id);
-                    // Redialled at once, because that is how the end of the peer's process is told from
-                    // less; but no faster for ever if each connection breaks as soon as it stands.
+                    // Redial immediately, because a refused reconnect is what identifies a dead process.
+                    // Limit the rate, in case every connection breaks as soon as it opens.
                     if redialled.is_none_or(|last| last.elapsed() >= self.config.backoff_max) {
                         redialled = Some(Instant::now());
                         pause = Duration::ZERO;
@@ -342,7 +344,7 @@ impl Link {
                 tracing::warn!(peer = self.id, reason, "lost the peer");
                 told = reason;
             }
-            // What waited is stale by the time there is a connection again.
+            // The queued messages will be stale by the time the connection is back.
             self.urgent.clear();
             self.bulk.clear();
             self.events.unreachable(self.id);
@@ -364,7 +366,8 @@ impl Link {
         }
     }
 
-    /// Drops a peer that was never confirmed and no longer dials us; whether it did.
+    /// Drops a peer that was never confirmed and no longer has a stream to us. Returns whether the peer is
+    /// gone.
     fn drop_if_gone(&self) -> bool {
         let (Some(shared), Some(peer)) = (self.transport.upgrade(), self.peer.upgrade()) else { return true };
         let mut peers = shared.peers();
@@ -377,7 +380,7 @@ impl Link {
         true
     }
 
-    /// Dials and opens both lanes; the peer has accepted our route when this returns.
+    /// Dials and opens both lanes. On success, the peer has accepted our route.
     async fn open(&self, url: &str) -> Result<Session, Status> {
         let channel = dial(&self.config, url).await?;
         let mut client = client(channel.clone());
@@ -396,7 +399,8 @@ impl Link {
         Ok(Session { channel, urgent, bulk, _open: open })
     }
 
-    /// Keeps the connection until it breaks; `None` when the peer was removed from the transport.
+    /// Keeps the connection until it breaks, and returns the reason; `None` if the peer was removed from the
+    /// transport.
     async fn hold(
         &self,
         mut session: Session,
@@ -427,7 +431,7 @@ struct Session {
     channel: Channel,
     urgent: Streaming<MessagesAck>,
     bulk: Streaming<MessagesAck>,
-    /// The bodies of both requests end with it: a connection stays open as long as one of them does.
+    /// Dropping this sender ends both request bodies. The connection stays open as long as either body does.
     _open: watch::Sender<()>,
 }
 
@@ -435,14 +439,15 @@ fn end_of(ended: Result<Option<MessagesAck>, Status>) -> Status {
     ended.err().unwrap_or_else(|| Status::unavailable("the peer closed the stream"))
 }
 
-/// A lane as a request body: pulled only when the connection has room, which is the back-pressure. When
-/// the session is gone, what waits is still sent: a member that was removed learns so that it was.
+/// Turns a lane into a request body. The body is polled only when the connection has room, which provides
+/// backpressure. One last batch is sent after the session ends, so that a removed member can learn of its
+/// removal.
 fn batches(lane: Arc<Lane>, open: watch::Receiver<()>) -> impl Stream<Item = MessageBatch> + Send + 'static {
     stream::unfold(Some((lane, open)), async |state| {
         let (lane, mut open) = state?;
         tokio::select! {
             messages = lane.batch() => Some((MessageBatch { messages }, Some((lane, open)))),
-            // Nothing is ever sent: it fails when the session is gone.
+            // No value is ever sent, so this completes only when the session is dropped.
             _ = open.changed() => lane.take().map(|messages| (MessageBatch { messages }, None)),
         }
     })

@@ -1,10 +1,11 @@
-//! The rows of equal answers, which their slices are read from once for all of them.
+//! Shares slices between concurrent responses that contain the same rows.
 //!
-//! Clients that list everything mostly do so at the same time, such as after a restart, and want the same rows though
-//! their revisions differ. So a list joins one that is under way if no change lies between them, and takes the slices
-//! that others have read lately.
+//! Clients that list everything tend to do so at the same time, such as after a restart. They need the same
+//! rows even if their revisions differ. So a list joins a list in progress if the range has not changed
+//! between their revisions, and reuses the slices that were read recently.
 //!
-//! Invariant: no more slices are kept than there are answers under way, for each has claimed the memory of one.
+//! Invariant: no more slices are cached than there are responses in progress, because each response has
+//! claimed the memory for one slice.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -17,41 +18,41 @@ use cairn_core::mvcc::{Measured, StoreView};
 use super::slices::Slice;
 use super::turns::Turns;
 
-/// The rows that answer a range, and the slices of them that were read lately.
+/// The rows of a range, and a cache of their recently read slices.
 #[derive(Debug)]
 pub struct SharedRows {
     pub(super) request: RangeRequest,
     pub(super) view: StoreView,
     pub(super) measured: Measured,
-    /// The last fields of each answer.
+    /// The encoded fields that follow the rows.
     pub(super) tail: Bytes,
-    /// In the order in which they were read.
+    /// The cached slices, oldest first.
     recent: Mutex<VecDeque<Slice>>,
-    /// Answers under way have clones of it.
+    /// Each response in progress holds a clone, so the reference count counts them.
     pub(super) under_way: Arc<()>,
     pub(super) turns: Turns,
 }
 
-/// The rows of all answers under way.
+/// The registry of sliced responses in progress.
 #[derive(Debug, Default)]
 pub struct Lists {
     rows: Mutex<Vec<Weak<SharedRows>>>,
     turns: Turns,
 }
 
-/// Nothing panics while it holds a lock of this module.
+/// Poisoning is ignored, because no code in this module panics while it holds a lock.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl SharedRows {
-    /// A slice that was read lately.
+    /// Returns a slice if it is cached.
     pub(super) fn recent(&self, number: usize) -> Option<Slice> {
-        // What others want is mostly among the latest.
+        // The requested slice is usually among the newest.
         lock(&self.recent).iter().rev().find(|slice| slice.number == number).cloned()
     }
 
-    /// Keeps a slice for others in place of the oldest.
+    /// Caches a slice, and evicts the oldest slices if the cache is full.
     pub(super) fn keep(&self, slice: &Slice) {
         let answers = Arc::strong_count(&self.under_way) - 1;
         let mut recent = lock(&self.recent);
@@ -63,7 +64,7 @@ impl SharedRows {
 }
 
 impl Lists {
-    /// The same rows as `request` has in `view`, if an answer with them is under way.
+    /// Finds a response in progress that has the same rows as `request` has in `view`.
     ///
     /// # Errors
     /// The backend failed or a row is corrupt.
@@ -78,7 +79,7 @@ impl Lists {
         Ok(None)
     }
 
-    /// The rows of an answer that is about to begin.
+    /// Registers the rows of a new response.
     pub fn add(&self, request: &RangeRequest, view: &StoreView, measured: Measured) -> Arc<SharedRows> {
         let rows = Arc::new(SharedRows {
             request: request.clone(),

@@ -1,7 +1,8 @@
-//! An answer that is too long to be kept: each slice is read when the client has taken the one before it.
+//! A response that is too large to hold in memory. Each slice is read when the connection has taken the
+//! previous slice.
 //!
-//! Invariant: at most two slices of an answer exist at a time, besides those that are shared ([`SharedRows`]), and
-//! nothing waits for a client that does not read: whoever takes a slice from the queue asks for the next one.
+//! Invariant: at most two slices of a response exist at a time, apart from the shared cache ([`SharedRows`]).
+//! No thread waits for a slow client, because taking a slice from the queue is what requests the next slice.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -19,24 +20,24 @@ use super::{FRAME_BYTES, PREFIX_BYTES, Part, RowFrames, number_len, put_row};
 use crate::convert;
 use crate::proto::etcdserverpb as pb;
 
-/// What an answer takes while it is read: a slice that waits, what its connection holds, and a slice that is shared.
+/// The memory of a sliced response: one queued slice, the connection's buffer, and one cached slice.
 pub const SLICED_BYTES: usize = 4 * FRAME_BYTES;
 
-/// Some rows, encoded.
+/// A run of encoded rows.
 #[derive(Clone, Debug)]
 pub struct Slice {
     pub(super) number: usize,
     rows: usize,
     bytes: Bytes,
-    /// Where the next one begins.
+    /// The key at which the next slice starts.
     next: Bytes,
 }
 
-/// The rest of an answer.
+/// The unsent remainder of a sliced response.
 #[derive(Debug)]
 pub struct RowSlices {
     shared: Arc<SharedRows>,
-    /// The next slice, and the key that it begins with.
+    /// The number of the next slice, and the key at which it starts.
     number: usize,
     start: Bytes,
     rows_left: usize,
@@ -45,18 +46,18 @@ pub struct RowSlices {
     under_way: Arc<()>,
 }
 
-/// Begins an answer with these rows.
+/// Starts a sliced response. Returns the frames to send, and the reader that fills them.
 pub fn begin(top: Header, shared: Arc<SharedRows>) -> (RowFrames, RowSlices) {
     let first = pb::RangeResponse { header: Some(convert::header(top)), ..pb::RangeResponse::default() };
     let Measured { rows, bytes, .. } = shared.measured;
     let message_len = first.encoded_len() + bytes + shared.tail.len();
     let mut head = Vec::with_capacity(PREFIX_BYTES + first.encoded_len());
     head.put_u8(0);
-    // A length that does not fit is refused before this is sent.
+    // A message whose length overflows is rejected before it is sent.
     head.put_u32(message_len as u32);
     first.encode(&mut head).expect("a vector grows");
     let (ready, frames) = mpsc::unbounded_channel();
-    // There is a receiver.
+    // This cannot fail, because the receiver is still alive.
     let _ = ready.send(Part { bytes: head.into(), next: None });
     let turn = Turn::new(shared.turns.clone());
     let (start, under_way) = (shared.request.key.clone(), shared.under_way.clone());
@@ -64,14 +65,14 @@ pub fn begin(top: Header, shared: Arc<SharedRows>) -> (RowFrames, RowSlices) {
     (RowFrames { turn: Some(turn), ..RowFrames::new(message_len, frames) }, slices)
 }
 
-/// What comes after the rows.
+/// Encodes the fields that follow the rows.
 pub(super) fn tail(measured: &Measured) -> Bytes {
     let Measured { more, count, .. } = *measured;
     pb::RangeResponse { more, count, ..pb::RangeResponse::default() }.encode_to_vec().into()
 }
 
 impl RowSlices {
-    /// The next slice, if another answer has read it lately.
+    /// Returns the next slice if another response has read it recently.
     pub fn recent(&self) -> Option<Slice> {
         self.shared.recent(self.number)
     }
@@ -99,14 +100,14 @@ impl RowSlices {
         Ok(slice)
     }
 
-    /// Sends the next slice. `go_on` is called with the rest when the client has come so far, and never if it goes
-    /// away; it must not wait.
+    /// Sends the next slice. When the connection takes it, `resume` is called with the remainder; it must not
+    /// block. `resume` is never called if the client disconnects.
     pub fn send(mut self, slice: Slice, go_on: impl FnOnce(Self) + Send + 'static) {
         let Slice { rows, bytes, next, .. } = slice;
         (self.number, self.start) = (self.number + 1, next);
         self.rows_left -= rows;
         let ready = self.ready.clone();
-        // A client that is gone needs nothing more.
+        // Sending fails only if the client has disconnected.
         if self.rows_left > 0 {
             let _ = ready.send(Part { bytes, next: Some(Box::new(move || go_on(self))) });
         } else {

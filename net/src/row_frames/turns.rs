@@ -1,9 +1,9 @@
-//! Turns of long answers at the threads that serve connections.
+//! Paces sliced responses on the connection threads.
 //!
-//! With hundreds of them under way, a put would otherwise wait on its thread until each of them has sent what its socket
-//! takes. Here few of them are ready at a time, and each sends one slice in its turn.
+//! With hundreds of such responses in progress, a put would otherwise wait until each of them had filled its
+//! socket. Here only a few responses are runnable at a time, and each sends one slice per turn.
 //!
-//! Invariant: nobody has a turn while it waits for anything but its own thread.
+//! Invariant: a response holds a permit only while it waits for its own thread.
 
 use std::fmt;
 use std::pin::Pin;
@@ -14,20 +14,21 @@ use tokio::sync::Semaphore;
 
 use crate::wake_flag::WakeFlag;
 
-/// Answers that have a turn: enough for each core to go on with the next one at once.
+/// The number of responses that may be runnable at once: enough for each core to continue with the next
+/// response immediately.
 const AT_ONCE: usize = 4;
 
-/// Clones share the turns.
+/// The permits that all sliced responses share.
 #[derive(Clone, Debug)]
 pub(super) struct Turns(Arc<Semaphore>);
 
 type Waiting = Pin<Box<dyn Future<Output = ()> + Send>>;
 
-/// Where one answer waits for its turns.
+/// Makes one response wait for its turn before each slice.
 pub(super) struct Turn {
     turns: Turns,
     waiting: Option<Waiting>,
-    /// Any second poll would end the yield.
+    /// Filters out unrelated polls, any of which would end the yield early.
     woken: WakeFlag,
 }
 
@@ -48,8 +49,8 @@ impl Turn {
         Self { turns, waiting: None, woken: WakeFlag::new() }
     }
 
-    /// Waits for a turn. It lasts until the thread has served all other connections that are ready, and ends when this
-    /// returns: the next answer runs after the caller, or on another thread.
+    /// Acquires a permit, and yields until the thread has served all other ready connections. The permit is
+    /// released when this returns, so the next response runs after the caller, or on another thread.
     pub(super) fn poll(&mut self, context: &Context<'_>) -> Poll<()> {
         let waiting = self.waiting.get_or_insert_with(|| {
             let turns = self.turns.0.clone();
@@ -78,7 +79,7 @@ mod tests {
             let (mut turn, sent) = (Turn::new(turns.clone()), sent.clone());
             tokio::spawn(async move {
                 for _ in 0..10 {
-                    // A connection polls its answer for other reasons too.
+                    // A connection also polls its response for unrelated reasons.
                     poll_fn(|cx| if turn.poll(cx).is_ready() { Poll::Ready(()) } else { turn.poll(cx) })
                         .await;
                     sent.fetch_add(1, Ordering::Relaxed);

@@ -1,6 +1,7 @@
 //! The auth service: users, roles, permissions and tokens.
 //!
-//! Passwords are hashed and compared here, before anything is proposed, so that none is ever in the log.
+//! Passwords are hashed and checked here, before anything is proposed, so that no password ever reaches the
+//! log.
 
 use cairn_core::api::{
     AuthOp, AuthRequest, AuthResponse, Header, Permission, PermissionKind, Request, ResponseBody, Secret,
@@ -15,7 +16,7 @@ use crate::proto::authpb;
 use crate::proto::etcdserverpb as pb;
 use pb::auth_server::Auth;
 
-/// See the module.
+/// Implements `etcdserverpb.Auth`.
 #[derive(Debug)]
 pub(super) struct AuthService(pub(super) Member);
 
@@ -27,13 +28,13 @@ async fn ask(member: &Member, request: AuthRequest) -> Result<(Header, AuthRespo
     Ok(expect_body!(reply, ResponseBody::Auth(body) => body))
 }
 
-/// Submits a change.
+/// Submits a change to users or roles.
 async fn change(member: &Member, op: AuthOp) -> Result<WireHeader, Status> {
     let (header, _) = ask(member, AuthRequest::Change(op)).await?;
     Ok(Some(convert::header(header)))
 }
 
-/// The hash of a new password, which the client may have made itself.
+/// Hashes a new password, or validates the hash that the client supplied instead.
 async fn hashed(member: &Member, password: String, hash: &str) -> Result<Secret, Status> {
     if password.is_empty() && !hash.is_empty() {
         let text = "auth: authentication failed, password was given for no password user";

@@ -1,4 +1,4 @@
-//! The cluster service. Its replies carry no revision, as etcd's.
+//! The cluster service. As in etcd, its response headers contain no revision.
 
 use std::time::SystemTime;
 
@@ -14,11 +14,11 @@ use crate::proto::etcdserverpb::{
     MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
 };
 
-/// See the module.
+/// Implements `etcdserverpb.Cluster`.
 #[derive(Debug)]
 pub(super) struct ClusterService(pub(super) Member);
 
-/// Submits a request that is answered with the list of members.
+/// Submits a request whose response is the member list.
 async fn members(
     member: &Member,
     request: Request,
@@ -40,7 +40,7 @@ impl Cluster for ClusterService {
     ) -> Result<Response<MemberAddResponse>, Status> {
         let member = self.0.for_caller(&request);
         let MemberAddRequest { peer_ur_ls, is_learner } = request.into_inner();
-        // The time makes the new member's id differ from that of an earlier one at the same URLs.
+        // The time makes the new member's id differ from that of an earlier member with the same URLs.
         let unix_seconds = SystemTime::now()
             .duration_since(SystemTime::UNIX_EPOCH)
             .map_or(0, |since_epoch| since_epoch.as_secs());

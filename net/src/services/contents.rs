@@ -1,4 +1,4 @@
-//! What a request of the key-value service asks for, as etcd's log tells it: keys and lengths, never values.
+//! Summarizes a KV request in the format of etcd's log: keys and sizes, but never values.
 
 use std::fmt::Write as _;
 
@@ -12,12 +12,13 @@ use crate::proto::etcdserverpb::{
     TxnRequest, TxnResponse,
 };
 
-/// Parts of a transaction that are told; more are counted.
+/// The maximum number of comparisons and operations listed for a transaction. The rest are only counted.
 const PARTS_MAX: usize = 16;
-/// Answers beyond this length are not read again for a number.
+/// Larger responses are not decoded again just to obtain a count.
 const REREAD_BYTES_MAX: usize = 16 << 20;
 
-/// A request with its answer, if there is one. Both are messages that were understood before.
+/// The kind of a call, with its encoded response if the summary needs it. The response is empty if the call
+/// failed.
 pub(super) enum Exchange<'a> {
     Put,
     Range(&'a [u8]),
@@ -26,7 +27,7 @@ pub(super) enum Exchange<'a> {
 }
 
 impl Exchange<'_> {
-    /// What is told of it.
+    /// Summarizes the call. `request` is an encoded message that has been decoded successfully before.
     pub(super) fn contents(&self, request: &[u8], response_bytes: usize) -> Contents {
         let mut text = String::new();
         let (mut request_count, mut response_count) = (0, 0);
@@ -60,7 +61,7 @@ fn read<M: Message + Default>(answer: &[u8]) -> M {
     if answer.len() > REREAD_BYTES_MAX { M::default() } else { M::decode(answer).unwrap_or_default() }
 }
 
-/// Writes the fields that are set.
+/// Writes the fields that are not zero.
 fn fields(out: &mut String, fields: &[(&str, i64)]) {
     for (name, value) in fields.iter().filter(|(_, value)| *value != 0) {
         let _ = write!(out, " {name}:{value}");
@@ -141,7 +142,7 @@ fn op(out: &mut String, part: &RequestOp) {
             out.push_str("delete ");
             delete_range(out, request);
         }
-        // What stands within it is told by its size only.
+        // A nested transaction is summarized by its size only.
         Some(Request::RequestTxn(request)) => {
             let _ = write!(out, "txn size:{}", request.encoded_len());
         }

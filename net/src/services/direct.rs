@@ -1,12 +1,11 @@
-//! The calls that make up nearly all load, as one future each instead of a stack of layers.
+//! The fast path for put, range, txn and delete, which make up nearly all load.
 //!
-//! A put through tonic, axum and two layers costs a dozen boxed futures and bodies; here the request's
-//! frame is decoded where it lies, and the reply is encoded once into the frame that is sent. The rules
-//! are the same functions that the layers call. Whatever is out of the ordinary (compression, a message
-//! in several frames, bytes that do not decode) is given back for the general path to judge, so that
-//! there is one place for each refusal.
+//! A put through tonic, axum and two layers costs a dozen boxed futures and bodies. Here each call is one
+//! future: the request is decoded in place, and the response is encoded once into the frame that is sent. The
+//! checks are the same functions that the layers call. Unusual requests (compressed, split across frames or
+//! malformed) are handed back to the general path, so that each error is produced in one place only.
 //!
-//! Invariant: a request that is given back has lost nothing, and was not counted.
+//! Invariant: a request that is handed back is intact, and has not been counted.
 
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -45,19 +44,19 @@ const PATHS: [&str; 4] = [
     "/etcdserverpb.KV/DeleteRange",
 ];
 
-/// Counts calls that pass no layer.
+/// Records the metrics of direct calls, which bypass the metrics layer.
 pub trait Calls: Send + Sync {
-    /// The number by which the other methods know a path.
+    /// Returns the index that identifies a path in the other methods.
     fn method(&self, path: &str) -> usize;
-    /// A call began and its message was read.
+    /// Records that a call started and its request was read.
     fn started(&self, method: usize, headers: &HeaderMap, received_bytes: usize);
-    /// A message was sent.
+    /// Records that a response was sent.
     fn sent(&self, method: usize, bytes: usize);
-    /// A call ended; `Cancelled` when its client went away first.
+    /// Records that a call ended. The code is `Cancelled` if the client disconnected first.
     fn handled(&self, method: usize, code: Code, time: Duration);
 }
 
-/// A method that is served here.
+/// A method of the fast path, as an index into [`PATHS`].
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Method(usize);
 
@@ -68,7 +67,7 @@ enum Call {
     DeleteRange(DeleteRangeRequest),
 }
 
-/// See the module. Clones share everything.
+/// Serves the most frequent KV calls without tonic. Clones share their state.
 #[derive(Clone)]
 pub struct Direct(Arc<Shared>);
 
@@ -76,7 +75,7 @@ struct Shared {
     member: Member,
     receive_bytes_max: usize,
     calls: Arc<dyn Calls>,
-    /// The counter's numbers, in the order of [`PATHS`].
+    /// The metrics index of each method, in the order of [`PATHS`].
     numbers: [usize; PATHS.len()],
 }
 
@@ -87,7 +86,7 @@ impl std::fmt::Debug for Direct {
 }
 
 impl Direct {
-    /// The short way to the member behind `admission`.
+    /// Creates the fast path to the member behind `admission`.
     pub fn new(admission: Admission, info: ServerInfo, calls: Arc<dyn Calls>) -> Self {
         let receive_bytes_max = info.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
         let member = Member { handle: admission.anonymous(), info: Arc::new(info) };
@@ -95,25 +94,25 @@ impl Direct {
         Self(Arc::new(Shared { member, receive_bytes_max, calls, numbers }))
     }
 
-    /// Whether the request is one for [`Direct::answer`].
+    /// Returns the request's method if [`Direct::respond`] can serve it.
     pub(crate) fn method(request: &Request<Incoming>) -> Option<Method> {
         let method = PATHS.iter().position(|path| *path == request.uri().path())?;
         let plain = request.method() == http::Method::POST && !request.headers().contains_key(&ENCODING);
         plain.then_some(Method(method))
     }
 
-    /// Whether the request opens a stream of lease renewals. Such a stream mostly waits, so its connection's task can
-    /// poll it, and the renewals of one read reach the member together.
+    /// Returns whether the request opens a keepalive stream. Such a stream mostly waits, so its connection's
+    /// task can poll it, and the renewals from one read reach the member as one batch.
     pub(crate) fn renews_leases(request: &Request<Incoming>) -> bool {
         request.uri().path() == "/etcdserverpb.Lease/LeaseKeepAlive"
     }
 
-    /// Runs `work`, whose requests reach the member together.
+    /// Runs `work`, whose requests reach the member as one batch.
     pub(crate) fn gather(&self, work: &mut dyn FnMut()) {
         self.0.member.handle.admission().gather(work);
     }
 
-    /// Answers a request of `client`, or gives it back.
+    /// Serves a request, or hands it back for the general path.
     pub(crate) async fn answer(
         &self,
         method: Method,
@@ -153,7 +152,7 @@ impl Direct {
                 let answer = pin!(async {
                     let member = &self.0.member;
                     if !member.handle.admission().is_open() {
-                        // In a box, so that the future of other calls needs no room for it.
+                        // Boxed, to keep the future small when admission has nothing to do.
                         return Box::pin(perform_for(member, client, &parts, decoded, left)).await;
                     }
                     perform(member, decoded, left).await
@@ -187,7 +186,7 @@ async fn perform_for(
     perform(&member.for_client(handle), call, limit).await
 }
 
-/// Performs the call of a client that waits for `limit`.
+/// Performs a call within the client's timeout.
 async fn perform(member: &Member, call: Call, limit: Option<Duration>) -> Result<Reply, Status> {
     match call {
         Call::Put(put) => encode(&kv::put(member, put).await?),
@@ -209,8 +208,8 @@ async fn perform(member: &Member, call: Call, limit: Option<Duration>) -> Result
     }
 }
 
-/// `None` when the time is over first. Not an `async fn`: its future would have room for `work` three times, and every
-/// call would copy it.
+/// Runs `work` with an optional timeout; `None` if it expires. This is not an `async fn`, whose future would
+/// reserve space for `work` three times, which every call would have to copy.
 fn within<T>(limit: Option<Duration>, work: impl Future<Output = T>) -> impl Future<Output = Option<T>> {
     match limit {
         None => Either::Left(work.map(Some)),
@@ -218,11 +217,11 @@ fn within<T>(limit: Option<Duration>, work: impl Future<Output = T>) -> impl Fut
     }
 }
 
-/// What a request's body began with.
+/// The result of reading the start of a request body.
 enum Read {
-    /// One uncompressed message with its prefix, and nothing else.
+    /// Exactly one uncompressed message with its prefix.
     Whole(Bytes),
-    /// Anything else.
+    /// Any other body, with the frames read so far.
     Other(Vec<Frame<Bytes>>),
 }
 
@@ -231,13 +230,13 @@ async fn read(body: &mut Incoming, bytes_max: usize) -> Read {
     while !body.is_end_stream() {
         match body.frame().await {
             Some(Ok(frame)) => match frame.into_data() {
-                // The end of a stream may come in an empty frame of its own.
+                // The end of a stream may arrive as a separate empty frame.
                 Ok(data) if data.is_empty() => {}
                 Ok(data) if first.is_empty() => first = data,
                 Ok(data) => return Read::Other(vec![Frame::data(first), Frame::data(data)]),
                 Err(frame) => return Read::Other(vec![Frame::data(first), frame]),
             },
-            // A stream that failed fails again when it is read on.
+            // The general path will get the same error when it reads the stream.
             Some(Err(_)) => return Read::Other(vec![Frame::data(first)]),
             None => break,
         }
@@ -248,7 +247,7 @@ async fn read(body: &mut Incoming, bytes_max: usize) -> Read {
     if is_message(&first, bytes_max) { Read::Whole(first) } else { Read::Other(vec![Frame::data(first)]) }
 }
 
-/// Whether `data` is exactly one message that may be read.
+/// Returns whether `data` is exactly one uncompressed message within the size limit.
 fn is_message(data: &[u8], bytes_max: usize) -> bool {
     let Some(([0, a, b, c, d], message)) = data.split_first_chunk::<PREFIX_BYTES>() else { return false };
     let len = u32::from_be_bytes([*a, *b, *c, *d]) as usize;
@@ -265,7 +264,7 @@ fn decode(method: Method, message: Bytes) -> Option<Call> {
     .ok()
 }
 
-/// An answer.
+/// An encoded response.
 #[derive(Debug)]
 enum Reply {
     /// A message with its prefix.
@@ -275,8 +274,8 @@ enum Reply {
 }
 
 impl Reply {
-    /// The same reply, which keeps the memory that it takes claimed until it was sent. What a write has read is there
-    /// already, and is claimed late.
+    /// Keeps the memory of a large response claimed until it is sent. A write has no claim yet, because its
+    /// response was built first, so its memory is claimed here.
     fn claimed(self, claim: Option<Claim>, answers: &Budget) -> Self {
         match self {
             Self::Message(message) if message.len() > UNCLAIMED_BYTES_MAX => {
@@ -287,7 +286,7 @@ impl Reply {
         }
     }
 
-    /// The length of the message.
+    /// Returns the length of the message, excluding its prefix.
     fn len(&self) -> usize {
         match self {
             Self::Message(message) => message.len() - PREFIX_BYTES,
@@ -295,7 +294,7 @@ impl Reply {
         }
     }
 
-    /// The message's next bytes; `None` at its end.
+    /// Polls for the message's next bytes; `None` at its end.
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Option<Result<Bytes, axum::Error>>> {
         match self {
             Self::Message(message) => {
@@ -312,7 +311,7 @@ impl Reply {
 /// Encodes a message with its prefix.
 ///
 /// # Errors
-/// It is longer than etcd sends.
+/// The message exceeds etcd's send limit.
 fn encode(message: &impl Message) -> Result<Reply, Status> {
     let len = message.encoded_len();
     guard::sendable(len)?;
@@ -328,14 +327,14 @@ fn refuse(status: Status) -> Response<ReplyBody> {
     status.into_http::<ReplyBody>()
 }
 
-/// A call that is counted as handled, at the latest when it is dropped because its client has gone.
+/// Records the end of a call exactly once. Dropping it first records a cancellation.
 struct Counted<'a> {
     shared: &'a Shared,
     method: Method,
     client: &'a TcpConnectInfo,
     /// The request with its prefix.
     message: &'a Bytes,
-    /// `None` when it has ended.
+    /// `None` once the call has ended.
     call: Option<Watched>,
 }
 
@@ -367,7 +366,7 @@ impl<'a> Counted<'a> {
         self.shared.calls.handled(number, code, took);
     }
 
-    /// What was asked and answered.
+    /// Summarizes the request and its response.
     fn contents(&self, reply: Option<&Reply>) -> Contents {
         let answer = match reply {
             Some(Reply::Message(answer)) => &answer[PREFIX_BYTES..],
@@ -389,7 +388,7 @@ impl Drop for Counted<'_> {
     }
 }
 
-/// The body of an answer: one message and the trailers, or nothing.
+/// A response body: one message and the trailers, or nothing for an error.
 #[derive(Debug, Default)]
 pub(crate) struct ReplyBody {
     reply: Option<Reply>,
@@ -397,7 +396,7 @@ pub(crate) struct ReplyBody {
 }
 
 impl ReplyBody {
-    /// Whether the response has claimed memory.
+    /// Returns whether the response has claimed memory.
     pub(crate) fn is_large(&self) -> bool {
         match &self.reply {
             Some(Reply::Message(message)) => message.len() > UNCLAIMED_BYTES_MAX,
@@ -440,13 +439,13 @@ impl Body for ReplyBody {
         self.reply.is_none() && !self.trailers
     }
 
-    /// Not exact: that would become a content-length, at which some clients stop before the trailers.
+    /// An exact hint would become a `content-length`, at which some clients stop reading before the trailers.
     fn size_hint(&self) -> SizeHint {
         SizeHint::new()
     }
 }
 
-/// A request's body from its beginning, though some of it was read.
+/// A request body that replays the frames that have already been read.
 struct Replayed {
     first: Vec<Frame<Bytes>>,
     rest: Incoming,

@@ -1,4 +1,5 @@
-//! The election service: the oldest key under a name is the leader's, its value what it proclaims.
+//! The election service. The oldest key under a name belongs to the leader, and holds the value that the
+//! leader proclaims.
 
 use cairn_core::api::{Header, WatchCreateRequest, WatchFilter};
 use cairn_core::error::Error;
@@ -18,10 +19,10 @@ use crate::proto::v3electionpb::{
     ProclaimResponse, ResignRequest, ResignResponse,
 };
 
-/// Changes that wait for a slow observer.
+/// The maximum number of changes queued for a slow observer.
 const CHANGES_QUEUED: usize = 16;
 
-/// See the module.
+/// Implements `v3electionpb.Election`.
 #[derive(Debug)]
 pub(super) struct ElectionService(pub(super) Member);
 
@@ -90,7 +91,7 @@ impl Election for ElectionService {
         tokio::spawn(Source::inherited(async move {
             tokio::select! {
                 Err(error) = observe(&observed, &request.name, &changes) => {
-                    // An observer that is gone needs no error.
+                    // Sending fails only if the observer has disconnected.
                     let _ = changes.send(Err(recipe::unknown(error))).await;
                 }
                 () = changes.closed() => {}
@@ -109,7 +110,7 @@ impl Election for ElectionService {
 
 type Changes = mpsc::Sender<Result<LeaderResponse, Status>>;
 
-/// Sends the leader and each of its proclamations, then those of its successors, for ever.
+/// Sends the leader and each of its proclamations, and then those of its successors, indefinitely.
 async fn observe(member: &Member, name: &[u8], changes: &Changes) -> Result<(), Error> {
     let prefix = recipe::prefix(name);
     loop {
@@ -134,8 +135,8 @@ async fn observe(member: &Member, name: &[u8], changes: &Changes) -> Result<(), 
     }
 }
 
-/// The first key that appears under `prefix` at or after `revision`; `None` when the history was
-/// compacted away and the caller must look again.
+/// Waits for the first put under `prefix` at or after `revision`. Returns `None` if that revision was
+/// compacted, in which case the caller must read again.
 async fn first_put(
     member: &Member,
     prefix: &bytes::Bytes,
@@ -156,7 +157,7 @@ async fn first_put(
             return Ok(None);
         }
         if let Some(event) = message.events.first() {
-            // Changes after this one must be seen, so the header is as old as the key.
+            // The header has the key's revision, so that the caller sees all later changes.
             return Ok(Some((member.header(event.kv.mod_revision), event.kv.clone())));
         }
     }

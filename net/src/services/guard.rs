@@ -1,9 +1,9 @@
-//! The rules that hold for every method, as one layer around all services: admission, what a learner serves,
-//! requests that require a leader, the client's deadline, and grpc-go's words where tonic's own
-//! refusals differ from them.
+//! A layer around all services that enforces the rules common to every method: admission, the methods that a
+//! learner serves, requests that require a leader, and the client's deadline. It also translates tonic's own
+//! errors into grpc-go's wording.
 //!
-//! It decides from the path and the headers alone. A range on a learner passes here, because only
-//! its body says whether it is serializable; the KV service looks at that.
+//! The layer looks only at the path and the headers. It lets a range on a learner pass, because only the body
+//! says whether the range is serializable; the KV service checks that.
 
 use std::net::SocketAddr;
 use std::task::{Context, Poll};
@@ -27,11 +27,11 @@ use crate::convert;
 use crate::handle::MemberStatus;
 use crate::stages::{self, Asked};
 
-/// Metadata by which a client asks to be refused while the member has no leader.
+/// The metadata key by which a client asks to be rejected while the member has no leader.
 pub(super) const REQUIRE_LEADER: &str = "hasleader";
 static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 
-/// What a learner serves; of ranges only the serializable ones.
+/// The methods that a learner serves. Ranges must also be serializable.
 const LEARNER_METHODS: [&str; 4] = [
     "/etcdserverpb.KV/Range",
     "/etcdserverpb.KV/RangeStream",
@@ -39,7 +39,7 @@ const LEARNER_METHODS: [&str; 4] = [
     "/etcdserverpb.Maintenance/Status",
 ];
 
-/// What the target of a migration serves besides the services for its operators.
+/// A migration target serves only these methods and the operators' services.
 const TARGET_METHODS: [&str; 2] = ["/etcdserverpb.Auth/Authenticate", "/etcdserverpb.Auth/AuthStatus"];
 const OPERATORS_SERVICES: [&str; 4] = [
     "/etcdserverpb.Cluster/",
@@ -48,7 +48,7 @@ const OPERATORS_SERVICES: [&str; 4] = [
     "/migrationpb.Migration/",
 ];
 
-/// Calls that stay open, whose duration says nothing.
+/// Streaming methods, whose duration is not reported.
 const STREAMS: [&str; 6] = [
     "/etcdserverpb.KV/RangeStream",
     "/etcdserverpb.Lease/LeaseKeepAlive",
@@ -78,7 +78,7 @@ impl<S> Layer<S> for GuardLayer {
     }
 }
 
-/// See the module.
+/// Enforces the common rules before and after a service.
 #[derive(Clone, Debug)]
 pub(super) struct Guard<S> {
     inner: S,
@@ -140,7 +140,7 @@ where
                 Some(status) => status.into_http(),
                 None => response,
             };
-            // Only refusals carry the status in the headers.
+            // Only errors carry the status in the headers.
             let refused = Status::from_header_map(response.headers());
             reported.end(refused.map_or(Code::Ok, |status| status.code()), asked);
             Ok(response)
@@ -148,12 +148,12 @@ where
     }
 }
 
-/// A call whose end is reported, at the latest when it is dropped because its client has gone.
+/// Reports the end of a call exactly once. Dropping it first reports a cancellation.
 struct Reported {
     member: Member,
     path: String,
     address: Option<SocketAddr>,
-    /// `None` when it has ended, and for streams.
+    /// `None` once the call has ended, and for streams.
     call: Option<Watched>,
 }
 
@@ -179,8 +179,9 @@ impl Drop for Reported {
     }
 }
 
-/// Has an answer compressed if and only if the request is, as grpc-go does. tonic decides by what the client
-/// accepts, and nearly every client accepts gzip: all answers would cost the time to compress them.
+/// Makes tonic compress the response if and only if the request is compressed, as grpc-go does. By default,
+/// tonic uses what the client accepts, and nearly every client accepts gzip, so every response would pay for
+/// compression.
 fn answer_in_kind(headers: &mut HeaderMap) {
     match headers.get("grpc-encoding").cloned() {
         Some(encoding) => headers.insert("grpc-accept-encoding", encoding),
@@ -204,22 +205,22 @@ pub(super) async fn admit(
         .map_err(convert::status)
 }
 
-/// Where a request came from.
+/// Returns the client's address.
 pub(super) fn address(extensions: &Extensions) -> Option<SocketAddr> {
     extensions.get::<TcpConnectInfo>()?.remote_addr()
 }
 
-/// How long the client waits, if it says so.
+/// Returns the client's timeout, if it sent one.
 pub(super) fn deadline(headers: &HeaderMap) -> Option<Duration> {
     headers.get(&TIMEOUT).and_then(|value| timeout(value.to_str().ok()?))
 }
 
-/// What a client whose time is over is told.
+/// Returns the error for an expired deadline.
 pub(super) fn deadline_exceeded() -> Status {
     Status::deadline_exceeded("context deadline exceeded")
 }
 
-/// Why a request is refused before any service sees it.
+/// Returns the error for a request that must be rejected before it reaches a service.
 pub(super) fn refusal(status: &MemberStatus, path: &str, headers: &HeaderMap) -> Option<Error> {
     if status.is_learner && !LEARNER_METHODS.contains(&path) {
         return Some(Error::NotSupportedForLearner);
@@ -232,7 +233,7 @@ pub(super) fn refusal(status: &MemberStatus, path: &str, headers: &HeaderMap) ->
     (status.leader == 0 && required()).then_some(Error::NoLeader)
 }
 
-/// Reads a `grpc-timeout`: at most eight digits and a unit.
+/// Parses a `grpc-timeout`: at most eight digits and a unit.
 fn timeout(value: &str) -> Option<Duration> {
     let (digits, unit) = value.split_at_checked(value.len().checked_sub(1)?)?;
     if digits.len() > 8 || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
@@ -250,9 +251,10 @@ fn timeout(value: &str) -> Option<Duration> {
     })
 }
 
-/// The status that grpc-go sends where tonic itself, and not a service, refused the request.
+/// Returns grpc-go's equivalent of an error that tonic itself produced, rather than a service. tonic exposes
+/// these errors only as a status, so they are recognized by their messages.
 fn reworded(headers: &HeaderMap, path: &str) -> Option<Status> {
-    // Only refusals carry the status in the headers.
+    // Only errors carry the status in the headers.
     headers.get("grpc-status")?;
     let status = Status::from_header_map(headers)?;
     if status.code() == Code::Unimplemented && status.message().is_empty() {
@@ -269,7 +271,7 @@ fn reworded(headers: &HeaderMap, path: &str) -> Option<Status> {
     unknown_encoding(&status).or_else(|| too_large(&status))
 }
 
-/// `status` in grpc-go's words if it says that a message is compressed.
+/// Translates tonic's error for an unsupported compression into grpc-go's wording.
 fn unknown_encoding(status: &Status) -> Option<Status> {
     let encoding = status.message().strip_prefix("Content is compressed with `")?;
     let encoding = encoding.strip_suffix("` which isn't supported")?;
@@ -277,7 +279,7 @@ fn unknown_encoding(status: &Status) -> Option<Status> {
     Some(Status::unimplemented(text))
 }
 
-/// `status` in grpc-go's words if it says that a message is larger than the server receives.
+/// Translates tonic's errors for an oversized request into grpc-go's wording.
 pub(super) fn too_large(status: &Status) -> Option<Status> {
     if let Some(rest) = status.message().strip_prefix("Error decompressing: size limit, of ") {
         let (limit, _) = rest.split_once(" bytes, exceeded")?;
@@ -292,13 +294,13 @@ pub(super) fn too_large(status: &Status) -> Option<Status> {
     })
 }
 
-/// The longest message that is sent, as etcd has it.
+/// etcd's limit on the size of a response.
 const SEND_BYTES_MAX: usize = i32::MAX as usize;
 
-/// Judges the length of an answer before any of it is sent.
+/// Checks the size of a response before any of it is sent.
 ///
 /// # Errors
-/// It is longer than etcd sends.
+/// The response exceeds etcd's send limit.
 pub(super) fn sendable(len: usize) -> Result<(), Status> {
     if len <= SEND_BYTES_MAX {
         return Ok(());

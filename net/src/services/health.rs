@@ -10,7 +10,7 @@ use crate::proto::health::health_check_response::ServingStatus;
 use crate::proto::health::health_server::Health;
 use crate::proto::health::{HealthCheckRequest, HealthCheckResponse};
 
-/// See the module.
+/// Implements `grpc.health.v1.Health`.
 #[derive(Debug)]
 pub(super) struct HealthService(pub(super) cell::Receiver<bool>);
 
@@ -38,7 +38,7 @@ impl Health for HealthService {
         request: Incoming<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         if !request.get_ref().service.is_empty() {
-            // The service may be registered later, says the protocol, so the stream stays open.
+            // The protocol allows the service to be registered later, so the stream stays open.
             let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown.into() };
             let mut serving = self.0.clone();
             let stopping = async move { serving.wait_for(|serving| !serving).await.is_ok() };
@@ -46,7 +46,7 @@ impl Health for HealthService {
             let stream = stream.take_until(Box::pin(stopping));
             return Ok(Response::new(Box::pin(stream)));
         }
-        // A member that stops does not come back, so that is the last answer.
+        // A stopping member never serves again, so NOT_SERVING is the last response.
         let serving = WatchStream::new(self.0.clone()).take_while(|serving| std::future::ready(*serving));
         let answers = serving.chain(futures::stream::iter([false])).map(|serving| Ok(answer(serving)));
         Ok(Response::new(Box::pin(answers)))

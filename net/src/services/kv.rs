@@ -19,11 +19,11 @@ use crate::proto::etcdserverpb::{
 };
 use crate::row_frames::RowFrames;
 
-/// See the module.
+/// Implements `etcdserverpb.KV`.
 #[derive(Debug)]
 pub(super) struct KvService(pub(super) Member);
 
-/// Reads a range request; a learner serves serializable ones only.
+/// Converts a range request. A learner serves only serializable ranges.
 fn readable(member: &Member, wire: RangeRequest) -> Result<cairn_core::api::RangeRequest, Status> {
     let range = convert::range_request(wire).map_err(convert::status)?;
     if !range.serializable && member.handle.with_status(|status| status.is_learner) {
@@ -32,14 +32,14 @@ fn readable(member: &Member, wire: RangeRequest) -> Result<cairn_core::api::Rang
     Ok(range)
 }
 
-/// What answers a range.
+/// The response to a range.
 #[derive(Debug)]
 pub(super) enum RangeReply {
     Whole(RangeResponse),
     Frames(Box<RowFrames>),
 }
 
-/// Asks for what may be long, for a client that waits for `limit`.
+/// Submits a request whose response may be large.
 fn ask(
     member: &Member,
     request: Request,
@@ -49,7 +49,7 @@ fn ask(
     member.handle.request_long(request, limit, in_frames).map_err(convert::status)
 }
 
-/// The memory of a reply's body.
+/// Takes the memory claim out of a reply.
 fn claim(reply: &mut Reply) -> Option<Claim> {
     match reply.long.take() {
         Some(LargeReply::Claimed(claim)) => Some(claim),
@@ -57,7 +57,7 @@ fn claim(reply: &mut Reply) -> Option<Claim> {
     }
 }
 
-/// A response that the listener keeps a claim with until it was sent.
+/// Builds a response whose claim, if any, the listener keeps until the response is sent.
 fn claimed<T>(message: T, claim: Option<Claim>) -> Response<T> {
     let response = Response::new(message);
     match claim {
@@ -66,7 +66,7 @@ fn claimed<T>(message: T, claim: Option<Claim>) -> Response<T> {
     }
 }
 
-/// Reads keys for a client that waits for `limit`; a long answer may come in frames.
+/// Reads keys. A large response may be returned as frames.
 pub(super) async fn range_in_frames(
     member: &Member,
     wire: RangeRequest,
@@ -97,7 +97,8 @@ pub(super) async fn delete_range(
     Ok(convert::delete_range_response(header, body))
 }
 
-/// Runs a transaction for a client that waits for `limit`. What a long answer takes is claimed if it only reads.
+/// Runs a transaction. Also returns the memory claim if the transaction is read-only and its response is
+/// large.
 pub(super) async fn txn(
     member: &Member,
     wire: TxnRequest,

@@ -20,10 +20,10 @@ use crate::proto::etcdserverpb::{
 };
 use crate::wake_flag::WakeFlag;
 
-/// Renewals of one stream that may be under way at once; their answers keep the requests' order.
+/// The maximum number of renewals in flight on one stream. Responses keep the order of the requests.
 const RENEWALS_CONCURRENT: usize = 32;
 
-/// See the module.
+/// Implements `etcdserverpb.Lease`.
 #[derive(Debug)]
 pub(super) struct LeaseService(pub(super) Member);
 
@@ -91,13 +91,13 @@ impl Lease for LeaseService {
     }
 }
 
-/// One response a request, in order; the client's half-close ends it.
+/// Produces one response per request, in order, until the client half-closes the stream.
 fn renewals(
     member: Member,
     requests: Streaming<LeaseKeepAliveRequest>,
 ) -> impl Stream<Item = Result<LeaseKeepAliveResponse, Status>> + Send + 'static {
     let (member, mut requests, arrived) = (Arc::new(member), requests.fuse(), WakeFlag::new());
-    // A renewal is submitted when it is queued, so only the oldest one needs to be polled.
+    // A renewal is submitted when it is queued, so only the oldest renewal needs to be polled.
     let mut waiting = VecDeque::new();
     futures::stream::poll_fn(move |cx| {
         while waiting.len() < RENEWALS_CONCURRENT
@@ -120,8 +120,9 @@ fn renewals(
     })
 }
 
-/// Awaits an answer that only a leader can give. If this member loses its leadership first, the request is submitted
-/// again and goes to the next leader: an error would end the stream of all the client's leases.
+/// Awaits a reply that only the leader can give. After a leader change, the request is submitted once more
+/// and goes to the new leader, because an error would end the keepalive stream for all of the client's
+/// leases.
 async fn across_leaders(
     member: &Member,
     first: impl Future<Output = Result<Reply, Error>>,
@@ -134,7 +135,7 @@ async fn across_leaders(
     Box::pin(member.handle.request(request(), None)).await
 }
 
-/// A lease that is unknown or has expired answers with a TTL of 0 and leaves the stream open.
+/// Builds the response to a renewal. An unknown or expired lease gets a TTL of 0, and the stream stays open.
 async fn renewed(
     member: Arc<Member>,
     id: i64,

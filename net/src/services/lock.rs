@@ -9,7 +9,7 @@ use crate::convert;
 use crate::proto::v3lockpb::lock_server::Lock;
 use crate::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
-/// See the module.
+/// Implements `v3lockpb.Lock`.
 #[derive(Debug)]
 pub(super) struct LockService(pub(super) Member);
 

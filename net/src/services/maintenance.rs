@@ -20,16 +20,17 @@ use crate::proto::etcdserverpb::{
     SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
 };
 
-/// What one message of a snapshot carries.
+/// The payload size of one snapshot message.
 const CHUNK_BYTES: usize = 32 * 1024;
-/// Messages that are handed to the connection's task at once: each hand-over wakes two threads.
+/// The number of messages handed to the connection's task at once, because each handover wakes two threads.
 const BATCH_CHUNKS: usize = 8;
-/// Batches that wait for a slow client.
+/// The maximum number of batches queued for a slow client.
 const BATCHES_QUEUED: usize = 2;
-/// What the queues of a snapshot hold. The claim also limits the threads that wait for slow clients.
+/// The memory claimed for a snapshot's queues. The claim also limits the number of threads that wait for slow
+/// clients.
 const SNAPSHOT_BYTES: usize = 2 << 20;
 
-/// See the module.
+/// Implements `etcdserverpb.Maintenance`.
 #[derive(Debug)]
 pub(super) struct MaintenanceService(pub(super) Member);
 
@@ -59,7 +60,7 @@ impl Maintenance for MaintenanceService {
         let member = self.0.for_caller(&request);
         let reply = member.request(Request::Defragment).await?;
         expect_body!(reply, ResponseBody::Defragment => ());
-        // Empty, as in etcd.
+        // The header is absent, as in etcd.
         Ok(Response::new(DefragmentResponse { header: None }))
     }
 
@@ -100,7 +101,7 @@ impl Maintenance for MaintenanceService {
                 Err(error) => Err(error),
             };
             if let Err(error) = sent {
-                // A client that is gone needs no error.
+                // Sending fails only if the client has disconnected.
                 let _ = messages.blocking_send(vec![Err(Status::unknown(format!("snapshot: {error}")))]);
             }
         };
@@ -138,8 +139,8 @@ impl Maintenance for MaintenanceService {
     }
 }
 
-/// Sends the file in chunks and then its SHA-256, with which the client checks what it saved. Ends
-/// early and quietly when the client is gone.
+/// Sends the file in chunks, followed by its SHA-256, which the client uses to verify the saved file. Returns
+/// early, without an error, if the client disconnects.
 fn send_snapshot(
     (size, mut bytes): Export,
     version: &str,
@@ -149,7 +150,8 @@ fn send_snapshot(
     let (mut remaining, mut batch) = (size, Vec::new());
     while remaining > 0 {
         let len = remaining.min(CHUNK_BYTES as u64);
-        // Not zeroed first: for so much memory the allocator would have the kernel map new pages each time.
+        // The buffer is not zeroed: for this size, the allocator would request new pages from the kernel each
+        // time.
         let mut chunk = Vec::with_capacity(CHUNK_BYTES);
         if bytes.by_ref().take(len).read_to_end(&mut chunk)? as u64 != len {
             return Err(std::io::ErrorKind::UnexpectedEof.into());

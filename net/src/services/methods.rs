@@ -1,7 +1,8 @@
 //! The gRPC methods of the client port, with their policies.
 //!
-//! A method that is missing here is not served. Admission identifies and limits by the policy; the node checks the
-//! permissions, because a verdict must hold at the request's position in the log.
+//! A method that is not listed here is not served. Admission uses the policy for authentication and rate
+//! limits. The node checks the permissions, because they must be evaluated at the request's position in the
+//! log.
 
 use crate::admission::Policy;
 
@@ -62,7 +63,7 @@ pub const METHODS: &[(&str, Policy)] = &[
     ("/grpc.health.v1.Health/Watch", Policy::Public),
 ];
 
-/// The policy of a method that is served.
+/// Returns the policy of a method; `None` if the method is not served.
 pub(super) fn policy(path: &str) -> Option<Policy> {
     METHODS.iter().find(|(known, _)| *known == path).map(|(_, policy)| *policy)
 }

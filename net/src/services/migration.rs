@@ -1,4 +1,5 @@
-//! The service that fills this cluster from another one. Who may use it, and until when, the core decides.
+//! The service that copies another cluster into this cluster. The core decides which callers may use it, and
+//! until when.
 
 use cairn_core::api::{MigrationRequest, Request, ResponseBody};
 use tonic::{Request as Incoming, Response, Status};
@@ -8,7 +9,7 @@ use crate::convert;
 use crate::proto::migrationpb::migration_server::Migration;
 use crate::proto::migrationpb::{Command, StatusRequest, StatusResponse};
 
-/// See the module.
+/// Implements `migrationpb.Migration`.
 #[derive(Debug)]
 pub(super) struct MigrationService(pub(super) Member);
 

@@ -1,11 +1,12 @@
-//! etcd's gRPC services behind [`Admission`]: convert, submit, convert back.
+//! etcd's gRPC services. Each method converts its request, submits it through [`Admission`], and converts the
+//! reply.
 //!
-//! Nothing here validates keys, decides or keeps state of the cluster: the core does. What belongs
-//! here is the wire's own behaviour: headers, status codes, streams, size limits, and the two recipe
-//! services (lock and election), which etcd also builds from puts, ranges and watches.
+//! The core validates keys and owns all cluster state. This module implements the protocol's own behaviour:
+//! headers, status codes, streams and size limits. It also implements locks and elections, which etcd
+//! likewise builds from puts, ranges and watches.
 //!
-//! [`router`] puts every service behind one [`guard`], so that no method can forget the rules that
-//! hold for all of them.
+//! [`router`] wraps all services in one guard layer, so that no method can miss the common rules. [`Direct`]
+//! is the fast path for the most frequent calls.
 
 mod auth;
 mod cluster;
@@ -58,16 +59,16 @@ pub(crate) use direct::{Method, ReplyBody};
 pub use methods::METHODS;
 pub use report::{CallLog, Contents, Passed, Report, Reports, WatchResponses};
 
-/// What gRPC adds to the largest request when it limits what it receives.
+/// The allowance that etcd adds to `--max-request-bytes` for the gRPC receive limit.
 const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
 
-/// Election timeouts without a leader after which a stream that requires one ends.
+/// A stream that requires a leader ends after this many election timeouts without a leader.
 const LEADERLESS_TIMEOUTS: u32 = 3;
 
 /// The stream of a streaming response.
 type Outgoing<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// Bytes to send in a snapshot, with their number.
+/// A snapshot's size and contents.
 pub type Export = (u64, Box<dyn Read + Send>);
 
 /// Reads pinned views. All methods are called on threads that may block.
@@ -78,11 +79,11 @@ pub trait Views: Send + Sync {
     /// The client's error, e.g. a compacted revision.
     fn range(&self, view: &StoreView, request: &RangeRequest) -> Result<RangeResponse, Error>;
 
-    /// Reads the first keys of a range: one at least, if there is one, no more than `rows_max`, and no more after
-    /// `bytes_max` of keys and values.
+    /// Reads the first keys of a range: at least one key if any exists, and at most `rows_max`. Stops after
+    /// `bytes_max` bytes of keys and values.
     ///
     /// # Errors
-    /// As [`Views::groups`].
+    /// The view cannot be read, and the member stops.
     fn slice(
         &self,
         view: &StoreView,
@@ -97,10 +98,10 @@ pub trait Views: Send + Sync {
     /// The view cannot be read, and the member stops.
     fn groups(&self, view: &StoreView, request: &GroupsRequest) -> Result<Groups, Error>;
 
-    /// A key's changes, the latest first, and where the next ones are.
+    /// Returns a key's changes, newest first, and the revision at which older changes continue.
     ///
     /// # Errors
-    /// As [`Views::groups`].
+    /// The view cannot be read, and the member stops.
     fn key_changes(
         &self,
         view: &StoreView,
@@ -109,18 +110,18 @@ pub trait Views: Send + Sync {
         changes_max: usize,
     ) -> Result<(Vec<KeyChange>, Option<Revision>), Error>;
 
-    /// The view as a database file. Its size must be a multiple of 512: etcd's client takes the
-    /// remainder for the digest that follows.
+    /// Exports the view as a database file. The size must be a multiple of 512, because etcd's client takes
+    /// the remainder to be the trailing digest.
     ///
     /// # Errors
-    /// The file could not be made or opened.
+    /// The file could not be created or opened.
     fn export(&self, view: StoreView) -> io::Result<Export>;
 }
 
-/// What the services need to know of the process.
+/// The configuration and dependencies of the services.
 #[derive(Clone)]
 pub struct ServerInfo {
-    /// etcd's version that the API answers as, e.g. `3.7.0`.
+    /// The etcd version that the API reports, e.g. `3.7.0`.
     pub api_version: String,
     /// The storage version, e.g. `3.7.0`.
     pub storage_version: String,
@@ -128,15 +129,16 @@ pub struct ServerInfo {
     pub max_request_bytes: usize,
     /// The election timeout.
     pub election_timeout: Duration,
-    /// The memory of long answers.
+    /// The memory budget for large responses.
     pub answers: Budget,
     /// Reads pinned views.
     pub views: Arc<dyn Views>,
-    /// Knows who clients are.
+    /// Authenticates clients.
     pub auth: Arc<Authenticator>,
-    /// What is told of calls.
+    /// The logging and tracing of calls.
     pub reports: Reports,
-    /// False once the member is stopping: the health service says so, and open streams end.
+    /// Becomes false when the member is stopping. The health service then reports NOT_SERVING, and open
+    /// streams end.
     pub serving: cell::Receiver<bool>,
 }
 
@@ -149,7 +151,7 @@ impl std::fmt::Debug for ServerInfo {
     }
 }
 
-/// Every service, ready to be served on the client port.
+/// Builds the routes of all services for the client port.
 pub fn router(admission: Admission, info: ServerInfo) -> Routes {
     let receive_bytes_max = info.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
     let status = admission.status();
@@ -164,7 +166,7 @@ pub fn router(admission: Admission, info: ServerInfo) -> Routes {
                         .max_decoding_message_size(receive_bytes_max)
                         .max_encoding_message_size(usize::MAX)
                         .accept_compressed(CompressionEncoding::Gzip)
-                        // Only where the request was: see the guard.
+                        // The guard limits this to responses to compressed requests.
                         .send_compressed(CompressionEncoding::Gzip),
                 ))*
                 .to_owned()
@@ -189,7 +191,7 @@ pub fn router(admission: Admission, info: ServerInfo) -> Routes {
     routes.prepare()
 }
 
-/// The way to the member that every service holds.
+/// A service's access to the member.
 #[derive(Clone, Debug)]
 struct Member {
     handle: ClientHandle,
@@ -197,22 +199,22 @@ struct Member {
 }
 
 impl Member {
-    /// The same member, asked on behalf of whoever sent `request`.
+    /// Returns the access on behalf of the client that sent `request`.
     fn for_caller<T>(&self, request: &tonic::Request<T>) -> Self {
         self.for_client(request.extensions().get().cloned().expect("the guard admits every call"))
     }
 
-    /// The same member, asked on behalf of an admitted client.
+    /// Returns the access on behalf of an admitted client.
     fn for_client(&self, handle: ClientHandle) -> Self {
         Self { handle, info: self.info.clone() }
     }
 
-    /// Submits a request; the core's error becomes the status that etcd sends.
+    /// Submits a request, and converts an error into the status that etcd sends.
     fn request(&self, request: Request) -> impl Future<Output = Result<Reply, Status>> + Send + use<> {
         self.handle.request(request, None).map_err(convert::status)
     }
 
-    /// A header from what the member publishes, for messages that the core does not address.
+    /// Builds a header from the member's published status, for messages that get no header from the core.
     fn header(&self, revision: i64) -> Header {
         let status = self.handle.status();
         let status = status.borrow();
@@ -224,26 +226,26 @@ impl Member {
         }
     }
 
-    /// A header with the store's current revision.
+    /// Returns a header with the store's current revision.
     async fn current_header(&self) -> Result<etcdserverpb::ResponseHeader, Status> {
         self.handle.admission().current_header().await.map(convert::header).map_err(convert::status)
     }
 
-    /// Completes when a stream must end, with etcd's error: when the member stops, and, for a client that
-    /// requires a leader, when there has been none for three election timeouts.
+    /// Completes with etcd's error when a stream must end: when the member stops or, if the client requires a
+    /// leader, after three election timeouts without a leader.
     fn end(&self, metadata: &MetadataMap) -> impl Future<Output = Error> + Send + use<> {
         let required = metadata.get(guard::REQUIRE_LEADER).is_some_and(|value| value.as_bytes() == b"true");
         let patience = required.then_some(self.info.election_timeout * LEADERLESS_TIMEOUTS);
         ended(self.info.serving.clone(), self.handle.status(), patience)
     }
 
-    /// `stream` as a response that ends when it must.
+    /// Turns `stream` into a response that ends when [`Self::end`] completes.
     fn streaming<T: Send + 'static>(
         &self,
         metadata: &MetadataMap,
         stream: impl Stream<Item = Result<T, Status>> + Send + 'static,
     ) -> Response<Outgoing<T>> {
-        // Each poll of it takes locks that all streams share.
+        // Poll `end` only after a wake-up, because each poll takes locks that all streams share.
         let (mut end, may_end) = (Box::pin(self.end(metadata)), WakeFlag::new());
         let mut open = Some(Box::pin(stream));
         let bounded = futures::stream::poll_fn(move |cx| {
@@ -271,13 +273,13 @@ async fn ended(
         }
     };
     tokio::select! {
-        // The sender goes only when the process ends.
+        // The sender is dropped only when the process exits.
         _ = serving.wait_for(|serving| !serving) => Error::Stopped,
         () = leaderless => Error::NoLeader,
     }
 }
 
-/// Completes when the member has had no leader for the whole of `patience`.
+/// Completes when the member has had no leader for the whole of `timeout`.
 async fn leader_lost(mut status: cell::Receiver<MemberStatus>, patience: Duration) {
     loop {
         if status.wait_for(|status| status.leader == 0).await.is_err() {
@@ -290,7 +292,7 @@ async fn leader_lost(mut status: cell::Receiver<MemberStatus>, patience: Duratio
     }
 }
 
-/// A reply whose body answers another request: a bug in the driver, not the client's fault.
+/// Returns the error for a reply whose body does not match its request, which is a bug in the driver.
 fn mismatch(reply: &Reply) -> Status {
     Status::internal(format!("cairn: unexpected reply {:?}", std::mem::discriminant(&reply.response.body)))
 }

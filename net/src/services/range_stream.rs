@@ -1,12 +1,12 @@
-//! `RangeStream`: a range in chunks, read from one pinned view, as in etcd 3.7.
+//! `RangeStream`: a range that is sent in chunks from one pinned view, as in etcd 3.7.
 //!
-//! The view is taken after a read of the same consistency and for the same caller has passed, and is read at
-//! that read's revision, so a stream is as linearizable as a range and shows no more than one. The keys are counted once,
-//! then each chunk is read when the client has come near it. No thread waits for the client, and the reading
-//! stops when the client is gone.
+//! The view is pinned after a read with the same consistency and caller has succeeded, and is read at that
+//! read's revision. So a stream is as linearizable as a range, and reveals no more than a range would. The
+//! keys are counted once, and each chunk is read when the client has nearly caught up. No thread waits for
+//! the client, and reading stops when the client disconnects.
 //!
-//! Invariant: a stream takes a few chunks and no more, whatever the range holds, and claims them first. Only
-//! the last chunk carries the header, `more` and `count`.
+//! Invariant: a stream holds only a few chunks, whatever the size of the range, and claims their memory
+//! first. Only the last chunk carries the header, `more` and `count`.
 
 use std::time::Duration;
 
@@ -24,18 +24,19 @@ use crate::convert;
 use crate::fair::Source;
 use crate::proto::etcdserverpb::{self as pb, RangeStreamResponse};
 
-/// Rows of the first chunk.
+/// The number of rows in the first chunk.
 const FIRST_ROWS: usize = 10;
-/// A chunk is closed when it has grown to this size.
+/// The target size of a chunk.
 const CHUNK_BYTES: usize = 256 << 10;
-/// Chunks that wait for a slow client.
+/// The maximum number of chunks queued for a slow client.
 const CHUNKS_QUEUED: usize = 2;
-/// What a stream takes: the chunks that wait, one that is read and one that is being sent, with its encoding.
+/// The memory of a stream: the queued chunks, one chunk being read, and one being sent together with its
+/// encoding.
 const STREAM_BYTES: usize = (CHUNKS_QUEUED + 3) * CHUNK_BYTES;
 
 type Chunk = Result<RangeStreamResponse, Status>;
 
-/// Starts the stream for a client that waits for `limit`.
+/// Starts the stream.
 pub(super) async fn open(
     member: &Member,
     mut range: RangeRequest,
@@ -56,8 +57,8 @@ pub(super) async fn open(
     if filtered {
         return Err(Status::unimplemented("RangeStream does not support revision filters"));
     }
-    // A range would sort by a target without an order. etcd 3.7.1 sorts each chunk by itself, and so repeats some keys
-    // and skips others; here the keys come in order.
+    // A range with a sort target but no order is sorted by that target. etcd 3.7.1 sorts each chunk
+    // separately, and so repeats some keys and skips others. Here the keys are sent in key order.
     (range.sort_order, range.sort_target) = (SortOrder::None, SortTarget::Key);
     // One row is enough to confirm the read and to learn the revision.
     let probe = RangeRequest { limit: 1, keys_only: true, ..range.clone() };
@@ -73,7 +74,7 @@ pub(super) async fn open(
     let member = member.clone();
     tokio::spawn(Source::inherited(async move {
         if let Err(status) = read(&member, view, range, header, &chunks).await {
-            // A client that is gone needs no error.
+            // Sending fails only if the client has disconnected.
             let _ = chunks.send(Err(status)).await;
         }
     }));
@@ -91,7 +92,7 @@ async fn blocking<T: Send + 'static>(
     result.unwrap_or(Err(Error::Stopped)).map_err(convert::status)
 }
 
-/// Reads the whole range and sends it; ends early when the client is gone.
+/// Reads the whole range and sends it. Returns early if the client disconnects.
 async fn read(
     member: &Member,
     view: StoreView,
@@ -138,7 +139,7 @@ async fn read(
     }
 }
 
-/// The smallest key after `key`.
+/// Returns the smallest key after `key`.
 fn after(key: &[u8]) -> Bytes {
     let mut next = Vec::with_capacity(key.len() + 1);
     next.extend_from_slice(key);

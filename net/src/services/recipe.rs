@@ -1,11 +1,11 @@
-//! What lock and election share: a queue of keys under a prefix, ordered by create revision, where
-//! the oldest key holds. The layout is that of etcd's client recipes (`client/v3/concurrency`), so holders on
-//! both sides see each other.
+//! The queue that locks and elections share: keys under a prefix, ordered by create revision, of which the
+//! oldest is the holder. The layout matches etcd's client recipes (`client/v3/concurrency`), so the two
+//! interoperate.
 //!
-//! A contender runs in a task of its own, so that a client that goes away can be cleaned up after at
-//! any point: its key leaves the queue and the lease that was granted for it is revoked.
+//! Each contender runs in its own task, so that cleanup happens whenever the client disconnects: its key
+//! leaves the queue, and any lease that was granted for it is revoked.
 //!
-//! Invariant: a contender deletes only a key that it created itself, recognised by its create
+//! Invariant: a contender deletes only a key that it created itself, which it recognizes by the create
 //! revision.
 
 use std::time::Duration;
@@ -24,17 +24,17 @@ use tonic::Status;
 use crate::admission::{ClientHandle, WatchStream};
 use crate::fair::Source;
 
-/// The TTL in seconds of the lease that a contender without one is given.
+/// The TTL in seconds of the lease that is granted to a contender without a lease.
 const SESSION_TTL: i64 = 60;
 /// How often such a lease is renewed while its contender waits.
 const RENEWAL: Duration = Duration::from_secs(SESSION_TTL as u64 / 3);
 
-/// etcd reports every failure of these services as unknown, with the raw text.
+/// Converts an error as etcd does for these services: the code is `Unknown`, and the message is unchanged.
 pub(super) fn unknown(error: Error) -> Status {
     Status::unknown(error.to_string())
 }
 
-/// A holder's key, with the header of the request that made or confirmed it.
+/// A holder's key, with the header of the request that created or confirmed it.
 #[derive(Clone, Debug)]
 pub(super) struct Held {
     pub(super) header: Header,
@@ -43,19 +43,19 @@ pub(super) struct Held {
     pub(super) lease: LeaseId,
 }
 
-/// Who wants to hold, and for what.
+/// A request to acquire a lock or to win an election.
 #[derive(Clone, Debug)]
 pub(super) struct Contender {
     pub(super) name: Bytes,
-    /// 0: a lease is granted for the contender and renewed while it waits.
+    /// If 0, a lease is granted for the contender and renewed while it waits.
     pub(super) lease: LeaseId,
-    /// What the key holds. `None` leaves an existing key's value alone and writes an empty one.
+    /// The key's value. With `None`, an existing key keeps its value and a new key is empty.
     pub(super) value: Option<Bytes>,
-    /// What to say when the key is gone by the time it would hold.
+    /// The error to return if the key has disappeared before the contender becomes the holder.
     pub(super) expired: Error,
 }
 
-/// Waits until the contender holds. When the caller gives up, the contender leaves the queue.
+/// Waits until the contender is the holder. If the future is dropped, the contender leaves the queue.
 pub(super) async fn contend(handle: &ClientHandle, contender: Contender) -> Result<Held, Error> {
     let (answer, held) = oneshot::channel();
     tokio::spawn(Source::inherited(run(handle.clone(), contender, answer)));
@@ -74,7 +74,7 @@ async fn run(handle: ClientHandle, contender: Contender, mut answer: oneshot::Se
         _ => None,
     };
     let lease = granted.unwrap_or(contender.lease);
-    // The entry is never abandoned half way: its key must be known to be removed.
+    // This step is never cancelled, because the key must be known in order to be removed.
     let entered = enter(&handle, &contender, lease).await;
     let outcome = match &entered {
         Err(error) => Some(Err(error.clone())),
@@ -97,7 +97,7 @@ async fn run(handle: ClientHandle, contender: Contender, mut answer: oneshot::Se
     }
 }
 
-/// A contender's place in the queue.
+/// A contender's entry in the queue.
 #[derive(Debug)]
 struct Entry {
     header: Header,
@@ -116,7 +116,7 @@ async fn grant(handle: &ClientHandle) -> Result<LeaseId, Error> {
     }
 }
 
-/// Renews the lease that was granted for the contender; returns when it is lost.
+/// Renews the lease that was granted for the contender. Returns only if the lease is lost.
 async fn renew(handle: &ClientHandle, granted: Option<LeaseId>, contender: &Contender) -> Error {
     let Some(id) = granted else { return std::future::pending().await };
     loop {
@@ -130,7 +130,7 @@ async fn renew(handle: &ClientHandle, granted: Option<LeaseId>, contender: &Cont
     }
 }
 
-/// Puts the contender's key unless its lease already has one there.
+/// Creates the contender's key, unless its lease already has a key in the queue.
 async fn enter(handle: &ClientHandle, contender: &Contender, lease: LeaseId) -> Result<Entry, Error> {
     let prefix = prefix(&contender.name);
     let key = lease_key(&prefix, lease);
@@ -197,8 +197,8 @@ async fn wait(handle: &ClientHandle, contender: &Contender, entry: &Entry) -> Re
     }
 }
 
-/// Waits for the deletion of `key` at or after `revision`, or for the history to be compacted away,
-/// after which the caller looks again.
+/// Waits until `key` is deleted at or after `revision`, or until that revision is compacted. The caller then
+/// reads the queue again.
 async fn until_deleted(handle: &ClientHandle, key: Bytes, revision: i64) -> Result<(), Error> {
     let mut watcher = WatchStream::open(handle)?;
     watcher.create(WatchCreateRequest {
@@ -219,10 +219,10 @@ async fn until_deleted(handle: &ClientHandle, key: Bytes, revision: i64) -> Resu
     }
 }
 
-/// Whether the watcher ended because its revision was compacted.
+/// Returns whether the watcher was cancelled because its revision was compacted.
 ///
 /// # Errors
-/// It ended for any other reason.
+/// The watcher was cancelled for any other reason.
 pub(super) fn canceled(response: &WatchResponse) -> Result<bool, Error> {
     if !response.canceled {
         return Ok(false);
@@ -230,7 +230,7 @@ pub(super) fn canceled(response: &WatchResponse) -> Result<bool, Error> {
     if response.compact_revision > 0 { Ok(true) } else { Err(Error::Other(response.cancel_reason.clone())) }
 }
 
-/// Takes a contender out of the queue. Failures are ignored: the lease ends in time.
+/// Removes a contender from the queue. Failures are ignored, because the lease expires eventually.
 async fn leave(handle: &ClientHandle, granted: Option<LeaseId>, entry: Option<Entry>) {
     if let Some(id) = granted {
         let _ = handle.request(Request::LeaseRevoke { id }, None).await;
@@ -239,11 +239,11 @@ async fn leave(handle: &ClientHandle, granted: Option<LeaseId>, entry: Option<En
     }
 }
 
-/// Writes a holder's value, if it still holds. Without a lease the key is given a new one, as in etcd: it
-/// would never end otherwise.
+/// Writes a holder's value, if its key still exists. As in etcd, a new lease is granted if none is given,
+/// because the key would otherwise never expire.
 ///
 /// # Errors
-/// "election: not leader" when the key is gone or is another holder's.
+/// "election: not leader" if the key is gone or belongs to another holder.
 pub(super) async fn proclaim(
     handle: &ClientHandle,
     key: Bytes,
@@ -265,7 +265,7 @@ pub(super) async fn proclaim(
     Err(Error::Other("election: not leader".to_owned()))
 }
 
-/// Deletes a holder's key, if it is still the one that was created at `create_revision`.
+/// Deletes a holder's key, if it still has the given create revision.
 pub(super) async fn resign(handle: &ClientHandle, key: Bytes, create_revision: i64) -> Result<Header, Error> {
     let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
     let guarded = TxnRequest {
@@ -276,7 +276,7 @@ pub(super) async fn resign(handle: &ClientHandle, key: Bytes, create_revision: i
     Ok(txn(handle, guarded).await?.0)
 }
 
-/// The oldest key under the prefix of `name`, which holds.
+/// Reads the oldest key under `prefix`, which belongs to the holder.
 pub(super) async fn oldest(handle: &ClientHandle, prefix: &Bytes) -> Result<(Header, RangeResponse), Error> {
     let request = RangeRequest {
         key: prefix.clone(),
@@ -289,12 +289,12 @@ pub(super) async fn oldest(handle: &ClientHandle, prefix: &Bytes) -> Result<(Hea
     range(handle, request).await
 }
 
-/// Where the keys of `name` are.
+/// Returns the prefix of the keys for `name`.
 pub(super) fn prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
-/// The end of the range of keys with `prefix`, which ends with a slash.
+/// Returns the range end for `prefix`, which must end with a slash.
 pub(super) fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     if let Some(last) = end.last_mut() {
@@ -303,7 +303,7 @@ pub(super) fn prefix_end(prefix: &[u8]) -> Bytes {
     end.into()
 }
 
-/// The key of a lease: the prefix and the lease in hexadecimal, with a sign as Go writes it.
+/// Returns a lease's key: the prefix and the lease id in signed hexadecimal, as Go formats it.
 fn lease_key(prefix: &[u8], lease: LeaseId) -> Bytes {
     let sign = if lease < 0 { "-" } else { "" };
     [prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()

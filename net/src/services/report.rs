@@ -1,8 +1,7 @@
-//! What is told of a call when it has ended: how long its answer took to leave, and all that is known of it if it
-//! was slow or is traced.
+//! Reports finished calls: the send latency of every call, and the details of slow or traced calls.
 //!
-//! Invariant: a call that is neither costs one clock reading, which its metrics need anyway; what is told of the
-//! others is found out when they have ended.
+//! Invariant: a call that is neither slow nor traced costs one clock reading, which its metrics need anyway.
+//! Details are computed only after a call has ended.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,87 +13,87 @@ use tonic::Code;
 use crate::stages::{Asked, Stages};
 use crate::trace::{Sampled, Tracer};
 
-/// A call that has ended.
+/// The details of a finished call.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Report {
     /// The method, e.g. `/etcdserverpb.KV/Put`.
     pub path: String,
-    /// The client.
+    /// The client's address.
     pub address: Option<SocketAddr>,
-    /// When it came.
+    /// When the call arrived.
     pub started: SystemTime,
-    /// How long it took.
+    /// How long the call took.
     pub took: Duration,
-    /// How it ended.
+    /// The call's status code.
     pub code: Code,
-    /// Where its time went; `None` if the member was not asked, or has not answered.
+    /// The breakdown of `took`; `None` if the call did not reach the member or got no reply.
     pub passed: Option<Passed>,
-    /// What was asked and answered, where that is known.
+    /// A summary of the request and the response, for direct calls.
     pub contents: Option<Contents>,
 }
 
-/// The way of a call.
+/// The breakdown of a call's duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Passed {
-    /// Until the member was asked: the request was read, and who sent it was found out.
+    /// The time to read the request and identify the caller, until it was submitted to the member.
     pub received: Duration,
-    /// Inside the member.
+    /// The time inside the member.
     pub stages: Stages,
-    /// From the member's answer to the end.
+    /// The time from the member's reply to the end of the call.
     pub sent: Duration,
 }
 
-/// What etcd tells of a request of a key-value method.
+/// The summary of a KV call that etcd logs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Contents {
-    /// The keys and what is wanted of them, without values.
+    /// The request's keys and options, without values.
     pub request: String,
-    /// Keys that are written, for a put or a transaction.
+    /// The number of operations of a put or a transaction.
     pub request_count: i64,
-    /// The length of the message.
+    /// The size of the request.
     pub request_bytes: usize,
-    /// Keys that were found or deleted.
+    /// The number of keys found or deleted.
     pub response_count: i64,
-    /// The length of the answer.
+    /// The size of the response.
     pub response_bytes: usize,
 }
 
-/// Hears of calls.
+/// Receives the reports of calls.
 pub trait CallLog: Send + Sync {
-    /// An answer was encoded so long after the member had given it.
+    /// Records the time from the member's reply until the response was encoded.
     fn sent(&self, time: Duration);
-    /// Whether [`CallLog::ended`] is to be told of a call that has ended just now. Asked once for each that was slow,
-    /// or for each call if everything is to be told.
+    /// Returns whether [`CallLog::ended`] should be called for a call that has just ended. Called once for
+    /// each slow call, or for every call at the debug log level.
     fn wants(&self, slow: bool) -> bool;
-    /// A call was slow, or everything is to be told.
+    /// Logs a call.
     fn ended(&self, report: &Report, slow: bool);
-    /// Responses of a watch stream that belong together were written.
+    /// Records the time taken to write one batch of watch responses.
     fn watched(&self, responses: WatchResponses, took: Duration);
 }
 
-/// What responses of a watch stream are about.
+/// The kind of a batch of watch responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WatchResponses {
-    /// So many events.
+    /// Responses with this many events.
     Events(usize),
-    /// A watcher that was created or cancelled.
+    /// A watcher was created or cancelled.
     Control,
-    /// How far a watcher has come.
+    /// A progress notification.
     Progress,
 }
 
-/// What is told, and to whom.
+/// The configuration of call logging and tracing.
 #[derive(Clone)]
 pub struct Reports {
-    /// From which duration on a call is slow.
+    /// A call that takes longer than this is slow.
     pub slow_after: Duration,
-    /// Whom to tell.
+    /// Receives the reports.
     pub log: Arc<dyn CallLog>,
-    /// Takes the calls that are sampled.
+    /// Receives the sampled calls.
     pub tracer: Option<Tracer>,
 }
 
-/// A call under way.
+/// A call in progress.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Watched {
     pub(super) started: Instant,
@@ -106,8 +105,8 @@ impl Reports {
         Watched { started, sampled: self.tracer.as_ref().and_then(|tracer| tracer.sample(headers)) }
     }
 
-    /// A call has ended; `describe` is asked for its method, client and contents if that is of interest. Tells how
-    /// long it took.
+    /// Reports a finished call, and returns its duration. `describe` returns the method, the client's address
+    /// and the summary; it is called only if the call is logged or traced.
     pub(super) fn end(
         &self,
         call: Watched,

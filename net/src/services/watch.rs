@@ -1,10 +1,10 @@
-//! The watch service: a task a stream reads the client's requests, and the response's body is what the
-//! member has for the stream.
+//! The watch service. One task per stream reads the client's requests, and the response body carries the
+//! member's responses.
 //!
-//! The member sends while the stream has credit, and the body returns a credit for each response that
-//! it has handed to the transport, so a client that does not read holds a few responses and delays
-//! nobody. A half-close leaves the stream open, as in etcd (a client that only listens may have
-//! nothing more to say); it ends when the client is gone, or with an error.
+//! The member sends while the stream has credit, and the body returns one credit for each response that it
+//! hands to the transport. So a client that does not read holds only a few responses, and delays no other
+//! client. As in etcd, a half-close leaves the stream open, because a client may only want to listen. The
+//! stream ends when the client disconnects, or with an error.
 
 mod responses;
 
@@ -31,15 +31,15 @@ use crate::proto::etcdserverpb::watch_server::{Watch, WatchServer};
 use crate::proto::etcdserverpb::{WatchRequest, WatchResponse};
 use responses::{Responses, Said};
 
-/// Requests that are taken from a client before the body is asked whether the transport takes its
-/// responses: each may add one. From there on the transport's flow control stops the client.
+/// After this many requests, the reader waits until the body is polled again, because each request may add a
+/// response. If the client is not reading, flow control then stops its requests.
 const REQUESTS_UNREAD: u32 = 16;
 
-/// See the module.
+/// Implements `etcdserverpb.Watch`.
 #[derive(Debug)]
 struct WatchService(Member);
 
-/// The service, with its own way of writing responses.
+/// Builds the service with its custom response body.
 pub(super) fn server(member: Member, receive_bytes_max: usize) -> WithBody {
     let service = WatchServer::new(WatchService(member))
         .max_decoding_message_size(receive_bytes_max)
@@ -66,7 +66,7 @@ impl Watch for WatchService {
             tokio::select! {
                 result = forward(requests, &target, &to_body, may_go_on) => {
                     if let Err(status) = result {
-                        // A client that is gone needs no error.
+                        // Sending fails only if the client has disconnected.
                         let _ = to_body.send(Said::Failed(status)).await;
                     }
                 }
@@ -80,11 +80,11 @@ impl Watch for WatchService {
     }
 }
 
-/// The body that takes the place of the generated service's.
+/// Carries the body that replaces the generated service's body.
 #[derive(Clone)]
 struct Prepared(Arc<Mutex<Option<Responses>>>);
 
-/// The generated service, but for the bodies of its responses: it would encode each by itself.
+/// Wraps the generated service and replaces its response body, which would encode each response separately.
 #[derive(Clone, Debug)]
 pub(super) struct WithBody(WatchServer<WatchService>);
 
@@ -115,7 +115,7 @@ impl Service<http::Request<Body>> for WithBody {
     }
 }
 
-/// Passes one request on. A request without a union asks for nothing, as in etcd.
+/// Submits one request. As in etcd, an empty request is ignored.
 fn submit(target: &WatchControl, request: WatchRequest) -> Result<(), Error> {
     match request.request_union {
         Some(RequestUnion::CreateRequest(create)) => target.create(convert::watch_create_request(create)),
@@ -125,7 +125,7 @@ fn submit(target: &WatchControl, request: WatchRequest) -> Result<(), Error> {
     }
 }
 
-/// Carries requests until the client has no more.
+/// Forwards requests until the client half-closes the stream.
 async fn forward(
     mut requests: Streaming<WatchRequest>,
     target: &WatchControl,

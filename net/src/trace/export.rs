@@ -1,6 +1,7 @@
-//! Sends traces to a collector, several at a time.
+//! Exports traces to a collector in batches.
 //!
-//! A collector that does not answer costs its traces and a warning a minute, which says how many are lost.
+//! If the collector is unavailable, traces are dropped, and a warning reports their number at most once a
+//! minute.
 
 use std::pin::Pin;
 use std::sync::Weak;
@@ -19,21 +20,21 @@ use crate::proto::otlp::{
     Span,
 };
 
-/// Traces that are sent together.
+/// The maximum number of traces in a batch.
 const BATCH_MAX: usize = 512;
-/// How long the first of them waits for more.
+/// How long the first trace of a batch waits for more.
 const BATCH_DELAY: Duration = Duration::from_secs(1);
-/// How long the collector may take.
+/// The timeout for connecting and for each export.
 const TIMEOUT: Duration = Duration::from_secs(10);
 const WARNING_PAUSE: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// Sends a [`super::Tracer`]'s traces to the collector.
 #[derive(Debug)]
 pub struct Exporter {
     address: String,
     resource: Resource,
     traces: mpsc::Receiver<Vec<Span>>,
-    /// Whose losses are counted.
+    /// The tracer whose counter of dropped traces is updated.
     tracer: Weak<Shared>,
     collector: Endpoint,
     warned: Option<Instant>,
@@ -63,7 +64,7 @@ impl Exporter {
         })
     }
 
-    /// Sends what comes until `stopped` is over, and then what is left.
+    /// Exports traces until `stopped` completes, and then exports the remaining traces.
     pub fn run(mut self, mut stopped: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut collector = TraceServiceClient::new(self.collector.connect_lazy());
@@ -74,7 +75,7 @@ impl Exporter {
         })
     }
 
-    /// Waits for traces, and then a little for more; false when there will be none.
+    /// Collects a batch. Returns false when no more traces will arrive.
     async fn receive(
         &mut self,
         batch: &mut Vec<Vec<Span>>,

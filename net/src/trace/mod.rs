@@ -1,9 +1,10 @@
-//! Distributed tracing: which calls are traced, and their spans on the way to a collector.
+//! Distributed tracing: samples calls, and exports their spans to a collector.
 //!
-//! A client decides with the header `traceparent` of W3C's Trace Context; where there is none, a ratio does, as
-//! in etcd. A sampled call becomes one span for itself and one for each stage that it passed.
+//! A client controls sampling with the W3C `traceparent` header. As in etcd, calls without that header are
+//! sampled at a configured rate. A sampled call produces one span for itself and one for each stage that it
+//! went through.
 //!
-//! Invariant: a call never waits for the collector. Spans that find no place are dropped and counted.
+//! Invariant: a call never waits for the collector. If the queue is full, its trace is dropped and counted.
 
 mod export;
 mod spans;
@@ -20,25 +21,25 @@ use crate::services::Report;
 
 pub use export::Exporter;
 
-/// Traces that may wait for the collector.
+/// The maximum number of traces queued for the collector.
 const QUEUE_MAX: usize = 2048;
-/// What the sampling rate is a part of.
+/// The sampling rate is given per this many calls.
 const RATE_UNIT: u64 = 1_000_000;
 
-/// What to trace, and where to send it.
+/// The tracing flags.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TraceOptions {
-    /// The collector's host and port; it speaks OTLP over gRPC without TLS.
+    /// The collector's host and port. The protocol is OTLP over gRPC, without TLS.
     pub address: String,
-    /// The name that traces carry.
+    /// The service name in the traces.
     pub service_name: String,
-    /// The name of this member in them; may be empty.
+    /// This member's name in the traces; may be empty.
     pub instance_id: String,
-    /// How many of a million calls are sampled whose clients do not say.
+    /// Calls without a `traceparent` are sampled at this rate per million.
     pub sampling_rate: u64,
 }
 
-/// Takes the traces of calls. Clones share everything.
+/// Samples calls and queues their traces. Clones share their state.
 #[derive(Clone, Debug)]
 pub struct Tracer(Arc<Shared>);
 
@@ -49,7 +50,7 @@ struct Shared {
     dropped: AtomicU64,
 }
 
-/// A call that is traced.
+/// The trace context of a sampled call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Sampled {
     trace: [u8; 16],
@@ -58,10 +59,10 @@ pub(crate) struct Sampled {
 }
 
 impl Tracer {
-    /// A tracer, and what sends its traces once it is run.
+    /// Creates a tracer and its exporter, which the caller must run.
     ///
     /// # Errors
-    /// The collector's address is none.
+    /// The collector's address is invalid.
     pub fn new(options: &TraceOptions) -> Result<(Self, Exporter), String> {
         let (traces, queue) = mpsc::channel(QUEUE_MAX);
         let shared = Shared { sampling_rate: options.sampling_rate, traces, dropped: AtomicU64::new(0) };
@@ -70,12 +71,12 @@ impl Tracer {
         Ok((tracer, exporter))
     }
 
-    /// How many traces were lost, because the collector did not take them in time.
+    /// Returns the number of traces dropped because the collector did not accept them in time.
     pub fn dropped(&self) -> u64 {
         self.0.dropped.load(Ordering::Relaxed)
     }
 
-    /// Decides about a call.
+    /// Decides whether to trace a call.
     pub(crate) fn sample(&self, headers: &HeaderMap) -> Option<Sampled> {
         let parent = headers.get("traceparent").and_then(|parent| parse_parent(parent.as_bytes()));
         if let Some((sampled, wanted)) = parent {
@@ -91,7 +92,7 @@ impl Tracer {
         (u128::from(place) < bound).then_some(Sampled { trace, parent: None })
     }
 
-    /// Takes a call that has ended.
+    /// Queues the trace of a finished call.
     pub(crate) fn record(&self, sampled: Sampled, report: &Report) {
         let sent = spans::of(sampled, report).map(|spans| self.0.traces.try_send(spans).is_ok());
         if sent != Some(true) {
@@ -100,14 +101,14 @@ impl Tracer {
     }
 }
 
-/// Random bytes; `None` if the system has none.
+/// Returns random bytes; `None` if the system's generator fails.
 fn random<const N: usize>() -> Option<[u8; N]> {
     let mut bytes = [0; N];
     rand::fill(&mut bytes).ok()?;
     Some(bytes)
 }
 
-/// Reads `version-trace-parent-flags`, and whether the trace is sampled.
+/// Parses `version-trace-parent-flags`. Also returns whether the sampled flag is set.
 fn parse_parent(text: &[u8]) -> Option<(Sampled, bool)> {
     let mut parts = text.split(|byte| *byte == b'-');
     let [version] = hex(parts.next()?)?;
@@ -118,7 +119,7 @@ fn parse_parent(text: &[u8]) -> Option<(Sampled, bool)> {
     valid.then_some((Sampled { trace, parent: Some(parent) }, flags & 1 == 1))
 }
 
-/// Reads exactly `N` bytes of two lower-case digits each.
+/// Parses exactly `N` bytes of lower-case hexadecimal.
 fn hex<const N: usize>(text: &[u8]) -> Option<[u8; N]> {
     let digit = |byte: u8| match byte {
         b'0'..=b'9' => Some(byte - b'0'),

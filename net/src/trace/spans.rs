@@ -1,7 +1,7 @@
-//! The spans of a call: one for itself, and one for each stage that it passed.
+//! Builds the spans of a call: one for the call, and one for each stage that it went through.
 //!
-//! Names and attributes of the first are those that etcd's calls have. The sync of the log is a part of the time that
-//! Raft takes, so its span lies within that one. Values are never told.
+//! The call's span has the same name and attributes as in etcd. The log sync is part of the time spent in
+//! Raft, so its span is a child of the Raft span. Spans never contain values.
 
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -15,13 +15,13 @@ use crate::proto::otlp::{AnyValue, KeyValue, Span, Status};
 use crate::services::Report;
 use crate::stages::micros;
 
-/// The call and seven stages.
+/// One span for the call, and seven for stages.
 const SPANS_MAX: usize = 8;
-/// W3C's flag "sampled", and that it is known whether the parent is in another process.
+/// The W3C "sampled" flag, together with OTLP's flag that the remoteness of the parent is known.
 const SAMPLED: u32 = 0x101;
 const PARENT_IS_REMOTE: u32 = 0x200;
 
-/// The names of gRPC's codes, by number.
+/// The names of the gRPC status codes, by number.
 const CODES: [&str; 17] = [
     "OK",
     "CANCELLED",
@@ -42,7 +42,7 @@ const CODES: [&str; 17] = [
     "UNAUTHENTICATED",
 ];
 
-/// All spans of a call; `None` if there is no randomness for their ids.
+/// Builds all spans of a call; `None` if no random ids can be generated.
 pub(super) fn of(sampled: Sampled, report: &Report) -> Option<Vec<Span>> {
     let ids: [u8; 8 * SPANS_MAX] = random()?;
     let mut ids = ids.chunks(8).map(<[u8]>::to_vec);
@@ -120,7 +120,7 @@ fn attributes(report: &Report) -> Vec<KeyValue> {
     all
 }
 
-/// What counts as the server's failure and not as the client's.
+/// Returns whether a code indicates a server error rather than a client error.
 fn is_failure(code: Code) -> bool {
     matches!(
         code,

@@ -1,11 +1,12 @@
-//! Where the time of requests goes, from the text that Prometheus scrapes.
+//! Extracts the latency histogram of each request stage from the Prometheus metrics page.
 //!
-//! The metric `cairn_request_stage_seconds` has the stages themselves. Where it has none yet, or lacks one, the
-//! durations that etcd names stand for them. Samples with other labels are added up.
+//! The stages come from `cairn_request_stage_seconds`. For a stage that this metric lacks, the corresponding
+//! etcd histogram is used instead. Samples that differ only in other labels are summed.
 
 use serde_json::{Value, json};
 
-/// Families of histograms, and the stage that each stands for; the first one names its stages itself.
+/// The histogram families, each with the stage that it represents. The first family has a `stage` label
+/// instead.
 const FAMILIES: [(&str, &str); 5] = [
     ("cairn_request_stage_seconds", ""),
     ("etcd_network_peer_round_trip_time_seconds", "network"),
@@ -18,12 +19,12 @@ const FAMILIES: [(&str, &str); 5] = [
 #[derive(Debug, Default, PartialEq)]
 struct Stage {
     name: String,
-    /// The last one is infinite.
+    /// The last bound is infinite.
     bounds: Vec<f64>,
     counts: Vec<u64>,
 }
 
-/// The stages as the page reads them; a bound without an end is null.
+/// Returns the stages as JSON for the page. An infinite bound becomes null.
 pub(super) fn stages(metrics: &str) -> Value {
     let stages = parse(metrics);
     stages
@@ -45,7 +46,7 @@ fn parse(metrics: &str) -> Vec<Stage> {
             let name = if stands_for.is_empty() { label(labels, "stage") } else { Some(stands_for) };
             let bound = label(labels, "le").and_then(|bound| bound.parse::<f64>().ok());
             let (Some(name), Some(bound), Ok(count)) = (name, bound, count.parse::<u64>()) else { continue };
-            // The stage itself says more than what stands for it.
+            // Cairn's own histogram takes precedence over etcd's equivalent.
             if stages[..known].iter().any(|stage| stage.name == name) {
                 break;
             }

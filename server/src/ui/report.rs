@@ -1,7 +1,7 @@
-//! What a member tells the status page about itself, in JSON: a page may be of an older or newer version than the
-//! member that it shows, and leaves out what it does not find.
+//! The JSON report in which a member describes itself to the status page.
 //!
-//! Everything is read from what the member counts anyway.
+//! The page may be older or newer than the reporting member, so it must tolerate missing fields. All values
+//! come from counters that the member keeps anyway.
 
 use std::sync::LazyLock;
 use std::time::Instant;
@@ -11,10 +11,10 @@ use serde_json::{Value, json};
 use crate::driver::hex;
 use crate::metrics::Metrics;
 
-/// The clock that counts are compared by.
+/// The origin of the report's timestamp, from which the page computes rates.
 static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
 
-/// This member's report; null before it has a state.
+/// Returns this member's report; null until the member has published a status.
 pub(crate) fn report(metrics: &Metrics) -> Value {
     let at = u64::try_from(STARTED.elapsed().as_millis()).unwrap_or(u64::MAX);
     let Some(status) = metrics.status() else { return Value::Null };

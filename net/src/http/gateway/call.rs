@@ -1,4 +1,4 @@
-//! One gRPC call inside of the process: requests in frames, answers out of them.
+//! An in-process gRPC call: frames the requests and unframes the responses.
 
 use std::sync::Arc;
 
@@ -18,13 +18,14 @@ use crate::budget::Claim;
 
 use super::json::{self, Requests};
 
-/// The length of a frame's head: a flag and the message's length.
+/// The length of a message's prefix: a compression flag and the message's length.
 const FRAME_HEAD: usize = 5;
-/// What the text of a message takes while it is made: its fields, and themselves in base64.
+/// Converting a message to JSON takes about this many times its size: the decoded fields, and their base64
+/// form.
 const JSON_COPIES: usize = 3;
 const TOKEN: HeaderName = HeaderName::from_static("token");
 
-/// Why there is no answer.
+/// A gRPC error that is reported over HTTP.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Failure {
     pub(super) code: Code,
@@ -36,12 +37,12 @@ impl Failure {
         Self { code, message: message.into() }
     }
 
-    /// A call ended well and without the message that it owes.
+    /// The error for a unary call that succeeded without a response.
     pub(super) fn nothing() -> Self {
         Self::new(Code::Internal, "the call has no answer")
     }
 
-    /// The HTTP status for it.
+    /// Returns the equivalent HTTP status.
     pub(super) fn status(&self) -> StatusCode {
         match self.code {
             Code::Ok => StatusCode::OK,
@@ -60,13 +61,13 @@ impl Failure {
         }
     }
 
-    /// The answer that is an error, with its members in etcd's order.
+    /// Formats the error as a JSON document, with the fields in etcd's order.
     pub(super) fn document(&self) -> String {
         let message = serde_json::Value::from(self.message.as_str());
         format!("{{\"error\":{message},\"message\":{message},\"code\":{}}}", self.code as i32)
     }
 
-    /// The line that ends a stream.
+    /// Formats the error as the last line of a stream.
     fn line(&self) -> String {
         let status = self.status();
         let reason = status.canonical_reason().unwrap_or_default();
@@ -79,18 +80,18 @@ impl Failure {
     }
 }
 
-/// A call whose answers are being read.
+/// A call whose responses are being read.
 pub(super) struct Call {
     method: MethodDescriptor,
     body: Body,
     buffer: BytesMut,
     ended: bool,
-    /// The memory of a long answer.
+    /// The memory claim of a large response.
     claim: Option<Arc<Claim>>,
 }
 
 impl Call {
-    /// Sends all requests.
+    /// Starts a call with a fixed list of requests.
     pub(super) async fn start(
         grpc: Router,
         method: &MethodDescriptor,
@@ -102,7 +103,7 @@ impl Call {
             return Self::open(grpc, method, body, head).await;
         }
         let frames = stream::iter(requests.map(|request| Ok::<_, std::io::Error>(frame(&request))));
-        // A watch lasts as long as somebody reads it; an end of the requests would be its end.
+        // A watch lasts as long as the client reads it, so its request stream must stay open.
         let body = if method.name() == "Watch" {
             Body::from_stream(frames.chain(stream::pending()))
         } else {
@@ -111,7 +112,7 @@ impl Call {
         Self::open(grpc, method, body, head).await
     }
 
-    /// Sends a body of frames, which may still grow.
+    /// Starts a call whose body of framed requests may still grow.
     pub(super) async fn open(
         grpc: Router,
         method: &MethodDescriptor,
@@ -132,7 +133,7 @@ impl Call {
                 headers.insert(TOKEN, token);
             }
         }
-        // Not the client's certificate: a user is who has a token here, as in etcd.
+        // The client's certificate is not forwarded: as in etcd, the gateway identifies users only by token.
         if let Some(info) = head.extensions.get::<TcpConnectInfo>() {
             request.extensions_mut().insert(info.clone());
         }
@@ -148,12 +149,12 @@ impl Call {
         Ok(Self { method: method.clone(), body, buffer, ended: false, claim })
     }
 
-    /// What the answers take, which whoever sends them keeps.
+    /// Returns the memory claim, which the caller must keep until the responses are sent.
     pub(super) fn claim(&self) -> Option<Arc<Claim>> {
         self.claim.clone()
     }
 
-    /// The next answer as JSON; nothing after the last one.
+    /// Returns the next response as JSON, or `None` after the last response.
     pub(super) async fn next(&mut self) -> Result<Option<String>, Failure> {
         loop {
             if let Some(message) = self.message()? {
@@ -179,7 +180,7 @@ impl Call {
         }
     }
 
-    /// A whole message of the buffer.
+    /// Takes the next complete message out of the buffer.
     fn message(&mut self) -> Result<Option<Bytes>, Failure> {
         let Some((head, rest)) = self.buffer.split_first_chunk::<FRAME_HEAD>() else { return Ok(None) };
         let length = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
@@ -193,7 +194,7 @@ impl Call {
         Ok(Some(self.buffer.split_to(length).freeze()))
     }
 
-    /// The first answer and all that follow, one line each.
+    /// Converts the responses, starting with `first`, into a body with one line per response.
     pub(super) fn into_lines(self, first: Option<String>) -> Body {
         let line = |message: String| Bytes::from(result(&message) + "\n");
         let first = stream::iter(first.map(|message| Ok::<_, std::io::Error>(line(message))));
@@ -209,12 +210,12 @@ impl Call {
     }
 }
 
-/// An answer of a stream.
+/// Wraps a response of a stream.
 pub(super) fn result(message: &str) -> String {
     format!("{{\"result\":{message}}}")
 }
 
-/// An encoded message as gRPC sends it.
+/// Adds the gRPC prefix to an encoded message.
 pub(super) fn frame(message: &[u8]) -> Bytes {
     let length = u32::try_from(message.len()).expect("a request is bounded");
     let mut frame = Vec::with_capacity(FRAME_HEAD + message.len());
@@ -224,7 +225,7 @@ pub(super) fn frame(message: &[u8]) -> Bytes {
     frame.into()
 }
 
-/// The failure that headers or trailers tell of.
+/// Returns the error that headers or trailers report, if any.
 fn failure(headers: &HeaderMap) -> Option<Failure> {
     let status = tonic::Status::from_header_map(headers)?;
     (status.code() != Code::Ok).then(|| Failure::new(status.code(), status.message()))

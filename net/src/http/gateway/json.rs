@@ -1,7 +1,7 @@
-//! JSON documents as messages, and messages as JSON: the proto3 mapping in etcd's variant.
+//! Converts between JSON documents and protobuf messages, using etcd's variant of the proto3 mapping.
 //!
-//! Names are those of the definitions, numbers of 64 bits are strings, bytes are base64, and what has its default is left
-//! out. On the way in both spellings of a name are accepted, and names that no message has are ignored.
+//! Output uses the field names of the `.proto` files, strings for 64-bit numbers and base64 for bytes, and
+//! omits default values. Input may use either spelling of a field name, and unknown fields are ignored.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -14,21 +14,21 @@ use tonic::Code;
 
 use super::call::Failure;
 
-/// An encoded request, and the text after it.
+/// An encoded request, and the input that follows it.
 type First<'a> = (Vec<u8>, &'a [u8]);
 
-/// Why a text has no first document.
+/// Why the first document of an input cannot be parsed.
 #[derive(Debug)]
 pub(super) enum Malformed {
-    /// It ends within the document.
+    /// The input ends within the document.
     Unfinished,
-    /// No text that follows could make it a request.
+    /// The document is invalid, whatever input follows.
     Wrong(Failure),
 }
 
-/// The first document of a text; nothing if the text is empty.
+/// Parses the first document of `text`. Returns `None` if there is no document.
 pub(super) fn first<'a>(method: &MethodDescriptor, text: &'a [u8]) -> Result<Option<First<'a>>, Malformed> {
-    // etcd has another code for documents of a stream.
+    // etcd uses a different code for the documents of a stream.
     let code = if method.is_client_streaming() { Code::Unknown } else { Code::InvalidArgument };
     let wrong = |error: String| Malformed::Wrong(Failure::new(code, error));
     let malformed = |error: serde_json::Error| match error.is_eof() {
@@ -54,12 +54,12 @@ pub(super) fn first<'a>(method: &MethodDescriptor, text: &'a [u8]) -> Result<Opt
     Ok(Some((message.map_err(malformed)?.encode_to_vec(), rest)))
 }
 
-/// The encoded requests of a body. Those of a stream are made one by one as they are sent, so that a body of many
-/// short documents takes no more memory than any other.
+/// The encoded requests of a body. The requests of a stream are encoded lazily, so that a body of many short
+/// documents takes no more memory than any other body.
 #[derive(Debug)]
 pub(super) struct Requests {
     method: MethodDescriptor,
-    /// What was read last and not handed out.
+    /// The request that was parsed last and has not been returned yet.
     next: Option<Vec<u8>>,
     body: Bytes,
 }
@@ -70,7 +70,7 @@ impl Iterator for Requests {
     fn next(&mut self) -> Option<Vec<u8>> {
         let request = self.next.take()?;
         if self.method.is_client_streaming() {
-            // As in etcd a malformed document after the first one ends the stream.
+            // As in etcd, a malformed document after the first ends the stream.
             (self.next, self.body) = match first(&self.method, &self.body) {
                 Ok(Some((next, rest))) => (Some(next), self.body.slice_ref(rest)),
                 _ => Default::default(),
@@ -80,7 +80,7 @@ impl Iterator for Requests {
     }
 }
 
-/// The requests of a body: one document, or several one after the other for a stream. The first one must be sound.
+/// Parses a body: one document, or a sequence of documents for a stream. The first document must be valid.
 pub(super) fn read(method: &MethodDescriptor, body: Bytes) -> Result<Requests, Failure> {
     let streaming = method.is_client_streaming();
     let (next, body) = match first(method, &body) {
@@ -96,7 +96,7 @@ pub(super) fn read(method: &MethodDescriptor, body: Bytes) -> Result<Requests, F
     Ok(Requests { method: method.clone(), next, body })
 }
 
-/// Whether a message has a field of an enumeration, at any depth.
+/// Returns whether a message has an enum field, at any depth.
 fn has_enumerations(message: &MessageDescriptor, seen: &mut Vec<MessageDescriptor>) -> bool {
     if seen.contains(message) {
         return false;
@@ -109,8 +109,8 @@ fn has_enumerations(message: &MessageDescriptor, seen: &mut Vec<MessageDescripto
     })
 }
 
-/// What is wrong with a document that gives an enumeration a name which it does not have. The mapping takes such
-/// a name for the default value, which would sort or compare in another way than the client means.
+/// Returns an error message if a document uses an unknown enum name. The mapping would substitute the default
+/// value, and the request would then sort or compare differently from what the client intended.
 fn unknown_name(message: &MessageDescriptor, document: &Value) -> Option<String> {
     document.as_object()?.iter().find_map(|(name, value)| {
         let field = message.fields().find(|field| field.name() == name || field.json_name() == name)?;
@@ -132,7 +132,7 @@ fn unknown_name(message: &MessageDescriptor, document: &Value) -> Option<String>
     })
 }
 
-/// An encoded answer as one line of JSON.
+/// Converts an encoded response to one line of JSON.
 pub(super) fn write(method: &MethodDescriptor, message: &[u8]) -> Result<String, Failure> {
     let internal = |error: String| Failure::new(Code::Internal, error);
     let message =

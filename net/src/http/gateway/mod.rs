@@ -1,8 +1,8 @@
-//! The JSON gateway: `POST /v3/...` with a JSON document is a gRPC call of the same server.
+//! The JSON gateway, which turns `POST /v3/...` with a JSON document into an in-process gRPC call.
 //!
-//! A call goes through the same routes as one of a gRPC client, so that guards, limits and metrics hold for both. The
-//! mapping between JSON and the messages comes from the protobuf descriptors. Errors have the form of etcd 3.4. A
-//! WebSocket carries the same documents, and lets a client go on asking.
+//! The call takes the same routes as a gRPC client's call, so admission, limits and metrics apply to both.
+//! The mapping between JSON and messages comes from the protobuf descriptors. Errors have the format of etcd
+//! 3.4. A WebSocket carries the same documents, and lets a client keep sending requests.
 
 mod call;
 mod json;
@@ -22,30 +22,30 @@ use self::call::{Call, Failure};
 use super::body::{self, Unusable};
 use super::{JSON, error, respond};
 
-/// The header by which etcd's gateway shows that there is a gRPC answer behind the JSON.
+/// The header by which etcd's gateway shows that the JSON was converted from a gRPC response.
 const GRPC_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
 
-/// Where calls go.
+/// The gateway's state.
 #[derive(Clone, Debug)]
 struct Gateway {
     grpc: Router,
-    /// The longest request; base64 makes it a third longer than what gRPC accepts.
+    /// The maximum size of a body. It exceeds the gRPC limit, because base64 adds a third.
     body_bytes_max: usize,
 }
 
-/// The gateway's routes over those of gRPC, for requests of up to `request_bytes_max` bytes.
+/// Builds the gateway on top of the gRPC routes, for requests of up to `request_bytes_max` bytes.
 pub fn router(grpc: Router, request_bytes_max: usize) -> Router {
     let body_bytes_max = request_bytes_max.saturating_mul(2).saturating_add(1 << 20);
     Router::new().fallback(answer).with_state(Gateway { grpc, body_bytes_max })
 }
 
-/// The paths of all methods, and the patterns of the unknown ones.
+/// Returns the paths of all methods, and the patterns that catch unknown methods.
 pub(super) fn paths() -> impl Iterator<Item = String> {
     let methods = paths::PATHS.iter().map(|(path, ..)| *path).chain(["{*unknown}"]);
     methods.flat_map(|method| [format!("/v3/{method}"), format!("/v3beta/{method}")])
 }
 
-/// The gateway's response for an error.
+/// Builds the JSON gateway's response for an error.
 pub(super) fn error_response(error: cairn_core::error::Error) -> Response {
     let status = crate::convert::status(error);
     refuse(&Failure::new(status.code(), status.message()))
@@ -82,12 +82,12 @@ impl Gateway {
         let requests = json::read(&method, body)?;
         let mut call = Call::start(self.grpc, &method, requests, &head).await?;
         let claim = call.claim();
-        // An error before the first message has a status of its own.
+        // An error before the first message becomes the HTTP status.
         let first = call.next().await?;
         let mut response = if method.is_server_streaming() {
             respond(StatusCode::OK, JSON, call.into_lines(first))
         } else {
-            // The status follows the message.
+            // The gRPC status follows the message.
             call.next().await?;
             respond(StatusCode::OK, JSON, first.ok_or_else(Failure::nothing)?)
         };
@@ -107,7 +107,6 @@ fn refuse(failure: &Failure) -> Response {
     response
 }
 
-/// A body of lines that are made one after the other.
 fn lines<S, E>(stream: S) -> Body
 where
     S: futures::Stream<Item = Result<bytes::Bytes, E>> + Send + 'static,

@@ -1,4 +1,4 @@
-//! Which path stands for which method.
+//! The mapping from gateway paths to gRPC methods.
 
 use std::sync::LazyLock;
 
@@ -65,7 +65,7 @@ pub(super) const PATHS: &[(&str, &str, &str)] = &[
     ("election/resign", "v3electionpb.Election", "Resign"),
 ];
 
-/// The method of a path below `/v3/`.
+/// Returns the method for a path below `/v3/`.
 pub(super) fn find(path: &str) -> Option<MethodDescriptor> {
     let (_, service, method) = PATHS.iter().find(|(known, ..)| *known == path)?;
     let service = POOL.get_service_by_name(service)?;

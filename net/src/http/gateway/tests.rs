@@ -1,4 +1,4 @@
-//! The mapping without a server; calls are compared with a real etcd in `proptests`.
+//! Tests of the JSON mapping. The end-to-end tests compare whole calls with a real etcd.
 
 use super::*;
 

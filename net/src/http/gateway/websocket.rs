@@ -1,7 +1,9 @@
-//! Calls over a WebSocket, for clients that cannot read an answer while they still ask: browsers, mostly.
+//! Gateway calls over a WebSocket, for clients such as browsers that cannot read responses while they are
+//! still sending requests.
 //!
-//! A message holds JSON documents or a part of one, each answer is a message of its own, and the end of the call
-//! closes the socket. The token comes in the list of protocols (`Bearer, TOKEN`), because browsers set no headers.
+//! A client's message contains JSON documents or part of a document. Each response is sent as one message,
+//! and the socket closes when the call ends. Browsers cannot set headers, so the token is passed in the
+//! protocol list (`Bearer, TOKEN`).
 
 use axum::body::Body;
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
@@ -21,20 +23,20 @@ use super::call::{Call, Failure, frame, result};
 use super::json::{self, Malformed};
 use crate::fair::Source;
 
-/// What stands before the token.
+/// The protocol name that precedes the token.
 const BEARER: &str = "Bearer";
-/// Requests that wait for the call to take them.
+/// The maximum number of requests queued for the call.
 const WAITING_MAX: usize = 16;
 
 type Frames = mpsc::Sender<Result<Bytes, std::io::Error>>;
 
-/// Whether a request asks for a WebSocket.
+/// Returns whether a request asks for an upgrade to a WebSocket.
 pub(super) fn is_wanted(request: &Request) -> bool {
     let upgrade = request.headers().get(header::UPGRADE);
     upgrade.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
-/// Opens the socket and carries the call out over it.
+/// Upgrades the connection and performs the call over the WebSocket.
 pub(super) async fn answer(gateway: Gateway, method: Option<MethodDescriptor>, request: Request) -> Response {
     let (mut head, _) = request.into_parts();
     let upgrade = match WebSocketUpgrade::from_request_parts(&mut head, &()).await {
@@ -52,10 +54,10 @@ pub(super) async fn answer(gateway: Gateway, method: Option<MethodDescriptor>, r
             Some(method) => carry_out(gateway, &method, &head, &mut answers, questions).await,
             None => say(&mut answers, "Not Found".to_owned()).await,
         }
-        // The client may have gone already.
+        // The client may have disconnected already.
         let _ = answers.close().await;
     };
-    // The socket gets a task of its own, whose calls still take the turns of this connection.
+    // The WebSocket runs in a new task, whose calls must still be attributed to this connection.
     let source = Source::current().unwrap_or_else(|| Source::new(None));
     upgrade.on_upgrade(move |socket| source.serve(serve(socket)))
 }
@@ -67,7 +69,7 @@ fn token(head: &Parts) -> Option<HeaderValue> {
     HeaderValue::from_str(&format!("{BEARER} {token}")).ok()
 }
 
-/// Sends a text; a client that has gone is noticed by the side that reads.
+/// Sends a text message. Errors are ignored, because the reading side notices a disconnect.
 async fn say(answers: &mut SplitSink<WebSocket, Message>, text: String) {
     let _ = answers.send(Message::Text(text.into())).await;
 }
@@ -90,7 +92,7 @@ async fn carry_out(
     }
 }
 
-/// Passes the client's documents on until it closes the socket.
+/// Forwards the client's documents to the call until the client closes the socket.
 async fn ask(
     method: &MethodDescriptor,
     mut questions: SplitStream<WebSocket>,
@@ -110,7 +112,7 @@ async fn ask(
             let message = format!("a document is longer than {bytes_max} bytes");
             return Err(Failure::new(tonic::Code::ResourceExhausted, message));
         }
-        // Whatever follows the request of a call that takes one is ignored.
+        // Input after the request of a unary call is ignored.
         while let Some(sender) = &frames {
             let (request, rest) = match json::first(method, &text) {
                 Ok(Some((request, rest))) => (request, rest.len()),
@@ -118,7 +120,7 @@ async fn ask(
                 Err(Malformed::Wrong(failure)) => return Err(failure),
             };
             text.drain(..text.len() - rest);
-            // The call may have ended: its side of the conversation says so.
+            // If the call has ended, the responding side reports that.
             let _ = sender.send(Ok(frame(&request))).await;
             if !method.is_client_streaming() {
                 frames = None;
@@ -128,14 +130,15 @@ async fn ask(
             text.clear();
         }
         if !text.is_empty() {
-            // Each further part has the whole document parsed again, and one read can bring thousands of parts.
+            // Each further fragment causes the whole document to be parsed again, and one read can deliver
+            // thousands of fragments.
             tokio::task::yield_now().await;
         }
     }
     Ok(())
 }
 
-/// Sends the call's answers until it ends.
+/// Sends the call's responses until the call ends.
 async fn reply(
     grpc: axum::Router,
     method: &MethodDescriptor,

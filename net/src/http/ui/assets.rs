@@ -1,7 +1,7 @@
-//! The files of the page, which are compiled in, and the headers that keep foreign code away from it.
+//! The page's files, which are compiled in, and their security headers.
 //!
-//! The policy allows what comes from this member and nothing else: no text of a key could run, even if it were
-//! taken for markup.
+//! The content security policy allows only resources from this member, so a key or value could not run as
+//! script even if it were parsed as markup.
 
 use std::sync::LazyLock;
 
@@ -17,11 +17,11 @@ const SCRIPT: &str = "text/javascript; charset=utf-8";
 const STYLE: &str = "text/css; charset=utf-8";
 const IMAGE: &str = "image/svg+xml";
 
-/// What a browser may load and do.
+/// The content security policy.
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
                       form-action 'none'; base-uri 'none'; frame-ancestors 'none'";
 
-/// A file with its name, its type and its bytes.
+/// A file's name, content type and contents.
 type File = (&'static str, &'static str, &'static [u8]);
 
 macro_rules! files {
@@ -73,7 +73,7 @@ async fn answer(name: &str, asked: &HeaderMap) -> Response {
     let headers = response.headers_mut();
     headers.insert(header::ETAG, TAGS[at].clone());
     for (name, value) in [
-        // A new version of the member has new files.
+        // The files change when the member is upgraded.
         (header::CACHE_CONTROL, "no-cache"),
         (header::CONTENT_SECURITY_POLICY, POLICY),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),

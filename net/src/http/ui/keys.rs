@@ -1,7 +1,7 @@
-//! Questions of the key browser: groups of keys with counts and sizes, and the changes of a key.
+//! The key browser's endpoints: groups of keys with counts and sizes, and the history of a key.
 //!
-//! Keys travel in base64, as in the gateway. A question is answered from a view that is taken after the caller was
-//! found to be permitted. Its work is bounded, and is done on a thread that may block, for one page at a time.
+//! Keys are base64-encoded, as in the gateway. A request reads from a view that is pinned after the caller's
+//! permission was checked. The work is bounded, and runs on a blocking thread for one request at a time.
 
 use std::sync::Arc;
 
@@ -23,11 +23,11 @@ use crate::http::client_port::ClientHttp;
 use crate::http::{JSON, error, gateway, not_found, respond};
 use crate::services::Views;
 
-/// Groups of a page.
+/// The maximum number of groups in a response.
 const GROUPS_MAX: usize = 200;
-/// Keys that are looked at for a page; a million take about a tenth of a second.
+/// The maximum number of keys scanned for a response. A million keys take about 100 ms.
 const ROWS_MAX: usize = 5_000_000;
-/// Changes of a page.
+/// The maximum number of changes in a response.
 const CHANGES_MAX: usize = 50;
 
 #[derive(Deserialize)]
@@ -43,11 +43,11 @@ pub(super) struct GroupsOf {
 #[derive(Deserialize)]
 pub(super) struct ChangesOf {
     key: Encoded,
-    /// The revision to begin with, as `main.sub`.
+    /// The revision to start from, as `main.sub`.
     from: Option<String>,
 }
 
-/// Bytes in base64.
+/// Bytes that are serialized as base64.
 #[derive(Clone, Default, Deserialize, Serialize)]
 #[serde(try_from = "String", into = "String")]
 struct Encoded(Bytes);
@@ -66,7 +66,7 @@ impl From<Encoded> for String {
     }
 }
 
-/// The range of all keys with a prefix, as the API names it.
+/// Returns the `key` and `range_end` that cover all keys with a prefix.
 fn range_of(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let start = if prefix.is_empty() { vec![0] } else { prefix.to_vec() };
     let mut end = prefix.to_vec();
@@ -134,7 +134,7 @@ pub(super) async fn changes(
 }
 
 impl ClientHttp {
-    /// Answers with what `look` finds in a view of this moment, if the caller may read the range.
+    /// Runs `read` on a current view and responds with its result, if the caller may read the range.
     async fn browse(
         &self,
         client: &ClientHandle,
@@ -149,7 +149,7 @@ impl ClientHttp {
             Err(refusal) => return gateway::error_response(refusal),
         };
         let views = ui.views.clone();
-        // It goes on when the page has been closed meanwhile, so it keeps its turn.
+        // The scan continues even if the client disconnects, so it must own the permit.
         let work = move || {
             let _turn = turn;
             look(&*views, &view)

@@ -16,7 +16,7 @@ use super::{Answer, V2Http, keys};
 use crate::admission::ClientHandle;
 use crate::http::admit;
 
-/// A request in progress.
+/// An admitted request in progress.
 #[derive(Clone)]
 pub(super) struct V2Call {
     api: Arc<V2Http>,
@@ -56,7 +56,7 @@ impl V2Call {
         self.client.request(Request::V2(request), None).await.map(Answer::from)
     }
 
-    /// Records that the v2 permissions do not allow the request.
+    /// Writes an audit record for a request that the v2 permissions deny.
     pub(super) fn record_refusal(&self) {
         self.client.record(&self.method, None, Some(&Error::PermissionDenied));
     }

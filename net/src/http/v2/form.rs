@@ -1,7 +1,7 @@
-//! What a request of `/v2/keys` asks for: method, path, query and form body become a command or a read.
+//! Parses the method, path, query and form body of a `/v2/keys` request.
 //!
-//! Checks come in etcd's order, because a request with two mistakes is told the first. The parser of forms is
-//! Go's: stricter than the usual crates about `%` and `;`.
+//! The checks run in etcd's order, because a request with several mistakes gets the error for the first. The
+//! form parser follows Go's, which is stricter about `%` and `;` than the usual crates.
 
 use std::borrow::Cow;
 
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use cairn_core::v2::{Code, Command, DEPTH_MAX, Expected, Path, V2Error, Watch};
 use http::Method;
 
-/// A request for keys.
+/// A parsed request for keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Ask {
     Get {
@@ -17,20 +17,20 @@ pub(super) enum Ask {
         recursive: bool,
         quorum: bool,
     },
-    /// An index of 0 means the next change.
+    /// A long poll. An index of 0 waits for the next change.
     Wait {
         watch: Watch,
         stream: bool,
     },
     Change {
         command: Command,
-        /// Whether the answer leaves out the nodes of a successful write.
+        /// Whether the response to a successful write omits the nodes.
         quiet: bool,
     },
 }
 
 impl Ask {
-    /// The key or directory that it is about.
+    /// Returns the key or directory that the request concerns.
     pub(super) fn path(&self) -> &Path {
         match self {
             Self::Get { path, .. } => path,
@@ -40,15 +40,15 @@ impl Ask {
     }
 }
 
-/// The fields of a request; those of the body come first, and the first of a name counts.
+/// The form fields of a request. Body fields precede query fields, and the first occurrence of a name wins.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Form<'a>(Vec<Field<'a>>);
 
-/// A name and its value, without escapes.
+/// An unescaped name and value.
 type Field<'a> = (Cow<'a, [u8]>, Cow<'a, [u8]>);
 
 impl<'a> Form<'a> {
-    /// Reads a body and a query.
+    /// Parses a body and a query.
     pub(super) fn parse(body: &'a [u8], query: &'a [u8]) -> Result<Self, V2Error> {
         let mut fields = Vec::new();
         let refuse = |cause: String| V2Error::refusal(Code::InvalidForm, cause);
@@ -86,14 +86,14 @@ impl<'a> Form<'a> {
         self.first(name).map_or(Ok(false), |value| boolean(value).ok_or_else(wrong))
     }
 
-    /// A flag that may be absent; etcd does not quote its name.
+    /// Parses an optional flag. etcd does not quote its name in the error.
     fn choice(&self, name: &str) -> Result<Option<bool>, V2Error> {
         let wrong = || V2Error::refusal(Code::InvalidField, format!("invalid value for {name}"));
         self.first(name).map(|value| boolean(value).ok_or_else(wrong)).transpose()
     }
 }
 
-/// The words for true and false that Go takes.
+/// Parses a boolean as Go's `strconv.ParseBool` does.
 fn boolean(text: &[u8]) -> Option<bool> {
     match text {
         b"1" | b"t" | b"T" | b"true" | b"TRUE" | b"True" => Some(true),
@@ -102,7 +102,7 @@ fn boolean(text: &[u8]) -> Option<bool> {
     }
 }
 
-/// Replaces `%xx`, and in forms `+`; fails with Go's text.
+/// Decodes `%xx`, and `+` in forms. The error is Go's message.
 pub(super) fn unescape(text: &[u8], form: bool) -> Result<Cow<'_, [u8]>, String> {
     let escaped = |byte: &u8| *byte == b'%' || form && *byte == b'+';
     if !text.iter().any(escaped) {
@@ -131,11 +131,11 @@ pub(super) fn unescape(text: &[u8], form: bool) -> Result<Cow<'_, [u8]>, String>
     Ok(Cow::Owned(out))
 }
 
-/// Reads what is asked for; `path` is the part of the URL after `/v2/keys`, without escapes.
+/// Parses a request. `path` is the unescaped part of the URL after `/v2/keys`.
 pub(super) fn decode(method: &Method, path: &[u8], form: &Form<'_>) -> Result<Ask, V2Error> {
     let deep = || format!("a key may have {DEPTH_MAX} levels at most");
     let levels = |path: &Path| path.as_bytes().iter().filter(|&&byte| byte == b'/').count();
-    // A key that is created in order lies one level deeper.
+    // An in-order key is created one level below the path.
     let path = Path::new(path).filter(|path| *method != Method::POST || levels(path) < DEPTH_MAX);
     let path = path.ok_or_else(|| V2Error::refusal(Code::InvalidField, deep()))?;
     let index = form.number("prevIndex", Code::IndexNotNumber)?;
@@ -177,7 +177,7 @@ pub(super) fn decode(method: &Method, path: &[u8], form: &Form<'_>) -> Result<As
         Method::POST => Command::CreateInOrder { path, dir, value, ttl },
         Method::DELETE if compares => Command::CompareAndDelete { path, expected },
         Method::DELETE => Command::Delete { path, dir, recursive },
-        // As in etcd, a read of a quorum does not wait for changes.
+        // As in etcd, a quorum read does not wait for changes.
         _ if wait && !quorum => return Ok(Ask::Wait { watch: Watch { path, recursive, since }, stream }),
         _ => return Ok(Ask::Get { path, recursive, quorum: quorum && *method == Method::GET }),
     };

@@ -1,5 +1,5 @@
-//! The JSON of the v2 API, as Go writes it: fields in etcd's order, empty ones left out, and text that need not be
-//! UTF-8, which the usual encoders do not take.
+//! Writes the v2 API's JSON as Go does: fields in etcd's order, empty fields omitted, and strings that need
+//! not be valid UTF-8, which the usual encoders reject.
 
 use std::io::Write as _;
 
@@ -8,11 +8,11 @@ use cairn_core::v2::{Event, KeyNode, UnixNanos, V2Error};
 
 const SECOND: i64 = 1_000_000_000;
 
-/// A string with its quotes. `<`, `>`, `&` and bytes that are not UTF-8 are replaced as Go does it.
+/// Appends a quoted string. `<`, `>`, `&` and invalid UTF-8 are escaped as in Go.
 pub(super) fn string(out: &mut Vec<u8>, text: &[u8]) {
     out.reserve(text.len() + 2);
     out.push(b'"');
-    // Most texts have nothing to replace. Without a branch the compiler looks at many bytes at once.
+    // Most strings need no escaping. The check has no branches, so that the compiler can vectorize it.
     let is_plain = |byte: u8| {
         (b' '..=b'~').contains(&byte)
             & (byte != b'"')
@@ -45,7 +45,7 @@ pub(super) fn string(out: &mut Vec<u8>, text: &[u8]) {
     out.push(b'"');
 }
 
-/// A time as Go's RFC 3339 with as many digits as it needs.
+/// Formats a time like Go's `RFC3339Nano`, without trailing zeros.
 pub(super) fn timestamp(at: UnixNanos) -> String {
     let at = at.max(0).unsigned_abs();
     let (seconds, nanos) = (at / SECOND.unsigned_abs(), at % SECOND.unsigned_abs());
@@ -56,7 +56,7 @@ pub(super) fn timestamp(at: UnixNanos) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")
 }
 
-/// An event as a line; `quiet` leaves out the nodes.
+/// Formats an event as a line; `quiet` omits the nodes.
 pub(super) fn event(event: &Event, quiet: bool) -> Vec<u8> {
     let mut out = Vec::with_capacity(256 + event.bytes());
     out.extend(b"{\"action\":\"");
@@ -100,7 +100,7 @@ fn node(out: &mut Vec<u8>, node: &KeyNode) {
     }
     if node.ttl != 0 {
         name(out, "ttl");
-        // A write to memory does not fail.
+        // Writing to a vector cannot fail.
         let _ = write!(out, "{}", node.ttl);
     }
     if !node.nodes.is_empty() {
@@ -123,7 +123,7 @@ fn node(out: &mut Vec<u8>, node: &KeyNode) {
     out.push(b'}');
 }
 
-/// An error as a line.
+/// Formats an error as a line.
 pub(super) fn error(error: &V2Error) -> Vec<u8> {
     let mut out = format!("{{\"errorCode\":{},\"message\":", error.code as u16).into_bytes();
     string(&mut out, error.code.message().as_bytes());

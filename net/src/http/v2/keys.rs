@@ -1,8 +1,8 @@
 //! `/v2/keys`: reads, changes and long polls.
 //!
-//! A long poll sends its headers at once and then waits for the member in turns of half a minute, so that one
-//! whose client has gone is forgotten after that time. A stream is the same poll again and again, each from the
-//! index after the last event: it misses nothing, and ends if the history has run away from it.
+//! A long poll sends its headers immediately. It then waits on the member in bounded rounds, so that the
+//! member forgets a poll whose client has disconnected. A stream repeats the poll from the index after the
+//! last event: it misses no event, and ends if that index has left the history.
 
 use std::time::{Duration, Instant};
 
@@ -25,45 +25,45 @@ use crate::http::{JSON, error, respond};
 
 const PREFIX: &str = "/v2/keys";
 const FORM: &str = "application/x-www-form-urlencoded";
-/// Go's own limit of a form.
+/// Go's size limit for a form.
 const BODY_BYTES_MAX: usize = 10 << 20;
 const ETCD_INDEX: HeaderName = HeaderName::from_static("x-etcd-index");
 const RAFT_INDEX: HeaderName = HeaderName::from_static("x-raft-index");
 const RAFT_TERM: HeaderName = HeaderName::from_static("x-raft-term");
 
-/// A request for keys that was answered at once, so no long poll, and was well formed and permitted.
+/// The metrics of a valid and permitted request for keys, other than a long poll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeysServed {
-    /// etcd's name for what was asked: the method, or `QGET` for a read of a quorum.
+    /// etcd's name for the request: the HTTP method, or `QGET` for a quorum read.
     pub method: &'static str,
-    /// The answer's status.
+    /// The response's status.
     pub status: StatusCode,
-    /// From the parsed request to the answer.
+    /// The time from parsing the request to building the response.
     pub took: Duration,
-    /// Whether it was a read of a whole directory, if it was a read.
+    /// For a read, whether it was recursive.
     pub recursive: Option<bool>,
 }
 
-/// Something about requests for keys that is counted.
+/// An event that the metrics count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeysEvent {
-    /// One was answered.
+    /// A request was served.
     Served(KeysServed),
-    /// A long poll began to wait.
+    /// A long poll started.
     PollBegan,
-    /// A long poll has ended, or its client has gone.
+    /// A long poll ended, or its client disconnected.
     PollEnded,
 }
 
-/// The answer to a request that does not wait for others.
+/// The response to a request other than a long poll.
 #[derive(Debug)]
 pub(super) struct Reply {
     status: StatusCode,
     /// The store's index.
     index: u64,
-    /// Raft's index and term; an error has none.
+    /// The Raft index and term; absent for an error.
     raft: Option<(u64, u64)>,
-    /// JSON.
+    /// The JSON body.
     body: Vec<u8>,
 }
 
@@ -73,7 +73,7 @@ impl From<Reply> for Response {
     }
 }
 
-/// The handler of all methods.
+/// Handles `/v2/keys` for all methods.
 pub(super) async fn keys(state: V2Call, request: Request) -> Response {
     let (parts, body) = request.into_parts();
     if let Some(refusal) = refuse(&parts.method, "HEAD,GET,PUT,POST,DELETE") {
@@ -111,7 +111,7 @@ fn may(sender: &Sender, ask: &Ask) -> bool {
     sender.may(Wish { key: &key, writes, recursive })
 }
 
-/// Reads the body where Go would.
+/// Reads the body if Go would parse it as a form.
 async fn read_form(parts: &Parts, body: Body) -> Result<Bytes, V2Error> {
     let kind = parts.headers.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     if !has_form(&parts.method, kind.unwrap_or_default()) {
@@ -126,13 +126,13 @@ async fn read_form(parts: &Parts, body: Body) -> Result<Bytes, V2Error> {
     })
 }
 
-/// Whether the body of a request with this content type is a form.
+/// Returns whether a request with this method and content type has a form body.
 fn has_form(method: &Method, content_type: &str) -> bool {
     let takes_form = matches!(*method, Method::PUT | Method::POST);
     takes_form && content_type.split(';').next().unwrap_or_default().trim().eq_ignore_ascii_case(FORM)
 }
 
-/// The name under which etcd counts a request.
+/// Returns the method label under which etcd counts a request.
 fn counted_as(method: &Method, ask: &Ask) -> &'static str {
     match (method.as_str(), ask) {
         ("GET", Ask::Get { quorum: true, .. }) => "QGET",
@@ -145,7 +145,7 @@ fn counted_as(method: &Method, ask: &Ask) -> &'static str {
 }
 
 impl V2Call {
-    /// Answers a request that does not wait for others, and tells how long that took.
+    /// Serves a request other than a long poll, and reports its metrics.
     async fn serve(&self, method: &Method, ask: Ask) -> Reply {
         let begin = Instant::now();
         let method = counted_as(method, &ask);
@@ -188,7 +188,8 @@ impl V2Call {
         }
     }
 
-    /// Answers a long poll: an error at once, else headers, and events as they come.
+    /// Serves a long poll. An error is returned immediately; otherwise the headers are, and events follow as
+    /// they occur.
     async fn wait(&self, watch: Watch, stream: bool) -> Response {
         let answer = match self.ask(V2Request::Find(watch.clone())).await {
             Ok(answer) => answer,
@@ -216,7 +217,7 @@ impl V2Call {
     }
 }
 
-/// A long poll whose headers are sent.
+/// A long poll whose headers have been sent.
 struct Poll {
     state: V2Call,
     watch: Watch,
@@ -231,12 +232,13 @@ impl Drop for Poll {
 }
 
 impl Poll {
-    /// The next event; `None` ends the answer. After the headers there is no way to tell an error.
+    /// Waits for the next event; `None` ends the response. An error cannot be reported once the headers are
+    /// sent.
     async fn next(&mut self) -> Option<Event> {
         while !self.ended {
             match self.state.ask(V2Request::Wait(self.watch.clone())).await {
                 Ok(Answer { result: V2Result::Event(event), .. }) => return Some(*event),
-                // Changes of other keys may push the old index out of the history.
+                // Advance the index, because changes to other keys may push the old index out of the history.
                 Ok(Answer { result: V2Result::Nothing, index, .. }) => {
                     self.watch.since = self.watch.since.max(index + 1);
                 }
@@ -263,7 +265,7 @@ fn refusal(error: &V2Error) -> Reply {
     Reply { status, index: error.index, raft: None, body: json::error(error) }
 }
 
-/// What went wrong on the way to the store.
+/// Builds the response to an error that occurred before the request reached the v2 store.
 pub(super) fn failure(error: &Error) -> Reply {
     refusal(&V2Error::refusal(Code::RaftInternal, error.to_string()))
 }

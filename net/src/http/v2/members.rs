@@ -1,4 +1,4 @@
-//! `/v2/members` and `/v2/machines`: the membership as tools of etcd 2 read and change it.
+//! `/v2/members` and `/v2/machines`: the membership API of etcd 2.
 
 use std::sync::Arc;
 use std::time::SystemTime;
@@ -49,7 +49,7 @@ struct Urls {
     peer_urls: Vec<String>,
 }
 
-/// The members' client URLs, for the oldest clients.
+/// Lists the members' client URLs, for the oldest clients.
 pub(super) async fn machines(State(state): State<Arc<V2Http>>, method: Method) -> Response {
     if let Some(refusal) = refuse(&method, "GET,HEAD") {
         return refusal;
@@ -155,7 +155,7 @@ fn failure(error: &Error) -> Response {
         Error::PeerUrlExists => message(StatusCode::CONFLICT, "membership: peerURL exists"),
         error if is_refusal(error) => admit::refusal(error.clone()),
         error => {
-            // etcd's clients get no more than this; the reason is for the operator.
+            // As in etcd, the client gets no details. The reason goes to the log.
             tracing::warn!(%error, "refused a change of the membership through the v2 API");
             message(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error")
         }

@@ -1,8 +1,8 @@
-//! etcd's v2 API over HTTP: keys behind `--enable-v2`, and without it what operators' tools ask for: members,
-//! machines and statistics.
+//! etcd's v2 API over HTTP. Keys and users require `--enable-v2`. Members, machines and statistics are always
+//! served, because operators' tools use them.
 //!
-//! Bodies, headers and errors are those of etcd 3.4, byte by byte, because scripts cut them apart. Nothing here
-//! decides anything about keys: that is `cairn_core::v2`.
+//! Bodies, headers and errors match etcd 3.4 byte for byte, because scripts parse them. The semantics of keys
+//! are implemented in `cairn_core::v2`.
 
 mod auth;
 mod call;
@@ -35,7 +35,7 @@ use stats::{Gets, Messages};
 
 const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 
-/// What the routes need.
+/// The state of the v2 routes.
 #[derive(Clone)]
 pub struct V2Http {
     admission: Admission,
@@ -54,7 +54,7 @@ impl std::fmt::Debug for V2Http {
     }
 }
 
-/// What the store answered, with what the headers say.
+/// The v2 store's result, with the values for the response headers.
 struct Answer {
     result: V2Result,
     index: u64,
@@ -73,7 +73,7 @@ impl From<Reply> for Answer {
 }
 
 impl V2Http {
-    /// The API of a member that starts now. `messages` tells how messages between members went.
+    /// Creates the API for a starting member. `messages` returns the statistics of peer messages.
     pub fn new(admission: Admission, keys: bool, messages: Messages) -> Self {
         Self {
             admission,
@@ -86,13 +86,13 @@ impl V2Http {
         }
     }
 
-    /// The same API, which tells about requests for keys.
+    /// Sets the callback that counts requests for keys.
     #[must_use]
     pub fn with_observer(self, tell: Arc<dyn Fn(KeysEvent) + Send + Sync>) -> Self {
         Self { tell, ..self }
     }
 
-    /// Reads the store for the member itself.
+    /// Reads the store with the member's own privileges.
     async fn read_own(&self, request: V2Request) -> Result<Answer, Error> {
         self.admission.read_v2(request).await.map(Answer::from)
     }
@@ -103,7 +103,7 @@ impl V2Http {
     }
 }
 
-/// Registers the routes; those of keys and users exist only with `--enable-v2`.
+/// Registers the routes. The routes for keys and users exist only with `--enable-v2`.
 pub(super) fn register(table: &mut RouteTable, state: V2Http) {
     let state = Arc::new(state);
     let mut add = |path: &str, policy, handler: MethodRouter<Arc<V2Http>>| {
@@ -128,7 +128,7 @@ pub(super) fn register(table: &mut RouteTable, state: V2Http) {
     }
 }
 
-/// The refusal of a method that is not listed.
+/// Returns a 405 response unless the method is in the comma-separated list `allowed`.
 fn refuse(method: &Method, allowed: &'static str) -> Option<Response> {
     if allowed.split(',').any(|allowed| allowed == method.as_str()) {
         return None;
@@ -138,7 +138,7 @@ fn refuse(method: &Method, allowed: &'static str) -> Option<Response> {
     Some(response)
 }
 
-/// An error in the shape of everything but keys.
+/// Builds an error response in the format that all routes except `/v2/keys` use.
 fn message(status: StatusCode, text: &str) -> Response {
     let mut body = b"{\"message\":".to_vec();
     json::string(&mut body, text.as_bytes());

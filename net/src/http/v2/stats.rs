@@ -1,4 +1,4 @@
-//! `/v2/stats`: the member, its followers if it leads, and the store.
+//! `/v2/stats`: statistics of the member, of a leader's followers, and of the store.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,21 +15,21 @@ use serde::Serialize;
 use super::{V2Http, json, message, refuse};
 use crate::http::{JSON, respond};
 
-/// Tells how messages between the members went.
+/// Returns the current statistics of peer messages.
 pub(super) type Messages = Arc<dyn Fn() -> MessageStats + Send + Sync>;
 
-/// Messages of this member since its start.
+/// Statistics of this member's peer messages since it started.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct MessageStats {
-    /// Raft's appends from the leader.
+    /// Raft appends received from the leader.
     pub appends_received: u64,
-    /// Raft's appends to followers.
+    /// Raft appends sent to followers.
     pub appends_sent: u64,
-    /// How each other member is reached.
+    /// The statistics for each other member.
     pub followers: BTreeMap<MemberId, FollowerStats>,
 }
 
-/// Round trips to a member, in milliseconds, and messages to it that were lost.
+/// Round-trip times to a member in milliseconds, and the numbers of failed and delivered messages.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 #[allow(missing_docs)]
 pub struct FollowerStats {
@@ -42,7 +42,7 @@ pub struct FollowerStats {
     pub success: u64,
 }
 
-/// Reads of keys that this member answered.
+/// Counters of the key reads that this member served.
 #[derive(Debug, Default)]
 pub(super) struct Gets {
     success: AtomicU64,
@@ -134,7 +134,7 @@ fn timestamp(time: SystemTime) -> String {
     json::timestamp(i64::try_from(since.as_nanos()).unwrap_or(i64::MAX))
 }
 
-/// A duration as Go prints it, such as `1h2m3.5s`.
+/// Formats a duration as Go does, such as `1h2m3.5s`.
 fn go_duration(duration: Duration) -> String {
     let (seconds, nanos) = (duration.as_secs(), duration.subsec_nanos());
     if seconds == 0 {
@@ -159,7 +159,7 @@ fn fraction(part: u32, digits: usize) -> String {
     if part == 0 { String::new() } else { format!(".{part:0digits$}").trim_end_matches('0').to_owned() }
 }
 
-/// What the member says of itself.
+/// Handles `/v2/stats/self`.
 pub(super) async fn member(State(state): State<Arc<V2Http>>, method: Method) -> Response {
     if let Some(refusal) = refuse(&method, "GET") {
         return refusal;
@@ -184,7 +184,7 @@ pub(super) async fn member(State(state): State<Arc<V2Http>>, method: Method) -> 
     })
 }
 
-/// What a leader knows of its followers.
+/// Handles `/v2/stats/leader`.
 pub(super) async fn leader(State(state): State<Arc<V2Http>>, method: Method) -> Response {
     if let Some(refusal) = refuse(&method, "GET") {
         return refusal;
@@ -202,7 +202,8 @@ pub(super) async fn leader(State(state): State<Arc<V2Http>>, method: Method) -> 
     page(&LeaderPage { leader: format!("{:x}", status.member_id), followers })
 }
 
-/// The store's counts: changes since the cluster began, reads since this member started.
+/// Handles `/v2/stats/store`. Changes are counted since the cluster was created, and reads since this member
+/// started.
 pub(super) async fn store(State(state): State<Arc<V2Http>>, method: Method) -> Response {
     if let Some(refusal) = refuse(&method, "GET") {
         return refusal;
@@ -228,7 +229,7 @@ pub(super) async fn store(State(state): State<Arc<V2Http>>, method: Method) -> R
         compare_and_delete_success: changes.compare_and_delete_success,
         compare_and_delete_fail: changes.compare_and_delete_fail,
         expire_count: changes.expire_count,
-        // The one that follows users and roles is nobody's.
+        // The auth cache's own long poll is not a client's watcher.
         watchers: watchers.saturating_sub(state.auth.waiting()),
     })
 }

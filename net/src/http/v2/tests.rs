@@ -1,4 +1,4 @@
-//! The decoder and the encoder. What a member answers over HTTP is compared with etcd in `proptests`.
+//! Tests of the request parser and the JSON encoder. The end-to-end tests compare HTTP responses with etcd.
 
 use cairn_core::v2::{Action, Code, Command, Event, Expected, KeyNode, Path, V2Error, Watch};
 use http::Method;
@@ -101,7 +101,7 @@ fn json_is_that_of_go() {
     assert_eq!(json::event(&event, true), b"{\"action\":\"set\"}\n");
 }
 
-/// A seeded generator, so that a failure comes again.
+/// A seeded generator, so that failures are reproducible.
 struct Bytes(u64);
 
 impl Bytes {
@@ -110,7 +110,7 @@ impl Bytes {
         usize::try_from(self.0 >> 33).unwrap() % bound
     }
 
-    /// Text from pieces that mean something to the decoder, and some that do not.
+    /// Generates input from tokens that are meaningful to the parser, mixed with others.
     fn text(&mut self) -> Vec<u8> {
         const PIECES: [&[u8]; 34] = [
             b"&",

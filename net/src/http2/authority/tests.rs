@@ -1,4 +1,4 @@
-//! Whole connections through the rewriter, cut everywhere; blocks with tables, padding and continuations.
+//! Tests that run whole connections through the rewriter, split at many offsets.
 
 use tokio::io::AsyncReadExt;
 
@@ -17,7 +17,7 @@ fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// A field that the sender's table keeps, its name a literal.
+/// Encodes a field with a literal name that is added to the dynamic table.
 fn indexed(name: &str, value: &str) -> Vec<u8> {
     let field = Field { name: name.to_owned().into(), value: value.to_owned().into(), sensitive: false };
     let mut bytes = Vec::new();
@@ -26,7 +26,7 @@ fn indexed(name: &str, value: &str) -> Vec<u8> {
     bytes
 }
 
-/// A first request, whose authority and agent enter the table as 63 and 62.
+/// Encodes a first request, whose authority and user agent become table entries 63 and 62.
 fn first_block(authority: &str) -> Vec<u8> {
     [&[0x83, 0x86][..], &indexed(":authority", authority), &indexed("user-agent", "grpc-go/1.29")].concat()
 }
@@ -37,17 +37,17 @@ fn first_fields(authority: &str) -> Vec<Pair> {
     start.map(|(name, value)| (name, value.to_owned())).to_vec()
 }
 
-/// A connection in which each part is a whole frame, behind the preface and the settings.
+/// Concatenates the preface, the settings and `frames`.
 fn connection(frames: &[Vec<u8>]) -> Vec<u8> {
     [PREFACE, SETTINGS, &frames.concat()].concat()
 }
 
-/// What h2 reads when the socket gives `step` bytes at a time.
+/// Returns what h2 reads if the socket delivers `step` bytes at a time.
 async fn through(bytes: &[u8], step: usize) -> io::Result<Vec<u8>> {
     let (mut client, server) = tokio::io::duplex(step);
     let bytes = bytes.to_vec();
     let send = tokio::spawn(async move {
-        // The reader may give up, which is an error here and seen there.
+        // This fails if the reader gives up, which the result of the read shows.
         let _ = tokio::io::AsyncWriteExt::write_all(&mut client, &bytes).await;
     });
     let mut read = Vec::new();
@@ -66,7 +66,7 @@ async fn rewritten(frames: &[Vec<u8>]) -> Vec<u8> {
     rest.expect("the preface and the settings pass").to_vec()
 }
 
-/// The frames of `bytes`: kind, flags, stream and payload.
+/// Splits `bytes` into frames: kind, flags, stream and payload.
 fn frames(mut bytes: &[u8]) -> Vec<(u8, u8, u8, Vec<u8>)> {
     let mut frames = Vec::new();
     while let Some(Frame { length, kind, flags, stream }) = Frame::read(bytes) {
@@ -78,7 +78,7 @@ fn frames(mut bytes: &[u8]) -> Vec<(u8, u8, u8, Vec<u8>)> {
     frames
 }
 
-/// The fields of a block for a reader whose table is empty.
+/// Decodes a block with an empty dynamic table.
 fn fields(block: &[u8]) -> Vec<(String, String)> {
     let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
     let fields = hpack::Decoder::default().decode(block, 1 << 20).unwrap();
@@ -114,7 +114,7 @@ fn authorities_are_repaired() {
 async fn many_requests_share_the_clients_table() {
     let mut sent = vec![frame(HEADERS, END_HEADERS, 1, &first_block(WRONG)), frame(0, END_STREAM, 1, b"ab")];
     for stream in [3, 5, 7, 9] {
-        // The table's first entries move back by one with each request.
+        // Each request shifts the older table entries by one.
         let age = (stream - 3) / 2;
         let block = [&[0x83, 0x86, 0xbf + age, 0xbe + age][..], &indexed("x", &stream.to_string())].concat();
         sent.push(frame(HEADERS, END_HEADERS, stream, &block));
@@ -156,7 +156,7 @@ async fn what_the_clients_send_today_is_read() {
 #[tokio::test]
 async fn right_connections_pass_untouched() {
     for block in [first_block("127.0.0.1:2379"), vec![0x83, 0x86]] {
-        // Behind the first block nothing is looked at.
+        // Nothing after the first block is inspected.
         let sent = [
             frame(HEADERS, END_HEADERS, 1, &block),
             frame(HEADERS, END_HEADERS, 3, b"\xff"),
@@ -164,7 +164,7 @@ async fn right_connections_pass_untouched() {
         ];
         assert_eq!(rewritten(&sent).await, sent.concat());
     }
-    // Nor does a connection that h2 will refuse change on its way.
+    // A connection that h2 will reject also passes through unchanged.
     for bad in [
         frame(HEADERS, END_HEADERS, 1, b"\xff"),
         frame(HEADERS, END_HEADERS | PADDED, 1, b""),
@@ -177,7 +177,7 @@ async fn right_connections_pass_untouched() {
     ] {
         assert_eq!(rewritten(std::slice::from_ref(&bad)).await, bad);
     }
-    // HTTP/1.1 is not looked at at all.
+    // HTTP/1.1 is not inspected at all.
     let (mut client, server) = tokio::io::duplex(100);
     tokio::io::AsyncWriteExt::write_all(&mut client, b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     drop(client);

@@ -1,4 +1,4 @@
-//! The short way: what it counts, and what it leaves to the general path.
+//! Tests of the fast path: its metrics, and its fallback to the general path.
 
 use std::sync::Mutex;
 
@@ -14,7 +14,7 @@ use crate::proto::etcdserverpb::lease_client::LeaseClient;
 use crate::proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest};
 use crate::services::{CallLog, Calls, Report, WatchResponses};
 
-/// What was counted, in order.
+/// Records metrics and reports, in order.
 #[derive(Debug, Default)]
 pub(super) struct Recorder(Mutex<Counts>);
 
@@ -117,7 +117,7 @@ async fn every_call_is_reported_once_whatever_way_it_takes() {
 async fn a_message_in_several_frames_takes_the_general_path_unharmed() {
     let served = serve().await;
     let mut kv = KvClient::new(served.channel.clone());
-    // Above the 16 KiB of a frame, below the limit of what is received.
+    // Larger than a 16 KiB frame, but within the receive limit.
     kv.put(put(200_000)).await.unwrap();
     let found = kv.range(RangeRequest { key: "k".into(), ..RangeRequest::default() }).await.unwrap();
     assert_eq!(found.into_inner().kvs[0].value, put(200_000).value);
@@ -140,7 +140,7 @@ async fn a_compressed_request_is_answered_compressed() {
     let text = format!("grpc: received message after decompression larger than max {limit}");
     assert_eq!((status.code(), status.message()), (Code::ResourceExhausted, text.as_str()));
 
-    // Whoever only accepts compression is spared it, on both ways.
+    // A client that only accepts compression gets uncompressed responses on both paths.
     let mut kv = KvClient::new(served.channel.clone()).accept_compressed(gzip);
     let found = kv.range(RangeRequest { key: "k".into(), ..RangeRequest::default() }).await.unwrap();
     assert!(found.metadata().get("grpc-encoding").is_none());
@@ -153,7 +153,7 @@ async fn a_compressed_request_is_answered_compressed() {
 async fn a_deadline_ends_a_call_in_the_words_of_the_general_path() {
     let served = serve().await;
     served.member.mute();
-    // tonic's client would watch over the deadline itself.
+    // tonic's client would enforce the deadline itself.
     let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new())
         .http2_only(true)
         .build_http::<axum::body::Body>();

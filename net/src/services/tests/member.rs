@@ -1,5 +1,5 @@
-//! A member in a few lines: one map of keys with revisions, its history, and watchers that see it.
-//! Enough of etcd's semantics for the recipes to run; everything else is answered as the test says.
+//! A fake member: a map of keys with revisions, a history, and watchers. It implements enough of etcd's
+//! semantics for locks and elections; tests supply the responses to other requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, watch as cell};
 
 use crate::handle::{Call, Handle, MemberStatus, Reply, Responder, StreamId};
 
-/// A bound on waiting, so that a test which is wrong fails instead of hanging.
+/// Bounds every wait, so that a broken test fails instead of hanging.
 const GIVE_UP: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
@@ -29,7 +29,7 @@ pub(super) struct State {
     pub(super) watchers: BTreeMap<(StreamId, i64), WatchCreateRequest>,
     pub(super) credits: u32,
     pub(super) progress: u32,
-    /// Who is never answered, once somebody is to be.
+    /// Once the member is muted, the responders of the requests that it ignores.
     muted: Option<Vec<Responder>>,
     history: Vec<(i64, Event)>,
 }
@@ -57,14 +57,14 @@ impl FakeMember {
         Handle::new(Arc::new(submit), status)
     }
 
-    /// Waits for calls until `reached` holds.
+    /// Waits until `reached` is true, checking after each call.
     pub(super) async fn until(&self, reached: impl Fn(&State) -> bool) {
         let mut calls = self.calls.subscribe();
         let reached = calls.wait_for(|_| reached(&self.state.lock().unwrap()));
         tokio::time::timeout(GIVE_UP, reached).await.expect("the state is reached in time").unwrap();
     }
 
-    /// Answers the next request with `body`.
+    /// Responds to the next request with `body`.
     pub(super) fn answer(&self, body: ResponseBody) {
         self.state.lock().unwrap().answer = Some(body);
     }
@@ -74,7 +74,7 @@ impl FakeMember {
         self.state.lock().unwrap().fail = Some(error);
     }
 
-    /// Answers no request from now on.
+    /// Ignores all further requests.
     pub(super) fn mute(&self) {
         self.state.lock().unwrap().muted = Some(Vec::new());
     }
@@ -105,7 +105,7 @@ impl FakeMember {
     }
 }
 
-/// A view of a store that holds nothing.
+/// Returns a view of an empty store.
 fn empty_view() -> StoreView {
     let backend = std::sync::Arc::new(cairn_core::backend::mem::MemBackend::new());
     cairn_core::mvcc::Store::open(backend).expect("an empty backend opens").view()
@@ -225,7 +225,7 @@ impl State {
         RangeResponse { kvs, more, count }
     }
 
-    /// Equality of the create revision is the one compare that the recipes use.
+    /// Supports only the comparison that the recipes use: equality of the create revision.
     fn txn(&mut self, request: TxnRequest) -> Result<TxnResponse, Error> {
         let succeeded = request.compare.iter().all(|compare| {
             let created = self.keys.get(&compare.key).map_or(0, |kv| kv.create_revision);

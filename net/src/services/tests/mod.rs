@@ -1,4 +1,4 @@
-//! The services over a real connection, with a small member behind the handle.
+//! Tests of the services over a real connection, with a fake member behind the handle.
 
 mod direct;
 mod etcdctl;
@@ -27,10 +27,10 @@ use crate::handle::MemberStatus;
 use crate::listener::{Grpc, Listener, ListenerOptions, Serving, SocketOptions};
 
 const MAX_REQUEST_BYTES: usize = 4096;
-/// A multiple of 512, without which etcd's client does not find the digest at the end.
+/// A multiple of 512, because etcd's client would otherwise not find the trailing digest.
 const SNAPSHOT_BYTES: usize = 102_400;
 
-/// A served member: the client's channel and the levers of the test.
+/// A served fake member, with a client channel and the controls for the test.
 struct Served {
     channel: Channel,
     member: Arc<FakeMember>,
@@ -95,7 +95,7 @@ fn healthy() -> MemberStatus {
     }
 }
 
-/// A healthy member's services, and what stands behind them.
+/// The services of a healthy fake member, with the controls for the test.
 struct Services {
     grpc: Grpc,
     member: Arc<FakeMember>,
@@ -136,7 +136,7 @@ async fn serve() -> Served {
     Served { channel, member, status, serving, calls, address, _listening }
 }
 
-/// `message` with the metadata by which a client requires a leader.
+/// Wraps `message` in a request that requires a leader.
 fn requiring_leader<T>(message: T) -> tonic::Request<T> {
     let mut request = tonic::Request::new(message);
     request.metadata_mut().insert("hasleader", "true".parse().unwrap());

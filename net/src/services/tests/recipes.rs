@@ -1,4 +1,4 @@
-//! Lock and election between contenders, and what they leave behind.
+//! Tests of contended locks and elections, and of their cleanup.
 
 use tonic::Code;
 
@@ -35,7 +35,7 @@ async fn the_second_contender_holds_the_lock_after_the_first() {
     let first = client.lock(lock(77)).await.unwrap().into_inner();
     assert_eq!(first.key.as_ref(), b"l/4d");
     assert_eq!(first.header.unwrap().revision, 2);
-    // The same lease holds already.
+    // The same lease already holds the lock.
     assert_eq!(client.lock(lock(77)).await.unwrap().into_inner().key, first.key);
 
     let mut other = client.clone();
@@ -60,7 +60,7 @@ async fn a_contender_that_goes_away_leaves_the_queue() {
         waiting.abort();
         served.member.until(|state| state.keys.len() == 1 && state.watchers.is_empty()).await;
     }
-    // The lease of the one without was revoked, those of the clients were not.
+    // The lease that the server granted was revoked, but the clients' own leases were not.
     assert_eq!(served.member.keys(), ["l/4d"]);
     served.member.until(|state| state.leases.iter().eq(&[77, 78])).await;
 }
@@ -115,7 +115,8 @@ async fn a_leader_is_elected_proclaims_and_resigns() {
     assert_eq!(unknown(client.resign(el::ResignRequest { leader: None }).await), missing);
     client.proclaim(proclaim(Some(key.clone()))).await.unwrap();
 
-    // Without a lease the key must not become one that never ends; a refusal leaves no lease behind.
+    // A key without a lease must get a new lease, so that it can expire. A rejection must not leak that
+    // lease.
     let nameless = |rev| Some(el::LeaderKey { lease: 0, rev, ..key.clone() });
     assert_eq!(unknown(client.proclaim(proclaim(nameless(1))).await), "election: not leader");
     assert!(served.member.state.lock().unwrap().leases.iter().eq(&[77, 78]));

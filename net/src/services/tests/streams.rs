@@ -1,4 +1,4 @@
-//! Watch, keepalive, snapshot and range streams.
+//! Tests of watch, keepalive, snapshot and range streams.
 
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
@@ -61,7 +61,7 @@ async fn a_watch_stream_creates_reports_cancels_and_returns_credit() {
     assert!(next(&mut responses).await.canceled);
     served.member.until(|state| state.credits == 5).await;
 
-    // The client resets the stream only when it lets go of both halves.
+    // The client resets the stream only when both halves are dropped.
     drop((requests, responses));
     served.member.until(|state| state.streams.is_empty()).await;
 }
@@ -83,13 +83,13 @@ async fn a_client_that_does_not_read_gets_no_credit_back() {
     let (requests, mut responses) = watch(&served, false).await;
     ask(&requests, create("a"));
     assert!(next(&mut responses).await.created);
-    // Far more than the buffers of HTTP/2 hold.
+    // Far more than the HTTP/2 buffers hold.
     let value = "v".repeat(64 * 1024);
     let sent = 64;
     for _ in 0..sent {
         served.member.put("a", &value);
     }
-    // The stream still takes requests while its responses are stuck, and loses none of them.
+    // The stream still accepts requests while its responses are blocked, and loses none of them.
     let asked = 100;
     for _ in 0..asked {
         ask(&requests, RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
@@ -141,7 +141,7 @@ async fn a_stream_that_requires_a_leader_ends_without_one() {
     served.status.send_modify(|status| status.leader = 0);
     let status = responses.message().await.unwrap_err();
     assert_eq!((status.code(), status.message()), (Code::Unavailable, "etcdserver: no leader"));
-    // Its watcher goes with it, and a stream that requires none stays.
+    // The stream's watcher is removed, and a stream that does not require a leader stays open.
     served.member.until(|state| state.streams.len() == 1).await;
     ask(&others, create("a"));
     assert!(next(&mut indifferent).await.created);

@@ -1,4 +1,4 @@
-//! Methods with one request and one response, and the rules that hold for all of them.
+//! Tests of unary methods, and of the rules common to all methods.
 
 use cairn_core::api::{
     AlarmKind, AlarmMember, AuthOp, AuthRequest, AuthResponse, DowngradeAction, Member, Request, ResponseBody,
@@ -71,7 +71,7 @@ async fn errors_reach_the_client_as_etcd_sends_them() {
     let expected = (Code::InvalidArgument, "etcdserver: key not found".into());
     assert_eq!(told(kv.txn(txn).await), expected);
 
-    // A reply to another question is a bug of the driver; it must not look like an answer.
+    // A reply of the wrong type is a bug in the driver, and must not look like a success.
     served.member.answer(ResponseBody::MoveLeader);
     assert_eq!(told(kv.range(get("a")).await).0, Code::Internal);
 }
@@ -124,7 +124,8 @@ async fn a_client_that_requires_a_leader_is_refused_without_one() {
     kv.range(get("a")).await.unwrap();
 }
 
-/// etcd 3.7 says `DeadlineExceeded` here, after which its clients send the write again until their own deadline.
+/// etcd 3.7 returns `DeadlineExceeded` here, after which its clients retry the write until their own
+/// deadline.
 #[tokio::test]
 async fn a_write_that_times_out_without_a_leader_is_not_sent_again_by_clients() {
     let served = serve().await;
@@ -277,7 +278,7 @@ async fn health_follows_the_switch() {
     served.serving.send_replace(false);
     assert_eq!(changes.message().await.unwrap().unwrap().status, 2);
     assert_eq!(health.check(whole).await.unwrap().into_inner().status, 2);
-    // A member that stops leaves no stream open.
+    // A stopping member closes all streams.
     assert!(changes.message().await.unwrap().is_none());
     assert!(unknown.message().await.unwrap().is_none());
 }

@@ -1,11 +1,11 @@
-//! The responses of a watch stream as the body of its HTTP response.
+//! The HTTP body that carries the responses of a watch stream.
 //!
-//! A message of the member stands for the same response to many watchers of the stream, and its events
-//! are shared with other streams: they are encoded once, and what is written for each watcher is a few
-//! bytes before them. The member's queue is read only when the transport takes more, so a client that
-//! does not read gets no credit back.
+//! A batch from the member is one response for many watchers of the stream, and its events are shared with
+//! other streams. The events are encoded once, and only a few bytes before them are written per watcher. The
+//! member's queue is read only when the transport accepts more data, so a client that does not read gets no
+//! credit back.
 //!
-//! Invariant: each frame holds whole responses, or the rest of one that was too long to be copied.
+//! Invariant: each frame contains whole responses, except that large events follow in a frame of their own.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -30,25 +30,25 @@ use crate::admission::WatchStream;
 use crate::convert;
 use crate::proto::etcdserverpb as pb;
 
-/// A frame is closed when it has grown to this size.
+/// The target size of a frame.
 const FRAME_BYTES: usize = 64 << 10;
-/// Events of this size are not copied behind the rest of their response.
+/// Events of at least this size are sent as a shared frame instead of being copied.
 const SHARED_BYTES_MIN: usize = 16 << 10;
 /// A flag and a length stand before each message.
 const PREFIX_BYTES: usize = 5;
-/// The key of the field `watch_id`: a varint.
+/// The protobuf tag of the varint field `watch_id`.
 const WATCH_ID_KEY: u8 = 2 << 3;
 
-/// What the task that reads the requests has to say to the body.
+/// A message from the request reader to the body.
 #[derive(Debug)]
 pub(super) enum Said {
-    /// It wants to read on.
+    /// The reader is waiting for permission to continue.
     Waits,
-    /// The stream ends with an error.
+    /// The stream must end with this error.
     Failed(Status),
 }
 
-/// See the module.
+/// The response body of a watch stream.
 pub(super) struct Responses {
     member: Member,
     watcher: WatchStream,
@@ -56,13 +56,13 @@ pub(super) struct Responses {
     go_on: mpsc::Sender<()>,
     /// Completes when the stream must end, with the reason.
     end: BoxFuture<'static, Error>,
-    /// A message of which some watchers' responses are still to be written, and where to go on.
+    /// A partly written batch, and the index of its next watcher.
     begun: Option<(Written, usize)>,
     frames: VecDeque<Bytes>,
     ended: bool,
 }
 
-/// A message with what all its responses have in common.
+/// A batch, with the encoded parts that all its responses share.
 struct Written {
     batch: WatchBatch,
     header: Vec<u8>,
@@ -71,7 +71,7 @@ struct Written {
 }
 
 impl Written {
-    /// `top` is the header but for the revision, which is the watchers'.
+    /// Encodes a batch. The header is `top`, with the batch's revision.
     fn new(top: Header, batch: WatchBatch) -> Self {
         let response = &batch.response;
         let header = Some(convert::header(Header { revision: response.revision, ..top }));
@@ -81,12 +81,12 @@ impl Written {
         Self { batch, header, rest, events }
     }
 
-    /// The most bytes that the response to one watcher takes without its events.
+    /// Returns the maximum size of one watcher's response, excluding the events.
     fn len_max(&self) -> usize {
         PREFIX_BYTES + self.header.len() + 11 + self.rest.len()
     }
 
-    /// Writes the response to one watcher but for its events.
+    /// Writes one watcher's response, excluding the events.
     fn write(&self, watch_id: i64, frame: &mut Vec<u8>) {
         let id = watch_id as u64;
         let id_len = if id == 0 { 0 } else { 1 + encoded_len_varint(id) };
@@ -126,14 +126,14 @@ impl Responses {
         Self { member, watcher, said, go_on, end, begun: None, frames: VecDeque::new(), ended: false }
     }
 
-    /// Why the stream ends now, if it does.
+    /// Returns the status with which the stream must end now, if any.
     fn ending(&mut self, context: &mut Context<'_>) -> Option<Status> {
         if let Poll::Ready(error) = self.end.poll_unpin(context) {
             return Some(convert::status(error));
         }
         while let Poll::Ready(Some(said)) = self.said.poll_recv(context) {
             match said {
-                // There is room for it: the task waits for this one.
+                // The channel has room, because the reader waits for each permission.
                 Said::Waits => {
                     let _ = self.go_on.try_send(());
                 }
@@ -143,7 +143,7 @@ impl Responses {
         None
     }
 
-    /// Fills frames with what the member has; an error when it has stopped.
+    /// Fills frames with the member's pending responses. Fails if the member has stopped.
     fn fill(&mut self, context: &mut Context<'_>) -> Result<(), Status> {
         let mut frame = Vec::new();
         let mut handed = 0;

@@ -1,6 +1,8 @@
-//! `/v2/auth`: users, roles and permissions of the v2 API, which are apart from those of v3, as in etcd.
+//! `/v2/auth`: the users, roles and permissions of the v2 API. As in etcd, they are separate from those of
+//! v3.
 //!
-//! While it is off, a request costs one look at this member's copy of the records (`store`).
+//! While v2 authentication is off, a request costs one lookup in this member's cache of the records
+//! (`store`).
 
 mod security;
 mod store;
@@ -27,7 +29,7 @@ use crate::http::{JSON, respond};
 const BODY_BYTES_MAX: usize = 1 << 20;
 const METHODS: &str = "GET,PUT,DELETE";
 
-/// A user as a list shows it.
+/// A user as it appears in a response.
 #[derive(Serialize)]
 struct Shown {
     user: String,
@@ -45,10 +47,10 @@ struct Roles {
     roles: Vec<Role>,
 }
 
-/// A line of JSON with the escapes that Go makes.
+/// Builds a response of one JSON line, escaped as Go escapes it.
 fn line(status: StatusCode, body: &impl Serialize) -> Response {
     let text = serde_json::to_string(body).expect("strings become JSON");
-    // These characters stand in strings only.
+    // These characters occur only inside strings.
     let text = text.replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026");
     respond(status, JSON, text + "\n")
 }
@@ -61,7 +63,7 @@ fn failed(error: &Error) -> Response {
     message(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string())
 }
 
-/// An answer, or the one that refuses.
+/// A successful response or an error response.
 type Answer = Result<Response, Response>;
 
 async fn read<T: DeserializeOwned>(request: Request) -> Result<T, Response> {
@@ -70,17 +72,17 @@ async fn read<T: DeserializeOwned>(request: Request) -> Result<T, Response> {
     serde_json::from_slice(&body).map_err(malformed)
 }
 
-/// Who sends a request.
+/// The identity that a request presents.
 #[derive(Clone)]
 enum Name {
     Known(String),
-    /// Nobody said a name.
+    /// The request has no credentials.
     None,
-    /// The name or the password is wrong.
+    /// The user name or the password is wrong.
     Wrong,
 }
 
-/// The sender of a request and the rules at that moment.
+/// The sender of a request, with the users and roles at the time of the request.
 #[derive(Clone)]
 pub(super) struct Sender {
     security: Arc<Security>,
@@ -88,7 +90,7 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    /// Whether the sender may do this with a key.
+    /// Returns whether the sender may access a key in this way.
     pub(super) fn may(&self, wish: Wish<'_>) -> bool {
         match &self.name {
             _ if !self.security.enabled => true,
@@ -98,7 +100,7 @@ impl Sender {
         }
     }
 
-    /// The v2 user, if the request proved to be from one.
+    /// Returns the authenticated v2 user, if any.
     pub(super) fn user(&self) -> Option<&str> {
         if let Name::Known(name) = &self.name { Some(name) } else { None }
     }
@@ -109,7 +111,7 @@ impl Sender {
 }
 
 impl V2Http {
-    /// Who sends a request. A server without the v2 API has no users.
+    /// Identifies the sender of a request. There are no v2 users without `--enable-v2`.
     pub(super) async fn sender(
         &self,
         headers: &HeaderMap,
@@ -140,7 +142,7 @@ impl V2Http {
 }
 
 impl V2Call {
-    /// Refuses everybody but v2 users with the role `root`.
+    /// Rejects the request unless it comes from a v2 user with the role `root`.
     pub(super) fn only_root(&self) -> Result<(), Box<Response>> {
         if self.sender.is_root() {
             return Ok(());
@@ -161,7 +163,7 @@ impl V2Call {
         response
     }
 
-    /// Writes a record over the one that was read; false if another change came first.
+    /// Replaces the record `old` with `new`. Returns false if a concurrent change came first.
     async fn put<T: Serialize>(
         &self,
         record: Record<'_>,
@@ -278,7 +280,7 @@ impl V2Call {
     }
 }
 
-/// `/v2/auth/enable`
+/// Handles `/v2/auth/enable`.
 pub(super) async fn enable(state: V2Call, request: Request) -> Response {
     if let Some(refusal) = refuse(request.method(), METHODS) {
         return refusal;
@@ -286,7 +288,7 @@ pub(super) async fn enable(state: V2Call, request: Request) -> Response {
     state.named(state.turn(request).await)
 }
 
-/// `/v2/auth/users` and `/v2/auth/roles`, with and without a name.
+/// Handles `/v2/auth/users` and `/v2/auth/roles`, with or without a name.
 pub(super) async fn records(state: V2Call, request: Request) -> Response {
     let path = request.uri().path().trim_start_matches("/v2/auth/").to_owned();
     let (kind, name) = path.split_once('/').unwrap_or((&path, ""));

@@ -1,30 +1,31 @@
-//! Users, roles and what they allow, as etcd's v2 API has them. Rules only: `store` keeps the records, `mod` speaks
-//! HTTP.
+//! The rules for the v2 API's users, roles and permissions. `store` persists the records, and the parent
+//! module handles HTTP.
 //!
-//! Lists are `null` in an answer until the record has been changed once, as in etcd, so they are optional here.
+//! As in etcd, a list is `null` in responses until its record has been changed once, so lists are optional
+//! here.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 
-/// The user and the role that may do everything.
+/// The name of the user and of the role that have all permissions.
 pub(super) const ROOT: &str = "root";
-/// The role of those who give no name.
+/// The role of unauthenticated requests.
 pub(super) const GUEST: &str = "guest";
 
-/// Why a request is refused: a status and etcd's text.
+/// The HTTP status and etcd's message for a rejected request.
 pub(super) type Refusal = (StatusCode, String);
 
 fn refuse<T>(status: StatusCode, text: String) -> Result<T, Refusal> {
     Err((status, format!("auth: {text}")))
 }
 
-/// A user as it is stored and, without the password, as it is shown.
+/// A user, as stored and (without the password) as returned.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct User {
     pub(super) user: String,
-    /// The hash in a record, the password in a request.
+    /// The hash in a stored record, or the plain password in a request.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub(super) password: String,
     #[serde(default)]
@@ -47,14 +48,14 @@ pub(super) struct Role {
     pub(super) revoke: Option<Permissions>,
 }
 
-/// See [`Access`].
+/// A role's permissions, by API.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Permissions {
     #[serde(default)]
     pub(super) kv: Access,
 }
 
-/// Patterns of keys: a `*` at the end stands for anything.
+/// Key patterns for reading and writing. A trailing `*` matches any suffix.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Access {
     #[serde(default)]
@@ -63,16 +64,16 @@ pub(super) struct Access {
     write: Option<Vec<String>>,
 }
 
-/// What somebody wants to do with a key.
+/// A requested access to a key.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::http::v2) struct Wish<'a> {
     pub(in crate::http::v2) key: &'a str,
     pub(in crate::http::v2) writes: bool,
-    /// Whether it concerns everything below the key as well.
+    /// Whether the access includes everything below the key.
     pub(in crate::http::v2) recursive: bool,
 }
 
-/// Everything that decides about access.
+/// The complete v2 auth state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Security {
     pub(super) enabled: bool,
@@ -119,7 +120,7 @@ impl Role {
         }
     }
 
-    /// The role that lets everybody in until somebody changes it.
+    /// Returns the initial guest role, which allows everything.
     pub(super) fn guest() -> Self {
         Self { role: GUEST.to_owned(), ..Self::root() }
     }
@@ -129,7 +130,7 @@ impl Role {
     }
 }
 
-/// The patterns after a change; those to revoke that are not there do not matter.
+/// Applies a grant and a revocation to a list of patterns. Revoking an absent pattern is not an error.
 fn patterns(
     old: &Option<Vec<String>>,
     grant: Option<&Vec<String>>,
@@ -147,7 +148,7 @@ fn patterns(
 }
 
 impl Security {
-    /// A user, of whom `root` always has the role of that name.
+    /// Returns a user. The user `root` always has the role `root`.
     pub(super) fn user(&self, name: &str) -> Result<User, Refusal> {
         let Some(user) = self.users.get(name) else {
             return refuse(StatusCode::NOT_FOUND, format!("User {name} does not exist."));
@@ -157,7 +158,7 @@ impl Security {
         Ok(user)
     }
 
-    /// A role; that of `root` needs no record.
+    /// Returns a role. The role `root` exists without a record.
     pub(super) fn role(&self, name: &str) -> Result<Role, Refusal> {
         match self.roles.get(name) {
             _ if name == ROOT => Ok(Role::root()),
@@ -166,15 +167,15 @@ impl Security {
         }
     }
 
-    /// All roles in the order of their names.
+    /// Returns all roles, sorted by name.
     pub(super) fn all_roles(&self) -> Vec<Role> {
         let mut roles = self.roles.clone();
         roles.insert(ROOT.to_owned(), Role::root());
         roles.into_values().collect()
     }
 
-    /// The record that a request for a user comes to, and whether it must not exist yet. Its password is still what
-    /// the request had, or the old hash.
+    /// Returns the record that results from a request for a user, and whether the user is new. The record's
+    /// password is still the request's plain password, or the old hash.
     pub(super) fn changed_user(&self, wanted: &User) -> Result<(User, bool), Refusal> {
         let name = &wanted.user;
         let creates = is_empty(&wanted.grant)
@@ -220,7 +221,7 @@ impl Security {
         Ok((new, false))
     }
 
-    /// The record that a request for a role comes to, and whether it must not exist yet.
+    /// Returns the record that results from a request for a role, and whether the role is new.
     pub(super) fn changed_role(&self, wanted: &Role) -> Result<(Role, bool), Refusal> {
         let name = &wanted.role;
         if wanted.is_change() && !wanted.permissions.kv.is_empty() {
@@ -249,7 +250,7 @@ impl Security {
         Ok((new, false))
     }
 
-    /// Whether a user may be deleted.
+    /// Checks that a user may be deleted.
     pub(super) fn check_removes_user(&self, name: &str) -> Result<(), Refusal> {
         if self.enabled && name == ROOT {
             let text = "Cannot delete root user while auth is enabled.";
@@ -261,7 +262,7 @@ impl Security {
         Ok(())
     }
 
-    /// Whether a role may be deleted.
+    /// Checks that a role may be deleted.
     pub(super) fn check_removes_role(&self, name: &str) -> Result<(), Refusal> {
         self.check_is_not_root(name)?;
         if !self.roles.contains_key(name) {
@@ -278,7 +279,7 @@ impl Security {
         Ok(())
     }
 
-    /// Whether authentication may be turned on or off.
+    /// Checks that authentication may be enabled or disabled.
     pub(super) fn check_turns(&self, on: bool) -> Result<(), Refusal> {
         if on == self.enabled {
             let text = if on { "already enabled" } else { "already disabled" };
@@ -290,7 +291,7 @@ impl Security {
         Ok(())
     }
 
-    /// Whether a user with a valid password, or somebody without a name, may do something with a key.
+    /// Returns whether an authenticated user, or a guest, may access a key in this way.
     pub(super) fn allows(&self, user: Option<&str>, wish: Wish<'_>) -> bool {
         let Some(user) = user else {
             let guest = self.roles.get(GUEST);
@@ -300,7 +301,7 @@ impl Security {
         roles.iter().filter_map(|role| self.role(role).ok()).any(|role| role.allows(wish))
     }
 
-    /// Whether a user with a valid password has the role `root`.
+    /// Returns whether an authenticated user has the role `root`.
     pub(super) fn is_root(&self, user: Option<&str>) -> bool {
         let user = user.and_then(|user| self.user(user).ok());
         user.is_some_and(|user| user.roles.iter().flatten().any(|role| role == ROOT))

@@ -1,8 +1,9 @@
-//! Where users and roles are kept: in a directory of the v2 store that no client can name, so that they are
-//! replicated and part of snapshots.
+//! Stores v2 users and roles in a reserved directory of the v2 store, so that they are replicated and
+//! included in snapshots.
 //!
-//! Each member holds a copy in memory, which follows the directory. **Invariant:** a change through this member is in
-//! its copy before it is answered.
+//! Each member caches the records in memory and watches the directory.
+//!
+//! Invariant: a change made through this member is in its cache before the client gets the response.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -21,14 +22,14 @@ use super::super::{V2Call, V2Http, now};
 use super::security::{Role, Security, User};
 use crate::auth::Passwords;
 
-/// The directory's name. Clients could send the zero byte, and are told that there is no such key.
+/// The reserved directory. A client that names it gets "key not found".
 const ROOT: &[u8] = AUTH_DIRECTORY;
-/// Before the directory is read again that could not be.
+/// The delay before a failed reload is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// What etcd's v2 API uses, whatever `--bcrypt-cost` says.
+/// The bcrypt cost of etcd's v2 API, which ignores `--bcrypt-cost`.
 const COST: u32 = 10;
 
-/// Whether a path belongs to this module.
+/// Returns whether a path is in the reserved directory.
 pub(in crate::http::v2) fn is_reserved(path: &Path) -> bool {
     let rest = path.as_bytes().strip_prefix(ROOT);
     rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(b"/"))
@@ -46,7 +47,7 @@ impl Record<'_> {
     fn path(self) -> Path {
         let text = match self {
             Self::Enabled => "enabled".to_owned(),
-            // The sign keeps a name like `..` from being anything but a name.
+            // The `=` keeps a name such as `..` from being interpreted as a path element.
             Self::User(name) => format!("users/={name}"),
             Self::Role(name) => format!("roles/={name}"),
         };
@@ -54,13 +55,13 @@ impl Record<'_> {
     }
 }
 
-/// This member's copy.
+/// This member's cache of the records.
 #[derive(Debug)]
 pub(in crate::http::v2) struct Store {
     security: RwLock<Arc<Security>>,
     following: OnceCell<()>,
     passwords: Passwords,
-    /// The last password that was right for each hash, as a digest, because a comparison takes tens of milliseconds.
+    /// For each hash, a digest of the last correct password, because bcrypt takes tens of milliseconds.
     known: Mutex<BTreeMap<String, [u8; 32]>>,
 }
 
@@ -76,13 +77,13 @@ impl Default for Store {
 }
 
 impl Store {
-    /// How many long polls this member waits for itself.
+    /// Returns the number of long polls that this cache has open.
     pub(in crate::http::v2) fn waiting(&self) -> u64 {
         u64::from(self.following.initialized())
     }
 }
 
-/// The records in a directory, by name.
+/// Returns the records in a directory, by name.
 fn records<T: DeserializeOwned>(directory: &KeyNode) -> BTreeMap<String, T> {
     let record = |node: &KeyNode| {
         let name = node.key.as_bytes().rsplit(|byte| *byte == b'/').next()?.strip_prefix(b"=")?;
@@ -93,7 +94,7 @@ fn records<T: DeserializeOwned>(directory: &KeyNode) -> BTreeMap<String, T> {
 }
 
 impl V2Http {
-    /// Who may do what at this moment.
+    /// Returns the current auth state. The first call loads it and starts watching for changes.
     pub(super) async fn security(&self) -> Result<Arc<Security>, Error> {
         let follow = || async {
             let index = self.reload().await?;
@@ -105,7 +106,7 @@ impl V2Http {
         Ok(self.auth.security.read().unwrap_or_else(PoisonError::into_inner).clone())
     }
 
-    /// Reads the directory into the copy; the store's index then.
+    /// Reloads the cache from the directory, and returns the store's index.
     async fn reload(&self) -> Result<u64, Error> {
         let path = Path::new(ROOT).expect("one level is allowed");
         let answer =
@@ -125,7 +126,7 @@ impl V2Http {
         Ok(answer.index)
     }
 
-    /// Reads the directory again after each change that comes from another member.
+    /// Reloads the cache after every change to the directory, including changes made through other members.
     async fn follow(self, mut index: u64) {
         let path = Path::new(ROOT).expect("one level is allowed");
         loop {
@@ -134,7 +135,8 @@ impl V2Http {
             if matches!(found, Ok(V2Result::Nothing)) {
                 continue;
             }
-            // An error is most often a history that does not reach back so far: the copy is read anew in any case.
+            // An error usually means that the history no longer reaches back to `index`. The cache is
+            // reloaded either way.
             match self.reload().await {
                 Ok(now) => index = now,
                 Err(Error::Stopped) => return,
@@ -143,12 +145,12 @@ impl V2Http {
         }
     }
 
-    /// The hash of a password that is to be stored.
+    /// Hashes a password for storage.
     pub(super) async fn hash(&self, password: String) -> Result<String, Error> {
         Ok(self.auth.passwords.hash(password).await?.0)
     }
 
-    /// Whether this is the user's password.
+    /// Returns whether `password` is the user's password.
     pub(super) async fn is_password(&self, user: &User, password: &str) -> Result<bool, Error> {
         let digest: [u8; 32] = Sha256::digest(password).into();
         let known = || self.auth.known.lock().unwrap_or_else(PoisonError::into_inner);
@@ -169,7 +171,8 @@ impl V2Http {
 }
 
 impl V2Call {
-    /// Writes a record over the one that was read, or removes it; false if another change came first.
+    /// Replaces the record `old` with `new`, or removes it if `new` is `None`. Returns false if a concurrent
+    /// change came first.
     pub(super) async fn write(
         &self,
         record: Record<'_>,

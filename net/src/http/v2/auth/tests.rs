@@ -1,4 +1,4 @@
-//! The rules without a server; whole conversations are compared with etcd in `proptests`.
+//! Tests of the permission rules. The end-to-end tests compare whole sessions with etcd.
 
 use super::security::*;
 use super::*;
@@ -35,7 +35,7 @@ fn patterns_decide_about_keys_and_what_is_below_them() {
         ("/a", false, false, false),
         ("/a/x", false, true, true),
         ("/b", false, false, true),
-        // The pattern says nothing of what is below.
+        // An exact pattern does not cover the keys below it.
         ("/b", false, true, false),
         ("/a/x", true, false, false),
         ("/cc", true, true, true),

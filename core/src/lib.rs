@@ -11,6 +11,7 @@ mod decode;
 pub mod disk;
 pub mod error;
 pub mod feature;
+pub mod go;
 pub mod lease;
 pub mod mvcc;
 pub mod node;

@@ -98,6 +98,19 @@ impl KeyRange {
     }
 }
 
+/// Returns the `range_end` that selects every key with `prefix`. If no key sorts after all of those keys, the result
+/// is a single zero byte, which etcd reads as "to the end of the key space".
+pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
+    let mut end = prefix.to_vec();
+    while let Some(last) = end.pop() {
+        if last < 0xff {
+            end.push(last + 1);
+            return end;
+        }
+    }
+    vec![0]
+}
+
 /// A key with its value and metadata, as a client sees it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyValue {
@@ -160,4 +173,16 @@ pub struct Event {
     pub kv: KeyValue,
     /// The key before the change, if the watcher asked for it and it is not compacted.
     pub prev_kv: Option<KeyValue>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn prefix_end_carries_over_0xff_bytes() {
+        assert_eq!(prefix_end(b"a"), b"b");
+        assert_eq!(prefix_end(b"a\xff"), b"b");
+        assert_eq!(prefix_end(b"\xff"), b"\0");
+    }
 }

@@ -1,6 +1,7 @@
 //! `--namespace`: the keys of all clients of a proxy lie below one prefix, which they do not see.
 
 use bytes::Bytes;
+pub(crate) use cairn_core::types::prefix_end;
 
 use crate::proto::etcdserverpb as pb;
 use crate::proto::mvccpb::{Event, KeyValue};
@@ -136,18 +137,6 @@ impl Namespace {
     pub(super) fn leave_led(&self, led: &mut election::LeaderResponse) {
         self.leave_rows(&mut led.kv);
     }
-}
-
-/// The end of the range of all keys with a prefix.
-pub(crate) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < 0xff {
-            end.push(last + 1);
-            return end;
-        }
-    }
-    vec![0]
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 
 use cairn_core::api::{Header, WatchCreateRequest, WatchFilter};
 use cairn_core::error::Error;
+use cairn_core::types::prefix_end;
 use cairn_core::types::{EventKind, KeyValue};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -145,7 +146,7 @@ async fn first_put(
     let mut watcher = WatchStream::open(&member.handle)?;
     watcher.create(WatchCreateRequest {
         key: prefix.clone(),
-        range_end: recipe::prefix_end(prefix),
+        range_end: prefix_end(prefix).into(),
         start_revision: revision,
         filters: vec![WatchFilter::NoDelete],
         ..WatchCreateRequest::default()

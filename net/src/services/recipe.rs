@@ -17,6 +17,7 @@ use cairn_core::api::{
     TxnResponse, WatchCreateRequest, WatchFilter, WatchResponse,
 };
 use cairn_core::error::Error;
+use cairn_core::types::prefix_end;
 use cairn_core::types::{EventKind, LeaseId};
 use tokio::sync::oneshot;
 use tonic::Status;
@@ -174,7 +175,7 @@ async fn wait(handle: &ClientHandle, contender: &Contender, entry: &Entry) -> Re
             handle,
             RangeRequest {
                 key: entry.prefix.clone(),
-                range_end: prefix_end(&entry.prefix),
+                range_end: prefix_end(&entry.prefix).into(),
                 limit: 1,
                 sort_order: SortOrder::Descend,
                 sort_target: SortTarget::Create,
@@ -280,7 +281,7 @@ pub(super) async fn resign(handle: &ClientHandle, key: Bytes, create_revision: i
 pub(super) async fn oldest(handle: &ClientHandle, prefix: &Bytes) -> Result<(Header, RangeResponse), Error> {
     let request = RangeRequest {
         key: prefix.clone(),
-        range_end: prefix_end(prefix),
+        range_end: prefix_end(prefix).into(),
         limit: 1,
         sort_order: SortOrder::Ascend,
         sort_target: SortTarget::Create,
@@ -292,15 +293,6 @@ pub(super) async fn oldest(handle: &ClientHandle, prefix: &Bytes) -> Result<(Hea
 /// Returns the prefix of the keys for `name`.
 pub(super) fn prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
-}
-
-/// Returns the range end for `prefix`, which must end with a slash.
-pub(super) fn prefix_end(prefix: &[u8]) -> Bytes {
-    let mut end = prefix.to_vec();
-    if let Some(last) = end.last_mut() {
-        *last += 1;
-    }
-    end.into()
 }
 
 /// Returns a lease's key: the prefix and the lease id in signed hexadecimal, as Go formats it.
@@ -352,6 +344,6 @@ mod tests {
         assert_eq!(lease_key(&prefix, 77).as_ref(), b"el/4d");
         assert_eq!(lease_key(&prefix, 0x7133_a1fb_5a70_fe0b).as_ref(), b"el/7133a1fb5a70fe0b");
         assert_eq!(lease_key(&prefix, -77).as_ref(), b"el/-4d");
-        assert_eq!(prefix_end(&prefix).as_ref(), b"el0");
+        assert_eq!(prefix_end(&prefix), b"el0");
     }
 }

@@ -6,6 +6,7 @@
 use std::future::Future;
 use std::sync::{Arc, Mutex};
 
+pub(crate) use cairn_core::types::prefix_end;
 use cairn_net::dial::with_scheme;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout_at};
@@ -156,28 +157,4 @@ impl Client {
 pub(crate) fn urls(endpoints: &[String], secure: bool) -> Vec<String> {
     let given = endpoints.iter().filter(|endpoint| !endpoint.is_empty());
     given.map(|endpoint| with_scheme(endpoint, secure)).collect()
-}
-
-/// The key behind all keys that start with `prefix`; a single zero byte when there is none.
-pub(crate) fn prefix_end(prefix: &[u8]) -> Vec<u8> {
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < 0xff {
-            end.push(last + 1);
-            return end;
-        }
-    }
-    vec![0]
-}
-
-#[cfg(test)]
-mod tests {
-    use super::prefix_end;
-
-    #[test]
-    fn prefix_ends_carry() {
-        assert_eq!(prefix_end(b"a"), b"b");
-        assert_eq!(prefix_end(b"a\xff"), b"b");
-        assert_eq!(prefix_end(b"\xff"), b"\0");
-    }
 }

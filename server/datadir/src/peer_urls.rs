@@ -3,7 +3,8 @@
 use std::io;
 use std::net::{IpAddr, ToSocketAddrs};
 
-use cairn_core::url::{Url, quote};
+use cairn_core::go::quote;
+use cairn_core::url::Url;
 
 /// Resolves a host name with the system's resolver; one attempt.
 pub fn resolve_host(host: &str) -> io::Result<Vec<IpAddr>> {

@@ -5,11 +5,10 @@
 //! Invariant: an accepted value is accepted by etcd too, and a rejected one is
 //! rejected with etcd's text; scripts compare both.
 
-use std::time::Duration;
-
 use super::table::{self, Flag, Kind};
 
-pub(super) use cairn_core::url::quote;
+pub use cairn_core::go::format_duration;
+pub(super) use cairn_core::go::{parse_duration, quote};
 
 /// Flags that etcd had until 3.4, and what does their work since.
 pub(super) const REMOVED: [(&str, &str); 2] = [
@@ -136,83 +135,6 @@ pub(super) fn parse_int(text: &str) -> Result<i64, NumberError> {
     i64::try_from(if negative { -value } else { value }).map_err(|_| NumberError::Range)
 }
 
-/// A Go duration in nanoseconds (`1h30m`, `-1.5s`, `100us`, `0`), or the part
-/// of Go's error after `time: `.
-pub(super) fn parse_duration(text: &str) -> Result<i64, String> {
-    let invalid = || format!("invalid duration {}", quote(text));
-    let (negative, mut rest) = match text.as_bytes().first() {
-        Some(b'-') => (true, &text[1..]),
-        Some(b'+') => (false, &text[1..]),
-        _ => (false, text),
-    };
-    if rest == "0" {
-        return Ok(0);
-    }
-    if rest.is_empty() {
-        return Err(invalid());
-    }
-    let mut total: i128 = 0;
-    while !rest.is_empty() {
-        let number_end = rest.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(rest.len());
-        let (number, tail) = rest.split_at(number_end);
-        let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
-        if (whole.is_empty() && fraction.is_empty()) || fraction.contains('.') {
-            return Err(invalid());
-        }
-        let unit_end = tail.find(|c: char| c.is_ascii_digit() || c == '.').unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(unit_end);
-        let scale: i128 = match unit {
-            "" => return Err(format!("missing unit in duration {}", quote(text))),
-            "ns" => 1,
-            "us" | "\u{b5}s" | "\u{3bc}s" => 1_000,
-            "ms" => 1_000_000,
-            "s" => 1_000_000_000,
-            "m" => 60_000_000_000,
-            "h" => 3_600_000_000_000,
-            other => return Err(format!("unknown unit {} in duration {}", quote(other), quote(text))),
-        };
-        // Eighteen digits cannot overflow i128 after scaling; more cannot fit i64 anyway.
-        let whole = whole.trim_start_matches('0');
-        if whole.len() > 18 {
-            return Err(invalid());
-        }
-        total += whole.parse::<i128>().unwrap_or(0) * scale;
-        let fraction = &fraction[..fraction.len().min(18)];
-        if !fraction.is_empty() {
-            let value: i128 = fraction.parse().unwrap_or(0);
-            total += value * scale / 10_i128.pow(fraction.len() as u32);
-        }
-        rest = tail;
-    }
-    i64::try_from(if negative { -total } else { total }).map_err(|_| invalid())
-}
-
-/// A duration as Go prints it: `1h0m0s`, `1.5s`, `100ms`, `0s`.
-pub fn format_duration(duration: Duration) -> String {
-    let nanos = duration.as_nanos();
-    let decimal = |value: u128, unit: u128, name: &str| {
-        let fraction = format!("{:0width$}", value % unit, width = unit.ilog10() as usize);
-        let fraction = fraction.trim_end_matches('0');
-        let whole = value / unit;
-        if fraction.is_empty() { format!("{whole}{name}") } else { format!("{whole}.{fraction}{name}") }
-    };
-    match nanos {
-        0 => "0s".to_owned(),
-        1..1_000 => format!("{nanos}ns"),
-        1_000..1_000_000 => decimal(nanos, 1_000, "\u{b5}s"),
-        1_000_000..1_000_000_000 => decimal(nanos, 1_000_000, "ms"),
-        _ => {
-            let minutes = nanos / 60_000_000_000;
-            let seconds = decimal(nanos % 60_000_000_000, 1_000_000_000, "s");
-            match (minutes / 60, minutes % 60) {
-                (0, 0) => seconds,
-                (0, m) => format!("{m}m{seconds}"),
-                (h, m) => format!("{h}h{m}m{seconds}"),
-            }
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -238,41 +160,6 @@ mod tests {
     }
 
     #[test]
-    fn durations_follow_go() {
-        let cases: &[(&str, Result<i64, &str>)] = &[
-            ("5s", Ok(5_000_000_000)),
-            ("1h30m", Ok(5_400_000_000_000)),
-            ("-1.5s", Ok(-1_500_000_000)),
-            (".5s", Ok(500_000_000)),
-            ("100us", Ok(100_000)),
-            ("0", Ok(0)),
-            ("5", Err("missing unit in duration \"5\"")),
-            ("x", Err("invalid duration \"x\"")),
-            ("5x", Err("unknown unit \"x\" in duration \"5x\"")),
-            ("", Err("invalid duration \"\"")),
-            ("9999999h", Err("invalid duration \"9999999h\"")),
-        ];
-        for (text, want) in cases {
-            assert_eq!(parse_duration(text), want.map_err(str::to_owned), "{text}");
-        }
-    }
-
-    #[test]
-    fn durations_print_as_go_does() {
-        for (nanos, want) in [
-            (0, "0s"),
-            (100_000_000, "100ms"),
-            (1_500_000_000, "1.5s"),
-            (600_000_000_000, "10m0s"),
-            (7_200_000_000_000, "2h0m0s"),
-            (1_500, "1.5\u{b5}s"),
-            (1_050_000_000, "1.05s"),
-        ] {
-            assert_eq!(format_duration(Duration::from_nanos(nanos)), want);
-        }
-    }
-
-    #[test]
     fn numbers_follow_go() {
         assert_eq!(parse_uint("0x10", 64), Ok(16));
         assert_eq!(parse_uint("010", 64), Ok(8));
@@ -283,10 +170,5 @@ mod tests {
         assert_eq!(parse_uint("99999999999", 32), Err(NumberError::Range));
         assert_eq!(parse_int("-9223372036854775808"), Ok(i64::MIN));
         assert_eq!(parse_int("9223372036854775808"), Err(NumberError::Range));
-    }
-
-    #[test]
-    fn quoting_follows_go() {
-        assert_eq!(quote("a\"b\\\n\u{1}"), "\"a\\\"b\\\\\\n\\x01\"");
     }
 }

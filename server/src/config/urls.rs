@@ -1,6 +1,6 @@
 //! Lists of URLs, as flags have them: comma separated, sorted, without duplicates, and `name=url` maps.
 
-use cairn_core::url::quote;
+use cairn_core::go::quote;
 
 pub use cairn_core::url::Url;
 

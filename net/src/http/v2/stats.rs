@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime};
+use std::time::SystemTime;
 
 use axum::extract::State;
 use axum::response::Response;
 use cairn_core::api::{V2Request, V2Result};
+use cairn_core::go::format_duration;
 use cairn_core::types::MemberId;
 use http::{Method, StatusCode};
 use serde::Serialize;
@@ -134,31 +135,6 @@ fn timestamp(time: SystemTime) -> String {
     json::timestamp(i64::try_from(since.as_nanos()).unwrap_or(i64::MAX))
 }
 
-/// Formats a duration as Go does, such as `1h2m3.5s`.
-fn go_duration(duration: Duration) -> String {
-    let (seconds, nanos) = (duration.as_secs(), duration.subsec_nanos());
-    if seconds == 0 {
-        let (unit, digits, name) = match nanos {
-            0 => return "0s".to_owned(),
-            1..1_000 => return format!("{nanos}ns"),
-            1_000..1_000_000 => (1_000, 3, "\u{b5}s"),
-            _ => (1_000_000, 6, "ms"),
-        };
-        return format!("{}{}{name}", nanos / unit, fraction(nanos % unit, digits));
-    }
-    let (hours, minutes) = (seconds / 3600, seconds / 60 % 60);
-    let rest = format!("{}{}s", seconds % 60, fraction(nanos, 9));
-    match (hours, minutes) {
-        (0, 0) => rest,
-        (0, minutes) => format!("{minutes}m{rest}"),
-        (hours, minutes) => format!("{hours}h{minutes}m{rest}"),
-    }
-}
-
-fn fraction(part: u32, digits: usize) -> String {
-    if part == 0 { String::new() } else { format!(".{part:0digits$}").trim_end_matches('0').to_owned() }
-}
-
 /// Handles `/v2/stats/self`.
 pub(super) async fn member(State(state): State<Arc<V2Http>>, method: Method) -> Response {
     if let Some(refusal) = refuse(&method, "GET") {
@@ -176,7 +152,7 @@ pub(super) async fn member(State(state): State<Arc<V2Http>>, method: Method) -> 
         start_time: timestamp(state.started),
         leader_info: LeaderInfo {
             leader: if status.leader == 0 { String::new() } else { format!("{:x}", status.leader) },
-            uptime: go_duration(since.elapsed().unwrap_or_default()),
+            uptime: format_duration(since.elapsed().unwrap_or_default()),
             start_time: timestamp(since),
         },
         recv_append_request_cnt: messages.appends_received,

@@ -9,6 +9,7 @@ pub(crate) mod table;
 use std::fmt::Write as _;
 use std::io::Write as _;
 
+pub(crate) use cairn_core::go::quote;
 use cairn_net::proto::etcdserverpb::ResponseHeader;
 use cairn_net::proto::mvccpb::KeyValue;
 
@@ -107,38 +108,6 @@ pub(crate) fn push_kv_fields(out: &mut String, prefix: &str, kv: &KeyValue) {
     let _ = writeln!(out, "\"{prefix}Lease\" : {}", kv.lease);
 }
 
-/// Go's `%q`: printable UTF-8 as it is, the rest escaped, invalid bytes as `\xNN`.
-pub(crate) fn quote(bytes: &[u8]) -> String {
-    let mut out = String::from("\"");
-    for chunk in bytes.utf8_chunks() {
-        for c in chunk.valid().chars() {
-            match c {
-                '"' => out.push_str("\\\""),
-                '\\' => out.push_str("\\\\"),
-                '\u{7}' => out.push_str("\\a"),
-                '\u{8}' => out.push_str("\\b"),
-                '\u{c}' => out.push_str("\\f"),
-                '\n' => out.push_str("\\n"),
-                '\r' => out.push_str("\\r"),
-                '\t' => out.push_str("\\t"),
-                '\u{b}' => out.push_str("\\v"),
-                c if (c as u32) < 0x20 || c == '\u{7f}' => {
-                    let _ = write!(out, "\\x{:02x}", c as u32);
-                }
-                c if c.is_control() => {
-                    let _ = write!(out, "\\u{:04x}", c as u32);
-                }
-                c => out.push(c),
-            }
-        }
-        for byte in chunk.invalid() {
-            let _ = write!(out, "\\x{byte:02x}");
-        }
-    }
-    out.push('"');
-    out
-}
-
 /// A size as etcdctl shows it: decimal units, one digit below ten.
 pub(crate) fn size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
@@ -162,11 +131,6 @@ pub(crate) fn size(bytes: u64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn quotes_as_go_does() {
-        assert_eq!(quote(b"a\xff\x00\"\\\n\t\xc3\xa9"), "\"a\\xff\\x00\\\"\\\\\\n\\t\u{e9}\"");
-    }
 
     #[test]
     fn sizes_have_one_digit_below_ten() {

@@ -36,7 +36,7 @@ impl Caller {
 
     /// The same caller, whose identity outlasts changes of the password, as that of an open watcher does.
     #[must_use]
-    pub fn lasting(&self) -> Self {
+    pub fn without_expiry(&self) -> Self {
         match self {
             Self::User(user) => Self::user(&user.name, u64::MAX),
             other => other.clone(),

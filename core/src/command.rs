@@ -19,7 +19,7 @@ use crate::feature::Feature;
 use crate::types::{LeaseId, MemberId};
 
 /// Entries without a caller.
-const FORMAT_RELEASED: u8 = 1;
+const FORMAT_BASE: u8 = 1;
 /// Entries with their caller.
 const FORMAT_CALLER: u8 = 2;
 /// The number of [`Op::LeaseRevoke`] in its encoding.
@@ -155,7 +155,7 @@ impl Command {
             _ => 0,
         };
         if self.features().next().is_none() && self.caller == self.id.caller() {
-            encode(FORMAT_RELEASED, &(&self.id, &self.op), values)
+            encode(FORMAT_BASE, &(&self.id, &self.op), values)
         } else {
             encode(FORMAT_CALLER, self, values)
         }
@@ -168,7 +168,7 @@ impl Command {
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         let (&format, body) = bytes.split_first().ok_or("an empty command")?;
         match format {
-            FORMAT_RELEASED => {
+            FORMAT_BASE => {
                 let (id, op): (CommandId, Op) = decode(body)?;
                 Ok(Self { id, caller: id.caller(), op })
             }
@@ -181,7 +181,7 @@ impl Command {
     /// first bytes.
     pub fn revoked_lease(bytes: &[u8]) -> Option<LeaseId> {
         let (&format, body) = bytes.split_first()?;
-        let head = if format == FORMAT_RELEASED {
+        let head = if format == FORMAT_BASE {
             crate::decode::from_slice::<CommandId>(body).ok()?.1
         } else {
             crate::decode::from_slice::<(CommandId, Caller)>(body).ok()?.1

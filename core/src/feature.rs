@@ -40,7 +40,7 @@ impl Feature {
     }
 
     /// The feature of that name, if this version knows it.
-    pub fn named(name: &str) -> Option<Self> {
+    pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|feature| feature.name() == name)
     }
 
@@ -51,7 +51,7 @@ impl Feature {
 
     /// The features of an announcement that this version knows.
     pub fn announced(text: &str) -> BTreeSet<Self> {
-        text.split(',').filter_map(|name| Self::named(name.trim())).collect()
+        text.split(',').filter_map(|name| Self::from_name(name.trim())).collect()
     }
 }
 

@@ -62,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_date_has_one_number() {
+    fn dates_round_trip_and_invalid_dates_are_rejected() {
         for days in 0..60_000 {
             let (year, month, day) = civil(days);
             assert_eq!(days_since_1970(year, month, day), Some(days));

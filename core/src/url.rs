@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_judged_as_by_etcd() {
+    fn invalid_urls_get_etcds_errors() {
         let scheme = "URL scheme must be http, https, unix, or unixs: ";
         let host_port = "URL address does not have the form \"host:port\": ";
         let path = "URL must not contain a path: ";

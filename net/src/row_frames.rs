@@ -309,7 +309,7 @@ mod tests {
 
     use cairn_core::api::{PutRequest, RangeRequest, SortOrder, SortTarget};
     use cairn_core::backend::mem::MemBackend;
-    use cairn_core::mvcc::{Planned, Ranged, Store, StoreView};
+    use cairn_core::mvcc::{Planned, RangeOutcome, Store, StoreView};
     use cairn_core::rng::Rng;
 
     use super::*;
@@ -335,7 +335,9 @@ mod tests {
     }
 
     fn whole(view: &StoreView, request: &RangeRequest) -> Vec<u8> {
-        let Ok(Ranged::Done(response)) = view.range(request, None).unwrap() else { panic!("no answer") };
+        let Ok(RangeOutcome::Done(response)) = view.range(request, None).unwrap() else {
+            panic!("no answer")
+        };
         convert::range_response(TOP, response).encode_to_vec()
     }
 

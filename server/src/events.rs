@@ -120,7 +120,7 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
                 "an entry of the log is damaged; asking other members for it before taking part"
             );
         }
-        NodeEvent::LogEntryNowhere(damaged) => {
+        NodeEvent::LogEntryUnavailable(damaged) => {
             tracing::error!(
                 file = damaged.file,
                 offset = damaged.offset,
@@ -130,13 +130,13 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
                  are lost, remove this member and add it again with an empty data directory"
             );
         }
-        NodeEvent::LogEntryLeftOut { index, term } => {
+        NodeEvent::LogEntryDiscarded { index, term } => {
             tracing::warn!(index, term, "a damaged entry of the log was never committed; leaving it out");
         }
         NodeEvent::LogRepaired { entries, bytes } => {
             tracing::info!(entries, bytes, "repaired the log from other members");
         }
-        NodeEvent::MigrationBegun { source } => tracing::info!(
+        NodeEvent::MigrationStarted { source } => tracing::info!(
             "cluster-id" = cluster,
             "source-cluster-id" = hex(*source),
             "the cluster is the target of a migration; it serves no clients until that is over"

@@ -19,7 +19,7 @@ use cairn_core::api::{RangeRequest, RangeResponse};
 use cairn_core::bolt::export::Snapshot;
 use cairn_core::bolt::write::{Plan, WriteError};
 use cairn_core::error::{Error, Fatal};
-use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, Ranged, Selected, StoreView};
+use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, RangeOutcome, Selected, StoreView};
 use cairn_core::types::{KeyValue, Revision};
 use cairn_net::services::{Export, Views};
 use tokio::sync::mpsc::{self, Receiver, Sender};
@@ -71,9 +71,9 @@ impl Views for StoreViews {
     fn range(&self, view: &StoreView, request: &RangeRequest) -> Result<RangeResponse, Error> {
         let _open = self.metrics.view_opened();
         match view.range(request, None) {
-            Ok(Ok(Ranged::Done(response))) => Ok(response),
+            Ok(Ok(RangeOutcome::Done(response))) => Ok(response),
             // Only a bound on visited rows, and there is none, makes a range too long.
-            Ok(Ok(Ranged::TooLong)) => Err(Error::TooManyRequests),
+            Ok(Ok(RangeOutcome::TooLarge)) => Err(Error::TooManyRequests),
             Ok(Err(error)) => Err(error),
             Err(fatal) => Err(self.stopping(fatal)),
         }

@@ -410,7 +410,7 @@ impl Cluster {
             NodeEvent::BecameCandidate { .. } => self.note_doing(id, Doing::Campaigning),
             NodeEvent::AlarmRaised { .. } => self.note_doing(id, Doing::NoSpace),
             NodeEvent::CompactionFinished { .. } => self.stats.compactions += 1,
-            NodeEvent::LogEntryNowhere(_) => {
+            NodeEvent::LogEntryUnavailable(_) => {
                 let process = self.members.get_mut(&id).and_then(|member| member.process.as_mut());
                 if let Some(process) = process {
                     process.nowhere = true;

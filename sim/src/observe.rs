@@ -3,7 +3,7 @@
 use cairn_checkers::page::Kind;
 use cairn_core::api::{AlarmKind, RangeRequest};
 use cairn_core::command::Op as CommandOp;
-use cairn_core::mvcc::{Ranged, StoreView};
+use cairn_core::mvcc::{RangeOutcome, StoreView};
 use cairn_core::node::{AuthUpdate, NodeEvent, Output, Role};
 use cairn_core::types::{KeyRange, MemberId};
 
@@ -205,7 +205,7 @@ impl Cluster {
         let rows = flushed.range(&all, None).map_err(|fatal| fatal.0)?;
         let expected = self.model.live(&KeyRange::From("\0".into()), found.0);
         match rows {
-            Ok(Ranged::Done(rows)) if rows.kvs == expected => Ok(Ok(())),
+            Ok(RangeOutcome::Done(rows)) if rows.kvs == expected => Ok(Ok(())),
             rows => {
                 Ok(Err(format!("replay: {id:x} has flushed {rows:?} at {found:?}, expected {expected:?}")))
             }

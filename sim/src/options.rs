@@ -335,7 +335,7 @@ impl Options {
         config.requests_max = pick(bounds, &[30, 50_000, 50_000]);
         config.requests_bytes_max = pick(bounds, &[20_000, 1 << 30, 1 << 30]);
         config.unflushed_bytes_max = pick(bounds, &[200_000, 256 << 20]);
-        config.settled = Duration::from_millis(pick(bounds, &[50, 500]));
+        config.health_interval = Duration::from_millis(pick(bounds, &[50, 500]));
         config
     }
 }

@@ -20,9 +20,9 @@ pub type Identity<'a> = (&'a str, u64);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Privilege {
     /// Nothing: anybody may ask.
-    Anybody,
+    Public,
     /// To be somebody.
-    Known,
+    Authenticated,
     /// The role `root`.
     Root,
     /// To be a member of the cluster.
@@ -128,8 +128,8 @@ impl Auth {
         if !self.enabled {
             return Ok(Access(None));
         }
-        let (name, _) = self.identified(caller)?;
-        let user = self.proven(caller)?.ok_or(Error::PermissionDenied)?;
+        let (name, _) = self.require_identity(caller)?;
+        let user = self.verified_user(caller)?.ok_or(Error::PermissionDenied)?;
         if user.roles.contains(ROOT) {
             return Ok(Access(None));
         }
@@ -144,7 +144,7 @@ impl Auth {
         if !self.enabled {
             return Ok(());
         }
-        let user = self.proven(caller)?.ok_or(Error::UserNotFound)?;
+        let user = self.verified_user(caller)?.ok_or(Error::UserNotFound)?;
         if user.roles.contains(ROOT) { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
@@ -153,16 +153,17 @@ impl Auth {
     ///
     /// # Errors
     /// Why not.
-    pub fn check_known(&self, caller: Option<Identity<'_>>) -> Result<(), Error> {
-        if self.enabled { self.proven(caller).map(drop) } else { Ok(()) }
+    pub fn check_authenticated(&self, caller: Option<Identity<'_>>) -> Result<(), Error> {
+        if self.enabled { self.verified_user(caller).map(drop) } else { Ok(()) }
     }
 
     /// Whether the caller may see a user's roles: its own, or all for `root`.
     ///
     /// # Errors
     /// Why not.
-    pub fn check_sees_user(&self, caller: Option<Identity<'_>>, name: &str) -> Result<(), Error> {
-        let own = self.enabled && self.proven(caller)?.is_some() && self.identified(caller)?.0 == name;
+    pub fn check_may_view_user(&self, caller: Option<Identity<'_>>, name: &str) -> Result<(), Error> {
+        let own =
+            self.enabled && self.verified_user(caller)?.is_some() && self.require_identity(caller)?.0 == name;
         if own { Ok(()) } else { self.check_root(caller) }
     }
 
@@ -170,18 +171,18 @@ impl Auth {
     ///
     /// # Errors
     /// Why not.
-    pub fn check_sees_role(&self, caller: Option<Identity<'_>>, role: &str) -> Result<(), Error> {
-        let own = self.enabled && self.proven(caller)?.is_some_and(|user| user.roles.contains(role));
+    pub fn check_may_view_role(&self, caller: Option<Identity<'_>>, role: &str) -> Result<(), Error> {
+        let own = self.enabled && self.verified_user(caller)?.is_some_and(|user| user.roles.contains(role));
         if own { Ok(()) } else { self.check_root(caller) }
     }
 
-    fn identified<'a>(&self, caller: Option<Identity<'a>>) -> Result<Identity<'a>, Error> {
+    fn require_identity<'a>(&self, caller: Option<Identity<'a>>) -> Result<Identity<'a>, Error> {
         caller.filter(|(name, _)| !name.is_empty()).ok_or(Error::UserEmpty)
     }
 
     /// The caller's user, if there is one; an error if its identity is no longer proven.
-    fn proven(&self, caller: Option<Identity<'_>>) -> Result<Option<&User>, Error> {
-        let (name, revision) = self.identified(caller)?;
+    fn verified_user(&self, caller: Option<Identity<'_>>) -> Result<Option<&User>, Error> {
+        let (name, revision) = self.require_identity(caller)?;
         let user = self.users.get(name);
         let is_old = user.is_some_and(|user| revision < user.since);
         if is_old && !planted::on(Bug::AuthOldPassword) { Err(Error::AuthOldRevision) } else { Ok(user) }

@@ -122,18 +122,18 @@ impl Auth {
             AuthOp::RoleDelete { name } => self.delete_role(name),
             AuthOp::RoleGrantPermission { role, permission } => self.grant_permission(role, permission),
             AuthOp::RoleRevokePermission { role, range } => self.revoke_permission(role, range),
-            AuthOp::IssueToken { user, checked, .. } => self.check_password_holds(user, *checked),
+            AuthOp::IssueToken { user, checked, .. } => self.check_password_current(user, *checked),
         }
     }
 
     /// Ends what every user has proved so far, as each change does in etcd; returns the rows to store.
-    pub fn end_tokens(&mut self) -> Vec<AuthRow> {
+    pub fn revoke_tokens(&mut self) -> Vec<AuthRow> {
         self.users.values_mut().for_each(|user| user.since = self.revision);
         self.users.keys().map(|name| self.user_row(name)).collect()
     }
 
     /// Whether the password that was compared at the revision `checked` is still the user's.
-    fn check_password_holds(&self, user: &str, checked: u64) -> Result<Vec<AuthRow>, Error> {
+    fn check_password_current(&self, user: &str, checked: u64) -> Result<Vec<AuthRow>, Error> {
         if !self.enabled {
             return Err(Error::AuthNotEnabled);
         }
@@ -277,8 +277,8 @@ impl Auth {
     /// Counts a change of a role and returns its row.
     fn changed_role(&mut self, role: &str) -> Vec<AuthRow> {
         self.revision += 1;
-        let having = self.users.iter().filter(|(_, user)| user.roles.contains(role));
-        let users: Vec<String> = having.map(|(name, _)| name.clone()).collect();
+        let holders = self.users.iter().filter(|(_, user)| user.roles.contains(role));
+        let users: Vec<String> = holders.map(|(name, _)| name.clone()).collect();
         if !planted::on(Bug::AuthRolesCached) {
             users.iter().for_each(|name| self.derive_grants(name));
         }

@@ -102,15 +102,18 @@ fn an_identity_ends_with_its_password() {
 fn users_see_themselves_and_their_roles() {
     let mut auth = with_ann();
     auth.apply(&AuthOp::RoleAdd { name: "other".to_owned() }).unwrap();
-    assert_eq!(auth.check_sees_user(None, ROOT), Ok(()), "while authentication is off");
+    assert_eq!(auth.check_may_view_user(None, ROOT), Ok(()), "while authentication is off");
     auth.apply(&AuthOp::Enable).unwrap();
     let ann = Some(("ann", auth.revision()));
-    assert_eq!(auth.check_sees_user(ann, "ann"), Ok(()));
-    assert_eq!(auth.check_sees_user(ann, ROOT), Err(Error::PermissionDenied));
-    assert_eq!(auth.check_sees_role(ann, "reader"), Ok(()));
-    assert_eq!(auth.check_sees_role(ann, "other"), Err(Error::PermissionDenied));
+    assert_eq!(auth.check_may_view_user(ann, "ann"), Ok(()));
+    assert_eq!(auth.check_may_view_user(ann, ROOT), Err(Error::PermissionDenied));
+    assert_eq!(auth.check_may_view_role(ann, "reader"), Ok(()));
+    assert_eq!(auth.check_may_view_role(ann, "other"), Err(Error::PermissionDenied));
     assert_eq!(auth.check_root(ann), Err(Error::PermissionDenied));
-    assert_eq!((auth.check_known(ann), auth.check_known(None)), (Ok(()), Err(Error::UserEmpty)));
+    assert_eq!(
+        (auth.check_authenticated(ann), auth.check_authenticated(None)),
+        (Ok(()), Err(Error::UserEmpty))
+    );
     assert_eq!(auth.check_root(Some((ROOT, auth.revision()))), Ok(()));
 }
 

@@ -15,7 +15,7 @@ use bytes::Bytes;
 
 use crate::error::Fatal;
 
-pub(crate) mod copies;
+pub(crate) mod arena;
 pub mod mem;
 pub mod overlay;
 pub(crate) mod small_bytes;
@@ -66,12 +66,12 @@ impl Table {
     ];
 
     /// Whether commit `2c6059b` lacks the table. It would drop its rows without a word.
-    pub fn is_new(self) -> bool {
+    pub fn requires_new_format(self) -> bool {
         self > Table::Meta
     }
 
     /// Whether each row that is added comes after all rows that were there before.
-    fn grows_at_its_end(self) -> bool {
+    fn is_append_only(self) -> bool {
         self == Table::History
     }
 }

@@ -23,7 +23,7 @@ use imbl::OrdMap;
 use imbl::ordmap::RangedIter;
 use imbl::shared_ptr::DefaultSharedPtr;
 
-use super::copies::Copies;
+use super::arena::CopyArena;
 use super::small_bytes::SmallBytes;
 use super::{Backend, Batch, Row, Table, View, Visit};
 use crate::error::Fatal;
@@ -140,11 +140,11 @@ impl OverlayView {
                 && changed < key
                 && flow.is_continue()
             {
-                flow = changes.show(&mut visit)?;
+                flow = changes.visit_next(&mut visit)?;
             }
             if flow.is_continue() {
                 let changed = changes.key().is_some_and(|changed| changed == key);
-                flow = if changed { changes.show(&mut visit)? } else { visit(key, value)? };
+                flow = if changed { changes.visit_next(&mut visit)? } else { visit(key, value)? };
             }
             Ok(flow)
         };
@@ -161,14 +161,14 @@ impl OverlayView {
             None => self.base.scan(table, start, end, &mut below)?,
         }
         while flow.is_continue() && changes.key().is_some() {
-            flow = changes.show(&mut visit)?;
+            flow = changes.visit_next(&mut visit)?;
         }
         Ok(())
     }
 
     /// The recent layer, if no other row that was flushed lies at or after `start`.
     fn recent_from(&self, table: Table, start: Bound<&[u8]>) -> Option<&Changes> {
-        let recent = self.recent.as_deref().filter(|_| table.grows_at_its_end())?;
+        let recent = self.recent.as_deref().filter(|_| table.is_append_only())?;
         let (Bound::Included(start) | Bound::Excluded(start)) = start else { return None };
         let changes = &recent[table as usize];
         changes.get_min().filter(|(first, _)| **first <= *start).map(|_| changes)
@@ -255,7 +255,7 @@ impl<'a> Merged<'a> {
     }
 
     /// Shows the next change's row, unless that was deleted.
-    fn show(
+    fn visit_next(
         &mut self,
         visit: &mut impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, Fatal>,
     ) -> Result<ControlFlow<()>, Fatal> {
@@ -310,17 +310,17 @@ pub struct Pending {
 pub struct Flush {
     frozen: Arc<Layer>,
     /// The layer flushed before: nobody may need it any more, and then it is freed with this.
-    spent: Option<Arc<Layer>>,
+    retired: Option<Arc<Layer>>,
 }
 
 impl Flush {
     /// The rows.
     pub fn into_batch(self) -> Batch {
         let mut changes = Vec::with_capacity(self.rows());
-        let mut copies = Copies::default();
+        let mut arena = CopyArena::default();
         let mut bytes = |stored: &SmallBytes| match stored {
             SmallBytes::Shared(bytes) => bytes.clone(),
-            SmallBytes::Inline { .. } => copies.copy(stored),
+            SmallBytes::Inline { .. } => arena.copy(stored),
         };
         for table in Table::ALL {
             let rows = self.frozen[table as usize].iter();
@@ -341,7 +341,7 @@ impl Flush {
 
 /// Rows that were flushed and are so many that they had better be dropped by another thread.
 #[derive(Debug)]
-pub struct SpentRows {
+pub struct RetiredRows {
     _layer: Arc<Layer>,
 }
 
@@ -402,7 +402,7 @@ impl Overlay {
         self.view.frozen = Some(frozen.clone());
         self.frozen_bytes = self.bytes;
         (self.entries, self.bytes) = (0, 0);
-        Some(Flush { frozen, spent: self.view.recent.take() })
+        Some(Flush { frozen, retired: self.view.recent.take() })
     }
 
     /// Takes over the active layer of a clone. Nothing was written here or frozen since it was made.
@@ -416,14 +416,15 @@ impl Overlay {
     ///
     /// # Errors
     /// The backend has no readable view.
-    pub fn flushed(&mut self, backend: &dyn Backend) -> Result<Option<SpentRows>, Fatal> {
+    pub fn flushed(&mut self, backend: &dyn Backend) -> Result<Option<RetiredRows>, Fatal> {
         assert!(self.view.frozen.is_some(), "a flush was reported that nobody started");
         self.view.base = backend.view()?;
         let frozen = self.view.frozen.take();
         if self.frozen_bytes > RECENT_BYTES_MAX {
             self.view.recent = None;
-            let spent = frozen.filter(|layer| layer.iter().map(OrdMap::len).sum::<usize>() > FREED_ROWS_MAX);
-            return Ok(spent.map(|layer| SpentRows { _layer: layer }));
+            let retired =
+                frozen.filter(|layer| layer.iter().map(OrdMap::len).sum::<usize>() > FREED_ROWS_MAX);
+            return Ok(retired.map(|layer| RetiredRows { _layer: layer }));
         }
         self.view.recent = frozen;
         Ok(None)
@@ -454,20 +455,24 @@ mod tests {
     fn rows(view: &OverlayView, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Vec<(Bytes, Bytes)> {
         let rows: Vec<_> = view.range(Table::Index, start, end).unwrap().map(Result::unwrap).collect();
         // A scan shows the same, up to wherever it is stopped.
-        for shown_max in [1, 3, usize::MAX] {
-            let mut shown = Vec::new();
+        for visited_max in [1, 3, usize::MAX] {
+            let mut visited = Vec::new();
             let visit = |key: &[u8], value: &[u8]| {
-                shown.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-                Ok(if shown.len() < shown_max { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+                visited.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+                Ok(if visited.len() < visited_max {
+                    ControlFlow::Continue(())
+                } else {
+                    ControlFlow::Break(())
+                })
             };
             view.scan(Table::Index, start, end, visit).unwrap();
-            assert_eq!(shown, rows[..rows.len().min(shown_max)]);
+            assert_eq!(visited, rows[..rows.len().min(visited_max)]);
         }
         rows
     }
 
     #[test]
-    fn answers_do_not_depend_on_flushes() {
+    fn reads_do_not_depend_on_flushes() {
         for seed in 0..200 {
             let mut rng = Rng::new(seed);
             let backend = MemBackend::new();
@@ -539,13 +544,13 @@ mod tests {
                 _ => {}
             }
             for (from, (start, _)) in model.iter().enumerate() {
-                let mut shown = Vec::new();
+                let mut visited = Vec::new();
                 let visit = |key: &[u8], value: &[u8]| {
-                    shown.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
+                    visited.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
                     Ok(ControlFlow::Continue(()))
                 };
                 overlay.view().scan(Table::History, Bound::Included(start), Bound::Unbounded, visit).unwrap();
-                assert_eq!(shown, model[from..], "step {step} from {from}");
+                assert_eq!(visited, model[from..], "step {step} from {from}");
             }
         }
     }

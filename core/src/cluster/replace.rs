@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn the_old_member_goes_when_the_new_one_votes_or_cannot_come() {
+    fn the_old_member_is_removed_once_the_new_one_votes_or_cannot_be_added() {
         let urls = ["http://4:1".to_owned()];
         let next = |members: &[(MemberId, bool)], refused| {
             let members: Vec<Member> = members.iter().map(|(id, learner)| member(*id, *learner)).collect();

@@ -75,7 +75,7 @@ fn an_entry_without_a_caller_is_the_clusters_own_or_an_anonymous_clients() {
     let caller = |origin, seq| {
         let id = CommandId { origin, boot: 2, seq };
         let command = Command { id, caller: id.caller(), op: Op::LeaseRevoke { id: 5 } };
-        assert_eq!(command.encode()[0], FORMAT_RELEASED);
+        assert_eq!(command.encode()[0], FORMAT_BASE);
         Command::decode(&command.encode()).unwrap().caller
     };
     assert_eq!(caller(1, 3), Caller::Anonymous);

@@ -72,7 +72,7 @@ impl Lease {
     }
 
     /// The change that removes a lease's row.
-    pub fn no_row(id: LeaseId) -> RowChange {
+    pub fn row_deletion(id: LeaseId) -> RowChange {
         (Table::Leases, Bytes::copy_from_slice(&Self::key(id)), None)
     }
 
@@ -182,7 +182,7 @@ pub struct Lessor {
     due: BTreeSet<(Time, LeaseId)>,
     checkpoints: BTreeSet<(Time, LeaseId)>,
     /// How many leases `due` named when, within the last second.
-    named: VecDeque<(Time, usize)>,
+    reported: VecDeque<(Time, usize)>,
     counts: LeaseCounts,
 }
 
@@ -201,7 +201,7 @@ impl Lessor {
             leases: BTreeMap::new(),
             due: BTreeSet::new(),
             checkpoints: BTreeSet::new(),
-            named: VecDeque::new(),
+            reported: VecDeque::new(),
             counts: LeaseCounts::default(),
         }
     }
@@ -256,7 +256,7 @@ impl Lessor {
         self.leases.insert(id, Entry::new(lease));
         self.counts.grant(&lease);
         if self.primary {
-            self.run(id, lease.left(), now, false);
+            self.start_clock(id, lease.left(), now, false);
         }
         Ok(lease)
     }
@@ -319,7 +319,7 @@ impl Lessor {
         self.to_start = None;
         self.due.clear();
         self.checkpoints.clear();
-        self.named.clear();
+        self.reported.clear();
     }
 
     /// Renews a lease. `None` if it is unknown or had expired at `requested` (even if it is not revoked yet), or if
@@ -367,7 +367,7 @@ impl Lessor {
     }
 
     /// Goes on counting where another lessor has come to.
-    pub fn count_from(&mut self, counts: LeaseCounts) {
+    pub fn inherit_counts(&mut self, counts: LeaseCounts) {
         self.counts = counts;
     }
 
@@ -405,7 +405,7 @@ impl Lessor {
             ids.push(id);
         }
         if !ids.is_empty() {
-            self.named.push_back((now, ids.len()));
+            self.reported.push_back((now, ids.len()));
         }
         ids
     }
@@ -437,9 +437,9 @@ impl Lessor {
         if self.to_start.is_some() {
             return Some(Time(0));
         }
-        let named: usize = self.named.iter().map(|&(_, count)| count).sum();
-        let not_before = match self.named.front() {
-            Some(&(at, _)) if named >= self.options.due_per_second_max => at + SECOND,
+        let reported: usize = self.reported.iter().map(|&(_, count)| count).sum();
+        let not_before = match self.reported.front() {
+            Some(&(at, _)) if reported >= self.options.due_per_second_max => at + SECOND,
             _ => Time(0),
         };
         let due = self.due.first().map(|&(at, _)| at.max(not_before));
@@ -474,13 +474,13 @@ impl Lessor {
     }
 
     fn rate_left(&mut self, now: Time) -> usize {
-        while let Some(&(at, _)) = self.named.front()
+        while let Some(&(at, _)) = self.reported.front()
             && at + SECOND <= now
         {
-            self.named.pop_front();
+            self.reported.pop_front();
         }
-        let named: usize = self.named.iter().map(|&(_, count)| count).sum();
-        self.options.due_per_second_max.saturating_sub(named)
+        let reported: usize = self.reported.iter().map(|&(_, count)| count).sum();
+        self.options.due_per_second_max.saturating_sub(reported)
     }
 
     fn has_started(&self, entry: &Entry) -> bool {
@@ -499,7 +499,7 @@ impl Lessor {
             && !self.has_started(entry)
         {
             let left = if planted::on(Bug::LeaseExpiresOnPromotion) { 0 } else { entry.lease.left() };
-            self.run(id, left, self.promoted_at, true);
+            self.start_clock(id, left, self.promoted_at, true);
         }
     }
 
@@ -516,7 +516,7 @@ impl Lessor {
     }
 
     /// Starts the clock of a lease for this leadership; it expires after `seconds`.
-    fn run(&mut self, id: LeaseId, seconds: i64, now: Time, inherited: bool) {
+    fn start_clock(&mut self, id: LeaseId, seconds: i64, now: Time, inherited: bool) {
         work::add(10);
         let entry = self.leases.get_mut(&id).expect("only existing leases run");
         *entry = Entry { started_in: self.leadership, inherited, ..Entry::new(entry.lease) };
@@ -543,9 +543,9 @@ impl Lessor {
     /// write no more than `checkpoints_max` rows a second.
     fn checkpoint_step(&self, ttl: i64) -> Duration {
         let share = ttl.unsigned_abs() / u64::from(self.options.checkpoints_per_ttl.max(1));
-        let crowded = self.leases.len() / self.options.checkpoints_max.max(1);
-        let step = Duration::from_secs(share.max(crowded as u64).max(1));
-        step.min(self.options.checkpoint_interval.max(Duration::from_secs(crowded as u64)))
+        let load_step = self.leases.len() / self.options.checkpoints_max.max(1);
+        let step = Duration::from_secs(share.max(load_step as u64).max(1));
+        step.min(self.options.checkpoint_interval.max(Duration::from_secs(load_step as u64)))
     }
 
     /// Checkpoints a lease about `wait` from now, when whole seconds are left, because checkpoints count those.

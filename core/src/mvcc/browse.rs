@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::view::{Looks, StoreView};
+use super::view::{RowBudget, StoreView};
 use crate::error::Fatal;
 use crate::types::{KeyRange, LeaseId, Revision};
 
@@ -145,7 +145,7 @@ impl StoreView {
         let mut next = match from {
             // Only one that old can still be read.
             Some(from) if from.main <= self.compact_revision() => {
-                let oldest = self.change_at(row, self.compact_revision(), &mut Looks::new(None))?;
+                let oldest = self.change_at(row, self.compact_revision(), &mut RowBudget::new(None))?;
                 oldest.map(|version| version.at).filter(|at| *at == from)
             }
             Some(from) => Some(from),
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_tells_its_changes_until_the_compact_revision() {
+    fn key_history_goes_back_to_the_compact_revision() {
         let mut store = store(&["k", "other", "k"]);
         delete(&mut store, "k");
         put(&mut store, "k", "new");

@@ -9,7 +9,7 @@ use std::ops::{Bound, ControlFlow, RangeInclusive};
 use bytes::Bytes;
 
 use super::record::{RecordRef, corrupt};
-use super::view::{Looks, StoreView};
+use super::view::{RowBudget, StoreView};
 use crate::backend::Table;
 use crate::bolt::rows::{put_key_value, put_revision_key};
 use crate::error::{Error, Fatal};
@@ -152,6 +152,6 @@ impl StoreView {
     /// Whether the change `at` is the live version of its key at `revision`.
     fn is_live(&self, key: &[u8], at: Revision, revision: i64) -> Result<bool, Fatal> {
         let Some(row) = self.index(key)? else { return Ok(false) };
-        Ok(self.version_at(row, revision, &mut Looks::new(None))?.is_some_and(|version| version.at == at))
+        Ok(self.version_at(row, revision, &mut RowBudget::new(None))?.is_some_and(|version| version.at == at))
     }
 }

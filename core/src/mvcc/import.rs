@@ -9,8 +9,8 @@
 
 use bytes::Bytes;
 
+use super::external_sort::{Merge, Scratch, SortedRow, Sorter};
 use super::record::{IndexRow, Meta, Record};
-use super::sorted::{Merge, Scratch, SortedRow, Sorter};
 use super::store::{META_COMPACT_REVISION, META_COMPACTED, META_KEYS, META_REVISION, lease_key, meta_row};
 use crate::backend::{Backend, Batch, Table};
 use crate::disk::DiskFile;
@@ -92,7 +92,7 @@ impl<'a> KeyPass<'a> {
     pub fn change(&mut self, at: Revision, tombstone: bool, kv: &KeyValue) -> Result<(), Fatal> {
         Import::check(self.last, at, tombstone, kv)?;
         self.last = at;
-        self.changes.push(&kv.key, &Note::new(at, tombstone, kv).encode())
+        self.changes.push(&kv.key, &ChangeSummary::new(at, tombstone, kv).encode())
     }
 
     /// Writes the index of keys and begins the second pass.
@@ -107,19 +107,19 @@ impl<'a> KeyPass<'a> {
         let mut changes = self.changes.finish()?;
         let mut latest: Option<IndexRow> = None;
         while let Some(SortedRow { key, payload }) = changes.next()? {
-            let note = Note::decode(&payload);
+            let summary = ChangeSummary::decode(&payload);
             // What a deletion deleted may be compacted away in the source; then any earlier revision stands for it.
-            let prev = latest.map(|row| row.latest).or(note.tombstone.then(|| Revision::new(1, 0)));
+            let prev = latest.map(|row| row.latest).or(summary.tombstone.then(|| Revision::new(1, 0)));
             if let Some(prev) = prev {
-                before.push(&note.at.to_bytes(), &prev.to_bytes())?;
+                before.push(&summary.at.to_bytes(), &prev.to_bytes())?;
             }
-            let row = IndexRow { latest: note.at, meta: note.meta(prev), value_len: note.value_len };
+            let row = IndexRow { latest: summary.at, meta: summary.meta(prev), value_len: summary.value_len };
             if changes.peek().is_some_and(|next| next.key == key) {
                 latest = Some(row);
                 continue;
             }
             latest = None;
-            keys += i64::from(!note.tombstone && !key.is_empty());
+            keys += i64::from(!summary.tombstone && !key.is_empty());
             if key.is_empty() {
                 writer.add(Table::Features, Feature::RevisionBump.name().into(), Bytes::new())?;
                 writer.commit()?;
@@ -145,7 +145,7 @@ impl<'a> KeyPass<'a> {
 }
 
 /// What the first pass keeps of a change.
-struct Note {
+struct ChangeSummary {
     at: Revision,
     tombstone: bool,
     create_revision: i64,
@@ -154,7 +154,7 @@ struct Note {
     value_len: u32,
 }
 
-impl Note {
+impl ChangeSummary {
     const LEN: usize = 45;
 
     fn new(at: Revision, tombstone: bool, kv: &KeyValue) -> Self {
@@ -229,7 +229,7 @@ impl HistoryPass<'_> {
             }
             _ => None,
         };
-        let meta = Note::new(at, tombstone, kv).meta(prev);
+        let meta = ChangeSummary::new(at, tombstone, kv).meta(prev);
         let value: &[u8] = if tombstone { &[] } else { &kv.value };
         self.writer.add(Table::History, key, Record::encode(&kv.key, value, &meta))
     }
@@ -275,19 +275,19 @@ mod tests {
     use crate::api::{DeleteRangeRequest, PutRequest, RangeRequest};
     use crate::backend::mem::MemBackend;
     use crate::disk::{Disk as _, MemDisk};
-    use crate::mvcc::{Ranged, Store};
+    use crate::mvcc::{RangeOutcome, Store};
 
     fn range(store: &Store, revision: i64) -> Vec<KeyValue> {
         let request =
             RangeRequest { key: "\0".into(), range_end: "\0".into(), revision, ..RangeRequest::default() };
         match store.view().range(&request, None).expect("readable").expect("valid") {
-            Ranged::Done(response) => response.kvs,
-            Ranged::TooLong => panic!("there is no bound"),
+            RangeOutcome::Done(response) => response.kvs,
+            RangeOutcome::TooLarge => panic!("there is no bound"),
         }
     }
 
     #[test]
-    fn a_copy_answers_as_its_source() {
+    fn an_imported_store_returns_the_same_ranges_as_its_source() {
         let mut source = Store::open(Arc::new(MemBackend::new())).expect("empty");
         for round in 0..3 {
             for key in ["a", "b", "c"] {
@@ -350,7 +350,7 @@ mod tests {
         let change =
             |(mod_revision, kv)| SourceChange { sub: 0, deleted: false, kv: KeyValue { mod_revision, ..kv } };
         copied.copy(&rows.map(change)).expect("written");
-        copied.reach(200);
+        copied.advance_to(200);
         copied.compact(200).expect("readable").expect("valid");
 
         // The second marker supersedes the first.
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_must_ascend_and_come_twice() {
+    fn changes_must_ascend_and_match_in_both_passes() {
         let backend = MemBackend::new();
         let import = Import::new(&backend, MemDisk::new().create("scratch").expect("a file"));
         let mut keys = import.keys();

@@ -3,7 +3,7 @@
 
 use std::ops::ControlFlow;
 
-use super::view::{Looks, StoreView};
+use super::view::{RowBudget, StoreView};
 use crate::api::{CompareTarget, DeleteRangeRequest, RangeRequest, RequestOp, TxnRequest};
 use crate::error::Fatal;
 use crate::types::KeyRange;
@@ -26,9 +26,9 @@ impl StoreView {
     /// # Errors
     /// The backend failed or a row is corrupt.
     pub fn is_large_deletion(&self, delete: &DeleteRangeRequest, rows_max: usize) -> Result<bool, Fatal> {
-        let mut looks = Looks::new(Some(rows_max));
-        self.look_at(&delete.range(), i64::MAX, delete.prev_kv, &mut looks)?;
-        Ok(looks.is_over())
+        let mut budget = RowBudget::new(Some(rows_max));
+        self.charge_keys(&delete.range(), i64::MAX, delete.prev_kv, &mut budget)?;
+        Ok(budget.is_exceeded())
     }
 
     /// Whether a transaction visits more than `rows_max` rows, whichever way it goes.
@@ -36,46 +36,52 @@ impl StoreView {
     /// # Errors
     /// The backend failed or a row is corrupt.
     pub fn is_large_txn(&self, txn: &TxnRequest, rows_max: usize) -> Result<bool, Fatal> {
-        let mut looks = Looks::new(Some(rows_max));
-        self.look_at_txn(txn, &mut looks)?;
-        Ok(looks.is_over())
+        let mut budget = RowBudget::new(Some(rows_max));
+        self.charge_txn(txn, &mut budget)?;
+        Ok(budget.is_exceeded())
     }
 
-    fn look_at_txn(&self, txn: &TxnRequest, looks: &mut Looks) -> Result<(), Fatal> {
+    fn charge_txn(&self, txn: &TxnRequest, budget: &mut RowBudget) -> Result<(), Fatal> {
         for compare in txn.compare.iter().filter(|compare| !compare.range_end.is_empty()) {
             let range = KeyRange::new(compare.key.clone(), compare.range_end.clone());
-            self.look_at(&range, i64::MAX, matches!(compare.target, CompareTarget::Value(_)), looks)?;
+            self.charge_keys(&range, i64::MAX, matches!(compare.target, CompareTarget::Value(_)), budget)?;
         }
         for op in txn.success.iter().chain(&txn.failure) {
             match op {
-                RequestOp::Range(range) => self.look_at_range(range, looks)?,
+                RequestOp::Range(range) => self.charge_range(range, budget)?,
                 RequestOp::DeleteRange(delete) => {
-                    self.look_at(&delete.range(), i64::MAX, delete.prev_kv, looks)?;
+                    self.charge_keys(&delete.range(), i64::MAX, delete.prev_kv, budget)?;
                 }
-                RequestOp::Txn(txn) => self.look_at_txn(txn, looks)?,
+                RequestOp::Txn(txn) => self.charge_txn(txn, budget)?,
                 RequestOp::Put(_) => {}
             }
         }
         Ok(())
     }
 
-    fn look_at_range(&self, range: &RangeRequest, looks: &mut Looks) -> Result<(), Fatal> {
+    fn charge_range(&self, range: &RangeRequest, budget: &mut RowBudget) -> Result<(), Fatal> {
         if self.check_revision(range.revision).is_err() {
             return Ok(());
         }
         let revision = if range.revision > 0 { range.revision } else { i64::MAX };
-        self.look_at(&range.range(), revision, !range.keys_only && !range.count_only, looks)
+        self.charge_keys(&range.range(), revision, !range.keys_only && !range.count_only, budget)
     }
 
-    /// Visits a range as far as `looks` allow.
-    fn look_at(&self, range: &KeyRange, revision: i64, values: bool, looks: &mut Looks) -> Result<(), Fatal> {
+    /// Visits a range as far as `budget` allow.
+    fn charge_keys(
+        &self,
+        range: &KeyRange,
+        revision: i64,
+        values: bool,
+        budget: &mut RowBudget,
+    ) -> Result<(), Fatal> {
         let mut bytes = 0;
-        let bytes_max = looks.bytes_left();
-        self.visit_within(range, revision, looks, |_, version| {
+        let bytes_max = budget.bytes_left();
+        self.visit_within(range, revision, budget, |_, version| {
             bytes += if values { version.value_len as usize } else { 0 };
             Ok(if bytes > bytes_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
-        looks.row(bytes);
+        budget.row(bytes);
         Ok(())
     }
 }

@@ -14,17 +14,17 @@ mod browse;
 mod check;
 mod compact;
 mod counts;
+mod external_sort;
 mod hash;
 mod import;
 mod large;
 mod record;
+mod scan;
 mod select;
 mod slices;
-mod sorted;
 mod store;
 mod txn;
 mod view;
-mod whole;
 
 pub use browse::{Group, Groups, GroupsRequest, KeyChange};
 pub use check::{
@@ -35,12 +35,12 @@ pub use counts::StoreCounts;
 pub use hash::{CompactedHash, HASH_METHOD, HashKv};
 pub use import::{HistoryPass, Import, KeyPass};
 pub use large::has_ranges;
+#[cfg(test)]
+pub(crate) use scan::HistoryRow;
 pub use select::{Selected, SelectedRow};
 pub use slices::{Bounded, Measured, Planned};
 pub use store::{Change, META_COMPACT_REVISION, META_COMPACTED, META_REVISION, Outcome, Store};
-pub use view::{Changes, HistoryLimits, Ranged, StoreRow, StoreView};
-#[cfg(test)]
-pub(crate) use whole::HistoryRow;
+pub use view::{Changes, HistoryLimits, RangeOutcome, StoreRow, StoreView};
 
 pub use crate::backend::overlay::Pending;
 

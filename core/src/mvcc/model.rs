@@ -490,7 +490,7 @@ impl Run {
         let rng = &mut self.rng;
         for _ in 0..2 {
             let request = any_range_request(rng, model);
-            let expected = model.range(model.now(), &request).map(Ranged::Done);
+            let expected = model.range(model.now(), &request).map(RangeOutcome::Done);
             assert_eq!(view.range(&request, None).unwrap(), expected, "{request:?}");
         }
         let from = model.compact_revision.max(0) + rng.below(4) as i64;

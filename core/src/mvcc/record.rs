@@ -67,7 +67,7 @@ pub(super) struct IndexRow {
 }
 
 /// Lengths of values, and places in an answer: requests, and the memory for answers, are far smaller.
-pub(super) fn small(number: usize) -> u32 {
+pub(super) fn to_u32(number: usize) -> u32 {
     u32::try_from(number).expect("an answer has less than four billion rows, and each less bytes")
 }
 
@@ -146,13 +146,13 @@ impl<'a> Cursor<'a> {
         let (number, rest) = match *self.0 {
             [low @ ..0x80, ref rest @ ..] => (i64::from(low), rest),
             [low, high @ ..0x80, ref rest @ ..] => (i64::from(low & 0x7f) | i64::from(high) << 7, rest),
-            _ => return self.long_number(),
+            _ => return self.multibyte_number(),
         };
         self.0 = rest;
         Some(number)
     }
 
-    fn long_number(&mut self) -> Option<i64> {
+    fn multibyte_number(&mut self) -> Option<i64> {
         let mut number = 0_u64;
         for (at, byte) in self.0.iter().enumerate().take(NUMBER_BYTES_MAX) {
             number |= u64::from(byte & 0x7f) << (7 * at);
@@ -187,8 +187,8 @@ impl<'a> Cursor<'a> {
         if flags & LEASE != 0 {
             meta.lease = i64::from_le_bytes(self.take(8)?.try_into().ok()?);
         }
-        let sound = if meta.tombstone { meta.prev.is_some() } else { meta.version > 0 };
-        sound.then_some(meta)
+        let valid = if meta.tombstone { meta.prev.is_some() } else { meta.version > 0 };
+        valid.then_some(meta)
     }
 }
 
@@ -250,12 +250,12 @@ impl<'a> RecordRef<'a> {
             let key_len = usize::try_from(cursor.number()?).ok()?;
             let (key, value) = (cursor.take(key_len)?, cursor.0);
             // Only a bump marker has the empty key.
-            let sound = if key.is_empty() {
+            let valid = if key.is_empty() {
                 !meta.tombstone && value.is_empty()
             } else {
                 !meta.tombstone || value.is_empty()
             };
-            sound.then_some(Self { key, value, meta })
+            valid.then_some(Self { key, value, meta })
         };
         decode().ok_or_else(|| corrupt(Table::History, revision, "not a change"))
     }
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn the_report_names_the_row() {
+    fn a_corruption_error_names_the_row() {
         let error = IndexRow::decode(b"a\xff", b"\x03\x00").unwrap_err();
         assert!(error.0.contains("table Index") && error.0.contains("a\\xff"), "{error}");
         assert!(Record::decode(b"r", &Bytes::from_static(b"\x01\x08")).is_err());

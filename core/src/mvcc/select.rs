@@ -14,10 +14,10 @@ use std::ops::{Bound, ControlFlow, Range};
 
 use bytes::Bytes;
 
-use super::record::{RecordRef, corrupt, small};
-use super::view::{Looks, StoreView, Version, no_put};
+use super::record::{RecordRef, corrupt, to_u32};
+use super::view::{RowBudget, StoreView, Version, missing_put};
 use crate::api::{RangeRequest, RangeResponse, SortOrder, SortTarget};
-use crate::backend::copies::Copies;
+use crate::backend::arena::CopyArena;
 use crate::backend::{Table, View};
 use crate::error::{Error, Fatal};
 use crate::types::{KeyRange, KeyValue, LeaseId, Revision};
@@ -84,9 +84,9 @@ pub(super) struct Row {
 /// A value that was read.
 enum Value<'a> {
     /// In memory of its own.
-    Own(Bytes),
+    Owned(Bytes),
     /// Where it lies.
-    Lying(&'a [u8]),
+    Borrowed(&'a [u8]),
 }
 
 /// The place of a row in the answer, by where its value is.
@@ -95,7 +95,7 @@ type Wanted = (Revision, usize);
 impl RowBytes {
     fn add_value(&mut self, value: Bytes) -> u32 {
         self.values.push(value);
-        small(self.values.len() - 1)
+        to_u32(self.values.len() - 1)
     }
 
     #[inline]
@@ -107,7 +107,7 @@ impl RowBytes {
         let Version { at, meta, value, value_len } = version;
         Row {
             key_start,
-            key_len: small(key.len()),
+            key_len: to_u32(key.len()),
             value_len,
             value: value.map(|value| self.add_value(value)),
             at,
@@ -118,12 +118,12 @@ impl RowBytes {
     }
 
     fn value(&self, row: &Row) -> Option<&Bytes> {
-        row.value.map(|place| &self.values[place as usize])
+        row.value.map(|position| &self.values[position as usize])
     }
 }
 
 impl Row {
-    fn key_place(&self) -> Range<usize> {
+    fn key_span(&self) -> Range<usize> {
         self.key_start..self.key_start + self.key_len as usize
     }
 
@@ -155,7 +155,8 @@ impl Row {
 /// Whether the values of these rows are more than a read of `rows_max` rows may copy.
 fn are_large(rows: &[Row], rows_max: Option<usize>) -> bool {
     let Some(rows_max) = rows_max.filter(|_| rows.len() > 1) else { return false };
-    rows.iter().map(|row| row.value_len as usize).sum::<usize>() > rows_max.saturating_mul(Looks::ROW_BYTES)
+    rows.iter().map(|row| row.value_len as usize).sum::<usize>()
+        > rows_max.saturating_mul(RowBudget::ROW_BYTES)
 }
 
 /// Whether the next value is likely to be a few rows behind this one.
@@ -227,7 +228,7 @@ impl StoreView {
             return Ok(Ok(None));
         }
         if request.keys_only {
-            selected.leave_out_values();
+            selected.omit_values();
         }
         Ok(Ok(Some(selected)))
     }
@@ -238,7 +239,7 @@ impl<'a> Selected<'a> {
     pub(super) fn new(view: &'a StoreView, rows: Vec<Row>, bytes: RowBytes, keys_only: bool) -> Self {
         let mut selected = Self { view, rows, bytes, more: false, count: 0 };
         if keys_only {
-            selected.leave_out_values();
+            selected.omit_values();
         }
         selected
     }
@@ -250,7 +251,7 @@ impl<'a> Selected<'a> {
 }
 
 impl Selected<'_> {
-    fn leave_out_values(&mut self) {
+    fn omit_values(&mut self) {
         self.bytes.values = vec![Bytes::new()];
         for row in &mut self.rows {
             (row.value, row.value_len) = (Some(0), 0);
@@ -282,10 +283,10 @@ impl Selected<'_> {
     /// # Panics
     /// There are not so many rows.
     #[inline]
-    pub fn row(&self, place: usize) -> SelectedRow<'_> {
-        let row = &self.rows[place];
+    pub fn row(&self, position: usize) -> SelectedRow<'_> {
+        let row = &self.rows[position];
         SelectedRow {
-            key: self.bytes.single.as_deref().unwrap_or_else(|| &self.bytes.keys[row.key_place()]),
+            key: self.bytes.single.as_deref().unwrap_or_else(|| &self.bytes.keys[row.key_span()]),
             create_revision: row.create_revision,
             mod_revision: row.at.main,
             version: row.version,
@@ -299,16 +300,16 @@ impl Selected<'_> {
     /// # Errors
     /// The backend failed or a row is corrupt.
     pub fn values(&self, mut take: impl FnMut(usize, &[u8]) -> ControlFlow<()>) -> Result<(), Fatal> {
-        for (place, row) in self.rows.iter().enumerate() {
+        for (position, row) in self.rows.iter().enumerate() {
             if let Some(value) = self.bytes.value(row)
-                && take(place, value).is_break()
+                && take(position, value).is_break()
             {
                 return Ok(());
             }
         }
-        read_values(self.view, &self.rows, |place, value| match value {
-            Value::Own(value) => take(place, &value),
-            Value::Lying(value) => take(place, value),
+        read_values(self.view, &self.rows, |position, value| match value {
+            Value::Owned(value) => take(position, &value),
+            Value::Borrowed(value) => take(position, value),
         })
     }
 
@@ -323,7 +324,7 @@ impl Selected<'_> {
         let keys = Bytes::from(std::mem::take(&mut self.bytes.keys));
         let key_value = |row: &Row| -> Result<KeyValue, Fatal> {
             Ok(KeyValue {
-                key: self.bytes.single.clone().unwrap_or_else(|| keys.slice(row.key_place())),
+                key: self.bytes.single.clone().unwrap_or_else(|| keys.slice(row.key_span())),
                 create_revision: row.create_revision,
                 mod_revision: row.at.main,
                 version: row.version,
@@ -366,17 +367,17 @@ impl Selected<'_> {
     /// Reads the values that are not there yet.
     fn fetch_values(&mut self) -> Result<(), Fatal> {
         let Self { view, rows, bytes, .. } = self;
-        let (mut copies, mut read) = (Copies::default(), Vec::new());
-        read_values(view, rows, |place, value| {
+        let (mut arena, mut read) = (CopyArena::default(), Vec::new());
+        read_values(view, rows, |position, value| {
             let value = match value {
-                Value::Own(value) => value,
-                Value::Lying(value) => copies.copy(value),
+                Value::Owned(value) => value,
+                Value::Borrowed(value) => arena.copy(value),
             };
-            read.push((place, bytes.add_value(value)));
+            read.push((position, bytes.add_value(value)));
             ControlFlow::Continue(())
         })?;
-        for (place, value) in read {
-            rows[place].value = Some(value);
+        for (position, value) in read {
+            rows[position].value = Some(value);
         }
         Ok(())
     }
@@ -389,7 +390,7 @@ fn read_values(
     mut take: impl FnMut(usize, Value<'_>) -> ControlFlow<()>,
 ) -> Result<(), Fatal> {
     let missing = rows.iter().enumerate().filter(|(_, row)| row.value.is_none());
-    let mut wanted: Vec<Wanted> = missing.map(|(place, row)| (row.at, place)).collect();
+    let mut wanted: Vec<Wanted> = missing.map(|(position, row)| (row.at, position)).collect();
     let mut compared = 0;
     wanted.sort_unstable_by(|left, right| {
         compared += 1;
@@ -401,16 +402,16 @@ fn read_values(
     let mut flow = ControlFlow::Continue(());
     let mut rest = &wanted[..];
     while flow.is_continue()
-        && let Some(((at, place), next)) = rest.split_first()
+        && let Some(((at, position), next)) = rest.split_first()
     {
         if near(*at, next) {
-            rest = walk(view, rest, |place, value| {
-                rows[place].check(value)?;
-                flow = take(place, Value::Lying(value));
+            rest = walk(view, rest, |position, value| {
+                rows[position].check(value)?;
+                flow = take(position, Value::Borrowed(value));
                 Ok(flow)
             })?;
         } else {
-            flow = take(*place, Value::Own(rows[*place].read(view)?));
+            flow = take(*position, Value::Owned(rows[*position].read(view)?));
             rest = next;
         }
     }
@@ -427,7 +428,7 @@ fn walk<'a>(
     let Some((first, _)) = wanted.first() else { return Ok(wanted) };
     let (mut rest, mut steps) = (wanted, 0);
     view.rows.scan(Table::History, Bound::Included(&first.to_bytes()), Bound::Unbounded, |key, row| {
-        let Some(((at, place), next)) = rest.split_first() else { return Ok(ControlFlow::Break(())) };
+        let Some(((at, position), next)) = rest.split_first() else { return Ok(ControlFlow::Break(())) };
         if key != at.to_bytes() {
             steps += 1;
             let on = steps <= STEPS_MAX && rest.len() < wanted.len();
@@ -435,11 +436,11 @@ fn walk<'a>(
         }
         let record = RecordRef::decode(key, row)?;
         if record.meta.tombstone {
-            return Err(no_put(*at));
+            return Err(missing_put(*at));
         }
-        let flow = take(*place, record.value)?;
+        let flow = take(*position, record.value)?;
         (rest, steps) = (next, 0);
         Ok(if near(*at, next) { flow } else { ControlFlow::Break(()) })
     })?;
-    if rest.len() == wanted.len() { Err(no_put(*first)) } else { Ok(rest) }
+    if rest.len() == wanted.len() { Err(missing_put(*first)) } else { Ok(rest) }
 }

@@ -25,7 +25,7 @@ const CHANGES_MAX: usize = 10_000;
 #[derive(Debug, PartialEq, Eq)]
 pub enum Bounded<T> {
     /// The whole answer.
-    Whole(T),
+    Complete(T),
     /// It has more bytes than were allowed, namely so many.
     TooLarge(usize),
 }
@@ -34,7 +34,7 @@ impl<T> Bounded<T> {
     /// The same with another answer.
     pub fn map<U>(self, map: impl FnOnce(T) -> U) -> Bounded<U> {
         match self {
-            Self::Whole(answer) => Bounded::Whole(map(answer)),
+            Self::Complete(response) => Bounded::Complete(map(response)),
             Self::TooLarge(bytes) => Bounded::TooLarge(bytes),
         }
     }
@@ -42,7 +42,7 @@ impl<T> Bounded<T> {
 
 /// The bytes that the ranges of an answer may have together.
 #[derive(Debug)]
-pub(super) struct Room {
+pub(super) struct ByteBudget {
     pub(super) used: usize,
     pub(super) bytes_max: usize,
 }
@@ -73,7 +73,7 @@ pub struct Measured {
 
 impl RangeRequest {
     /// Whether the answer is a part of the range, in the order of its keys.
-    fn is_plain(&self) -> bool {
+    fn is_key_ordered(&self) -> bool {
         let filters = [
             self.min_mod_revision,
             self.max_mod_revision,
@@ -98,7 +98,7 @@ impl StoreView {
         bytes_max: usize,
         row_bytes: impl Fn(&SelectedRow<'_>) -> usize,
     ) -> Result<Result<Planned<'_>, Error>, Fatal> {
-        if !request.is_plain() {
+        if !request.is_key_ordered() {
             let selected = self.select(request, None)?;
             return Ok(selected.map(|rows| Planned::Selected(rows.expect("there is no bound on rows"), None)));
         }
@@ -117,7 +117,7 @@ impl StoreView {
                 return Ok(ControlFlow::Continue(()));
             }
             measured.rows += 1;
-            measured.bytes += row_bytes(&described(key, &version, request.keys_only));
+            measured.bytes += row_bytes(&selected_row(key, &version, request.keys_only));
             if measured.bytes > bytes_max {
                 kept = None;
             }
@@ -194,10 +194,11 @@ impl StoreView {
         request: &RangeRequest,
         bytes_max: usize,
     ) -> Result<Result<Bounded<RangeResponse>, Error>, Fatal> {
-        let mut room = Room { used: 0, bytes_max };
-        let response = self.range_into(request, &mut room)?;
-        let fits = room.used <= bytes_max;
-        Ok(response.map(|whole| if fits { Bounded::Whole(whole) } else { Bounded::TooLarge(room.used) }))
+        let mut budget = ByteBudget { used: 0, bytes_max };
+        let response = self.range_into(request, &mut budget)?;
+        let fits = budget.used <= bytes_max;
+        Ok(response
+            .map(|complete| if fits { Bounded::Complete(complete) } else { Bounded::TooLarge(budget.used) }))
     }
 
     /// Answers a range if there is room for its keys and values. If not, the answer is empty.
@@ -207,24 +208,24 @@ impl StoreView {
     pub(super) fn range_into(
         &self,
         request: &RangeRequest,
-        room: &mut Room,
+        budget: &mut ByteBudget,
     ) -> Result<Result<RangeResponse, Error>, Fatal> {
         let bytes = |row: &SelectedRow<'_>| row.key.len() + row.value_len;
-        let selected = match self.plan_range(request, room.bytes_max.saturating_sub(room.used), bytes)? {
+        let selected = match self.plan_range(request, budget.bytes_max.saturating_sub(budget.used), bytes)? {
             Ok(Planned::Selected(selected, _)) => selected,
             Ok(Planned::Measured(measured)) => {
-                room.used += measured.bytes;
+                budget.used += measured.bytes;
                 return Ok(Ok(RangeResponse::default()));
             }
             Err(error) => return Ok(Err(error)),
         };
-        room.used += (0..selected.len()).map(|row| bytes(&selected.row(row))).sum::<usize>();
-        let fits = room.used <= room.bytes_max;
+        budget.used += (0..selected.len()).map(|row| bytes(&selected.row(row))).sum::<usize>();
+        let fits = budget.used <= budget.bytes_max;
         if fits { selected.response().map(Ok) } else { Ok(Ok(RangeResponse::default())) }
     }
 }
 
-fn described<'a>(key: &'a [u8], version: &Version, keys_only: bool) -> SelectedRow<'a> {
+fn selected_row<'a>(key: &'a [u8], version: &Version, keys_only: bool) -> SelectedRow<'a> {
     SelectedRow {
         key,
         create_revision: version.meta.create_revision,
@@ -242,7 +243,7 @@ mod tests {
     use super::*;
     use crate::api::{PutRequest, RequestOp, TxnRequest};
     use crate::backend::mem::MemBackend;
-    use crate::mvcc::{Ranged, Store};
+    use crate::mvcc::{RangeOutcome, Store};
     use crate::rng::Rng;
 
     fn bytes_of(row: &SelectedRow<'_>) -> usize {
@@ -272,7 +273,9 @@ mod tests {
             RangeRequest { revision: 1500, sort_order: SortOrder::Ascend, ..all.clone() },
         ];
         for request in requests {
-            let Ok(Ranged::Done(expected)) = view.range(&request, None).unwrap() else { panic!("no answer") };
+            let Ok(RangeOutcome::Done(expected)) = view.range(&request, None).unwrap() else {
+                panic!("no answer")
+            };
             let Ok(Planned::Selected(kept, Some(_))) =
                 view.plan_range(&request, usize::MAX, bytes_of).unwrap()
             else {
@@ -328,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_is_counted_and_not_read() {
+    fn an_oversized_response_is_measured_without_being_read() {
         let mut store = Store::open(Arc::new(MemBackend::new())).unwrap();
         for key in ["a", "b", "c"] {
             let put = PutRequest { key: key.into(), value: vec![0; 99].into(), ..PutRequest::default() };
@@ -338,8 +341,10 @@ mod tests {
         let all = RangeRequest { key: "a".into(), range_end: "z".into(), ..RangeRequest::default() };
         let descending = RangeRequest { sort_order: SortOrder::Descend, ..all.clone() };
         for range in [&all, &descending] {
-            let Ok(Ranged::Done(whole)) = view.range(range, None).unwrap() else { panic!("no answer") };
-            assert_eq!(view.range_within(range, 300).unwrap().unwrap(), Bounded::Whole(whole));
+            let Ok(RangeOutcome::Done(complete)) = view.range(range, None).unwrap() else {
+                panic!("no answer")
+            };
+            assert_eq!(view.range_within(range, 300).unwrap().unwrap(), Bounded::Complete(complete));
             assert_eq!(view.range_within(range, 299).unwrap().unwrap(), Bounded::TooLarge(300));
         }
         let one = RangeRequest { key: "b".into(), ..RangeRequest::default() };
@@ -347,8 +352,8 @@ mod tests {
         let nested = TxnRequest { success: ops.clone(), ..TxnRequest::default() };
         let txn =
             TxnRequest { success: [ops, vec![RequestOp::Txn(nested)]].concat(), ..TxnRequest::default() };
-        let whole = view.txn(&txn).unwrap().unwrap();
-        assert_eq!(view.txn_within(&txn, 1400).unwrap().unwrap(), Bounded::Whole(whole));
+        let complete = view.txn(&txn).unwrap().unwrap();
+        assert_eq!(view.txn_within(&txn, 1400).unwrap().unwrap(), Bounded::Complete(complete));
         assert_eq!(view.txn_within(&txn, 1399).unwrap().unwrap(), Bounded::TooLarge(1400));
     }
 
@@ -364,7 +369,7 @@ mod tests {
             RangeRequest { count_only: true, ..all.clone() },
             RangeRequest { range_end: Bytes::new(), ..all },
         ] {
-            assert!(!request.is_plain(), "{request:?}");
+            assert!(!request.is_key_ordered(), "{request:?}");
             assert!(matches!(
                 view.plan_range(&request, 0, bytes_of).unwrap(),
                 Ok(Planned::Selected(_, None))

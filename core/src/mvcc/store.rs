@@ -17,10 +17,10 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::compact::Compaction;
 use super::counts::{ReadCounts, StoreCounts};
-use super::record::{IndexRow, Meta, Record, corrupt, small};
+use super::record::{IndexRow, Meta, Record, corrupt, to_u32};
 use super::view::{StoreView, Version};
 use crate::api::{DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, ResponseBody};
-use crate::backend::overlay::{Flush, Overlay, OverlayView, Pending, SpentRows};
+use crate::backend::overlay::{Flush, Overlay, OverlayView, Pending, RetiredRows};
 use crate::backend::small_bytes::SmallBytes;
 use crate::backend::{Backend, Table, View};
 use crate::error::{Error, Fatal};
@@ -104,12 +104,12 @@ pub(super) fn lease_key(lease: LeaseId, key: &[u8]) -> Bytes {
 }
 
 /// The changes of one request as they are made.
-pub(super) struct Writing {
+pub(super) struct WriteSet {
     main: i64,
     pub(super) changes: Vec<Change>,
 }
 
-impl Writing {
+impl WriteSet {
     fn next(&self) -> Revision {
         Revision::new(self.main, self.changes.len() as i64)
     }
@@ -193,16 +193,16 @@ impl Store {
     }
 
     /// Goes on counting where the store that this one replaces has come to.
-    pub fn count_from(&mut self, replaced: &Store) {
+    pub fn inherit_counts(&mut self, replaced: &Store) {
         (self.writes, self.reads) = (replaced.writes, replaced.reads.clone());
     }
 
-    pub(super) fn writing(&self) -> Writing {
-        Writing { main: self.revision + 1, changes: Vec::new() }
+    pub(super) fn writing(&self) -> WriteSet {
+        WriteSet { main: self.revision + 1, changes: Vec::new() }
     }
 
     /// Ends a request: the revision moves if anything was changed.
-    pub(super) fn finish(&mut self, writing: Writing, body: ResponseBody) -> Outcome {
+    pub(super) fn finish(&mut self, writing: WriteSet, body: ResponseBody) -> Outcome {
         if !writing.changes.is_empty() {
             self.revision = writing.main;
         }
@@ -241,7 +241,7 @@ impl Store {
         &mut self,
         request: &PutRequest,
         row: Option<IndexRow>,
-        writing: &mut Writing,
+        writing: &mut WriteSet,
     ) -> Result<PutResponse, Fatal> {
         let at = writing.next();
         let live = row.filter(|row| !row.meta.tombstone);
@@ -285,7 +285,7 @@ impl Store {
     fn write(&mut self, key: &Bytes, value: &[u8], at: Revision, meta: Meta) -> Bytes {
         work::add(30 + value.len() / 512);
         let record = Record::encode(key, value, &meta);
-        let row = IndexRow { latest: at, meta, value_len: small(value.len()) };
+        let row = IndexRow { latest: at, meta, value_len: to_u32(value.len()) };
         let stored = record.slice(record.len() - key.len() - value.len()..);
         self.overlay.insert(
             Table::History,
@@ -327,7 +327,7 @@ impl Store {
     pub(super) fn write_delete_range(
         &mut self,
         request: &DeleteRangeRequest,
-        writing: &mut Writing,
+        writing: &mut WriteSet,
     ) -> Result<DeleteRangeResponse, Fatal> {
         self.writes.deletes += 1;
         let mut found = Vec::new();
@@ -355,7 +355,7 @@ impl Store {
         Ok(())
     }
 
-    fn write_delete(&mut self, key: Bytes, row: IndexRow, writing: &mut Writing) {
+    fn write_delete(&mut self, key: Bytes, row: IndexRow, writing: &mut WriteSet) {
         let at = writing.next();
         let meta = Meta { tombstone: true, prev: Some(row.latest), ..Meta::default() };
         self.write(&key, b"", at, meta);
@@ -452,7 +452,7 @@ impl Store {
     ///
     /// # Errors
     /// The backend has no readable view.
-    pub fn flushed(&mut self) -> Result<Option<SpentRows>, Fatal> {
+    pub fn flushed(&mut self) -> Result<Option<RetiredRows>, Fatal> {
         self.flushed = self.flushing.take().expect("a flush is reported once, after it was taken");
         self.overlay.flushed(&*self.backend)
     }

@@ -69,8 +69,8 @@ impl Fixture {
 
     fn range(&self, request: &RangeRequest) -> RangeResponse {
         match self.store.view().range(request, None).unwrap().unwrap() {
-            Ranged::Done(response) => response,
-            Ranged::TooLong => panic!("no bound was given"),
+            RangeOutcome::Done(response) => response,
+            RangeOutcome::TooLarge => panic!("no bound was given"),
         }
     }
 
@@ -193,9 +193,9 @@ fn a_range_over_more_rows_than_allowed_is_handed_back() {
         fixture.put(key, "v");
     }
     let view = fixture.store.view();
-    assert_eq!(view.range(&all(), Some(2)).unwrap(), Ok(Ranged::TooLong));
-    assert!(matches!(view.range(&all(), Some(3)).unwrap(), Ok(Ranged::Done(_))));
-    assert!(matches!(view.range(&range("a", ""), Some(0)).unwrap(), Ok(Ranged::Done(_))));
+    assert_eq!(view.range(&all(), Some(2)).unwrap(), Ok(RangeOutcome::TooLarge));
+    assert!(matches!(view.range(&all(), Some(3)).unwrap(), Ok(RangeOutcome::Done(_))));
+    assert!(matches!(view.range(&range("a", ""), Some(0)).unwrap(), Ok(RangeOutcome::Done(_))));
 }
 
 #[test]
@@ -705,17 +705,17 @@ fn a_read_far_back_or_of_large_values_is_moved_to_another_thread() {
         fixture.store.view().range(request, Some(20)).unwrap().unwrap()
     };
     let old = RangeRequest { revision: 2, ..range("hot", "") };
-    assert_eq!(asked(&fixture, &old), Ranged::TooLong);
+    assert_eq!(asked(&fixture, &old), RangeOutcome::TooLarge);
     assert_eq!(fixture.range(&old).kvs[0].value, "0");
     let recent = RangeRequest { revision: 95, ..range("hot", "") };
-    assert_eq!(asked(&fixture, &recent), Ranged::Done(fixture.range(&recent)));
+    assert_eq!(asked(&fixture, &recent), RangeOutcome::Done(fixture.range(&recent)));
     for key in ["l1", "l2", "l3"] {
         fixture.put(key, &"v".repeat(30 << 10));
     }
     let large = range("l", "m");
-    assert_eq!(asked(&fixture, &large), Ranged::TooLong);
+    assert_eq!(asked(&fixture, &large), RangeOutcome::TooLarge);
     for short in [RangeRequest { limit: 2, ..large.clone() }, RangeRequest { keys_only: true, ..large }] {
-        assert_eq!(asked(&fixture, &short), Ranged::Done(fixture.range(&short)));
+        assert_eq!(asked(&fixture, &short), RangeOutcome::Done(fixture.range(&short)));
     }
 }
 

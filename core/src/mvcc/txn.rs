@@ -11,9 +11,9 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::slices::{Bounded, Room};
-use super::store::{Outcome, Store, Writing};
-use super::view::{Ranged, StoreView};
+use super::slices::{Bounded, ByteBudget};
+use super::store::{Outcome, Store, WriteSet};
+use super::view::{RangeOutcome, StoreView};
 use crate::api::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse,
     RequestOp, ResponseBody, ResponseOp, TxnRequest, TxnResponse,
@@ -43,8 +43,8 @@ impl Plan<'_> {
 }
 
 /// The answer to a range that was checked with its plan.
-fn checked(answer: Result<RangeResponse, Error>) -> RangeResponse {
-    answer.unwrap_or_else(|error| unreachable!("the range was checked with its plan: {error}"))
+fn checked(result: Result<RangeResponse, Error>) -> RangeResponse {
+    result.unwrap_or_else(|error| unreachable!("the range was checked with its plan: {error}"))
 }
 
 fn compare_key(compare: &Compare, kv: &KeyValue) -> bool {
@@ -66,7 +66,7 @@ fn compare_key(compare: &Compare, kv: &KeyValue) -> bool {
 impl StoreView {
     /// Whether every key of the compare's range satisfies it. A range without keys counts as one
     /// missing key, whose numbers are 0 and whose value compares as false, whatever the relation.
-    fn holds(&self, compare: &Compare) -> Result<bool, Fatal> {
+    fn evaluate(&self, compare: &Compare) -> Result<bool, Fatal> {
         let by_value = matches!(compare.target, CompareTarget::Value(_));
         let range = KeyRange::new(compare.key.clone(), compare.range_end.clone());
         let (mut any, mut all) = (false, true);
@@ -90,7 +90,7 @@ impl StoreView {
     fn plan<'a>(&self, request: &'a TxnRequest) -> Result<Plan<'a>, Fatal> {
         let mut succeeded = true;
         for compare in &request.compare {
-            if !self.holds(compare)? {
+            if !self.evaluate(compare)? {
                 succeeded = false;
                 break;
             }
@@ -157,8 +157,8 @@ impl StoreView {
 
     fn planned_range(&self, request: &RangeRequest) -> Result<RangeResponse, Fatal> {
         match self.range(request, None)? {
-            Ok(Ranged::Done(response)) => Ok(response),
-            Ok(Ranged::TooLong) => unreachable!("a range without a bound is never too long"),
+            Ok(RangeOutcome::Done(response)) => Ok(response),
+            Ok(RangeOutcome::TooLarge) => unreachable!("a range without a bound is never too long"),
             Err(error) => Ok(checked(Err(error))),
         }
     }
@@ -168,8 +168,8 @@ impl StoreView {
     /// # Errors
     /// The outer error is the environment's, the inner one the client's.
     pub fn txn(&self, request: &TxnRequest) -> Result<Result<TxnResponse, Error>, Fatal> {
-        Ok(self.txn_within(request, usize::MAX)?.map(|answer| match answer {
-            Bounded::Whole(response) => response,
+        Ok(self.txn_within(request, usize::MAX)?.map(|result| match result {
+            Bounded::Complete(response) => response,
             Bounded::TooLarge(_) => unreachable!("nothing is larger than that"),
         }))
     }
@@ -188,16 +188,20 @@ impl StoreView {
             return Ok(Err(error));
         }
         self.counts.txn(plan.operations());
-        let mut room = Room { used: 0, bytes_max };
-        let response = self.read(&plan, &mut room)?;
-        Ok(Ok(if room.used <= bytes_max { Bounded::Whole(response) } else { Bounded::TooLarge(room.used) }))
+        let mut budget = ByteBudget { used: 0, bytes_max };
+        let response = self.read(&plan, &mut budget)?;
+        Ok(Ok(if budget.used <= bytes_max {
+            Bounded::Complete(response)
+        } else {
+            Bounded::TooLarge(budget.used)
+        }))
     }
 
-    fn read(&self, plan: &Plan<'_>, room: &mut Room) -> Result<TxnResponse, Fatal> {
+    fn read(&self, plan: &Plan<'_>, budget: &mut ByteBudget) -> Result<TxnResponse, Fatal> {
         let step = |step: &Step<'_>| {
             Ok(match step {
-                Step::Range(request) => ResponseOp::Range(checked(self.range_into(request, room)?)),
-                Step::Txn(plan) => ResponseOp::Txn(self.read(plan, room)?),
+                Step::Range(request) => ResponseOp::Range(checked(self.range_into(request, budget)?)),
+                Step::Txn(plan) => ResponseOp::Txn(self.read(plan, budget)?),
                 Step::Put(_) | Step::DeleteRange(_) => panic!("a view was asked to write"),
             })
         };
@@ -243,7 +247,7 @@ impl Store {
         Ok(self.finish(writing, ResponseBody::Txn(response)))
     }
 
-    fn execute(&mut self, plan: &Plan<'_>, writing: &mut Writing) -> Result<TxnResponse, Fatal> {
+    fn execute(&mut self, plan: &Plan<'_>, writing: &mut WriteSet) -> Result<TxnResponse, Fatal> {
         let mut responses = Vec::with_capacity(plan.steps.len());
         for step in &plan.steps {
             responses.push(match step {

@@ -13,7 +13,7 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 
 use super::counts::ReadCounts;
-use super::record::{IndexRow, Meta, Record, corrupt, small};
+use super::record::{IndexRow, Meta, Record, corrupt, to_u32};
 use super::store::{Change, META_COMPACT_REVISION, META_KEYS, META_REVISION};
 use crate::api::{RangeRequest, RangeResponse};
 use crate::auth::access::Attached;
@@ -36,11 +36,11 @@ pub struct StoreView {
 
 /// A range's answer, unless it took too long.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ranged {
+pub enum RangeOutcome {
     /// The whole answer.
     Done(RangeResponse),
     /// The bound on visited rows was reached first: ask again elsewhere, without a bound.
-    TooLong,
+    TooLarge,
 }
 
 /// Changes, and where to go on if there are more.
@@ -60,22 +60,22 @@ pub struct HistoryLimits {
 /// What a read may still look at before it is moved to another thread: rows, of which one of many bytes
 /// counts as several.
 #[derive(Debug)]
-pub(super) struct Looks {
+pub(super) struct RowBudget {
     left: usize,
-    over: bool,
+    exceeded: bool,
 }
 
-impl Looks {
+impl RowBudget {
     /// As many bytes as count as a row.
     pub(super) const ROW_BYTES: usize = 4096;
 
     pub(super) fn new(rows_max: Option<usize>) -> Self {
-        Self { left: rows_max.unwrap_or(usize::MAX), over: false }
+        Self { left: rows_max.unwrap_or(usize::MAX), exceeded: false }
     }
 
     /// Whether there was more to look at.
-    pub(super) fn is_over(&self) -> bool {
-        self.over
+    pub(super) fn is_exceeded(&self) -> bool {
+        self.exceeded
     }
 
     /// Bytes of values that may still be looked at.
@@ -86,9 +86,9 @@ impl Looks {
     /// Looks at a row; false if that is too much.
     pub(super) fn row(&mut self, bytes: usize) -> bool {
         let cost = 1 + bytes / Self::ROW_BYTES;
-        self.over |= cost > self.left;
+        self.exceeded |= cost > self.left;
         self.left = self.left.saturating_sub(cost);
-        !self.over
+        !self.exceeded
     }
 }
 
@@ -162,7 +162,7 @@ impl StoreView {
     pub(super) fn value(&self, revision: Revision) -> Result<Bytes, Fatal> {
         match self.record(revision)? {
             Some(record) if !record.meta.tombstone => Ok(record.value),
-            _ => Err(no_put(revision)),
+            _ => Err(missing_put(revision)),
         }
     }
 
@@ -171,17 +171,17 @@ impl StoreView {
         &self,
         row: IndexRow,
         revision: i64,
-        looks: &mut Looks,
+        budget: &mut RowBudget,
     ) -> Result<Option<Version>, Fatal> {
-        Ok(self.change_at(row, revision, looks)?.filter(|version| !version.meta.tombstone))
+        Ok(self.change_at(row, revision, budget)?.filter(|version| !version.meta.tombstone))
     }
 
-    /// The key's last change up to `revision`, a deletion included. `None` also if `looks` were used up.
+    /// The key's last change up to `revision`, a deletion included. `None` also if `budget` were used up.
     pub(super) fn change_at(
         &self,
         row: IndexRow,
         revision: i64,
-        looks: &mut Looks,
+        budget: &mut RowBudget,
     ) -> Result<Option<Version>, Fatal> {
         let mut version = Version { at: row.latest, meta: row.meta, value: None, value_len: row.value_len };
         while version.at.main > revision {
@@ -193,7 +193,7 @@ impl StoreView {
                     "its previous change is not older",
                 ));
             }
-            if !looks.row(version.value.as_ref().map_or(0, Bytes::len)) {
+            if !budget.row(version.value.as_ref().map_or(0, Bytes::len)) {
                 return Ok(None);
             }
             let Some(record) = self.record(prev)? else {
@@ -203,7 +203,7 @@ impl StoreView {
                 }
                 return Err(corrupt(Table::History, &prev.to_bytes(), "a retained change is missing"));
             };
-            let value_len = small(record.value.len());
+            let value_len = to_u32(record.value.len());
             version = Version { at: prev, meta: record.meta, value: Some(record.value), value_len };
         }
         Ok(Some(version))
@@ -219,22 +219,22 @@ impl StoreView {
         rows_max: Option<usize>,
         visit: impl FnMut(&[u8], Version) -> Result<ControlFlow<()>, Fatal>,
     ) -> Result<bool, Fatal> {
-        let mut looks = Looks::new(rows_max);
-        self.visit_within(range, revision, &mut looks, visit)?;
-        Ok(!looks.over)
+        let mut budget = RowBudget::new(rows_max);
+        self.visit_within(range, revision, &mut budget, visit)?;
+        Ok(!budget.exceeded)
     }
 
-    /// The same, as far as `looks` allow.
+    /// The same, as far as `budget` allow.
     pub(super) fn visit_within(
         &self,
         range: &KeyRange,
         revision: i64,
-        looks: &mut Looks,
+        budget: &mut RowBudget,
         mut visit: impl FnMut(&[u8], Version) -> Result<ControlFlow<()>, Fatal>,
     ) -> Result<(), Fatal> {
         if let KeyRange::Single(key) = range {
             if let Some(row) = self.index(key)?
-                && let Some(version) = self.version_at(row, revision, looks)?
+                && let Some(version) = self.version_at(row, revision, budget)?
             {
                 let _ = visit(key, version)?;
             }
@@ -245,7 +245,7 @@ impl StoreView {
         }
         let (start, end) = bounds(range);
         self.rows.scan(Table::Index, start, end, |key, row| {
-            if !looks.row(0) {
+            if !budget.row(0) {
                 return Ok(ControlFlow::Break(()));
             }
             work::add(1);
@@ -255,7 +255,7 @@ impl StoreView {
                 let IndexRow { latest: at, meta, value_len } = row;
                 return visit(key, Version { at, meta, value: None, value_len });
             }
-            match self.version_at(row, revision, looks)? {
+            match self.version_at(row, revision, budget)? {
                 Some(version) => visit(key, version),
                 None => Ok(ControlFlow::Continue(())),
             }
@@ -270,10 +270,10 @@ impl StoreView {
         &self,
         request: &RangeRequest,
         rows_max: Option<usize>,
-    ) -> Result<Result<Ranged, Error>, Fatal> {
+    ) -> Result<Result<RangeOutcome, Error>, Fatal> {
         Ok(match self.select(request, rows_max)? {
-            Ok(Some(selected)) => Ok(Ranged::Done(selected.response()?)),
-            Ok(None) => Ok(Ranged::TooLong),
+            Ok(Some(selected)) => Ok(RangeOutcome::Done(selected.response()?)),
+            Ok(None) => Ok(RangeOutcome::TooLarge),
             Err(error) => Err(error),
         })
     }
@@ -287,7 +287,7 @@ impl StoreView {
     pub fn changes(&self, from: Revision, limits: HistoryLimits) -> Result<Option<Changes>, Fatal> {
         let (mut changes, mut bytes): (Vec<Change>, _) = (Vec::new(), 0);
         // Where the last revision begins.
-        let mut begun = 0;
+        let mut revision_start = 0;
         let bytes_max = if planted::on(Bug::WatchReadsRowsOnly) { usize::MAX } else { limits.bytes };
         let start = from.to_bytes();
         for row in self.rows.range(Table::History, Bound::Included(&start), Bound::Unbounded)? {
@@ -298,12 +298,12 @@ impl StoreView {
                 if changes.len() >= limits.rows || bytes >= bytes_max {
                     return Ok(Some((changes, Some(Revision::new(revision.main, 0)))));
                 }
-                begun = changes.len();
+                revision_start = changes.len();
             }
-            if changes.len() - begun >= limits.revision_rows {
+            if changes.len() - revision_start >= limits.revision_rows {
                 // What comes before it can be had without it.
-                changes.truncate(begun);
-                return Ok((begun > 0).then_some((changes, Some(Revision::new(revision.main, 0)))));
+                changes.truncate(revision_start);
+                return Ok((revision_start > 0).then_some((changes, Some(Revision::new(revision.main, 0)))));
             }
             let record = Record::decode(&key, &row)?;
             bytes += row.len();
@@ -429,6 +429,6 @@ impl StoreView {
 }
 
 /// The report of an index row without its put.
-pub(super) fn no_put(revision: Revision) -> Fatal {
+pub(super) fn missing_put(revision: Revision) -> Fatal {
     corrupt(Table::History, &revision.to_bytes(), "the index points here, but no put does")
 }

@@ -47,7 +47,7 @@ impl Accepted {
     }
 
     /// Whether the id was certainly never accepted.
-    pub(super) fn never(&self, id: CommandId) -> bool {
+    pub(super) fn never_accepted(&self, id: CommandId) -> bool {
         self.0.get(&counter(id)).is_none_or(|ids| !ids.is_forgotten(id.seq) && !ids.known.contains(&id.seq))
     }
 
@@ -84,14 +84,14 @@ mod tests {
         accepted.withdraw(id(10));
         for seq in 1..=9 {
             assert!(!accepted.add(id(seq), 4), "{seq}");
-            assert!(!accepted.never(id(seq)), "{seq}");
+            assert!(!accepted.never_accepted(id(seq)), "{seq}");
         }
-        assert!(accepted.never(id(10)) && accepted.never(id(11)));
+        assert!(accepted.never_accepted(id(10)) && accepted.never_accepted(id(11)));
         assert!(accepted.add(id(10), 4) && !accepted.add(id(10), 4));
     }
 
     #[test]
-    fn what_a_member_proposes_itself_crowds_no_client_out() {
+    fn internal_proposals_do_not_evict_client_ids() {
         let mut accepted = Accepted::default();
         assert!((0..10).all(|seq| accepted.add(id(CommandId::INTERNAL + 1 + seq), 4)));
         // Messages of two lanes arrive in any order.

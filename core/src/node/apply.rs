@@ -19,7 +19,7 @@ use crate::work;
 pub(super) struct Origin {
     id: CommandId,
     /// The place of the command among those that are counted.
-    place: Option<usize>,
+    counter_index: Option<usize>,
 }
 
 impl Node {
@@ -40,19 +40,19 @@ impl Node {
                 entry.index
             ))
         })?;
-        self.plant_in(&mut command.op);
-        let origin = Origin { id: command.id, place: apply_counts::place(&command.op) };
+        self.inject_bugs(&mut command.op);
+        let origin = Origin { id: command.id, counter_index: apply_counts::counter_index(&command.op) };
         match self.state.apply(at, command, self.now)? {
-            Step::Done(applied) => self.follow(origin, applied),
-            Step::Long(command) => {
-                self.apply_apart(origin, command);
+            Step::Done(applied) => self.handle_applied(origin, applied),
+            Step::Large(command) => {
+                self.offload_apply(origin, command);
                 Ok(())
             }
         }
     }
 
     /// What injected bugs change about a command.
-    fn plant_in(&self, op: &mut Op) {
+    fn inject_bugs(&self, op: &mut Op) {
         match op {
             Op::Txn(txn) if planted::on(Bug::FollowersSkipTxnReads) && self.role != Role::Leader => {
                 txn.success.retain(|op| !matches!(op, RequestOp::Range(_)));
@@ -64,10 +64,10 @@ impl Node {
     }
 
     /// Does what follows from a command that was applied.
-    pub(super) fn follow(&mut self, origin: Origin, applied: Applied) -> Result<(), Fatal> {
+    pub(super) fn handle_applied(&mut self, origin: Origin, applied: Applied) -> Result<(), Fatal> {
         let Applied { mut result, changes, events, effects } = applied;
-        if let Some(place) = origin.place {
-            self.applied_ops[place][usize::from(result.is_ok())] += 1;
+        if let Some(counter_index) = origin.counter_index {
+            self.applied_ops[counter_index][usize::from(result.is_ok())] += 1;
         }
         match changes {
             Changes::Listed(changes) if changes.is_empty() => {}
@@ -75,16 +75,16 @@ impl Node {
             Changes::InHistory => self.watch.restored(&self.state.store().view()),
         }
         for effect in effects {
-            self.act_on(effect)?;
+            self.handle_effect(effect)?;
         }
         if let Ok(ResponseBody::V2(response)) = &mut result {
-            self.follow_v2(&events, response);
+            self.handle_v2_applied(&events, response);
         }
         self.finish_applied(origin.id, result);
         Ok(())
     }
 
-    fn act_on(&mut self, effect: Effect) -> Result<(), Fatal> {
+    fn handle_effect(&mut self, effect: Effect) -> Result<(), Fatal> {
         match effect {
             Effect::FeatureEnabled(feature) => self.event(NodeEvent::FeatureEnabled { feature }),
             Effect::Compacted { previous, revision } => {
@@ -92,13 +92,13 @@ impl Node {
                 self.flush.wanted = true;
                 self.event(NodeEvent::CompactionScheduled { revision });
             }
-            Effect::LeaseRevoked { id } => self.routing.forget_ending(id, self.state.applied().index),
+            Effect::LeaseRevoked { id } => self.routing.forget_revocation(id, self.state.applied().index),
             Effect::Alarm { alarm: AlarmMember { member_id, alarm }, active } => self.event(if active {
                 NodeEvent::AlarmRaised { member_id, alarm }
             } else {
                 NodeEvent::AlarmCleared { member_id, alarm }
             }),
-            Effect::Membership(change) => self.follow_membership(change)?,
+            Effect::Membership(change) => self.handle_membership_change(change)?,
             Effect::Published { member, name, client_urls } => {
                 // A start may find the attributes of the one before it in its log.
                 let is_own = member == self.config.member_id
@@ -112,15 +112,15 @@ impl Node {
             }
             Effect::ClusterVersionSet { version } => self.event(NodeEvent::ClusterVersionSet { version }),
             Effect::DowngradeEnabled { target } => self.event(NodeEvent::DowngradeReady { target }),
-            Effect::Auth(news) => self.publish_auth(news),
-            Effect::MigrationBegun { source } => {
+            Effect::Auth(update) => self.publish_auth(update),
+            Effect::MigrationStarted { source } => {
                 self.hashing.forget();
                 self.watch.revoke(&|_, _| Err(Error::Migrating));
-                self.event(NodeEvent::MigrationBegun { source });
+                self.event(NodeEvent::MigrationStarted { source });
             }
             Effect::MigrationEnded { revision } => {
                 self.watch.restored(&self.state.store().view());
-                self.timers.take_over_leases();
+                self.timers.restart_lease_clocks();
                 self.event(NodeEvent::MigrationEnded { revision });
             }
         }
@@ -134,7 +134,7 @@ impl Node {
         }
         self.routing.forget_applied(id.seq);
         // A leader that was elected meanwhile counts from the remainder that the renewal replaces.
-        let leads_on = self.is_leader() && self.state.applied().term == self.term;
+        let still_leader = self.is_leader() && self.state.applied().term == self.term;
         let Some(pending) = self.requests.get_mut(id.seq) else { return };
         let result = match (&pending.request, result) {
             (Request::Compact { revision, physical: true }, Ok(_)) => {
@@ -142,7 +142,7 @@ impl Node {
                 // That takes as long as its size demands, and etcd waits for it without a limit too.
                 return self.requests.postpone(id.seq, Time(u64::MAX));
             }
-            (Request::LeaseKeepAlive { .. }, Ok(_)) if !leads_on => Err(Error::LeaderChanged),
+            (Request::LeaseKeepAlive { .. }, Ok(_)) if !still_leader => Err(Error::LeaderChanged),
             (&Request::LeaseKeepAlive { id }, Ok(_)) => Ok(self.complete_renewal(id)),
             (_, result) => result,
         };

@@ -22,7 +22,7 @@ pub(super) struct ApplyQueue {
     waiting: VecDeque<LogEntry>,
     waiting_bytes: usize,
     /// The command that runs on another thread, by the number of its branch.
-    away: Option<(u64, Origin)>,
+    offloaded: Option<(u64, Origin)>,
     branches: u64,
     /// The count of work at which the slice ends.
     slice_end: u64,
@@ -30,8 +30,8 @@ pub(super) struct ApplyQueue {
 
 impl ApplyQueue {
     /// Whether a command runs on another thread: the store must not be flushed.
-    pub(super) fn is_away(&self) -> bool {
-        self.away.is_some()
+    pub(super) fn is_offloaded(&self) -> bool {
+        self.offloaded.is_some()
     }
 
     /// What the entries that wait hold.
@@ -43,7 +43,7 @@ impl ApplyQueue {
     pub(super) fn clear(&mut self) {
         self.waiting.clear();
         self.waiting_bytes = 0;
-        self.away = None;
+        self.offloaded = None;
     }
 }
 
@@ -59,7 +59,7 @@ impl Node {
             self.apply_queue.waiting.push_back(entry);
         }
         let before = self.state.applied().index;
-        while self.apply_queue.away.is_none()
+        while self.apply_queue.offloaded.is_none()
             && work::done() < self.apply_queue.slice_end
             && self.may_apply_next()
             && let Some(entry) = self.apply_queue.waiting.pop_front()
@@ -69,11 +69,11 @@ impl Node {
                 return self.fail(fatal);
             }
         }
-        let stopped = self.apply_queue.away.is_none() && !self.apply_queue.waiting.is_empty();
+        let stopped = self.apply_queue.offloaded.is_none() && !self.apply_queue.waiting.is_empty();
         // A flush or an append that ends goes on with what waits for the disk.
         self.unfinished |= stopped && self.may_apply_next();
         if self.state.applied().index > before {
-            self.note_applied();
+            self.record_applied();
         }
     }
 
@@ -86,29 +86,30 @@ impl Node {
             && (self.append.is_change_durable() || !changes() || planted::on(Bug::LeadsBeforeDisk))
     }
 
-    fn note_applied(&mut self) {
+    fn record_applied(&mut self) {
         let last = self.state.applied();
         self.routing.applied_term(last.term);
         self.consensus.applied(last);
     }
 
     /// Lets another thread apply a command.
-    pub(super) fn apply_apart(&mut self, origin: Origin, command: Box<LargeCommand>) {
+    pub(super) fn offload_apply(&mut self, origin: Origin, command: Box<LargeCommand>) {
         self.apply_queue.branches += 1;
         let number = self.apply_queue.branches;
-        self.apply_queue.away = Some((number, origin));
+        self.apply_queue.offloaded = Some((number, origin));
         self.start_job(Work::Apply { number, command });
     }
 
     /// A command that another thread has applied becomes visible.
-    pub(super) fn finish_apart(&mut self, number: u64, done: LargeCommandDone) -> Result<(), Fatal> {
+    pub(super) fn finish_offloaded(&mut self, number: u64, done: LargeCommandDone) -> Result<(), Fatal> {
         // If a snapshot was installed meanwhile, that has the command's effect.
-        let Some((_, origin)) = self.apply_queue.away.take_if(|(away, _)| *away == number) else {
+        let Some((_, origin)) = self.apply_queue.offloaded.take_if(|(offloaded, _)| *offloaded == number)
+        else {
             return Ok(());
         };
         let applied = self.state.adopt(done);
-        self.follow(origin, applied)?;
-        self.note_applied();
+        self.handle_applied(origin, applied)?;
+        self.record_applied();
         Ok(())
     }
 }

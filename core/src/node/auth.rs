@@ -51,10 +51,10 @@ impl Node {
     }
 
     /// Publishes what changed, and ends the watchers that the new state no longer allows.
-    pub(super) fn publish_auth(&mut self, news: AuthUpdate) {
-        let judges = matches!(news, AuthUpdate::State { enabled: true, .. });
-        self.emit(Output::Auth(news));
-        if judges && !planted::on(Bug::AuthWatchGoesOn) {
+    pub(super) fn publish_auth(&mut self, update: AuthUpdate) {
+        let enabled = matches!(update, AuthUpdate::State { enabled: true, .. });
+        self.emit(Output::Auth(update));
+        if enabled && !planted::on(Bug::AuthWatchGoesOn) {
             let state = &self.state;
             self.watch.revoke(&|caller, range| state.permits_watch(caller, range));
         }

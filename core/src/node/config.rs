@@ -64,7 +64,7 @@ pub struct Config {
     /// Refuse membership changes that would endanger the quorum.
     pub strict_reconfig: bool,
     /// How long a peer must have been connected to count as there (etcd's `HealthInterval`).
-    pub settled: Duration,
+    pub health_interval: Duration,
     /// Learners in the cluster.
     pub learners_max: usize,
     /// Automatic compaction.
@@ -123,7 +123,7 @@ impl Config {
             requests_bytes_max: 1 << 30,
             proposals_remembered: 16_384,
             strict_reconfig: true,
-            settled: Duration::from_secs(5),
+            health_interval: Duration::from_secs(5),
             learners_max: 1,
             auto_compaction: None,
             inline_rows_max: 256,

@@ -19,7 +19,7 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{RawNode, SnapshotStatus, StateRole};
 
 use super::peer_message::ReadContext;
-use super::raft_log::{Keep, RaftLog};
+use super::raft_log::{RaftLog, Retention};
 use super::raft_types::{self, RaftMessage, from_conf_state, from_raft, to_raft};
 use super::{Config, Role};
 use crate::command::MemberChange;
@@ -156,7 +156,7 @@ impl Consensus {
     }
 
     /// Whether this member is the only voter.
-    pub(super) fn votes_alone(&self) -> bool {
+    pub(super) fn is_only_voter(&self) -> bool {
         let voters = self.raw.raft.prs().conf().voters().ids();
         voters.len() == 1 && voters.contains(self.raw.raft.id)
     }
@@ -166,7 +166,10 @@ impl Consensus {
     pub(super) fn waits_for_disk(&self) -> bool {
         let raft = &self.raw.raft;
         let behind = raft.raft_log.persisted < raft.raft_log.last_index();
-        behind && raft.state != StateRole::Leader && self.votes_alone() && !planted::on(Bug::LeadsBeforeDisk)
+        behind
+            && raft.state != StateRole::Leader
+            && self.is_only_voter()
+            && !planted::on(Bug::LeadsBeforeDisk)
     }
 
     /// Whether an entry of the present term is committed: a leader knows only then what is.
@@ -190,7 +193,7 @@ impl Consensus {
     }
 
     /// Whether this follower has not heard from a leader for an election timeout.
-    pub(super) fn misses_leader(&self) -> bool {
+    pub(super) fn leader_timed_out(&self) -> bool {
         self.raw.raft.election_elapsed >= self.raw.raft.election_timeout()
     }
 
@@ -275,11 +278,11 @@ impl Consensus {
         }
         let Some(message) = message.into_raft() else { return };
         let _ = self.change(|raw| raw.step(message));
-        self.plant_commit();
+        self.inject_early_commit();
     }
 
     /// What a leader commits too early when that is planted.
-    fn plant_commit(&mut self) {
+    fn inject_early_commit(&mut self) {
         let raft = &mut self.raw.raft;
         let index = if planted::on(Bug::CommitOldTerm) {
             raft.mut_prs().maximal_committed_index().0
@@ -391,7 +394,7 @@ impl Consensus {
     }
 
     /// Forgets applied entries that nobody is expected to ask for; whether there were any.
-    pub(super) fn compact(&mut self, keep: &Keep) -> bool {
+    pub(super) fn compact(&mut self, keep: &Retention) -> bool {
         self.raw.mut_store().compact(keep)
     }
 

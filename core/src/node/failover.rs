@@ -59,12 +59,12 @@ impl Node {
         u32::try_from(before).unwrap_or(u32::MAX)
     }
 
-    pub(super) fn work_failover(&mut self) {
-        self.notice_split_votes();
+    pub(super) fn drive_failover(&mut self) {
+        self.check_split_vote();
         let Some(failover) = self.failover else { return };
         let (role, term, leader) = (self.consensus.role(), self.consensus.term(), self.consensus.leader());
         // The leader's silence is what the election timeout counts: it starts over when it speaks.
-        let silent = leader == 0 || leader == failover.leader && self.consensus.misses_leader();
+        let silent = leader == 0 || leader == failover.leader && self.consensus.leader_timed_out();
         if role == Role::Candidate && term == failover.term + 1 {
             // Its votes are on their way.
             return;
@@ -84,7 +84,7 @@ impl Node {
     }
 
     /// Asks again in this member's turn, when all who are left have voted and nobody can win.
-    fn notice_split_votes(&mut self) {
+    fn check_split_vote(&mut self) {
         let Some(failover) = self.failover else { return };
         let term = self.consensus.term();
         if term == failover.term + 1 && self.consensus.lost_election(self.voters().len()) {

@@ -39,7 +39,7 @@ pub fn force_new_cluster(
         return Err(Fatal(damaged.error().to_string()));
     }
     let mut cluster = state.cluster().clone();
-    let kept = keep(&log, state.applied().index, &mut cluster, ids.member_id);
+    let kept = entries_to_keep(&log, state.applied().index, &mut cluster, ids.member_id);
     let own = cluster.member(ids.member_id).ok_or_else(|| {
         Fatal(format!(
             "member {:x} is not a member of the cluster that its data describes: it never joined it or was \
@@ -77,15 +77,15 @@ pub fn force_new_cluster(
 
 /// How many entries stay: all, or those before one that removes this member and may not have been
 /// decided. `cluster`, which is as of `applied`, is brought to the end of them.
-fn keep(log: &Recovered, applied: u64, cluster: &mut Cluster, own: MemberId) -> usize {
+fn entries_to_keep(log: &Recovered, applied: u64, cluster: &mut Cluster, own: MemberId) -> usize {
     let HardState { commit, .. } = log.hard_state;
-    for (place, entry) in log.entries.iter().enumerate() {
+    for (position, entry) in log.entries.iter().enumerate() {
         if entry.index <= applied {
             continue;
         }
         let Ok(Command { op: Op::Member(change), .. }) = Command::decode(&entry.data) else { continue };
         if entry.index > commit && change == MemberChange::Remove(own) {
-            return place;
+            return position;
         }
         // What is refused now was, or will be, refused when it is applied.
         let _ = cluster.apply(&change);

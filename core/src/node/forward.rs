@@ -22,19 +22,19 @@ impl Node {
     pub(super) fn forward(&mut self, id: u64, pending: Pending) {
         let (caller, request) = (pending.caller.clone(), pending.request.clone());
         self.requests.insert(id, Pending { wait: Wait::Forwarded, leader: self.leader, ..pending });
-        self.unanswered.push_back((self.now + RETRY, id));
+        self.forward_retries.push_back((self.now + RETRY, id));
         self.send_forward(id, caller, request);
     }
 
     /// With each tick, asks again what a leader has not answered in time.
-    pub(super) fn ask_forwarded_again(&mut self) {
-        while let Some((_, id)) = self.unanswered.pop_front_if(|(due, _)| *due <= self.now) {
+    pub(super) fn retry_forwarded(&mut self) {
+        while let Some((_, id)) = self.forward_retries.pop_front_if(|(due, _)| *due <= self.now) {
             let Some(pending) = self.requests.get(id).filter(|pending| pending.wait == Wait::Forwarded)
             else {
                 continue;
             };
             let (caller, request) = (pending.caller.clone(), pending.request.clone());
-            self.unanswered.push_back((self.now + RETRY, id));
+            self.forward_retries.push_back((self.now + RETRY, id));
             self.send_forward(id, caller, request);
         }
     }
@@ -94,7 +94,7 @@ impl Node {
     ) {
         if let Request::Alarm(AlarmRequest { action: AlarmAction::Activate, member_id, alarm }) = request {
             if self.is_leader() && member_id == from && alarm == Some(AlarmKind::NoSpace) {
-                self.note_full_disk(from);
+                self.record_full_disk(from);
             }
             return;
         }

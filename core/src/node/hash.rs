@@ -28,7 +28,7 @@ impl Hashing {
 
     /// The remembered hash, if it answers the request. Members that check each other for corruption never get it: they
     /// compare what is stored, whether or not they were restarted.
-    pub(super) fn answering(&self, caller: &Caller, request: &Request) -> Option<CompactedHash> {
+    pub(super) fn cached_for(&self, caller: &Caller, request: &Request) -> Option<CompactedHash> {
         self.last.filter(|last| {
             *caller != Caller::Internal && *request == Request::HashKv { revision: last.revision }
         })
@@ -62,19 +62,19 @@ impl Node {
             (self.hashing.wanted, self.hashing.last) = (None, Some(hash));
         }
         self.start_hashing();
-        self.run_rested_hashes();
+        self.run_waiting_hashes();
     }
 
     /// Runs the requests for hashes once the last compaction is hashed and carried out, so that what is stored is
     /// exactly what the compact revision keeps.
-    pub(super) fn run_rested_hashes(&mut self) {
-        if !self.requests.any_rests()
+    pub(super) fn run_waiting_hashes(&mut self) {
+        if !self.requests.has_waiting_hashes()
             || self.state.store().compaction_pending()
             || self.hashing.wanted.is_some()
         {
             return;
         }
-        for id in self.requests.waiting(|wait| *wait == Wait::Rest) {
+        for id in self.requests.waiting(|wait| *wait == Wait::CompactionIdle) {
             if let Some(pending) = self.requests.remove(id) {
                 self.run_read(id, &pending.caller, pending.request);
             }

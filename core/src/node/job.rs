@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use super::{Node, Output, ReadTask};
 use crate::api::Response;
-use crate::backend::overlay::SpentRows;
+use crate::backend::overlay::RetiredRows;
 use crate::error::{Error, Fatal};
 use crate::mvcc::{CompactedHash, StoreView};
 use crate::state::{LargeCommand, LargeCommandDone};
@@ -33,7 +33,7 @@ pub(super) enum Work {
     /// The history between the compact revision `previous` and that of the view.
     Hash { previous: i64, view: StoreView },
     /// Rows that were flushed.
-    FreeRows { rows: SpentRows },
+    FreeRows { rows: RetiredRows },
     /// History that no watcher needs any more.
     FreeHistory { windows: Vec<Window> },
 }
@@ -116,7 +116,7 @@ impl Node {
     pub(super) fn handle_job_done(&mut self, done: &JobDone) {
         match done.take() {
             Some(Done::Applied { number, done }) => {
-                if let Err(fatal) = self.finish_apart(number, *done) {
+                if let Err(fatal) = self.finish_offloaded(number, *done) {
                     self.fail(fatal);
                 }
             }

@@ -18,7 +18,7 @@ use crate::types::MemberId;
 /// Attributes that are not in the replicated state are proposed again after this time.
 const PUBLISH_RETRY: Duration = Duration::from_millis(500);
 /// How long a removed member waits at most until the only voter that is left knows of it.
-const LEAVE_MAX: Duration = Duration::from_secs(60);
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Whether this member's name and client URLs have been published.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -104,12 +104,15 @@ impl Node {
     /// not removed if fewer than a quorum would be left. One that is away may always be removed.
     fn endangers_quorum(&self, change: &MemberChange) -> bool {
         let own = self.config.member_id;
-        let settled = |id: &&MemberId| {
+        let healthy = |id: &&MemberId| {
             **id == own
-                || self.connected.get(*id).is_some_and(|since| self.now.since(*since) >= self.config.settled)
+                || self
+                    .connected
+                    .get(*id)
+                    .is_some_and(|since| self.now.since(*since) >= self.config.health_interval)
         };
         let voters = self.voters();
-        let present = voters.iter().filter(settled).count();
+        let present = voters.iter().filter(healthy).count();
         match change {
             MemberChange::Add(_) => present < voters.len(),
             MemberChange::Remove(id) => {
@@ -121,11 +124,11 @@ impl Node {
     }
 
     /// A change of the membership is applied: Raft, the peers and the operator learn of it.
-    pub(super) fn follow_membership(&mut self, change: MemberChange) -> Result<(), Fatal> {
+    pub(super) fn handle_membership_change(&mut self, change: MemberChange) -> Result<(), Fatal> {
         if let Some(voters) = self.consensus.apply_change(&change)? {
             self.state.set_voters(voters);
-            let leads_on = planted::on(Bug::RemovedLeaderLeads);
-            if self.is_leader() && !self.voters().contains(&self.config.member_id) && !leads_on {
+            let still_leader = planted::on(Bug::RemovedLeaderLeads);
+            if self.is_leader() && !self.voters().contains(&self.config.member_id) && !still_leader {
                 // The `raft` crate would go on leading, and fail to find itself among those whose progress
                 // decides what is committed.
                 self.consensus.step_down();
@@ -172,9 +175,9 @@ impl Node {
     /// The transport, or a message that arrived, says that the peer is there. This member may not know
     /// yet that it is one: a member that joins is connected before it has heard of the membership.
     pub(super) fn handle_peer_connected(&mut self, peer: MemberId) {
-        if let Entry::Vacant(place) = self.connected.entry(peer) {
-            place.insert(self.now);
-            self.repair_from_anyone();
+        if let Entry::Vacant(entry) = self.connected.entry(peer) {
+            entry.insert(self.now);
+            self.retry_repair_now();
         }
     }
 
@@ -182,14 +185,14 @@ impl Node {
     /// asked for this would wait in vain: etcd's leader, which removes itself, answers them too.
     pub(super) fn handle_removed(&mut self) {
         if self.removed {
-            return self.left();
+            return self.finish_leaving();
         }
         self.removed = true;
         self.event(NodeEvent::RemovedSelf);
         let own = self.config.member_id;
         let members: Vec<Member> =
             self.state.cluster().members().filter(|member| member.id != own).cloned().collect();
-        for id in self.requests.asking(&Request::MemberRemove { id: own }) {
+        for id in self.requests.matching(&Request::MemberRemove { id: own }) {
             self.finish(id, Ok(ResponseBody::Members { members: members.clone() }));
         }
     }
@@ -201,19 +204,19 @@ impl Node {
             return;
         }
         self.removed = true;
-        if !self.follows() && self.voters().len() == 1 {
-            self.leaving = Some(self.now + LEAVE_MAX);
+        if !self.has_other_leader() && self.voters().len() == 1 {
+            self.leaving = Some(self.now + LEAVE_TIMEOUT);
         } else {
             self.event(NodeEvent::RemovedSelf);
         }
     }
 
     /// Whether another member leads: it knows that all is committed which this one applies in its term.
-    fn follows(&self) -> bool {
+    fn has_other_leader(&self) -> bool {
         ![0, self.config.member_id].contains(&self.consensus.leader())
     }
 
-    fn left(&mut self) {
+    fn finish_leaving(&mut self) {
         if self.leaving.take().is_some() {
             self.event(NodeEvent::RemovedSelf);
         }
@@ -221,11 +224,11 @@ impl Node {
 
     /// With each tick, the leader of two voters that has removed itself says again what is committed, until
     /// the other one refuses it, or leads and has committed too.
-    pub(super) fn work_leaving(&mut self) {
+    pub(super) fn drive_leaving(&mut self) {
         let Some(until) = self.leaving else { return };
         let term = self.consensus.term();
-        if self.now >= until || self.follows() && self.state.applied().term == term {
-            return self.left();
+        if self.now >= until || self.has_other_leader() && self.state.applied().term == term {
+            return self.finish_leaving();
         }
         if !self.led(term) {
             return;
@@ -238,7 +241,7 @@ impl Node {
 
     /// With each tick, a learner that does not follow the only voter tells it what is committed. That voter may not know
     /// that it is the only one, and the removed leader stops as soon as the learner refuses it.
-    pub(super) fn tell_last_voter(&mut self) {
+    pub(super) fn notify_last_voter(&mut self) {
         let own = self.config.member_id;
         if let [voter] = self.voters()[..]
             && voter != own

@@ -170,7 +170,7 @@ pub struct Node {
     /// Requests of followers that this leader answers, by the id that they have here.
     forwarded: BTreeMap<u64, CommandId>,
     /// This member's requests that the leader was asked to answer, and when it is asked again.
-    unanswered: VecDeque<(Time, u64)>,
+    forward_retries: VecDeque<(Time, u64)>,
     failover: Option<failover::Failover>,
     repair: Option<repair::Repair>,
     /// Lease ids chosen since the start.
@@ -205,7 +205,7 @@ impl Node {
         let damaged = recovered.damaged.first().cloned();
         let (log, repair) = if damaged.is_some() {
             let repair = repair::Repair::new(recovered, now);
-            (repair.log_meanwhile(applied, voters), Some(repair))
+            (repair.interim_log(applied, voters), Some(repair))
         } else {
             let Recovered { log_start, hard_state, entries, .. } = recovered;
             (RaftLog::new(log_start, entries, hard_state, voters, applied), None)
@@ -253,7 +253,7 @@ impl Node {
             flush: timers::FlushState::default(),
             publish: member::Publish::default(),
             forwarded: BTreeMap::new(),
-            unanswered: VecDeque::new(),
+            forward_retries: VecDeque::new(),
             failover: None,
             repair,
             lease_ids: 0,
@@ -272,7 +272,7 @@ impl Node {
         }
         match damaged {
             Some(damaged) if node.peers.is_empty() => return Err(Fatal(damaged.error().to_string())),
-            Some(_) => node.tell_damage(),
+            Some(_) => node.report_damage(),
             None => node.first_election(),
         }
         Ok(node)
@@ -349,7 +349,7 @@ impl Node {
         self.apply_entries([]);
         loop {
             self.process_ready();
-            self.notice_role();
+            self.check_role_change();
             self.route_waiting();
             self.start_read_round();
             if self.failed || !self.can_process_ready() {
@@ -357,7 +357,7 @@ impl Node {
             }
         }
         self.after_apply();
-        self.work_watch();
+        self.drive_watch();
         self.maintain_storage();
         self.invariants();
     }
@@ -413,8 +413,8 @@ impl Node {
             }
             PeerMessage::Forward { id, request } => self.handle_forward(from, id, Caller::Anonymous, request),
             PeerMessage::ForwardReply { id, result } => self.handle_forward_reply(id, result),
-            PeerMessage::RepairRequest { entries } => self.handle_repair_ask(from, entries),
-            PeerMessage::RepairReply { term, answers } => self.handle_repair_reply(from, term, answers),
+            PeerMessage::RepairRequest { entries } => self.handle_repair_request(from, entries),
+            PeerMessage::RepairReply { term, responses } => self.handle_repair_reply(from, term, responses),
             PeerMessage::RepairOffer { applied } => self.handle_repair_offer(from, applied),
             PeerMessage::RepairState { index } => self.handle_repair_state(from, index),
             // Comes with its rows, never alone.
@@ -445,7 +445,7 @@ impl Node {
     fn create_watcher(&mut self, stream: u64, caller: Caller, request: &WatchCreateRequest) {
         let made = match self.permits_watcher(&caller, request) {
             Ok(()) => {
-                self.watch.set_owner(stream, caller.lasting());
+                self.watch.set_owner(stream, caller.without_expiry());
                 let view = self.state.store().view();
                 self.watch.create(stream, request, self.now, &view)
             }
@@ -485,7 +485,7 @@ impl Node {
 
     /// Shortens the wait for the first leader (`--initial-election-tick-advance`).
     fn first_election(&mut self) {
-        if self.consensus.votes_alone() {
+        if self.consensus.is_only_voter() {
             self.consensus.campaign();
         } else if self.config.initial_election_tick_advance {
             self.consensus.shorten_first_timeout();

@@ -47,7 +47,7 @@ pub fn apply_offline(
         }
         let command = Command::decode(&entry.data)
             .map_err(|what| Fatal(format!("log entry {} cannot be applied: {what}", entry.index)))?;
-        if let Step::Long(command) = state.apply(at, command, Time(0))? {
+        if let Step::Large(command) = state.apply(at, command, Time(0))? {
             state.adopt(command.run()?);
         }
     }

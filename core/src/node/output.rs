@@ -208,9 +208,9 @@ pub enum NodeEvent {
     /// An entry of the log is damaged: other members are asked for it before this one takes part.
     LogEntryDamaged(Damaged),
     /// No member that answers has it.
-    LogEntryNowhere(Damaged),
+    LogEntryUnavailable(Damaged),
     /// It was never committed: a quorum of others lacks it.
-    LogEntryLeftOut {
+    LogEntryDiscarded {
         index: Index,
         term: Term,
     },
@@ -226,7 +226,7 @@ pub enum NodeEvent {
         id: i64,
     },
     /// The cluster is the target of a migration: it serves no clients.
-    MigrationBegun {
+    MigrationStarted {
         source: crate::types::ClusterId,
     },
     /// It serves clients, at the source's revision.

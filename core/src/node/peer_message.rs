@@ -73,7 +73,7 @@ pub(super) enum PeerMessage {
     /// A member whose log rotted asks for these entries.
     RepairRequest { entries: Vec<EntryId> },
     /// What the sender, whose durable term this is, has of them.
-    RepairReply { term: Term, answers: Vec<RepairResponse> },
+    RepairReply { term: Term, responses: Vec<RepairResponse> },
     /// The sender cannot give an entry that it was asked for, and has applied what is up to this index.
     RepairOffer { applied: Index },
     /// Nobody could give the entry at this index: a member that has offered its state is asked for it.

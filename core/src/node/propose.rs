@@ -54,7 +54,7 @@ pub(super) struct Routing {
     led: Term,
     accepted: Accepted,
     /// The leases that entries of that term revoke, each with the last such entry.
-    ending: BTreeMap<LeaseId, Index>,
+    revocations: BTreeMap<LeaseId, Index>,
     next_internal: u64,
 }
 
@@ -93,14 +93,14 @@ impl Routing {
     }
 
     /// Whether the log of this leader has an entry that revokes the lease and is not applied.
-    pub(super) fn is_ending(&self, lease: LeaseId, applied: Index) -> bool {
-        self.ending.get(&lease).is_some_and(|index| *index > applied)
+    pub(super) fn is_being_revoked(&self, lease: LeaseId, applied: Index) -> bool {
+        self.revocations.get(&lease).is_some_and(|index| *index > applied)
     }
 
     /// An entry that revokes the lease is applied.
-    pub(super) fn forget_ending(&mut self, lease: LeaseId, applied: Index) {
-        if !self.is_ending(lease, applied) {
-            self.ending.remove(&lease);
+    pub(super) fn forget_revocation(&mut self, lease: LeaseId, applied: Index) {
+        if !self.is_being_revoked(lease, applied) {
+            self.revocations.remove(&lease);
         }
     }
 
@@ -112,7 +112,7 @@ impl Routing {
     /// Whether this member leads, or led, that term and is certain never to have accepted the id in
     /// it. Of terms that an earlier run of the process may have led, nothing is certain.
     fn never_accepted(&self, term: Term, id: CommandId) -> bool {
-        term == self.led && self.accepted.never(id)
+        term == self.led && self.accepted.never_accepted(id)
     }
 }
 
@@ -196,7 +196,7 @@ impl Node {
         if result.is_ok()
             && let Some(lease) = Command::revoked_lease(&proposal.data)
         {
-            self.routing.ending.insert(lease, self.consensus.last());
+            self.routing.revocations.insert(lease, self.consensus.last());
         }
         if planted::on(Bug::AckBeforeCommit)
             && result.is_ok()
@@ -220,7 +220,7 @@ impl Node {
                     continue;
                 }
                 if self.propose_here(&proposal).is_err() {
-                    self.give_back(proposal, self.term, Refusal::NotNow);
+                    self.return_proposal(proposal, self.term, Refusal::NotNow);
                 }
                 if self.consensus.has_pending_change() {
                     break;
@@ -265,12 +265,12 @@ impl Node {
         }
         let proposal = Proposal { id, kind, data };
         if self.propose_here(&proposal).is_err() {
-            self.give_back(proposal, term, Refusal::NotNow);
+            self.return_proposal(proposal, term, Refusal::NotNow);
         }
     }
 
     /// What the leader of `term` has not appended: its own waits, a peer's is the peer's to repeat.
-    fn give_back(&mut self, proposal: Proposal, term: Term, refusal: Refusal) {
+    fn return_proposal(&mut self, proposal: Proposal, term: Term, refusal: Refusal) {
         let id = proposal.id;
         if id.origin == self.config.member_id {
             self.routing.wait(proposal);
@@ -316,13 +316,13 @@ impl Node {
 
     /// With each tick, asks a leader again that could not append, or that was lost and is back in its term:
     /// it drops what it has accepted. At once, every copy of its refusal would become another question.
-    pub(super) fn ask_again(&mut self) {
+    pub(super) fn retry_proposals(&mut self) {
         self.routing.waiting.append(&mut self.routing.refused);
         if self.leader == 0 || self.leader == self.config.member_id {
             return;
         }
         let term = self.term;
-        let refused = self.routing.unknown.extract_if(.., |_, (asked, _)| *asked == term);
+        let refused = self.routing.unknown.extract_if(.., |_, (sent_in, _)| *sent_in == term);
         let refused: Vec<Proposal> = refused.map(|(_, (_, proposal))| proposal).collect();
         for proposal in refused {
             self.route(&proposal);
@@ -331,30 +331,30 @@ impl Node {
 
     /// A new leader, a new term, or none: what was under way in `term` is unknown now.
     pub(super) fn leader_changed(&mut self, led_before: bool, term: Term) {
-        let mut under_way: Vec<Proposal> = std::mem::take(&mut self.routing.sent).into_values().collect();
+        let mut in_flight: Vec<Proposal> = std::mem::take(&mut self.routing.sent).into_values().collect();
         if led_before {
-            under_way.extend(self.proposed_here());
+            in_flight.extend(self.proposed_here());
         }
         self.routing.waiting.append(&mut self.routing.refused);
         if planted::on(Bug::ProposeAgain) {
-            self.routing.waiting.extend(under_way.into_iter().map(|proposal| (proposal.id.seq, proposal)));
+            self.routing.waiting.extend(in_flight.into_iter().map(|proposal| (proposal.id.seq, proposal)));
         } else {
             let hides = !planted::on(Bug::ProposeHidden);
-            under_way.retain(|proposal| !hides || !self.routing.hidden.contains(&proposal.id.seq));
-            let entries = under_way.into_iter().map(|proposal| (proposal.id.seq, (term, proposal)));
+            in_flight.retain(|proposal| !hides || !self.routing.hidden.contains(&proposal.id.seq));
+            let entries = in_flight.into_iter().map(|proposal| (proposal.id.seq, (term, proposal)));
             self.routing.unknown.extend(entries);
         }
         if self.is_leader() && self.routing.led != self.term {
             self.routing.led = self.term;
             self.routing.accepted.clear();
-            self.routing.ending.clear();
+            self.routing.revocations.clear();
         }
         if led_before {
             self.fail_renewals();
             // These never reached a log.
             for proposal in std::mem::take(&mut self.routing.member_queue) {
                 if self.is_wanted(&proposal) {
-                    self.give_back(proposal, term, Refusal::NotLeader);
+                    self.return_proposal(proposal, term, Refusal::NotLeader);
                 }
             }
         }
@@ -371,12 +371,12 @@ impl Node {
             let command = self.command(id, caller, op);
             Proposal { id: command.id, kind: ProposalKind::Normal, data: command.encode().into() }
         };
-        let under_way = |id: &u64| !self.routing.waits(*id) && !self.routing.unknown.contains_key(id);
-        self.requests.writes().filter(|(id, ..)| under_way(id)).map(proposal).collect()
+        let in_flight = |id: &u64| !self.routing.waits(*id) && !self.routing.unknown.contains_key(id);
+        self.requests.writes().filter(|(id, ..)| in_flight(id)).map(proposal).collect()
     }
 
     /// A snapshot, whose last entry is of `term`, took the place of entries that would have been applied.
-    pub(super) fn applied_unseen(&mut self, term: Term) {
+    pub(super) fn handle_skipped_entries(&mut self, term: Term) {
         if planted::on(Bug::ProposeHidden) {
             return;
         }

@@ -19,7 +19,7 @@ use crate::wal::{HardState, LogEntry, LogStart};
 
 /// How much of what is applied stays in memory. Entries are dropped in batches.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Keep {
+pub(super) struct Retention {
     /// The number of entries that stay.
     pub(super) entries: u64,
     /// The number of further entries that gather before a batch is dropped.
@@ -27,9 +27,9 @@ pub(super) struct Keep {
     /// The most bytes that stay, whatever the numbers say.
     pub(super) bytes: usize,
     /// The most bytes that stay of entries that every member has.
-    pub(super) everywhere_bytes: usize,
+    pub(super) replicated_bytes: usize,
     /// The last entry that every member is known to have.
-    pub(super) everywhere: Index,
+    pub(super) replicated_index: Index,
 }
 
 /// The log and its surroundings.
@@ -97,10 +97,11 @@ impl RaftLog {
 
     /// Forgets applied entries that nobody is expected to ask for, in batches. Returns whether anything
     /// was dropped.
-    pub(super) fn compact(&mut self, keep: &Keep) -> bool {
+    pub(super) fn compact(&mut self, keep: &Retention) -> bool {
         let held = |log: &Self| log.applied.index.saturating_sub(log.start.index);
         let over = |log: &Self, share: usize| {
-            let bound = if log.start.index < keep.everywhere { keep.everywhere_bytes } else { keep.bytes };
+            let bound =
+                if log.start.index < keep.replicated_index { keep.replicated_bytes } else { keep.bytes };
             log.bytes > bound / 4 * share
         };
         let many = held(self) > keep.entries + keep.slack;
@@ -205,14 +206,14 @@ mod tests {
     use crate::wal::EntryKind;
 
     #[test]
-    fn as_many_entries_stay_as_are_to_be_kept() {
+    fn compaction_keeps_the_configured_number_of_entries() {
         let entry = |index| LogEntry { term: 1, index, kind: EntryKind::Normal, data: Default::default() };
         let applied = LogStart { index: 30, term: 1 };
         let entries = (1..=30).map(entry).collect();
         let mut log =
             RaftLog::new(LogStart::default(), entries, HardState::default(), Voters::default(), applied);
         let bytes = usize::MAX / 4;
-        let keep = Keep { entries: 10, slack: 5, bytes, everywhere_bytes: bytes, everywhere: 0 };
+        let keep = Retention { entries: 10, slack: 5, bytes, replicated_bytes: bytes, replicated_index: 0 };
         assert!(log.compact(&keep));
         assert_eq!(log.first(), 21);
         assert!(!log.compact(&keep), "the next batch has not gathered");

@@ -19,7 +19,7 @@ use crate::caller::Caller;
 use crate::command::CommandId;
 use crate::error::{Error, Fatal};
 use crate::feature::Feature;
-use crate::mvcc::{Bounded, CompactedHash, HashKv, Ranged, StoreView};
+use crate::mvcc::{Bounded, CompactedHash, HashKv, RangeOutcome, StoreView};
 use crate::planted::{self, Bug};
 use crate::time::Time;
 use crate::types::{Index, MemberId};
@@ -90,14 +90,14 @@ impl ReadTask {
     /// # Errors
     /// The backend cannot be read; the process must stop.
     pub fn run_within(&self, bytes_max: usize) -> Result<Result<Bounded<Response>, Error>, Fatal> {
-        let answer = match &self.request {
+        let result = match &self.request {
             Request::Range(range) => {
                 self.view.range_within(range, bytes_max)?.map(|it| it.map(ResponseBody::Range))
             }
             Request::Txn(txn) => self.view.txn_within(txn, bytes_max)?.map(|it| it.map(ResponseBody::Txn)),
-            _ => return Ok(self.run()?.map(Bounded::Whole)),
+            _ => return Ok(self.run()?.map(Bounded::Complete)),
         };
-        Ok(answer.map(|answer| answer.map(|body| Response { header: self.header, body })))
+        Ok(result.map(|result| result.map(|body| Response { header: self.header, body })))
     }
 
     /// Runs the read to its end.
@@ -107,8 +107,8 @@ impl ReadTask {
     pub fn run(&self) -> Result<Result<Response, Error>, Fatal> {
         let body = match &self.request {
             Request::Range(range) => self.view.range(range, None)?.map(|ranged| match ranged {
-                Ranged::Done(response) => ResponseBody::Range(response),
-                Ranged::TooLong => unreachable!("{UNBOUNDED}"),
+                RangeOutcome::Done(response) => ResponseBody::Range(response),
+                RangeOutcome::TooLarge => unreachable!("{UNBOUNDED}"),
             }),
             Request::Txn(txn) => self.view.txn(txn)?.map(ResponseBody::Txn),
             Request::HashKv { revision } => {
@@ -260,7 +260,7 @@ impl Node {
             return self.renew_lease(id, lease);
         }
         match self.try_read(&request) {
-            Ok(Some(Ok(body))) => self.answer(id, body),
+            Ok(Some(Ok(body))) => self.respond(id, body),
             Ok(Some(Err(error))) => self.reply(id, Err(error)),
             Ok(None) => {
                 let ttl = match &request {
@@ -272,7 +272,7 @@ impl Node {
                 let task = ReadTask {
                     header: self.header(),
                     committed,
-                    compacted: self.hashing.answering(caller, &request),
+                    compacted: self.hashing.cached_for(caller, &request),
                     request,
                     view: self.state.store().view(),
                     ttl,
@@ -297,8 +297,8 @@ impl Node {
         let rows_max = Some(self.config.inline_rows_max);
         Ok(Some(match request {
             Request::Range(range) => match self.state.store().view().range(range, rows_max)? {
-                Ok(Ranged::TooLong) => return Ok(None),
-                Ok(Ranged::Done(response)) => Ok(ResponseBody::Range(response)),
+                Ok(RangeOutcome::TooLarge) => return Ok(None),
+                Ok(RangeOutcome::Done(response)) => Ok(ResponseBody::Range(response)),
                 Err(error) => Err(error),
             },
             Request::Txn(_) | Request::Hash | Request::HashKv { .. } => return Ok(None),
@@ -316,8 +316,8 @@ impl Node {
             Request::Auth(auth) => self.read_auth(auth),
             Request::Migrate(_) => Ok(ResponseBody::Migration(self.state.migration_status()?)),
             Request::LeaseTimeToLive { id: lease, keys } => {
-                let Some(answer) = self.lease_time_to_live(*lease, *keys)? else { return Ok(None) };
-                answer
+                let Some(result) = self.lease_time_to_live(*lease, *keys)? else { return Ok(None) };
+                result
             }
             other => unreachable!("{other:?} does not wait for a read index"),
         }))

@@ -37,7 +37,10 @@ impl Appends {
 
 impl Node {
     pub(super) fn can_process_ready(&self) -> bool {
-        !self.failed && self.snapshots.installing.is_none() && !self.is_silent() && self.consensus.has_ready()
+        !self.failed
+            && self.snapshots.installing.is_none()
+            && !self.is_backlogged()
+            && self.consensus.has_ready()
     }
 
     pub(super) fn process_ready(&mut self) {
@@ -54,7 +57,7 @@ impl Node {
                 return self.install_snapshot(number, append, held);
             }
             self.emit_append(number, append, held);
-            self.notice_role();
+            self.check_role_change();
             if changes {
                 self.persist_commit();
                 self.append.change = self.append.emitted;
@@ -144,7 +147,7 @@ impl Node {
     }
 
     /// Compares Raft's role, term and leader with what was last seen, and acts on the difference.
-    pub(super) fn notice_role(&mut self) {
+    pub(super) fn check_role_change(&mut self) {
         let raft = &self.consensus;
         let (role, term, leader) = (raft.role(), raft.term(), raft.leader());
         if (role, term, leader) == (self.role, self.term, self.leader) {
@@ -175,7 +178,7 @@ impl Node {
             if !planted::on(Bug::OldLeaderRevokes) {
                 self.state.demote_leases();
             }
-            self.timers.take_over_leases();
+            self.timers.restart_lease_clocks();
         }
         self.leader_changed(led_before, before.1);
     }

@@ -56,10 +56,10 @@ impl Node {
         }
         let Some(renewal) = self.state.renew_lease(lease, self.expiry_time(), self.now) else {
             let ttl = if planted::on(Bug::RenewRevoked) { 10 } else { 0 };
-            return self.answer(id, ResponseBody::LeaseKeepAlive { id: lease, ttl });
+            return self.respond(id, ResponseBody::LeaseKeepAlive { id: lease, ttl });
         };
         if !renewal.reset_checkpoint {
-            return self.answer(id, ResponseBody::LeaseKeepAlive { id: lease, ttl: renewal.ttl });
+            return self.respond(id, ResponseBody::LeaseKeepAlive { id: lease, ttl: renewal.ttl });
         }
         let request = Request::LeaseKeepAlive { id: lease };
         let deadline = self.now + self.config.request_timeout();

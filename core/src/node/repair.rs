@@ -34,13 +34,13 @@ use crate::types::{Index, MemberId, Term};
 use crate::wal::{Append, Damaged, EntryId, LogEntry, LogStart};
 
 /// Entries asked for at a time.
-const ASK_MAX: usize = 256;
+const REQUEST_ENTRIES_MAX: usize = 256;
 /// Bytes of entries in one answer, about.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const REPLY_BYTES_MAX: usize = 1 << 20;
 /// How often an operator is reminded of an entry that nobody has.
-const TELL_INTERVAL: Duration = Duration::from_secs(10);
+const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a member that has offered its state may be silent until another one is asked for it.
-const OFFER_PATIENCE: Duration = Duration::from_secs(10);
+const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A log that is not whole yet.
 #[derive(Debug)]
@@ -50,19 +50,19 @@ pub(super) struct Repair {
     /// Voters in a later term that lack an entry.
     absent: BTreeMap<Index, BTreeSet<MemberId>>,
     /// The log's file still has what was left out.
-    cut_due: bool,
+    truncation_due: bool,
     entries: usize,
     bytes: usize,
     /// When the next member is asked if nothing is heard.
     due: Time,
     /// The member that was asked last.
-    asked: MemberId,
+    last_peer: MemberId,
     /// Answers in a row that brought nothing.
-    fruitless: usize,
+    empty_replies: usize,
     /// Who can send its state instead, and when it last said so.
     offer: Option<(MemberId, Time)>,
     /// When an operator is told again.
-    tell: Time,
+    next_report: Time,
 }
 
 impl Repair {
@@ -71,14 +71,14 @@ impl Repair {
             recovered: Recovered::default(),
             missing: BTreeMap::new(),
             absent: BTreeMap::new(),
-            cut_due: false,
+            truncation_due: false,
             entries: 0,
             bytes: 0,
             due: now,
-            asked: 0,
-            fruitless: 0,
+            last_peer: 0,
+            empty_replies: 0,
             offer: None,
-            tell: now,
+            next_report: now,
         };
         repair.set_log(recovered);
         repair
@@ -103,34 +103,34 @@ impl Repair {
     }
 
     fn term(&self, index: Index) -> Option<Term> {
-        let place = index.checked_sub(self.recovered.log_start.index + 1)?;
-        self.recovered.entries.get(usize::try_from(place).ok()?).map(|entry| entry.term)
+        let position = index.checked_sub(self.recovered.log_start.index + 1)?;
+        self.recovered.entries.get(usize::try_from(position).ok()?).map(|entry| entry.term)
     }
 
     /// The log that Raft has until the repair is done: nothing but what the backend holds.
-    pub(super) fn log_meanwhile(&self, applied: LogStart, voters: Voters) -> RaftLog {
+    pub(super) fn interim_log(&self, applied: LogStart, voters: Voters) -> RaftLog {
         let mut hard_state = self.recovered.hard_state;
         hard_state.commit = applied.index;
         RaftLog::new(applied, Vec::new(), hard_state, voters, applied)
     }
 
     fn entry_mut(&mut self, index: Index) -> Option<&mut LogEntry> {
-        let place = index.checked_sub(self.recovered.log_start.index + 1)?;
-        self.recovered.entries.get_mut(usize::try_from(place).ok()?)
+        let position = index.checked_sub(self.recovered.log_start.index + 1)?;
+        self.recovered.entries.get_mut(usize::try_from(position).ok()?)
     }
 
     /// Leaves out an entry that was never committed, and what follows it.
-    fn leave_out(&mut self, index: Index) {
+    fn discard_from(&mut self, index: Index) {
         assert!(index > self.recovered.hard_state.commit, "committed entries stay");
         self.recovered.entries.retain(|entry| entry.index < index);
         self.missing.split_off(&index);
-        self.cut_due = true;
+        self.truncation_due = true;
     }
 
     /// What makes the log's file forget what was left out: the last entry that stays, which replaces itself
     /// and all that follows it.
-    fn take_cut(&mut self) -> Option<Append> {
-        std::mem::take(&mut self.cut_due).then(|| {
+    fn take_truncation(&mut self) -> Option<Append> {
+        std::mem::take(&mut self.truncation_due).then(|| {
             let last = self.recovered.entries.last().cloned();
             let log_start = last.is_none().then_some(self.recovered.log_start);
             Append { log_start, entries: last.into_iter().collect(), hard_state: None }
@@ -138,10 +138,10 @@ impl Repair {
     }
 
     /// What this member can say of an entry while its own log is not whole.
-    fn answer(&self, id: EntryId) -> Option<RepairResponse> {
+    fn response(&self, id: EntryId) -> Option<RepairResponse> {
         let Recovered { log_start, entries, .. } = &self.recovered;
-        let place = usize::try_from(id.index.checked_sub(log_start.index + 1)?).ok()?;
-        match entries.get(place) {
+        let position = usize::try_from(id.index.checked_sub(log_start.index + 1)?).ok()?;
+        match entries.get(position) {
             Some(entry) if entry.term == id.term => {
                 (!self.missing.contains_key(&id.index)).then(|| RepairResponse::Have(entry.clone()))
             }
@@ -160,14 +160,14 @@ impl Node {
         self.repair.is_some()
     }
 
-    pub(super) fn tell_damage(&mut self) {
+    pub(super) fn report_damage(&mut self) {
         let Some(repair) = &self.repair else { return };
         let events: Vec<_> = repair.missing.values().cloned().map(NodeEvent::LogEntryDamaged).collect();
         events.into_iter().for_each(|event| self.event(event));
     }
 
     /// Somebody more can be asked.
-    pub(super) fn repair_from_anyone(&mut self) {
+    pub(super) fn retry_repair_now(&mut self) {
         if let Some(repair) = &mut self.repair {
             repair.due = self.now;
         }
@@ -175,7 +175,7 @@ impl Node {
 
     /// Asks the next member that can be reached, when it is time. If none can, it may be that nobody has
     /// tried: then any may be asked.
-    pub(super) fn work_repair(&mut self) {
+    pub(super) fn drive_repair(&mut self) {
         let now = self.now;
         let all = || self.peers.keys().copied();
         let mut peers: Vec<MemberId> = all().filter(|id| self.connected_to(*id)).collect();
@@ -190,29 +190,29 @@ impl Node {
         if self.snapshots.installing.is_some() {
             return;
         }
-        let next = peers.iter().find(|id| **id > repair.asked).or(peers.first());
+        let next = peers.iter().find(|id| **id > repair.last_peer).or(peers.first());
         let Some(&next) = next else { return };
-        repair.asked = next;
-        let entries = repair.missing.values().take(ASK_MAX).map(|damaged| damaged.id).collect();
+        repair.last_peer = next;
+        let entries = repair.missing.values().take(REQUEST_ENTRIES_MAX).map(|damaged| damaged.id).collect();
         self.send(next, &PeerMessage::RepairRequest { entries });
     }
 
-    pub(super) fn handle_repair_ask(&mut self, from: MemberId, entries: Vec<EntryId>) {
+    pub(super) fn handle_repair_request(&mut self, from: MemberId, entries: Vec<EntryId>) {
         let mut bytes = 0;
-        let mut answers = Vec::new();
+        let mut responses = Vec::new();
         let mut offers = false;
         let applied = self.state.applied().index;
-        for id in entries.into_iter().take(ASK_MAX) {
-            let answer = match &self.repair {
-                Some(repair) => repair.answer(id),
-                None => self.repair_answer(id),
+        for id in entries.into_iter().take(REQUEST_ENTRIES_MAX) {
+            let response = match &self.repair {
+                Some(repair) => repair.response(id),
+                None => self.repair_response(id),
             };
-            if let Some(RepairResponse::Have(entry)) = &answer {
+            if let Some(RepairResponse::Have(entry)) = &response {
                 bytes += entry.size();
             }
-            offers |= !matches!(answer, Some(RepairResponse::Have(_))) && id.index <= applied;
-            answers.extend(answer);
-            if bytes >= ANSWER_BYTES_MAX {
+            offers |= !matches!(response, Some(RepairResponse::Have(_))) && id.index <= applied;
+            responses.extend(response);
+            if bytes >= REPLY_BYTES_MAX {
                 break;
             }
         }
@@ -220,20 +220,21 @@ impl Node {
             self.send(from, &PeerMessage::RepairOffer { applied });
         }
         let term = self.consensus.term();
-        self.send(from, &PeerMessage::RepairReply { term, answers });
+        self.send(from, &PeerMessage::RepairReply { term, responses });
     }
 
     pub(super) fn handle_repair_offer(&mut self, from: MemberId, applied: Index) {
         let now = self.now;
         let Some(repair) = &mut self.repair else { return };
-        let other = repair.offer.filter(|(other, said)| *other != from && now < *said + OFFER_PATIENCE);
+        let other =
+            repair.offer.filter(|(other, offered_at)| *other != from && now < *offered_at + OFFER_TIMEOUT);
         if other.is_none() && repair.covered(applied).is_some() {
             repair.offer = Some((from, now));
         }
     }
 
     /// What this member has in an entry's place; `None` when that is not to be said for certain.
-    fn repair_answer(&self, id: EntryId) -> Option<RepairResponse> {
+    fn repair_response(&self, id: EntryId) -> Option<RepairResponse> {
         let log = self.consensus.log();
         if id.index < log.first() {
             return None;
@@ -245,7 +246,7 @@ impl Node {
         log.entry(id.index).map(|entry| RepairResponse::Have(entry.clone()))
     }
 
-    pub(super) fn handle_repair_reply(&mut self, from: MemberId, term: Term, answers: Vec<RepairResponse>) {
+    pub(super) fn handle_repair_reply(&mut self, from: MemberId, term: Term, responses: Vec<RepairResponse>) {
         let voters = self.voters();
         let peers = self.peers.len();
         if self.snapshots.installing.is_some() {
@@ -253,9 +254,9 @@ impl Node {
         }
         let Some(repair) = &mut self.repair else { return };
         let mut repaired = Vec::new();
-        let mut left_out = Vec::new();
-        for answer in answers {
-            match answer {
+        let mut discarded = Vec::new();
+        for response in responses {
+            match response {
                 RepairResponse::Have(entry) => {
                     let Some(damaged) = repair.missing.get(&entry.index).filter(|one| one.is(&entry)) else {
                         continue;
@@ -264,39 +265,39 @@ impl Node {
                     repair.missing.remove(&entry.index);
                     repair.entries += 1;
                     repair.bytes += entry.data.len();
-                    let place = repair.entry_mut(entry.index);
-                    *place.expect("what is missing is in the log") = entry;
+                    let position = repair.entry_mut(entry.index);
+                    *position.expect("what is missing is in the log") = entry;
                 }
                 RepairResponse::Absent(index) => {
                     let hard_state = repair.recovered.hard_state;
-                    let asked = repair.missing.contains_key(&index) && voters.contains(&from);
-                    if !asked || index <= hard_state.commit || term <= hard_state.term {
+                    let counts = repair.missing.contains_key(&index) && voters.contains(&from);
+                    if !counts || index <= hard_state.commit || term <= hard_state.term {
                         continue;
                     }
                     let absent = repair.absent.entry(index).or_default();
                     absent.insert(from);
                     if absent.len() > voters.len() / 2 {
-                        left_out.push(repair.missing[&index].id);
-                        repair.leave_out(index);
+                        discarded.push(repair.missing[&index].id);
+                        repair.discard_from(index);
                     }
                 }
             }
         }
-        let fruitful = !repaired.is_empty() || !left_out.is_empty();
-        repair.fruitless = if fruitful { 0 } else { repair.fruitless + 1 };
-        let offer = repair.offer.filter(|(_, said)| self.now < *said + OFFER_PATIENCE);
-        if repair.fruitless < peers {
+        let progressed = !repaired.is_empty() || !discarded.is_empty();
+        repair.empty_replies = if progressed { 0 } else { repair.empty_replies + 1 };
+        let offer = repair.offer.filter(|(_, offered_at)| self.now < *offered_at + OFFER_TIMEOUT);
+        if repair.empty_replies < peers {
             repair.due = self.now;
         } else if let (Some((offers, _)), Some(&index)) = (offer, repair.missing.keys().next()) {
             // While it is on its way, to ask again changes nothing.
             self.send(offers, &PeerMessage::RepairState { index });
-        } else if repair.tell <= self.now {
-            repair.tell = self.now + TELL_INTERVAL;
+        } else if repair.next_report <= self.now {
+            repair.next_report = self.now + REPORT_INTERVAL;
             let stuck = repair.missing.values().next().cloned();
-            stuck.into_iter().for_each(|damaged| self.event(NodeEvent::LogEntryNowhere(damaged)));
+            stuck.into_iter().for_each(|damaged| self.event(NodeEvent::LogEntryUnavailable(damaged)));
         }
-        for id in left_out {
-            self.event(NodeEvent::LogEntryLeftOut { index: id.index, term: id.term });
+        for id in discarded {
+            self.event(NodeEvent::LogEntryDiscarded { index: id.index, term: id.term });
         }
         if !repaired.is_empty() {
             self.append.emitted += 1;
@@ -306,7 +307,7 @@ impl Node {
     }
 
     /// The backend is that of another member now: goes on as a start from it and the log would.
-    pub(super) fn repair_behind_state(&mut self) -> Result<(), Fatal> {
+    pub(super) fn resume_repair_after_snapshot(&mut self) -> Result<(), Fatal> {
         let Some(mut repair) = self.repair.take() else { return Ok(()) };
         let applied = self.state.applied();
         let damaged = std::mem::take(&mut repair.missing).into_values().collect();
@@ -314,7 +315,7 @@ impl Node {
         let (log, first_append) = recover_log(log, applied)?;
         repair.set_log(log);
         repair.offer = None;
-        let log = repair.log_meanwhile(applied, self.state.voters().clone());
+        let log = repair.interim_log(applied, self.state.voters().clone());
         self.consensus = Consensus::new(&self.config, log, applied.index)?;
         self.repair = Some(repair);
         if let Some(append) = first_append {
@@ -326,8 +327,8 @@ impl Node {
 
     /// Starts Raft when every entry is whole and durable, and nothing else is in the log.
     pub(super) fn finish_repair(&mut self) {
-        let whole = self.repair.as_mut().filter(|repair| repair.missing.is_empty());
-        if let Some(append) = whole.and_then(Repair::take_cut) {
+        let complete = self.repair.as_mut().filter(|repair| repair.missing.is_empty());
+        if let Some(append) = complete.and_then(Repair::take_truncation) {
             self.write_log(append);
         }
         let durable = self.append.durable == self.append.emitted;

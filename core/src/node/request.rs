@@ -40,7 +40,7 @@ pub(super) enum Wait {
     /// Physical compaction up to a revision.
     Compaction(i64),
     /// Physical compaction to be at rest, for a hash.
-    Rest,
+    CompactionIdle,
     /// The end of a defragmentation.
     Defragment,
     /// Another leader.
@@ -68,8 +68,8 @@ pub(super) struct Requests {
     /// Boxed, because the map shifts its entries whenever the oldest one is removed.
     pending: BTreeMap<u64, Box<Pending>>,
     deadlines: BTreeSet<(Time, u64)>,
-    /// How many wait for [`Wait::Rest`]: looked at after each apply.
-    resting: usize,
+    /// How many wait for [`Wait::CompactionIdle`]: looked at after each apply.
+    waiting_hashes: usize,
     /// The keys and values that they hold.
     bytes: usize,
 }
@@ -77,7 +77,7 @@ pub(super) struct Requests {
 impl Requests {
     pub(super) fn insert(&mut self, id: u64, pending: Pending) {
         self.deadlines.insert((pending.deadline, id));
-        self.resting += usize::from(pending.wait == Wait::Rest);
+        self.waiting_hashes += usize::from(pending.wait == Wait::CompactionIdle);
         self.bytes += pending.request.bytes();
         let before = self.pending.insert(id, Box::new(pending));
         assert!(before.is_none(), "request id {id} was used twice");
@@ -86,7 +86,7 @@ impl Requests {
     pub(super) fn remove(&mut self, id: u64) -> Option<Pending> {
         let pending = self.pending.remove(&id)?;
         self.deadlines.remove(&(pending.deadline, id));
-        self.resting -= usize::from(pending.wait == Wait::Rest);
+        self.waiting_hashes -= usize::from(pending.wait == Wait::CompactionIdle);
         self.bytes -= pending.request.bytes();
         Some(*pending)
     }
@@ -104,8 +104,8 @@ impl Requests {
     }
 
     /// Whether a hash waits for physical compaction.
-    pub(super) fn any_rests(&self) -> bool {
-        self.resting > 0
+    pub(super) fn has_waiting_hashes(&self) -> bool {
+        self.waiting_hashes > 0
     }
 
     /// Gives a request another deadline.
@@ -136,7 +136,7 @@ impl Requests {
     }
 
     /// The ids of requests that are equal to this one.
-    pub(super) fn asking(&self, request: &Request) -> Vec<u64> {
+    pub(super) fn matching(&self, request: &Request) -> Vec<u64> {
         self.pending.iter().filter(|(_, pending)| pending.request == *request).map(|(id, _)| *id).collect()
     }
 }
@@ -164,7 +164,7 @@ impl Node {
         // A command puts its feature into use even if it is refused when it is applied.
         let may_enable =
             matches!(request, Request::EnableFeature(_) | Request::Migrate(MigrationRequest::Change(_)));
-        if is_judged_at_once(&request) || may_enable && !self.state.is_migrating() {
+        if is_authorized_on_arrival(&request) || may_enable && !self.state.is_migrating() {
             match self.state.permits_request(&caller, &request) {
                 Ok(Ok(())) => {}
                 Ok(Err(refusal)) => return self.reply(id, Err(refusal)),
@@ -201,7 +201,7 @@ impl Node {
                 self.write(id, Pending { caller, request, wait: Wait::Apply, deadline, leader });
             }
             // To raise or clear no alarm in particular does nothing.
-            Request::Alarm(_) => self.answer(id, ResponseBody::Alarm { alarms: Vec::new() }),
+            Request::Alarm(_) => self.respond(id, ResponseBody::Alarm { alarms: Vec::new() }),
             Request::MemberAdd { .. }
             | Request::MemberRemove { .. }
             | Request::MemberUpdate { .. }
@@ -211,24 +211,24 @@ impl Node {
             }
             Request::MemberList { linearizable: false } => {
                 let members = self.state.members();
-                self.answer(id, ResponseBody::Members { members });
+                self.respond(id, ResponseBody::Members { members });
             }
             Request::LeaseLeases => {
                 let leases = self.state.lessor().leases();
-                self.answer(id, ResponseBody::LeaseLeases { leases });
+                self.respond(id, ResponseBody::LeaseLeases { leases });
             }
             Request::Status => {
                 let body = ResponseBody::Status(self.status_response());
-                self.answer(id, body);
+                self.respond(id, body);
             }
             Request::HashKv { .. } => {
-                self.requests.insert(id, pending(Wait::Rest));
-                self.run_rested_hashes();
+                self.requests.insert(id, pending(Wait::CompactionIdle));
+                self.run_waiting_hashes();
             }
             Request::Hash => self.run_read(id, &caller, request),
             Request::Snapshot => {
                 let view = self.pin_view();
-                self.answer(id, ResponseBody::Snapshot { view });
+                self.respond(id, ResponseBody::Snapshot { view });
             }
             Request::Defragment => {
                 let first = self.requests.waiting(|wait| *wait == Wait::Defragment).is_empty();
@@ -275,7 +275,7 @@ impl Node {
         if self.has_full_disk(self.config.member_id) && !self.may_apply() {
             return self.reply(id, Err(Error::NoSpace));
         }
-        if committed > self.state.applied().index + BEHIND_MAX || self.is_silent() {
+        if committed > self.state.applied().index + BEHIND_MAX || self.is_backlogged() {
             return self.reply(id, Err(Error::TooManyRequests));
         }
         if let Some(cost) = space_needed(&pending.request)
@@ -357,7 +357,7 @@ impl Node {
     }
 
     /// The same with the header of this moment. As etcd's, the replies about members carry no revision.
-    pub(super) fn answer(&mut self, id: u64, body: ResponseBody) {
+    pub(super) fn respond(&mut self, id: u64, body: ResponseBody) {
         let mut header = self.header();
         if matches!(body, ResponseBody::MemberAdd { .. } | ResponseBody::Members { .. }) {
             header.revision = 0;
@@ -369,7 +369,7 @@ impl Node {
     pub(super) fn finish(&mut self, id: u64, result: Result<ResponseBody, Error>) {
         if self.requests.remove(id).is_some() {
             match result {
-                Ok(body) => self.answer(id, body),
+                Ok(body) => self.respond(id, body),
                 Err(error) => self.reply(id, Err(error)),
             }
         }
@@ -424,7 +424,7 @@ fn space_needed(request: &Request) -> Option<u64> {
 /// Whether a request is judged by this member's own state when it arrives: because it is answered from that
 /// state, or because it has effects before it is applied. Other reads are judged when they run, and all writes
 /// when they are applied.
-fn is_judged_at_once(request: &Request) -> bool {
+fn is_authorized_on_arrival(request: &Request) -> bool {
     matches!(
         request,
         Request::MemberList { linearizable: false }

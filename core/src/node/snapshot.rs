@@ -32,13 +32,13 @@ pub(super) fn recover_log(
             applied.index, log_start.index
         )));
     }
-    let term_there = if applied.index == log_start.index {
+    let term_at_applied = if applied.index == log_start.index {
         Some(log_start.term)
     } else {
         let offset = usize::try_from(applied.index - log_start.index - 1).unwrap_or(usize::MAX);
         entries.get(offset).map(|entry| entry.term)
     };
-    let installed = term_there != Some(applied.term);
+    let installed = term_at_applied != Some(applied.term);
     if installed {
         // A snapshot was installed and the process ended before the log heard of it.
         entries.clear();
@@ -60,8 +60,8 @@ pub(super) fn recover_log(
         )));
     }
     // The backend has what these did: the log begins after them. Their bytes go with their segment.
-    let needless = damaged.partition_point(|damaged| damaged.id.index <= applied.index);
-    if let Some(damaged) = damaged.drain(..needless).next_back() {
+    let covered = damaged.partition_point(|damaged| damaged.id.index <= applied.index);
+    if let Some(damaged) = damaged.drain(..covered).next_back() {
         log_start = LogStart { index: damaged.id.index, term: damaged.id.term };
         entries.retain(|entry| entry.index > log_start.index);
     }
@@ -224,7 +224,7 @@ impl Node {
                 self.emit_append(number, append, held);
             }
             None => {
-                if let Err(fatal) = self.repair_behind_state() {
+                if let Err(fatal) = self.resume_repair_after_snapshot() {
                     return self.fail(fatal);
                 }
             }
@@ -233,21 +233,21 @@ impl Node {
     }
 
     fn adopt_backend(&mut self, index: u64) -> Result<(), Fatal> {
-        let other_users = self.state.reopen(index)?;
+        let auth_changed = self.state.reopen(index)?;
         let applied = self.state.applied();
-        self.applied_unseen(applied.term);
+        self.handle_skipped_entries(applied.term);
         self.flush.reset(applied.index);
         self.hashing.forget();
-        if other_users {
+        if auth_changed {
             self.publish_auth(self.state.auth_state());
         }
         self.update_peers();
-        self.look_again_v2()?;
+        self.recheck_v2_waiters()?;
         self.watch.restored(&self.state.store().view());
         if self.state.is_migrating() {
             self.watch.revoke(&|_, _| Err(Error::Migrating));
         }
-        self.answer_compacted();
+        self.finish_compaction_requests();
         Ok(())
     }
 

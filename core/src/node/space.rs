@@ -16,17 +16,17 @@ use crate::planted::{self, Bug};
 use crate::types::MemberId;
 
 /// A disk counts as full for this long after the last word of it; drivers try again, and say so, each second.
-const FULL_FOR: Duration = Duration::from_secs(3);
+const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(3);
 /// What a row takes in memory beside its key and its value, about.
 const ROW_BYTES: usize = 200;
 
 impl Node {
     pub(super) fn handle_storage_full(&mut self) {
-        self.note_full_disk(self.config.member_id);
+        self.record_full_disk(self.config.member_id);
     }
 
     /// A member's disk is full: this one's, or that of a follower which says so.
-    pub(super) fn note_full_disk(&mut self, member: MemberId) {
+    pub(super) fn record_full_disk(&mut self, member: MemberId) {
         self.full_disks.insert(member, self.now);
         if planted::on(Bug::FullDiskStopsAll) {
             return self.raise_no_space(member);
@@ -48,7 +48,7 @@ impl Node {
     }
 
     pub(super) fn has_full_disk(&self, member: MemberId) -> bool {
-        self.full_disks.get(&member).is_some_and(|at| self.now.since(*at) < FULL_FOR)
+        self.full_disks.get(&member).is_some_and(|at| self.now.since(*at) < FULL_DISK_TIMEOUT)
     }
 
     /// Whether little enough waits to be flushed.
@@ -58,7 +58,7 @@ impl Node {
     }
 
     /// Whether so much is committed and waits that this member must not take more.
-    pub(super) fn is_silent(&self) -> bool {
+    pub(super) fn is_backlogged(&self) -> bool {
         self.apply_queue.bytes() >= self.config.log_bytes_max
     }
 }

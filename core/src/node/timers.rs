@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::job::Work;
-use super::raft_log::Keep;
+use super::raft_log::Retention;
 use super::request::Wait;
 use super::{AutoCompaction, Config, Node, NodeEvent, Output, Wakeup, WakeupReason};
 use crate::backend::Size;
@@ -67,11 +67,11 @@ pub(super) struct FlushState {
 impl FlushState {
     /// Whether a flush may start. What is written during a defragmentation waits for its end, but not without
     /// a bound.
-    fn takes_flush(&self, urgent: bool) -> bool {
+    fn can_start_flush(&self, urgent: bool) -> bool {
         !self.in_flight && (urgent || !self.defragmenting)
     }
 
-    fn rests(&self) -> bool {
+    fn is_idle(&self) -> bool {
         !self.in_flight && !self.defragmenting && !self.compacting
     }
 
@@ -105,7 +105,7 @@ impl Timers {
     }
 
     /// The clocks of all leases begin anew as soon as this member leads, or at once if it does.
-    pub(super) fn take_over_leases(&mut self) {
+    pub(super) fn restart_lease_clocks(&mut self) {
         self.leases_promoted = false;
     }
 }
@@ -159,9 +159,9 @@ impl Node {
             // A slice of work ended without an output that would have brought the driver back.
             return Some(Wakeup { at: self.now, reason: WakeupReason::Watch });
         }
-        let may_flush = self.flush.takes_flush(false)
+        let may_flush = self.flush.can_start_flush(false)
             && self.snapshots.installing.is_none()
-            && !self.apply_queue.is_away();
+            && !self.apply_queue.is_offloaded();
         let flush =
             self.flush.oldest.filter(|_| may_flush).map(|oldest| {
                 (oldest + self.config.flush_age_max).min(self.flush.newest + IDLE).max(self.now)
@@ -187,12 +187,12 @@ impl Node {
 
     pub(super) fn advance_time(&mut self) {
         self.tick();
-        self.work_failover();
-        self.work_repair();
+        self.drive_failover();
+        self.drive_repair();
         self.expire_requests();
         self.retry_reads();
         self.publish_attributes();
-        self.work_leases();
+        self.drive_leases();
         self.expire_v2();
         self.compact_automatically();
     }
@@ -214,15 +214,15 @@ impl Node {
             }
         }
         if due {
-            self.ask_again();
-            self.ask_forwarded_again();
-            self.work_leaving();
-            self.tell_last_voter();
+            self.retry_proposals();
+            self.retry_forwarded();
+            self.drive_leaving();
+            self.notify_last_voter();
             self.resign_if_stalled();
         }
     }
 
-    fn work_leases(&mut self) {
+    fn drive_leases(&mut self) {
         let revokes = planted::on(Bug::OldLeaderRevokes) && self.state.lessor().is_primary();
         if !self.is_leader() && !revokes || self.state.is_migrating() {
             return;
@@ -242,7 +242,7 @@ impl Node {
         // follows in the log begins with this proposal, so what is not in the log now cannot come
         // before it.
         for id in self.state.expired_leases(self.expiry_time()) {
-            if self.routing.is_ending(id, self.state.applied().index) {
+            if self.routing.is_being_revoked(id, self.state.applied().index) {
                 continue;
             }
             self.event(NodeEvent::LeaseExpired { id });
@@ -250,7 +250,7 @@ impl Node {
         }
         let mut checkpoints = self.state.lease_checkpoints(self.expiry_time(), self.consensus.last() + 1);
         // A checkpoint would shorten the new lease in the same way.
-        checkpoints.retain(|(id, _)| !self.routing.is_ending(*id, self.state.applied().index));
+        checkpoints.retain(|(id, _)| !self.routing.is_being_revoked(*id, self.state.applied().index));
         if !checkpoints.is_empty() {
             self.propose_internal(Op::LeaseCheckpoint(checkpoints));
         }
@@ -272,16 +272,16 @@ impl Node {
             return;
         }
         // A lease is renewed by a read: the lessor must have taken over before the first one runs.
-        self.work_leases();
+        self.drive_leases();
         self.run_confirmed_reads();
         self.release_expiry();
-        self.run_rested_hashes();
-        let keep = Keep {
+        self.run_waiting_hashes();
+        let keep = Retention {
             entries: self.config.catchup_entries,
             slack: self.config.snapshot_count,
             bytes: self.config.log_bytes_max,
-            everywhere_bytes: self.config.log_shared_bytes_max,
-            everywhere: self.everywhere(),
+            replicated_bytes: self.config.log_shared_bytes_max,
+            replicated_index: self.replicated_index(),
         };
         if self.consensus.compact(&keep) {
             let index = self.consensus.log().first();
@@ -291,14 +291,14 @@ impl Node {
 
     /// The last entry that no member lacks, as far as this one knows. A follower's entries are for the
     /// case that it leads next: others then lack as much as it keeps of what it thinks they have.
-    fn everywhere(&self) -> Index {
+    fn replicated_index(&self) -> Index {
         if !self.is_leader() {
             return self.state.applied().index;
         }
         self.consensus.matched_by_all()
     }
 
-    pub(super) fn work_watch(&mut self) {
+    pub(super) fn drive_watch(&mut self) {
         if self.failed {
             return;
         }
@@ -311,7 +311,7 @@ impl Node {
         if let Some(task) = self.watch.take_task() {
             self.start_job(Work::History { task: Box::new(task), view });
         }
-        let windows = self.watch.take_spent();
+        let windows = self.watch.take_retired();
         if !windows.is_empty() {
             self.start_job(Work::FreeHistory { windows });
         }
@@ -336,7 +336,7 @@ impl Node {
 
     /// Starts a flush, a compaction or a defragmentation when one is due.
     pub(super) fn maintain_storage(&mut self) {
-        if self.failed || self.snapshots.installing.is_some() || self.apply_queue.is_away() {
+        if self.failed || self.snapshots.installing.is_some() || self.apply_queue.is_offloaded() {
             return;
         }
         let pending = self.state.store().pending();
@@ -353,7 +353,7 @@ impl Node {
             || pending.entries >= FLUSHES_MAX * self.config.flush_entries_max
             || pending.bytes >= FLUSHES_MAX * self.config.flush_bytes_max
             || !self.may_apply();
-        if !self.flush.takes_flush(urgent) {
+        if !self.flush.can_start_flush(urgent) {
             return;
         }
         let aged = self.flush.oldest.is_some_and(|oldest| {
@@ -369,7 +369,7 @@ impl Node {
         {
             return self.start_flush();
         }
-        if !self.flush.rests() {
+        if !self.flush.is_idle() {
             return;
         }
         self.flush.wanted = false;
@@ -432,11 +432,11 @@ impl Node {
             return self.fail(fatal);
         }
         self.event(NodeEvent::CompactionFinished { revision: to });
-        self.answer_compacted();
+        self.finish_compaction_requests();
     }
 
     /// Answers who waits for a physical compaction that is over.
-    pub(super) fn answer_compacted(&mut self) {
+    pub(super) fn finish_compaction_requests(&mut self) {
         let to = self.state.store().compacted_revision();
         for id in self.requests.waiting(|wait| matches!(wait, Wait::Compaction(at) if *at <= to)) {
             self.finish(id, Ok(crate::api::ResponseBody::Compact));
@@ -463,7 +463,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_compaction_by_revision_leaves_as_many_as_it_is_told_to() {
+    fn revision_compaction_keeps_the_configured_number_of_revisions() {
         let mut config = Config::new(1, 1, 1, 1);
         config.auto_compaction = Some(AutoCompaction::Revision(100));
         let mut compactor = Timers::new(&config, Time(0)).compaction.unwrap();

@@ -20,7 +20,7 @@ use crate::types::Index;
 use crate::v2::{self, Action, Command, Event, Found, UnixNanos, Waiters, Watch};
 
 /// How long a poll waits until it has to ask again: so long one is kept whose client has gone.
-const WAIT_MAX: Duration = Duration::from_secs(10);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Nodes that expire within this time are removed together.
 const EXPIRY_BATCH: Duration = Duration::from_millis(100);
 /// When an expiry is proposed again that was not applied.
@@ -62,7 +62,7 @@ impl Node {
     }
 
     /// After a snapshot the store is another one: whoever waits must look again.
-    pub(super) fn look_again_v2(&mut self) -> Result<(), Fatal> {
+    pub(super) fn recheck_v2_waiters(&mut self) -> Result<(), Fatal> {
         for (id, watch) in self.v2.waiters.take_all() {
             match self.find_v2(&watch)? {
                 V2Result::Nothing => drop(self.v2.waiters.add(id, watch)),
@@ -84,13 +84,13 @@ impl Node {
                 }
             }
             V2Request::Find(watch) => match self.find_v2(watch) {
-                Ok(result) => self.answer_v2(id, result),
+                Ok(result) => self.respond_v2(id, result),
                 Err(fatal) => self.fail(fatal),
             },
             V2Request::Wait(watch) => self.wait_v2(id, pending, watch),
             V2Request::Stats => {
                 let watchers = self.v2.waiters.len() as u64;
-                self.answer_v2(id, V2Result::Stats { changes: self.state.v2().stats(), watchers });
+                self.respond_v2(id, V2Result::Stats { changes: self.state.v2().stats(), watchers });
             }
         }
     }
@@ -112,11 +112,11 @@ impl Node {
         match self.find_v2(&watch) {
             Ok(V2Result::Nothing) => {}
             Ok(_) if planted::on(Bug::V2WaitsForNext) => {}
-            Ok(result) => return self.answer_v2(id, result),
+            Ok(result) => return self.respond_v2(id, result),
             Err(fatal) => return self.fail(fatal),
         }
         if self.v2.waiters.add(id, watch) {
-            let deadline = self.now + WAIT_MAX;
+            let deadline = self.now + WAIT_TIMEOUT;
             self.requests.insert(id, Pending { wait: Wait::V2Event, deadline, ..pending });
         } else {
             self.reply(id, Err(Error::TooManyRequests));
@@ -126,7 +126,7 @@ impl Node {
     /// A poll has waited long enough.
     pub(super) fn end_v2_wait(&mut self, id: u64) {
         self.v2.waiters.remove(id);
-        self.answer_v2(id, V2Result::Nothing);
+        self.respond_v2(id, V2Result::Nothing);
     }
 
     fn response_v2(&self, result: V2Result) -> ResponseBody {
@@ -134,9 +134,9 @@ impl Node {
         ResponseBody::V2(V2Response { result, index: self.state.v2().index(), raft_index })
     }
 
-    fn answer_v2(&mut self, id: u64, result: V2Result) {
+    fn respond_v2(&mut self, id: u64, result: V2Result) {
         let body = self.response_v2(result);
-        self.answer(id, body);
+        self.respond(id, body);
     }
 
     fn finish_v2(&mut self, id: u64, result: V2Result) {
@@ -159,7 +159,7 @@ impl Node {
     }
 
     /// After a change: answers the polls that its events concern, and completes the answer to who asked for it.
-    pub(super) fn follow_v2(&mut self, events: &[Event], response: &mut V2Response) {
+    pub(super) fn handle_v2_applied(&mut self, events: &[Event], response: &mut V2Response) {
         let last = match &response.result {
             V2Result::Event(event) => Some(&**event),
             _ => None,

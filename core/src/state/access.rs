@@ -72,27 +72,27 @@ impl Replicated {
             return Ok(Ok(()));
         }
         let mut needs = Vec::new();
-        let standing = match op {
+        let privilege = match op {
             Op::Put(put) => {
                 access::put_needs(put, &mut needs);
-                Privilege::Known
+                Privilege::Authenticated
             }
             Op::DeleteRange(delete) => {
                 access::delete_needs(delete, &mut needs);
-                Privilege::Known
+                Privilege::Authenticated
             }
             Op::Txn(txn) => {
                 access::txn_needs(txn, &mut needs);
-                Privilege::Known
+                Privilege::Authenticated
             }
             Op::LeaseRevoke { id } => {
                 needs.extend((!planted::on(Bug::AuthLeaseRevoke)).then_some(Need::WriteAttached(*id)));
-                Privilege::Known
+                Privilege::Authenticated
             }
-            Op::LeaseGrant { .. } => Privilege::Known,
+            Op::LeaseGrant { .. } => Privilege::Authenticated,
             Op::Auth(AuthOp::IssueToken { .. }) => Privilege::Member,
             // Members propose these by themselves, and no client can ask for them.
-            Op::LeaseCheckpoint(_) | Op::Publish { .. } => Privilege::Anybody,
+            Op::LeaseCheckpoint(_) | Op::Publish { .. } => Privilege::Public,
             // The version is set by a member; what a client asks for is a downgrade.
             Op::ClusterVersion(_)
             | Op::Compact { .. }
@@ -102,9 +102,9 @@ impl Replicated {
             | Op::Migrate(_)
             | Op::Auth(_) => Privilege::Root,
             // The v2 store has users of its own.
-            Op::V2(_) => Privilege::Anybody,
+            Op::V2(_) => Privilege::Public,
         };
-        self.judge(caller, standing, &needs)
+        self.authorize(caller, privilege, &needs)
     }
 
     /// Whether a request may be answered from this member's state. Those that become commands are judged when
@@ -120,23 +120,23 @@ impl Replicated {
             return Ok(Ok(()));
         }
         let mut needs = Vec::new();
-        let standing = match request {
+        let privilege = match request {
             Request::Range(range) => {
                 access::range_needs(range, &mut needs);
-                Privilege::Known
+                Privilege::Authenticated
             }
             Request::Txn(txn) => {
                 access::txn_needs(txn, &mut needs);
-                Privilege::Known
+                Privilege::Authenticated
             }
             Request::LeaseKeepAlive { id } => {
                 needs.push(Need::WriteAttached(*id));
-                Privilege::Known
+                Privilege::Authenticated
             }
             Request::LeaseTimeToLive { id, keys } => {
-                let shown = *keys && !planted::on(Bug::AuthLeaseKeys);
-                needs.extend(shown.then_some(Need::ReadAttached(*id)));
-                Privilege::Known
+                let lists_keys = *keys && !planted::on(Bug::AuthLeaseKeys);
+                needs.extend(lists_keys.then_some(Need::ReadAttached(*id)));
+                Privilege::Authenticated
             }
             Request::LeaseLeases => {
                 // To look at the keys of very many leases would hold up everybody else: those are listed for who
@@ -146,16 +146,16 @@ impl Replicated {
                 } else {
                     needs.extend(self.lessor.leases().into_iter().map(Need::ReadAttached));
                 }
-                Privilege::Known
+                Privilege::Authenticated
             }
-            Request::MemberList { .. } | Request::Status => Privilege::Known,
-            Request::Alarm(alarm) if alarm.action == AlarmAction::Get => Privilege::Known,
-            Request::Auth(auth) => return Ok(self.permits_question(caller, auth)),
+            Request::MemberList { .. } | Request::Status => Privilege::Authenticated,
+            Request::Alarm(alarm) if alarm.action == AlarmAction::Get => Privilege::Authenticated,
+            Request::Auth(auth) => return Ok(self.permits_auth_request(caller, auth)),
             Request::Put(_)
             | Request::DeleteRange(_)
             | Request::LeaseGrant { .. }
             | Request::LeaseRevoke { .. }
-            | Request::V2(_) => Privilege::Anybody,
+            | Request::V2(_) => Privilege::Public,
             Request::Compact { .. }
             | Request::MemberAdd { .. }
             | Request::MemberRemove { .. }
@@ -171,35 +171,35 @@ impl Replicated {
             | Request::Migrate(_)
             | Request::Downgrade { .. } => Privilege::Root,
         };
-        self.judge(caller, standing, &needs)
+        self.authorize(caller, privilege, &needs)
     }
 
     /// Whether the caller may know this of the users and roles.
-    fn permits_question(&self, caller: &Caller, request: &AuthRequest) -> Verdict {
-        let who = identity(caller);
+    fn permits_auth_request(&self, caller: &Caller, request: &AuthRequest) -> Verdict {
+        let user = identity(caller);
         match request {
             AuthRequest::Status => Ok(()),
-            AuthRequest::UserGet { name } => self.auth.check_sees_user(who, name),
-            AuthRequest::RoleGet { role } => self.auth.check_sees_role(who, role),
+            AuthRequest::UserGet { name } => self.auth.check_may_view_user(user, name),
+            AuthRequest::RoleGet { role } => self.auth.check_may_view_role(user, role),
             AuthRequest::UserList | AuthRequest::RoleList | AuthRequest::Change(_) => {
-                self.auth.check_root(who)
+                self.auth.check_root(user)
             }
             AuthRequest::Credentials { .. } => Err(Error::PermissionDenied),
         }
     }
 
-    fn judge(&self, caller: &Caller, standing: Privilege, needs: &[Need]) -> Result<Verdict, Fatal> {
-        let who = identity(caller);
-        let stands = match standing {
-            Privilege::Anybody => Ok(()),
-            Privilege::Known => self.auth.check_known(who),
-            Privilege::Root => self.auth.check_root(who),
+    fn authorize(&self, caller: &Caller, privilege: Privilege, needs: &[Need]) -> Result<Verdict, Fatal> {
+        let user = identity(caller);
+        let granted = match privilege {
+            Privilege::Public => Ok(()),
+            Privilege::Authenticated => self.auth.check_authenticated(user),
+            Privilege::Root => self.auth.check_root(user),
             Privilege::Member => Err(Error::PermissionDenied),
         };
-        if stands.is_err() || needs.is_empty() {
-            return Ok(stands);
+        if granted.is_err() || needs.is_empty() {
+            return Ok(granted);
         }
-        match self.auth.access(who) {
+        match self.auth.access(user) {
             Ok(access) if access.is_full() => Ok(Ok(())),
             Ok(access) => access.check(needs, &self.store.view()),
             Err(refusal) => Ok(Err(refusal)),

@@ -23,7 +23,7 @@ pub enum Step {
     Done(Applied),
     /// It visits many rows: to be run on another thread. Nothing else may be applied or flushed before
     /// [`Replicated::adopt`].
-    Long(Box<LargeCommand>),
+    Large(Box<LargeCommand>),
 }
 
 /// What follows from a command.
@@ -102,7 +102,7 @@ pub enum Effect {
     /// Users, tokens or permissions changed.
     Auth(AuthUpdate),
     /// The cluster is the target of a migration: it serves no clients.
-    MigrationBegun {
+    MigrationStarted {
         /// The source.
         source: ClusterId,
     },
@@ -139,8 +139,8 @@ impl Replicated {
             let (changes, events) = Default::default();
             return Ok(Step::Done(Applied { result: Err(refusal), changes, events, effects }));
         }
-        if self.takes_long(&op)? {
-            return Ok(Step::Long(Box::new(self.branch(at, op, effects))));
+        if self.is_large(&op)? {
+            return Ok(Step::Large(Box::new(self.branch(at, op, effects))));
         }
         self.applied = at;
         let mut events = Vec::new();
@@ -227,7 +227,7 @@ impl Replicated {
         if self.lessor.revoke(id).is_err() {
             return Ok(Outcome { result: Err(Error::LeaseNotFound), changes: Vec::new() });
         }
-        self.write([Lease::no_row(id)]);
+        self.write([Lease::row_deletion(id)]);
         self.end_hold(id);
         if planted::on(Bug::LeaseKeepsKeys) {
             return Ok(Outcome { result: Ok(ResponseBody::LeaseRevoke), changes: Vec::new() });

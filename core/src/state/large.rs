@@ -61,7 +61,7 @@ impl LargeCommand {
 
 impl Replicated {
     /// Whether a command visits more rows than it may at once.
-    pub(super) fn takes_long(&self, op: &Op) -> Result<bool, Fatal> {
+    pub(super) fn is_large(&self, op: &Op) -> Result<bool, Fatal> {
         let rows_max = self.options.apply_rows_max;
         match op {
             _ if planted::on(Bug::ApplyInOneTurn) => Ok(false),
@@ -97,7 +97,7 @@ impl Replicated {
         self.applied = at;
         if let Some(id) = revoked {
             self.lessor.revoke(id).expect("it existed when the entry came up, and nothing was applied since");
-            self.write([Lease::no_row(id)]);
+            self.write([Lease::row_deletion(id)]);
             self.end_hold(id);
             effects.push(Effect::LeaseRevoked { id });
         }

@@ -142,7 +142,7 @@ impl Replicated {
                 // The attempt may have compared the data that is removed here.
                 self.abort_attempt();
                 self.store.clear(rows_max as usize)?;
-                self.note_migration(|migration| {
+                self.update_migration(|migration| {
                     (migration.last, migration.revision) = (Revision::default(), 0);
                 });
                 Ok(())
@@ -158,7 +158,7 @@ impl Replicated {
         Ok(done.map(|()| ResponseBody::Migration(status)))
     }
 
-    fn note_migration(&mut self, change: impl FnOnce(&mut Migration)) {
+    fn update_migration(&mut self, change: impl FnOnce(&mut Migration)) {
         let Some(migration) = &mut self.migration else { return };
         change(migration);
         let mut row = vec![FORMAT];
@@ -178,9 +178,9 @@ impl Replicated {
         }
         let last = Revision::default();
         self.migration = Some(Migration { source, open: false, last, revision: 0 });
-        self.note_migration(|_| {});
+        self.update_migration(|_| {});
         self.lessor.demote();
-        effects.push(Effect::MigrationBegun { source });
+        effects.push(Effect::MigrationStarted { source });
         Ok(Ok(()))
     }
 
@@ -196,7 +196,7 @@ impl Replicated {
         if after > last {
             return Ok(Err(Error::MigrationGap));
         }
-        let sound = changes.iter().all(|change| {
+        let valid = changes.iter().all(|change| {
             let kv = &change.kv;
             let (at, created) = (kv.mod_revision, kv.create_revision);
             let is_change = change.deleted || kv.version > 0 && (1..=at).contains(&created);
@@ -204,18 +204,18 @@ impl Replicated {
             (is_marker || is_change && !kv.key.is_empty()) && at > 0 && change.sub >= 0
         });
         let ascending = changes.windows(2).all(|pair| pair[0].revision() < pair[1].revision());
-        if !sound || !ascending || compacted > revision.max(self.store.revision()) {
+        if !valid || !ascending || compacted > revision.max(self.store.revision()) {
             return Ok(Err(Error::MigrationInvalid));
         }
         let known = changes.partition_point(|change| change.revision() <= last);
         self.store.copy(&changes[known..])?;
-        self.store.reach(revision);
+        self.store.advance_to(revision);
         let previous = self.store.compact_revision();
         if compacted > previous && self.store.compact(compacted)?.is_ok() {
             effects.push(Effect::Compacted { previous, revision: compacted });
         }
         let last = changes.last().map_or(last, |change| change.revision().max(last));
-        self.note_migration(|migration| {
+        self.update_migration(|migration| {
             (migration.last, migration.revision) = (last, migration.revision.max(revision));
         });
         Ok(Ok(()))
@@ -227,7 +227,7 @@ impl Replicated {
         }
         for id in if first { self.lessor.leases() } else { Vec::new() } {
             self.lessor.revoke(id).expect("it was just listed");
-            self.write([Lease::no_row(id)]);
+            self.write([Lease::row_deletion(id)]);
             self.end_hold(id);
         }
         for &(id, ttl) in leases {
@@ -275,7 +275,7 @@ impl Replicated {
             self.use_feature(Feature::Auth, effects)?;
             self.replace_auth(auth, effects);
         }
-        self.note_migration(|migration| migration.open = true);
+        self.update_migration(|migration| migration.open = true);
         effects.push(Effect::MigrationEnded { revision });
         Ok(Ok(()))
     }

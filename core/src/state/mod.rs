@@ -27,13 +27,13 @@ mod access;
 mod alarms;
 mod apply;
 mod large;
+mod maintenance;
 mod migration;
 mod position;
 mod switch;
 #[cfg(test)]
 mod tests;
 mod translated;
-mod upkeep;
 mod version;
 
 use std::collections::BTreeSet;
@@ -149,17 +149,17 @@ impl Replicated {
                 next.applied.index
             )));
         }
-        next.store.count_from(&self.store);
-        next.lessor.count_from(self.lessor.counts());
+        next.store.inherit_counts(&self.store);
+        next.lessor.inherit_counts(self.lessor.counts());
         if planted::on(Bug::SnapshotKeepsApplied) {
             next.applied.index = self.applied.index;
         }
         if planted::on(Bug::SnapshotForgetsLeases) {
             next.lessor.load([])?;
         }
-        let other_users = next.auth != self.auth;
+        let auth_changed = next.auth != self.auth;
         *self = next;
-        Ok(other_users)
+        Ok(auth_changed)
     }
 
     /// The last entry of the log that is applied.

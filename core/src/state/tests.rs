@@ -52,7 +52,7 @@ fn apply_as(state: &mut Replicated, caller: &Caller, op: Op) -> Applied {
     let command = Command { id: CommandId::default(), caller: caller.clone(), op };
     match state.apply(LogStart { index: index + 1, term }, command, Time(0)).unwrap() {
         Step::Done(applied) => applied,
-        Step::Long(command) => {
+        Step::Large(command) => {
             let done = command.run().unwrap();
             assert_eq!(state.applied().index, index, "nothing is visible before it is adopted");
             state.adopt(done)

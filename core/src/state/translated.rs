@@ -24,7 +24,7 @@ use crate::v2::import::MemoryRows;
 use crate::v2::{Event, V2Store};
 
 /// How many changes of etcd's v2 store a command is that is not itself one of that store.
-fn changes_of_v2(cluster: &Cluster, op: &Op) -> u64 {
+fn v2_index_increment(cluster: &Cluster, op: &Op) -> u64 {
     match op {
         // The member goes, and its id is noted.
         Op::Member(MemberChange::Remove(_)) => 2,
@@ -56,8 +56,8 @@ impl Replicated {
         events: &mut Vec<Event>,
         effects: &mut Vec<Effect>,
     ) -> Result<Outcome, Fatal> {
-        let counted = if self.uses(Feature::V2) { changes_of_v2(&self.cluster, &op) } else { 0 };
-        let ends_tokens = matches!(op, Op::Auth(_));
+        let counted = if self.uses(Feature::V2) { v2_index_increment(&self.cluster, &op) } else { 0 };
+        let revokes_tokens = matches!(op, Op::Auth(_));
         let done = || Outcome { result: Ok(ResponseBody::Done), changes: Vec::new() };
         let outcome = match op {
             Op::ClusterVersion(_) => done(),
@@ -70,10 +70,10 @@ impl Replicated {
             op => self.apply_op(op, now, events, effects)?,
         };
         if outcome.result.is_ok() && counted > 0 {
-            self.v2.pass_over(&mut self.store, counted);
+            self.v2.advance_index(&mut self.store, counted);
         }
-        if outcome.result.is_ok() && ends_tokens {
-            let rows = self.auth.end_tokens();
+        if outcome.result.is_ok() && revokes_tokens {
+            let rows = self.auth.revoke_tokens();
             self.write(rows.into_iter().map(|(key, value)| (Table::Auth, key, value)));
         }
         Ok(outcome)
@@ -103,7 +103,7 @@ impl Replay {
     /// # Errors
     /// The rows are damaged.
     pub fn apply(&mut self, op: &Op) -> Result<(), Fatal> {
-        let counted = changes_of_v2(&self.cluster, op);
+        let counted = v2_index_increment(&self.cluster, op);
         let done = match op {
             Op::Member(change) => self.cluster.apply(change).is_ok(),
             Op::Publish { member, name, client_urls } => {
@@ -117,7 +117,7 @@ impl Replay {
                 // What a client did wrong changes nothing but a count.
                 let _ = store.apply(rows, &op.command, op.now)?;
             } else if done && counted > 0 {
-                store.pass_over(rows, counted);
+                store.advance_index(rows, counted);
             }
         }
         Ok(())

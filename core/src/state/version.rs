@@ -56,7 +56,7 @@ pub(super) fn load_features(store: &Store) -> Result<BTreeSet<Feature>, Fatal> {
     let rows = store.scan(Table::Features)?;
     let features = rows.iter().map(|(key, _)| {
         let name = String::from_utf8_lossy(key);
-        Feature::named(&name).ok_or_else(|| {
+        Feature::from_name(&name).ok_or_else(|| {
             Fatal(format!(
                 "the database uses the feature \"{name}\", which this version does not support: start a newer \
                  version"

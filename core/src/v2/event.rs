@@ -93,7 +93,7 @@ impl Event {
     }
 
     /// Whether it may have changed what expires next.
-    pub(super) fn concerns_expiry(&self) -> bool {
+    pub(super) fn affects_expiry(&self) -> bool {
         let expires = |node: &KeyNode| node.expires.is_some();
         expires(&self.node) || self.prev_node.as_ref().is_some_and(expires) || self.removes_directory()
     }

@@ -250,9 +250,9 @@ pub const AUTH_DIRECTORY: &[u8] = b"/_\0auth";
 ///
 /// # Errors
 /// It has too many levels.
-pub fn place_of(path: &str) -> Result<Option<Path>, String> {
+pub fn translate_path(path: &str) -> Result<Option<Path>, String> {
     let below = |part: &str| path.strip_prefix(part).filter(|rest| rest.is_empty() || rest.starts_with('/'));
-    let place = if let Some(key) = below("/1") {
+    let translated = if let Some(key) = below("/1") {
         key.as_bytes().to_vec()
     } else if let Some(record) = below("/2") {
         // The sign keeps a name like `..` from being anything but a name.
@@ -264,11 +264,11 @@ pub fn place_of(path: &str) -> Result<Option<Path>, String> {
     } else {
         return Ok(None);
     };
-    Path::new(&place).map(Some).ok_or_else(|| format!("the key {path} has too many levels"))
+    Path::new(&translated).map(Some).ok_or_else(|| format!("the key {path} has too many levels"))
 }
 
 fn read_nodes(node: &NodeJson, rows: &mut MemoryRows) -> Result<(), String> {
-    let path = place_of(&node.path)?.ok_or_else(|| format!("{} is not where it belongs", node.path))?;
+    let path = translate_path(&node.path)?.ok_or_else(|| format!("{} is not where it belongs", node.path))?;
     if !path.is_root() {
         let stored = StoredNode {
             created: node.created_index,
@@ -282,7 +282,7 @@ fn read_nodes(node: &NodeJson, rows: &mut MemoryRows) -> Result<(), String> {
 }
 
 fn read_event(event: EventJson) -> Result<Option<Event>, String> {
-    if place_of(&event.node.key)?.is_none() {
+    if translate_path(&event.node.key)?.is_none() {
         return Ok(None);
     }
     let actions = [
@@ -303,7 +303,7 @@ fn read_event(event: EventJson) -> Result<Option<Event>, String> {
 
 fn read_extern(node: ExternJson) -> Result<KeyNode, String> {
     Ok(KeyNode {
-        key: place_of(&node.key)?.unwrap_or_default(),
+        key: translate_path(&node.key)?.unwrap_or_default(),
         value: node.value.map(|value| value.into_bytes().into()),
         dir: node.dir,
         expires: node.expiration.map_or(Ok(None), |time| unix_nanos(&time))?,
@@ -384,12 +384,12 @@ mod tests {
             matches!(event, crate::v2::Found::Event(event) if event.index() == 6),
             "the history came along"
         );
-        store.pass_over(&mut rows, 2);
+        store.advance_index(&mut rows, 2);
         assert_eq!(V2Store::load(&rows).unwrap().index(), 12);
     }
 
     #[test]
-    fn places_in_both_trees() {
+    fn etcd_paths_are_translated() {
         for (from, to) in [
             ("/1", Some("")),
             ("/1/a/b", Some("/a/b")),
@@ -400,13 +400,13 @@ mod tests {
             ("/0/version", None),
             ("/11", None),
         ] {
-            let place = place_of(from).unwrap();
-            assert_eq!(place.as_ref().map(Path::as_bytes), to.map(str::as_bytes), "{from}");
+            let translated = translate_path(from).unwrap();
+            assert_eq!(translated.as_ref().map(Path::as_bytes), to.map(str::as_bytes), "{from}");
         }
     }
 
     #[test]
-    fn what_is_no_store_is_refused() {
+    fn invalid_json_is_rejected() {
         for (from, to) in
             [("{\"Root\"", "[\"Root\""), ("2026-12-18T17", "2026-12-48T17"), ("\"update\"", "\"x\"")]
         {

@@ -166,9 +166,9 @@ pub(super) fn scan_events<T: DeserializeOwned>(
     })
 }
 
-/// `texts` is the length of what the row holds of clients, because growing the buffer costs as much as filling it.
-pub(super) fn encode(row: &impl Serialize, texts: usize) -> Bytes {
-    let mut out = Vec::with_capacity(texts + ENCODED_BYTES);
+/// `payload_bytes` is the length of what the row holds of clients, because growing the buffer costs as much as filling it.
+pub(super) fn encode(row: &impl Serialize, payload_bytes: usize) -> Bytes {
+    let mut out = Vec::with_capacity(payload_bytes + ENCODED_BYTES);
     out.push(FORMAT);
     bincode::serde::encode_into_std_write(row, &mut out, bincode::config::standard())
         .expect("a row always encodes into memory");

@@ -115,7 +115,7 @@ impl CopiedNode {
 
 /// Whom an event concerns.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Mark {
+pub(super) struct EventSummary {
     pub(super) index: u64,
     pub(super) key: Path,
     /// It removed all that was below its key.
@@ -123,7 +123,7 @@ pub(super) struct Mark {
     pub(super) refresh: bool,
 }
 
-impl Mark {
+impl EventSummary {
     pub(super) fn of(event: &Event) -> Self {
         Self {
             index: event.index(),
@@ -147,11 +147,11 @@ pub struct Watch {
 
 impl Watch {
     /// Whether the event concerns this watch. The end of a directory concerns everybody below it.
-    pub(super) fn wants(&self, mark: &Mark) -> bool {
+    pub(super) fn wants(&self, summary: &EventSummary) -> bool {
         let below =
-            || self.recursive && mark.key.is_below(&self.path) && !mark.key.is_hidden_from(&self.path);
-        let gone = || mark.removes_directory && self.path.is_below(&mark.key);
-        mark.index >= self.since && !mark.refresh && (mark.key == self.path || below() || gone())
+            || self.recursive && summary.key.is_below(&self.path) && !summary.key.is_hidden_from(&self.path);
+        let gone = || summary.removes_directory && self.path.is_below(&summary.key);
+        summary.index >= self.since && !summary.refresh && (summary.key == self.path || below() || gone())
     }
 }
 
@@ -169,7 +169,7 @@ pub enum Found {
 pub struct V2Store {
     head: Head,
     next_expiry: Option<UnixNanos>,
-    history: VecDeque<Mark>,
+    history: VecDeque<EventSummary>,
     /// Events up to this index happened in another cluster and are not in the history.
     copied_index: u64,
 }
@@ -191,7 +191,7 @@ impl V2Store {
     /// The backend failed, or a row is damaged.
     pub fn load(rows: &dyn Rows) -> Result<Self, Fatal> {
         let mut history = VecDeque::new();
-        rows::scan_events(rows, |event: Event| history.push_back(Mark::of(&event)))?;
+        rows::scan_events(rows, |event: Event| history.push_back(EventSummary::of(&event)))?;
         if planted::on(Bug::V2HistoryNotLoaded) {
             history.clear();
         }
@@ -240,7 +240,7 @@ impl V2Store {
         let events = result.as_deref().unwrap_or_default();
         self.count(command, events.len() as u64);
         rows.set(rows::head_key(), Some(rows::encode(&self.head, 0)));
-        if events.iter().any(Event::concerns_expiry) {
+        if events.iter().any(Event::affects_expiry) {
             self.next_expiry = rows::first_expiry(rows)?.map(|(at, _)| at);
         }
         Ok(result)
@@ -277,7 +277,7 @@ impl V2Store {
     }
 
     /// Counts changes that etcd's v2 store has besides those of users: its members are in the same tree.
-    pub fn pass_over(&mut self, rows: &mut dyn RowsMut, changes: u64) {
+    pub fn advance_index(&mut self, rows: &mut dyn RowsMut, changes: u64) {
         self.head.index += changes;
         rows.set(rows::head_key(), Some(rows::encode(&self.head, 0)));
     }
@@ -293,12 +293,12 @@ impl V2Store {
             let cause = format!("the requested history has been cleared [{first}/{}]", watch.since);
             return Ok(Err(V2Error { code: Code::EventIndexCleared, cause: cause.into(), index }));
         }
-        let from = self.history.partition_point(|mark| mark.index < watch.since);
-        let Some(mark) = self.history.range(from..).find(|mark| watch.wants(mark)) else {
+        let from = self.history.partition_point(|summary| summary.index < watch.since);
+        let Some(summary) = self.history.range(from..).find(|summary| watch.wants(summary)) else {
             return Ok(Ok(Found::Nothing));
         };
-        let event = rows::read(rows, &rows::event_key(mark.index))?
-            .ok_or_else(|| Fatal(format!("the v2 store has lost the event at index {}", mark.index)))?;
+        let event = rows::read(rows, &rows::event_key(summary.index))?
+            .ok_or_else(|| Fatal(format!("the v2 store has lost the event at index {}", summary.index)))?;
         Ok(Ok(Found::Event(Box::new(event))))
     }
 
@@ -322,8 +322,8 @@ impl V2Store {
     fn record(&mut self, rows: &mut dyn RowsMut, event: &Event) {
         self.head.index = event.index();
         rows.set(rows::event_key(event.index()), Some(rows::encode(event, event.bytes())));
-        self.history.push_back(Mark::of(event));
-        while let Some(old) = self.history.front().map(|mark| mark.index)
+        self.history.push_back(EventSummary::of(event));
+        while let Some(old) = self.history.front().map(|summary| summary.index)
             && old + HISTORY <= self.head.index
         {
             self.history.pop_front();
@@ -374,7 +374,7 @@ impl Change<'_> {
             }
             Command::CompareAndSwap { path, expected, value, ttl, refresh } => {
                 self.update(path, Action::CompareAndSwap, value, *ttl, *refresh, |change, node| {
-                    Ok(change.differs(path, node, expected))
+                    Ok(change.mismatch(path, node, expected))
                 })
             }
             Command::Delete { path, dir, recursive } => self.remove(path, Action::Delete, |change, node| {
@@ -390,7 +390,7 @@ impl Change<'_> {
             }),
             Command::CompareAndDelete { path, expected } => {
                 self.remove(path, Action::CompareAndDelete, |change, node| {
-                    Ok(change.differs(path, node, expected))
+                    Ok(change.mismatch(path, node, expected))
                 })
             }
             Command::Expire { .. } => unreachable!("an expiry makes any number of changes"),
@@ -440,8 +440,9 @@ impl Change<'_> {
         };
         let node = self.node(dir, if refresh { old } else { value }, ttl);
         tree::put(self.rows, path, Some(&before), &node);
-        let (shown, prev) = (tree::show(path, &node, self.now), tree::show(path, &before, self.now));
-        Ok(Ok(self.event(Action::Set, shown, Some(prev), refresh)))
+        let (visible, prev) =
+            (tree::to_key_node(path, &node, self.now), tree::to_key_node(path, &before, self.now));
+        Ok(Ok(self.event(Action::Set, visible, Some(prev), refresh)))
     }
 
     /// Makes a node where none is, and the directories above it.
@@ -462,7 +463,7 @@ impl Change<'_> {
             Err(error) => return Ok(Err(error)),
         }
         tree::put(self.rows, path, None, &node);
-        Ok(Ok(self.event(action, tree::show(path, &node, self.now), None, false)))
+        Ok(Ok(self.event(action, tree::to_key_node(path, &node, self.now), None, false)))
     }
 
     /// Changes a node that exists, unless `refuse` finds a reason against it.
@@ -494,8 +495,9 @@ impl Change<'_> {
             }
         }
         tree::put(self.rows, path, Some(&before), &node);
-        let (shown, prev) = (tree::show(path, &node, self.now), tree::show(path, &before, self.now));
-        Ok(Ok(self.event(action, shown, Some(prev), refresh)))
+        let (visible, prev) =
+            (tree::to_key_node(path, &node, self.now), tree::to_key_node(path, &before, self.now));
+        Ok(Ok(self.event(action, visible, Some(prev), refresh)))
     }
 
     /// Removes a node with all that is below it, unless `refuse` finds a reason against it.
@@ -517,13 +519,13 @@ impl Change<'_> {
             return Ok(Err(error));
         }
         tree::remove(self.rows, path, &before)?;
-        let prev = tree::show(path, &before, self.now);
-        let shown = KeyNode { value: None, expires: None, ttl: 0, ..prev.clone() };
-        Ok(Ok(self.event(action, shown, Some(prev), false)))
+        let prev = tree::to_key_node(path, &before, self.now);
+        let visible = KeyNode { value: None, expires: None, ttl: 0, ..prev.clone() };
+        Ok(Ok(self.event(action, visible, Some(prev), false)))
     }
 
     /// Why a key is not as expected.
-    fn differs(&self, path: &Path, node: &StoredNode, expected: &Expected) -> Option<V2Error> {
+    fn mismatch(&self, path: &Path, node: &StoredNode, expected: &Expected) -> Option<V2Error> {
         let Some(value) = &node.value else { return Some(self.error(Code::NotFile, path.bytes())) };
         let mut parts: Vec<Vec<u8>> = Vec::new();
         if !expected.value.is_empty() && expected.value != value {

@@ -20,7 +20,7 @@ pub fn get(
     recursive: bool,
     now: UnixNanos,
 ) -> Result<Result<Event, V2Error>, Fatal> {
-    let mut found = look(rows, path, now)?;
+    let mut found = lookup(rows, path, now)?;
     if let Ok(event) = &mut found
         && event.node.dir
     {
@@ -38,7 +38,7 @@ pub fn get_key(
     path: &Path,
     now: UnixNanos,
 ) -> Result<Option<Result<Event, V2Error>>, Fatal> {
-    let found = look(rows, path, now)?;
+    let found = lookup(rows, path, now)?;
     Ok(Some(found).filter(|found| !found.as_ref().is_ok_and(|event| event.node.dir)))
 }
 
@@ -50,10 +50,10 @@ pub fn index(rows: &dyn Rows) -> Result<u64, Fatal> {
     Ok(head(rows)?.index)
 }
 
-fn look(rows: &dyn Rows, path: &Path, now: UnixNanos) -> Result<Result<Event, V2Error>, Fatal> {
+fn lookup(rows: &dyn Rows, path: &Path, now: UnixNanos) -> Result<Result<Event, V2Error>, Fatal> {
     Ok(match find(rows, path, 0)? {
         Ok(node) => {
-            let node = show(path, &node, now);
+            let node = to_key_node(path, &node, now);
             Ok(Event { action: Action::Get, node, prev_node: None, refresh: false })
         }
         // Only an error tells the index here, which is another row to read.
@@ -85,7 +85,7 @@ pub(super) fn find(rows: &dyn Rows, path: &Path, index: u64) -> Result<Result<St
 }
 
 /// A node as answers show it, without children.
-pub(super) fn show(path: &Path, node: &StoredNode, now: UnixNanos) -> KeyNode {
+pub(super) fn to_key_node(path: &Path, node: &StoredNode, now: UnixNanos) -> KeyNode {
     KeyNode {
         key: path.clone(),
         value: node.value.clone(),
@@ -104,7 +104,7 @@ fn list(rows: &dyn Rows, directory: &Path, recursive: bool, now: UnixNanos) -> R
     rows.scan(Bound::Included(&start), Bound::Excluded(&end), &mut |key, value| {
         let path = rows::node_path(key);
         if !path.is_hidden_from(directory) {
-            nodes.push(show(&path, &rows::decode(key, value)?, now));
+            nodes.push(to_key_node(&path, &rows::decode(key, value)?, now));
         }
         Ok(ControlFlow::Continue(()))
     })?;

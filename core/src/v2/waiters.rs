@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
-use super::store::Mark;
+use super::store::EventSummary;
 use super::{Event, Path, Watch};
 
 /// Long polls that one member keeps.
@@ -58,19 +58,19 @@ impl Waiters {
         if self.watches.is_empty() {
             return Vec::new();
         }
-        let mark = Mark::of(event);
+        let summary = EventSummary::of(event);
         let mut ids = BTreeSet::new();
         let root = Path::default();
-        for path in std::iter::once(root).chain(mark.key.levels()) {
+        for path in std::iter::once(root).chain(summary.key.levels()) {
             let here = (Bound::Included((path.clone(), 0)), Bound::Included((path, u64::MAX)));
             ids.extend(self.by_path.range(here).map(|(_, id)| *id));
         }
-        if mark.removes_directory {
-            let after = (Bound::Excluded((mark.key.clone(), u64::MAX)), Bound::Unbounded);
-            let starts = |path: &Path| path.as_bytes().starts_with(mark.key.as_bytes());
+        if summary.removes_directory {
+            let after = (Bound::Excluded((summary.key.clone(), u64::MAX)), Bound::Unbounded);
+            let starts = |path: &Path| path.as_bytes().starts_with(summary.key.as_bytes());
             ids.extend(self.by_path.range(after).take_while(|(path, _)| starts(path)).map(|(_, id)| *id));
         }
-        ids.retain(|id| self.watches[id].wants(&mark));
+        ids.retain(|id| self.watches[id].wants(&summary));
         ids.iter().for_each(|id| drop(self.remove(*id)));
         ids.into_iter().collect()
     }

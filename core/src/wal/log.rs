@@ -39,7 +39,7 @@ pub(super) struct Segment {
 
 impl Segment {
     /// Takes note that the segment holds the append, which `extent` has taken in.
-    pub(super) fn hold(&mut self, append: &Append, extent: &Extent) {
+    pub(super) fn record_append(&mut self, append: &Append, extent: &Extent) {
         let last = extent.last.index;
         self.index_max = if append.entries.is_empty() { self.index_max.min(last) } else { last };
     }
@@ -392,7 +392,7 @@ impl<D: Disk> Wal<D> {
         self.hard_state = hard_state;
         self.extent.apply(append, previous_term);
         void_replaced(&mut self.full, append);
-        self.active.segment.hold(append, &self.extent);
+        self.active.segment.record_append(append, &self.extent);
         Ok(AppendStats { bytes })
     }
 

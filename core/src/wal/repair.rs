@@ -111,9 +111,9 @@ fn assemble(bytes: &Bytes, head: BatchHead, rows: &[Row]) -> Option<Repaired> {
     let head_bytes = head.encode();
     let (trailer_bytes, chain) = encode_trailer(&head_bytes, rows, &head.hard_state);
     let (mut entries, mut holes) = (Vec::with_capacity(rows.len()), Vec::new());
-    for (place, row) in rows.iter().enumerate() {
+    for (position, row) in rows.iter().enumerate() {
         let at = usize::try_from(row.offset).ok()?;
-        let next = rows.get(place + 1).map_or(end as u64, |next| next.offset);
+        let next = rows.get(position + 1).map_or(end as u64, |next| next.offset);
         let data_len = next.checked_sub(row.offset)?.checked_sub(ENTRY_HEAD_LEN as u64)?;
         let EntryId { term, index } = row.id;
         match decode_entry(bytes, at, end) {

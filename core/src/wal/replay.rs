@@ -314,7 +314,7 @@ impl State {
         self.recovered.log_start = self.extent.start;
         self.recovered.hard_state = head.hard_state;
         void_replaced(&mut self.full, append);
-        segment.hold(append, &self.extent);
+        segment.record_append(append, &self.extent);
         Ok(())
     }
 }

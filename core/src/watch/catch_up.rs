@@ -130,7 +130,7 @@ impl Window {
     }
 
     /// Whether the window has one revision of so many changes that it is no work for the event loop.
-    pub(super) fn is_long(&self, options: &WatchOptions) -> bool {
+    pub(super) fn is_large(&self, options: &WatchOptions) -> bool {
         self.changes.len() > options.catch_up_rows_max + options.revision_rows_max
     }
 
@@ -156,7 +156,7 @@ impl Window {
 
     /// Forgets what was read or built for watchers when it outgrows what the window itself may hold.
     pub(super) fn trim(&mut self, options: &WatchOptions) {
-        if self.is_long(options) {
+        if self.is_large(options) {
             return;
         }
         if self.batched > 8 * options.catch_up_rows_max {

@@ -14,7 +14,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::catch_up::{Window, WindowTask};
-use super::stream::{Stream, Total};
+use super::stream::{InFlightBytes, Stream};
 use super::watcher::{Groups, Interest, Watcher};
 use super::{HistoryReader, WatchOptions, WatchStats};
 use crate::api::{WatchBatch, WatchCreateRequest, WatchResponse};
@@ -40,9 +40,9 @@ pub struct WatchHub {
     streams: BTreeMap<u64, Stream>,
     groups: Groups,
     /// What synced watchers are still to be sent.
-    gathered: deliver::Gathered,
+    pending: deliver::PendingEvents,
     /// What is on its way on all streams.
-    in_flight: Total,
+    in_flight: InFlightBytes,
     /// The window that was read last, as long as somebody may go on in it.
     window: Option<Window>,
     /// A long revision is being read on another thread, for the streams that are parked. The task waits here
@@ -52,7 +52,7 @@ pub struct WatchHub {
     arrived: Option<Window>,
     parked: Vec<u64>,
     /// Windows that another thread shall free.
-    spent: Vec<Window>,
+    retired: Vec<Window>,
     /// Streams that have room and something to send from outside of `notify`, in turn.
     waiting: VecDeque<u64>,
     /// The waiting streams with unsynced watchers, by their lowest position.
@@ -83,14 +83,14 @@ impl WatchHub {
             sent_events: 0,
             streams: BTreeMap::new(),
             groups: Groups::new(seed),
-            gathered: deliver::Gathered::default(),
-            in_flight: Total::default(),
+            pending: deliver::PendingEvents::default(),
+            in_flight: InFlightBytes::default(),
             window: None,
             reading: false,
             task: None,
             arrived: None,
             parked: Vec::new(),
-            spent: Vec::new(),
+            retired: Vec::new(),
             waiting: VecDeque::new(),
             lagging: BTreeSet::new(),
             timers: BTreeSet::new(),
@@ -115,7 +115,7 @@ impl WatchHub {
         self.slow_watchers -= state.unsynced.len();
         self.watchers -= state.watchers.len();
         for (&id, watcher) in &state.watchers {
-            self.groups.leave(watcher.group, watcher.cohort(stream), id);
+            self.groups.leave(watcher.group, watcher.subgroup(stream), id);
         }
         if let Some(position) = state.lagging_at {
             self.lagging.remove(&(position, stream));
@@ -147,7 +147,7 @@ impl WatchHub {
         store: &dyn HistoryReader,
     ) -> Result<(), Error> {
         self.deliver();
-        self.saw(store);
+        self.observe(store);
         let revision = store.revision();
         let Some(state) = self.streams.get_mut(&stream) else { return Ok(()) };
         if state.in_flight() >= self.options.control_max {
@@ -182,7 +182,7 @@ impl WatchHub {
         state.watchers.insert(watch_id, watcher);
         self.watchers += 1;
         if synced {
-            self.groups.list(group, watcher.cohort(stream), watch_id, next);
+            self.groups.list(group, watcher.subgroup(stream), watch_id, next);
         } else {
             state.unsynced.insert((next, watch_id));
             self.slow_watchers += 1;
@@ -225,14 +225,14 @@ impl WatchHub {
         }
     }
 
-    /// Cancels the watchers that their clients may no longer have; `judge` says why. They are sent what
+    /// Cancels the watchers that their clients may no longer have; `authorize` says why. They are sent what
     /// happened before, and nothing later.
-    pub fn revoke(&mut self, judge: &dyn Fn(&Caller, &KeyRange) -> Result<(), Error>) {
+    pub fn revoke(&mut self, authorize: &dyn Fn(&Caller, &KeyRange) -> Result<(), Error>) {
         self.deliver();
         let mut refused = Vec::new();
         for (&stream, state) in &self.streams {
             for (&id, watcher) in &state.watchers {
-                if let Err(refusal) = judge(&state.caller, &self.groups.interest(watcher.group).range) {
+                if let Err(refusal) = authorize(&state.caller, &self.groups.interest(watcher.group).range) {
                     refused.push((stream, id, refusal.as_status()));
                 }
             }
@@ -284,7 +284,7 @@ impl WatchHub {
     /// The store could not be read.
     pub fn work(&mut self, now: Time, store: &dyn HistoryReader) -> Result<bool, Fatal> {
         self.deliver();
-        self.saw(store);
+        self.observe(store);
         while let Some(&(at, stream)) = self.timers.first()
             && at <= now
         {
@@ -341,11 +341,11 @@ impl WatchHub {
     pub fn restored(&mut self, store: &dyn HistoryReader) {
         self.deliver();
         self.discard_window();
-        let (told, revision) = (self.revision, store.revision());
+        let (notified, revision) = (self.revision, store.revision());
         let mut behind = Vec::new();
         for (&stream, state) in &self.streams {
             for (&id, watcher) in &state.watchers {
-                let mut position = watcher.next.max(told + 1);
+                let mut position = watcher.next.max(notified + 1);
                 if planted::on(Bug::WatchReplaysAfterSnapshot) {
                     position = store.compact_revision().max(2);
                 }
@@ -357,9 +357,9 @@ impl WatchHub {
                 }
             }
         }
-        self.saw(store);
+        self.observe(store);
         for (stream, id, position) in behind {
-            self.fall_back(stream, id, position);
+            self.mark_unsynced(stream, id, position);
         }
         let streams: Vec<u64> = self.streams.keys().copied().collect();
         for stream in streams {
@@ -385,16 +385,16 @@ impl WatchHub {
             slow += state.unsynced.len();
             for (&id, watcher) in &state.watchers {
                 assert_eq!(watcher.synced, !state.unsynced.contains(&(watcher.next, id)));
-                let listed = self.groups.is_listed(watcher.group, watcher.cohort(stream), id);
+                let listed = self.groups.is_listed(watcher.group, watcher.subgroup(stream), id);
                 assert_eq!(watcher.synced, listed);
                 assert!(watcher.synced || watcher.next <= self.revision, "an unsynced watcher is behind");
             }
             assert_eq!(state.waiting, self.waiting.contains(&stream));
             assert_eq!(state.ready, self.ready.contains(&stream));
             assert_eq!(state.ready, !state.queue_is_empty());
-            let comes_back = state.waiting || state.held_back && state.in_flight() > 0;
+            let will_resume = state.waiting || state.held_back && state.in_flight() > 0;
             assert!(!state.parked || self.reading && self.parked.contains(&stream));
-            assert!(comes_back || !self.can_work(state), "a stream with work waits for its turn");
+            assert!(will_resume || !self.can_work(state), "a stream with work waits for its turn");
         }
         assert_eq!(slow, self.slow_watchers);
         assert_eq!(self.streams.values().map(|state| state.watchers.len()).sum::<usize>(), self.watchers);
@@ -411,7 +411,7 @@ impl WatchHub {
         &self.groups
     }
 
-    fn saw(&mut self, store: &dyn HistoryReader) {
+    fn observe(&mut self, store: &dyn HistoryReader) {
         self.revision = self.revision.max(store.revision());
     }
 
@@ -432,14 +432,14 @@ impl WatchHub {
     }
 
     /// A synced watcher becomes an unsynced one at `position`.
-    fn fall_back(&mut self, stream: u64, watch_id: i64, position: i64) {
+    fn mark_unsynced(&mut self, stream: u64, watch_id: i64, position: i64) {
         let state = self.streams.get_mut(&stream).expect("a synced watcher has a stream");
         let watcher = state.watchers.get_mut(&watch_id).expect("a synced watcher is on its stream");
         (watcher.synced, watcher.next) = (false, position);
         state.held_back |= self.in_flight.is_reached(&self.options);
         state.unsynced.insert((position, watch_id));
         self.slow_watchers += 1;
-        self.groups.unlist(watcher.group, watcher.cohort(stream), watch_id);
+        self.groups.unlist(watcher.group, watcher.subgroup(stream), watch_id);
     }
 
     /// Forgets a watcher; false if there is none.
@@ -459,7 +459,7 @@ impl WatchHub {
         {
             self.timers.remove(&(at, stream));
         }
-        self.groups.leave(watcher.group, watcher.cohort(stream), watch_id);
+        self.groups.leave(watcher.group, watcher.subgroup(stream), watch_id);
         true
     }
 
@@ -552,24 +552,24 @@ impl WatchHub {
         {
             // An unsynced watcher, one that has just been sent events or one that has not started has
             // nothing to be told; the next tick asks again.
-            let tell = state
+            let is_due = state
                 .watchers
                 .get(&watch_id)
                 .filter(|watcher| watcher.synced && watcher.next <= revision + 1)
                 .is_some_and(|watcher| is_idle(&self.groups, stream, watcher))
                 || planted::on(Bug::WatchProgressOvertakes);
-            if tell {
+            if is_due {
                 state.push(WatchResponse { revision, watch_id, ..WatchResponse::default() });
             }
         }
         let state = &self.streams[&stream];
         // etcd #15220: only when every event up to the revision is in the queue before the answer.
-        let answer = state.progress_requested
+        let respond = state.progress_requested
             && (state.unsynced.is_empty() || planted::on(Bug::WatchProgressOvertakes))
             && !self.has_future(state)
             && state.has_room(&self.options, &self.in_flight);
         if let Some(state) = self.streams.get_mut(&stream) {
-            if answer {
+            if respond {
                 state.progress_requested = false;
                 state.push(WatchResponse { revision, watch_id: NO_WATCHER, ..WatchResponse::default() });
             }
@@ -582,5 +582,6 @@ impl WatchHub {
 
 /// Whether a watcher was sent no event since the last progress tick.
 fn is_idle(groups: &Groups, stream: u64, watcher: &Watcher) -> bool {
-    watcher.idle && (!watcher.synced || groups.told(watcher.group, watcher.cohort(stream)) < watcher.next)
+    watcher.idle
+        && (!watcher.synced || groups.notified(watcher.group, watcher.subgroup(stream)) < watcher.next)
 }

@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn finds_what_a_scan_finds() {
+    fn queries_match_a_linear_scan() {
         for seed in 0..60 {
             let mut rng = Rng::new(seed);
             let mut index = RangeIndex::new(seed);

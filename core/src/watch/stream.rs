@@ -90,9 +90,9 @@ impl Holders {
 
 /// Bytes of the events in flight on all streams.
 #[derive(Debug, Default)]
-pub(super) struct Total(usize);
+pub(super) struct InFlightBytes(usize);
 
-impl Total {
+impl InFlightBytes {
     /// Whether no stream may add to what it has in flight.
     pub(super) fn is_reached(&self, options: &WatchOptions) -> bool {
         self.0 >= options.total_bytes_max
@@ -162,13 +162,13 @@ impl Stream {
     }
 
     /// Whether another response may be sent of the server's own accord.
-    pub(super) fn has_room(&self, options: &WatchOptions, total: &Total) -> bool {
+    pub(super) fn has_room(&self, options: &WatchOptions, total: &InFlightBytes) -> bool {
         self.room(options, total, 1) > 0
     }
 
     /// How many responses of a size may be sent of the server's own accord; the last may exceed the
     /// bound of bytes.
-    pub(super) fn room(&self, options: &WatchOptions, total: &Total, bytes: usize) -> usize {
+    pub(super) fn room(&self, options: &WatchOptions, total: &InFlightBytes, bytes: usize) -> usize {
         // Every client that reads gets on, whatever others have left unread.
         let bytes_max = if total.is_reached(options) { 1 } else { options.stream_bytes_max };
         let bytes_left = bytes_max.saturating_sub(self.in_flight_bytes);
@@ -212,7 +212,7 @@ impl Stream {
     }
 
     /// The transport handed the oldest `responses` to the client; returns how many events they held.
-    pub(super) fn credit(&mut self, responses: u32, total: &mut Total) -> usize {
+    pub(super) fn credit(&mut self, responses: u32, total: &mut InFlightBytes) -> usize {
         // What is still queued cannot have been handed over, whatever the transport says.
         let mut left = (self.in_flight - self.queued).min(responses as usize);
         let before = self.in_flight_events;
@@ -234,7 +234,7 @@ impl Stream {
     }
 
     /// The stream ends, and with it whatever is in flight.
-    pub(super) fn release(&mut self, total: &mut Total) {
+    pub(super) fn release(&mut self, total: &mut InFlightBytes) {
         for message in self.messages.drain(..) {
             let left = message.holders.leave();
             total.0 -= if left { message.bytes } else { 0 };
@@ -242,7 +242,13 @@ impl Stream {
     }
 
     /// Queues the events of a watcher; `parts` are what [`Part::split`] made of them.
-    pub(super) fn push_events(&mut self, watch_id: i64, revision: i64, parts: &[Part], total: &mut Total) {
+    pub(super) fn push_events(
+        &mut self,
+        watch_id: i64,
+        revision: i64,
+        parts: &[Part],
+        total: &mut InFlightBytes,
+    ) {
         let last = parts.len() - 1;
         for (i, part) in parts.iter().enumerate() {
             // The parts follow each other at once, even beyond the credit: clients put fragments
@@ -261,7 +267,7 @@ impl Stream {
         revision: i64,
         part: &Part,
         fragment: bool,
-        total: &mut Total,
+        total: &mut InFlightBytes,
     ) {
         let response = WatchResponse {
             revision,

@@ -18,7 +18,7 @@ use crate::planted::{self, Bug};
 use crate::types::{EventKind, KeyRange};
 
 /// Names a cohort of a group: its stream, and whether its responses may be fragments.
-pub(super) type CohortKey = (u64, bool);
+pub(super) type SubgroupKey = (u64, bool);
 
 /// What a watcher wants to see.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,23 +66,23 @@ pub(super) struct Watcher {
 }
 
 impl Watcher {
-    pub(super) fn cohort(&self, stream: u64) -> CohortKey {
+    pub(super) fn subgroup(&self, stream: u64) -> SubgroupKey {
         (stream, self.fragment)
     }
 }
 
 /// The synced watchers of a group on one stream.
 #[derive(Debug, Default)]
-pub(super) struct Cohort {
+pub(super) struct Subgroup {
     ids: BTreeSet<i64>,
     listed: Option<Arc<[i64]>>,
     /// All members have started at this revision.
     pub(super) next: i64,
     /// When all members were last sent events.
-    pub(super) told: i64,
+    pub(super) notified: i64,
 }
 
-impl Cohort {
+impl Subgroup {
     /// The members, in order.
     pub(super) fn ids(&mut self) -> Arc<[i64]> {
         self.listed.get_or_insert_with(|| self.ids.iter().copied().collect()).clone()
@@ -95,7 +95,7 @@ struct Group {
     serial: u64,
     interest: Interest,
     members: usize,
-    synced: BTreeMap<CohortKey, Cohort>,
+    synced: BTreeMap<SubgroupKey, Subgroup>,
 }
 
 /// All groups, found by interest and by key.
@@ -141,8 +141,8 @@ impl Groups {
     }
 
     /// Takes a watcher out of its group.
-    pub(super) fn leave(&mut self, id: u32, cohort: CohortKey, watch_id: i64) {
-        self.unlist(id, cohort, watch_id);
+    pub(super) fn leave(&mut self, id: u32, subgroup: SubgroupKey, watch_id: i64) {
+        self.unlist(id, subgroup, watch_id);
         let group = self.slot(id);
         group.members -= 1;
         if group.members == 0
@@ -155,21 +155,21 @@ impl Groups {
     }
 
     /// Lists a member as synced; it is told of changes from `next` on.
-    pub(super) fn list(&mut self, id: u32, cohort: CohortKey, watch_id: i64, next: i64) {
-        let cohort = self.slot(id).synced.entry(cohort).or_default();
-        cohort.next = cohort.next.max(next);
-        cohort.ids.insert(watch_id);
-        cohort.listed = None;
+    pub(super) fn list(&mut self, id: u32, subgroup: SubgroupKey, watch_id: i64, next: i64) {
+        let subgroup = self.slot(id).synced.entry(subgroup).or_default();
+        subgroup.next = subgroup.next.max(next);
+        subgroup.ids.insert(watch_id);
+        subgroup.listed = None;
     }
 
     /// Lists a member as synced no more.
-    pub(super) fn unlist(&mut self, id: u32, key: CohortKey, watch_id: i64) {
+    pub(super) fn unlist(&mut self, id: u32, key: SubgroupKey, watch_id: i64) {
         let group = self.slot(id);
-        if let Some(cohort) = group.synced.get_mut(&key)
-            && cohort.ids.remove(&watch_id)
+        if let Some(subgroup) = group.synced.get_mut(&key)
+            && subgroup.ids.remove(&watch_id)
         {
-            cohort.listed = None;
-            if cohort.ids.is_empty() {
+            subgroup.listed = None;
+            if subgroup.ids.is_empty() {
                 group.synced.remove(&key);
             }
         }
@@ -185,18 +185,18 @@ impl Groups {
     }
 
     /// The synced members by stream, in order.
-    pub(super) fn cohorts(&mut self, id: u32) -> impl Iterator<Item = (&CohortKey, &mut Cohort)> {
+    pub(super) fn subgroups(&mut self, id: u32) -> impl Iterator<Item = (&SubgroupKey, &mut Subgroup)> {
         self.slot(id).synced.iter_mut()
     }
 
     /// Whether a member is listed as synced.
-    pub(super) fn is_listed(&self, id: u32, cohort: CohortKey, watch_id: i64) -> bool {
-        self.cohort(id, cohort).is_some_and(|cohort| cohort.ids.contains(&watch_id))
+    pub(super) fn is_listed(&self, id: u32, subgroup: SubgroupKey, watch_id: i64) -> bool {
+        self.subgroup(id, subgroup).is_some_and(|subgroup| subgroup.ids.contains(&watch_id))
     }
 
     /// When a cohort was last sent events as a whole; 0 if there is none.
-    pub(super) fn told(&self, id: u32, cohort: CohortKey) -> i64 {
-        self.cohort(id, cohort).map_or(0, |cohort| cohort.told)
+    pub(super) fn notified(&self, id: u32, subgroup: SubgroupKey) -> i64 {
+        self.subgroup(id, subgroup).map_or(0, |subgroup| subgroup.notified)
     }
 
     /// Calls `hit` with every group that has synced members and wants this change.
@@ -215,7 +215,7 @@ impl Groups {
         self.by_interest.len()
     }
 
-    fn cohort(&self, id: u32, key: CohortKey) -> Option<&Cohort> {
+    fn subgroup(&self, id: u32, key: SubgroupKey) -> Option<&Subgroup> {
         self.slots[id as usize].as_ref().expect("a watcher's group exists").synced.get(&key)
     }
 

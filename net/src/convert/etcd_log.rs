@@ -16,7 +16,7 @@ use cairn_core::bolt::rows::decode_member;
 use cairn_core::caller::Caller;
 use cairn_core::command::{Command, CommandId, MemberChange, Op};
 use cairn_core::types::KeyRange;
-use cairn_core::v2::import::{place_of, read_attributes};
+use cairn_core::v2::import::{read_attributes, translate_path};
 use cairn_core::v2::{Command as V2Command, Expected};
 use sha2::{Digest as _, Sha256};
 
@@ -250,8 +250,8 @@ fn v2_request(request: pb::V2Request) -> Result<Option<Op>, String> {
     if request.method == "QGET" {
         return Ok(None);
     }
-    let path =
-        place_of(&request.path)?.ok_or_else(|| format!("the v2 store has no place for {}", request.path))?;
+    let path = translate_path(&request.path)?
+        .ok_or_else(|| format!("the v2 store has no place for {}", request.path))?;
     // The entry contains an expiry time, whereas a command contains a TTL.
     let expires = request.expiration != 0;
     let (ttl, now) = if expires { (Some(1), request.expiration.saturating_sub(SECOND)) } else { (None, 0) };

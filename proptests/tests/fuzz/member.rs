@@ -14,7 +14,7 @@ use cairn_core::backend::Backend;
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::cluster::Cluster;
 use cairn_core::error::Error;
-use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, Ranged, Selected, StoreView, compact_batch};
+use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, RangeOutcome, Selected, StoreView, compact_batch};
 use cairn_core::node::{Config, Input, Node, Output, Recovered, bootstrap_batch};
 use cairn_core::time::Time;
 use cairn_core::types::{KeyValue, Revision};
@@ -251,8 +251,8 @@ struct MemoryViews;
 impl Views for MemoryViews {
     fn range(&self, view: &StoreView, request: &RangeRequest) -> Result<RangeResponse, Error> {
         match view.range(request, None).expect("memory does not fail")? {
-            Ranged::Done(response) => Ok(response),
-            Ranged::TooLong => panic!("no bound was given"),
+            RangeOutcome::Done(response) => Ok(response),
+            RangeOutcome::TooLarge => panic!("no bound was given"),
         }
     }
 

@@ -207,7 +207,7 @@ impl ReadPool {
                 let job = ReadJob { granted: None, ..job };
                 return Ok(self.wait(job, BODY_COPIES * bytes));
             }
-            Ok(Bounded::Whole(response)) => {
+            Ok(Bounded::Complete(response)) => {
                 Ok(Reply { long: claim.map(LargeReply::Claimed), ..whole(response) })
             }
             Err(error) => Err(error),

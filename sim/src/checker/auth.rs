@@ -151,7 +151,7 @@ impl Watched {
             }
             self.made = Some(applied);
             // A new password does not end a watcher.
-            self.caller = self.caller.lasting();
+            self.caller = self.caller.without_expiry();
         }
         let Some(made) = self.made else { return Ok(()) };
         for event in &response.events {

@@ -14,7 +14,7 @@ use cairn_core::command::{Command, CommandId, Op};
 use cairn_core::error::Error;
 use cairn_core::feature::Feature;
 use cairn_core::lease::LessorOptions;
-use cairn_core::mvcc::{HistoryLimits, Ranged};
+use cairn_core::mvcc::{HistoryLimits, RangeOutcome};
 use cairn_core::state::{Replicated, StateOptions, Step, bootstrap_batch};
 use cairn_core::switch::Unwatched;
 use cairn_core::time::Time;
@@ -76,7 +76,7 @@ impl Site {
         let at = LogStart { index: self.state.applied().index + 1, ..self.state.applied() };
         match self.state.apply(at, command, self.now).expect(IN_MEMORY) {
             Step::Done(applied) => applied.result,
-            Step::Long(command) => self.state.adopt(command.run().expect(IN_MEMORY)).result,
+            Step::Large(command) => self.state.adopt(command.run().expect(IN_MEMORY)).result,
         }
     }
 
@@ -117,7 +117,7 @@ impl Site {
     pub(super) fn has_key(&self, key: &'static str) -> bool {
         let request = RangeRequest { key: key.into(), ..RangeRequest::default() };
         let found = self.state.store().view().range(&request, None).expect(IN_MEMORY);
-        matches!(found, Ok(Ranged::Done(response)) if !response.kvs.is_empty())
+        matches!(found, Ok(RangeOutcome::Done(response)) if !response.kvs.is_empty())
     }
 
     pub(super) fn hash(&self, revision: i64) -> Option<u32> {

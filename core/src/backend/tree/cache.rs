@@ -54,7 +54,7 @@ impl Set {
     }
 
     /// Forgets the entry that was used least; all others have been used less by as much.
-    fn forget_one(&mut self) {
+    fn evict_one(&mut self) {
         let least = self.entries.iter().enumerate().min_by_key(|(_, entry)| entry.uses);
         if let Some((at, uses)) = least.map(|(at, entry)| (at, entry.uses)) {
             self.entries.iter_mut().for_each(|entry| entry.uses -= uses);
@@ -89,13 +89,13 @@ impl Cache {
     pub(super) fn with<T>(
         &self,
         block: u32,
-        look: impl FnOnce(&Node) -> T,
+        inspect: impl FnOnce(&Node) -> T,
     ) -> Result<T, impl FnOnce(&Node) -> T> {
-        let Some(mut set) = self.set(block) else { return Err(look) };
-        let Some(at) = set.find(block) else { return Err(look) };
+        let Some(mut set) = self.set(block) else { return Err(inspect) };
+        let Some(at) = set.find(block) else { return Err(inspect) };
         let entry = &mut set.entries[at];
         entry.uses = (entry.uses + 1).min(uses_max(&entry.node));
-        Ok(look(&entry.node))
+        Ok(inspect(&entry.node))
     }
 
     /// Takes a node in that was read, if it seems to be worth it.
@@ -106,7 +106,7 @@ impl Cache {
             return;
         }
         while set.size + size > SET_BLOCKS {
-            set.forget_one();
+            set.evict_one();
         }
         set.size += size;
         let at = set.entries.len();

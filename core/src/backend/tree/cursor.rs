@@ -12,17 +12,17 @@ pub(super) fn with_leaf<T>(
     pages: &Pages,
     root: &Node,
     key: &[u8],
-    look: impl FnOnce(&Node) -> T,
+    inspect: impl FnOnce(&Node) -> T,
 ) -> io::Result<T> {
     if root.level() == 0 {
-        return Ok(look(root));
+        return Ok(inspect(root));
     }
     let child = |branch: &Node| branch.pointer(branch.child_of(key));
     let mut at = child(root);
     for level in (1..root.level()).rev() {
         at = pages.with(at, |node| check_level(at, node.level(), level).map(|()| child(node)))??;
     }
-    pages.with(at, |node| check_level(at, node.level(), 0).map(|()| look(node)))?
+    pages.with(at, |node| check_level(at, node.level(), 0).map(|()| inspect(node)))?
 }
 
 /// A place in a tree.

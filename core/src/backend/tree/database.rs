@@ -71,12 +71,12 @@ impl Database {
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
         }
         let pages = Pages::new(file, options.cache_bytes);
-        let whole = damaged_head.is_none();
+        let intact = damaged_head.is_none();
         let database = Self::new(pages, options, head, damaged_head)?;
         // The process before this one may have ended between its write and its sync, and a kernel that
         // failed to write a sector may call it clean (ATC'20). Whoever sees this commit acts on it.
         database.write_head(&mut lock(&database.writer), &head)?;
-        if whole {
+        if intact {
             // A commit that was interrupted may have written over what the older head leads to. A head that
             // cannot be read stays until something is committed: it may be the newer one, and come back.
             database.seal()?;
@@ -190,7 +190,9 @@ impl Database {
         if !writer.sealed {
             self.write_second_head(&mut writer)?;
         }
-        if batch.changes.iter().any(|(table, ..)| table.is_new()) && !lock(&self.committed).head.all_tables {
+        if batch.changes.iter().any(|(table, ..)| table.requires_new_format())
+            && !lock(&self.committed).head.all_tables
+        {
             // A version that lacks these tables must find no head that it can read, whichever one is lost.
             lock(&self.committed).head.all_tables = true;
             // This commit replaces the other one.
@@ -213,17 +215,17 @@ impl Database {
             needed
         });
         let before = space.clone();
-        let (head, given_up, needs) = match self.write(space, last, batch, freed) {
+        let (head, released, needs) = match self.write(space, last, batch, freed) {
             Ok(written) => written,
             Err(error) => {
                 // Nothing that is in use was touched. If there was no room for the file to grow there may be
                 // some within it.
                 *space = before;
-                space.search_anew();
+                space.reset_cursor();
                 return Err(error);
             }
         };
-        freed.extend(given_up.into_iter().map(|extent| (head.number, extent)));
+        freed.extend(released.into_iter().map(|extent| (head.number, extent)));
         self.write_head(&mut writer, &head)?;
         let mut committed = lock(&self.committed);
         (committed.head, committed.needs) = (head, Arc::new(needs));
@@ -245,7 +247,7 @@ impl Database {
         for changes in batch.changes.chunk_by(|left, right| left.0 == right.0) {
             let table = changes[0].0;
             let root = &mut head.roots[table as usize];
-            *root = edit.update(*root, changes, table.grows_at_its_end())?;
+            *root = edit.update(*root, changes, table.is_append_only())?;
         }
         edit.freed.extend(last.map.map(|map| (map.block, map.blocks)));
         let (map, needs) = edit.write_map(waiting.iter().map(|(_, extent)| extent))?;

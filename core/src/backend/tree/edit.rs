@@ -10,7 +10,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::node::{BLOCK, Child, Cut, Encoder, HEAD, Node, Pointer, node_blocks, row_len, separator};
+use super::node::{BLOCK, Child, Encoder, HEAD, Node, Pointer, Split, node_blocks, row_len, separator};
 use super::pages::{Pages, check_level, invalid};
 use super::space::{Extent, Space};
 use crate::backend::Table;
@@ -139,10 +139,10 @@ impl<'c> Run<'c> {
         let mut taken = Vec::new();
         while rows > 0 {
             match next.pop().expect("a run is cut into as many rows as it has") {
-                Piece::Old { leaf, rows: there } if there.len() > rows => {
-                    let middle = there.start + rows;
-                    next.push(Piece::Old { leaf, rows: middle..there.end });
-                    taken.push(Piece::Old { leaf, rows: there.start..middle });
+                Piece::Old { leaf, rows: old_rows } if old_rows.len() > rows => {
+                    let middle = old_rows.start + rows;
+                    next.push(Piece::Old { leaf, rows: middle..old_rows.end });
+                    taken.push(Piece::Old { leaf, rows: old_rows.start..middle });
                     rows = 0;
                 }
                 piece => {
@@ -214,7 +214,7 @@ impl<'a> Edit<'a> {
         dense: bool,
     ) -> io::Result<u8> {
         (self.pause)();
-        let node = self.pages.last_look(child.at)?;
+        let node = self.pages.read_for_update(child.at)?;
         self.freed.push((child.at.block, child.at.blocks));
         let level = node.level();
         check_level(child.at, level, expected.unwrap_or(level))?;
@@ -297,7 +297,7 @@ impl<'a> Edit<'a> {
             self.write_leaves(run, dense, nodes)?;
         } else {
             let lens = run.children.iter().map(|child| child.len() + HEAD);
-            for range in (Cut { dense, items_min: 2 }).apply(lens) {
+            for range in (Split { dense, items_min: 2 }).apply(lens) {
                 let children = &run.children[range];
                 let at = self.write_branch(level, children)?;
                 nodes.push(Child { from: children[0].from.clone(), at });
@@ -317,7 +317,7 @@ impl<'a> Edit<'a> {
         let mut next = std::mem::take(&mut run.pieces);
         next.reverse();
         let mut from = run.from.clone();
-        for rows in (Cut { dense, items_min: 1 }).apply(lens.iter().copied()) {
+        for rows in (Split { dense, items_min: 1 }).apply(lens.iter().copied()) {
             (self.pause)();
             let bytes = lens[rows.clone()].iter().sum();
             let pieces = Run::take(&mut next, rows.len());
@@ -341,7 +341,7 @@ impl<'a> Edit<'a> {
         bytes: usize,
     ) -> io::Result<Pointer> {
         let blocks = node_blocks(0, rows, bytes);
-        let (block, node) = self.room(blocks)?;
+        let (block, node) = self.allocate(blocks)?;
         let mut encoder = Encoder::new(node, 0, rows, bytes);
         for piece in pieces {
             match piece {
@@ -358,7 +358,7 @@ impl<'a> Edit<'a> {
     fn write_branch(&mut self, level: u8, children: &[Child]) -> io::Result<Pointer> {
         let bytes = children.iter().map(Child::len).sum();
         let blocks = node_blocks(level, children.len(), bytes);
-        let (block, node) = self.room(blocks)?;
+        let (block, node) = self.allocate(blocks)?;
         let mut encoder = Encoder::new(node, level, children.len(), bytes);
         encoder.children(children);
         let sum = encoder.sum();
@@ -369,7 +369,7 @@ impl<'a> Edit<'a> {
     }
 
     /// Blocks of zeros to write into; they go into the file with those around them.
-    pub(super) fn room(&mut self, blocks: u32) -> io::Result<(u32, &mut [u8])> {
+    pub(super) fn allocate(&mut self, blocks: u32) -> io::Result<(u32, &mut [u8])> {
         let first = match self.space.allocate(blocks) {
             Some(first) => first,
             None => {
@@ -380,8 +380,8 @@ impl<'a> Edit<'a> {
             }
         };
         self.pages.cache.remove(first);
-        let together = u64::from(self.out_first) * BLOCK as u64 + self.out.len() as u64;
-        if self.out.len() >= WRITE_BYTES || together != u64::from(first) * BLOCK as u64 {
+        let buffered_end = u64::from(self.out_first) * BLOCK as u64 + self.out.len() as u64;
+        if self.out.len() >= WRITE_BYTES || buffered_end != u64::from(first) * BLOCK as u64 {
             self.write_out()?;
             self.out_first = first;
         }
@@ -397,7 +397,7 @@ impl<'a> Edit<'a> {
         waiting: impl Iterator<Item = &'e Extent>,
     ) -> io::Result<(Pointer, Space)> {
         let blocks = self.space.map_blocks();
-        let (block, _) = self.room(blocks)?;
+        let (block, _) = self.allocate(blocks)?;
         let mut needs = self.space.clone();
         for extent in waiting.chain(&self.freed) {
             if !needs.is_all_used(*extent) {

@@ -14,8 +14,8 @@ use crate::disk::{DiskFile, SECTOR};
 
 /// What a file of ours begins with.
 const MAGIC: [u8; 8] = *b"CAIRN-DB";
-/// The layout of a file without rows in tables that are new ([`Table::is_new`]): commit `2c6059b` reads it.
-const FORMAT_RELEASED: u32 = 2;
+/// The layout of a file without rows in tables that are new ([`Table::requires_new_format`]): commit `2c6059b` reads it.
+const FORMAT_BASE: u32 = 2;
 /// The same layout for all tables.
 const FORMAT_ALL_TABLES: u32 = 3;
 /// Blocks that the two of them take.
@@ -100,7 +100,7 @@ impl Head {
     fn to_bytes(self) -> [u8; LEN] {
         let mut bytes = [0; LEN];
         bytes[..8].copy_from_slice(&MAGIC);
-        let format = if self.all_tables { FORMAT_ALL_TABLES } else { FORMAT_RELEASED };
+        let format = if self.all_tables { FORMAT_ALL_TABLES } else { FORMAT_BASE };
         bytes[8..NUMBER].copy_from_slice(&format.to_le_bytes());
         bytes[NUMBER..BLOCKS].copy_from_slice(&self.number.to_le_bytes());
         bytes[BLOCKS..MAP].copy_from_slice(&self.blocks.to_le_bytes());
@@ -124,10 +124,10 @@ impl Head {
             ));
         }
         let format = u32_at(bytes, 8);
-        if ![FORMAT_RELEASED, FORMAT_ALL_TABLES].contains(&format) {
+        if ![FORMAT_BASE, FORMAT_ALL_TABLES].contains(&format) {
             return Err(format!(
                 "the file says at offset {} that its format is {format}, and this program reads formats \
-                 {FORMAT_RELEASED} and {FORMAT_ALL_TABLES} only",
+                 {FORMAT_BASE} and {FORMAT_ALL_TABLES} only",
                 offset + 8
             ));
         }

@@ -33,7 +33,7 @@ pub(super) const HEAD: usize = 4;
 /// Set in the first byte of a wide node.
 const WIDE: u8 = 0x80;
 /// What stands in place of a key's length that needs more than two bytes.
-const LONG_KEY: u16 = u16::MAX;
+const LARGE_KEY: u16 = u16::MAX;
 /// A row above it is alone in its leaf.
 const LARGE: usize = 2 * BLOCK;
 
@@ -96,13 +96,13 @@ fn u16_at(bytes: &[u8], at: usize) -> u16 {
 
 /// What a row takes in a leaf, its slot not counted.
 pub(super) fn row_len(key: &[u8], value: &[u8]) -> usize {
-    let head = if key.len() < usize::from(LONG_KEY) { 2 } else { 6 };
+    let head = if key.len() < usize::from(LARGE_KEY) { 2 } else { 6 };
     head + key.len() + value.len()
 }
 
 fn row(item: &[u8]) -> (&[u8], &[u8]) {
     match u16_at(item, 0) {
-        LONG_KEY => item[6..].split_at(u32_at(item, 2) as usize),
+        LARGE_KEY => item[6..].split_at(u32_at(item, 2) as usize),
         len => item[2..].split_at(usize::from(len)),
     }
 }
@@ -340,9 +340,9 @@ impl<'a> Encoder<'a> {
     pub(super) fn row(&mut self, key: &[u8], value: &[u8]) {
         self.begin(self.at);
         match u16::try_from(key.len()) {
-            Ok(len) if len != LONG_KEY => self.put(&len.to_le_bytes()),
+            Ok(len) if len != LARGE_KEY => self.put(&len.to_le_bytes()),
             _ => {
-                self.put(&LONG_KEY.to_le_bytes());
+                self.put(&LARGE_KEY.to_le_bytes());
                 self.put(&(key.len() as u32).to_le_bytes());
             }
         }
@@ -376,7 +376,7 @@ impl<'a> Encoder<'a> {
 }
 
 /// Which items share a node.
-pub(super) struct Cut {
+pub(super) struct Split {
     /// Nodes are filled to the last byte, because nothing will be added between their rows.
     pub(super) dense: bool,
     /// How many items a node has at least, the last one excepted: a tree whose branches have one child each
@@ -384,19 +384,19 @@ pub(super) struct Cut {
     pub(super) items_min: usize,
 }
 
-impl Cut {
+impl Split {
     /// Divides items of these lengths into nodes.
     pub(super) fn apply(&self, lens: impl Iterator<Item = usize> + Clone) -> Vec<Range<usize>> {
         let room = BLOCK - HEADER;
         let (mut count, mut total) = (0, 0);
         lens.clone().for_each(|len| (count, total) = (count + 1, total + len + SLOT));
-        let aim = if self.dense || total <= room {
+        let target = if self.dense || total <= room {
             room
         } else {
             // Nodes of one size, with a tenth of it left for what will be added.
             total.div_ceil(total.div_ceil(room / 10 * 9))
         };
-        let mut nodes = Vec::with_capacity(total / aim + 1);
+        let mut nodes = Vec::with_capacity(total / target + 1);
         let (mut first, mut size) = (0, HEADER);
         for (at, len) in lens.enumerate() {
             let len = len + SLOT;
@@ -404,7 +404,7 @@ impl Cut {
             let full = if size > LARGE || len > LARGE {
                 true
             } else if size + len <= blocks * BLOCK {
-                blocks == 1 && size - HEADER + len / 2 > aim
+                blocks == 1 && size - HEADER + len / 2 > target
             } else {
                 // Another block is taken where more than a quarter of the last ones would be empty.
                 size * 4 >= blocks * BLOCK * 3
@@ -440,15 +440,15 @@ mod tests {
     use crate::rng::Rng;
 
     #[test]
-    fn rows_are_cut_so_that_blocks_are_full() {
-        let cut = |dense, lens: &[usize]| Cut { dense, items_min: 1 }.apply(lens.iter().copied());
-        assert_eq!(cut(true, &[]), []);
-        assert_eq!(cut(true, &[1000; 9]), [0..4, 4..8, 8..9]);
-        assert_eq!(cut(false, &[1000; 5]), [0..3, 3..5], "halves");
+    fn rows_are_split_so_that_blocks_are_full() {
+        let split = |dense, lens: &[usize]| Split { dense, items_min: 1 }.apply(lens.iter().copied());
+        assert_eq!(split(true, &[]), []);
+        assert_eq!(split(true, &[1000; 9]), [0..4, 4..8, 8..9]);
+        assert_eq!(split(false, &[1000; 5]), [0..3, 3..5], "halves");
         // Rows of half a block and a little more, three in two blocks.
-        assert_eq!(cut(true, &[2100; 6]), [0..3, 3..6]);
-        assert_eq!(cut(false, &[10, 10, 9000, 10, 10]), [0..2, 2..3, 3..5], "a large row is alone");
-        let branches = Cut { dense: false, items_min: 2 };
+        assert_eq!(split(true, &[2100; 6]), [0..3, 3..6]);
+        assert_eq!(split(false, &[10, 10, 9000, 10, 10]), [0..2, 2..3, 3..5], "a large row is alone");
+        let branches = Split { dense: false, items_min: 2 };
         assert_eq!(branches.apply([9000; 5].into_iter()), [0..2, 2..4, 4..5]);
     }
 
@@ -462,7 +462,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_gives_back_what_was_put_in() {
+    fn a_leaf_round_trips() {
         for (keys, key_len, value_len) in [(1, 0, 0), (60, 9, 50), (2, 70_000, 3), (2, 65_535, 0)] {
             let key = |number: usize| [vec![b'k'; key_len], number.to_be_bytes().to_vec()].concat();
             let rows: Vec<(Vec<u8>, Vec<u8>)> =

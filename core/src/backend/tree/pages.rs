@@ -91,13 +91,13 @@ impl Pages {
     }
 
     /// Shows the node at `at`.
-    pub(super) fn with<T>(&self, at: Pointer, look: impl FnOnce(&Node) -> T) -> io::Result<T> {
-        let look = match self.cache.with(at.block, look) {
+    pub(super) fn with<T>(&self, at: Pointer, inspect: impl FnOnce(&Node) -> T) -> io::Result<T> {
+        let inspect = match self.cache.with(at.block, inspect) {
             Ok(seen) => return Ok(seen),
-            Err(look) => look,
+            Err(inspect) => inspect,
         };
         let node = self.read(at)?;
-        let seen = look(&node);
+        let seen = inspect(&node);
         self.cache.insert(at.block, &node);
         if at.blocks == 1
             && let Some(blocks) = node.into_blocks()
@@ -115,7 +115,7 @@ impl Pages {
     }
 
     /// The same for a node that is about to be replaced: it is not worth a place in the cache.
-    pub(super) fn last_look(&self, at: Pointer) -> io::Result<Node> {
+    pub(super) fn read_for_update(&self, at: Pointer) -> io::Result<Node> {
         self.cache.with(at.block, Node::clone).or_else(|_| self.read(at))
     }
 }

@@ -52,7 +52,7 @@ impl Space {
     }
 
     /// The next search begins with the first block.
-    pub(super) fn search_anew(&mut self) {
+    pub(super) fn reset_cursor(&mut self) {
         self.cursor = 0;
     }
 
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn blocks_are_given_out_once_and_come_back() {
+    fn blocks_are_allocated_once_and_reused_when_freed() {
         let mut space = Space::default();
         assert_eq!(space.allocate(1), None);
         space.grow(200);
@@ -161,7 +161,7 @@ mod tests {
         space.to_bytes(&mut bytes);
         let mut again = Space::from_bytes(&bytes, 300);
         assert_eq!(again.used_blocks(), 200 - 129);
-        again.search_anew();
+        again.reset_cursor();
         assert_eq!((again.allocate(1), again.allocate(1), again.allocate(9)), (Some(0), Some(1), Some(72)));
     }
 }

@@ -92,7 +92,7 @@ struct Rows<'a> {
 
 impl Rows<'_> {
     /// Goes to the next leaf, unless the range ends before it.
-    fn turn(&mut self) -> Result<(), Fatal> {
+    fn next_leaf(&mut self) -> Result<(), Fatal> {
         (self.pause)();
         let next = self.cursor.leaf();
         let last = self.leaf.take();
@@ -123,7 +123,7 @@ impl Iterator for Rows<'_> {
             if *until < leaf.len() {
                 return None;
             }
-            if let Err(fatal) = self.turn() {
+            if let Err(fatal) = self.next_leaf() {
                 return Some(Err(fatal));
             }
         }
@@ -134,11 +134,11 @@ impl View for TreeView {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
         (self.database.options.pause)();
         let Some(root) = &self.roots[table as usize] else { return Ok(None) };
-        let look = |leaf: &Node| {
+        let inspect = |leaf: &Node| {
             let (at, found) = leaf.search(0, key);
             found.then(|| keep(leaf, leaf.row(at).1))
         };
-        cursor::with_leaf(&self.database.pages, root, key, look)
+        cursor::with_leaf(&self.database.pages, root, key, inspect)
             .map_err(|error| unreadable(table, "key", key, &error))
     }
 
@@ -154,7 +154,7 @@ impl View for TreeView {
         let cursor = self.cursor(table, start)?;
         let pause = self.database.options.pause;
         let mut rows = Rows { table, cursor, end: end.map(Bytes::copy_from_slice), leaf: None, pause };
-        rows.turn()?;
+        rows.next_leaf()?;
         Ok(Box::new(rows))
     }
 

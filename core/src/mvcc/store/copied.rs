@@ -51,7 +51,7 @@ impl Store {
     }
 
     /// All changes up to a revision are there. It never goes back.
-    pub fn reach(&mut self, revision: i64) {
+    pub fn advance_to(&mut self, revision: i64) {
         self.revision = self.revision.max(revision);
     }
 

@@ -177,7 +177,7 @@ fn an_entry_that_was_never_committed_is_left_out() {
     world.deliver();
     assert_eq!(events(&world, is_repaired), 0, "a leader of the same term may still count on it");
     world.run(Duration::from_secs(4));
-    assert_eq!(events(&world, |event| matches!(event, NodeEvent::LogEntryLeftOut { .. })), 1);
+    assert_eq!(events(&world, |event| matches!(event, NodeEvent::LogEntryDiscarded { .. })), 1);
     let leader = world.leader().unwrap();
     assert_ne!(leader, alone);
     world.put(leader, "after", "1").unwrap();
@@ -240,7 +240,7 @@ fn without_a_quorum_that_lacks_it_an_entry_is_waited_for() {
     world.members.remove(&gone);
     world.run(Duration::from_secs(12));
     assert_eq!(world.leader(), None, "the rotten member must not vote");
-    assert!(events(&world, |event| matches!(event, NodeEvent::LogEntryNowhere(_))) >= 1);
+    assert!(events(&world, |event| matches!(event, NodeEvent::LogEntryUnavailable(_))) >= 1);
     assert_eq!(events(&world, is_repaired), 0);
 }
 
@@ -288,7 +288,7 @@ fn an_entry_that_all_others_have_compacted_comes_with_their_state() {
     start_rotten(&mut world, rotten, index);
     world.deliver();
     assert_eq!(events(&world, is_repaired), 1, "before any time has passed");
-    assert_eq!(events(&world, |event| matches!(event, NodeEvent::LogEntryNowhere(_))), 0);
+    assert_eq!(events(&world, |event| matches!(event, NodeEvent::LogEntryUnavailable(_))), 0);
     let log = &world.members[&rotten].log;
     assert!(log.start.index > index && log.damaged.is_empty(), "the log begins where the state stands");
     world.run(Duration::from_secs(3));

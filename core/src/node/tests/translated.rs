@@ -60,7 +60,7 @@ fn imported(cluster_id: u64, ops: &[Op]) -> Arc<MemBackend> {
         }
     }
     // As read from a database, which does not say since when a user has its password.
-    auth.end_tokens();
+    auth.revoke_tokens();
     let index = ops.len() as u64;
     let mut batch = cluster_batch(&replay.cluster, LogStart { index, term: index.min(1) });
     let rows = replay.into_v2().unwrap().0.into_iter().map(|(key, value)| (Table::V2, key, Some(value)));

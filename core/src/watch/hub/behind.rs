@@ -22,7 +22,7 @@ enum Advance {
     /// Its stream has no room.
     NoRoom,
     /// Its events are too many to build them here.
-    Long,
+    Large,
 }
 
 impl WatchHub {
@@ -32,8 +32,8 @@ impl WatchHub {
     }
 
     /// Windows whose memory takes long to free.
-    pub(crate) fn take_spent(&mut self) -> Vec<Window> {
-        std::mem::take(&mut self.spent)
+    pub(crate) fn take_retired(&mut self) -> Vec<Window> {
+        std::mem::take(&mut self.retired)
     }
 
     /// A task has ended; the next slice serves those who wait for it.
@@ -56,7 +56,7 @@ impl WatchHub {
             self.discard_window();
             self.serve(&parked, from, window, store)?;
         } else {
-            self.spent.push(window);
+            self.retired.push(window);
         }
         for stream in parked {
             self.refresh(stream);
@@ -65,7 +65,7 @@ impl WatchHub {
     }
 
     pub(super) fn discard_window(&mut self) {
-        self.spent.extend(self.window.take().filter(|window| window.is_long(&self.options)));
+        self.retired.extend(self.window.take().filter(|window| window.is_large(&self.options)));
     }
 
     /// Reads one window for the stream whose turn it is and for all that are inside of it.
@@ -85,7 +85,7 @@ impl WatchHub {
         match self.window.take() {
             Some(window) => self.serve(&[stream], from, window, store),
             None => {
-                self.read_apart(stream, from, None);
+                self.offload_read(stream, from, None);
                 Ok(())
             }
         }
@@ -102,7 +102,7 @@ impl WatchHub {
         let (to, rows_max) = (window.to(), self.options.catch_up_rows_max);
         let mut watchers_left = self.options.catch_up_watchers_max;
         let mut events_left = 8 * rows_max;
-        let mut long = None;
+        let mut large = None;
         let others: Vec<u64> = self
             .lagging
             .range((from, 0)..=(to, u64::MAX))
@@ -126,8 +126,8 @@ impl WatchHub {
                 match self.advance(reader, watch_id, next, &mut window, store)? {
                     Advance::Built(events) => events_left = events_left.saturating_sub(events),
                     Advance::NoRoom => break,
-                    Advance::Long => {
-                        long = long.or(Some((reader, next)));
+                    Advance::Large => {
+                        large = large.or(Some((reader, next)));
                         break;
                     }
                 }
@@ -135,17 +135,17 @@ impl WatchHub {
             }
             self.refresh(reader);
         }
-        match long {
-            Some((reader, next)) => self.read_apart(reader, next, Some(window)),
+        match large {
+            Some((reader, next)) => self.offload_read(reader, next, Some(window)),
             None => self.window = Some(window),
         }
         Ok(())
     }
 
     /// Parks a stream until the long revision that it needs has been read. One is read at a time.
-    fn read_apart(&mut self, stream: u64, from: i64, window: Option<Window>) {
+    fn offload_read(&mut self, stream: u64, from: i64, window: Option<Window>) {
         if self.reading {
-            self.spent.extend(window);
+            self.retired.extend(window);
         } else {
             let others = self.lagging.range((from, 0)..=(from, u64::MAX)).map(|&(_, other)| other);
             let mut task = WindowTask::new(from, window, &self.options);
@@ -188,24 +188,24 @@ impl WatchHub {
         let watcher = state.watchers.get_mut(&watch_id).expect("an unsynced watcher is on its stream");
         let bytes_max = self.options.fragment_bytes_max;
         let (serial, interest) = (self.groups.serial(watcher.group), self.groups.interest(watcher.group));
-        if window.is_long(&self.options) && !window.has_batch(serial, next, watcher.fragment) {
-            return Ok(Advance::Long);
+        if window.is_large(&self.options) && !window.has_batch(serial, next, watcher.fragment) {
+            return Ok(Advance::Large);
         }
         let (batch, built) = window.batch(serial, interest, next, bytes_max, store)?;
         let synced = batch.next > store.revision();
         (watcher.next, watcher.synced) = (batch.next, synced);
-        let (group, cohort) = (watcher.group, watcher.cohort(stream));
+        let (group, subgroup) = (watcher.group, watcher.subgroup(stream));
         state.unsynced.remove(&(next, watch_id));
         if synced {
             self.slow_watchers -= 1;
-            self.groups.list(group, cohort, watch_id, batch.next);
+            self.groups.list(group, subgroup, watch_id, batch.next);
         } else {
             state.unsynced.insert((batch.next, watch_id));
         }
         if !batch.whole[0].events.is_empty() {
             // As far as the watcher has seen everything; etcd's answer when one batch is enough.
             let revision = batch.next - 1;
-            state.push_events(watch_id, revision, batch.parts(cohort.1, bytes_max), &mut self.in_flight);
+            state.push_events(watch_id, revision, batch.parts(subgroup.1, bytes_max), &mut self.in_flight);
             self.mark_ready(stream);
         }
         Ok(Advance::Built(built))

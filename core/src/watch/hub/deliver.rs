@@ -17,11 +17,11 @@ use crate::planted::{self, Bug};
 use crate::types::Event;
 
 /// Events are gathered up to this size.
-const GATHERED_BYTES_MAX: usize = 64 << 10;
+const PENDING_BYTES_MAX: usize = 64 << 10;
 
 /// Events of whole revisions for synced watchers, by group.
 #[derive(Debug, Default)]
-pub(super) struct Gathered {
+pub(super) struct PendingEvents {
     by_group: BTreeMap<u32, Vec<Event>>,
     bytes: usize,
 }
@@ -43,14 +43,14 @@ impl WatchHub {
         let mut source = Events::default();
         for (group, hits) in matched {
             let prev_kv = self.groups.interest(group).prev_kv;
-            let events = self.gathered.by_group.entry(group).or_default();
+            let events = self.pending.by_group.entry(group).or_default();
             for i in hits {
                 let event = source.event(changes, i, prev_kv, store)?;
-                self.gathered.bytes += event_size(&event);
+                self.pending.bytes += event_size(&event);
                 events.push(event);
             }
         }
-        if self.gathered.bytes >= GATHERED_BYTES_MAX {
+        if self.pending.bytes >= PENDING_BYTES_MAX {
             self.deliver();
         }
         while let Some(&(start, stream)) = self.waiting_for.first()
@@ -64,8 +64,8 @@ impl WatchHub {
 
     /// Sends what was gathered to the synced watchers, or lets them fall back.
     pub(super) fn deliver(&mut self) {
-        let gathered = std::mem::take(&mut self.gathered);
-        for (group, events) in gathered.by_group {
+        let pending = std::mem::take(&mut self.pending);
+        for (group, events) in pending.by_group {
             self.deliver_to(group, events);
         }
     }
@@ -76,19 +76,19 @@ impl WatchHub {
         let whole = [Part::from(events)];
         let mut split = None;
         let mut behind = Vec::new();
-        for (&(stream, fragment), cohort) in self.groups.cohorts(group) {
+        for (&(stream, fragment), subgroup) in self.groups.subgroups(group) {
             let state = self.streams.get_mut(&stream).expect("a synced watcher has a stream");
             let parts: &[Part] =
                 if fragment { split.get_or_insert_with(|| whole[0].split(bytes_max)) } else { &whole };
-            let ids = cohort.ids();
+            let ids = subgroup.ids();
             if let [part] = parts
-                && cohort.next <= first
+                && subgroup.next <= first
             {
-                cohort.told = revision;
+                subgroup.notified = revision;
                 let room = state.room(&self.options, &self.in_flight, part.bytes).min(ids.len());
                 if room > 0 {
-                    let told = if room == ids.len() { ids.clone() } else { ids[..room].into() };
-                    state.push_part(told, revision, part, false, &mut self.in_flight);
+                    let notified = if room == ids.len() { ids.clone() } else { ids[..room].into() };
+                    state.push_part(notified, revision, part, false, &mut self.in_flight);
                 }
                 behind.extend(ids[room..].iter().map(|&id| (stream, id, first)));
             } else {
@@ -118,7 +118,7 @@ impl WatchHub {
             }
         }
         for (stream, id, position) in behind {
-            self.fall_back(stream, id, position);
+            self.mark_unsynced(stream, id, position);
         }
     }
 }

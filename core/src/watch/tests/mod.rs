@@ -180,7 +180,7 @@ impl World {
     /// A slice, with what the hub wants read on another thread.
     fn work(&mut self) -> bool {
         let more = self.hub.work(self.now, &self.store).unwrap();
-        self.hub.take_spent();
+        self.hub.take_retired();
         let Some(task) = self.hub.take_task() else { return more };
         self.hub.handle_window(task.run(&self.store).unwrap());
         self.tasks += 1;

@@ -218,7 +218,7 @@ impl Model {
             self.seen.apart += 1;
         }
         let more = self.hub.work(self.now, &self.store).unwrap();
-        self.hub.take_spent();
+        self.hub.take_retired();
         if let Some(task) = self.hub.take_task() {
             self.reading = Some(task.run(&self.store).unwrap());
         }

@@ -74,7 +74,7 @@ impl State {
             }
             Op::Auth(op) => {
                 if self.auth.apply(op).is_ok() {
-                    self.auth.end_tokens();
+                    self.auth.revoke_tokens();
                 }
                 true
             }

@@ -12,19 +12,19 @@ const BLOCK_MIN: usize = 256;
 /// The largest size that the allocator hands out without a lock.
 const BLOCK_MAX: usize = 32 << 10;
 /// What is longer has memory of its own.
-const SHORT_MAX: usize = BLOCK_MAX / 8;
+const SMALL_MAX: usize = BLOCK_MAX / 8;
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(crate) struct Copies {
+pub(crate) struct CopyArena {
     /// What is left of the last block.
     free: BytesMut,
     block_bytes: usize,
 }
 
-impl Copies {
+impl CopyArena {
     pub(crate) fn copy(&mut self, bytes: &[u8]) -> Bytes {
-        if bytes.is_empty() || bytes.len() > SHORT_MAX {
+        if bytes.is_empty() || bytes.len() > SMALL_MAX {
             return Bytes::copy_from_slice(bytes);
         }
         if self.free.capacity() < bytes.len() {
@@ -41,10 +41,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn copies_are_equal_whatever_their_lengths() {
-        let mut copies = Copies::default();
+    fn copies_of_any_length_equal_their_originals() {
+        let mut arena = CopyArena::default();
         let originals: Vec<Vec<u8>> = (0..2000_usize).map(|n| vec![n as u8; n * n % 5000]).collect();
-        let copied: Vec<Bytes> = originals.iter().map(|bytes| copies.copy(bytes)).collect();
+        let copied: Vec<Bytes> = originals.iter().map(|bytes| arena.copy(bytes)).collect();
         assert!(originals.iter().eq(copied.iter()));
     }
 }

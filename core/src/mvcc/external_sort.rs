@@ -53,13 +53,13 @@ pub(super) struct Sorter<'a> {
     run_bytes: usize,
     rows: Vec<u8>,
     /// Where each row begins in `rows`.
-    places: Vec<usize>,
+    offsets: Vec<usize>,
     runs: Vec<Run<'a>>,
 }
 
 impl<'a> Sorter<'a> {
     pub(super) fn new(scratch: &'a Scratch) -> Self {
-        Self { scratch, run_bytes: RUN_BYTES, rows: Vec::new(), places: Vec::new(), runs: Vec::new() }
+        Self { scratch, run_bytes: RUN_BYTES, rows: Vec::new(), offsets: Vec::new(), runs: Vec::new() }
     }
 
     pub(super) fn push(&mut self, key: &[u8], payload: &[u8]) -> Result<(), Fatal> {
@@ -67,7 +67,7 @@ impl<'a> Sorter<'a> {
         if self.rows.len() + HEAD + key.len() + payload.len() > self.run_bytes && !self.rows.is_empty() {
             self.write_run()?;
         }
-        self.places.push(self.rows.len());
+        self.offsets.push(self.rows.len());
         self.rows.extend_from_slice(&len(key));
         self.rows.extend_from_slice(&len(payload));
         self.rows.extend_from_slice(key);
@@ -78,14 +78,14 @@ impl<'a> Sorter<'a> {
     /// The rows that wait, in order.
     fn take_sorted(&mut self) -> Vec<u8> {
         let rows = std::mem::take(&mut self.rows);
-        let mut places = std::mem::take(&mut self.places);
+        let mut offsets = std::mem::take(&mut self.offsets);
         let parts = |at: usize| {
             let (key, payload) = lengths(&rows[at..]);
             rows[at + HEAD..at + HEAD + key + payload].split_at(key)
         };
-        places.sort_unstable_by(|left, right| parts(*left).cmp(&parts(*right)));
+        offsets.sort_unstable_by(|left, right| parts(*left).cmp(&parts(*right)));
         let mut sorted = Vec::with_capacity(rows.len());
-        for at in places {
+        for at in offsets {
             let (key, payload) = lengths(&rows[at..]);
             sorted.extend_from_slice(&rows[at..at + HEAD + key + payload]);
         }
@@ -131,29 +131,29 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn next_row(&mut self) -> Result<Option<SortedRow>, Fatal> {
-        self.hold(HEAD)?;
+        self.fill(HEAD)?;
         if self.chunk.is_empty() {
             return Ok(None);
         }
         let (key, payload) = lengths(&self.chunk);
-        self.hold(HEAD + key + payload)?;
+        self.fill(HEAD + key + payload)?;
         self.chunk.advance(HEAD);
         let (key, payload) = (self.chunk.split_to(key), self.chunk.split_to(payload));
         Ok(Some(SortedRow { key, payload }))
     }
 
     /// Reads on until the chunk has so many bytes, or the run ends.
-    fn hold(&mut self, bytes: usize) -> Result<(), Fatal> {
+    fn fill(&mut self, bytes: usize) -> Result<(), Fatal> {
         if self.chunk.len() >= bytes || self.next == self.end {
             return Ok(());
         }
         let more = (self.end - self.next).min(READ_BYTES.max(bytes as u64));
         let mut chunk = self.chunk.to_vec();
-        let held = chunk.len();
-        chunk.resize(held + usize::try_from(more).expect("a part of a run fits into memory"), 0);
-        let mut done = held;
+        let buffered = chunk.len();
+        chunk.resize(buffered + usize::try_from(more).expect("a part of a run fits into memory"), 0);
+        let mut done = buffered;
         while done < chunk.len() {
-            let at = self.next + (done - held) as u64;
+            let at = self.next + (done - buffered) as u64;
             match self.scratch.file.read_at(at, &mut chunk[done..]).map_err(|error| failed(&error))? {
                 0 => return Err(failed(&io::ErrorKind::UnexpectedEof.into())),
                 count => done += count,

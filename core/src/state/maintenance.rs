@@ -2,7 +2,7 @@
 //! leader watches over the time of leases. No answer depends on it.
 
 use super::Replicated;
-use crate::backend::overlay::{Flush, SpentRows};
+use crate::backend::overlay::{Flush, RetiredRows};
 use crate::error::Fatal;
 use crate::lease::{Lease, Renewal};
 use crate::mvcc::StoreView;
@@ -28,7 +28,7 @@ impl Replicated {
     ///
     /// # Errors
     /// The backend has no readable view.
-    pub fn flushed(&mut self) -> Result<Option<SpentRows>, Fatal> {
+    pub fn flushed(&mut self) -> Result<Option<RetiredRows>, Fatal> {
         self.store.flushed()
     }
 

@@ -78,7 +78,7 @@ impl KeySet {
     pub fn covers(&self, range: &KeyRange) -> bool {
         let wanted = Interval::of(range);
         let after = self.intervals.partition_point(|interval| interval.start <= wanted.start);
-        after.checked_sub(1).is_some_and(|place| self.intervals[place].covers(&wanted))
+        after.checked_sub(1).is_some_and(|position| self.intervals[position].covers(&wanted))
     }
 
     /// The keys that are not in the set, as ranges in ascending order.

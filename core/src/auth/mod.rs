@@ -246,8 +246,8 @@ impl Auth {
         match permissions.iter_mut().find(|found| found.range == *range) {
             Some(found) => found.kind = permission.kind,
             None => {
-                let place = permissions.partition_point(|found| found.range.start() <= range.start());
-                permissions.insert(place, permission.clone());
+                let position = permissions.partition_point(|found| found.range.start() <= range.start());
+                permissions.insert(position, permission.clone());
             }
         }
         Ok(self.changed_role(role))

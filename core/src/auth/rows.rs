@@ -30,7 +30,7 @@ impl Auth {
     pub fn load(rows: impl IntoIterator<Item = (Bytes, Bytes)>) -> Result<Self, String> {
         let mut auth = Self::default();
         for (key, value) in rows {
-            let (&kind, name) = key.split_first().ok_or("a row of the users has no key")?;
+            let (&kind, name) = key.split_first().ok_or("an auth row has no key")?;
             let name = String::from_utf8(name.to_vec()).map_err(|error| error.to_string())?;
             match kind {
                 STATUS => {
@@ -39,7 +39,7 @@ impl Auth {
                 }
                 USER => drop(auth.users.insert(name, decode::<User>(&value)?)),
                 ROLE => drop(auth.roles.insert(name, decode::<Role>(&value)?)),
-                other => return Err(format!("a row of the users has the unknown kind {other}")),
+                other => return Err(format!("an auth row has the unknown kind {other}")),
             }
         }
         let names: Vec<String> = auth.users.keys().cloned().collect();
@@ -94,10 +94,10 @@ fn encode(value: &impl Serialize) -> Bytes {
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let (&format, body) = bytes.split_first().ok_or("an empty row of the users")?;
+    let (&format, body) = bytes.split_first().ok_or("an empty auth row")?;
     if format != FORMAT {
         return Err(format!("the users are stored in format {format}, this version reads {FORMAT}"));
     }
     let (value, used) = crate::decode::from_slice(body).map_err(|error| error.to_string())?;
-    if used == body.len() { Ok(value) } else { Err("bytes after a row of the users".to_owned()) }
+    if used == body.len() { Ok(value) } else { Err("trailing bytes in an auth row".to_owned()) }
 }

@@ -417,7 +417,7 @@ impl Overlay {
     /// # Errors
     /// The backend has no readable view.
     pub fn flushed(&mut self, backend: &dyn Backend) -> Result<Option<RetiredRows>, Fatal> {
-        assert!(self.view.frozen.is_some(), "a flush was reported that nobody started");
+        assert!(self.view.frozen.is_some(), "a flush was reported but never started");
         self.view.base = backend.view()?;
         let frozen = self.view.frozen.take();
         if self.frozen_bytes > RECENT_BYTES_MAX {

@@ -103,7 +103,7 @@ mod tests {
         for len in [0, 1, 15, 16, 17, INLINE_BYTES_MAX, INLINE_BYTES_MAX + 1, 300] {
             texts.push(Bytes::from(vec![0; len]));
             for at in [0, 7, 15, 16, INLINE_BYTES_MAX].into_iter().filter(|at| *at < len) {
-                texts.push((0..len).map(|place| if place == at { 0xff } else { 0 }).collect());
+                texts.push((0..len).map(|position| if position == at { 0xff } else { 0 }).collect());
             }
         }
         for left in &texts {

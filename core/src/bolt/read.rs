@@ -52,7 +52,7 @@ pub trait ReadAt {
 impl ReadAt for [u8] {
     fn read_at(&self, offset: u64, out: &mut [u8]) -> Result<(), String> {
         let start = usize::try_from(offset).map_err(|error| error.to_string())?;
-        let end = start.checked_add(out.len()).ok_or("an offset beyond any memory")?;
+        let end = start.checked_add(out.len()).ok_or("the offset overflows")?;
         out.copy_from_slice(self.get(start..end).ok_or("an offset beyond the end")?);
         Ok(())
     }
@@ -94,7 +94,7 @@ impl<'a, F: ReadAt + ?Sized> Reader<'a, F> {
         };
         let size = meta.pages.checked_mul(meta.page_size).ok_or(ReadError::Meta("too many pages".into()))?;
         if size > file.size() {
-            let reason = format!("{} bytes are there of {size}", file.size());
+            let reason = format!("the file has only {} of {size} bytes", file.size());
             return Err(ReadError::Meta(reason));
         }
         Ok(Self {
@@ -183,7 +183,7 @@ impl<'a, F: ReadAt + ?Sized> Reader<'a, F> {
         }
         let overflow = u64::from(u32_at(&header, 12));
         if id + overflow >= self.pages {
-            return Err(fail(format!("its {overflow} pages of overflow end behind the file")));
+            return Err(fail(format!("its {overflow} overflow pages extend past the end of the file")));
         }
         let size =
             usize::try_from((overflow + 1) * self.page_size).map_err(|error| fail(error.to_string()))?;
@@ -277,7 +277,7 @@ impl Page {
                 Ok((self.bytes.slice(start..middle), self.bytes.slice(middle..end), tag))
             }
             _ => {
-                let reason = format!("element {index} reaches out of it or has no key");
+                let reason = format!("element {index} is out of bounds or has no key");
                 Err(ReadError::Page { page: self.id, reason })
             }
         }

@@ -313,7 +313,7 @@ impl Node {
 
     /// Takes the last element of a branch out again.
     fn pop(&mut self) -> (Vec<u8>, u64) {
-        let element = self.elements.pop().expect("only a full branch gives a child away");
+        let element = self.elements.pop().expect("only a full branch is popped");
         (self.data.split_off(self.data.len() - element.key), element.tag)
     }
 
@@ -322,7 +322,7 @@ impl Node {
     }
 
     fn encode(&self, id: u64, flag: u16, pages: usize) -> Vec<u8> {
-        let count = u16::try_from(self.elements.len()).expect("elements of 16 bytes fill a page long before");
+        let count = u16::try_from(self.elements.len()).expect("a page has fewer than 2^16 elements");
         let mut page = page_header(id, flag, count, pages * PAGE_SIZE);
         let mut at = PAGE_HEADER;
         let mut data = PAGE_HEADER + self.elements.len() * ELEMENT;

@@ -82,7 +82,7 @@ impl State {
     /// Every change passes here: the power may have gone.
     fn change(&mut self) -> io::Result<()> {
         match &mut self.changes_left {
-            Some(0) => Err(io::Error::other("the power is gone")),
+            Some(0) => Err(io::Error::other("simulated power failure")),
             Some(left) => {
                 *left -= 1;
                 Ok(())

@@ -61,7 +61,7 @@ pub trait Disk: Send + Debug {
 }
 
 /// One open file.
-#[allow(clippy::len_without_is_empty, reason = "nothing asks whether a file is empty")]
+#[allow(clippy::len_without_is_empty, reason = "no caller needs is_empty")]
 pub trait DiskFile: Send + Sync + Debug {
     /// The file's length in bytes.
     ///

@@ -518,7 +518,7 @@ impl Lessor {
     /// Starts the clock of a lease for this leadership; it expires after `seconds`.
     fn start_clock(&mut self, id: LeaseId, seconds: i64, now: Time, inherited: bool) {
         work::add(10);
-        let entry = self.leases.get_mut(&id).expect("only existing leases run");
+        let entry = self.leases.get_mut(&id).expect("only existing leases have a clock");
         *entry = Entry { started_in: self.leadership, inherited, ..Entry::new(entry.lease) };
         entry.expiry = now + self::seconds(seconds);
         let grace =
@@ -530,7 +530,7 @@ impl Lessor {
     }
 
     fn schedule_checkpoint(&mut self, id: LeaseId, now: Time) {
-        let entry = self.leases.get(&id).expect("only existing leases run");
+        let entry = self.leases.get(&id).expect("only existing leases have a clock");
         let mut step = self.checkpoint_step(entry.lease.ttl);
         if entry.inherited {
             // The steps double from the shortest one, so that a short leadership counts against the lease too.
@@ -551,7 +551,7 @@ impl Lessor {
     /// Checkpoints a lease about `wait` from now, when whole seconds are left, because checkpoints count those.
     /// Leases that are due at almost the same time share an entry of the log.
     fn checkpoint_after(&mut self, id: LeaseId, wait: Duration, now: Time) {
-        let entry = self.leases.get_mut(&id).expect("only existing leases run");
+        let entry = self.leases.get_mut(&id).expect("only existing leases have a clock");
         if let Some(at) = entry.checkpoint_at.take() {
             self.checkpoints.remove(&(at, id));
         }

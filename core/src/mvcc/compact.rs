@@ -67,7 +67,7 @@ pub fn compact_batch(
     for (seen, row) in rows.enumerate() {
         let (key, row) = row?;
         let revision = Revision::from_bytes(&key)
-            .ok_or_else(|| corrupt(Table::History, &key, "the key is no revision"))?;
+            .ok_or_else(|| corrupt(Table::History, &key, "the key is not a revision"))?;
         if seen >= rows_max.max(1) {
             next = Some(revision);
             if planted::on(Bug::CompactLosesLatest) && revision.main < to {

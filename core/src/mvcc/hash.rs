@@ -138,7 +138,7 @@ impl StoreView {
         let end = Revision::new(*revisions.end(), i64::MAX).to_bytes();
         self.rows.scan(Table::History, Bound::Included(&start), Bound::Included(&end), |key, row| {
             let at = Revision::from_bytes(key)
-                .ok_or_else(|| corrupt(Table::History, key, "the key is no revision"))?;
+                .ok_or_else(|| corrupt(Table::History, key, "the key is not a revision"))?;
             let record = RecordRef::decode(key, row)?;
             if at.main > compacted || self.is_live(record.key, at, live_at)? {
                 etcd_row(&mut out, at, &record);

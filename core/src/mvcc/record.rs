@@ -68,7 +68,7 @@ pub(super) struct IndexRow {
 
 /// Lengths of values, and places in an answer: requests, and the memory for answers, are far smaller.
 pub(super) fn to_u32(number: usize) -> u32 {
-    u32::try_from(number).expect("an answer has less than four billion rows, and each less bytes")
+    u32::try_from(number).expect("row counts and value lengths fit in 32 bits")
 }
 
 /// The fields of a row without its key and value, encoded on the stack.

@@ -37,7 +37,7 @@ impl StoreView {
     ) -> Result<(), Fatal> {
         self.rows.scan(Table::History, Bound::Unbounded, Bound::Unbounded, |key, row| {
             let revision = Revision::from_bytes(key)
-                .ok_or_else(|| corrupt(Table::History, key, "the key is no revision"))?;
+                .ok_or_else(|| corrupt(Table::History, key, "the key is not a revision"))?;
             let record = RecordRef::decode(key, row)?;
             Ok(visit(revision, record.meta.tombstone, record.key_value(revision.main)))
         })

@@ -274,7 +274,7 @@ mod tests {
         ];
         for request in requests {
             let Ok(RangeOutcome::Done(expected)) = view.range(&request, None).unwrap() else {
-                panic!("no answer")
+                panic!("no response")
             };
             let Ok(Planned::Selected(kept, Some(_))) =
                 view.plan_range(&request, usize::MAX, bytes_of).unwrap()
@@ -323,9 +323,15 @@ mod tests {
         assert!(inside.agrees_with(&after, &range).unwrap());
         let past = |revision| RangeRequest { revision, ..range.clone() };
         assert!(before.agrees_with(&after, &past(before.revision())).unwrap());
-        assert!(!before.agrees_with(&after, &past(inside.revision())).unwrap(), "one is older than that");
+        assert!(
+            !before.agrees_with(&after, &past(inside.revision())).unwrap(),
+            "one view predates the revision"
+        );
         store.compact(after.revision()).unwrap().unwrap();
-        assert!(!inside.agrees_with(&store.view(), &range).unwrap(), "what lies between may be gone");
+        assert!(
+            !inside.agrees_with(&store.view(), &range).unwrap(),
+            "the changes in between may be compacted"
+        );
         assert!(!inside.agrees_with(&store.view(), &past(inside.revision())).unwrap());
         assert!(after.agrees_with(&store.view(), &range).unwrap());
     }
@@ -342,7 +348,7 @@ mod tests {
         let descending = RangeRequest { sort_order: SortOrder::Descend, ..all.clone() };
         for range in [&all, &descending] {
             let Ok(RangeOutcome::Done(complete)) = view.range(range, None).unwrap() else {
-                panic!("no answer")
+                panic!("no response")
             };
             assert_eq!(view.range_within(range, 300).unwrap().unwrap(), Bounded::Complete(complete));
             assert_eq!(view.range_within(range, 299).unwrap().unwrap(), Bounded::TooLarge(300));

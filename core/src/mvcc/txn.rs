@@ -158,7 +158,7 @@ impl StoreView {
     fn planned_range(&self, request: &RangeRequest) -> Result<RangeResponse, Fatal> {
         match self.range(request, None)? {
             Ok(RangeOutcome::Done(response)) => Ok(response),
-            Ok(RangeOutcome::TooLarge) => unreachable!("a range without a bound is never too long"),
+            Ok(RangeOutcome::TooLarge) => unreachable!("a range without a row limit is never too large"),
             Err(error) => Ok(checked(Err(error))),
         }
     }
@@ -170,7 +170,7 @@ impl StoreView {
     pub fn txn(&self, request: &TxnRequest) -> Result<Result<TxnResponse, Error>, Fatal> {
         Ok(self.txn_within(request, usize::MAX)?.map(|result| match result {
             Bounded::Complete(response) => response,
-            Bounded::TooLarge(_) => unreachable!("nothing is larger than that"),
+            Bounded::TooLarge(_) => unreachable!("no response exceeds usize::MAX bytes"),
         }))
     }
 
@@ -202,7 +202,7 @@ impl StoreView {
             Ok(match step {
                 Step::Range(request) => ResponseOp::Range(checked(self.range_into(request, budget)?)),
                 Step::Txn(plan) => ResponseOp::Txn(self.read(plan, budget)?),
-                Step::Put(_) | Step::DeleteRange(_) => panic!("a view was asked to write"),
+                Step::Put(_) | Step::DeleteRange(_) => panic!("a read-only transaction contains a write"),
             })
         };
         let responses = plan.steps.iter().map(step).collect::<Result<_, Fatal>>()?;

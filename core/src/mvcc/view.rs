@@ -293,7 +293,7 @@ impl StoreView {
         for row in self.rows.range(Table::History, Bound::Included(&start), Bound::Unbounded)? {
             let (key, row) = row?;
             let revision = Revision::from_bytes(&key)
-                .ok_or_else(|| corrupt(Table::History, &key, "the key is no revision"))?;
+                .ok_or_else(|| corrupt(Table::History, &key, "the key is not a revision"))?;
             if changes.last().is_some_and(|last| last.revision.main < revision.main) {
                 if changes.len() >= limits.rows || bytes >= bytes_max {
                     return Ok(Some((changes, Some(Revision::new(revision.main, 0)))));
@@ -430,5 +430,5 @@ impl StoreView {
 
 /// The report of an index row without its put.
 pub(super) fn missing_put(revision: Revision) -> Fatal {
-    corrupt(Table::History, &revision.to_bytes(), "the index points here, but no put does")
+    corrupt(Table::History, &revision.to_bytes(), "the index points to a revision that is not a put")
 }

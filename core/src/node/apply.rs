@@ -30,7 +30,7 @@ impl Node {
         // configuration that it refused.
         work::add(20 + entry.data.len() / 512);
         if entry.data.is_empty() {
-            self.state.pass(at);
+            self.state.apply_empty(at);
             return Ok(());
         }
         let mut command = Command::decode(&entry.data).map_err(|what| {

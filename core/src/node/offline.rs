@@ -42,7 +42,7 @@ pub fn apply_offline(
     for entry in entries {
         let at = LogStart { index: entry.index, term: entry.term };
         if entry.data.is_empty() {
-            state.pass(at);
+            state.apply_empty(at);
             continue;
         }
         let command = Command::decode(&entry.data)

@@ -154,7 +154,11 @@ impl Storage for RaftLog {
         if low < self.first() {
             return Err(raft::Error::Store(StorageError::Compacted));
         }
-        assert!(high <= self.last() + 1, "entries up to {high} asked of a log that ends at {}", self.last());
+        assert!(
+            high <= self.last() + 1,
+            "entries up to {high} requested from a log that ends at {}",
+            self.last()
+        );
         let max_size = max_size.into().unwrap_or(u64::MAX);
         let mut size = 0;
         let mut out = Vec::new();
@@ -216,6 +220,6 @@ mod tests {
         let keep = Retention { entries: 10, slack: 5, bytes, replicated_bytes: bytes, replicated_index: 0 };
         assert!(log.compact(&keep));
         assert_eq!(log.first(), 21);
-        assert!(!log.compact(&keep), "the next batch has not gathered");
+        assert!(!log.compact(&keep), "too few entries for another batch");
     }
 }

@@ -265,8 +265,8 @@ impl Node {
                     repair.missing.remove(&entry.index);
                     repair.entries += 1;
                     repair.bytes += entry.data.len();
-                    let position = repair.entry_mut(entry.index);
-                    *position.expect("what is missing is in the log") = entry;
+                    let slot = repair.entry_mut(entry.index);
+                    *slot.expect("a missing entry has a placeholder in the log") = entry;
                 }
                 RepairResponse::Absent(index) => {
                     let hard_state = repair.recovered.hard_state;
@@ -342,7 +342,7 @@ impl Node {
         let Recovered { log_start, hard_state, entries, .. } = repair.recovered;
         let (applied, voters) = (self.state.applied(), self.consensus.log().voters().clone());
         let log = RaftLog::new(log_start, entries, hard_state, voters, applied);
-        assert!(log.last() >= hard_state.commit, "committed entries are whole");
+        assert!(log.last() >= hard_state.commit, "committed entries are intact");
         self.consensus = Consensus::new(&self.config, log, applied.index)?;
         self.first_election();
         self.event(NodeEvent::LogRepaired { entries: repair.entries, bytes: repair.bytes });

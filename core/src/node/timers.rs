@@ -469,6 +469,10 @@ mod tests {
         let mut compactor = Timers::new(&config, Time(0)).compaction.unwrap();
         assert_eq!(compactor.due(Time(0), 1000), None);
         assert_eq!(compactor.due(Time(0) + REVISION_COMPACTION_INTERVAL, 1000), Some(900));
-        assert_eq!(compactor.due(Time(0) + 2 * REVISION_COMPACTION_INTERVAL, 100), None, "all are wanted");
+        assert_eq!(
+            compactor.due(Time(0) + 2 * REVISION_COMPACTION_INTERVAL, 100),
+            None,
+            "all revisions are retained"
+        );
     }
 }

@@ -157,7 +157,7 @@ impl Replicated {
     ///
     /// # Panics
     /// The entry is not the next one.
-    pub fn pass(&mut self, at: LogStart) {
+    pub fn apply_empty(&mut self, at: LogStart) {
         assert_eq!(at.index, self.applied.index + 1, "entries are applied in order");
         self.applied = at;
     }

@@ -52,7 +52,7 @@ impl LargeCommand {
                 revoked = Some(id);
                 store.revoke_lease(id)?
             }
-            other => unreachable!("{other:?} never takes long"),
+            other => unreachable!("{other:?} is never a large command"),
         };
         let changed = !outcome.changes.is_empty();
         Ok(LargeCommandDone { at, store, revoked, result: outcome.result, changed, effects })
@@ -96,7 +96,7 @@ impl Replicated {
         self.store.adopt(store);
         self.applied = at;
         if let Some(id) = revoked {
-            self.lessor.revoke(id).expect("it existed when the entry came up, and nothing was applied since");
+            self.lessor.revoke(id).expect("the lease existed when the command started");
             self.write([Lease::row_deletion(id)]);
             self.end_hold(id);
             effects.push(Effect::LeaseRevoked { id });

@@ -145,7 +145,7 @@ impl Replicated {
         let mut next = Self::open(self.backend.clone(), self.options.clone())?;
         if next.applied.index != index {
             return Err(Fatal(format!(
-                "the installed snapshot stands at {}, its header said {index}",
+                "the installed snapshot is at index {}, but its header says {index}",
                 next.applied.index
             )));
         }

@@ -338,7 +338,7 @@ fn unix_nanos(text: &str) -> Result<Option<UnixNanos>, String> {
         };
         (i64::try_from(seconds).ok()? - offset).checked_mul(1_000_000_000)?.checked_add(nanos)
     };
-    read().map(Some).ok_or_else(|| format!("{text:?} is no time"))
+    read().map(Some).ok_or_else(|| format!("{text:?} is not a valid time"))
 }
 
 #[cfg(test)]
@@ -382,7 +382,7 @@ mod tests {
         let event = store.find(&rows, &watch).unwrap().unwrap();
         assert!(
             matches!(event, crate::v2::Found::Event(event) if event.index() == 6),
-            "the history came along"
+            "the history is imported"
         );
         store.advance_index(&mut rows, 2);
         assert_eq!(V2Store::load(&rows).unwrap().index(), 12);

@@ -285,7 +285,7 @@ impl<D: Disk> Wal<D> {
     pub fn release(&mut self, index: u64) -> Result<(), WalError> {
         self.guarded(|wal| {
             while wal.full.front().is_some_and(|segment| segment.index_max <= index) {
-                let segment = wal.full.pop_front().expect("the loop's condition saw it");
+                let segment = wal.full.pop_front().expect("the loop condition checked it");
                 let keep = wal.spares.len() < SPARES_MAX;
                 let spare = wal.next_spare_name();
                 if keep {

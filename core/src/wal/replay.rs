@@ -99,7 +99,7 @@ pub(super) fn replay<D: Disk>(disk: &D, fsync: bool) -> Result<Replayed<D::File>
         full: VecDeque::new(),
         holes: BTreeMap::new(),
     };
-    let last = segments.pop().expect("there is a first");
+    let last = segments.pop().expect("there is at least one segment");
     for (at, segment) in segments.iter().enumerate() {
         let next = &segments.get(at + 1).unwrap_or(&last).header;
         state.read_full(segment, next, fsync)?;
@@ -347,7 +347,7 @@ impl<F: DiskFile> Opened<F> {
             return Ok(Found::Nothing);
         }
         if head.link != *link {
-            return damaged("a batch is not the one that belongs here");
+            return damaged("a batch is out of sequence");
         }
         if head.len > self.len.saturating_sub(offset) {
             return damaged("a batch reaches beyond the end of the file");

@@ -273,8 +273,7 @@ impl WindowTask {
             Some(window) => window,
             None => {
                 let limits = HistoryLimits { rows: 1, bytes: 1, revision_rows: usize::MAX };
-                Window::read_within(from, limits, store)?
-                    .expect("a revision without a bound is never too long")
+                Window::read_within(from, limits, store)?.expect("a read without a row limit always succeeds")
             }
         };
         for ((group, next), (interest, fragment)) in groups {

@@ -490,7 +490,7 @@ impl WatchHub {
         let can_work = self.can_work(state);
         let held_back = !can_work && self.has_work(state) && self.in_flight.is_reached(&self.options);
         let has_future = self.has_future(state);
-        let state = self.streams.get_mut(&stream).expect("it was there a moment ago");
+        let state = self.streams.get_mut(&stream).expect("the stream was just found");
         state.held_back = held_back;
         if can_work && !state.waiting {
             state.waiting = true;

@@ -145,7 +145,7 @@ impl Part {
                 bytes = 0;
             }
             bytes += size;
-            parts.last_mut().expect("it started with one").push(event.clone());
+            parts.last_mut().expect("there is at least one part").push(event.clone());
         }
         parts.into_iter().map(Self::from).collect()
     }

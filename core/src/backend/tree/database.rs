@@ -185,7 +185,9 @@ impl Database {
     pub(super) fn commit(&self, batch: &Batch) -> io::Result<()> {
         let mut writer = lock(&self.writer);
         if writer.in_doubt {
-            return Err(io::Error::other("an earlier commit failed when it was nearly durable"));
+            return Err(io::Error::other(
+                "an earlier commit failed while writing its head, so its outcome is unknown",
+            ));
         }
         if !writer.sealed {
             self.write_second_head(&mut writer)?;

@@ -138,7 +138,7 @@ impl<'c> Run<'c> {
     fn take(next: &mut Vec<Piece>, mut rows: usize) -> Vec<Piece> {
         let mut taken = Vec::new();
         while rows > 0 {
-            match next.pop().expect("a run is cut into as many rows as it has") {
+            match next.pop().expect("the split covers exactly the rows of the run") {
                 Piece::Old { leaf, rows: old_rows } if old_rows.len() > rows => {
                     let middle = old_rows.start + rows;
                     next.push(Piece::Old { leaf, rows: middle..old_rows.end });
@@ -376,7 +376,7 @@ impl<'a> Edit<'a> {
                 let len = self.space.blocks() + self.space.growth(blocks);
                 self.pages.file.set_len(u64::from(len) * BLOCK as u64)?;
                 self.space.grow(len);
-                self.space.allocate(blocks).expect("the file has grown by as much")
+                self.space.allocate(blocks).expect("the file has just grown by enough blocks")
             }
         };
         self.pages.cache.remove(first);

@@ -73,9 +73,10 @@ impl Head {
             let (offset, mut sector) = ((start + copy) as u64, [0; LEN]);
             read_exact(file, offset, &mut sector)?;
             let head = Self::from_bytes(&sector, offset).and_then(|head| {
-                let place = head.offset();
-                let elsewhere = || format!("the head at offset {offset} of the file is the one at {place}");
-                if place == start as u64 { Ok(head) } else { Err(elsewhere()) }
+                let expected = head.offset();
+                let elsewhere =
+                    || format!("the head at offset {offset} of the file belongs at offset {expected}");
+                if expected == start as u64 { Ok(head) } else { Err(elsewhere()) }
             });
             head.map_err(|what| io::Error::new(io::ErrorKind::InvalidData, what))
         });
@@ -118,7 +119,7 @@ impl Head {
     fn from_bytes(bytes: &[u8; LEN], offset: u64) -> Result<Self, String> {
         if bytes[..8] != MAGIC {
             return Err(format!(
-                "the file is no database of this program: at offset {offset} its magic number is \"{}\", not \"{}\"",
+                "the file is not a Cairn database: at offset {offset} its magic number is \"{}\", not \"{}\"",
                 bytes[..8].escape_ascii(),
                 MAGIC.escape_ascii()
             ));

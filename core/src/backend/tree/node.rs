@@ -284,7 +284,7 @@ fn node_len(level: u8, items: usize, bytes: usize) -> (usize, u8) {
 /// How many blocks it takes.
 pub(super) fn node_blocks(level: u8, items: usize, bytes: usize) -> u32 {
     let (len, _) = node_len(level, items, bytes);
-    u32::try_from(len.div_ceil(BLOCK)).expect("a request has a bound")
+    u32::try_from(len.div_ceil(BLOCK)).expect("the request size is limited")
 }
 
 /// A node that is being written: `items` have to follow, as many and as long as was said.
@@ -301,7 +301,7 @@ impl<'a> Encoder<'a> {
         node[0] = first;
         let count = u16::try_from(items).expect("a node's slots are 64 KiB at most");
         node[2..4].copy_from_slice(&count.to_le_bytes());
-        let total = u32::try_from(len).expect("a request has a bound");
+        let total = u32::try_from(len).expect("the request size is limited");
         node[4..8].copy_from_slice(&total.to_le_bytes());
         Self { node, slot: HEADER, at: len - bytes }
     }
@@ -328,8 +328,8 @@ impl<'a> Encoder<'a> {
             let new = &mut self.node[self.slot..self.slot + old.len()];
             for (new, old) in new.as_chunks_mut::<SLOT>().0.iter_mut().zip(old.as_chunks::<SLOT>().0) {
                 // Both places are below 64 KiB, and so is their sum without what goes beyond.
-                let place = u16::from_le_bytes(*old).wrapping_sub(from as u16).wrapping_add(to as u16);
-                *new = place.to_le_bytes();
+                let offset = u16::from_le_bytes(*old).wrapping_sub(from as u16).wrapping_add(to as u16);
+                *new = offset.to_le_bytes();
             }
             self.slot += old.len();
         } else {
@@ -370,7 +370,7 @@ impl<'a> Encoder<'a> {
 
     /// The node's checksum, once all items are there.
     pub(super) fn sum(self) -> u32 {
-        debug_assert_eq!(u32_at(self.node, 4) as usize, self.at, "the items are as long as was said");
+        debug_assert_eq!(u32_at(self.node, 4) as usize, self.at, "the items have the announced length");
         crc32fast::hash(&self.node[..self.at])
     }
 }

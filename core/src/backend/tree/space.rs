@@ -123,7 +123,7 @@ impl Space {
     fn mark(&mut self, (first, count): Extent, used: bool) {
         for block in first..first + count {
             let (word, bit) = (&mut self.used[(block / WORD) as usize], 1 << (block % WORD));
-            assert_eq!(*word & bit == 0, used, "block {block} is given out once and given back once");
+            assert_eq!(*word & bit == 0, used, "block {block} is allocated or freed twice");
             *word ^= bit;
         }
         self.used_blocks = if used { self.used_blocks + count } else { self.used_blocks - count };

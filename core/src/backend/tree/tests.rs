@@ -285,7 +285,7 @@ fn no_head_of_the_released_format_is_left_when_a_new_table_gets_its_first_row() 
     let disk = MemDisk::new();
     let backend = TreeBackend::open(create(&disk), options(0)).unwrap();
     let row = |table| Batch { changes: vec![(table, Bytes::from_static(b"k"), Some(Bytes::new()))] };
-    for table in Table::ALL.into_iter().filter(|table| !table.is_new()) {
+    for table in Table::ALL.into_iter().filter(|table| !table.requires_new_format()) {
         backend.commit(&row(table)).unwrap();
     }
     assert_eq!(formats(&disk), [2; 4]);
@@ -501,7 +501,7 @@ fn nothing_is_written_after_a_commit_in_doubt() {
         disk.stop_after(u64::MAX);
         let before = disk.bytes(NAME).unwrap();
         if let Err(fatal) = backend.commit(&batch) {
-            assert!(fatal.0.contains("nearly durable"), "{fatal}");
+            assert!(fatal.0.contains("its outcome is unknown"), "{fatal}");
             assert_eq!(disk.bytes(NAME).unwrap(), before);
             in_doubt += 1;
         }

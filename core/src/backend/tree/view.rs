@@ -35,8 +35,8 @@ impl fmt::Debug for TreeView {
 }
 
 /// The failure to read at or after a key.
-fn unreadable(table: Table, place: &str, key: &[u8], error: &dyn Display) -> Fatal {
-    fatal(&format!("reading table {table:?}, {place} {}", key.escape_ascii()), error)
+fn unreadable(table: Table, location: &str, key: &[u8], error: &dyn Display) -> Fatal {
+    fatal(&format!("reading table {table:?}, {location} {}", key.escape_ascii()), error)
 }
 
 /// Where a range begins.

@@ -44,7 +44,7 @@ fn damaged_files_are_named_with_the_remedy() {
         (&log, &in_the_log, "cannot be taken over"),
         (&snap, &|bytes| flip(bytes, bytes.len() / 2), "does not agree with its checksum"),
         (&snap, &|bytes| bytes.truncate(bytes.len() / 2), "cannot be taken over"),
-        (&database, &|bytes| bytes.truncate(bytes.len() / 2), "bytes are there of"),
+        (&database, &|bytes| bytes.truncate(bytes.len() / 2), "the file has only"),
         (&database, &|bytes| bytes.truncate(10), "db"),
         (&database, &|bytes| bytes[4096 * 3..].fill(0x55), "corrupt at page"),
     ];

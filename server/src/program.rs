@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use crate::config::{self, Loaded};
-use crate::{init, profile};
+use crate::{init, profile, version};
 
 /// Runs the program to its end.
 pub fn main() -> ExitCode {
@@ -56,6 +56,7 @@ pub fn main() -> ExitCode {
         eprintln!("{error}");
         return ExitCode::FAILURE;
     }
+    version::log();
     crate::log::write_notices(&notices);
     if let Err(error) = profiled {
         tracing::warn!(%error, "there will be no profiles of the memory");

@@ -13,11 +13,9 @@ pub const CLUSTER_VERSION: &str = "3.7.0";
 /// Cairn's own release number.
 pub const CAIRN_VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The commit this binary was built from, when the build was told it.
-pub const GIT_SHA: &str = match option_env!("CAIRN_GIT_SHA") {
-    Some(sha) => sha,
-    None => "Not provided",
-};
+/// The commit that this binary was built from: the build's `CAIRN_COMMIT` variable, else the abbreviated hash of
+/// git's `HEAD`, else `unknown`.
+pub const COMMIT: &str = env!("CAIRN_BUILD_COMMIT");
 
 /// The machine architecture by the name that etcd and its tools use for it.
 pub fn arch() -> &'static str {
@@ -34,11 +32,21 @@ pub fn arch() -> &'static str {
 /// keep working, then Cairn's own.
 pub fn banner() -> String {
     format!(
-        "etcd Version: {API_VERSION}\nGit SHA: {GIT_SHA}\nGo Version: none (Cairn is written in Rust)\n\
+        "etcd Version: {API_VERSION}\nGit SHA: {COMMIT}\nGo Version: none (Cairn is written in Rust)\n\
          Go OS/Arch: {}/{}\nCairn Version: {CAIRN_VERSION}\n",
         std::env::consts::OS,
         arch()
     )
+}
+
+/// Writes the versions and the commit to the log. Called once at start-up.
+pub(crate) fn log() {
+    tracing::info!(
+        "cairn-version" = CAIRN_VERSION,
+        "git-sha" = COMMIT,
+        "etcd-version" = API_VERSION,
+        "starting Cairn"
+    );
 }
 
 #[cfg(test)]
@@ -51,6 +59,7 @@ mod tests {
         let keys: Vec<&str> = text.lines().map(|l| l.split(": ").next().expect("a key")).collect();
         assert_eq!(keys, ["etcd Version", "Git SHA", "Go Version", "Go OS/Arch", "Cairn Version"]);
         assert!(text.starts_with("etcd Version: 3.7.1\n"));
+        assert!(text.contains(&format!("\nGit SHA: {COMMIT}\n")));
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! The audit log of `--audit-log`: one JSON line for each write and each refusal.
+//! The audit log (`--audit-log`): one JSON line for each write and each rejected request.
 //!
-//! A thread of its own writes the file and rotates it, so a slow disk delays no request. Records that it cannot
-//! take in time are dropped and counted.
+//! A dedicated thread writes and rotates the file, so a slow disk does not delay requests. When the queue is
+//! full, records are dropped and counted.
 
 use std::io;
 use std::path::Path;
@@ -16,12 +16,12 @@ use serde_json::{Map, Value, json};
 use crate::log::{RotatedFile, Rotation, timestamp};
 use crate::metrics::Metrics;
 
-/// Records that wait for the disk.
+/// The capacity of the queue of unwritten records.
 const QUEUED_MAX: usize = 16_384;
-/// A file is rotated at this size, and so many old ones are kept.
+/// The size at which the file is rotated, and the number of old files to keep.
 const ROTATION: Rotation = Rotation { size_bytes_max: 100 << 20, age_days_max: 0, backups_max: 10 };
 
-/// See the module.
+/// Queues audit records for the writer thread.
 #[derive(Debug)]
 pub(crate) struct AuditLog {
     records: Sender<Record>,
@@ -29,7 +29,7 @@ pub(crate) struct AuditLog {
 }
 
 impl AuditLog {
-    /// Opens the file and starts its thread, which ends with the log.
+    /// Opens the file and starts the writer thread, which exits when the `AuditLog` is dropped.
     pub(crate) fn open(path: &Path, metrics: Arc<Metrics>) -> io::Result<Self> {
         let file = RotatedFile::open_private(path, ROTATION)?;
         let (records, queue) = bounded(QUEUED_MAX);
@@ -90,7 +90,7 @@ fn line(record: &Record) -> String {
     format!("{}\n", Value::Object(fields))
 }
 
-/// A key, or a range as `{"from": .., "to": ..}`; without `to` it has no end.
+/// Formats a single key as a string, and a range as `{"from": .., "to": ..}`. An unbounded range has no `to`.
 fn range(range: &KeyRange) -> Value {
     let text = |key: &[u8]| String::from_utf8_lossy(key).into_owned();
     match range {

@@ -1,10 +1,11 @@
-//! From a configuration and a data directory to a node that can start.
+//! Opens or creates a member's WAL and database, which yields the state that the node starts from.
 //!
-//! A log that exists decides everything: `--initial-*` is then ignored. Without one the member is new:
-//! of a new cluster, which the flags describe, or of an existing one, which its peers describe.
+//! If a WAL exists, the member restarts from it and the `--initial-*` flags are ignored. Otherwise the member
+//! is new. It either creates the cluster that the flags describe, or joins an existing cluster that its peers
+//! describe.
 //!
-//! Invariant: the log is created last. A process that dies during its first start leaves no log, and
-//! the next start begins again (`without_log.rs`).
+//! Invariant: the WAL is created last. A process that dies during its first start leaves no WAL, and the next
+//! start repeats the first start (see `missing_wal`).
 
 mod dry_run;
 mod preflight;
@@ -39,17 +40,18 @@ use crate::wal_disk::{DiskTimes, FsDisk};
 pub(crate) use self::dry_run::dry_run;
 pub(crate) use self::takeover::take_over;
 
-/// How long one peer may take to describe the cluster.
+/// The timeout for fetching the member list from one peer.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same for the founding of a cluster, whose members all start together: each has bound its port, and
-/// none serves it before it has asked the others.
+/// The same timeout when a cluster is created. It is short because the members start together: each has bound
+/// its peer port, but serves it only after it has queried the others.
 const FOUND_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long peers may disagree with the flags of a member that joins, and how often they are asked.
+/// How long a joining member waits for its peers' member list to match its flags, and the delay between
+/// attempts.
 const JOIN_PATIENCE: Duration = Duration::from_secs(2);
 const JOIN_RETRY: Duration = Duration::from_millis(100);
 
-/// Everything that a node starts from.
+/// The storage and identity that a node starts from.
 pub(crate) struct Booted {
     pub(crate) metadata: Metadata,
     pub(crate) wal: Wal<FsDisk>,
@@ -57,7 +59,7 @@ pub(crate) struct Booted {
     pub(crate) recovered: Recovered,
     pub(crate) backend: Arc<TreeBackend>,
     pub(crate) backend_file: FileState,
-    /// Members to connect to before the replicated state names them.
+    /// Members to connect to before the replicated state lists them.
     pub(crate) peers: Vec<Member>,
     /// Whether the member existed before this start.
     pub(crate) restarted: bool,
@@ -65,16 +67,16 @@ pub(crate) struct Booted {
     pub(crate) boot: u64,
 }
 
-/// Whether the member has no log yet, so that it must find the others.
+/// Returns whether the member has no WAL yet, and therefore has to discover its peers.
 pub(crate) fn is_new(dir: &DataDir) -> Result<bool, String> {
     let exists = FsDisk::open(dir.wal()).and_then(|disk| Wal::exists(&disk));
     exists.map(|exists| !exists).map_err(|error| format!("{}: {error}", dir.wal().display()))
 }
 
-/// Opens or creates the member.
+/// Opens the member's files, or creates them on the first start.
 ///
 /// # Errors
-/// What is wrong and what to do, for the operator.
+/// A message for the operator, with the problem and its remedy.
 pub(crate) async fn boot(config: &Config, dir: &DataDir, dialer: &Dialer) -> Result<Booted, String> {
     let disk = FsDisk::open(dir.wal()).map_err(|error| format!("{}: {error}", dir.wal().display()))?;
     let exists = Wal::exists(&disk).map_err(|error| format!("{}: {error}", dir.wal().display()))?;
@@ -140,12 +142,13 @@ fn restart(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<Booted, Strin
     })
 }
 
-/// A log and a database are found by their paths, and a wrong mount may bring those of two members together.
+/// Checks that the WAL and the database belong to the same member. A wrong mount can pair those of two
+/// members.
 fn check_owner(dir: &DataDir, id: MemberId, backend: &TreeBackend, log: &[LogEntry]) -> Result<(), String> {
     let known = |rows: &dyn View| {
         let is_in = |table| rows.get(table, &id.to_be_bytes()).map(|row| row.is_some());
         let mut members = rows.range(Table::Members, Bound::Unbounded, Bound::Unbounded)?;
-        // A member that has just joined knows nobody.
+        // A member that has just joined has an empty member table.
         Ok(members.next().is_none() || is_in(Table::Members)? || is_in(Table::Removed)?)
     };
     let known = backend.view().and_then(|rows| known(&*rows)).map_err(|fatal: Fatal| fatal.0)?;
@@ -164,7 +167,7 @@ fn check_owner(dir: &DataDir, id: MemberId, backend: &TreeBackend, log: &[LogEnt
     ))
 }
 
-/// Goes on from the database alone, as a cluster of one: the log is lost.
+/// Starts a single-member cluster from the database alone, after the WAL was lost.
 fn without_its_log(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<Booted, String> {
     let (initial, local) = configured_cluster(config)?;
     let (backend, backend_file) = open_backend(config, dir)?;
@@ -197,7 +200,7 @@ fn without_its_log(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<Boote
     })
 }
 
-/// Cuts the cluster down to this member, for good: it is in the log when this returns.
+/// Removes all other members from the cluster. The change is durable in the WAL when this returns.
 fn force(
     ids: Metadata,
     wal: &mut Wal<FsDisk>,
@@ -215,7 +218,7 @@ fn force(
     Ok(())
 }
 
-/// The first start of a member of a new cluster.
+/// Handles the first start of a member of a new cluster.
 async fn found(config: &Config, dir: &DataDir, disk: FsDisk, dialer: &Dialer) -> Result<Booted, String> {
     let (cluster, local) = configured_cluster(config)?;
     if cluster.members().len() > 1 {
@@ -227,7 +230,7 @@ async fn found(config: &Config, dir: &DataDir, disk: FsDisk, dialer: &Dialer) ->
     create(config, dir, disk, metadata, &batch, start, hard_state, Vec::new())
 }
 
-/// The first start of a member that was added to a running cluster: state comes from the leader.
+/// Handles the first start of a member that was added to a running cluster. The leader will send its state.
 async fn join(config: &Config, dir: &DataDir, disk: FsDisk, dialer: &Dialer) -> Result<Booted, String> {
     let (cluster, local) = configured_cluster(config)?;
     let urls = other_urls(&cluster, &local);
@@ -243,8 +246,8 @@ async fn join(config: &Config, dir: &DataDir, disk: FsDisk, dialer: &Dialer) -> 
     create(config, dir, disk, metadata, &Batch::default(), nothing, HardState::default(), peers)
 }
 
-/// Asks the peers in turn until one describes the cluster that the flags describe. A peer that has
-/// just not heard of the newest member gets a little time to.
+/// Queries the peers in turn until one reports a member list that matches the flags. Retries briefly, because
+/// a peer may not have applied the latest membership change yet.
 async fn describe_cluster(
     cluster: &Cluster,
     urls: &[String],
@@ -295,7 +298,7 @@ fn create(
     peers: Vec<Member>,
 ) -> Result<Booted, String> {
     let (backend, backend_file) = open_backend(config, dir)?;
-    // Nothing else has what the first commit wrote, so it must not hang on one head.
+    // The WAL has no copy of the first commit, so sealing writes it to both heads of the database.
     backend.commit(batch).and_then(|()| backend.seal()).map_err(|fatal| fatal.0)?;
     let first = Append { log_start: Some(log_start), entries: Vec::new(), hard_state: Some(hard_state) };
     let wal_times = disk.times();
@@ -323,8 +326,8 @@ fn open_backend(config: &Config, dir: &DataDir) -> Result<(Arc<TreeBackend>, Fil
     let (file, state) = BackendFile::open(&path)
         .map_err(|error| format!("cannot open backend {}: {error}", path.display()))?;
     if !config.unsafe_no_fsync {
-        // A name that was seen, perhaps that of a snapshot installed just before a crash, must not be gone
-        // after the next one.
+        // Make the file's name durable. It may come from a snapshot that was installed just before a crash,
+        // and must not disappear in another crash.
         data_dir::sync_dir(&dir.snap()).map_err(|error| format!("{}: {error}", dir.snap().display()))?;
     }
     let backend = TreeBackend::open(file, backend_file::options(!config.unsafe_no_fsync))
@@ -335,14 +338,14 @@ fn open_backend(config: &Config, dir: &DataDir) -> Result<(Arc<TreeBackend>, Fil
     Ok((Arc::new(backend), state))
 }
 
-/// Wall-clock nanoseconds: later starts have larger numbers, and two starts never share one.
+/// Returns the wall-clock time in nanoseconds, so that later starts have larger numbers.
 fn boot_number() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// The cluster that the flags describe, and this member in it. Names are resolved only where the
-/// texts differ.
+/// Returns the cluster that the flags describe, and this member's entry in it. Host names are resolved only
+/// if the URLs differ as strings.
 fn configured_cluster(config: &Config) -> Result<(Cluster, Member), String> {
     let initial = config.bootstrap_cluster(&resolve_host).map_err(|error| {
         let mut text = error.text;
@@ -362,8 +365,7 @@ fn configured_cluster(config: &Config) -> Result<(Cluster, Member), String> {
     Ok((cluster, local))
 }
 
-/// Whether two lists of URLs name the same places, by their text or else by what their hosts
-/// resolve to.
+/// Checks that two URL lists name the same endpoints after their hosts are resolved.
 fn same_urls(left: &[String], right: &[String]) -> Result<(), String> {
     let parse = |urls: &[String]| -> Result<Vec<Url>, String> {
         urls.iter().map(|url| Url::parse(url).map_err(|error| error.to_string())).collect()
@@ -371,10 +373,11 @@ fn same_urls(left: &[String], right: &[String]) -> Result<(), String> {
     same_endpoints(&parse(left)?, &parse(right)?, &resolve_host)
 }
 
-/// A cluster that runs already must be joined, not founded again.
+/// Fails if the cluster is already running with this member, which must then rejoin instead of creating it
+/// again.
 async fn refuse_second_bootstrap(cluster: &Cluster, local: &Member, dialer: &Dialer) -> Result<(), String> {
     let urls = other_urls(cluster, local);
-    // No answer means that the peers have not started yet, as it should be.
+    // No response is the normal case: the peers have not started yet.
     let Ok((id, members)) = fetch_members(dialer, &urls, FOUND_TIMEOUT).await else { return Ok(()) };
     let known = members.iter().find(|member| member.id == local.id);
     if id == cluster.id() && known.is_some_and(|member| !member.client_urls.is_empty()) {

@@ -1,7 +1,8 @@
-//! The line about a call that was slow, as etcd writes it, with the time that each stage took.
+//! Logs slow gRPC calls as etcd does, with the time spent in each stage.
 //!
-//! Message and names of fields are etcd's, for tools look for them; the stages and the status are added at the end.
-//! What is slow, and what is known of the call, is decided where it ends.
+//! The message and the field names are etcd's, because tools search for them. The status and the stages
+//! follow as additional fields. The services in `cairn_net` decide whether a call was slow and collect its
+//! details.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,7 +12,8 @@ use cairn_net::services::{CallLog, Report, WatchResponses};
 use crate::log::{SAMPLED, Sampler, timestamp};
 use crate::metrics::{Metrics, RequestStage};
 
-/// See the module.
+/// Logs slow calls as warnings and other calls at debug level, both sampled, and records send times in the
+/// metrics.
 pub(crate) struct SlowCalls {
     metrics: Arc<Metrics>,
     started: Instant,
@@ -43,7 +45,7 @@ impl CallLog for SlowCalls {
         macro_rules! line {
             ($level:ident) => {{
                 let contents = report.contents.as_ref();
-                // What etcd does not know of other methods either.
+                // Like etcd, log -1 for methods whose counts and sizes are not recorded.
                 let number = |number: Option<i64>| number.unwrap_or(-1);
                 let bytes = |bytes: Option<usize>| bytes.map_or(-1, |bytes| bytes as i64);
                 let passed = report.passed.as_ref();

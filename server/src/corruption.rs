@@ -1,9 +1,11 @@
-//! Compares the members' data by their hashes (`InitialCorruptCheck`, `--corrupt-check-time`,
-//! `CompactHashCheck`): before a member serves, and on the leader again and again. Without any flag, a member
-//! compares itself with its peers once after each start (`divergence.rs`).
+//! Detects corruption by comparing the hashes of the members' data.
 //!
-//! Two hashes are compared only if they cover the same history after the same compaction. A member that
-//! does not answer, is behind, or has compacted further is not judged: no alarm is raised by a failure.
+//! `InitialCorruptCheck` compares before a member serves. `--corrupt-check-time` and `CompactHashCheck` make
+//! the leader compare periodically. Regardless of flags, a member also compares itself with its peers once
+//! after each start (see `divergence`).
+//!
+//! Two hashes are compared only if they cover the same history after the same compaction. A member that does
+//! not respond, lags behind or has compacted further is skipped: an incomplete check raises no alarm.
 
 mod divergence;
 
@@ -23,16 +25,16 @@ use crate::config::Config;
 use crate::driver::peer_calls::{Hash, other_members, own_hash, peer_hash};
 use crate::driver::{Peers, hex};
 
-/// How long a member that starts tries to reach a peer that does not answer.
+/// How long the initial check retries an unreachable peer.
 const REACH_TIMEOUT: Duration = Duration::from_secs(1);
 const REACH_RETRY: Duration = Duration::from_millis(50);
 
-/// What the checks need.
+/// The handles that the corruption checks use.
 #[derive(Clone)]
 pub(crate) struct Checks {
     pub(crate) peers: Arc<Peers>,
     pub(crate) status: watch::Receiver<Status>,
-    /// How long a hash may take.
+    /// The timeout for computing or fetching a hash.
     pub(crate) timeout: Duration,
 }
 
@@ -47,8 +49,8 @@ impl Checks {
         join_all(asked).await
     }
 
-    /// Compares the state that this member starts from with its peers'. A cluster that starts as a whole
-    /// has nobody to ask, so silence does not stop the start.
+    /// Compares this member's initial state with its peers'. Unreachable peers do not prevent the start,
+    /// because the whole cluster may be starting.
     pub(crate) async fn initial(&self, view: &StoreView) -> Result<(), String> {
         let local = hex(self.status.borrow().member_id);
         tracing::info!("local-member-id" = local, "starting initial corruption check");
@@ -94,7 +96,7 @@ impl Checks {
         Ok(())
     }
 
-    /// Starts the comparisons that are configured to go on.
+    /// Spawns the background checks that the configuration enables.
     pub(crate) fn spawn(self, config: &Config, handle: &Handle) -> Vec<JoinHandle<()>> {
         let mut tasks = vec![tokio::spawn(self.clone().check_divergence(handle.clone()))];
         if !config.corrupt_check_time.is_zero() {
@@ -111,7 +113,7 @@ impl Checks {
         self.status.borrow().role == Role::Leader
     }
 
-    /// While this member leads, compares everything at its present revision every `interval`.
+    /// While this member is the leader, compares the hashes at its current revision every `interval`.
     async fn monitor(self, handle: Handle, interval: Duration) {
         loop {
             tokio::time::sleep(interval).await;
@@ -126,7 +128,7 @@ impl Checks {
     async fn compare_now(&self, handle: &Handle) -> Result<(), String> {
         let before = own_hash(handle, 0).await?;
         let answers = self.peer_hashes(before.hash_revision).await;
-        // Whoever is still the leader now has applied all that its followers have.
+        // After a linearizable read, this member has applied everything that its followers had applied.
         let confirmed = handle.request(Request::MemberList { linearizable: true }, None).await;
         confirmed.map_err(|error| error.to_string())?;
         let after = own_hash(handle, 0).await?;
@@ -139,7 +141,8 @@ impl Checks {
         Ok(())
     }
 
-    /// While this member leads, compares what each compaction has left, looking every `interval`.
+    /// While this member is the leader, checks every `interval` for a new compaction and compares the hashes
+    /// at its revision.
     async fn monitor_compactions(self, handle: Handle, interval: Duration) {
         let mut checked = 0;
         loop {
@@ -156,7 +159,7 @@ impl Checks {
         }
     }
 
-    /// Whether all members could be compared.
+    /// Compares the hashes at a compaction's revision. Returns whether all members could be compared.
     async fn compare_compaction(&self, handle: &Handle, revision: i64) -> Result<bool, String> {
         let own = own_hash(handle, revision).await?;
         let answers = self.peer_hashes(revision).await;
@@ -177,7 +180,7 @@ impl Checks {
         Ok(comparable.len() == asked)
     }
 
-    /// Raises the alarm for a member; 0 stands for one that cannot be told.
+    /// Raises the CORRUPT alarm for a member. ID 0 means that the corrupt member could not be identified.
     async fn accuse(&self, handle: &Handle, member_id: MemberId) -> Result<(), String> {
         let alarm = AlarmMember { member_id, alarm: AlarmKind::Corrupt };
         if self.status.borrow().alarms.contains(&alarm) {
@@ -190,8 +193,9 @@ impl Checks {
     }
 }
 
-/// The member whose data contradicts the leader's, by etcd's rules; `before` and `after` are the leader's
-/// own hashes around those of the others, which cover the same revision as the first.
+/// Returns the member whose data contradicts the leader's, by etcd's rules. `before` and `after` are the
+/// leader's hashes from before and after it fetched its peers' hashes, which cover the same revision as
+/// `before`.
 fn suspect(local: MemberId, before: Hash, after: Hash, answers: &Answers) -> Option<MemberId> {
     let unchanged =
         (before.hash_revision, before.compact_revision) == (after.hash_revision, after.compact_revision);
@@ -224,7 +228,7 @@ fn suspect(local: MemberId, before: Hash, after: Hash, answers: &Answers) -> Opt
     })
 }
 
-/// Who differs from what a quorum agrees on; nobody in particular (0) if there is no such quorum.
+/// Returns the members whose hash differs from the quorum's, or ID 0 if no quorum agrees.
 fn minority(hashes: &[(MemberId, u32)], quorum: usize) -> Vec<MemberId> {
     let votes = |hash: u32| hashes.iter().filter(|(_, other)| *other == hash).count();
     let Some((_, common)) = hashes.iter().max_by_key(|(_, hash)| votes(*hash)) else { return Vec::new() };
@@ -245,7 +249,7 @@ mod tests {
     const OWN: Hash = Hash { hash: 5, compact_revision: 3, hash_revision: 10, revision: 10 };
 
     fn judged(theirs: Result<Hash, String>) -> Option<MemberId> {
-        // The leader has gone on meanwhile.
+        // The leader has applied more writes in the meantime.
         let after = Hash { hash: 6, hash_revision: 12, revision: 12, ..OWN };
         suspect(1, OWN, after, &vec![(2, Ok(OWN)), (3, theirs)])
     }

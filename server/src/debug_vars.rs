@@ -1,11 +1,11 @@
-//! `/debug/vars`: what Go's expvar shows of etcd, without the runtime's part.
+//! `/debug/vars`: the variables that etcd publishes through Go's expvar, except those of the Go runtime.
 
 use cairn_core::node::{Role, Status};
 use serde_json::{Value, json};
 
 use crate::driver::hex;
 
-/// The page, from the node's present state.
+/// Renders the page from the node's current status.
 pub(crate) fn page(status: &Status) -> String {
     let state = match status.role {
         Role::Leader => "StateLeader",

@@ -1,14 +1,14 @@
-//! How many files and sockets the process may have open at once, and how they are shared out.
+//! Raises the limit on open files and divides it between clients and the member.
 //!
-//! Clients that never close their connections must not take what the log and the database need to open
-//! their next files: a member that cannot open a file of its log has to end.
+//! Clients that never close their connections must not use up the descriptors for the WAL and the database: a
+//! member that cannot open a WAL segment has to exit.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// What is kept back for files and for peers, as in etcd; at most half of all.
+/// Descriptors reserved for files and peers, as in etcd. At most half of the limit is reserved.
 const RESERVED: u64 = 150;
 
-/// Raises the limit as far as the process may, and returns how many connections clients may have.
+/// Raises the soft limit to the hard limit, and returns the maximum number of client connections.
 pub(crate) fn connections_max() -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let raised = match setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {

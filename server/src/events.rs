@@ -1,4 +1,4 @@
-//! What a node tells an operator, as log lines with etcd's messages.
+//! Logs the node's events, with etcd's messages where etcd has them.
 
 use cairn_core::node::NodeEvent;
 

@@ -1,6 +1,8 @@
-//! The first process of a container. The kernel makes it the parent of every orphan, and ignores signals that it
-//! does not handle, so it only does that part of an init's work: it starts the server as its child, passes signals
-//! on, and waits for whatever ends.
+//! A minimal init for containers.
+//!
+//! PID 1 inherits every orphaned process, and the kernel drops the signals that it does not handle. When
+//! `cairn` is PID 1, it therefore starts the server as a child, forwards signals to it, and reaps all
+//! children.
 
 use std::io;
 use std::os::unix::process::CommandExt as _;
@@ -12,12 +14,12 @@ use signal_hook::iterator::Signals;
 
 const PASSED_ON: [i32; 6] = [SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2];
 
-/// Whether this process is the first of its container.
+/// Returns whether this process is PID 1.
 pub fn is_first() -> bool {
     std::process::id() == 1
 }
 
-/// Runs the same program as a child until that ends; the exit code is the child's.
+/// Runs this binary as a child process and returns the child's exit code.
 pub fn run() -> ExitCode {
     match supervise() {
         Ok(code) => code,
@@ -29,10 +31,10 @@ pub fn run() -> ExitCode {
 }
 
 fn supervise() -> io::Result<ExitCode> {
-    // Before the child exists, so that its end is noticed.
+    // Register before spawning, so that an early exit of the child is not missed.
     let mut signals = Signals::new(PASSED_ON.into_iter().chain([SIGCHLD]))?;
     let mut args = std::env::args_os();
-    // By its path, after which the process is called in lists.
+    // Spawn by the real path, which determines the name that `ps` shows.
     let mut command = Command::new(std::env::current_exe()?);
     if let Some(name) = args.next() {
         command.arg0(name);
@@ -47,14 +49,14 @@ fn supervise() -> io::Result<ExitCode> {
                 }
             }
         } else if let Some(signal) = Signal::from_named_raw(signal) {
-            // It may just have ended.
+            // The child may have just exited.
             let _ = kill_process(child, signal);
         }
     }
     Ok(ExitCode::FAILURE)
 }
 
-/// A child that ended by the signal which asked it to has ended well.
+/// Maps the child's status to an exit code. Death by SIGTERM or SIGINT is a clean stop.
 fn code(status: WaitStatus) -> ExitCode {
     match (status.exit_status(), status.terminating_signal()) {
         (Some(code), _) => ExitCode::from(u8::try_from(code).unwrap_or(1)),

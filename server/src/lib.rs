@@ -1,4 +1,21 @@
-//! Cairn's server process: configuration, driver, files, metrics.
+//! The Cairn server: the process around the sans-IO node of [`cairn_core`].
+//!
+//! [`program::main`] is the entry point. It loads a [`config::Config`] and then runs either a member or one
+//! of the proxies in `proxy`. A member starts in these steps, which `lifecycle` performs in order:
+//!
+//! 1. `ports` binds the listeners, and `security` loads the certificates.
+//! 2. `discovery` finds the peers if the member is new.
+//! 3. `startup` opens or creates the WAL and the database, using [`cairn_datadir`].
+//! 4. `member::Member` starts the node and its workers, and connects them to the services of [`cairn_net`].
+//!
+//! The `driver` module runs the node. Client calls, peer messages and I/O completions arrive in its `Inbox`.
+//! Its `Driver` feeds them to the node, and dispatches the node's outputs to the WAL thread, the storage
+//! thread, the read pool and the peer transport.
+//!
+//! Background tasks run beside the node: scheduled backups (`backup`), hash comparisons (`corruption`),
+//! learner promotion (`promote`) and the DNS server (`dns`). Operators observe the member through `log`,
+//! `metrics`, `audit`, `profile` and the status page in `ui`. [`version`] holds the version numbers and the
+//! commit.
 
 mod audit;
 pub mod backup;

@@ -1,4 +1,4 @@
-//! The server's program: the allocator, and `cairn_server::program`.
+//! The `cairn` binary: links the allocator and calls into `cairn_server`.
 
 use std::process::ExitCode;
 

@@ -1,6 +1,6 @@
-//! A running member: the node in its inbox, the threads that perform what it asks for, the way to its
-//! peers, and the handle by which services reach it. It wires them up and takes them down; the loop
-//! itself is the driver's.
+//! Assembles a running member: the node and its inbox, the worker threads, the peer transport, background
+//! tasks, and the handle that services use to reach the node. This module starts and stops them; `driver` has
+//! the event loop.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
@@ -45,33 +45,33 @@ use crate::ui;
 use crate::version::{API_VERSION, CLUSTER_VERSION};
 use crate::views::StoreViews;
 
-/// How soon a new key of JWT tokens is used.
+/// How often the JWT key files are checked for changes.
 const KEYS_CHECKED_EVERY: Duration = Duration::from_secs(2);
 
-/// How long the last traces may take to leave.
+/// The timeout for exporting the remaining traces at shutdown.
 const LAST_TRACES: Duration = Duration::from_secs(1);
 
 /// How long a stopping member waits for its last flush.
 const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// See the module.
+/// A running member with its threads and tasks.
 pub(crate) struct Member {
     pub(crate) member_id: MemberId,
     pub(crate) cluster_id: u64,
     pub(crate) peers: Arc<Peers>,
     pub(crate) offer: Offer,
-    /// What the node tells of.
+    /// Notifications from the event loop.
     pub(crate) notices: mpsc::Receiver<Notice>,
     inbox: Inbox,
     serving: watch::Sender<bool>,
     threads: Vec<thread::JoinHandle<()>>,
     tasks: Vec<JoinHandle<()>>,
-    /// Sends traces until its first half is dropped.
+    /// The trace exporter's task, which stops when the sender is dropped.
     exporter: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
 }
 
 impl Member {
-    /// Starts it on what the boot found. Nobody is served yet.
+    /// Starts the member from its opened files. No port is served yet.
     pub(crate) async fn start(
         config: &Config,
         dir: &DataDir,
@@ -202,7 +202,7 @@ impl Member {
         let exporter = exporter.map(|exporter| {
             let (stop, stopped) = oneshot::channel();
             let stopped = Box::pin(async {
-                // Who stops it drops the other end.
+                // Dropping the sender is the stop signal.
                 let _: Result<(), _> = stopped.await;
             });
             (stop, tokio::spawn(exporter.run(stopped)))
@@ -217,7 +217,8 @@ impl Member {
         Ok(Self { member_id, cluster_id, peers, offer, notices, inbox, serving, threads, tasks, exporter })
     }
 
-    /// Gives leadership away, if this member has it and another can take it, within `limit`.
+    /// Transfers leadership if this member is the leader and another member can take over. Waits at most
+    /// `limit`.
     pub(crate) async fn resign(&self, limit: Duration) {
         let (done, resigned) = oneshot::channel();
         if self.inbox.send(Event::Resign(done)).is_ok() {
@@ -225,7 +226,7 @@ impl Member {
         }
     }
 
-    /// Ends every stream; requests may still be answered.
+    /// Ends all client streams. Unary requests can still complete.
     pub(crate) fn end_streams(&self) {
         self.serving.send_replace(false);
     }
@@ -254,7 +255,8 @@ impl Member {
     }
 }
 
-/// A way for services into the inbox, and where they see the member's status.
+/// Creates the handle through which services send calls to the node, and the channel that publishes its
+/// status to them.
 fn handle(inbox: &Inbox, log: &LogLane) -> (watch::Sender<MemberStatus>, Handle) {
     let (sender, receiver) = watch::channel(MemberStatus::default());
     let (calls, call_log) = (inbox.clone(), log.clone());
@@ -303,12 +305,12 @@ fn authenticator(config: &Config) -> Result<Authenticator, String> {
     }))
 }
 
-/// Looks again and again whether the keys of tokens have changed.
+/// Periodically reloads the JWT keys if their files have changed.
 async fn reload_keys(auth: Arc<Authenticator>) {
     loop {
         tokio::time::sleep(KEYS_CHECKED_EVERY).await;
         let auth = auth.clone();
-        // It fails only when the process ends.
+        // This fails only when the runtime is shutting down.
         let _ = tokio::task::spawn_blocking(move || auth.reload()).await;
     }
 }
@@ -342,13 +344,13 @@ fn node_config(config: &Config, booted: &Booted) -> node::Config {
     }
 }
 
-/// After how many changes a member flushes them. All members apply the same changes, and no quorum is fast
-/// while they all flush at once; so not all have the same number.
+/// Returns the number of changes after which a member flushes. It varies by member, because all members apply
+/// the same changes, and a quorum is slow if they all flush at once.
 fn flush_entries_max(member: MemberId) -> usize {
     50_000 - 5_000 * (member % 4) as usize
 }
 
-/// Passes each status on until the node is gone.
+/// Forwards each status of the node until the node stops.
 async fn follow_status(
     mut status: watch::Receiver<Status>,
     member: watch::Sender<MemberStatus>,
@@ -363,7 +365,8 @@ async fn follow_status(
     }
 }
 
-/// Passes a status to the services, and to the transport who was removed and where this member is registered.
+/// Publishes a status to the services, and gives the transport the removed members and this member's peer
+/// URLs.
 fn publish(
     status: &Status,
     member: &watch::Sender<MemberStatus>,

@@ -1,13 +1,13 @@
-//! The numbers that operators watch, under etcd's names.
+//! Prometheus metrics under etcd's names.
 //!
-//! Names, types, label names and buckets are etcd's, so that dashboards and alert rules work unchanged;
-//! what etcd has no name for is called `cairn_*`. A family is here only if something feeds it, or if what it
-//! counts does not exist (`absent`); etcd's durations of the watch streams' send loop and its `go_gc_*` and
-//! `go_memstats_*` are left out, because nothing here could feed them. The threads of the driver count through the methods of
-//! [`Metrics`], services through [`GrpcMetricsLayer`], the transport through [`PeerMetrics`]; state that
-//! the node publishes is taken over by [`Metrics::observe`].
+//! Names, types, label names and buckets are etcd's, so that dashboards and alert rules work unchanged.
+//! Metrics that etcd lacks are named `cairn_*`. A family is exported if Cairn measures it, or if its true
+//! value is zero (see `absent`). Go's `go_gc_*` and `go_memstats_*` are omitted.
 //!
-//! Invariant: counting never blocks and never fails; [`Metrics::encode`] may be called at any time.
+//! The driver records through the methods of [`Metrics`], the services through [`GrpcMetricsLayer`], and the
+//! transport through [`PeerMetrics`]. [`Metrics::observe`] stores the status that the node publishes.
+//!
+//! Invariant: recording never blocks or fails, and [`Metrics::encode`] may be called at any time.
 
 mod absent;
 mod answers;
@@ -66,7 +66,7 @@ use watch::WatchMetrics;
 use crate::config::{Features, Stage};
 use crate::security::{Expiring, Security};
 
-/// Everything that is counted.
+/// All metrics of a member.
 #[derive(Debug)]
 pub struct Metrics {
     server_version: String,
@@ -99,8 +99,8 @@ pub struct Metrics {
 }
 
 impl Metrics {
-    /// `server_version` is etcd's version that the server answers as; `extensive` (`--metrics
-    /// extensive`) adds how long gRPC calls take; `features` are the feature gates.
+    /// Creates the metrics. `server_version` is the etcd version to report, and `extensive` (`--metrics
+    /// extensive`) adds histograms of gRPC call durations.
     pub fn new(server_version: &str, extensive: bool, features: &Features) -> Self {
         let stage = |stage| if stage == Stage::Alpha { "ALPHA" } else { "BETA" };
         Self {
@@ -134,140 +134,139 @@ impl Metrics {
         }
     }
 
-    /// Shows what long answers take.
+    /// Exports the usage of the memory budget for large responses.
     pub(crate) fn show_answers(&self, budget: Budget) {
         self.answers.show(budget);
     }
 
-    /// Where it is counted how clients were held back.
+    /// Returns the counters of delayed and rejected client requests.
     pub(crate) fn held_back(&self) -> &Arc<Counts> {
         &self.held_back
     }
 
-    /// Shows when these certificates expire.
+    /// Exports the expiry of these certificates.
     pub(crate) fn show_certificates(&self, security: Security) {
         self.certificates.show(security);
     }
 
-    /// Shows what this tracer loses.
+    /// Exports the number of traces that this tracer drops.
     pub(crate) fn show_tracer(&self, tracer: Tracer) {
         // Set once, when the member starts.
         let _ = self.tracer.set(tracer);
     }
 
-    /// The certificates that will expire.
+    /// Returns the certificates in use, with the days until each expires.
     pub(crate) fn expiring(&self) -> Vec<Expiring> {
         self.certificates.expiring()
     }
 
-    /// The node's state, as it was last published.
+    /// Returns the node's last published status.
     pub(crate) fn status(&self) -> Option<Status> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What became of scheduled backups.
+    /// Returns the metrics of scheduled backups.
     pub(crate) fn backups(&self) -> &BackupMetrics {
         &self.backups
     }
 
-    /// Counts the tasks of these runtimes too.
+    /// Includes the tasks of these runtimes in `go_goroutines`.
     pub fn count_tasks(&self, runtimes: impl IntoIterator<Item = Handle>) {
         self.runtimes.lock().unwrap_or_else(PoisonError::into_inner).extend(runtimes);
     }
 
-    /// The log has written and synchronised `bytes`.
+    /// Records a WAL append of `bytes`.
     pub fn wal_synced(&self, times: LogTimes, bytes: u64) {
         self.storage.wal_synced(times, bytes);
     }
 
-    /// The backend has committed a batch, and was in its file for a part of the time.
+    /// Records a backend commit, of which `in_file` was spent in writes and syncs.
     pub fn backend_committed(&self, took: Duration, in_file: Duration) {
         self.storage.committed(took, in_file);
     }
 
-    /// The backend begins to rewrite its file; [`Metrics::defragmented`] follows.
+    /// Records the start of a defragmentation. [`Metrics::defragmented`] records its end.
     pub fn defragment_started(&self) {
         self.storage.defragment_started();
     }
 
-    /// The backend has rewritten its file, or has failed to.
+    /// Records the end of a defragmentation, successful or not.
     pub fn defragmented(&self, took: Duration) {
         self.storage.defragmented(took);
     }
 
-    /// A batch of a physical compaction was committed, which removed that many changes.
+    /// Records a batch of a physical compaction that removed `keys` revisions.
     pub fn compacted_batch(&self, took: Duration, keys: u64) {
         self.storage.compacted_batch(took, keys);
     }
 
-    /// A physical compaction has ended.
+    /// Records the end of a physical compaction.
     pub fn compacted(&self, took: Duration) {
         self.storage.compacted(took);
     }
 
-    /// A snapshot of the backend was streamed to its reader.
+    /// Records a snapshot that was streamed to a client or a backup file.
     pub fn snapshot_streamed(&self, took: Duration) {
         self.storage.snapshot_streamed(took);
     }
 
-    /// A peer's snapshot is complete on disk; a part of the time made it durable.
+    /// Records a snapshot that was received from a peer, of which `sync` was spent making it durable.
     pub fn snapshot_saved(&self, took: Duration, sync: Duration) {
         self.storage.snapshot_saved(took, sync);
     }
 
-    /// A received snapshot is in the place of the state; a part of the time made that durable.
+    /// Records that a received snapshot replaced the database, of which `sync` was spent making that durable.
     pub fn snapshot_placed(&self, took: Duration, sync: Duration) {
         self.storage.snapshot_placed(took, sync);
     }
 
-    /// A view of the backend is being read, until the answer is dropped.
+    /// Counts an open read transaction until the returned guard is dropped.
     pub fn view_opened(&self) -> OpenView<'_> {
         self.storage.open_views.add(1);
         OpenView(&self.storage.open_views)
     }
 
-    /// The backend's state begins to be replaced by a received snapshot; the node's event
-    /// `SnapshotInstalled` is the end of it.
+    /// Records the start of a snapshot install. The node's event `SnapshotInstalled` records its end.
     pub fn snapshot_install_started(&self) {
         self.installs.set(1);
     }
 
-    /// A probe over HTTP was answered.
+    /// Records the result of an HTTP health check.
     pub fn health_checked(&self, check: HealthCheck) {
         self.health.checked(check);
     }
 
-    /// Something happened to requests of the v2 API for keys.
+    /// Records an event of the v2 keys API.
     pub fn keys(&self, event: KeysEvent) {
         self.keys.count(event);
     }
 
-    /// A turn of the node's thread has applied what lies between the two counts.
+    /// Records a batch of the event loop that raised the counts of applied commands from `before` to `now`.
     pub fn applied(&self, before: &AppliedOps, now: &AppliedOps, took: Duration, slow: bool) {
         self.applies.turn(before, now, took, slow);
     }
 
-    /// A request was in a stage for so long.
+    /// Records the time that one request spent in a stage.
     pub(crate) fn stage(&self, stage: RequestStage, time: Duration) {
         self.stages.observe(stage, time);
     }
 
-    /// The same for many requests; the counts begin again.
+    /// Adds the accumulated stage times of many requests, and resets `counts`.
     pub(crate) fn add_stages(&self, counts: &mut StageCounts) {
         self.stages.add(&std::mem::take(counts));
     }
 
-    /// A leader's heartbeats are due for long.
+    /// Records a late heartbeat of the leader.
     pub fn heartbeat_late(&self) {
         self.late_heartbeats.inc();
     }
 
-    /// A line of the audit log was dropped.
+    /// Records a dropped line of the audit log.
     pub fn audit_dropped(&self) {
         self.audit_dropped.inc();
     }
 
-    /// Counts what the node tells.
+    /// Records an event of the node.
     pub fn event(&self, event: &NodeEvent) {
         match event {
             NodeEvent::LeaderElected { .. } => self.leader_changes.inc(),
@@ -275,7 +274,7 @@ impl Metrics {
             NodeEvent::ReadIndexSlow => self.slow_reads.inc(),
             NodeEvent::ReadIndexFailed => self.failed_reads.inc(),
             NodeEvent::LeaseExpired { .. } => self.leases_expired.inc(),
-            // Promotions are the leader's work, and only the leader counts them.
+            // As in etcd, only the leader counts promotions.
             NodeEvent::MemberPromoted { .. } if self.leads() => self.promotions.inc(),
             NodeEvent::SnapshotInstalled { .. } => self.installs.set(0),
             NodeEvent::MemberRemoved { id } => {
@@ -290,33 +289,33 @@ impl Metrics {
         status.as_ref().is_some_and(|status| status.role == Role::Leader)
     }
 
-    /// Takes over the node's state; the last one is what is shown.
+    /// Stores the node's status for the next scrape.
     pub fn observe(&self, status: &Status) {
         *self.status.lock().unwrap_or_else(PoisonError::into_inner) = Some(status.clone());
     }
 
-    /// A peer's counters, to be kept by whoever counts. They are shown until the peer is removed.
+    /// Returns a peer's metrics, which the caller may keep. They are exported until the peer is removed.
     pub fn peer(&self, id: MemberId) -> Arc<PeerMetrics> {
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         peers.entry(id).or_insert_with(|| Arc::new(PeerMetrics::new())).clone()
     }
 
-    /// Responses of a watch stream were written.
+    /// Records the time taken to write responses of a watch stream.
     pub fn watched(&self, responses: WatchResponses, took: Duration) {
         self.watch.written(responses, took);
     }
 
-    /// The same counts for calls that pass no layer.
+    /// Returns the gRPC metrics for calls on the direct path, which bypasses the tower layer.
     pub fn calls(&self) -> Arc<dyn Calls> {
         self.grpc.clone()
     }
 
-    /// The layer that counts gRPC calls; put it around everything else that handles a call.
+    /// Returns the tower layer that counts gRPC calls. It must be the outermost layer.
     pub fn grpc_layer(&self) -> GrpcMetricsLayer {
         GrpcMetricsLayer::new(self.grpc.clone())
     }
 
-    /// The page that Prometheus scrapes, in text format 0.0.4.
+    /// Renders all metrics in Prometheus text format 0.0.4.
     pub fn encode(&self) -> String {
         let mut page = Page::default();
         self.storage.encode(&mut page);
@@ -384,7 +383,7 @@ impl Metrics {
         page.gauge("etcd_server_snapshot_apply_in_progress_total", help, &[], &self.installs);
     }
 
-    /// Scrapes always succeed, and are so short that this one is the only one under way.
+    /// Scrapes always succeed, and are short enough to report this one as the only scrape in flight.
     fn encode_scrapes(&self, page: &mut Page) {
         let help = "Current number of scrapes being served.";
         page.sample("promhttp_metric_handler_requests_in_flight", Kind::Gauge, help, &[], 1);

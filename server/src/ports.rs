@@ -1,7 +1,7 @@
-//! The member's ports: bound before anything else is touched, served when there is something to serve.
+//! The member's listeners and the routes that each serves.
 //!
-//! It owns the listeners and what each of them offers. Peers are served from the start, because there
-//! is no quorum without them; clients once the member has published itself, as in etcd.
+//! All ports are bound before the member's data is opened. Peer ports are served first, because a quorum
+//! needs them. As in etcd, client ports are served once the member has published its attributes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -33,12 +33,12 @@ use crate::metrics::Metrics;
 use crate::profile;
 use crate::security::Security;
 
-/// How long open requests may take to end when the process stops.
+/// How long requests in flight may take to complete at shutdown.
 const GRACE: Duration = Duration::from_secs(2);
-/// gRPC's own limit of a client's pings.
+/// gRPC's default for the minimum time between a client's pings.
 const PINGS_MIN_TIME: Duration = Duration::from_secs(5 * 60);
 
-/// Connections to the ports for metrics, out of what is kept back from clients.
+/// The connection limit of the metrics ports, which comes out of the reserved file descriptors.
 const METRICS_CONNECTIONS_MAX: usize = 40;
 
 /// The gRPC methods of the peer port.
@@ -53,7 +53,7 @@ struct Port {
 }
 
 impl Port {
-    /// Serves it; `acceptor` performs the handshakes if it has an `https` URL.
+    /// Starts serving. `acceptor` performs the TLS handshakes if the port has an `https` URL.
     fn serve(
         self,
         acceptor: &Option<Acceptor>,
@@ -70,7 +70,7 @@ impl Port {
         self.listener.serve(pages, grpc, options).map_err(|error| error.to_string())
     }
 
-    /// Says in etcd's words whether the traffic is encrypted.
+    /// Logs whether the traffic is encrypted, with etcd's messages.
     fn log(&self) {
         let address = self.listener.local_addr();
         let address = address.map_or_else(|| "a unix socket".to_owned(), |addr| addr.to_string());
@@ -83,7 +83,7 @@ impl Port {
     }
 }
 
-/// Listeners by what they offer.
+/// The bound listeners by purpose.
 pub(crate) struct Ports {
     peer: Vec<Port>,
     client: Vec<Port>,
@@ -94,7 +94,7 @@ pub(crate) struct Ports {
 impl Ports {
     /// Binds every address of the configuration.
     pub(crate) fn bind(config: &Config) -> Result<Self, String> {
-        // As Go does for every listener, addresses are taken while old connections to them linger.
+        // Like Go, always set SO_REUSEADDR, so that lingering connections do not block a restart.
         let sockets = SocketOptions { reuse_port: config.socket_reuse_port, reuse_address: true };
         let bind = |urls: &[Url]| -> Result<Vec<Port>, String> {
             // The same address with both schemes is one port that accepts both.
@@ -139,24 +139,24 @@ pub(crate) fn serve_pages(
     Ok(serving)
 }
 
-/// What stands behind the clients' ports.
+/// The services behind the client ports.
 pub(crate) struct Offer {
-    /// For the member's own tasks; no route gets it.
+    /// For the member's own tasks. Routes do not get it, because it bypasses admission.
     pub(crate) handle: Handle,
     pub(crate) info: ServerInfo,
     pub(crate) http: ClientHttp,
     pub(crate) metrics: Arc<Metrics>,
 }
 
-/// The ports, and those of them that are served.
+/// The member's listeners, both waiting and being served.
 pub(crate) struct Served {
     waiting: Option<Ports>,
     options: ListenerOptions,
-    /// How many connections all clients may have.
+    /// The limit on client connections, over all ports.
     connections_max: usize,
     security: Security,
     pings_min_time: Duration,
-    /// The longest request of the JSON gateway, if there is one.
+    /// The JSON gateway's request size limit, or `None` if the gateway is disabled.
     gateway_bytes_max: Option<usize>,
     /// `--enable-pprof`.
     profiles: bool,
@@ -188,7 +188,7 @@ impl Served {
         }
     }
 
-    /// Serves the peers' ports.
+    /// Starts serving the peer ports.
     pub(crate) fn serve_peers(&mut self, peers: &Peers, handle: &Handle) -> Result<(), String> {
         let Some(ports) = &mut self.waiting else { return Ok(()) };
         let mut table = peer_port::routes(handle.status());
@@ -200,10 +200,10 @@ impl Served {
         Ok(())
     }
 
-    /// Serves the clients' ports, once; true if that was now.
+    /// Starts serving the client ports. Returns false if they were already being served.
     pub(crate) fn serve_clients(&mut self, offer: &Offer) -> Result<bool, String> {
         let Some(ports) = self.waiting.take() else { return Ok(false) };
-        // One may be waiting for the disk.
+        // Use at least two threads, because one may be blocked in an inline WAL write.
         let threads = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));
         let threads = ConnectionThreads::start("clients", threads)
             .map_err(|error| format!("cannot start the threads of clients' connections: {error}"))?;
@@ -214,11 +214,12 @@ impl Served {
             threads: Some(threads),
             held_back: Some(offer.metrics.held_back().clone()),
             connections: Some(Arc::new(Semaphore::new(self.connections_max.min(Semaphore::MAX_PERMITS)))),
-            // The silent ones leave room for the others.
+            // Stalled TLS handshakes must not use up all connections.
             handshakes_max: self.options.handshakes_max.min(self.connections_max / 2),
             ..self.options.clone()
         };
-        // Whoever watches over the member gets through when its clients have taken all their connections.
+        // The metrics ports have their own limit, so that monitoring works when clients hold all their
+        // connections.
         let metrics_options = ListenerOptions {
             connections: None,
             slots: Some(Arc::new(Slots::new(METRICS_CONNECTIONS_MAX))),
@@ -245,7 +246,7 @@ impl Served {
         Ok(true)
     }
 
-    /// The routes of all ports but the peer port.
+    /// Builds the routes of all ports except the peer port.
     fn client_routes(&self, offer: &Offer) -> RouteTable {
         let admission = &offer.http.admission;
         let routes =
@@ -261,19 +262,19 @@ impl Served {
         table
     }
 
-    /// Ends what clients have open, all ports at once.
+    /// Shuts down all client ports concurrently, with a grace period.
     pub(crate) async fn stop_clients(&mut self) {
         self.waiting = None;
         join_all(self.clients.drain(..).map(|serving| serving.shutdown(GRACE))).await;
     }
 
-    /// Ends what peers have open. They never close their streams themselves.
+    /// Shuts down the peer ports without a grace period, because peers never close their streams.
     pub(crate) async fn stop_peers(&mut self) {
         join_all(self.peers.drain(..).map(|serving| serving.shutdown(Duration::ZERO))).await;
     }
 }
 
-/// The plain pages of the clients' ports.
+/// Builds the state of the client ports' HTTP endpoints.
 pub(crate) fn pages(
     config: &Config,
     admission: Admission,

@@ -1,7 +1,8 @@
-//! What the program `cairn` does with its arguments and variables: it reads the configuration and runs a member, a
-//! proxy, or the first process of a container.
+//! The entry point of the `cairn` binary: reads the arguments and the environment, then runs a member, a
+//! proxy, a dry run, or a container's PID 1.
 //!
-//! It is here and not in `main.rs`, so that everything is compiled once: whoever polls a future compiles it.
+//! This code is in the library because an async function is compiled in the crate that polls it. In
+//! `main.rs`, much of the server would be compiled twice.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -10,13 +11,13 @@ use std::process::ExitCode;
 use crate::config::{self, Loaded};
 use crate::{init, profile, version};
 
-/// Runs the program to its end.
+/// Runs the process and returns its exit code.
 pub fn main() -> ExitCode {
     if init::is_first() {
         return init::run();
     }
     cairn_net::panics::install_hook();
-    // Variables of others may be anything; what is no text cannot be a value of ours.
+    // Unrelated variables may not be UTF-8, so the conversion is lossy instead of failing.
     let text = |value: OsString| value.to_string_lossy().into_owned();
     let env: BTreeMap<String, String> =
         std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect();

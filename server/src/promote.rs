@@ -1,4 +1,4 @@
-//! `--auto-promote`: the leader makes learners voters as soon as they have caught up.
+//! `--auto-promote`: the leader promotes learners as soon as they have caught up.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use cairn_core::error::Error;
 use cairn_net::handle::Handle;
 use tokio::time::sleep;
 
-/// The pause between two attempts.
+/// The delay between attempts.
 const PERIOD: Duration = Duration::from_secs(1);
 
-/// Tries again and again, for as long as the member runs. Whether a learner is ready is the node's judgement.
+/// Periodically tries to promote every learner. The node decides whether a learner is ready.
 pub(crate) async fn run(handle: Handle) {
     let mut refused = BTreeSet::new();
     loop {

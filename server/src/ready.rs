@@ -1,6 +1,6 @@
-//! Tells the service manager that clients can be served (`sd_notify(3)`).
+//! Notifies the service manager that the server is ready (`sd_notify(3)`).
 //!
-//! The manager names a datagram socket in `NOTIFY_SOCKET`: a path, or after `@` a name that no file has.
+//! `NOTIFY_SOCKET` names a datagram socket: either a path, or an abstract name after `@`.
 
 use std::ffi::OsStr;
 use std::io;
@@ -8,7 +8,8 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// Sends `READY=1` if anybody wants to hear it. A manager that cannot be reached will say so itself.
+/// Sends `READY=1` if `NOTIFY_SOCKET` is set. A failure is only logged, because the service manager has its
+/// own timeout.
 pub(crate) fn announce() {
     if let Some(name) = std::env::var_os("NOTIFY_SOCKET")
         && let Err(error) = send(&name)

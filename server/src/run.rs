@@ -1,4 +1,5 @@
-//! The process from configuration to exit: ports, files, the member, signals, and the exit code.
+//! The lifecycle of a member process: binds the ports, opens the data directory, starts the member, waits for
+//! a signal, and shuts down in order.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -20,18 +21,18 @@ use crate::proxy;
 use crate::ready;
 use crate::security::Security;
 
-/// How long a removed member goes on, so that its peers learn the commit index from it.
+/// How long a removed member keeps running, so that its peers learn the commit index from it.
 const REMOVED_LINGER: Duration = Duration::from_secs(1);
 
-/// Why the process ends.
+/// The reason for a shutdown.
 enum End {
     Signal(i32),
     Removed,
     Fatal(Fatal),
 }
 
-/// Runs a member until it ends; the exit code is etcd's. A signal that ended the member ends the process as
-/// well, so this does not return then.
+/// Runs a member until it stops, and returns the exit code that etcd would use. If a signal stopped the
+/// member, the signal is raised again and this function does not return.
 pub async fn run(config: Config) -> ExitCode {
     match start(config).await {
         Ok(End::Signal(signal)) => die_of(signal),
@@ -50,7 +51,7 @@ async fn start(config: Config) -> Result<End, String> {
         return proxy::run_http(&config, None).await.map(End::Signal);
     }
     let locked = dir.open()?;
-    // Ports first: a second server on this machine must not touch anything.
+    // Bind the ports first, so that a second server with the same flags fails before it changes any data.
     let ports = Ports::bind(&config)?;
     let dns = Dns::bind(&config.dns)?;
     let security = Security::open(&config, &dir)?;
@@ -87,11 +88,11 @@ async fn start(config: Config) -> Result<End, String> {
         End::Removed => tokio::time::sleep(REMOVED_LINGER).await,
         End::Fatal(fatal) => {
             tracing::error!(zap_level = "fatal", error = fatal.0, "the member cannot go on");
-            // Whatever is still open must not look alive: no grace, no goodbye.
+            // Exit without a graceful shutdown, so that open connections do not look healthy.
             std::process::exit(1);
         }
     }
-    // What clients have asked may still be answered, which takes the peers.
+    // Peers are stopped after clients, because requests in flight need them to complete.
     drop(dns);
     member.end_streams();
     served.stop_clients().await;
@@ -103,7 +104,7 @@ async fn start(config: Config) -> Result<End, String> {
     Ok(end)
 }
 
-/// What becomes of a member that a full cluster does not need.
+/// Runs the HTTP proxy instead of a member, after discovery found the cluster full.
 async fn go_on_as_proxy(config: &Config, dir: &DataDir, members: String) -> Result<End, String> {
     if !config.discovery.falls_back_to_proxy {
         return Err(format!(
@@ -116,7 +117,8 @@ async fn go_on_as_proxy(config: &Config, dir: &DataDir, members: String) -> Resu
     proxy::run_http(config, Some(members)).await.map(End::Signal)
 }
 
-/// Serves clients from the moment the member has published itself, until there is a reason to end.
+/// Logs the node's events until there is a reason to stop. Starts serving clients once the member has
+/// published its attributes.
 async fn wait(member: &mut Member, served: &mut Served) -> Result<End, String> {
     let mut signals = Signals::new().map_err(|error| format!("cannot listen for signals: {error}"))?;
     let (member_id, cluster_id) = (member.member_id, member.cluster_id);
@@ -146,7 +148,7 @@ async fn wait(member: &mut Member, served: &mut Served) -> Result<End, String> {
     }
 }
 
-/// The signals that end the process.
+/// The signals that stop the process: SIGTERM and SIGINT.
 pub(crate) struct Signals {
     terminate: tokio::signal::unix::Signal,
     interrupt: tokio::signal::unix::Signal,
@@ -158,7 +160,7 @@ impl Signals {
         Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
     }
 
-    /// Waits for the next one; its number.
+    /// Waits for the next signal and returns its number.
     pub(crate) async fn next(&mut self) -> i32 {
         tokio::select! {
             _ = self.terminate.recv() => 15,
@@ -171,8 +173,8 @@ fn signal_name(signal: i32) -> &'static str {
     if signal == 15 { "terminated" } else { "interrupt" }
 }
 
-/// Ends the process by the signal that asked for it: service managers take an exit status of 143 for a
-/// failure, and the signal for a clean end.
+/// Terminates the process with the given signal. Service managers treat death by SIGTERM as a clean stop, but
+/// exit status 143 as a failure.
 fn die_of(signal: i32) -> ExitCode {
     let _ = signal_hook::low_level::emulate_default_handler(signal);
     ExitCode::from(128 + u8::try_from(signal).unwrap_or(0))

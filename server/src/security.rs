@@ -1,7 +1,8 @@
-//! The member's TLS: one acceptor for each kind of port, and the dialer for peers.
+//! Builds the member's TLS state from the flags: one acceptor for each kind of port, and the dialer for
+//! peers.
 //!
-//! It turns the flags into them, makes the certificates of `--auto-tls` and `--peer-auto-tls`, and lists what
-//! expires. Files of a side that has no `https` URL are left alone, as in etcd.
+//! This module also generates the certificates for `--auto-tls` and `--peer-auto-tls`, and lists expiry
+//! dates. As in etcd, no acceptor is opened for a kind of port that has no `https` URL.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -11,26 +12,27 @@ use cairn_net::tls::{Acceptor, Certificate, Connector, TlsOptions, create_self_s
 use crate::config::{Config, Tls, Url};
 use crate::data_dir::DataDir;
 
-/// See the module.
+/// The member's TLS acceptors and its dialer for peers.
 #[derive(Debug, Clone)]
 pub(crate) struct Security {
     pub(crate) peer: Option<Acceptor>,
     pub(crate) client: Option<Acceptor>,
-    /// The clients' certificate; unlike on the clients' ports, a client's own must fit its address.
+    /// Uses the client ports' certificate. Unlike on those ports, a client's certificate must match its
+    /// address.
     pub(crate) metrics: Option<Acceptor>,
     pub(crate) dialer: Dialer,
 }
 
-/// A certificate that will expire.
+/// A certificate in use, with the days until it expires.
 pub(crate) struct Expiring {
-    /// What it is for: `client`, `client-ca`, `peer`, `peer-ca`.
+    /// The certificate's role: `client`, `client-ca`, `peer`, `peer-ca` or `peer-client`.
     pub(crate) usage: &'static str,
     pub(crate) certificate: Certificate,
     pub(crate) days: i64,
 }
 
 impl Security {
-    /// Reads the certificates, and makes those that the member is to make itself.
+    /// Loads the certificates, and generates self-signed certificates where configured.
     pub(crate) fn open(config: &Config, dir: &DataDir) -> Result<Self, String> {
         let any = |urls: &[Url]| urls.iter().any(Url::is_tls);
         let peer = options(&config.peer_tls, dir, "peer", &[&config.listen_peer_urls])?;
@@ -65,7 +67,7 @@ impl Security {
         Ok(security)
     }
 
-    /// Everything that expires: own certificates and those of the authorities.
+    /// Returns the member's own certificates and its CA certificates, with the days until each expires.
     pub(crate) fn expiring(&self) -> Vec<Expiring> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let now = i64::try_from(now).unwrap_or(i64::MAX);
@@ -89,7 +91,7 @@ impl Security {
     }
 }
 
-/// A side's options, with a generated certificate if it is to have one.
+/// Returns the client or peer TLS options, with a self-signed certificate if auto TLS is enabled.
 fn options(tls: &Tls, dir: &DataDir, side: &'static str, urls: &[&[Url]]) -> Result<TlsOptions, String> {
     let mut options = tls.options.clone();
     if !tls.auto {
@@ -104,7 +106,7 @@ fn options(tls: &Tls, dir: &DataDir, side: &'static str, urls: &[&[Url]]) -> Res
     let (cert, key) = made.map_err(|error| error.to_string())?;
     (options.cert_file, options.key_file) = (Some(cert), Some(key));
     if side == "peer" {
-        // Other members cannot verify a certificate that nobody signed.
+        // Members cannot verify each other's self-signed certificates.
         options.skip_verification = true;
         if options.demands_certificate() {
             tracing::warn!("ignoring peer client cert auth since peer certificates are generated");

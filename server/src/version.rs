@@ -1,8 +1,7 @@
 //! The version numbers that clients and operators see.
 //!
-//! `API_VERSION` is the etcd level whose contract Cairn follows; clients read
-//! it (`/version`, `Status.version`) to decide which features they may use.
-//! Cairn's own release number is separate and never sent in its place.
+//! Clients read [`API_VERSION`] from `/version` and `Status.version` to decide which etcd features they may
+//! use. Cairn's own release number is separate, and has no effect on compatibility between members.
 
 /// The etcd release whose client contract this server implements.
 pub const API_VERSION: &str = "3.7.1";
@@ -17,7 +16,7 @@ pub const CAIRN_VERSION: &str = env!("CARGO_PKG_VERSION");
 /// git's `HEAD`, else `unknown`.
 pub const COMMIT: &str = env!("CAIRN_BUILD_COMMIT");
 
-/// The machine architecture by the name that etcd and its tools use for it.
+/// Returns the machine architecture under its Go name, which etcd and its tools use.
 pub fn arch() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -28,8 +27,7 @@ pub fn arch() -> &'static str {
     }
 }
 
-/// What `--version` prints: etcd's four lines, so that scripts that read them
-/// keep working, then Cairn's own.
+/// Returns the output of `--version`: etcd's four lines, which scripts parse, followed by Cairn's version.
 pub fn banner() -> String {
     format!(
         "etcd Version: {API_VERSION}\nGit SHA: {COMMIT}\nGo Version: none (Cairn is written in Rust)\n\

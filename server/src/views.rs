@@ -1,10 +1,10 @@
-//! Reads of pinned views for the services: ranges, and the store as etcd's database file.
+//! Reads pinned views for the services: ranges, and exports of the store in etcd's database format.
 //!
-//! A file is never kept: one pass over the rows counts its pages, a second pass on a thread of its own
-//! emits them into a short queue that the reader drains, so that neither memory nor disk is spent on
-//! the size of the store. A reader that goes away ends the thread.
+//! An export is streamed, so it needs neither memory nor disk in proportion to the store. A first pass over
+//! the rows counts the pages. A second pass, on its own thread, writes them into a short queue that the
+//! reader drains. The thread exits if the reader is dropped.
 //!
-//! Invariant: a reader gets exactly the promised number of bytes or an error, never a short file.
+//! Invariant: a reader gets exactly the announced number of bytes or an error, never a truncated file.
 
 #[cfg(test)]
 mod tests;
@@ -26,12 +26,12 @@ use tokio::sync::mpsc::{self, Receiver, Sender};
 
 use crate::metrics::Metrics;
 
-/// Bytes that the writing thread collects before it hands them over.
+/// The size of the chunks that the writer thread sends.
 const CHUNK_BYTES: usize = 256 * 1024;
-/// Chunks that may wait for the reader.
+/// The capacity of the queue, in chunks.
 const CHUNKS_MAX: usize = 4;
 
-/// Stops the process.
+/// A callback that stops the process after a fatal error.
 pub type OnFatal = Arc<dyn Fn(Fatal) + Send + Sync>;
 
 /// Reads views of the store.
@@ -48,7 +48,7 @@ impl fmt::Debug for StoreViews {
 }
 
 impl StoreViews {
-    /// `on_fatal` is told when a view cannot be read: the process must stop.
+    /// `on_fatal` is called when a view cannot be read.
     pub fn new(on_fatal: OnFatal, metrics: Arc<Metrics>) -> Self {
         Self { on_fatal, metrics }
     }
@@ -60,7 +60,7 @@ impl StoreViews {
         error
     }
 
-    /// The same for a client: the process is about to stop, and another member can answer.
+    /// Reports a fatal error and returns the error for the client, which can retry on another member.
     fn stopping(&self, fatal: Fatal) -> Error {
         self.fatal(fatal);
         Error::Stopped
@@ -72,7 +72,7 @@ impl Views for StoreViews {
         let _open = self.metrics.view_opened();
         match view.range(request, None) {
             Ok(Ok(RangeOutcome::Done(response))) => Ok(response),
-            // Only a bound on visited rows, and there is none, makes a range too long.
+            // `TooLarge` occurs only with a limit on visited rows, and none is set here.
             Ok(Ok(RangeOutcome::TooLarge)) => Err(Error::TooManyRequests),
             Ok(Err(error)) => Err(error),
             Err(fatal) => Err(self.stopping(fatal)),
@@ -124,7 +124,7 @@ impl Views for StoreViews {
             let _open = views.metrics.view_opened();
             match write(&plan, &rows, &sender) {
                 Ok(()) => views.metrics.snapshot_streamed(started.elapsed()),
-                // A reader that has gone away does not hear of it, and need not.
+                // The send fails only if the reader has been dropped.
                 Err(error) => drop(sender.blocking_send(Err(views.write_error(error)))),
             }
         })?;
@@ -134,7 +134,8 @@ impl Views for StoreViews {
 }
 
 impl StoreViews {
-    /// A source that failed is the process's end, a sink that failed only the reader's.
+    /// Converts an export error. A failure to read the store is fatal; a failure to deliver affects only this
+    /// export.
     fn write_error(&self, error: WriteError) -> io::Error {
         match error {
             WriteError::Sink(_) => io::Error::new(io::ErrorKind::BrokenPipe, error.to_string()),
@@ -164,7 +165,7 @@ fn write(plan: &Plan, rows: &Snapshot, sender: &Sender<Chunk>) -> Result<(), Wri
     send(chunk)
 }
 
-/// The reader's side of an export.
+/// The reader of an export.
 struct Chunks {
     chunks: Receiver<Chunk>,
     chunk: Bytes,

@@ -1,11 +1,12 @@
-//! The backend's file under the engine: plain reads, writes and syncs, and one thing of our own.
+//! The database file: positioned reads, writes and syncs for the storage engine.
 //!
-//! It notes when the disk is full, so that the storage thread can tell a condition that passes from a
-//! failure that does not. The data directory's lock keeps other processes out, so no lock is held here.
-//! A tool that copies a running member holds a shared lock on the file, and the engine keeps that tool's blocks.
+//! The file records when the disk is full, so that the storage thread can distinguish that temporary
+//! condition from a permanent failure. It takes no lock, because the data directory's lock keeps other
+//! members out. A tool that copies a running member holds a shared lock on the file, and the engine then
+//! preserves the blocks that the tool reads.
 //!
-//! What is large is done in pieces, because the log waits for it: for the disk, so a copy is synced while
-//! it is written; and for a core, so a file whose name is gone gives its space back step by step.
+//! Large operations run in small steps, so that they do not delay the WAL. A copy is synced while it is
+//! written, and a replaced file is truncated gradually.
 
 use std::fs::File;
 use std::io;
@@ -20,7 +21,7 @@ use cairn_core::disk::DiskFile;
 
 use crate::data_dir::private_file;
 
-/// What is known of a file's disk, shared by the file and those who watch over it.
+/// A file's I/O status, shared between the file and the storage thread.
 #[derive(Clone, Debug, Default)]
 pub struct FileState {
     full: Arc<AtomicBool>,
@@ -30,17 +31,17 @@ pub struct FileState {
 }
 
 impl FileState {
-    /// Whether a write has failed for want of space since this was last asked.
+    /// Returns whether a write has failed for lack of space since the last call.
     pub fn was_full(&self) -> bool {
         self.full.swap(false, Ordering::Relaxed)
     }
 
-    /// The time that was spent in writes and syncs.
+    /// Returns the total time spent in writes and syncs.
     pub fn busy(&self) -> Duration {
         Duration::from_nanos(self.busy_nanoseconds.load(Ordering::Relaxed))
     }
 
-    /// Lets every further change of the file fail, because nobody wants it any more.
+    /// Makes every further change to the file fail, which aborts a copy in progress.
     pub fn give_up(&self) {
         self.given_up.store(true, Ordering::Relaxed);
     }
@@ -52,38 +53,38 @@ impl FileState {
         self.give_up();
     }
 
-    /// Another file has taken the name of this one, whose space may be given back after its last use.
+    /// Records that another file has replaced this one, so that its space can be reclaimed after its last
+    /// use.
     pub fn replaced(&self) {
         self.replaced.store(true, Ordering::Relaxed);
     }
 }
 
-/// How much of a copy may wait in memory for its way to the disk: the disk is done with it before a
-/// write notices.
+/// A copy is synced after this many bytes, which is too little to delay a concurrent WAL write noticeably.
 const AHEAD_BYTES: u64 = 64 << 10;
-/// How much space is given back at once: the kernel lets go of its cache meanwhile, and of its core only
-/// afterwards. 16 MiB take 5 to 12 ms.
+/// How much of a replaced file is truncated at once. The kernel does not yield the CPU while it drops the
+/// cached pages, which takes 5 to 12 ms for 16 MiB.
 const SHRINK_BYTES: u64 = 256 << 10;
 
-/// How a member runs the engine over such a file.
+/// Returns the engine options that a member uses.
 pub fn options(fsync: bool) -> TreeOptions {
     TreeOptions { fsync, pause: cairn_background::pause, ..TreeOptions::default() }
 }
 
-/// One open file.
+/// An open database file.
 #[derive(Debug)]
 pub struct BackendFile {
     file: Arc<File>,
     state: FileState,
-    /// In a copy: what was written and not handed to the disk.
+    /// For a copy: the bytes written since the last sync.
     ahead: Option<AtomicU64>,
 }
 
 impl BackendFile {
-    /// Opens or creates it, readable by its owner only.
+    /// Opens or creates the file, readable by its owner only.
     ///
     /// # Errors
-    /// It cannot be opened.
+    /// The file cannot be opened.
     pub fn open(path: &Path) -> io::Result<(Self, FileState)> {
         let state = FileState::default();
         let file = Arc::new(private_file(path)?);
@@ -102,11 +103,11 @@ impl BackendFile {
         Ok(Self { file: Arc::new(file), state: FileState::default(), ahead: None })
     }
 
-    /// Creates a new copy of a database, which is made while a log is written. What another copy may have
-    /// left there is gone.
+    /// Creates or truncates the file for a copy of a database. The copy is synced as it grows, so that it
+    /// does not stall the WAL.
     ///
     /// # Errors
-    /// It cannot be opened.
+    /// The file cannot be opened.
     pub fn for_copy(path: &Path) -> io::Result<(Self, FileState)> {
         let (mut file, state) = Self::open(path)?;
         file.file.set_len(0)?;
@@ -170,21 +171,21 @@ impl DiskFile for BackendFile {
 }
 
 impl Drop for BackendFile {
-    /// A file that was replaced is gone with its last handle, and its space with it. The number of names
-    /// alone does not tell: some network file systems say 0 for every file, and a replaced one may have
-    /// another name.
+    /// Reclaims the space of a replaced file that has no links left. The link count alone is not enough,
+    /// because some network file systems report 0 for every file. Being replaced is not enough either,
+    /// because the file may have another link.
     fn drop(&mut self) {
         let replaced = self.state.replaced.load(Ordering::Relaxed);
         if replaced && self.file.metadata().is_ok_and(|meta| meta.nlink() == 0) && !self.has_external_reader()
         {
             let file = self.file.clone();
-            // Without a thread the space comes back all the same, in one piece.
+            // If the thread cannot start, closing the file frees the space in one step.
             let _ = cairn_background::spawn("reclaim", move || shrink(&file));
         }
     }
 }
 
-/// Gives a file's space back in steps, each of which is over before the next begins.
+/// Truncates a file in steps, and syncs after each step.
 fn shrink(file: &File) {
     let mut len = file.metadata().map_or(0, |meta| meta.len());
     while len > 0 {
@@ -222,7 +223,7 @@ mod tests {
                     std::thread::yield_now();
                 }
             } else {
-                // A thread that gives space back has a handle of its own.
+                // A reclaiming thread would hold another reference.
                 assert_eq!((handle.metadata().unwrap().len(), Arc::strong_count(&handle)), (len, 1));
             }
         }

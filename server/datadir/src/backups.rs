@@ -1,10 +1,10 @@
-//! A folder of backups: snapshot files named by the moment of their state, `backup-20261218T021500Z.db`.
+//! A directory of backups: snapshot files named by their time, such as `backup-20261218T021500Z.db`.
 //!
-//! Names give the order, but a name does not prove that a backup replaces the older ones: the cluster may have lost
-//! its data in between, or a clock may have been wrong.
+//! Names give the order, but a name does not prove that a backup replaces the older ones: the cluster may
+//! have lost its data in between, or a clock may have been wrong.
 //!
-//! Invariant: a backup is never deleted in favour of one with an earlier [`Position`]. It gets a marker file `NAME.keep`,
-//! which still protects it when the cluster has reached that position again.
+//! Invariant: a backup is never deleted in favour of one with an earlier [`Position`]. It gets a marker file
+//! `NAME.keep`, which still protects it when the cluster has reached that position again.
 
 use std::fs;
 use std::io;
@@ -19,17 +19,17 @@ use crate::data_dir::{private_file, sync_parent};
 use crate::import::Source;
 use crate::snapshot::{SnapshotFile, SnapshotStatus};
 
-/// An unfinished file of this age belongs to a process that has ended.
+/// An unfinished file of this age was left by a process that has exited.
 const UNFINISHED_AGE: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// A backup.
+/// A backup file.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Backup {
     /// The file's name.
     pub name: String,
-    /// Where it is.
+    /// The file's path.
     pub path: PathBuf,
-    /// Its size.
+    /// The file's size.
     pub bytes: u64,
 }
 
@@ -84,7 +84,7 @@ impl Position {
     }
 }
 
-/// The name of a backup of that moment.
+/// Returns the file name for a backup taken at `time`.
 pub fn name(time: SystemTime) -> String {
     let seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let (year, month, day) = civil(seconds / 86_400);
@@ -100,10 +100,10 @@ fn is_name(name: &str) -> bool {
     })
 }
 
-/// All backups of a folder, the oldest first.
+/// Lists the backups in a directory, oldest first.
 ///
 /// # Errors
-/// The folder cannot be read.
+/// The directory cannot be read.
 pub fn list(folder: &Path) -> Result<Vec<Backup>, String> {
     let failed = |error: io::Error| format!("cannot read {}: {error}", folder.display());
     let mut found = Vec::new();
@@ -124,7 +124,7 @@ pub fn list(folder: &Path) -> Result<Vec<Backup>, String> {
 /// Reads a backup and checks its digest, pages and rows.
 ///
 /// # Errors
-/// What is wrong with it.
+/// The backup is unreadable or damaged.
 pub fn verify(path: &Path) -> Result<SnapshotStatus, String> {
     let file = SnapshotFile::open(path)?;
     file.verify()?;
@@ -148,8 +148,8 @@ pub fn protect(folder: &Path, newest: &str) -> Result<Vec<String>, String> {
     Ok(ahead.into_iter().map(|backup| backup.name).collect())
 }
 
-/// Deletes all but the last `keep` unprotected backups up to `newest`, and what interrupted backups have left. Returns
-/// the names of the deleted backups.
+/// Deletes all but the last `keep` unprotected backups up to `newest`, and the leftovers of interrupted
+/// backups. Returns the names of the deleted backups.
 ///
 /// # Errors
 /// A backup cannot be deleted.

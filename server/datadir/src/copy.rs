@@ -17,10 +17,10 @@ use crate::snapshot::SnapshotFile;
 use crate::verify::open_untouched;
 use crate::{etcd, export};
 
-/// Rewrites the database without its unused space. A database of etcd keeps etcd's format.
+/// Rewrites the database without its unused space. An etcd database keeps etcd's format.
 ///
 /// # Errors
-/// The data is in use, damaged, or has no room for a copy beside it. The old database stays as it was.
+/// The database is in use or damaged, or there is no space for a copy. The old database is unchanged.
 pub fn defragment(dir: &DataDir) -> Result<(), String> {
     let path = dir.backend();
     let failed = |error: io::Error| format!("{}: {error}", path.display());

@@ -1,6 +1,6 @@
-//! Where a member keeps what: etcd's layout, with our formats in the files.
+//! The layout of a data directory, which is etcd's, although the files have Cairn's formats.
 //!
-//! `DATA/member/wal/*.wal` is the log, `DATA/member/snap/db` the backend, `DATA/member/lock` keeps a
+//! `DATA/member/wal/*.wal` is the WAL, `DATA/member/snap/db` is the database, and `DATA/member/lock` keeps a
 //! second process out.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -15,68 +15,69 @@ pub struct DataDir {
     wal: PathBuf,
 }
 
-/// The directory in use, until dropped.
+/// The lock on a data directory, which is released on drop.
 #[derive(Debug)]
 pub struct Locked {
     _file: File,
 }
 
 impl DataDir {
-    /// The layout below `root`, with the log elsewhere if `wal` says so.
+    /// Describes the layout below `root`. `wal` overrides the WAL directory.
     pub fn new(root: &str, wal: Option<&str>) -> Self {
         let root = PathBuf::from(root);
         let wal = wal.map_or_else(|| root.join("member/wal"), PathBuf::from);
         Self { root, wal }
     }
 
-    /// The whole.
+    /// Returns the top directory.
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// The log's directory.
+    /// Returns the WAL directory.
     pub fn wal(&self) -> &Path {
         &self.wal
     }
 
-    /// The backend's directory.
+    /// Returns the database's directory.
     pub fn snap(&self) -> PathBuf {
         self.root.join("member/snap")
     }
 
-    /// The backend's file.
+    /// Returns the database's path.
     pub fn backend(&self) -> PathBuf {
         self.snap().join("db")
     }
 
-    /// A file beside the backend's.
+    /// Returns the path `db.SUFFIX` beside the database.
     pub fn backend_with_suffix(&self, suffix: &str) -> PathBuf {
         self.snap().join(format!("db.{suffix}"))
     }
 
-    /// Whether a member has been here.
+    /// Returns whether a member has used this directory.
     pub fn is_of_member(&self) -> bool {
         self.root.join("member").exists()
     }
 
-    /// Whether a proxy has been here, and no member.
+    /// Returns whether only a proxy has used this directory.
     pub fn is_of_proxy(&self) -> bool {
         self.root.join("proxy").exists() && !self.is_of_member()
     }
 
-    /// Removes the folders of a member that has stored nothing, so that the directory can be a proxy's.
+    /// Removes the empty directories of a member that has stored nothing, so that a proxy can use the data
+    /// directory.
     pub fn leave_to_proxy(&self) {
         let _ = fs::remove_file(self.root.join("member/lock"));
-        // A folder that is not empty stays.
+        // A directory that is not empty is kept.
         for folder in [self.wal.clone(), self.snap(), self.root.join("member")] {
             let _ = fs::remove_dir(folder);
         }
     }
 
-    /// Takes the lock of a member's directory, for a tool.
+    /// Locks an existing member's directory, for an offline tool.
     ///
     /// # Errors
-    /// No member has been here, or a process uses it.
+    /// The directory is not a member's, or is in use.
     pub fn open_existing(&self) -> Result<Locked, String> {
         if !self.is_of_member() {
             return Err(format!("{} is not a member's data directory", self.root.display()));
@@ -84,17 +85,17 @@ impl DataDir {
         self.open()
     }
 
-    /// Creates what is missing and takes the lock.
+    /// Creates any missing directories and takes the lock.
     ///
     /// # Errors
-    /// A directory cannot be made, or another process has the lock; the text names it.
+    /// A directory cannot be created, another process holds the lock, or a restore was interrupted.
     pub fn open(&self) -> Result<Locked, String> {
         let locked = self.lock()?;
         self.check_complete()?;
         Ok(locked)
     }
 
-    /// The database while a restore or a copy writes it.
+    /// Returns the database's path while a restore or a copy is writing it.
     pub(crate) fn unfinished_backend(&self) -> PathBuf {
         self.backend_with_suffix("restoring")
     }
@@ -138,13 +139,13 @@ impl DataDir {
     }
 }
 
-/// Makes a directory with those above it, and their names durable.
+/// Creates a directory and its parents, and makes their names durable.
 pub fn create_dir(dir: &Path) -> io::Result<()> {
     let parents = parents_to_sync(dir);
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     for parent in parents {
         match sync_dir(parent) {
-            // Somebody else's directory, or a file system that has no such sync.
+            // The parent may belong to another user, or its file system may not support directory syncs.
             Err(error) if has_no_sync(&error) => {}
             synced => synced?,
         }
@@ -152,8 +153,8 @@ pub fn create_dir(dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The directories that hold the names which the creation of `dir` will add. The last name counts in any case:
-/// a start that died after it had made the directory may not have synced it.
+/// Returns the directories that gain an entry when `dir` is created. The direct parent is always included,
+/// because an earlier start may have died between creating `dir` and syncing.
 fn parents_to_sync(dir: &Path) -> Vec<&Path> {
     let missing = dir.ancestors().take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists()).count();
     let parents = dir.ancestors().skip(1).take(missing.max(1));
@@ -170,7 +171,7 @@ fn has_no_sync(error: &io::Error) -> bool {
     )
 }
 
-/// etcd's warning about a data directory that is not its owner's alone.
+/// Logs etcd's warning if the data directory's mode is not 0700.
 fn warn_of_access(dir: &Path, mode: u32) {
     if mode & 0o777 != 0o700 {
         let error = format!(
@@ -182,7 +183,7 @@ fn warn_of_access(dir: &Path, mode: u32) {
     }
 }
 
-/// A directory's mode as Go prints it.
+/// Formats a directory's mode as Go does.
 fn mode_text(mode: u32) -> String {
     let special = [(0o4000, 'u'), (0o2000, 'g'), (0o1000, 't')].into_iter();
     let special = special.filter(|(bit, _)| mode & bit != 0).map(|(_, letter)| letter);

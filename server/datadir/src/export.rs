@@ -16,7 +16,7 @@ use crate::data_dir::{DataDir, new_private_file, sync_parent};
 use crate::member_files::MemberFiles;
 use crate::snapshot::{SnapshotFile, SnapshotStatus, is_cairn_database};
 
-/// How much is written between two syncs, so that a log on the same disk never waits for long.
+/// The bytes written between syncs, which keeps a WAL on the same disk from stalling.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// Writes the state in a member's database and log. Returns how many of the applied entries the log does not
@@ -56,7 +56,7 @@ pub fn from_view(view: StoreView, path: &Path) -> Result<SnapshotStatus, String>
     written.inspect_err(|_| drop(fs::remove_file(&unfinished)))
 }
 
-/// Writes a view to a file in `folder` that disappears when it is closed.
+/// Writes a view to an unlinked temporary file in `folder`.
 pub(crate) fn temporary(view: StoreView, folder: &Path) -> Result<SnapshotFile, String> {
     let rows = Snapshot::new(view).map_err(|fatal| fatal.0)?;
     let path = folder.join("export.tmp");

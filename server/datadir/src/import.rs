@@ -1,6 +1,7 @@
-//! Fills a member's new database from one of etcd: keys, leases, users and roles, for a restore and for a takeover.
+//! Imports keys, leases, users and roles from an etcd database into a new Cairn database, for a restore or a
+//! takeover.
 //!
-//! What belongs to a cluster and not to its data, such as members and alarms, is the caller's business.
+//! The caller handles the cluster's own state, such as members and alarms.
 
 use std::cell::Cell;
 use std::fs;
@@ -20,12 +21,12 @@ use cairn_core::types::{KeyValue, Revision};
 use crate::backend_file::BackendFile;
 use crate::snapshot::SnapshotFile;
 
-/// How many changes pass between two reports of progress.
+/// The number of rows between two progress reports.
 const PROGRESS_ROWS: u64 = 10_000;
 /// The approximate size of a row without its key and value.
 const ROW_BYTES: usize = 40;
 
-/// Hears how many changes were read, of how many; the number is 0 until the file was read once.
+/// A callback with the number of rows read and the total. The total is 0 during the first pass over the file.
 pub type Progress<'a> = &'a mut dyn FnMut(u64, u64);
 
 /// What was imported.
@@ -39,22 +40,22 @@ pub struct Imported {
     pub users: usize,
     /// Roles.
     pub roles: usize,
-    /// Whether requests need permissions.
+    /// Whether authentication is enabled.
     pub auth_enabled: bool,
     /// The store's revision.
     pub revision: i64,
 }
 
-/// How the revisions of a snapshot go on.
+/// How the imported revisions are adjusted.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Revisions {
-    /// By how much the revision grows.
+    /// The amount to add to the revision.
     pub(crate) bump: i64,
-    /// Whether none of the snapshot's revisions can be asked for.
+    /// Whether to mark all imported revisions as compacted.
     pub(crate) mark_compacted: bool,
 }
 
-/// An open database of etcd with the name of its file for errors.
+/// An open etcd database, with its file for error messages.
 #[derive(Debug)]
 pub struct Source<'a> {
     file: &'a SnapshotFile,
@@ -64,10 +65,10 @@ pub struct Source<'a> {
 type Row = Result<(Bytes, Bytes), String>;
 
 impl<'a> Source<'a> {
-    /// Opens a database that has the buckets of etcd.
+    /// Opens an etcd database.
     ///
     /// # Errors
-    /// It is none.
+    /// The file is not an etcd database.
     pub fn open(file: &'a SnapshotFile) -> Result<Self, String> {
         let reader = Reader::open(file).map_err(|error| file.describe(&error))?;
         file.check_buckets(&reader)?;
@@ -78,19 +79,19 @@ impl<'a> Source<'a> {
         self.file.describe(error)
     }
 
-    /// The rows of a bucket; none if there is no such bucket.
+    /// Returns the rows of a bucket. A missing bucket has no rows.
     pub(crate) fn rows(&self, bucket: &str) -> Result<impl Iterator<Item = Row> + use<'_, 'a>, String> {
         let rows = self.reader.bucket(bucket).map_err(|error| self.describe(&error))?;
         Ok(rows.into_iter().flatten().map(|row| row.map_err(|error| self.describe(&error))))
     }
 
-    /// One row's value.
+    /// Returns the value of one key in a bucket.
     pub(crate) fn value(&self, bucket: &str, key: &[u8]) -> Result<Option<Bytes>, String> {
         let found = self.rows(bucket)?.find(|row| row.as_ref().map_or(true, |(found, _)| found == key));
         Ok(found.transpose()?.map(|(_, value)| value))
     }
 
-    /// The version of etcd that wrote it, as `3.4`, if it says so.
+    /// Returns the etcd version that wrote the database, such as `3.4`, if it is recorded.
     pub(crate) fn version(&self) -> Result<Option<String>, String> {
         let storage = self.value("meta", rows::STORAGE_VERSION)?;
         let version =
@@ -98,10 +99,10 @@ impl<'a> Source<'a> {
         Ok(version.map(|row| String::from_utf8_lossy(&row).split('.').take(2).collect::<Vec<_>>().join(".")))
     }
 
-    /// Every change of a key, in order.
+    /// Calls `each` for every revision of every key, in revision order.
     ///
     /// # Errors
-    /// A row cannot be read, or what `each` returns.
+    /// A row cannot be read, or `each` fails.
     pub fn changes(
         &self,
         mut each: impl FnMut(Revision, bool, &KeyValue) -> Result<(), String>,
@@ -116,7 +117,7 @@ impl<'a> Source<'a> {
         Ok(())
     }
 
-    /// The revision up to which the source was, or is to be, compacted; -1 if it never was.
+    /// Returns the revision of the last scheduled or finished compaction, or -1 if there was none.
     ///
     /// # Errors
     /// A row cannot be read.
@@ -157,7 +158,7 @@ impl<'a> Source<'a> {
         Ok((last.main.max(self.compacted()?).max(1), bytes as u64))
     }
 
-    /// Users and roles, and whether they matter.
+    /// Reads the users, the roles, and whether authentication is enabled.
     ///
     /// # Errors
     /// A row cannot be read.
@@ -181,7 +182,7 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Reads everything but the cluster's own state into `backend`. A scratch file is made in `folder` and removed.
+/// Imports everything except the cluster's own state into `backend`, using a scratch file in `folder`.
 pub(crate) fn fill(
     backend: &TreeBackend,
     source: &Source<'_>,
@@ -203,7 +204,7 @@ pub(crate) fn fill(
     (imported.users, imported.roles) = (auth.users().count(), auth.roles().count());
     imported.auth_enabled = auth.is_enabled();
     if auth != Auth::default() {
-        // Without it the database stays readable for versions that know no users.
+        // Set the feature only if needed, so that releases without authentication can read the database.
         let feature = Bytes::from_static(Feature::Auth.name().as_bytes());
         small.changes.push((Table::Features, feature, Some(Bytes::new())));
         small.changes.extend(auth.rows().into_iter().map(|(key, value)| (Table::Auth, key, value)));
@@ -214,7 +215,7 @@ pub(crate) fn fill(
     let scratch = folder.join("import.tmp");
     let (file, _) =
         BackendFile::for_copy(&scratch).map_err(|error| format!("{}: {error}", scratch.display()))?;
-    // The space comes back with the last handle, however this ends.
+    // Unlink the file now, so that its space is freed however the import ends.
     fs::remove_file(&scratch).map_err(|error| format!("{}: {error}", scratch.display()))?;
     let import = Import::new(backend, file);
     let (done, total, mut last) = (Cell::new(0), Cell::new(0), 1);

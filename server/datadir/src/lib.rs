@@ -1,4 +1,19 @@
-//! A member's data directory, for the server and for the tools that work on it while no server does.
+//! A member's data directory, for the server and for the offline commands of `cairnctl`.
+//!
+//! [`data_dir::DataDir`] knows the layout and holds the lock. [`wal_disk::FsDisk`] and
+//! [`backend_file::BackendFile`] implement the disk traits of [`cairn_core`] on real files, for the WAL and
+//! the database.
+//!
+//! The other modules work on whole directories and snapshot files:
+//!
+//! - [`snapshot`] reads a snapshot file in etcd's format, [`export`] writes one, and [`backups`] manages a
+//!   directory of them.
+//! - [`restore`] creates a new member from a snapshot, using [`import`].
+//! - [`takeover`] converts a directory that etcd wrote, and can undo that. [`etcd`] reads etcd's WAL and
+//!   snapshot files.
+//! - [`verify`] checks a directory without changing it, and [`copy`] defragments or copies one.
+//!
+//! Most errors are strings for the operator, which name the file and the remedy.
 
 pub mod backend_file;
 pub mod backups;

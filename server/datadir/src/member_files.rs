@@ -1,8 +1,8 @@
-//! Reads the database and the log of a member that may be running, without writing to either.
+//! Reads the database and the WAL of a member that may be running, without writing to either.
 //!
-//! The database is opened first, and the member keeps the blocks of that commit (`BackendFile::read_only`). The log is
-//! read afterwards, so it has every write that was acknowledged before. Checksums cover both files: a conflict with
-//! the member, such as a recycled segment, is an error and leads to another attempt.
+//! The database is opened first, and the member keeps the blocks of that commit (`BackendFile::read_only`).
+//! The WAL is read afterwards, so it has every write that was acknowledged before. Checksums cover both
+//! files: a conflict with the member, such as a recycled segment, is an error and leads to another attempt.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +18,8 @@ use crate::data_dir::DataDir;
 use crate::verify::{check_owner, open_untouched, read_log, refuse_etcd};
 
 const ATTEMPTS_MAX: u32 = 20;
-/// Grows with each attempt, so that the member notices that the previous attempt has ended.
+/// The delay grows by this much with each attempt, so that the member notices that the previous attempt has
+/// ended.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// A consistent state of a member's files.

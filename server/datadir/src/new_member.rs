@@ -1,9 +1,10 @@
 //! Creates a member's files in an empty data directory, for a restore or a copy.
 //!
-//! Every file is written in its final directory and no directory is renamed. So each directory may be a mount point
-//! or a symbolic link, and its parent may be read-only.
+//! Every file is written in its final directory and no directory is renamed. Each directory may therefore be
+//! a mount point or a symbolic link, and its parent may be read-only.
 //!
-//! Invariant: the database gets its name last. Until then a member refuses to start (`DataDir::check_complete`).
+//! Invariant: the database gets its name last. Until then a member refuses to start
+//! (`DataDir::check_complete`).
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind};
@@ -27,7 +28,8 @@ pub(crate) struct NewMember {
 }
 
 impl NewMember {
-    /// Locks the directory and creates the empty database file. `not_empty` words the error for a directory in use.
+    /// Locks the directory and creates the empty database file. `not_empty` formats the error for a non-empty
+    /// directory.
     pub(crate) fn create(
         dir: &DataDir,
         not_empty: fn(&Path) -> String,
@@ -84,7 +86,8 @@ impl Drop for NewMember {
     }
 }
 
-/// The files that an interrupted attempt has left beside its database. The error is a directory with other contents.
+/// Returns the files that an interrupted attempt has left beside its database. The error is a directory with
+/// other contents.
 fn leftovers(dir: &DataDir) -> Result<Vec<PathBuf>, PathBuf> {
     let mut leftovers = Vec::new();
     if dir.unfinished_backend().exists() {

@@ -1,10 +1,12 @@
-//! Makes the data directory of a new cluster's member out of a snapshot file: `snapshot restore`.
+//! `snapshot restore`: creates the data directory of a new cluster's member from a snapshot file.
 //!
-//! Each member restores the same file, and they begin as one cluster whose members have new ids. Keys keep their
-//! revisions, versions and leases, and users their passwords and roles; members and alarms of the old cluster stay
-//! behind. Leases start with their full TTL, because their holders could not renew them during the outage.
+//! Each member restores the same file, and together they form a cluster with new IDs. Keys keep their
+//! revisions, versions and leases, and users keep their passwords and roles. The old cluster's members and
+//! alarms are dropped. Leases start with their full TTL, because their holders could not renew them during
+//! the outage.
 //!
-//! A copy of Cairn's database is first converted to a temporary snapshot, so both formats are imported in one way.
+//! A copy of Cairn's database is first converted to a temporary snapshot, so both formats are imported in the
+//! same way.
 
 use std::ops::Bound;
 use std::path::PathBuf;
@@ -31,10 +33,10 @@ use crate::snapshot::SnapshotFile;
 
 /// The size of one commit of v2 rows.
 const BATCH_BYTES: usize = 8 << 20;
-/// Memory for nodes of the new database.
+/// The node cache size for the new database.
 const CACHE_BYTES: usize = 4 << 20;
 
-/// What to restore, and for whom.
+/// The options of a restore.
 #[derive(Clone, Debug)]
 pub struct RestoreOptions {
     /// The snapshot file.
@@ -43,39 +45,39 @@ pub struct RestoreOptions {
     pub skip_hash_check: bool,
     /// The member's name.
     pub name: String,
-    /// Its data directory, which must be empty or missing.
+    /// The data directory, which must be empty or missing.
     pub data_dir: PathBuf,
-    /// The directory of its log; below the data directory if none is given.
+    /// The WAL directory; by default inside the data directory.
     pub wal_dir: Option<PathBuf>,
     /// All members as `name=url,...`.
     pub initial_cluster: String,
-    /// The text that makes the new ids unique.
+    /// The token that makes the new IDs unique.
     pub initial_cluster_token: String,
     /// This member's peer URLs, comma separated.
     pub initial_advertise_peer_urls: String,
-    /// By how much the revision grows, so that clients never see an old one twice.
+    /// The amount to add to the revision, so that clients never see a revision twice.
     pub bump_revision: u64,
-    /// Whether revisions of the snapshot cannot be asked for, so that watchers begin anew.
+    /// Whether to mark the snapshot's revisions as compacted, so that watchers have to resynchronize.
     pub mark_compacted: bool,
 }
 
 /// What was restored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restored {
-    /// The data.
+    /// The imported data.
     pub data: Imported,
-    /// What the snapshot says about its v2 data; `None` if it has none.
+    /// The header of the snapshot's v2 data, if it has any.
     pub v2: Option<v2::Header>,
-    /// The new cluster's id.
+    /// The new cluster's ID.
     pub cluster_id: u64,
-    /// This member's id in it.
+    /// This member's new ID.
     pub member_id: u64,
 }
 
 /// Restores a snapshot.
 ///
 /// # Errors
-/// What is wrong and what to do; nothing is left behind.
+/// A message with the problem and its remedy. No partial files remain.
 pub fn restore(options: &RestoreOptions, progress: Progress<'_>) -> Result<Restored, String> {
     let (cluster, member_id) = new_cluster(options)?;
     let bump = i64::try_from(options.bump_revision).map_err(|_| "--bump-revision is too large".to_owned())?;
@@ -93,7 +95,7 @@ pub fn restore(options: &RestoreOptions, progress: Progress<'_>) -> Result<Resto
     }
     let source = Source::open(&snapshot)?;
 
-    // Nodes are read again only where a commit goes on at the end of the one before.
+    // A small cache suffices, because each commit rereads only the nodes at which the previous commit ended.
     let tree = TreeOptions { cache_bytes: CACHE_BYTES, fsync: false, ..TreeOptions::default() };
     let backend = TreeBackend::open(file, tree).map_err(|fatal| fatal.0)?;
     let (batch, start) = bootstrap_batch(&cluster);
@@ -105,7 +107,8 @@ pub fn restore(options: &RestoreOptions, progress: Progress<'_>) -> Result<Resto
     if v2.is_some_and(|header| !header.withheld) {
         import_v2(&backend, &source)?;
     }
-    // A state that took several commits is whole in the last one only.
+    // Only the last of several commits holds the complete state, so a fallback to an earlier one must be
+    // impossible.
     backend.seal().map_err(|fatal| fatal.0)?;
 
     let ids = Metadata { cluster_id: cluster.id(), member_id };
@@ -117,7 +120,7 @@ pub fn restore(options: &RestoreOptions, progress: Progress<'_>) -> Result<Resto
     Ok(Restored { data, v2, cluster_id: ids.cluster_id, member_id })
 }
 
-/// The cluster that the options describe, and the id of this member.
+/// Returns the cluster that the options describe, and this member's ID.
 fn new_cluster(options: &RestoreOptions) -> Result<(Cluster, u64), String> {
     let initial = parse_initial_cluster(&options.initial_cluster).map_err(|error| error.to_string())?;
     let cluster =

@@ -1,7 +1,8 @@
-//! A snapshot file as `snapshot save` writes it: an etcd database with its SHA-256 behind it.
+//! A snapshot file as `snapshot save` writes it: an etcd database followed by its SHA-256 digest.
 //!
-//! The file is read where it lies; memory holds a few pages. What a member's own copy of a database lacks is the digest.
-//! A copy of Cairn's database has another format, and is read as the snapshot that a member would make of it.
+//! The file is read in place, with only a few pages in memory. A database copied from a data directory has no
+//! digest. A copy of Cairn's database has a different format, and is read as the snapshot that a member would
+//! export from it.
 
 use std::fs::File;
 use std::io;
@@ -25,7 +26,7 @@ const DIGEST_BYTES: u64 = 32;
 /// How much is read at once.
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// An open file.
+/// An open snapshot file.
 #[derive(Debug)]
 pub struct SnapshotFile {
     file: File,
@@ -96,10 +97,10 @@ impl ReadAt for SnapshotFile {
 }
 
 impl SnapshotFile {
-    /// Opens it.
+    /// Opens a snapshot file.
     ///
     /// # Errors
-    /// It cannot be opened; the text is Go's for a missing file.
+    /// The file cannot be opened. A missing file gets Go's error message.
     pub fn open(path: &Path) -> Result<Self, String> {
         let failed = |error: io::Error| match error.kind() {
             io::ErrorKind::NotFound => format!("stat {}: no such file or directory", path.display()),
@@ -110,10 +111,11 @@ impl SnapshotFile {
         Ok(Self { file, path: path.to_owned(), size })
     }
 
-    /// Compares the digest with the database. A file without one is a copy from a data directory.
+    /// Checks the digest against the database. A file without a digest is truncated, or was copied from a
+    /// data directory.
     ///
     /// # Errors
-    /// The digest is missing or does not fit.
+    /// The digest is missing or does not match.
     pub fn verify(&self) -> Result<(), String> {
         let path = self.path.display();
         if !has_checksum(self.size) {
@@ -145,10 +147,10 @@ impl SnapshotFile {
         ))
     }
 
-    /// Reads every row.
+    /// Reads every row and computes the file's status.
     ///
     /// # Errors
-    /// It is no database, or a page of it is damaged.
+    /// The file is not a database, or a page is damaged.
     pub fn status(&self) -> Result<SnapshotStatus, String> {
         let status = if let Some(view) = self.cairn_view()? {
             let rows = Snapshot::new(view).map_err(|fatal| self.describe(&fatal.0))?;
@@ -163,7 +165,7 @@ impl SnapshotFile {
         })
     }
 
-    /// The store in the file, if the file is a database in Cairn's format.
+    /// Returns a view of the store if the file is a database in Cairn's format.
     ///
     /// # Errors
     /// The database is damaged.
@@ -189,18 +191,19 @@ impl SnapshotFile {
             .collect()
     }
 
-    /// An error about the file, with its name.
+    /// Prefixes an error with the file's path.
     pub(crate) fn describe(&self, error: &dyn std::fmt::Display) -> String {
         format!("{}: {error}", self.path.display())
     }
 
-    /// Whether the database has every bucket that a server reads.
+    /// Checks that the database has etcd's `key` bucket.
     ///
     /// # Errors
-    /// One is missing.
+    /// The bucket is missing.
     pub(crate) fn check_buckets(&self, reader: &Reader<'_, Self>) -> Result<(), String> {
         let known = reader.buckets().map_err(|error| self.describe(&error))?;
-        // Later releases add buckets, and the first ones had none for authentication.
+        // Only this bucket is required: later releases add buckets, and the first releases had none for
+        // authentication.
         match known.iter().any(|name| name == BUCKETS[5].as_bytes()) {
             true => Ok(()),
             false => Err(self.describe(&"it is a database, but not one of etcd: there is no bucket \"key\"")),

@@ -1,7 +1,7 @@
-//! Files that are read as they are and keep what is written to themselves.
+//! Copy-on-write wrappers for files and directories, which keep all writes in memory.
 //!
-//! Opening a log or a database repairs what a crash has left. A tool that only looks must not do that to somebody's
-//! data, so its writes go to memory, in pages, and are forgotten at the end.
+//! Opening a WAL or a database repairs the effects of a crash. A read-only tool must not change the user's
+//! files, so its writes go to in-memory pages that are discarded at the end.
 
 use std::collections::BTreeMap;
 use std::io::{self, Error, ErrorKind};
@@ -15,7 +15,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// A file below its changes. Clones share them.
+/// A file with in-memory changes on top. Clones share the changes.
 #[derive(Debug)]
 pub struct UntouchedFile<F>(Arc<State<F>>);
 
@@ -27,7 +27,7 @@ impl<F> Clone for UntouchedFile<F> {
 
 #[derive(Debug)]
 struct State<F> {
-    /// A file that was created has nothing below.
+    /// The underlying file, or `None` for a file that was created in memory.
     below: Option<F>,
     changes: Mutex<Changes>,
 }
@@ -36,15 +36,15 @@ struct State<F> {
 struct Changes {
     pages: BTreeMap<u64, Vec<u8>>,
     len: u64,
-    /// How much of the file below can still be seen.
+    /// How much of the underlying file is still visible after truncations.
     visible: u64,
 }
 
 impl<F: DiskFile> UntouchedFile<F> {
-    /// The file as it is.
+    /// Wraps a file.
     ///
     /// # Errors
-    /// Its length is not to be had.
+    /// The file's length cannot be read.
     pub fn over(file: F) -> io::Result<Self> {
         let len = file.len()?;
         let changes = Changes { pages: BTreeMap::new(), len, visible: len };
@@ -55,7 +55,7 @@ impl<F: DiskFile> UntouchedFile<F> {
         Self(Arc::new(State { below: None, changes: Mutex::default() }))
     }
 
-    /// Reads what lies below, and zeros behind it.
+    /// Reads from the underlying file, and fills the part beyond `visible` with zeros.
     fn below(&self, visible: u64, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         buf.fill(0);
         let Some(file) = &self.0.below else { return Ok(()) };
@@ -129,16 +129,16 @@ impl<F: DiskFile> DiskFile for UntouchedFile<F> {
     }
 }
 
-/// A directory below its changes.
+/// A directory with in-memory changes on top.
 #[derive(Debug)]
 pub struct Untouched<D: Disk> {
     below: D,
-    /// What is known of a name: its file, or that it is gone.
+    /// The files that were opened, created or renamed, with `None` for a removed name.
     names: Mutex<BTreeMap<String, Option<UntouchedFile<D::File>>>>,
 }
 
 impl<D: Disk> Untouched<D> {
-    /// The directory as it is.
+    /// Wraps a directory.
     pub fn over(disk: D) -> Self {
         Self { below: disk, names: Mutex::default() }
     }

@@ -1,6 +1,6 @@
-//! Whether a data directory is sound: its log, its database, and that the two belong together.
+//! Verifies a data directory: the WAL, the database, and that the two belong together.
 //!
-//! Everything is read once, and nothing is changed: what a start would repair is only reported.
+//! All data is read once and nothing is changed. Damage that a start would repair is only reported.
 
 use std::ops::Bound;
 use std::path::Path;
@@ -18,18 +18,18 @@ use crate::data_dir::DataDir;
 use crate::untouched::{Untouched, UntouchedFile};
 use crate::wal_disk::FsDisk;
 
-/// What a sound data directory holds.
+/// A summary of a valid data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verified {
-    /// Whose it is.
+    /// The member and cluster IDs.
     pub owner: Metadata,
     /// The entry before the first one of the log.
     pub log_start: LogStart,
     /// The last entry of the log.
     pub last: u64,
-    /// The last entry that the log knows to be committed.
+    /// The last entry that the log records as committed.
     pub committed: u64,
-    /// The entry that the database is the state of.
+    /// The last entry that the database has applied.
     pub applied: LogStart,
     /// The revision of the keys.
     pub revision: i64,
@@ -41,10 +41,10 @@ pub struct Verified {
     pub repairs: Vec<String>,
 }
 
-/// Reads the log and the database of a member that does not run.
+/// Reads and checks the WAL and the database of a stopped member.
 ///
 /// # Errors
-/// What is damaged or does not fit, and what to do.
+/// A message with the damage or mismatch, and its remedy.
 pub fn verify(dir: &DataDir) -> Result<Verified, String> {
     refuse_etcd(dir)?;
     let _locked = dir.open_existing()?;
@@ -82,20 +82,20 @@ pub fn verify(dir: &DataDir) -> Result<Verified, String> {
     })
 }
 
-/// What a member's log holds.
+/// Reads a member's WAL without changing it.
 ///
 /// # Errors
-/// It cannot be read, or is damaged beyond repair.
+/// The WAL cannot be read, or is damaged beyond repair.
 pub fn read_log(dir: &DataDir) -> Result<Recovered, String> {
     let disk = FsDisk::read_only(dir.wal()).map_err(|error| format!("{}: {error}", dir.wal().display()))?;
     let options = WalOptions { fsync: false, ..WalOptions::default() };
     Wal::open(Untouched::over(disk), options).map(|(_, log)| log).map_err(|error| error.to_string())
 }
 
-/// A member's database, whose repairs go to memory.
+/// Opens a member's database without changing it. Any repairs stay in memory.
 ///
 /// # Errors
-/// It cannot be read, or is no sound database.
+/// The database cannot be read or is damaged.
 pub fn open_untouched(dir: &DataDir) -> Result<Arc<TreeBackend>, String> {
     open_database(&dir.backend())
 }
@@ -110,7 +110,7 @@ pub(crate) fn open_database(path: &Path) -> Result<Arc<TreeBackend>, String> {
     backend.map(Arc::new).map_err(|fatal| format!("{}: {}", path.display(), fatal.0))
 }
 
-/// Reads every row, and with it every checksum.
+/// Reads every row, which verifies every checksum, and returns the number of rows.
 fn read_rows(view: &dyn View) -> Result<u64, Fatal> {
     let mut number = 0;
     for table in Table::ALL {
@@ -151,12 +151,12 @@ pub(crate) fn check_owner(dir: &DataDir, log: &Recovered, view: &dyn View) -> Re
 
 fn knows(view: &dyn View, member: u64) -> Result<bool, Fatal> {
     let key = member.to_be_bytes();
-    // A member that has just joined knows nobody.
+    // A member that has just joined has an empty member table.
     let is_new = view.range(Table::Members, Bound::Unbounded, Bound::Unbounded)?.next().is_none();
     Ok(is_new || view.get(Table::Members, &key)?.is_some() || view.get(Table::Removed, &key)?.is_some())
 }
 
-/// Whether the log continues where the database ends.
+/// Checks that the log continues where the database ends.
 fn check_fit(dir: &DataDir, log: &Recovered, applied: LogStart) -> Result<(), String> {
     let (database, wal) = (dir.backend(), dir.wal());
     if applied.index < log.log_start.index {
@@ -171,7 +171,7 @@ fn check_fit(dir: &DataDir, log: &Recovered, applied: LogStart) -> Result<(), St
     }
     let there = match applied.index - log.log_start.index {
         0 => Some(log.log_start.term),
-        // A database beyond the log's end is that of a snapshot, which the log hears of at the next start.
+        // A database beyond the log's end comes from a snapshot, which the log records at the next start.
         distance => {
             usize::try_from(distance - 1).ok().and_then(|at| log.entries.get(at)).map(|entry| entry.term)
         }

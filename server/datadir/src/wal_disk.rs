@@ -1,8 +1,8 @@
-//! The write-ahead log's directory on a real file system.
+//! The WAL directory on a real file system.
 //!
-//! It maps [`Disk`] to system calls one to one: positioned reads and writes, `fdatasync`, and a sync
-//! of the directory itself, without which a crash may undo a rename (PACE, OSDI'16). It retries
-//! nothing and interprets nothing; what an error means is the log's business.
+//! This module maps [`Disk`] directly to system calls: positioned reads and writes, `fdatasync`, and a sync
+//! of the directory, without which a crash may undo a rename (PACE, OSDI'16). It neither retries nor
+//! interprets errors; the WAL does that.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
@@ -14,41 +14,41 @@ use std::time::{Duration, Instant};
 
 use cairn_core::disk::{Disk, DiskFile};
 
-/// One directory.
+/// An open WAL directory.
 #[derive(Debug)]
 pub struct FsDisk {
     path: PathBuf,
-    /// Kept open: the directory is synced after each change of a name.
+    /// Kept open, because the directory is synced after each change of a name.
     directory: File,
     writable: bool,
     times: Arc<DiskTimes>,
 }
 
-/// One open file.
+/// An open WAL file.
 #[derive(Debug)]
 pub struct FsFile {
     file: File,
     times: Arc<DiskTimes>,
 }
 
-/// Where the time of a directory's files goes.
+/// The time that a directory's files have spent in I/O.
 #[derive(Debug, Default)]
 pub struct DiskTimes {
     sync_nanoseconds: AtomicU64,
 }
 
 impl DiskTimes {
-    /// The time that all syncs of files took.
+    /// Returns the total time spent syncing files.
     pub fn sync(&self) -> Duration {
         Duration::from_nanos(self.sync_nanoseconds.load(Ordering::Relaxed))
     }
 }
 
 impl FsDisk {
-    /// The directory at `path`, created with mode 0700 when there is none; its parents must exist.
+    /// Opens the directory at `path`, and creates it with mode 0700 if necessary. Its parent must exist.
     ///
     /// # Errors
-    /// It cannot be created or opened.
+    /// The directory cannot be created or opened.
     pub fn open(path: &Path) -> io::Result<Self> {
         match DirBuilder::new().mode(0o700).create(path) {
             Ok(()) => {
@@ -62,13 +62,13 @@ impl FsDisk {
         Ok(Self { writable: true, ..Self::read_only(path)? })
     }
 
-    /// An existing directory whose files are opened for reading only.
+    /// Opens an existing directory whose files are only read.
     pub(crate) fn read_only(path: &Path) -> io::Result<Self> {
         let directory = File::open(path)?;
         Ok(Self { path: path.to_owned(), directory, writable: false, times: Arc::default() })
     }
 
-    /// Where the time goes; goes on counting.
+    /// Returns the I/O timers, which keep being updated.
     pub fn times(&self) -> Arc<DiskTimes> {
         self.times.clone()
     }
@@ -84,7 +84,7 @@ impl Disk for FsDisk {
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();
         for entry in fs::read_dir(&self.path)? {
-            // The log gives no file a name that is not ASCII, so such a file is not its own.
+            // WAL file names are ASCII, so a name that is not UTF-8 belongs to another file.
             if let Ok(name) = entry?.file_name().into_string() {
                 names.push(name);
             }

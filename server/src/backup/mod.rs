@@ -1,9 +1,9 @@
 //! Scheduled backups: `--backup-dir`, `--backup-schedule`, `--backup-keep` and `--backup-command`.
 //!
-//! The leader writes them, so there is one at a time, and a new leader continues the schedule. A backup is due when
-//! the folder has none since the schedule's last time; a folder that all members share therefore gets each backup
-//! once, and with a folder each the next leader may write one more. The file counts after it was read back
-//! (`server/datadir/src/export.rs`). Files with a date in the future do not count.
+//! Only the leader writes backups, and a new leader continues the schedule. A backup is due when the
+//! directory has none since the last scheduled time. A directory that all members share therefore gets each
+//! backup once; with separate directories, a new leader may write an extra backup. A file counts as a backup
+//! only after it has been read back and verified (see [`export`]). Files dated in the future are ignored.
 
 mod schedule;
 
@@ -24,23 +24,23 @@ use crate::metrics::Metrics;
 
 pub use self::schedule::Schedule;
 
-/// How often the clock is looked at.
+/// How often to check whether a backup is due.
 const CHECK_PERIOD: Duration = Duration::from_millis(500);
-/// The pause after a failure.
+/// The delay before a failed backup is retried.
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
-/// How long the command may take.
+/// The timeout for `--backup-command`.
 const COMMAND_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 
-/// The flags.
+/// The flags of scheduled backups.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupOptions {
     /// Where backups are written.
     pub folder: PathBuf,
-    /// When.
+    /// When backups are due.
     pub schedule: Schedule,
-    /// How many are kept.
+    /// How many backups to keep.
     pub keep: usize,
-    /// What the shell runs after each; empty for nothing.
+    /// The shell command to run after each backup; empty for none.
     pub command: String,
 }
 
@@ -52,7 +52,7 @@ pub(crate) struct Backups {
 }
 
 impl Backups {
-    /// Makes the folder, so that a wrong one is noticed at the start.
+    /// Creates the backup directory, so that a bad path is reported at start-up.
     pub(crate) fn open(
         options: BackupOptions,
         handle: &Handle,
@@ -67,7 +67,7 @@ impl Backups {
     }
 
     pub(crate) async fn run(self) {
-        // The newest backup that is known; its name is as good as its time.
+        // The name of the newest known backup. Names sort by time.
         let mut newest = String::new();
         loop {
             sleep(CHECK_PERIOD).await;
@@ -107,7 +107,7 @@ impl Backups {
         }
     }
 
-    /// Writes one backup; its name.
+    /// Writes one backup and returns its name.
     async fn write(&self) -> Result<String, String> {
         let begun = Instant::now();
         let name = backups::name(SystemTime::now());
@@ -169,7 +169,7 @@ impl Backups {
     }
 }
 
-/// The name of the newest backup that is not dated in the future; empty if there is none.
+/// Returns the name of the newest backup that is not dated in the future, or an empty string.
 fn newest_name(folder: &Path) -> Result<String, String> {
     let names = backups::list(folder)?.into_iter().map(|backup| backup.name);
     let now = backups::name(SystemTime::now());

@@ -1,4 +1,4 @@
-//! When backups are due: after each interval, or at a time of day.
+//! The backup schedule: a fixed interval or a time of day.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -9,17 +9,17 @@ const DAY: u64 = 24 * 60 * 60;
 /// The value of `--backup-schedule`, in seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Schedule {
-    /// At every multiple of it since the beginning of 1970.
+    /// At every multiple of this interval since the Unix epoch.
     Every(u64),
-    /// Each day, so long after midnight in UTC.
+    /// Every day, this long after midnight UTC.
     Daily(u64),
 }
 
 impl Schedule {
-    /// Reads `6h` or `02:30`.
+    /// Parses an interval such as `6h` or a time of day such as `02:30`.
     ///
     /// # Errors
-    /// What is accepted.
+    /// The string is neither, or the interval is shorter than a second.
     pub fn parse(text: &str) -> Result<Self, String> {
         let wrong = || format!("{text:?} is neither an interval such as 6h nor a time of day such as 02:30");
         if let Some((hour, minute)) = text.split_once(':') {
@@ -34,7 +34,7 @@ impl Schedule {
         }
     }
 
-    /// The latest time up to `now` at which a backup was due.
+    /// Returns the latest scheduled time at or before `now`.
     pub(crate) fn last_due(self, now: SystemTime) -> SystemTime {
         let now = now.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let due = match self {

@@ -16,7 +16,7 @@ use super::{takeover, without_log};
 use crate::config::{ClusterState, Config, ProxyMode};
 use crate::data_dir::DataDir;
 
-/// How often the files of a running etcd are read before the check gives up.
+/// How many times the files of a running etcd are read before the check gives up.
 const READS_MAX: usize = 4;
 
 /// Prints the report. The exit code says whether the start would succeed.
@@ -52,7 +52,7 @@ pub(crate) async fn dry_run(mut config: Config) -> ExitCode {
         Ok(()) if report.running => (ExitCode::SUCCESS, "succeed once the running server is stopped"),
         Ok(()) => (ExitCode::SUCCESS, "succeed"),
     };
-    // The exit code has the result even if the reader has gone away.
+    // The exit code carries the result even if stdout is closed.
     let _ =
         writeln!(std::io::stdout(), "{out}A start with these flags would {outcome}. Nothing was written.");
     code
@@ -105,7 +105,8 @@ async fn check_data(
     Ok(())
 }
 
-/// A running etcd reuses pages while they are read, so only an error that repeats itself counts.
+/// Inspects etcd's files. A running etcd reuses pages while they are read, so an error counts only if it
+/// repeats.
 fn inspect(report: &mut Report, config: &Config, dir: &DataDir) -> Result<Option<Found>, String> {
     let mut last = String::new();
     for _ in 0..READS_MAX {

@@ -1,7 +1,7 @@
-//! Checks of what a start needs besides its data: ports, certificates, output files and peers.
+//! Checks everything that a start needs besides its data: ports, certificates, output files and peers.
 //!
-//! A takeover runs them before it converts anything, and `--dry-run` prints them. They write nothing, and do not
-//! disturb a server that is running with the same flags.
+//! A takeover runs these checks before it converts anything, and `--dry-run` prints their results. They write
+//! nothing, and do not disturb a server that is running with the same flags.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -35,7 +35,7 @@ pub(super) enum Verdict {
 /// The results of the checks.
 #[derive(Default)]
 pub(super) struct Report {
-    /// Whether a server, which is to be stopped before the start, is running on the data directory.
+    /// Whether a server is running on the data directory. The operator will stop it before the real start.
     pub(super) running: bool,
     pub(super) lines: Vec<(Verdict, String)>,
 }
@@ -54,14 +54,15 @@ impl Report {
         result.ok()
     }
 
-    /// Fails with the text of every failed check.
+    /// Returns the messages of all failed checks as one error.
     pub(super) fn result(&self) -> Result<(), String> {
         let failed = self.lines.iter().filter(|(verdict, _)| *verdict == Verdict::Failed);
         let failed: Vec<&str> = failed.map(|(_, text)| text.as_str()).collect();
         if failed.is_empty() { Ok(()) } else { Err(failed.join("; ")) }
     }
 
-    /// Checks what the flags name on this host. Returns the dialer for peers if the certificates are usable.
+    /// Checks the ports and files that the flags name. Returns the dialer for peers if the certificates are
+    /// usable.
     pub(super) fn check_host(&mut self, config: &Config, dir: &DataDir) -> Option<Dialer> {
         self.check_ports(config);
         for output in &config.log.outputs {
@@ -122,7 +123,7 @@ impl Report {
     }
 
     fn check_ports(&mut self, config: &Config) {
-        // They stay bound until the end, which finds an address that two flags name.
+        // Keep every listener bound until the end, to detect an address that two flags name.
         let mut bound = Vec::new();
         for urls in [
             &config.listen_peer_urls,
@@ -161,7 +162,7 @@ impl Report {
     }
 
     fn check_certificates(&mut self, config: &Config, dir: &DataDir) -> Option<Dialer> {
-        // Opening a side with generated certificates may write them.
+        // `Security::open` would write missing self-signed certificates, so only existing ones are checked.
         let mut config = config.clone();
         if config.peer_tls.auto || config.client_tls.auto {
             self.check_directory("directory for generated certificates", &dir.root().join("fixtures"));

@@ -1,4 +1,5 @@
-//! The start on a directory that an etcd wrote: its files become Cairn's, unless the member could not run afterwards.
+//! Starts on a data directory that etcd wrote. The files are converted only if the preflight checks show that
+//! the member can run afterwards.
 
 use cairn_core::command::Command;
 use cairn_datadir::etcd::log::{EtcdEntry, EtcdEntryKind};
@@ -24,7 +25,7 @@ pub(super) fn options(config: &Config) -> Options {
     Options { translate, learners_max: usize::try_from(config.max_learners).unwrap_or(1) }
 }
 
-/// The URLs of the members that this one will work with.
+/// Returns the peer URLs that this member will connect to.
 pub(super) fn peer_urls(config: &Config, takeover: &Takeover) -> Vec<String> {
     if config.force_new_cluster {
         return Vec::new();
@@ -32,10 +33,10 @@ pub(super) fn peer_urls(config: &Config, takeover: &Takeover) -> Vec<String> {
     takeover.peers().flat_map(|member| member.peer_urls.clone()).collect()
 }
 
-/// Takes over the member's directory if an etcd wrote it.
+/// Takes over the data directory if etcd wrote it.
 ///
 /// # Errors
-/// What is wrong with its files, its flags or its peers, and what to do.
+/// A message with the problem in the files, flags or peers, and its remedy.
 pub(crate) async fn take_over(config: &Config, dir: &DataDir) -> Result<(), String> {
     let Some(locked) = begin(dir, options(config))? else { return Ok(()) };
     let mut report = Report::default();

@@ -1,12 +1,13 @@
-//! A database whose log is not there.
+//! Handles a database that has no WAL. There are two causes:
 //!
-//! Either a first start died before it created the log, which is created last: then nothing in the database was
-//! ever acknowledged, and it is removed. Or the member has lived, and its log is elsewhere: its volume is not
-//! mounted, or `--wal-dir` is not what it was. Then the start is refused and nothing is changed. Only an operator
-//! can know that the log is lost for good, and says so with `--force-new-cluster`.
+//! - A first start died before it created the WAL, which is created last. No write in the database was ever
+//!   acknowledged, so the database is removed.
+//! - The member has run before and its WAL is elsewhere: the volume is not mounted, or `--wal-dir` has
+//!   changed. The start is refused and nothing is changed. Only the operator can know that the WAL is lost,
+//!   and confirms that with `--force-new-cluster`.
 //!
-//! The two are told apart by what the database holds. A member's first act in its cluster is to publish itself,
-//! which is flushed within a second and leaves the applied index above the one that a founder begins with.
+//! The database's contents distinguish the cases. A member first publishes its attributes to the cluster.
+//! That entry is flushed within a second, and raises the applied index above its initial value.
 
 use std::fs;
 use std::io::ErrorKind;
@@ -19,13 +20,13 @@ use cairn_core::node::applied_position;
 
 use crate::data_dir::DataDir;
 
-/// The length of a database without a commit.
+/// The size of a database without any commit.
 const HEADS_BYTES: u64 = 8 << 10;
 
-/// Removes a database that nobody has used. Of one that somebody has, returns what tells so.
+/// Removes the database if it was never used. Otherwise returns the evidence of its use.
 ///
 /// # Errors
-/// The file cannot be looked at or removed.
+/// The file cannot be inspected or removed.
 pub(super) fn clear(dir: &DataDir) -> Result<Option<String>, String> {
     let (path, found) = (dir.backend(), find(dir)?);
     if found.is_none() && path.exists() {
@@ -34,7 +35,7 @@ pub(super) fn clear(dir: &DataDir) -> Result<Option<String>, String> {
     Ok(found)
 }
 
-/// The same without removing anything.
+/// Returns the evidence that the database was used, if any, without removing the file.
 pub(super) fn find(dir: &DataDir) -> Result<Option<String>, String> {
     let path = dir.backend();
     let len = match fs::metadata(&path) {
@@ -45,7 +46,7 @@ pub(super) fn find(dir: &DataDir) -> Result<Option<String>, String> {
     Ok(if len <= HEADS_BYTES { None } else { used(dir).unwrap_or_else(|error| Some(error.0)) })
 }
 
-/// Why a member does not start over a database that was `found` in use.
+/// Returns the error message for a used database without a WAL.
 pub(super) fn refusal(dir: &DataDir, found: &str) -> String {
     format!(
         "there is no log in {}, but {} holds a member's data ({found}). Nothing was changed. Is the log's volume \
@@ -57,7 +58,7 @@ pub(super) fn refusal(dir: &DataDir, found: &str) -> String {
     )
 }
 
-/// What tells that a member has worked with the database, if anything does.
+/// Describes the database's revision and applied index if they show that a member has run on it.
 fn used(dir: &DataDir) -> Result<Option<String>, Fatal> {
     let backend = cairn_datadir::verify::open_untouched(dir).map_err(Fatal)?;
     let rows = backend.view()?;

@@ -1,8 +1,9 @@
-//! Finding the first members of a cluster through a directory of etcd's v2 API.
+//! The v2 discovery protocol (`--discovery`), which finds the initial members through a directory of etcd's
+//! v2 API.
 //!
-//! The directory's `_config/size` says how many members the cluster has. Each member creates a key with its id
-//! and its peer URLs, and waits until there are as many; who comes later is told that the cluster is full. A service that
-//! cannot be reached is asked again, with growing pauses, for as long as it takes.
+//! The key `_config/size` holds the cluster size. Each member creates a key with its ID and peer URLs, and
+//! waits until enough members have registered. Later members get the error "cluster is full". An unreachable
+//! service is retried indefinitely, with exponential backoff.
 
 use std::time::Duration;
 
@@ -14,17 +15,17 @@ use tokio::time::{sleep, timeout};
 
 use crate::config::parse_cluster;
 
-/// How long one answer may take, other than that of a long poll.
+/// The timeout for every request except a long poll.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pauses are doubled this often.
+/// How many times the backoff is doubled.
 const DOUBLINGS_MAX: u32 = 8;
-/// More than the largest cluster's directory.
+/// The limit on a response body, which is larger than any cluster's directory.
 const BODY_BYTES_MAX: usize = 4 << 20;
 /// The error codes of the v2 API that matter here.
 const KEY_NOT_FOUND: i64 = 100;
 const NODE_EXISTS: i64 = 105;
 
-/// Why there is no list of members; the texts are etcd's.
+/// A discovery failure. The messages are etcd's.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DiscoveryError {
     #[error("discovery: invalid URL")]
@@ -37,7 +38,7 @@ pub(crate) enum DiscoveryError {
     DuplicateId,
     #[error("discovery: found duplicate name")]
     DuplicateName(String),
-    /// The members are those of the cluster.
+    /// Contains the members of the full cluster.
     #[error("discovery: cluster is full")]
     Full(String),
     #[error("discovery: bad discovery endpoint")]
@@ -46,7 +47,7 @@ pub(crate) enum DiscoveryError {
     Refused(String),
 }
 
-/// A directory, and how it is reached.
+/// A client for one discovery URL.
 #[derive(Debug)]
 pub(crate) struct Discovery {
     url: String,
@@ -83,16 +84,17 @@ struct Refusal {
     message: String,
 }
 
-/// Why a request has no result.
+/// The failure of one request.
 enum Failure {
-    /// The service cannot be reached or has no leader: it may work later.
+    /// The service is unreachable or has no leader, so a retry may succeed.
     Unreachable(String),
     Refused(Refusal),
-    /// The answer is not one of the v2 API.
+    /// The response is not from a v2 API.
     Foreign,
 }
 
-/// What the directory has: the registered members in their order, the size, and the index of the answer.
+/// The directory's contents: the members in order of registration, the cluster size, and the response's etcd
+/// index.
 struct Registered {
     nodes: Vec<Node>,
     size: usize,
@@ -100,7 +102,7 @@ struct Registered {
 }
 
 impl Discovery {
-    /// The directory of `url`, asked through `proxy` unless that is empty.
+    /// Creates a client for `url`. Requests go through the HTTP proxy `proxy` unless that is empty.
     pub(crate) fn new(url: &str, proxy: &str, dialer: Dialer) -> Result<Self, String> {
         if !(url.starts_with("http://") || url.starts_with("https://")) {
             return Err(format!("the discovery URL {url:?} must begin with http:// or https://"));
@@ -111,15 +113,15 @@ impl Discovery {
         Ok(Self { url: url.trim_end_matches('/').to_owned(), proxy: proxy.to_owned(), dialer })
     }
 
-    /// Registers a member and waits for the others: all of them as `name=url,...`.
+    /// Registers this member, waits for the others, and returns all members as `name=url,...`.
     pub(crate) async fn join(&self, id: &str, own: &str) -> Result<String, DiscoveryError> {
-        // First without registering: a full cluster needs no further member.
+        // Check first, to avoid registering with a full cluster.
         self.registered(Some(id)).await?;
         self.register(id, own).await?;
         self.wait(Some(id)).await
     }
 
-    /// The members of a cluster that this process does not belong to.
+    /// Returns the members without registering, for a proxy.
     pub(crate) async fn members(&self) -> Result<String, DiscoveryError> {
         match self.wait(None).await {
             Err(DiscoveryError::Full(members)) => Ok(members),
@@ -167,7 +169,7 @@ impl Discovery {
                 "needed-peers" = size - nodes.len(),
                 "found peers from discovery server; waiting for more"
             );
-            // Whatever the event is, the directory is read again: a long poll may end without one.
+            // Read the directory again regardless of the event, because a long poll may end without one.
             let poll = format!("{}?wait=true&recursive=true&waitIndex={}", self.url, index + 1);
             if let Err(Failure::Unreachable(reason)) = self.ask(Request::new("GET", &poll), None).await {
                 self.pause(0, &reason).await;
@@ -175,7 +177,7 @@ impl Discovery {
         }
     }
 
-    /// Reads the directory; `id` is that of this member, for which there is always room.
+    /// Reads the directory, with retries. Fails if the cluster is full and does not include the member `id`.
     async fn registered(&self, id: Option<&str>) -> Result<Registered, DiscoveryError> {
         let mut attempt = 0;
         loop {
@@ -244,7 +246,7 @@ impl Discovery {
     }
 }
 
-/// Refuses a member that comes after the last one.
+/// Fails if the cluster is full and does not include the member `id`.
 fn full(found: Registered, id: Option<&str>) -> Result<Registered, DiscoveryError> {
     let first = &found.nodes[..found.size.min(found.nodes.len())];
     let belongs = first.iter().any(|node| Some(node.id()) == id);
@@ -254,7 +256,7 @@ fn full(found: Registered, id: Option<&str>) -> Result<Registered, DiscoveryErro
     Ok(found)
 }
 
-/// The members' own texts in one, after a check of what they mean.
+/// Joins the registered values into `name=url,...` and validates the result.
 fn list(nodes: &[Node]) -> Result<String, DiscoveryError> {
     let text = nodes.iter().map(|node| node.value.as_str()).collect::<Vec<_>>().join(",");
     let members = parse_cluster(&text).map_err(|_| DiscoveryError::InvalidUrl)?;

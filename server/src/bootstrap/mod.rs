@@ -1,8 +1,7 @@
-//! The ways in which a new member finds the others: the list in `--initial-cluster`, a discovery service of
-//! either API, or DNS.
+//! How a new member finds its peers: `--initial-cluster`, a v2 or v3 discovery service, or DNS SRV records.
 //!
-//! Each of them ends in the same text, `name=url,...`, which `boot.rs` then treats as if the operator had written it.
-//! A member that has data already asks none of them.
+//! Every method yields a `name=url,...` string, which is then used like a value of `--initial-cluster`. A
+//! member that already has data skips discovery.
 
 mod discovery;
 mod registry;
@@ -16,19 +15,19 @@ use crate::driver::hex;
 
 pub(crate) use self::discovery::{Discovery, DiscoveryError};
 
-/// What was found.
+/// The result of discovery.
 #[derive(Debug)]
 pub(crate) enum Found {
-    /// The members, this one among them.
+    /// The configuration, completed with an initial cluster that includes this member.
     Members(Box<Config>),
-    /// The cluster has all the members that it wants; these are they.
+    /// The cluster is full. Contains its members.
     Full(String),
 }
 
-/// Completes the configuration of a new member.
+/// Completes the configuration of a new member by discovery.
 ///
 /// # Errors
-/// What is wrong with the record, the URL or the member, and what to do.
+/// A message with the problem and its remedy.
 pub(crate) async fn find(config: Config) -> Result<Found, String> {
     if !config.discovery.url.is_empty() {
         return discover(config).await;
@@ -47,7 +46,7 @@ pub(crate) async fn find(config: Config) -> Result<Found, String> {
 
 async fn discover(config: Config) -> Result<Found, String> {
     let url = &config.discovery.url;
-    // The id depends on the URL, so that two clusters with the same addresses have different members.
+    // The ID depends on the URL, so that two clusters with the same addresses have different member IDs.
     let own =
         [(config.name.clone(), config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect())];
     let cluster = Cluster::from_initial(url, &own).map_err(|error| error.to_string())?;
@@ -71,7 +70,7 @@ async fn discover(config: Config) -> Result<Found, String> {
     }
 }
 
-/// The error with what the operator can do about it.
+/// Formats the error with advice for the operator.
 fn explain(error: &DiscoveryError, config: &Config) -> String {
     let (name, url) = (&config.name, &config.discovery.url);
     let advice = match error {

@@ -1,4 +1,5 @@
-//! Finding the first members through the v3 discovery service: `--discovery-token` and `--discovery-endpoints`.
+//! Finds the initial members through the v3 discovery service: `--discovery-token` and
+//! `--discovery-endpoints`.
 
 use cairn_core::cluster::Cluster;
 use cairn_net::dial::Dialer;
@@ -9,10 +10,10 @@ use cairn_net::tls::{Connector, TlsOptions};
 use crate::config::{Config, RegistryOptions};
 use crate::driver::hex;
 
-/// Registers this member and returns all of them as `name=url,...`.
+/// Registers this member and returns all members as `name=url,...`.
 ///
 /// # Errors
-/// The cluster wants other members, or the service has no such cluster; the text says what to do.
+/// The cluster is full, or the service does not know the token. The message includes the remedy.
 pub(super) async fn members(config: &Config, options: &RegistryOptions) -> Result<String, String> {
     let urls: Vec<String> = config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect();
     let own = [(config.name.clone(), urls.clone())];

@@ -1,7 +1,8 @@
-//! Finding the first members of a cluster in DNS: `--discovery-srv`.
+//! Finds the initial members in DNS SRV records: `--discovery-srv`.
 //!
-//! `_etcd-server-ssl._tcp.DOMAIN` lists members with TLS, `_etcd-server._tcp.DOMAIN` those without; one of the two is
-//! enough. The record whose address is one of this member's own peer URLs gets this member's name, the others are numbered.
+//! `_etcd-server-ssl._tcp.DOMAIN` lists members with TLS, and `_etcd-server._tcp.DOMAIN` members without;
+//! either is enough. The record that matches one of this member's peer URLs gets this member's name, and the
+//! other records are numbered.
 
 use std::net::IpAddr;
 
@@ -9,10 +10,10 @@ use cairn_net::srv::{self, Record};
 
 use crate::config::{Config, Url, resolve_host};
 
-/// The members that the records list, as `name=url,...`.
+/// Returns the members that the records list, as `name=url,...`.
 ///
 /// # Errors
-/// No records, or none of them is this member.
+/// There are no records, or no record matches this member.
 pub(super) async fn members(config: &Config) -> Result<String, String> {
     let domain = &config.discovery.srv;
     let suffix = match config.discovery.srv_name.as_str() {

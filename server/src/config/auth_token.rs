@@ -10,10 +10,10 @@ use super::flags::parse_duration;
 const JWT_TTL: Duration = Duration::from_secs(300);
 const INVALID: &str = "auth: invalid auth options";
 
-/// Reads the flag; `None` means simple tokens. The files are not opened.
+/// Parses the flag; `None` means simple tokens. Key files are not opened.
 ///
 /// # Errors
-/// etcd's text, with a note that says what is wrong.
+/// etcd's message, and a note that names the problem.
 pub(super) fn parse(spec: &str) -> Result<Option<JwtOptions>, (&'static str, String)> {
     let mut parts = spec.split(',');
     let kind = parts.next().unwrap_or_default();

@@ -1,8 +1,7 @@
-//! Checks of `initial-*` that apply only while the member has no data.
+//! Validates the `--initial-*` flags, which apply only while the member has no data.
 //!
-//! etcd ignores these flags once a WAL exists, so a later edit of them is
-//! harmless; they are therefore not checked at load. The server calls
-//! `Config::bootstrap_cluster` when it is about to create or join a cluster.
+//! etcd ignores these flags once a WAL exists, so they are not checked when the configuration is loaded. The
+//! server calls `Config::bootstrap_cluster` when it is about to create or join a cluster.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -16,9 +15,8 @@ use super::urls::{Url, parse_map};
 use super::{ClusterState, Config, ConfigError};
 
 impl Config {
-    /// The first members by name, after etcd's checks of a new or joining
-    /// member. Names are resolved only when the URLs differ as text; retrying
-    /// for some seconds while a name does not resolve yet is the caller's.
+    /// Returns the initial members by name, after etcd's checks for a new or joining member. Host names are
+    /// resolved only if the URLs differ as strings, and a failed lookup is not retried.
     pub fn bootstrap_cluster(
         &self,
         resolve: &dyn Fn(&str) -> io::Result<Vec<IpAddr>>,
@@ -47,7 +45,7 @@ impl Config {
         format!("--initial-cluster is {}", quote(&self.initial_cluster))
     }
 
-    /// The URLs this member advertises must be those the cluster expects of it.
+    /// Checks that this member advertises the URLs that `--initial-cluster` lists for it.
     fn check_own_urls(
         &self,
         own: &[Url],

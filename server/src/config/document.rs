@@ -1,7 +1,7 @@
-//! From a configuration file's bytes to its keys and values, as etcd's parser takes them.
+//! Decodes a configuration file into a YAML value, as leniently as etcd's parser.
 //!
-//! That one follows YAML 1.1 and forgives: of a key given twice the last one counts, `<<` merges another
-//! mapping in, what follows the first document is not looked at, and a byte order mark tells the encoding.
+//! That parser follows YAML 1.1: the last of duplicate keys wins, `<<` merges another mapping, documents
+//! after the first are ignored, and a byte order mark selects the encoding.
 
 use std::fmt;
 use std::io;
@@ -9,10 +9,10 @@ use std::io;
 use serde::de::{Deserialize, Deserializer, EnumAccess, MapAccess, SeqAccess, VariantAccess, Visitor};
 use serde_yaml_ng::{Mapping, Value};
 
-/// A text file's contents in any encoding that its first bytes name; without them it is UTF-8.
+/// Decodes a file in the encoding that its byte order mark names, or else as UTF-8.
 ///
 /// # Errors
-/// The bytes are not text in that encoding.
+/// The bytes are not valid in that encoding.
 pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
     let wide = |unit: fn([u8; 2]) -> u16| {
         let units = bytes[2..].chunks(2).map(|pair| unit([pair[0], pair.get(1).copied().unwrap_or(0)]));
@@ -29,7 +29,7 @@ pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
     text.map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))
 }
 
-/// The first document of a file.
+/// Parses the first YAML document of a file.
 pub(super) fn first(text: &str) -> Result<Value, serde_yaml_ng::Error> {
     let Some(document) = serde_yaml_ng::Deserializer::from_str(text).next() else { return Ok(Value::Null) };
     Node::deserialize(document).map(|node| node.0)
@@ -92,13 +92,13 @@ impl<'de> Visitor<'de> for NodeVisitor {
         Ok(Value::Sequence(sequence))
     }
 
-    /// What comes later wins, merged or not.
+    /// A later key overrides an earlier one, including merged keys.
     fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
         let mut mapping = Mapping::new();
         while let Some((Node(key), Node(value))) = entries.next_entry()? {
             match value {
                 Value::Mapping(other) if key == "<<" => mapping.extend(other),
-                // Of several the first one counts.
+                // Among several merged mappings, the first takes precedence.
                 Value::Sequence(others) if key == "<<" => {
                     let others = others.into_iter().rev().filter_map(|other| match other {
                         Value::Mapping(other) => Some(other),
@@ -112,7 +112,7 @@ impl<'de> Visitor<'de> for NodeVisitor {
         Ok(Value::Mapping(mapping))
     }
 
-    /// A value with a tag, which says nothing to us.
+    /// Visits a tagged value and ignores the tag.
     fn visit_enum<A: EnumAccess<'de>>(self, tagged: A) -> Result<Value, A::Error> {
         let (Node(_tag), value) = tagged.variant()?;
         value.newtype_variant().map(|Node(value)| value)

@@ -1,8 +1,7 @@
-//! Environment variables as flags.
+//! Reads flags from environment variables.
 //!
-//! Every flag has a variable `ETCD_` + name in upper case. Invariants: a flag
-//! and its variable together are an error even when they agree; a variable
-//! nobody knows is a warning, not an error; an empty variable sets nothing.
+//! A flag's variable is `ETCD_` followed by its name in upper case. Setting both a flag and its variable is
+//! an error, even if they agree. An unknown variable causes a warning, and an empty variable sets nothing.
 
 use std::collections::BTreeMap;
 
@@ -12,15 +11,16 @@ use super::values::{Source, Values, suspicious};
 use super::{ConfigError, Notice};
 use crate::log::LogLevel;
 
-/// Variables that mean something but set no flag.
+/// Recognized variables that are handled elsewhere or ignored.
 const SPECIAL: [&str; 3] = ["ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY", "ETCD_CONFIG_FILE"];
 
-/// Whether a flag has no variable: images and charts set `ETCD_VERSION` to the version that they hold.
+/// Returns whether a flag has no variable. Images and charts set `ETCD_VERSION` to the version that they
+/// contain.
 fn has_none(flag: &Flag) -> bool {
     flag.name == "version"
 }
 
-/// Adds what the environment sets to `values`.
+/// Adds the values from the environment to `values`.
 pub(super) fn apply(
     values: &mut Values,
     env: &BTreeMap<String, String>,
@@ -44,7 +44,7 @@ pub(super) fn apply(
         let key = flag.env();
         let Some(value) = env.get(&key).filter(|value| !value.is_empty()) else { continue };
         if let Err(why) = flag.kind.check(value) {
-            // Only the flag parser words booleans specially.
+            // Report an invalid boolean with the same reason as the flag parser.
             let why = if flag.kind == Kind::Bool { "parse error".to_owned() } else { why };
             let error = ConfigError::new(format!("invalid value {} for {key}: {why}", quote(value)));
             failure = Some(suspicious(value).into_iter().fold(error, ConfigError::note));
@@ -78,7 +78,7 @@ pub(super) fn apply(
     failure.map_or(Ok(()), Err)
 }
 
-/// etcd logs every value; a password in a log outlives the password.
+/// Returns whether a value must be masked in the log. etcd logs every value, including passwords.
 fn secret(name: &str) -> bool {
     matches!(name, "discovery-password" | "discovery-user" | "dns-user")
 }

@@ -1,16 +1,14 @@
-//! The syntax of command-line flags and of their values, as Go's `flag` package has it.
+//! Parses command-line arguments as Go's `flag` package does.
 //!
-//! Owns: splitting arguments into (flag, value) pairs, the number, boolean and
-//! duration grammars, and Go's quoting. Knows nothing of what a flag means.
-//! Invariant: an accepted value is accepted by etcd too, and a rejected one is
-//! rejected with etcd's text; scripts compare both.
+//! Invariant: etcd accepts every value that is accepted here, and a rejected value gets etcd's error message,
+//! because scripts depend on both.
 
 use super::table::{self, Flag, Kind};
 
 pub use cairn_core::go::format_duration;
 pub(super) use cairn_core::go::{parse_duration, quote};
 
-/// Flags that etcd had until 3.4, and what does their work since.
+/// Flags that etcd removed in 3.4, with their replacements.
 pub(super) const REMOVED: [(&str, &str); 2] = [
     ("ca-file", "--trusted-ca-file and --client-cert-auth"),
     ("peer-ca-file", "--peer-trusted-ca-file and --peer-client-cert-auth"),
@@ -19,23 +17,23 @@ pub(super) const REMOVED: [(&str, &str); 2] = [
 /// Why the argument list could not be parsed.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum SyntaxError {
-    /// `-h` or `--help` was met; nothing after it was looked at.
+    /// `-h` or `--help` was found. Later arguments were not parsed.
     Help,
-    /// Go's text; etcd exits with 2 after it.
+    /// Go's error message. etcd prints it and exits with status 2.
     Usage(String),
     /// A flag of [`REMOVED`].
     Removed { name: &'static str, instead: &'static str },
 }
 
-/// The flags that were given, in order, and the first argument that is none.
+/// The flags in the order given, and the first argument that is not a flag.
 #[derive(Debug, Default)]
 pub(super) struct Parsed {
     pub(super) set: Vec<(&'static Flag, String)>,
     pub(super) stray: Option<String>,
 }
 
-/// Splits an argument list. Values are checked as they are met, so the first
-/// error wins, as in Go.
+/// Splits the arguments into flags and values. Values are checked in order, so the first error is reported,
+/// as in Go.
 pub(super) fn parse(args: impl Iterator<Item = String>) -> Result<Parsed, SyntaxError> {
     let mut parsed = Parsed::default();
     let mut args = args;
@@ -85,7 +83,7 @@ pub(super) fn parse(args: impl Iterator<Item = String>) -> Result<Parsed, Syntax
     Ok(parsed)
 }
 
-/// Go's boolean words.
+/// Parses a boolean like Go's `strconv.ParseBool`.
 pub(super) fn parse_bool(text: &str) -> Option<bool> {
     match text {
         "1" | "t" | "T" | "TRUE" | "true" | "True" => Some(true),
@@ -94,15 +92,14 @@ pub(super) fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// Why a number was rejected; Go tells the two apart.
+/// Why a number was rejected. Go reports the two cases differently.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NumberError {
     Syntax,
     Range,
 }
 
-/// An unsigned integer with Go's base prefixes (`0x`, `0o`, `0b`, leading `0`)
-/// and digit separators.
+/// Parses an unsigned integer with Go's base prefixes (`0x`, `0o`, `0b`, leading `0`) and digit separators.
 pub(super) fn parse_uint(text: &str, bits: u32) -> Result<u64, NumberError> {
     let lower = text.to_ascii_lowercase();
     let (digits, radix, prefixed) = match lower.as_bytes() {
@@ -124,7 +121,7 @@ pub(super) fn parse_uint(text: &str, bits: u32) -> Result<u64, NumberError> {
     if bits < 64 && value >> bits != 0 { Err(NumberError::Range) } else { Ok(value) }
 }
 
-/// A signed 64-bit integer in the same grammar.
+/// Parses a signed 64-bit integer in the same grammar as [`parse_uint`].
 pub(super) fn parse_int(text: &str) -> Result<i64, NumberError> {
     let (negative, digits) = match text.as_bytes().first() {
         Some(b'-') => (true, &text[1..]),

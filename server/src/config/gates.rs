@@ -1,12 +1,11 @@
-//! Feature gates: names, defaults and the `--feature-gates` grammar.
+//! Feature gates: their names, defaults and the `--feature-gates` grammar.
 //!
-//! Owns the list of gates of etcd 3.6 and 3.7. What a gate switches is decided
-//! by its owner, which reads `Features`. Invariant: every gate etcd knows is
-//! accepted here, so a configuration written for etcd starts.
+//! Invariant: every gate of etcd 3.6 and 3.7 is accepted, so a configuration written for etcd starts. The
+//! code that a gate controls reads it from [`Features`].
 
 use super::flags::{parse_bool, quote};
 
-/// How ripe a feature is; beta is on by default.
+/// The maturity of a feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
     /// Off by default.
@@ -39,18 +38,18 @@ impl Default for Features {
 }
 
 impl Features {
-    /// Whether the gate is open. An unknown name is a bug of the caller.
+    /// Returns whether the gate is enabled. Panics if the name is unknown.
     pub fn enabled(&self, gate: &str) -> bool {
         self.0.iter().find(|(name, ..)| *name == gate).map(|(.., on)| *on).expect("gate is in GATES")
     }
 
-    /// Name, stage and state of every gate, for the metric that lists them.
+    /// Returns the name, stage and state of every gate.
     pub fn iter(&self) -> impl Iterator<Item = (&'static str, Stage, bool)> + '_ {
         self.0.iter().copied()
     }
 
-    /// Applies parsed gates: `AllAlpha` and `AllBeta` first, so that a gate
-    /// named by itself wins over them.
+    /// Applies parsed gates. `AllAlpha` and `AllBeta` are applied first, so that individual gates override
+    /// them.
     pub(super) fn apply(&mut self, gates: &[(String, bool)]) {
         for (name, on) in gates {
             let stage = match name.as_str() {
@@ -66,7 +65,7 @@ impl Features {
     }
 }
 
-/// Why a gate in that state changes nothing; `None` if it asks for what is done.
+/// Returns why this setting of a gate has no effect, or `None` if Cairn behaves as the setting requests.
 pub(super) fn no_effect(gate: &str, on: bool) -> Option<&'static str> {
     match (gate, on) {
         ("StopGRPCServiceOnDefrag", true) => Some("a defragmentation stops nothing, so requests are served"),

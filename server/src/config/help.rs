@@ -1,11 +1,12 @@
-//! The help text, made from the flag table.
+//! The help text, generated from the flag table.
 //!
-//! `USAGE` goes to standard error after a syntax error and before the flags of
-//! `--help`, which go to standard output; the split is etcd's.
+//! As in etcd, `USAGE` goes to standard error, after a syntax error and for `--help`, and the flag list goes
+//! to standard output. The scripts `manual` and `completion` in `server/packaging` parse the flag list, so
+//! its layout must not change.
 
 use super::table::{FLAGS, Kind, Status};
 
-/// How the program is called.
+/// The usage summary.
 pub(super) const USAGE: &str = "\
 Usage:
 
@@ -23,7 +24,7 @@ Usage:
 
 ";
 
-/// All flags by section with defaults and one sentence each.
+/// Returns all flags by section, each with its default and description.
 pub(super) fn flags_text() -> String {
     let mut text = String::new();
     let mut section = "";

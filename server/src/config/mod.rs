@@ -1,12 +1,16 @@
-//! The server's configuration: from arguments, environment and file to one value.
+//! The server's configuration, built from arguments, environment variables or a YAML file.
 //!
-//! `load` is the only entry. It reads nothing by itself (the file reader and
-//! the environment are passed in, the default host is asked for only when a
-//! listener is on 0.0.0.0), prints nothing and never exits: it returns what to
-//! print and which code to exit with.
-//! Invariants: a file overrides all flags and variables; a flag and a variable
-//! for the same option never mix; the first line of an error is etcd's text,
-//! what Cairn adds (source, hint) stands on the lines after it.
+//! [`load`] is the entry point. The environment and the file reader are passed in, and the default host is
+//! looked up only when a listener is on 0.0.0.0. `load` never prints or exits: it returns the output and the
+//! exit code.
+//!
+//! To add a flag, add a row to [`table::FLAGS`] and a field to [`Config`], and fill the field in
+//! `validate::build`. A test then explains how to regenerate `docs/configuration.md`.
+//!
+//! Invariants:
+//! - A configuration file overrides all flags and variables.
+//! - A flag and its variable cannot both be set.
+//! - The first line of an error is etcd's message. Cairn adds the value's source and hints on further lines.
 
 mod auth_token;
 mod bootstrap;
@@ -58,7 +62,7 @@ pub enum Loaded {
     Run {
         /// The validated configuration.
         config: Box<Config>,
-        /// What to log once the logger exists.
+        /// Messages to log once the logger exists.
         notices: Vec<Notice>,
     },
     /// Print and exit.
@@ -76,11 +80,12 @@ pub enum Loaded {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct ConfigError {
-    /// etcd's text.
+    /// etcd's error message.
     pub text: String,
-    /// What Cairn adds, one line each.
+    /// Cairn's additional notes, one line each.
     pub notes: Vec<String>,
-    /// etcd wraps most errors in "error verifying flags, ... See 'etcd --help'."; these it prints bare.
+    /// Whether to omit the wrapper "error verifying flags, ... See 'etcd --help'.", as etcd does for some
+    /// errors.
     bare: bool,
 }
 
@@ -122,27 +127,27 @@ pub enum ClusterState {
     Existing,
 }
 
-/// What the periodic compaction keeps.
+/// How much history the automatic compaction keeps.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AutoCompaction {
     /// No automatic compaction.
     Off,
-    /// The history of this much time.
+    /// Keep the history of this period.
     Periodic(Duration),
-    /// This many revisions.
+    /// Keep this many revisions.
     Revision(i64),
 }
 
-/// The TLS flags of one side, clients or peers.
+/// The TLS flags for either client or peer connections.
 #[derive(Debug, Clone)]
 pub struct Tls {
-    /// The files and rules.
+    /// The certificate files and verification rules.
     pub options: TlsOptions,
-    /// Whether the member makes a certificate for itself.
+    /// Whether the member generates a self-signed certificate.
     pub auto: bool,
     /// Whether a certificate must be valid for the address that its owner connects from.
     pub check_address: bool,
-    /// How long such a certificate lasts.
+    /// The validity of a self-signed certificate.
     pub self_signed_years: u64,
 }
 
@@ -152,7 +157,7 @@ pub struct Tls {
 pub struct Config {
     pub name: String,
     pub data_dir: String,
-    /// `None`: below the data directory.
+    /// `None` places the WAL inside the data directory.
     pub wal_dir: Option<String>,
     pub listen_peer_urls: Vec<Url>,
     pub listen_client_urls: Vec<Url>,
@@ -160,7 +165,7 @@ pub struct Config {
     pub listen_metrics_urls: Vec<Url>,
     pub initial_advertise_peer_urls: Vec<Url>,
     pub advertise_client_urls: Vec<Url>,
-    /// As text: it is checked only when the member has no data yet, see
+    /// Unparsed, because it is validated only when the member has no data yet. See
     /// [`Config::bootstrap_cluster`].
     pub initial_cluster: String,
     pub initial_cluster_token: String,
@@ -171,7 +176,7 @@ pub struct Config {
     /// `None`: no scheduled backups.
     pub backup: Option<BackupOptions>,
     pub auto_promote: bool,
-    /// Whether the start is only checked.
+    /// Whether to only check that a start would succeed.
     pub dry_run: bool,
     pub strict_reconfig_check: bool,
     pub force_new_cluster: bool,
@@ -187,9 +192,9 @@ pub struct Config {
     pub unsafe_no_fsync: bool,
     pub max_txn_ops: u64,
     pub max_request_bytes: u64,
-    /// How many requests of clients are taken in a second.
+    /// The limits on client requests per second.
     pub client_rates: Rates,
-    /// What long answers may take together until clients have read them.
+    /// The memory budget for large responses that clients have not read yet.
     pub response_bytes_max: usize,
     pub enable_grpc_gateway: bool,
     pub enable_ui: bool,
@@ -221,7 +226,7 @@ pub struct Config {
     /// `None`: simple tokens.
     pub jwt: Option<JwtOptions>,
     pub auth_token_ttl: Duration,
-    /// Whether the common name of a client's certificate names a user.
+    /// Whether a client certificate's common name identifies a user.
     pub certificate_names: bool,
     pub audit_log: Option<PathBuf>,
     pub metrics_extensive: bool,
@@ -231,7 +236,7 @@ pub struct Config {
     pub log: LogConfig,
 }
 
-/// Reads the configuration. `args` are the arguments after the program's name.
+/// Loads the configuration. `args` excludes the binary's name.
 pub fn load(
     args: impl Iterator<Item = String>,
     env: &BTreeMap<String, String>,
@@ -240,7 +245,7 @@ pub fn load(
     load_with(args, env, read_file, &default_host)
 }
 
-/// `load` with the default host as a parameter, for tests.
+/// Like [`load`], with a replaceable lookup of the default host for tests.
 fn load_with(
     args: impl Iterator<Item = String>,
     env: &BTreeMap<String, String>,
@@ -324,19 +329,19 @@ fn resolve(
     validate::build(&values, default_host, notices)
 }
 
-/// The members of a text like that of `--initial-cluster`.
+/// Parses a member list in the syntax of `--initial-cluster`.
 pub(crate) fn parse_cluster(text: &str) -> Result<Vec<(String, Vec<Url>)>, String> {
     urls::parse_map(text)
 }
 
-/// A Go duration that is not negative, for the flags of sub-commands.
+/// Parses a non-negative Go duration.
 pub(crate) fn parse_go_duration(text: &str) -> Result<Duration, String> {
     let nanos = flags::parse_duration(text)?;
     u64::try_from(nanos).map(Duration::from_nanos).map_err(|_| format!("{text} is negative"))
 }
 
-/// The address that the default route leaves from. Connecting a UDP socket
-/// sends nothing; it makes the kernel choose the source address.
+/// Returns the source address of the default route. Connecting a UDP socket sends nothing, but makes the
+/// kernel choose that address.
 fn default_host() -> io::Result<IpAddr> {
     let socket = UdpSocket::bind(("0.0.0.0", 0))?;
     socket.connect(("192.0.2.1", 9))?;

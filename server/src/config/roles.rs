@@ -1,5 +1,4 @@
-//! What the process is to be, and how a new member finds the others: the flags of proxies, discovery, the name
-//! server and backups.
+//! The options of optional services: discovery, the HTTP proxy, the DNS server and scheduled backups.
 
 use std::time::Duration;
 
@@ -11,18 +10,18 @@ use super::values::Values;
 use crate::backup::{BackupOptions, Schedule};
 use crate::dns::DnsOptions;
 
-/// The flags of discovery. Only a member without data reads them.
+/// The discovery flags, which only a member without data uses.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Discovery {
     /// `--discovery`: a directory of the v2 API; empty for none.
     pub url: String,
-    /// `--discovery-proxy`: the HTTP proxy for it; empty for none.
+    /// `--discovery-proxy`: the HTTP proxy for v2 discovery; empty for none.
     pub proxy: String,
     /// `--discovery-srv`: a domain; empty for none.
     pub srv: String,
     /// `--discovery-srv-name`: a suffix of the records' names.
     pub srv_name: String,
-    /// Whether a member becomes a proxy that comes to a full cluster.
+    /// Whether the process becomes a proxy if the cluster is already full.
     pub falls_back_to_proxy: bool,
     /// The v3 discovery service, if there is one.
     pub registry: Option<RegistryOptions>,
@@ -39,18 +38,18 @@ pub struct RegistryOptions {
     pub request_timeout: Duration,
     /// `--discovery-user` and `--discovery-password`
     pub login: Option<(String, String)>,
-    /// `--discovery-cert` and its like.
+    /// `--discovery-cert` and the related TLS flags.
     pub tls: TlsOptions,
 }
 
 /// The value of `--proxy`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ProxyMode {
-    /// A member.
+    /// Run a member.
     Off,
-    /// A proxy that only reads.
+    /// Run a proxy that forwards only reads.
     Readonly,
-    /// A proxy.
+    /// Run a proxy.
     On,
 }
 
@@ -62,9 +61,9 @@ pub struct ProxyOptions {
     pub failure_wait: Duration,
     pub refresh_interval: Duration,
     pub dial_timeout: Duration,
-    /// Zero waits without a limit.
+    /// Zero disables the timeout.
     pub read_timeout: Duration,
-    /// The name and the password.
+    /// The user name and password for reading DNS records.
     pub dns_user: Option<(String, String)>,
 }
 
@@ -80,7 +79,7 @@ pub(super) fn discovery(values: &Values) -> Result<Discovery, ConfigError> {
     })
 }
 
-/// The default was changed when the v2 proxy went; with a v2 URL it is that of the releases that had both.
+/// The default is `proxy`, as in the etcd releases that had both v2 discovery and the v2 proxy.
 pub(super) fn falls_back_to_proxy(values: &Values) -> bool {
     values.source("discovery-fallback").is_none() || values.str("discovery-fallback") == "proxy"
 }
@@ -117,7 +116,7 @@ fn registry(values: &Values) -> Result<Option<RegistryOptions>, ConfigError> {
     Ok(Some(RegistryOptions { token, endpoints, request_timeout, login, tls }))
 }
 
-/// The flags of the name server.
+/// Reads the DNS server's flags.
 pub(super) fn dns(values: &Values) -> Result<DnsOptions, ConfigError> {
     let list = |name: &str| values.str(name).split(',').collect::<Vec<_>>();
     let prefix = values.str("dns-prefix");
@@ -125,7 +124,7 @@ pub(super) fn dns(values: &Values) -> Result<DnsOptions, ConfigError> {
     options.map_err(ConfigError::new)
 }
 
-/// The flags of scheduled backups.
+/// Reads the flags of scheduled backups.
 pub(super) fn backup(values: &Values) -> Result<Option<BackupOptions>, ConfigError> {
     if values.str("backup-dir").is_empty() {
         let unused = ["backup-schedule", "backup-keep", "backup-command"];

@@ -1,9 +1,10 @@
-//! The one table of every flag.
+//! The table of all flags.
 //!
-//! Parsing, environment variables, YAML keys, help text and the documents all
-//! read it; no other file may name a flag that is not here (`Values` asserts it).
-//! A flag of something that does not exist yet is `Refused`: starting without
-//! what the operator asked for, above all TLS, would be worse than not starting.
+//! Parsing, environment variables, YAML keys, the help text and `docs/configuration.md` all derive from it.
+//! `Values` panics if code reads a flag that is not in the table.
+//!
+//! A flag for a missing feature is [`Status::Refused`] if starting without that feature would be worse than
+//! not starting.
 
 use super::flags::{NumberError, parse_bool, parse_duration, parse_int, parse_uint};
 use super::{gates, urls};
@@ -11,21 +12,21 @@ use super::{gates, urls};
 /// The grammar of a flag's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// True or false; needs `=` to be turned off.
+    /// True or false. Turning it off requires `=false`.
     Bool,
     /// Unsigned, 64 bits.
     Uint,
-    /// Unsigned, 32 bits; etcd reports its errors in another form.
+    /// Unsigned, 32 bits. etcd words its parse errors differently.
     Uint32,
-    /// Signed, 64 bits; named as Go's `int`.
+    /// Signed, 64 bits. Error messages call it `int`.
     Int,
     /// Signed, 64 bits.
     Int64,
     /// A Go duration.
     Duration,
-    /// Any text; what is legal is decided by validation.
+    /// Any string. Validation decides what is allowed.
     Str,
-    /// Comma-separated texts; a sequence in YAML.
+    /// Comma-separated strings; a sequence in YAML.
     StrList,
     /// Comma-separated names; in YAML also a sequence, whose names may contain commas.
     Names,
@@ -37,18 +38,18 @@ pub enum Kind {
     Origins,
     /// Feature gates.
     Gates,
-    /// A flag of etcd 0.x: any text, or none, is accepted and dropped.
+    /// A flag of etcd 0.x, whose optional value is ignored.
     Ignored,
 }
 
-/// What becomes of a flag that is set.
+/// The effect of setting a flag.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Status {
-    /// It does what etcd's does.
+    /// The flag takes effect.
     Works,
-    /// Accepted; a warning says why it changes nothing.
+    /// The flag is accepted, and a warning gives this reason why it has no effect.
     NoOp(&'static str),
-    /// A value other than the default stops the start with this reason.
+    /// Any value but the default prevents the start, with this reason.
     Refused(&'static str),
     /// An old spelling of another flag.
     Alias(&'static str),
@@ -61,11 +62,11 @@ pub enum Status {
 /// One flag.
 #[derive(Debug)]
 pub struct Flag {
-    /// The heading it stands under in the help text.
+    /// The flag's heading in the help text.
     pub section: &'static str,
     /// The name without dashes.
     pub name: &'static str,
-    /// The value when nobody sets it, in flag syntax.
+    /// The default value, in flag syntax.
     pub default: &'static str,
     /// The grammar of its value.
     pub kind: Kind,
@@ -78,13 +79,12 @@ pub struct Flag {
 }
 
 impl Kind {
-    /// Whether the flag may stand without a value.
+    /// Returns whether the flag may be given without a value.
     pub fn stands_alone(self) -> bool {
         matches!(self, Kind::Bool | Kind::Ignored)
     }
 
-    /// Checks a value in flag syntax; the error is the part of etcd's text
-    /// that follows the flag's name.
+    /// Checks a value in flag syntax. The error is the part of etcd's message that follows the flag's name.
     pub fn check(self, value: &str) -> Result<(), String> {
         let parse_error = || "parse error".to_owned();
         let number = |why: NumberError| match why {
@@ -115,13 +115,13 @@ impl Kind {
 }
 
 impl Flag {
-    /// The environment variable that sets this flag.
+    /// Returns the environment variable that sets this flag.
     pub fn env(&self) -> String {
         format!("ETCD_{}", self.name.to_ascii_uppercase().replace('-', "_"))
     }
 }
 
-/// The flag of this name.
+/// Looks up a flag by name.
 pub fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)
 }

@@ -1,4 +1,4 @@
-//! Tables of what is accepted, what is rejected and with which text.
+//! Tests which configurations are accepted, and the error messages of the others.
 
 use super::*;
 
@@ -30,7 +30,7 @@ fn verify(text: &str) -> String {
     format!("error verifying flags, {text}. See 'etcd --help'.")
 }
 
-/// First line of the error of a start with these flags.
+/// Returns the exit code and the first line of the error for these flags.
 fn error(args: &[&str]) -> (i32, String) {
     let (code, _, stderr) = exit(run_env(args, &[], &[]));
     (code, stderr.lines().next().unwrap_or("").to_owned())
@@ -530,7 +530,7 @@ fn limits_warn() {
     }
 }
 
-/// What etcd 3.4.23 makes of such files was seen by running it.
+/// The expected values were observed on etcd 3.4.23.
 #[test]
 fn files_are_taken_as_people_write_them() {
     let loaded = |text: &str| config(run_env(&["--config-file=f"], &[], &[("f", text)])).0;
@@ -593,7 +593,7 @@ fn the_first_bytes_of_a_file_tell_its_encoding() {
     assert!(decode_text(b"name: \xe4".to_vec()).unwrap_err().to_string().contains("not UTF-8"));
 }
 
-/// Images set it to the version that they hold, and Kubernetes gives the addresses of a service of that name.
+/// Images set `ETCD_VERSION`, and Kubernetes sets `ETCD_PORT` for a service named etcd.
 #[test]
 fn variables_of_others_only_warn() {
     let env = [("ETCD_VERSION", "v3.5.9"), ("ETCD_PORT", "tcp://10.0.0.1:2379")];

@@ -1,4 +1,4 @@
-//! Lists of URLs, as flags have them: comma separated, sorted, without duplicates, and `name=url` maps.
+//! Parses the URL lists and `name=url` maps that flags contain.
 
 use cairn_core::go::quote;
 
@@ -8,8 +8,7 @@ fn parse(text: &str) -> Result<Url, String> {
     Url::parse(text).map_err(|error| error.to_string())
 }
 
-/// Parses a comma-separated list; the result is sorted and without duplicates.
-/// An empty text is an empty list.
+/// Parses a comma-separated list into sorted URLs without duplicates. An empty string is an empty list.
 pub fn parse_list(text: &str) -> Result<Vec<Url>, String> {
     if text.is_empty() {
         return Ok(Vec::new());
@@ -20,8 +19,7 @@ pub fn parse_list(text: &str) -> Result<Vec<Url>, String> {
     Ok(urls)
 }
 
-/// Parses `name=url,name2=url2`; a repeated name gathers several URLs. The
-/// result is sorted by name.
+/// Parses `name=url,name2=url2` into a list sorted by name. A repeated name has several URLs.
 pub(super) fn parse_map(text: &str) -> Result<Vec<(String, Vec<Url>)>, String> {
     let mut map = std::collections::BTreeMap::<String, Vec<Url>>::new();
     for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
@@ -37,7 +35,7 @@ pub(super) fn parse_map(text: &str) -> Result<Vec<(String, Vec<Url>)>, String> {
     Ok(map.into_iter().collect())
 }
 
-/// The list as etcd prints it.
+/// Formats the list as etcd does.
 pub fn join(urls: &[Url]) -> String {
     urls.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }

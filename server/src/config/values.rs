@@ -1,8 +1,7 @@
-//! The raw values of one start and where each came from.
+//! The raw flag values and the source of each.
 //!
-//! Owns sources, defaults and the fate of flags that are aliases, have no
-//! effect or are refused. Values are texts in flag syntax that have passed
-//! their `Kind::check`, so the typed readers below cannot fail.
+//! This module supplies defaults, and handles flags that are aliases, have no effect or are refused. Values
+//! are strings in flag syntax that have passed `Kind::check`, so the typed getters cannot fail.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,11 +15,11 @@ use super::{ConfigError, Notice, gates};
 /// Where a value came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Source {
-    /// A flag of this name.
+    /// A command-line flag.
     Flag(&'static str),
-    /// The environment variable.
+    /// An environment variable.
     Env(String),
-    /// A key of a file.
+    /// A configuration file and the key in it.
     File(String, &'static str),
 }
 
@@ -66,8 +65,8 @@ impl Values {
         self.names.insert(flag.name, names);
     }
 
-    /// Decides what becomes of each set flag: moves aliases to their target,
-    /// warns of those without effect, refuses those that must not be ignored.
+    /// Applies the status of each flag that is set: copies aliases to their targets, warns about flags
+    /// without effect, and fails on refused flags.
     pub(super) fn settle(&mut self, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
         let explicit = gates::parse(self.str("feature-gates")).expect("checked when it was set");
         for (name, (source, value)) in self.set.clone() {
@@ -126,7 +125,7 @@ impl Values {
         self.set.get(name).map(|(source, _)| source)
     }
 
-    /// Set by a flag or a variable; etcd does not count a file as setting.
+    /// Returns whether a flag or a variable set the value. As in etcd, a configuration file does not count.
     pub(super) fn is_set(&self, name: &str) -> bool {
         self.source(name).is_some_and(|source| !matches!(source, Source::File(..)))
     }
@@ -155,7 +154,8 @@ impl Values {
         parse_int(self.str(name)).expect("checked when it was set")
     }
 
-    /// A negative duration is zero: for every flag both mean "off" or "at once".
+    /// Returns a duration. A negative value becomes zero, because both mean "off" or "immediately" for every
+    /// flag.
     pub(super) fn duration(&self, name: &str) -> Duration {
         let nanos = parse_duration(self.str(name)).expect("checked when it was set");
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))
@@ -165,7 +165,7 @@ impl Values {
         urls::parse_list(self.str(name)).expect("checked when it was set")
     }
 
-    /// An error about this flag, with its source and what looks odd in its value.
+    /// Creates an error about a flag, with notes on the value's source and on likely mistakes in the value.
     pub(super) fn error(&self, name: &str, text: impl Into<String>) -> ConfigError {
         let error = ConfigError::new(text);
         match self.set.get(name) {
@@ -178,7 +178,7 @@ impl Values {
     }
 }
 
-/// Why a value probably is not what its author meant; env files are the usual cause.
+/// Returns a hint if the value looks mistyped. Environment files are the usual cause.
 pub(super) fn suspicious(value: &str) -> Option<String> {
     let has_comment = |mark: &str| {
         value.starts_with(mark) || value.contains(&format!(" {mark}")) || value.contains(&format!("\t{mark}"))
@@ -203,7 +203,7 @@ fn no_effect(source: &Source, why: &str) -> Notice {
     Notice::warn(format!("{source} has no effect: {why}"))
 }
 
-/// Whether two texts are the same value of this flag.
+/// Returns whether two strings denote the same value of this flag.
 fn same(flag: &Flag, a: &str, b: &str) -> bool {
     match flag.kind {
         Kind::Bool => parse_bool(a) == parse_bool(b),

@@ -1,9 +1,8 @@
-//! The configuration file.
+//! Reads the configuration file.
 //!
-//! Keys are flag names, a few below a section (`yaml_keys`). Invariants:
-//! the file stands alone, nothing of the command line or the environment is
-//! mixed in; an unknown key is ignored with a warning; a value of the wrong type
-//! is an error with etcd's text and the file's name.
+//! Most keys are flag names, and a few are nested in sections (see `yaml_keys`). The command line and the
+//! environment are not merged in. An unknown key is ignored with a warning. A value of the wrong type is an
+//! error with etcd's message and the file's name.
 
 use serde_yaml_ng::{Mapping, Value};
 
@@ -12,7 +11,7 @@ use super::table::{FLAGS, Flag, Kind, Status};
 use super::values::{Source, Values};
 use super::{ConfigError, Notice, document, yaml_keys};
 
-/// Reads a whole file.
+/// Parses a configuration file into flag values.
 pub(super) fn parse(path: &str, text: &str, notices: &mut Vec<Notice>) -> Result<Values, ConfigError> {
     let document = document::first(text).map_err(|error| {
         let line = error
@@ -40,7 +39,7 @@ pub(super) fn parse(path: &str, text: &str, notices: &mut Vec<Notice>) -> Result
         }
         for key in yaml_keys::keys(flag) {
             known.push(key);
-            // An empty value does not undo what another key of the same flag has set.
+            // An empty value does not override another key of the same flag.
             if let Some(value) = find(&top, key, path)?
                 && !(is_empty(value) && values.source(flag.name).is_some())
             {
@@ -75,7 +74,7 @@ fn set(
     Ok(())
 }
 
-/// The value of a key with dots between its sections.
+/// Looks up a key whose sections are separated by dots.
 fn find<'a>(map: &'a Mapping, key: &str, path: &str) -> Result<Option<&'a Value>, ConfigError> {
     let Some((section, rest)) = key.split_once('.') else {
         return Ok(lookup(map, key).filter(|value| !value.is_null()));
@@ -87,7 +86,7 @@ fn find<'a>(map: &'a Mapping, key: &str, path: &str) -> Result<Option<&'a Value>
     }
 }
 
-/// The keys below `prefix` that have a value and set no flag.
+/// Returns the keys below `prefix` that have a value but match no flag.
 fn unknown_keys(map: &Mapping, prefix: &str, known: &[&str]) -> Vec<String> {
     let mut unknown = Vec::new();
     for (name, value) in map.iter().filter(|(_, value)| !is_empty(value)) {
@@ -106,7 +105,7 @@ fn is_empty(value: &Value) -> bool {
     value.is_null() || value.as_str() == Some("") || value.as_sequence().is_some_and(Vec::is_empty)
 }
 
-/// JSON decoding in Go prefers an exact key but takes any case.
+/// Looks up a key as Go's JSON decoder does: an exact match first, otherwise ignoring case.
 fn lookup<'a>(map: &'a Mapping, key: &str) -> Option<&'a Value> {
     map.get(key).or_else(|| {
         map.iter()
@@ -115,7 +114,7 @@ fn lookup<'a>(map: &'a Mapping, key: &str) -> Option<&'a Value> {
     })
 }
 
-/// The value in flag syntax, or Go's complaint about its type.
+/// Converts a value to flag syntax. A wrong type gets Go's error message.
 fn convert(flag: &Flag, key: &str, value: &Value, path: &str) -> Result<String, ConfigError> {
     let wrong = |go_type: &str| mismatch(&describe(value), key, go_type, path);
     let scalar = match value {
@@ -142,7 +141,7 @@ fn convert(flag: &Flag, key: &str, value: &Value, path: &str) -> Result<String, 
         Kind::Int | Kind::Int64 => {
             integer(value).ok_or_else(|| wrong(if flag.kind == Kind::Int64 { "int64" } else { "int" }))
         }
-        // etcd takes nanoseconds only; a text is unambiguous, so it is taken too.
+        // etcd accepts only nanoseconds. A duration string is unambiguous, so it is accepted too.
         Kind::Duration => match value {
             Value::String(text) if parse_duration(text).is_ok() => Ok(text.clone()),
             value => integer(value).map(|number| format!("{number}ns")).ok_or_else(|| wrong("time.Duration")),
@@ -158,8 +157,8 @@ fn convert(flag: &Flag, key: &str, value: &Value, path: &str) -> Result<String, 
     }
 }
 
-/// A whole number in any form that YAML 1.1 and templates write: `1_000`, `010`, `0b1`, `8.58e+09`, `100.0`.
-/// What is a plain decimal and a text all the same was in quotes, which etcd refuses.
+/// Parses an integer in any form that YAML 1.1 and templates produce: `1_000`, `010`, `0b1`, `8.58e+09`,
+/// `100.0`. A plain decimal that arrives as a string was quoted, which etcd rejects.
 fn integer(value: &Value) -> Option<String> {
     match value {
         Value::Number(number) if !number.is_f64() => Some(number.to_string()),
@@ -183,7 +182,7 @@ fn bad_value(flag: &Flag, text: &str, why: &str) -> ConfigError {
         ("discovery-fallback", _) => {
             ConfigError::bare(format!("unexpected error setting up discovery-fallback flag: {why}"))
         }
-        // etcd's label for this one is a slip, but scripts may know it.
+        // etcd names the wrong flag here, but scripts may match the message.
         ("advertise-client-urls", _) => {
             ConfigError::bare(format!("unexpected error setting up advertise-peer-urls: {why}"))
         }

@@ -1,10 +1,10 @@
-//! Where a flag is in the configuration file, by the configuration structures of etcd 3.4 to 3.7.
+//! Maps flags to keys of the configuration file, following the configuration structs of etcd 3.4 to 3.7.
 //!
-//! A key is a path from the top of the file, with dots between its parts. Most keys are the flag's name.
+//! A key is a dot-separated path from the top of the file. Most keys equal the flag's name.
 
 use super::table::Flag;
 
-/// Flags whose name is no key, and the key that they have instead.
+/// Flags whose key differs from their name.
 const MOVED: &[(&str, &str)] = &[
     ("cert-file", "client-transport-security.cert-file"),
     ("key-file", "client-transport-security.key-file"),
@@ -31,7 +31,7 @@ const MOVED: &[(&str, &str)] = &[
     ("socket-reuse-address", "socket-options.reuse-address"),
 ];
 
-/// Further keys of flags.
+/// Alternative keys for flags.
 const ADDITIONAL: &[(&str, &str)] = &[
     ("discovery-token", "discovery-config.token"),
     ("discovery-endpoints", "discovery-config.client.endpoints"),
@@ -56,7 +56,7 @@ const ADDITIONAL: &[(&str, &str)] = &[
     ("peer-cert-allowed-hostname", "PeerTLSInfo.AllowedHostname"),
 ];
 
-/// The keys that set a flag. If a file has several, the last one in this order counts.
+/// Returns the keys that set a flag. If a file has several, the last in this order wins.
 pub(super) fn keys(flag: &'static Flag) -> impl Iterator<Item = &'static str> {
     let key = move |(name, key): &(&str, &'static str)| (*name == flag.name).then_some(*key);
     let main = MOVED.iter().find_map(key).unwrap_or(flag.name);

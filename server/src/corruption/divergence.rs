@@ -1,8 +1,9 @@
 //! Compares a member with each peer once after its start, in the background.
 //!
-//! A takeover by commit `878263f` could leave members with different states at the same log index, and nothing in their
-//! files shows it. Such members may have no revision in common, so counters that only grow are compared by log index
-//! before the hashes are. A difference in keys or users raises the alarm CORRUPT; one in leases or members is logged.
+//! A takeover by release 0.1.1 could leave members with different states at the same log index, which their
+//! files do not reveal. Such members may have no revision in common, so monotonic counters are compared by
+//! log index before the hashes are. A difference in keys or users raises the CORRUPT alarm; a difference in
+//! leases or members is logged.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -18,7 +19,8 @@ use super::Checks;
 use crate::driver::hex;
 use crate::driver::peer_calls::{Hash, other_members, own_hash, peer_hash, peer_report};
 
-/// The pause before the first round, which doubles in each. A peer that starts later runs the comparison itself.
+/// The delay before the first round, which doubles with each round. A peer that starts later runs the
+/// comparison itself.
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const ROUNDS: u32 = 9;
 /// The round from which a difference is reported although some peers have not been compared.
@@ -29,7 +31,8 @@ const REPORT_RETRY: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Comparison {
     Same,
-    /// The peer has seen fewer or more changes at the same log index, or as many but other ones.
+    /// At the same log index, the peer has fewer changes, more changes, or equally many but different
+    /// changes.
     Differs(Ordering),
 }
 
@@ -75,7 +78,8 @@ impl Checks {
         tracing::info!("this member's keys could not be compared with those of every peer");
     }
 
-    /// `None` if the peer cannot be compared at the moment. `own` keeps this member's hash for the next peer.
+    /// Returns `None` if the peer cannot be compared at the moment. `own` caches this member's hash for the
+    /// next peer.
     async fn compare_peer(
         &self,
         handle: &Handle,
@@ -102,7 +106,7 @@ impl Checks {
                 }
             }
         }
-        // Members of a sound etcd may count changes of users differently, so only their existence is compared.
+        // Healthy etcd members may have different auth revisions, so only the existence of users is compared.
         let has_users = |revision: u64| i64::from(revision > 1);
         for (what, low, theirs, high) in [
             ("revisions", before.revision, peer["revision"].as_i64(), after.revision),
@@ -136,7 +140,8 @@ impl Checks {
         Some(Comparison::Differs(Ordering::Equal))
     }
 
-    /// A peer's report, between two states of this member whose applied indexes enclose the peer's.
+    /// Fetches a peer's report, and returns it between two statuses of this member whose applied indexes
+    /// enclose the peer's.
     async fn enclose_report(&self, id: MemberId) -> Option<(Status, Value, Status)> {
         let mut status = self.status.clone();
         let before = status.borrow().clone();
@@ -153,8 +158,8 @@ impl Checks {
     }
 }
 
-/// The members to raise the alarm for; 0 stands for one that cannot be told. A majority alone is no proof, because
-/// every member that was added after a takeover may lack the same data.
+/// Returns the members to raise the alarm for, where ID 0 means an unidentified member. A majority alone is
+/// no proof, because every member that was added after a takeover may lack the same data.
 fn suspects(local: MemberId, compared: &BTreeMap<MemberId, Comparison>) -> Vec<MemberId> {
     let agreeing = compared.values().filter(|comparison| **comparison == Comparison::Same).count();
     let votes = (compared.len() - agreeing).cmp(&(agreeing + 1));

@@ -1,7 +1,7 @@
-//! From a question to its records, by the rules of SkyDNS and CoreDNS.
+//! Finds the records for a DNS question, by the rules of SkyDNS and CoreDNS.
 //!
-//! Names of other domains that an answer leads to are left for the forwarder ([`Item::Alias`], [`Item::Ask`]); nothing
-//! here waits.
+//! This module never blocks. Names outside the local domains are returned as [`Item::Alias`] or
+//! [`Item::Ask`], for the forwarder to resolve.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -15,32 +15,32 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 use super::service::Kind;
 use super::table::{Found, Missing, Table, Work, grouped};
 
-/// Names that may follow one another.
+/// The maximum length of an alias chain.
 const ALIASES_MAX: usize = 8;
-/// The seconds for which the absence of a name holds.
+/// The TTL of a negative answer, in seconds.
 const MISSING_TTL: u32 = 30;
 
 /// A part of an answer.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Item {
     Record(Record),
-    /// A name that leads out of our domains: the record, and what is asked of its target.
+    /// A CNAME record that points outside the local domains, with the target and the record type to look up.
     Alias(Record, Name, RecordType),
-    /// Addresses that help, if they are found.
+    /// An external name whose addresses are added if they can be resolved.
     Ask(Name, RecordType),
 }
 
-/// An answer.
+/// The response code and the sections of an answer.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Answer {
     pub(super) code: ResponseCode,
     pub(super) answers: Vec<Item>,
     pub(super) additionals: Vec<Item>,
-    /// The record of the domain that comes with an empty answer.
+    /// The domain's SOA record, which accompanies an empty answer.
     pub(super) authority: Option<Record>,
 }
 
-/// The domains that are answered from keys.
+/// The local domains, whose records are stored in keys.
 #[derive(Debug)]
 pub(super) struct Zones {
     domains: Vec<Name>,
@@ -53,7 +53,7 @@ fn labels(name: &Name) -> Vec<String> {
     name.iter().map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect()
 }
 
-/// A host of a service as a name.
+/// Parses a service's host as a fully qualified name.
 fn host_name(host: &str) -> Option<Name> {
     let mut name = Name::from_ascii(host.trim_end_matches('.')).ok()?;
     name.set_fqdn(true);
@@ -77,7 +77,7 @@ impl Zones {
         Self { domains, table }
     }
 
-    /// The domain that a name belongs to, if it is one of ours.
+    /// Returns the most specific local domain that contains `name`.
     pub(super) fn zone(&self, name: &Name) -> Option<&Name> {
         self.domains.iter().filter(|domain| domain.zone_of(name)).max_by_key(|domain| domain.num_labels())
     }
@@ -107,7 +107,7 @@ impl Query<'_> {
             RecordType::MX => self.mail(zone, name, &mut additionals),
             RecordType::NS if name == zone => self.name_servers(zone, &mut additionals),
             RecordType::SOA if name == zone => Ok(vec![Item::Record(authority(zone))]),
-            // Tells a name without such records from one that does not exist.
+            // Distinguish a name without such records from a name that does not exist.
             _ => self.resolve(zone, name, RecordType::A, &mut Vec::new()).map(|_| Vec::new()),
         };
         let (code, answers) = match self.work.check().and(found) {
@@ -123,7 +123,7 @@ impl Query<'_> {
         Answer { code, answers, additionals, authority }
     }
 
-    /// The services of a name that have something to say to a question of that type.
+    /// Returns the services of a name that are relevant to this record type.
     fn find(&self, name: &Name, exact: bool, kind: RecordType) -> Result<Vec<Found>, Missing> {
         let mut found = self.table.find(&labels(name), exact, &self.work)?;
         found.retain(|found| {
@@ -132,9 +132,9 @@ impl Query<'_> {
         Ok(grouped(found))
     }
 
-    /// Addresses or texts of a name, over all names that it leads to. `path` are those that led here.
+    /// Returns a name's address or TXT records, following aliases. `path` holds the aliases followed so far.
     fn resolve(&self, zone: &Name, name: &Name, kind: RecordType, path: &mut Vec<Name>) -> Records {
-        // The domain itself has its addresses at a name of their own.
+        // The addresses of the domain itself are stored under `apex.dns`.
         let apex = (name == zone && kind != RecordType::TXT)
             .then(|| self.find(&below("apex.dns", zone), false, kind).ok())
             .flatten();
@@ -157,7 +157,8 @@ impl Query<'_> {
                 }
                 Kind::Alias => {
                     let Some(target) = host_name(&service.host) else { continue };
-                    // What is found below a name is found at it, so such a name would lead to itself.
+                    // A lookup includes all names below the queried name, so such a target would cause a
+                    // loop.
                     if name.zone_of(&target) || path.len() >= ALIASES_MAX || path.contains(&target) {
                         continue;
                     }
@@ -203,7 +204,8 @@ impl Query<'_> {
             .collect())
     }
 
-    /// The name that stands for a service in SRV, MX and NS records: its host, or that of its key if it has an address.
+    /// Returns a service's target in SRV, MX and NS records: its host name, or the name of its key if the
+    /// host is an address.
     fn target(&self, found: &Found) -> Option<Name> {
         let name = match found.service.kind() {
             Kind::Address(_) => {
@@ -219,7 +221,7 @@ impl Query<'_> {
         Some(left.map_or_else(|| name.clone(), |left| name.trim_to(left)))
     }
 
-    /// Adds the addresses of a target that is a name.
+    /// Adds a target name's addresses to the additional section.
     fn help(&self, zone: &Name, target: &Name, additionals: &mut Vec<Item>) {
         for kind in [RecordType::A, RecordType::AAAA] {
             if zone.zone_of(target) {
@@ -230,7 +232,7 @@ impl Query<'_> {
         }
     }
 
-    /// Records that point to a name each, with the addresses of those names.
+    /// Builds records that each point to a name, and adds those names' addresses to the additional section.
     fn pointing(
         &self,
         zone: &Name,
@@ -266,7 +268,7 @@ impl Query<'_> {
         }
         found.retain(|found| found.service.port != -1);
         let record = |found: &Found, target: Name| {
-            // Weights are shares of a hundred.
+            // Weights are scaled to percentages.
             let total = totals.get(&found.service.priority).copied().unwrap_or(1).max(1);
             let share = (100 * weight(found) / total).max(1);
             let short = |number: i64| number as u16;
@@ -297,7 +299,7 @@ impl Query<'_> {
     }
 }
 
-/// Keeps the first of equal records, whatever their TTLs.
+/// Removes duplicate records, ignoring their TTLs.
 fn deduplicate(items: &mut Vec<Item>) {
     let mut seen = HashSet::new();
     items.retain(|item| match item {
@@ -307,7 +309,7 @@ fn deduplicate(items: &mut Vec<Item>) {
     });
 }
 
-/// The record of a domain.
+/// Returns a domain's SOA record.
 fn authority(zone: &Name) -> Record {
     let serial = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() as u32);
     let (server, mailbox) = (below("ns.dns", zone), below("hostmaster", zone));

@@ -1,8 +1,9 @@
-//! Service discovery over DNS: names of some domains are answered from keys, all others are forwarded.
+//! A DNS server for service discovery. It answers queries for the configured domains from keys, and forwards
+//! all others.
 //!
-//! Records are SkyDNS's JSON under reversed names, as CoreDNS reads them: `web.example.org` is
-//! `/skydns/org/example/web`. They are held in memory, which follows a watch, so a query never waits for the cluster,
-//! and the last known names are answered while it is away.
+//! Records use SkyDNS's JSON format under reversed names, as CoreDNS reads them: `web.example.org` is
+//! `/skydns/org/example/web`. A watch keeps an in-memory copy up to date. A query therefore never waits for
+//! the cluster, and the last known records are served while the cluster is unavailable.
 
 mod answer;
 mod options;
@@ -27,7 +28,7 @@ use self::answer::Zones;
 use self::server::Sockets;
 use self::table::Table;
 
-/// Changes that wait for the table.
+/// The capacity of the queue from the watch to the table.
 const CHANGES_QUEUED: usize = 1024;
 
 /// Bound sockets that are not served yet.
@@ -37,20 +38,20 @@ pub(crate) struct Dns {
     sockets: Sockets,
 }
 
-/// A running name server; dropping it ends it.
+/// A running DNS server, which stops when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Serving {
     _tasks: JoinSet<()>,
     _threads: Threads,
 }
 
-/// Queries have a runtime of their own, so that expensive ones delay neither peers nor clients.
+/// A separate runtime for queries, so that expensive queries delay neither peers nor clients.
 #[derive(Debug)]
 struct Threads(Option<Runtime>);
 
 impl Drop for Threads {
     fn drop(&mut self) {
-        // A plain drop would block, which a task must not.
+        // Dropping a runtime blocks, which is not allowed inside a task.
         if let Some(runtime) = self.0.take() {
             runtime.shutdown_background();
         }
@@ -58,7 +59,7 @@ impl Drop for Threads {
 }
 
 impl Dns {
-    /// Binds what is to be listened on; `None` if that is nothing.
+    /// Binds the configured addresses. Returns `None` if there are none.
     pub(crate) fn bind(options: &DnsOptions) -> Result<Option<Self>, String> {
         if options.listen.is_empty() {
             return Ok(None);
@@ -66,7 +67,7 @@ impl Dns {
         Ok(Some(Self { sockets: Sockets::bind(&options.listen)?, options: options.clone() }))
     }
 
-    /// Answers queries. `follow` is to follow the keys with the prefix that it is given.
+    /// Starts serving. `follow` must watch the given key prefix and send its changes to the channel.
     pub(crate) fn serve<F>(
         self,
         follow: impl FnOnce(String, mpsc::Sender<Change>) -> F,

@@ -1,39 +1,39 @@
-//! The flags of the name server, which a member and a proxy share.
+//! The DNS server's flags, which a member and a proxy share.
 
 use std::net::{IpAddr, SocketAddr};
 
 use hickory_proto::rr::Name;
 
-/// The port of name servers.
+/// The default DNS port.
 const PORT: u16 = 53;
 
-/// How a socket speaks.
+/// The transport of a DNS listener.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Transport {
-    /// A datagram a message.
+    /// One message per datagram.
     Udp,
-    /// Messages with their lengths.
+    /// Length-prefixed messages.
     Tcp,
 }
 
-/// See the module.
+/// The validated flags of the DNS server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DnsOptions {
-    /// `--listen-dns-urls`; empty for no name server.
+    /// `--listen-dns-urls`; empty disables the DNS server.
     pub(super) listen: Vec<(Transport, SocketAddr)>,
-    /// `--dns-domain`: what is answered from keys.
+    /// `--dns-domain`: the domains whose records are stored in keys.
     pub(super) domains: Vec<Name>,
-    /// `--dns-prefix`: where those keys are, with a slash before it and none behind.
+    /// `--dns-prefix`: the prefix of those keys, with a leading slash and no trailing slash.
     pub(super) prefix: String,
     /// `--dns-forward`: the name servers for all other names.
     pub(super) forward: Vec<SocketAddr>,
 }
 
 impl DnsOptions {
-    /// Checks the values of the flags.
+    /// Parses and validates the flags' values.
     ///
     /// # Errors
-    /// The flag that is wrong, with the reason.
+    /// A message that names the invalid flag and the reason.
     pub fn parse<'a>(
         listen: impl IntoIterator<Item = &'a str>,
         domains: impl IntoIterator<Item = &'a str>,
@@ -82,14 +82,14 @@ fn name_server(text: &str) -> Result<SocketAddr, String> {
     socket(address).ok_or_else(|| format!("--dns-forward {text:?}: an IP address is expected"))
 }
 
-/// An address whose port may be missing.
+/// Parses an address with an optional port.
 fn socket(text: &str) -> Option<SocketAddr> {
     let text = text.trim_end_matches('/');
     let bare = || text.trim_matches(['[', ']']).parse::<IpAddr>().ok().map(|ip| SocketAddr::new(ip, PORT));
     text.parse().ok().or_else(bare)
 }
 
-/// Whether what is sent to `server` comes to the socket that listens on `own`.
+/// Returns whether a packet sent to `server` would reach the listener on `own`.
 fn is_same(own: &SocketAddr, server: &SocketAddr) -> bool {
     own.port() == server.port()
         && (own.ip() == server.ip() || (own.ip().is_unspecified() && server.ip().is_loopback()))

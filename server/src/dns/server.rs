@@ -1,7 +1,8 @@
-//! The sockets of the name server, and how a packet becomes an answer.
+//! The DNS server's sockets and its handling of packets.
 //!
-//! What can be answered from memory is answered where it is read. Everything else gets a task, and there is a bound
-//! on those. Whatever is no query is refused, or ignored if it might itself be an answer.
+//! A query that the in-memory table can answer is handled by the task that read it. Other queries get their
+//! own tasks, whose number is bounded. A packet that is not a valid query gets an error response, or is
+//! ignored if it could itself be a response.
 
 use std::io;
 use std::net::SocketAddr;
@@ -24,15 +25,15 @@ use super::answer::{Answer, Item, Zones};
 use super::options::Transport;
 use super::udp;
 
-/// Queries that wait for other name servers.
+/// The maximum number of UDP queries waiting for upstream name servers.
 const FORWARDED_MAX: usize = 2048;
-/// TCP connections; idle ones make room for more.
+/// The maximum number of TCP connections. Idle connections are closed to make room for new ones.
 const CONNECTIONS_MAX: usize = 512;
-/// How long a TCP connection may be silent.
+/// The idle timeout of a TCP connection.
 const IDLE_MAX: Duration = Duration::from_secs(10);
-/// How long other name servers may take for all the names in one section of an answer.
+/// The timeout for all upstream lookups of one section of an answer.
 const LOOKUPS_TIMEOUT: Duration = Duration::from_secs(10);
-/// The largest datagram that networks carry whole; what clients offer above it is not used.
+/// The largest UDP payload that avoids fragmentation. Larger sizes that clients offer are not used.
 const UDP_BYTES_MAX: u16 = 1232;
 /// The length of a header.
 const HEADER_BYTES: usize = 12;
@@ -44,7 +45,7 @@ pub(super) struct Sockets {
     tcp: Vec<std::net::TcpListener>,
 }
 
-/// What answers.
+/// The state that all listeners share.
 #[derive(Debug)]
 struct Server {
     zones: Arc<Zones>,
@@ -52,7 +53,7 @@ struct Server {
     forwarded: Arc<Semaphore>,
 }
 
-/// What becomes of a packet.
+/// The next step in handling a packet.
 enum Next {
     Ignore,
     Send(Vec<u8>),
@@ -95,7 +96,7 @@ impl Sockets {
             let address = socket.local_addr().map_err(wrong)?;
             let socket = Arc::new(udp::Socket::new(socket).map_err(wrong)?);
             tracing::info!(%address, "answering DNS queries over UDP");
-            // One reads while another answers.
+            // Several tasks share the socket, so that one can receive while another responds.
             for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
                 tasks.spawn(server.clone().serve_udp(socket.clone()));
             }
@@ -143,7 +144,7 @@ impl Server {
             let (server, source) = (self.clone(), Source::new(Some(client.ip())));
             let slot = slots.take(source.clone()).await;
             tokio::spawn(source.serve(async move {
-                // The client has gone, or says nothing.
+                // An error means that the client disconnected or timed out.
                 let _ = server.serve_connection(stream, slot).await;
             }));
         }
@@ -167,9 +168,9 @@ impl Server {
         }
     }
 
-    /// Looks at a packet, and answers it if memory is enough for that.
+    /// Parses a packet, and builds the response if no upstream lookup is needed.
     fn next(&self, packet: &[u8], over_udp: bool) -> Next {
-        // An answer to an answer could go round for ever.
+        // Responding to a response could cause an endless loop.
         if packet.len() < HEADER_BYTES || packet[2] & 0x80 != 0 {
             return Next::Ignore;
         }
@@ -198,7 +199,7 @@ impl Server {
         }
     }
 
-    /// Does what memory is not enough for.
+    /// Performs any upstream lookups and returns the response to send.
     async fn finish(&self, next: Next, packet: &[u8], over_udp: bool) -> Option<Vec<u8>> {
         match next {
             Next::Ignore => None,
@@ -221,7 +222,7 @@ impl Server {
         }
     }
 
-    /// Looks up what other domains have to add.
+    /// Resolves the items that refer to external names.
     async fn complete(&self, items: Vec<Item>) -> Vec<Record> {
         let mut records = Vec::new();
         for item in items {
@@ -253,7 +254,7 @@ fn sent(next: Next) -> Option<Vec<u8>> {
     if let Next::Send(answer) = next { Some(answer) } else { None }
 }
 
-/// A refusal without the question.
+/// Builds an error response without the question section.
 fn refuse(query: Metadata, code: ResponseCode) -> Next {
     let mut response = Message::response(query.id, query.op_code);
     response.metadata = Metadata::response_from_request(&query);
@@ -265,7 +266,7 @@ fn refuse_question(query: &Message, code: ResponseCode, over_udp: bool) -> Next 
     encode(query, code, Vec::new(), Vec::new(), None, over_udp)
 }
 
-/// The answer as it is sent, cut to what the client takes.
+/// Encodes the response, truncated to the size that the client accepts.
 fn encode(
     query: &Message,
     code: ResponseCode,
@@ -293,7 +294,7 @@ fn encode(
     if let Some(bytes) = fits(&response) {
         return Next::Send(bytes);
     }
-    // What only helps goes first.
+    // The additional section is optional, so it is dropped first.
     response.additionals.clear();
     match fits(&response).or_else(|| fits(&response.truncate())) {
         Some(bytes) => Next::Send(bytes),

@@ -1,13 +1,13 @@
-//! What the value of a key says of a service: SkyDNS's JSON.
+//! A service record in SkyDNS's JSON format, as stored in a key's value.
 
 use std::net::IpAddr;
 
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-/// The priority of a service that names none.
+/// The default priority.
 const PRIORITY: i64 = 10;
-/// The seconds for which an answer holds if neither the service nor a lease limits it.
+/// The TTL in seconds if neither the service nor a lease sets one.
 const TTL: u32 = 300;
 
 /// A service.
@@ -21,30 +21,30 @@ pub(super) struct Service {
     pub(super) priority: i64,
     pub(super) weight: i64,
     pub(super) text: String,
-    /// Whether it takes mail.
+    /// Whether the service appears in MX records.
     pub(super) mail: bool,
     pub(super) ttl: u32,
-    /// How many labels the name in an SRV record is shorter than that of the key.
+    /// How many leading labels to remove from the target of an SRV record.
     pub(super) targetstrip: i64,
-    /// Services of other groups are not answered together with it.
+    /// Services of different groups are not returned in the same answer.
     pub(super) group: String,
 }
 
-/// What a host stands for.
+/// The kind of record that a service describes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Address(IpAddr),
     /// Another name.
     Alias,
-    /// A text alone.
+    /// A TXT record.
     Text,
 }
 
 impl Service {
-    /// Reads a value as Go's decoder does: names in any case, and `null` for nothing.
+    /// Parses a value as Go's JSON decoder does: field names ignore case, and `null` leaves the default.
     ///
     /// # Errors
-    /// Why the value is no service.
+    /// The value is not a valid service.
     pub(super) fn parse(value: &[u8]) -> Result<Self, String> {
         let fields: Map<String, Value> = serde_json::from_slice(value).map_err(|error| error.to_string())?;
         let known = fields.into_iter().filter(|(_, value)| !value.is_null());
@@ -63,7 +63,7 @@ impl Service {
         }
     }
 
-    /// How long an answer holds, with the time of the key's lease, if it has one.
+    /// Returns the record's TTL: the smaller of the service's TTL and that of the key's lease.
     pub(super) fn ttl(&self, lease: Option<u32>) -> u32 {
         let own = (self.ttl > 0).then_some(self.ttl);
         own.into_iter().chain(lease).min().unwrap_or(TTL)

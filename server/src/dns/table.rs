@@ -1,6 +1,6 @@
-//! The keys below the prefix, in memory.
+//! An in-memory copy of the keys under the DNS prefix.
 //!
-//! A name is found by its path: all keys below it, or else the key itself.
+//! A name maps to a key path. A lookup returns all keys below that path, or else the key at the path.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, HashMap};
@@ -11,10 +11,10 @@ use cairn_net::follow::{Change, Row};
 
 use super::service::Service;
 
-/// See the module.
+/// The parsed services by key, and the TTLs of their leases.
 #[derive(Debug)]
 pub(super) struct Table {
-    /// The part of keys that stands for no label.
+    /// The key prefix, which is not part of any name.
     prefix: String,
     rows: RwLock<Rows>,
 }
@@ -23,7 +23,7 @@ pub(super) struct Table {
 struct Rows {
     services: BTreeMap<String, Entry>,
     leases: HashMap<i64, u32>,
-    /// Whether the keys have been read once.
+    /// Whether the initial load has completed.
     loaded: bool,
 }
 
@@ -33,7 +33,7 @@ struct Entry {
     lease: i64,
 }
 
-/// A service with its key and the time for which an answer holds.
+/// A service with its key and effective TTL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Found {
     pub(super) key: String,
@@ -46,13 +46,13 @@ pub(super) struct Found {
 pub(super) enum Missing {
     /// No such name.
     Name,
-    /// The keys are not known yet, or a value is no service.
+    /// The keys are not loaded yet, a value is invalid, or the query exceeded its work limit.
     Failure(String),
 }
 
-/// Records that one query may read, over all names that it leads to. A DNS message holds about 4,000.
+/// How many records one query may read, including those behind aliases. A DNS message holds about 4,000.
 const RECORDS_MAX: usize = 20_000;
-/// The work of a record besides its bytes, and of a lookup.
+/// The fixed cost of a record or a lookup, counted as bytes.
 const RECORD_WORK: usize = 1024;
 
 /// The work that a query has done, in bytes read.
@@ -79,7 +79,7 @@ impl Table {
         Self { prefix, rows: RwLock::default() }
     }
 
-    /// Takes over a change of the keys.
+    /// Applies a change from the watch.
     pub(super) fn change(&self, change: Change) {
         let mut rows = self.rows.write().unwrap_or_else(PoisonError::into_inner);
         match change {
@@ -102,7 +102,7 @@ impl Table {
         }
     }
 
-    /// The path of a name: its labels from the right, below the prefix.
+    /// Returns a name's key path: the prefix, then the labels in reverse order.
     pub(super) fn path(&self, labels: &[String]) -> String {
         let mut path = self.prefix.clone();
         for label in labels.iter().rev() {
@@ -112,14 +112,14 @@ impl Table {
         path
     }
 
-    /// The labels of the name that a key stands for.
+    /// Returns the labels of the name that a key represents.
     pub(super) fn labels(&self, key: &str) -> Vec<String> {
         let path = key.strip_prefix(&self.prefix).unwrap_or(key);
         path.split('/').rev().filter(|label| !label.is_empty()).map(str::to_owned).collect()
     }
 
-    /// The services of a name: those below it, or with `exact` the one at it. A label `*` or `any` stands for every
-    /// label.
+    /// Returns the services below a name, or with `exact` only the service at the name. The labels `*` and
+    /// `any` are wildcards.
     pub(super) fn find(&self, labels: &[String], exact: bool, work: &Work) -> Result<Vec<Found>, Missing> {
         work.add(RECORD_WORK)?;
         let is_wild = |label: &String| label == "*" || label == "any";
@@ -175,8 +175,8 @@ fn text(key: &Bytes) -> String {
     String::from_utf8_lossy(key).into_owned()
 }
 
-/// Leaves those services that may be answered together: if the highest of them that has a group names one, those of
-/// that group and of none.
+/// Filters services by group. If the services closest to the queried name belong to one group, only that
+/// group and services without a group are kept.
 pub(super) fn grouped(mut found: Vec<Found>) -> Vec<Found> {
     let depth = |found: &Found| found.key.matches('/').count();
     let Some(first) = found.first() else { return found };
@@ -190,7 +190,7 @@ pub(super) fn grouped(mut found: Vec<Found>) -> Vec<Found> {
         }
     }
     let is_other = |found: &Found| !found.service.group.is_empty() && found.service.group != group;
-    // Groups that differ at the top are none.
+    // If the closest services have different groups, nothing is filtered.
     if !group.is_empty() && !found.iter().any(|found| depth(found) == top && is_other(found)) {
         found.retain(|found| !is_other(found));
     }

@@ -12,7 +12,7 @@ fn row(key: &str, value: &str, lease: i64) -> Row {
     Row { key: key.to_owned().into(), value: value.to_owned().into(), lease }
 }
 
-/// A name server with these keys below `/skydns`.
+/// Creates the zones with these keys below `/skydns`.
 fn zones(rows: &[(&str, &str)]) -> (Zones, Arc<Table>) {
     let table = Arc::new(Table::new("/skydns".to_owned()));
     let rows = rows.iter().map(|(key, value)| row(&format!("/skydns/{key}"), value, 0));
@@ -168,7 +168,7 @@ fn groups_are_answered_apart() {
     let (one, _) = zones(&rows);
     assert_eq!(ask(&one, "dom.skydns.test.", RecordType::A).answers.len(), 3);
     assert_eq!(ask(&one, "sub.dom.skydns.test.", RecordType::A).answers.len(), 2);
-    // They disagree at the top, so there is no group.
+    // The closest services have different groups, so nothing is filtered.
     let (two, _) = zones(&[rows[0], ("test/skydns/dom/b", r#"{"host":"10.0.0.2","group":"g2"}"#)]);
     assert_eq!(ask(&two, "dom.skydns.test.", RecordType::A).answers.len(), 2);
 }

@@ -1,7 +1,7 @@
 //! A UDP socket that responds from the address to which the query was sent.
 //!
-//! On a wildcard address the kernel would choose the source by the route to the client, and clients discard a response
-//! from an address that they did not ask.
+//! On a wildcard address the kernel would choose the source by the route to the client, and clients discard a
+//! response from an address that they did not query.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::net::{IpAddr, Ipv4Addr};
@@ -14,10 +14,10 @@ use nix::sys::socket::{
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
-/// See the module.
+/// A UDP socket that tracks the local address of each datagram.
 pub(super) struct Socket(UdpSocket);
 
-/// Both addresses of a datagram.
+/// The client's address and the local address of a datagram.
 pub(super) struct Route {
     client: Option<SockaddrStorage>,
     local: Option<ControlMessageOwned>,
@@ -67,7 +67,7 @@ impl Socket {
         self.0.async_io(Interest::READABLE, receive).await
     }
 
-    /// Errors are ignored: a client that gets no response asks again.
+    /// Sends a response. Errors are ignored, because the client will retry.
     pub(super) async fn respond(&self, response: &[u8], route: &Route) {
         let send = || {
             let local = match &route.local {

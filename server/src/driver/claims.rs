@@ -1,7 +1,8 @@
-//! Who shares the node's time: whose turn a call takes when many wait.
+//! Assigns calls to clients, so that the inbox can serve clients round-robin under load.
 //!
-//! A user is one party on all connections, and so is an address whose clients have no credentials. What a watch stream
-//! asks stands in a queue of its own, whose order has to stay though its calls name no client.
+//! A user counts as one client across all its connections, and so do all anonymous connections from one
+//! address. Each watch stream has its own queue, because its calls carry no client identity and must stay in
+//! order.
 
 use std::net::IpAddr;
 
@@ -13,7 +14,7 @@ use cairn_net::handle::Call;
 use super::Event;
 use super::inbox::Claim;
 
-/// One of those who share the node's time.
+/// A client for the purpose of fair scheduling.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Party {
     User(String),
@@ -21,7 +22,7 @@ pub(crate) enum Party {
     Watchers,
 }
 
-/// Whose event it is; `None` for what the node itself needs.
+/// Returns the queue for an event, or `None` for internal events, which never wait.
 pub(super) fn claim(event: &Event) -> Option<Claim<Party>> {
     let Event::Call(call) = event else { return None };
     let (caller, request, source) = match call {
@@ -41,7 +42,7 @@ pub(super) fn claim(event: &Event) -> Option<Claim<Party>> {
         Caller::User(user) => Party::User(user.name.clone()),
         Caller::Anonymous => Party::Address(source.and_then(Source::address)),
     };
-    // Who loses a lease loses all that is bound to it, so these do not wait for others' reads and writes.
+    // An expired lease deletes all its keys, so lease requests go ahead of reads and writes.
     let urgent = matches!(
         request,
         Request::LeaseGrant { .. } | Request::LeaseRevoke { .. } | Request::LeaseKeepAlive { .. }

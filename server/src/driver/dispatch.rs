@@ -1,4 +1,4 @@
-//! Outputs to those who perform them. Each arm is one hand-over; nothing here waits.
+//! Hands each output of the node to the worker that performs it. Dispatching never blocks.
 
 use cairn_core::api::ResponseBody;
 use cairn_core::error::Error;
@@ -54,7 +54,7 @@ impl Driver {
             }
             Output::Watch { stream, batch } => {
                 if let Some(out) = self.streams.get(&stream) {
-                    // A closed stream will say so itself.
+                    // If the stream has closed, its `WatchClose` call is on the way.
                     let _ = out.send(batch);
                 }
             }
@@ -86,14 +86,14 @@ impl Driver {
         self.workers.log.send(job, false);
     }
 
-    /// A thread that is gone has reported why before it went.
+    /// A send error is ignored, because the storage thread reports a fatal error before it exits.
     fn to_storage(&self, job: StorageJob) {
         let _ = self.workers.storage.send(job);
     }
 }
 
-/// Whether it is the only write under way where so much is applied. Requests that wait for something else,
-/// such as the end of a compaction, are in nobody's way.
+/// Returns whether the append is the only write in flight, given the applied index. Requests that wait for
+/// something other than the log, such as a compaction, do not count.
 fn is_lone(append: &Append, applied: Index) -> bool {
     matches!(&append.entries[..], [entry] if entry.index == applied + 1)
 }

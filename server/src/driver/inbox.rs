@@ -1,15 +1,17 @@
-//! The queue of events for the node, and who runs its event loop: the thread that enqueues an event into an idle node.
+//! The node's event queue. The thread that sends an event to an idle node runs the event loop itself.
 //!
-//! A call thus needs no switch to a thread of the node's own: a read is answered before its caller waits for the first
-//! time, and the log's thread applies what it has made durable. No thread waits for another one's run of the loop. A
-//! thread runs it for a bounded time; what is left then goes on in the node's own thread, which also wakes the node when
-//! a timer is due.
+//! This avoids a thread switch per call: a read completes before its caller first yields, and the WAL thread
+//! applies the entries that it has just synced. A sender never waits for another thread that is running the
+//! loop. It also runs the loop for a bounded time only, and then hands it to the node's dedicated thread,
+//! which handles timers as well.
 //!
-//! While few events wait, the node takes all of them. When many wait and one connection sends much more than others,
-//! clients' calls are put into [`Rounds`], so that this connection does not delay the others.
+//! While few events are pending, the node accepts all of them in order. When many are pending and one
+//! connection sends far more than the others, client calls are scheduled by [`Rounds`], so that this
+//! connection does not delay the others.
 //!
-//! Invariant: at most one thread runs the loop, and while events wait one does: it is the thread that raised the count of
-//! events that are not done from zero, until the count is zero again.
+//! Invariant: at most one thread owns the loop, and one thread does whenever events are pending. The thread
+//! that raises the pending count from zero becomes the owner. Ownership ends when the count returns to zero,
+//! or is handed to the dedicated thread.
 
 use std::cell::Cell;
 use std::hash::Hash;
@@ -24,54 +26,55 @@ use crossbeam_channel::{Receiver, Sender};
 
 use super::rounds::Rounds;
 
-/// How long a bringer may be kept by what others bring meanwhile.
+/// How long a calling thread may keep running the loop for other threads' events.
 const SLICE_MAX: Duration = Duration::from_millis(1);
-/// Calls that are taken in before the outputs are carried out, when more wait. What they ask to be written becomes
-/// one write all the same, because the log's thread gathers while it waits for the disk.
+/// How many calls are accepted before the outputs are dispatched, when more are pending. Their appends still
+/// share a write, because the WAL thread batches appends while it waits for the disk.
 const BATCH_MAX: usize = 256;
-/// The same while nobody asks much more than others: putting them in order would be in vain.
+/// The batch limit while the load is spread evenly over the clients, when fair scheduling would gain nothing.
 const EVEN_BATCH_MAX: usize = 4096;
-/// How many of them may be urgent while others wait.
+/// How many calls of a batch may be urgent while other calls are waiting.
 const URGENT_MAX: usize = BATCH_MAX / 4 * 3;
 
 thread_local! {
-    /// The inbox for which this thread gathers events, and whether it got the turn meanwhile.
+    /// The address of the inbox for which this thread is batching events, and whether the thread now owns its
+    /// loop.
     static GATHERING: Cell<Option<(usize, bool)>> = const { Cell::new(None) };
 }
 
-/// What an inbox feeds.
+/// The state machine that an inbox drives.
 pub(crate) trait Machine: Send + 'static {
-    /// What it takes.
+    /// The machine's input.
     type Event: Send + 'static;
-    /// One of those who share its time.
+    /// Identifies a client for fair scheduling.
     type Party: Clone + Eq + Hash + Send + 'static;
     /// The event that is due at [`Machine::next_wakeup`].
     fn wakeup() -> Self::Event;
-    /// Who brought an event; `None` if the machine takes it at once, however many others wait.
+    /// Returns the queue for an event, or `None` if the event is accepted immediately under any load.
     fn claim(event: &Self::Event) -> Option<Claim<Self::Party>>;
-    /// Whether those who bring events bring few each.
+    /// Returns whether no client has many events pending.
     fn is_shared_evenly() -> bool {
         false
     }
-    /// Takes an event in.
+    /// Handles one event.
     fn accept(&mut self, event: Self::Event);
-    /// So many of the events taken in had waited while others had their turn.
+    /// Records that `count` of the accepted events were delayed by fair scheduling.
     fn note_delayed(&mut self, count: usize);
-    /// Carries out what follows from the events taken in.
+    /// Dispatches the outputs of the accepted events.
     fn drain(&mut self);
-    /// When to wake it if nothing else happens.
+    /// Returns when the next timer is due.
     fn next_wakeup(&self) -> Option<Instant>;
-    /// Whether it has ended; it is dropped then.
+    /// Returns whether the machine has stopped. The inbox then drops it.
     fn has_stopped(&self) -> bool;
 }
 
-/// Whose event it is.
+/// Selects the queue in which an event waits under load.
 #[derive(Debug)]
 pub(crate) struct Claim<P> {
     pub(crate) party: P,
-    /// Events with the same party and connection are taken in in their order, if all or none are urgent.
+    /// Events with the same client, connection and urgency are accepted in order.
     pub(crate) connection: u64,
-    /// Goes before those that are not.
+    /// Urgent events are accepted before the others.
     pub(crate) urgent: bool,
 }
 
@@ -79,35 +82,36 @@ pub(crate) struct Claim<P> {
 #[derive(Debug)]
 pub(crate) struct Stopped;
 
-/// A way to the machine; clones lead to the same one.
+/// A handle for sending events to a machine. Clones share the queue.
 pub(crate) struct Inbox<M: Machine>(Arc<Shared<M>>);
 
 struct Shared<M: Machine> {
     sender: Sender<M::Event>,
     events: Receiver<M::Event>,
-    /// Events that were sent and are not done. Who makes it one has the turn until it is zero.
+    /// The number of events that were sent but not yet handled. The thread that raises it from zero owns the
+    /// loop.
     undone: AtomicUsize,
     stopped: AtomicBool,
-    /// Locked by who has the turn only, thus never contended.
+    /// Only the loop's owner takes this lock, so it is never contended.
     machine: Mutex<Option<Running<M>>>,
     own: Mutex<OwnThread>,
     wake: Condvar,
 }
 
-/// The machine, and what was received and waits for its turn.
+/// The machine, and the received events that fair scheduling has postponed.
 struct Running<M: Machine> {
     machine: M,
-    /// Each with the number of the turn in which it came.
+    /// Each event is stored with the number of the batch in which it arrived.
     urgent: Rounds<M::Party, u64, (u64, M::Event)>,
     others: Rounds<M::Party, u64, (u64, M::Event)>,
     turn: u64,
 }
 
-/// What the machine's own thread waits for.
+/// The conditions that wake the dedicated thread.
 #[derive(Debug, Default)]
 struct OwnThread {
     wakeup: Option<Instant>,
-    /// The turn was handed over.
+    /// Whether the loop was handed to the dedicated thread.
     turn: bool,
     stopped: bool,
 }
@@ -119,10 +123,10 @@ impl<M: Machine> Clone for Inbox<M> {
 }
 
 impl<M: Machine> Inbox<M> {
-    /// An inbox whose events wait until [`Inbox::start`].
+    /// Creates an inbox, which queues events until [`Inbox::start`] is called.
     pub(crate) fn new() -> Self {
         let (sender, events) = crossbeam_channel::unbounded();
-        // The first event; its turn is for the machine's own thread to take.
+        // This first event reserves the loop for the dedicated thread.
         let _ = sender.send(M::wakeup());
         Self(Arc::new(Shared {
             sender,
@@ -135,7 +139,7 @@ impl<M: Machine> Inbox<M> {
         }))
     }
 
-    /// Starts the machine with its thread, which ends when the machine has stopped.
+    /// Starts the machine and its dedicated thread, which exits when the machine has stopped.
     pub(crate) fn start(&self, name: &str, machine: M) -> std::io::Result<thread::JoinHandle<()>> {
         *lock(&self.0.machine) =
             Some(Running { machine, urgent: Rounds::default(), others: Rounds::default(), turn: 0 });
@@ -144,11 +148,11 @@ impl<M: Machine> Inbox<M> {
         thread::Builder::new().name(name.to_owned()).spawn(move || shared.run_own_thread())
     }
 
-    /// Brings an event, and runs the machine if nobody else does.
+    /// Sends an event, and runs the loop on this thread if no other thread owns it.
     pub(crate) fn send(&self, event: M::Event) -> Result<(), Stopped> {
         if self.0.push(event)? {
             match GATHERING.get() {
-                // The turn is taken at the end of the work.
+                // The loop runs at the end of the batch.
                 Some((inbox, _)) if inbox == self.address() => GATHERING.set(Some((inbox, true))),
                 _ => self.0.run_for_bringer(),
             }
@@ -156,8 +160,8 @@ impl<M: Machine> Inbox<M> {
         Ok(())
     }
 
-    /// Does `work`, which must not wait: the events that it sends are handled together at its end, unless
-    /// another has the turn.
+    /// Runs `work`, which must not block, and then handles the events that it sent as one batch. If another
+    /// thread owns the loop, that thread handles them.
     pub(crate) fn gather(&self, work: &mut dyn FnMut()) {
         let outer = GATHERING.replace(Some((self.address(), false)));
         panics::finally(work, || {
@@ -167,7 +171,7 @@ impl<M: Machine> Inbox<M> {
         });
     }
 
-    /// What was sent to a machine that has not started.
+    /// Takes the events that were sent to a machine that has not started.
     #[cfg(test)]
     pub(crate) fn take_waiting(&self) -> Vec<M::Event> {
         self.0.events.try_iter().collect()
@@ -177,7 +181,8 @@ impl<M: Machine> Inbox<M> {
         Arc::as_ptr(&self.0).addr()
     }
 
-    /// Brings an event for the machine's own thread to run: the caller has something better to do.
+    /// Sends an event without running the loop on this thread. If the node is idle, its dedicated thread is
+    /// woken.
     pub(crate) fn send_on(&self, event: M::Event) -> Result<(), Stopped> {
         if self.0.push(event)? {
             self.0.hand_over();
@@ -187,7 +192,7 @@ impl<M: Machine> Inbox<M> {
 }
 
 impl<M: Machine> Shared<M> {
-    /// Queues an event; true if the caller now has the turn.
+    /// Queues an event. Returns true if the caller now owns the loop.
     fn push(&self, event: M::Event) -> Result<bool, Stopped> {
         if self.stopped.load(Ordering::Acquire) {
             return Err(Stopped);
@@ -196,12 +201,14 @@ impl<M: Machine> Shared<M> {
         Ok(self.undone.fetch_add(1, Ordering::AcqRel) == 0)
     }
 
-    /// Runs the machine for a while, unless who brought the event has kept its thread busy enough.
+    /// Runs the loop on the calling thread, or hands it over if the caller's connection has many requests in
+    /// flight.
     fn run_for_bringer(&self) {
         if has_many_unanswered() { self.hand_over() } else { panics::fatal(|| self.run(Some(SLICE_MAX))) }
     }
 
-    /// Runs the machine until nothing is left, or until `slice` is over.
+    /// Runs the loop until no event is pending. With a `slice`, hands the loop over when that time is used
+    /// up.
     fn run(&self, slice: Option<Duration>) {
         let started = Instant::now();
         loop {
@@ -210,18 +217,19 @@ impl<M: Machine> Shared<M> {
             if self.undone.fetch_sub(done, Ordering::AcqRel) == done {
                 return;
             }
-            // Who brought an event does not work off what others have queued.
+            // A calling thread does not work through a backlog of other threads' events.
             if slice.is_some_and(|slice| done < undone || started.elapsed() >= slice) {
                 return self.hand_over();
             }
         }
     }
 
-    /// Has the machine take in what it should of `undone` events; how many are done.
+    /// Runs one batch out of the `undone` events, and returns how many events it handled.
     fn work(&self, undone: usize) -> usize {
         let mut slot = lock(&self.machine);
         let Some(running) = slot.as_mut() else {
-            // These came too late, and who waits for an answer learns it from their end.
+            // The machine has stopped. Dropping the events closes their reply channels, which notifies the
+            // callers.
             self.events.iter().take(undone).for_each(drop);
             return undone;
         };
@@ -266,7 +274,7 @@ impl<M: Machine> Shared<M> {
                     self.wake.wait_timeout(own, at - now).unwrap_or_else(PoisonError::into_inner).0
                 }
                 Some(_) => {
-                    // Who has the turn says when the next one is due.
+                    // The loop's owner sets the next wakeup.
                     own.wakeup = None;
                     drop(own);
                     if let Ok(true) = self.push(M::wakeup()) {
@@ -284,9 +292,10 @@ impl<M: Machine> Running<M> {
         self.urgent.len() + self.others.len()
     }
 
-    /// Takes in what is due of `undone` events, those included that wait here; how many that were.
+    /// Accepts one batch out of the `undone` events, which include the postponed events. Returns the batch's
+    /// size.
     fn take_in(&mut self, events: &Receiver<M::Event>, undone: usize) -> usize {
-        // What is counted is queued, so none of these receives waits.
+        // An event is counted only after it is queued, so these receives do not block.
         let arrived = events.iter().take(undone - self.waiting());
         let batch_max = if M::is_shared_evenly() { EVEN_BATCH_MAX } else { BATCH_MAX };
         if undone <= batch_max && self.waiting() == 0 {
@@ -320,7 +329,7 @@ impl<M: Machine> Running<M> {
     }
 }
 
-/// A panic in the loop ends the process, so nobody meets a poisoned lock.
+/// Locks a mutex, ignoring poisoning: a panic in the loop aborts the process.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -332,7 +341,7 @@ mod tests {
 
     use super::*;
 
-    /// Checks the order of each source and passes every number on.
+    /// Checks that each source's numbers arrive in order, and forwards them.
     struct Counting {
         last: BTreeMap<u64, u64>,
         batch: Vec<(u64, u64)>,
@@ -393,7 +402,7 @@ mod tests {
         start_with([])
     }
 
-    /// Starts a machine for which these events wait.
+    /// Starts a machine with these events already queued.
     fn start_with(
         events: impl IntoIterator<Item = Event>,
     ) -> (Inbox<Counting>, mpsc::Receiver<(u64, u64)>, thread::JoinHandle<()>) {

@@ -1,12 +1,12 @@
-//! The log's jobs in order, and who works on them.
+//! The queue of WAL jobs, and the choice of the thread that runs them.
 //!
-//! The log's own thread does, but for one case: who brings a lone write to a log at rest may make it
-//! durable itself, because the switch to another thread and back takes as long as the write. It does so
-//! after it has given the turn back, so the node lives on while the disk takes its time; and only while the
-//! disk is quick, because what else the bringer serves waits meanwhile.
+//! The WAL thread normally runs the jobs. The exception is a single write to an idle WAL: the calling thread
+//! may write and sync it inline, because switching to another thread and back takes as long as the write. The
+//! caller does so after it has released the event loop, so the node keeps running during the sync. It also
+//! does so only while the disk is fast, because the caller's other connections wait in the meantime.
 //!
-//! Invariant: one at a time works on the log, and takes the jobs in their order; while jobs wait, somebody
-//! works or the thread was woken.
+//! Invariant: one thread at a time uses the WAL, and jobs run in order. While jobs are queued, a thread is
+//! running them or the WAL thread has been woken.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -22,7 +22,7 @@ use super::log_thread::{LogJob, Writer};
 use super::{Event, Inbox};
 
 thread_local! {
-    /// Whether this thread is about to work on the log, once it has given the turn back.
+    /// Whether this thread has offered to write inline, and whether a write has taken the offer.
     static OFFER: Cell<Offer> = const { Cell::new(Offer::None) };
 }
 
@@ -33,7 +33,7 @@ enum Offer {
     Taken,
 }
 
-/// See the module.
+/// A handle to the WAL's job queue and writer. Clones share both.
 #[derive(Clone)]
 pub(crate) struct LogLane(Arc<Shared>);
 
@@ -41,11 +41,11 @@ struct Shared {
     events: Inbox,
     queue: Mutex<Queue>,
     wake: Condvar,
-    /// Gone once the log is closed.
+    /// `None` once the WAL is closed.
     writer: Mutex<Option<Writer>>,
-    /// How long a write may take to be a bringer's.
+    /// The longest write that still allows the next write to run inline.
     patience: Duration,
-    /// Whether the last one took longer.
+    /// Whether the last write exceeded that limit.
     slow: AtomicBool,
 }
 
@@ -56,17 +56,17 @@ struct Queue {
     thread: Thread,
 }
 
-/// What the log's thread does.
+/// The state of the WAL thread.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Thread {
     #[default]
     Works,
-    /// Until a job comes or its time is over.
+    /// Waiting for a job, with a timeout.
     Waits,
     WaitsForever,
 }
 
-/// Why the log's thread goes on.
+/// Why the WAL thread woke up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Woken {
     Jobs,
@@ -86,7 +86,8 @@ impl LogLane {
         }))
     }
 
-    /// Adds a job. `lone` says that no other write is under way, so that its bringer had better do it.
+    /// Queues a job. `lone` means that no other write is in flight, so the calling thread may run the job
+    /// inline.
     pub(super) fn send(&self, job: LogJob, lone: bool) {
         let mut queue = lock(&self.0.queue);
         let here = lone && queue.jobs.is_empty() && OFFER.get() == Offer::Made;
@@ -98,7 +99,7 @@ impl LogLane {
         }
     }
 
-    /// Does `work`, and after it what it has sent to the log, if that is a lone write.
+    /// Runs `work`. If `work` queues a single write to an idle WAL, this thread then performs that write.
     pub(crate) fn offer(&self, work: impl FnOnce()) {
         if OFFER.get() != Offer::None || self.0.slow.load(Ordering::Relaxed) {
             return work();
@@ -111,7 +112,7 @@ impl LogLane {
         });
     }
 
-    /// No job comes any more: the log is closed after those that wait.
+    /// Closes the WAL after the queued jobs have run.
     pub(super) fn close(&self) {
         let mut queue = lock(&self.0.queue);
         queue.closed = true;
@@ -130,17 +131,18 @@ impl LogLane {
         match self.0.writer.try_lock() {
             Ok(writer) => self.step(writer),
             Err(TryLockError::Poisoned(poisoned)) => self.step(poisoned.into_inner()),
-            // Who works on the log does not necessarily see the job.
+            // The thread that holds the writer may miss the job, so the WAL thread is woken below.
             Err(TryLockError::WouldBlock) => {}
         }
         let queue = lock(&self.0.queue);
-        // A log that is not at rest any more needs to be looked after.
+        // After a write, the WAL thread needs a timer for sealing the log and preparing the next segment.
         if !queue.jobs.is_empty() || queue.thread == Thread::WaitsForever {
             self.wake(queue);
         }
     }
 
-    /// Does what waits, as one group commit, and reports it when others may work on the log again.
+    /// Runs the next job, with the appends that continue it, as one group commit. Reports the result after
+    /// releasing the writer.
     fn step(&self, mut slot: MutexGuard<'_, Option<Writer>>) {
         let Some(writer) = slot.as_mut() else { return };
         let started = Instant::now();
@@ -154,7 +156,8 @@ impl LogLane {
         }
         drop(slot);
         let sent = match done {
-            // What waits for the disk comes first; a log at rest applies what it has written.
+            // Queued writes take priority. If there are none, this thread applies the entries that it has
+            // written.
             Ok(Some(seq)) => {
                 let appended = Event::Input(Input::Appended { seq });
                 let rests = lock(&self.0.queue).jobs.is_empty();
@@ -172,12 +175,12 @@ impl LogLane {
         lock(&self.0.queue).jobs.pop_front()
     }
 
-    /// The next job, if it `joins` the present one.
+    /// Removes the next job if `joins` accepts it.
     pub(super) fn pop_if(&self, joins: impl FnOnce(&LogJob) -> bool) -> Option<LogJob> {
         lock(&self.0.queue).jobs.pop_front_if(|job| joins(job))
     }
 
-    /// Waits for jobs, for at most `limit`.
+    /// Waits for a job, for at most `limit`.
     fn wait(&self, limit: Option<Duration>) -> Woken {
         let mut queue = lock(&self.0.queue);
         if queue.jobs.is_empty() && !queue.closed {
@@ -199,7 +202,7 @@ impl LogLane {
         }
     }
 
-    /// The life of the log's thread.
+    /// The main loop of the WAL thread.
     pub(super) fn run(&self) {
         loop {
             let Some(limit) = lock(&self.0.writer).as_ref().map(Writer::pause) else { return };
@@ -226,7 +229,7 @@ impl LogLane {
     }
 }
 
-/// A panic in the log ends the process, so nobody meets a poisoned lock.
+/// Locks a mutex, ignoring poisoning: a panic in the WAL aborts the process.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -254,7 +257,7 @@ mod tests {
         LogJob::Append { seq: index, append: append(index) }
     }
 
-    /// A lane without its thread.
+    /// Creates a queue without a WAL thread.
     fn lane(path: &Path, patience: Duration) -> LogLane {
         let disk = FsDisk::open(path).unwrap();
         let times = disk.times();
@@ -263,7 +266,7 @@ mod tests {
         LogLane::new(Writer::new(wal, times, metrics), Inbox::new(), patience)
     }
 
-    /// The last entry that a crash at this moment would leave.
+    /// Returns the index of the last entry that would survive a crash now.
     fn written(path: &Path) -> u64 {
         let copy = tempfile::tempdir().unwrap();
         for file in std::fs::read_dir(path).unwrap() {

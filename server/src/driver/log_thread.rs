@@ -1,7 +1,7 @@
-//! Writes and syncs the log's appends in order, several at a time when they have gathered.
+//! Writes and syncs WAL appends in order, with group commit, and maintains the WAL while it is idle.
 //!
-//! Invariant: `Appended` is reported only after the sync that covers it. A failed write or sync ends
-//! the process; it is never tried again, because the kernel may have dropped the dirty pages (ATC'20).
+//! Invariant: `Appended` is reported only after the sync that covers the append. A failed write or sync is
+//! fatal and never retried, because the kernel may have dropped the dirty pages (ATC'20).
 
 use std::io::ErrorKind;
 use std::sync::Arc;
@@ -17,24 +17,24 @@ use super::{Event, Inbox};
 use crate::metrics::{LogTimes, Metrics};
 use crate::wal_disk::{DiskTimes, FsDisk};
 
-/// A log that has been quiet for this long is sealed, so that damage to its end can be told from a
-/// torn write.
+/// The idle time after which the WAL is sealed, so that damage to its tail can be distinguished from a torn
+/// write.
 const SEAL_AFTER: Duration = Duration::from_secs(1);
 
-/// A sync that takes longer is worth a warning.
+/// A slower sync is logged as a warning.
 const SYNC_EXPECTED: Duration = Duration::from_secs(1);
 
-/// A write that takes longer costs its bringer more than the switch to the log's thread would.
+/// A slower write costs the calling thread more than a switch to the WAL thread would.
 const BRINGER_PATIENCE: Duration = Duration::from_millis(1);
 
-/// Appended bytes after which the next segment is looked after again.
+/// After this many appended bytes, preparation of the next segment is checked again.
 const PREPARE_EVERY: u64 = 1 << 20;
-/// The pause in appends that is used for it.
+/// The idle time after which the next segment is prepared.
 const PREPARE_AFTER: Duration = Duration::from_millis(5);
-/// The same while the disk is full. The node hears of each try.
+/// The retry interval for that preparation while the disk is full. Each failure is reported to the node.
 const FULL_RETRY: Duration = Duration::from_secs(1);
 
-/// Work for the log.
+/// A job for the WAL.
 #[derive(Debug)]
 pub(crate) enum LogJob {
     Append { seq: u64, append: Append },
@@ -42,11 +42,11 @@ pub(crate) enum LogJob {
     Release { index: Index },
 }
 
-/// The node's end of the log, which is closed when it is dropped.
+/// The node's handle to the WAL queue. Dropping it closes the WAL.
 pub(crate) struct LogSender(LogLane);
 
 impl LogSender {
-    /// Gives it a job; `lone` if no other write is under way.
+    /// Queues a job. `lone` means that no other write is in flight.
     pub(super) fn send(&self, job: LogJob, lone: bool) {
         self.0.send(job, lone);
     }
@@ -58,7 +58,7 @@ impl Drop for LogSender {
     }
 }
 
-/// Starts the thread; it ends when the sender is dropped.
+/// Starts the WAL thread, which exits when the sender is dropped.
 pub(crate) fn spawn(
     wal: Wal<FsDisk>,
     events: Inbox,
@@ -71,7 +71,7 @@ pub(crate) fn spawn(
     Ok((lane.clone(), LogSender(lane), thread))
 }
 
-/// The log and what is known of its end.
+/// The WAL and the state of its idle maintenance.
 pub(super) struct Writer {
     wal: Wal<FsDisk>,
     times: Arc<DiskTimes>,
@@ -81,7 +81,7 @@ pub(super) struct Writer {
     unprepared: u64,
     /// Whether there was no space for the next segment.
     full: bool,
-    /// When it was last written to.
+    /// The time of the last write.
     last: Instant,
 }
 
@@ -90,13 +90,14 @@ impl Writer {
         Self { wal, times, metrics, sealed: true, unprepared: u64::MAX, full: false, last: Instant::now() }
     }
 
-    /// Does `job`, with the appends of `lane` that continue it, and tells what `Appended` reports.
+    /// Runs `job` together with the queued appends that continue it. Returns the sequence number to report as
+    /// `Appended`.
     pub(super) fn work(&mut self, job: LogJob, lane: &LogLane) -> Result<Option<u64>, WalError> {
         match job {
             LogJob::Release { index } => self.wal.release(index).map(|()| None),
             LogJob::Repair { seq, entries } => self.wal.repair(&entries).map(|_| Some(seq)),
             LogJob::Append { mut seq, mut append } => {
-                // What has gathered meanwhile shares the sync, as far as it continues this append.
+                // Queued appends that continue this one share its sync.
                 let joins = |append: &Append, job: &LogJob| matches!(job, LogJob::Append { append: more, .. } if continues(append, more));
                 while let Some(LogJob::Append { seq: later, append: more }) =
                     lane.pop_if(|job| joins(&append, job))
@@ -129,7 +130,8 @@ impl Writer {
         Ok(())
     }
 
-    /// How long the log must rest until [`Writer::rest`] has something to do.
+    /// Returns how much longer the WAL must stay idle before [`Writer::rest`] has work, or `None` if it has
+    /// none.
     pub(super) fn pause(&self) -> Option<Duration> {
         let after = match (self.unprepared >= PREPARE_EVERY, self.sealed) {
             (true, _) => self.prepare_after(),
@@ -143,7 +145,7 @@ impl Writer {
         if self.full { FULL_RETRY } else { PREPARE_AFTER }
     }
 
-    /// Uses a pause in appends.
+    /// Uses idle time to prepare the next segment or to seal the WAL.
     pub(super) fn rest(&mut self, events: &Inbox) -> Result<(), WalError> {
         let rested = self.last.elapsed();
         if self.unprepared >= PREPARE_EVERY {
@@ -166,7 +168,8 @@ impl Writer {
         self.wal.seal()
     }
 
-    /// One step towards the next segment; true when another is due. A full disk is the node's to know.
+    /// Performs one step of preparing the next segment, and returns whether more steps remain. Reports a full
+    /// disk to the node.
     fn prepare(&mut self, events: &Inbox) -> Result<bool, WalError> {
         let prepared = self.wal.prepare_next();
         self.full = matches!(prepared, Err(WalError::Io { kind: ErrorKind::StorageFull, .. }));
@@ -178,7 +181,7 @@ impl Writer {
     }
 }
 
-/// Whether `more` can be written as the tail of `append`.
+/// Returns whether `more` can be merged into `append` as its tail.
 fn continues(append: &Append, more: &Append) -> bool {
     let follows = match (append.entries.last(), more.entries.first()) {
         (Some(last), Some(first)) => first.index == last.index + 1,

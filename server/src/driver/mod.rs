@@ -1,8 +1,11 @@
-//! The production driver: one thread writes the log, one the backend; tokio carries gRPC and HTTP.
-//! Everything meets in one [`Inbox`] of [`Event`]s; the thread that enqueues one into an idle node runs its event loop.
+//! The production driver, which connects the sans-IO [`Node`] to threads, disks and the network.
 //!
-//! The loop is the same as the simulator's: events or the wakeup come, `handle` each, drain `poll`,
-//! dispatch. It decides nothing and waits for nothing.
+//! Client calls, peer messages and I/O completions arrive as [`Event`]s in one [`Inbox`]. The thread that
+//! sends an event to an idle node runs the event loop. The loop passes each event to `Node::handle`, drains
+//! `Node::poll`, and dispatches the outputs to the [`Workers`]: the WAL thread, the storage thread, the read
+//! pool and the peer transport.
+//!
+//! The loop makes no decisions and never blocks. The simulator has its own implementation of the same steps.
 
 mod claims;
 mod dispatch;
@@ -47,48 +50,48 @@ pub(crate) use reads::ReadPool;
 pub(crate) use storage_thread::{Incoming, Storage, StorageJob, Transfers, spawn as spawn_storage};
 use timeline::{Passage, Timeline, Turn};
 
-/// How many notices may wait for the operator's log.
+/// The capacity of the notice queue.
 pub(crate) const NOTICES_MAX: usize = 4096;
-/// How many of these places are kept for what the process acts on: a few in its whole life.
+/// The part of that capacity that is reserved for the rare notices that the process acts on.
 const NOTICES_RESERVED: usize = 64;
 
-/// How often the published status is refreshed when nothing in particular happened.
+/// How often the published status is refreshed if no event forces a refresh.
 const STATUS_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The way to the node.
+/// The node's event queue.
 pub(crate) type Inbox = inbox::Inbox<Driver>;
 
-/// Everything that reaches the node.
+/// An input to the event loop.
 #[derive(Debug)]
 pub(crate) enum Event {
     Call(Call),
     Input(Input),
-    /// A read ended on another thread.
+    /// A read has completed on the read pool.
     ReadDone {
         id: u64,
         result: Result<Reply, Error>,
     },
-    /// A thread met a failure that the process must not survive.
+    /// A worker has hit a fatal error.
     Fatal(Fatal),
-    /// Give leadership away, then say so.
+    /// Transfer leadership, then signal the channel.
     Resign(oneshot::Sender<()>),
-    /// Flush all committed entries, then say so. The sender is dropped if the disk is full.
+    /// Flush all committed entries, then signal the channel. The sender is dropped if the disk is full.
     FinalFlush(oneshot::Sender<()>),
     /// End the loop.
     Stop,
 }
 
-/// What the loop tells the rest of the process.
+/// A notification from the event loop to the main task.
 #[derive(Debug)]
 pub(crate) enum Notice {
     Node(NodeEvent),
-    /// So many events found no place.
+    /// This many notices were dropped because the queue was full.
     Missed(u64),
     Fatal(Fatal),
 }
 
 impl Notice {
-    /// Whether the process acts on it, instead of only writing it down.
+    /// Returns whether the process acts on this notice, instead of only logging it.
     fn is_vital(&self) -> bool {
         match self {
             Self::Node(event) => matches!(event, NodeEvent::Published { .. } | NodeEvent::RemovedSelf),
@@ -110,18 +113,19 @@ pub(crate) struct Workers {
     pub(crate) auth: Arc<Authenticator>,
 }
 
-/// Who waits for an answer.
+/// A request that is waiting for its response.
 struct Waiter {
     reply: Responder,
     in_frames: bool,
     /// The connection that a large response is charged to.
     source: Option<Source>,
     passage: Passage,
-    /// Of a write only. What a read waits for may be that its client takes answers, for which it has to be read.
+    /// The request's slot in its connection's limit, held for writes only. A read may be waiting for its
+    /// client to consume earlier responses, so it must not stop the connection from being read.
     _place: Option<Place>,
 }
 
-/// The node with those who wait for it.
+/// The node, its workers, and the requests and watch streams that wait for it.
 pub(crate) struct Driver {
     node: Node,
     started: Instant,
@@ -131,9 +135,9 @@ pub(crate) struct Driver {
     streams: HashMap<u64, mpsc::UnboundedSender<WatchBatch>>,
     resigning: Option<oneshot::Sender<()>>,
     final_flush: Option<oneshot::Sender<()>>,
-    /// Events that were not told because too many waited.
+    /// The number of notices that were dropped because the queue was full.
     missed: u64,
-    /// The batch of events that is being handled; `None` until its first one.
+    /// The times of the current batch of events; `None` between batches.
     turn: Option<Turn>,
     timeline: Timeline,
     held_back: Arc<Counts>,
@@ -167,7 +171,7 @@ impl Driver {
         Time(timeline::nanos(self.started.elapsed()))
     }
 
-    /// The present batch of events, which begins with the first call of this.
+    /// Returns the times of the current batch, which starts at the first call.
     fn turn(&mut self) -> Turn {
         let started = self.started;
         *self.turn.get_or_insert_with(|| {
@@ -176,7 +180,7 @@ impl Driver {
         })
     }
 
-    /// Tells how late a heartbeat is.
+    /// Reports the delay of a heartbeat tick that is due.
     fn note_pace(&self, now: Time) {
         if let Some(wakeup) = self.node.next_wakeup()
             && wakeup.reason == WakeupReason::Tick
@@ -242,7 +246,8 @@ impl Driver {
         self.status_due = false;
         self.status_at = now;
         let status = self.node.status();
-        // Clients that move on to the others shall find a leader there.
+        // Complete a resignation only when there is a new leader, so that clients find one when they fail
+        // over.
         let replaced = ![0, status.member_id].contains(&status.leader);
         if replaced && let Some(done) = self.resigning.take() {
             let _ = done.send(());
@@ -276,7 +281,7 @@ impl Machine for Driver {
         let now = turn.began;
         match event {
             Event::Input(Input::Wakeup) => {
-                // What is due is due by the clock, not since the batch began.
+                // Timers use the current time instead of the batch's start time.
                 let now = self.now();
                 self.note_pace(now);
                 self.node.set_wall_clock(now, unix_nanos());
@@ -311,7 +316,7 @@ impl Machine for Driver {
 
     fn drain(&mut self) {
         let began = self.turn().began;
-        // The first of them comes when the node has done everything.
+        // The node finishes the batch's work before it returns the first output.
         let mut output = self.node.poll();
         self.turn = Some(Turn { began, worked: self.now() });
         while let Some(next) = output {
@@ -340,7 +345,7 @@ impl Machine for Driver {
     }
 }
 
-/// Passes a notice on without waiting. What is only written down leaves places for what matters more.
+/// Sends a notice without blocking. Notices that are only logged cannot use the reserved capacity.
 fn tell(notices: &mpsc::Sender<Notice>, missed: &mut u64, notice: Notice) {
     if !notice.is_vital() && notices.capacity() <= NOTICES_RESERVED {
         *missed += 1;
@@ -352,13 +357,13 @@ fn tell(notices: &mpsc::Sender<Notice>, missed: &mut u64, notice: Notice) {
     let _ = notices.try_send(notice);
 }
 
-/// The time of day, as the v2 API counts it.
+/// Returns the wall-clock time in nanoseconds, which the v2 API uses for expiry.
 fn unix_nanos() -> i64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
 }
 
-/// A member's id as operators write it.
+/// Formats a member or cluster ID in hexadecimal, as etcd does.
 pub(crate) fn hex(id: MemberId) -> String {
     format!("{id:x}")
 }

@@ -1,5 +1,5 @@
-//! Notices when the node's thread is late: turns that take long to apply commands, heartbeats of a leader that are
-//! due for long, and requests whose clients did not wait for the answer. It only counts and warns; nothing is decided by it.
+//! Detects a slow event loop: slow applies, late heartbeats, and requests whose clients gave up waiting. It
+//! only counts and logs.
 
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
@@ -11,7 +11,7 @@ use crate::config::Config;
 use crate::log::timestamp;
 use crate::metrics::Metrics;
 
-/// See the module.
+/// Compares the event loop's timings with the configured thresholds.
 pub(crate) struct Pace {
     metrics: Arc<Metrics>,
     heartbeat: Duration,
@@ -31,7 +31,7 @@ impl Pace {
         }
     }
 
-    /// A tick comes so much later than it was due.
+    /// Records a heartbeat tick that fired `late`.
     pub(super) fn tick(&self, late: Duration, status: &Status) {
         if late > self.heartbeat && status.role == Role::Leader && status.members.len() > 1 {
             self.metrics.heartbeat_late();
@@ -44,7 +44,7 @@ impl Pace {
         }
     }
 
-    /// A request was answered after its client had gone away.
+    /// Records a request that completed after its client had gone away.
     pub(super) fn outlived(&self, stages: &Stages) {
         let took = stages.total();
         if took > self.slow_request {
@@ -62,7 +62,7 @@ impl Pace {
         }
     }
 
-    /// A turn has applied commands up to these counts.
+    /// Records a batch's duration. `applied` holds the total counts of applied commands.
     pub(super) fn turn(&mut self, applied: &AppliedOps, took: Duration) {
         if *applied != self.applied {
             let slow = took > self.slow_apply;

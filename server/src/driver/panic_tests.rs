@@ -1,5 +1,5 @@
-//! The panic hook with a real listener and inbox. The server has no way to provoke a panic, so the test runs itself as a
-//! child process with routes that do.
+//! Tests the panic hook with a real listener and inbox. The server offers no way to cause a panic, so the
+//! test runs itself as a child process with routes that panic.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::process::ExitStatusExt as _;
@@ -87,7 +87,7 @@ fn a_panic_in_a_request_ends_its_connection_and_any_other_aborts() {
     if let Ok(place) = std::env::var(CHILD) {
         return panic_in(&place);
     }
-    // For core dumps.
+    // Core dumps go to this directory.
     let folder = tempfile::tempdir().unwrap();
     for place in ["request", "node", "storage"] {
         let mut child = Command::new(std::env::current_exe().unwrap());

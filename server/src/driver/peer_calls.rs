@@ -1,8 +1,8 @@
-//! Questions between members that are none of Raft's: how long a round trip takes, the hash of the keys at a
-//! revision, and what the status page shows of a member.
+//! Requests between members outside Raft: a round-trip probe, the hash of the keys at a revision, and a
+//! member's status report.
 //!
-//! A question is a format byte, a kind and its arguments; what is not understood is declined with a text,
-//! and so is what cannot be answered: nobody takes a failure for an answer.
+//! A request consists of a format byte, a kind byte and the arguments. An unknown or failed request gets an
+//! error, so a failure cannot be mistaken for a result.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,24 +25,24 @@ use crate::metrics::Metrics;
 
 /// How often each peer is probed, as in etcd.
 const PROBE_INTERVAL: Duration = Duration::from_secs(4);
-/// How long an answer to a probe is waited for.
+/// The timeout for a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 const FORMAT: u8 = 1;
 const PROBE: u8 = 1;
 const HASH: u8 = 2;
 const REPORT: u8 = 3;
-/// The way of computing hashes that commit `2c6059b` knows, and that a question need not name.
+/// The hash method of release 0.1.0, which is implied when a request names none.
 const FIRST_METHOD: u8 = 1;
 
 /// A member's hash of its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Hash {
-    /// Over the history up to the revision that was asked for.
+    /// The hash of the history up to `hash_revision`.
     pub(crate) hash: u32,
     /// The member's compact revision.
     pub(crate) compact_revision: i64,
-    /// The revision that was asked for.
+    /// The requested revision.
     pub(crate) hash_revision: i64,
     /// The revision of the member's last write.
     pub(crate) revision: i64,
@@ -80,8 +80,8 @@ impl Hash {
     }
 }
 
-/// Answers a peer's question; `submit` takes a call to this member, and says whether it did; `report` describes
-/// this member in JSON.
+/// Handles a peer's request. `submit` sends a call to the local node and returns whether the node is running.
+/// `report` describes this member in JSON.
 pub(crate) fn answer(
     submit: impl FnOnce(Call) -> bool + Send + 'static,
     report: impl FnOnce() -> Value + Send + 'static,
@@ -115,7 +115,7 @@ pub(crate) fn answer(
     })
 }
 
-/// This member's hash up to `revision`, or to its last write if that is 0.
+/// Returns this member's hash up to `revision`, where 0 means the latest revision.
 pub(crate) async fn own_hash(handle: &Handle, revision: i64) -> Result<Hash, String> {
     let reply =
         handle.request(Request::HashKv { revision }, None).await.map_err(|error| error.to_string())?;
@@ -131,7 +131,7 @@ fn hash_question(revision: i64, method: u8) -> Bytes {
     question.freeze()
 }
 
-/// A peer's hash up to `revision`, if it computes hashes as this member does.
+/// Fetches a peer's hash up to `revision`. Fails if the peer uses a different hash method.
 pub(crate) async fn peer_hash(
     transport: &Transport,
     peer: MemberId,
@@ -143,16 +143,16 @@ pub(crate) async fn peer_hash(
     Hash::decode(answer).ok_or_else(|| "the peer's answer cannot be read".to_owned())
 }
 
-/// A peer that has no report.
+/// The failure to fetch a peer's report.
 #[derive(Debug)]
 pub(crate) struct Absent {
-    /// Whether it answers at all: an older version has none to give.
+    /// Whether the peer responded. An older release responds, but has no report.
     pub(crate) answers: bool,
-    /// Why there is none.
+    /// The error message.
     pub(crate) why: String,
 }
 
-/// What a peer says about itself.
+/// Fetches a peer's status report.
 pub(crate) async fn peer_report(
     transport: &Transport,
     peer: MemberId,
@@ -160,14 +160,14 @@ pub(crate) async fn peer_report(
 ) -> Result<Value, Absent> {
     let question = Bytes::from_static(&[FORMAT, REPORT]);
     let answer = transport.call(peer, question, timeout).await.map_err(|status| Absent {
-        // What a peer declines is unknown.
+        // A peer that declines a request responds with the code `Unknown`.
         answers: status.code() == tonic::Code::Unknown,
         why: status.message().to_owned(),
     })?;
     serde_json::from_slice(&answer).map_err(|error| Absent { answers: true, why: error.to_string() })
 }
 
-/// Measures round trips to every peer until it is dropped.
+/// Measures the round-trip time to every peer periodically, until the future is dropped.
 pub(crate) async fn probe(peers: Arc<Peers>, status: watch::Receiver<Status>, metrics: Arc<Metrics>) {
     let mut ticks = tokio::time::interval(PROBE_INTERVAL);
     loop {
@@ -177,7 +177,7 @@ pub(crate) async fn probe(peers: Arc<Peers>, status: watch::Receiver<Status>, me
             tokio::spawn(async move {
                 let started = Instant::now();
                 let question = Bytes::from_static(&[FORMAT, PROBE]);
-                // A peer that is not there is told elsewhere.
+                // The transport reports unreachable peers.
                 if peers.transport().call(id, question, PROBE_TIMEOUT).await.is_ok() {
                     metrics.peer(id).answered(started.elapsed());
                 }
@@ -186,7 +186,7 @@ pub(crate) async fn probe(peers: Arc<Peers>, status: watch::Receiver<Status>, me
     }
 }
 
-/// All members but this one.
+/// Returns the IDs of all other members.
 pub(crate) fn other_members(status: &Status) -> Vec<MemberId> {
     status.members.iter().map(|member| member.id).filter(|id| *id != status.member_id).collect()
 }

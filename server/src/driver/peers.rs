@@ -1,5 +1,5 @@
-//! The node's peers: its messages out through the transport, theirs in as events; snapshots both ways
-//! as rows in chunks.
+//! Connects the node to the peer transport: sends its messages, turns received messages into events, and
+//! streams snapshots in both directions as chunks of rows.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -24,14 +24,15 @@ use crate::data_dir::DataDir;
 use crate::metrics::Metrics;
 use crate::ui;
 
-/// The bytes of rows in one chunk, about.
+/// The approximate size of a snapshot chunk.
 const CHUNK_BYTES: usize = 512 << 10;
-/// How much of a snapshot that comes is written in one commit, about.
+/// The approximate size of one commit while a snapshot is received.
 const COMMIT_BYTES: usize = 8 << 20;
-/// Messages up to this size overtake bulk: heartbeats, votes, read indexes and acknowledgements.
+/// Messages up to this size are sent ahead of bulk data: heartbeats, votes, read indexes and
+/// acknowledgements.
 const URGENT_BYTES_MAX: usize = 256;
 
-/// The sending side.
+/// Sends messages and snapshots to peers.
 pub(crate) struct Peers {
     transport: Transport,
     events: Inbox,
@@ -87,7 +88,7 @@ impl Peers {
     }
 }
 
-/// A view as chunks of rows, each chunk read when it is asked for.
+/// Encodes a view as chunks of rows, reading each chunk on demand.
 struct Chunks {
     view: StoreView,
     after: Option<(Table, Bytes)>,
@@ -127,7 +128,7 @@ impl Iterator for Chunks {
     }
 }
 
-/// Reads a chunk back; `None` when it is not whole rows.
+/// Decodes a chunk. Returns `None` if the chunk is malformed.
 fn rows_of(mut chunk: Bytes) -> Option<Vec<(Table, Bytes, Option<Bytes>)>> {
     let mut rows = Vec::new();
     while chunk.has_remaining() {
@@ -144,10 +145,10 @@ fn rows_of(mut chunk: Bytes) -> Option<Vec<(Table, Bytes, Option<Bytes>)>> {
     Some(rows)
 }
 
-/// Why a snapshot is not taken now.
+/// The error for a snapshot that arrives while another is being installed.
 const INSTALLING: &str = "a snapshot is being installed";
 
-/// The receiving side.
+/// Receives messages, snapshots and connection events from the transport.
 pub(crate) struct Receiver {
     pub(crate) events: Inbox,
     pub(crate) dir: DataDir,
@@ -158,13 +159,13 @@ pub(crate) struct Receiver {
 
 impl Receiver {
     fn input(&self, input: Input) {
-        // The node is gone only when the process is about to be.
+        // The node stops only when the process is exiting.
         let _ = self.events.send(Event::Input(input));
     }
 }
 
 impl PeerEvents for Receiver {
-    /// The node handles them together, and what follows for the log is one write.
+    /// Sends the messages as one batch, so that their appends share a WAL write.
     fn messages(&self, from: MemberId, messages: Vec<Bytes>) {
         let bytes: usize = messages.iter().map(Bytes::len).sum();
         self.metrics.peer(from).received_bytes.add(bytes as u64);
@@ -219,7 +220,7 @@ impl PeerEvents for Receiver {
     }
 
     fn begin_snapshot(&self, from: MemberId, header: Bytes) -> Result<Box<dyn SnapshotSink>, String> {
-        // Whoever holds it for long is about to complete one.
+        // The lock is held for long only while a snapshot is being completed or installed.
         let Ok(mut transfers) = self.incoming.try_lock() else { return Err(INSTALLING.to_owned()) };
         if transfers.complete.is_some() {
             return Err(INSTALLING.to_owned());
@@ -229,7 +230,7 @@ impl PeerEvents for Receiver {
         let _ = fs::remove_file(&path);
         let (file, _) =
             BackendFile::for_copy(&path).map_err(|error| format!("{}: {error}", path.display()))?;
-        // Made durable as a whole when it is complete.
+        // The file is synced once, when it is complete.
         let backend = TreeBackend::open(file, backend_file::options(false)).map_err(|fatal| fatal.0)?;
         tracing::info!("from" = super::hex(from), "receiving database snapshot");
         let metrics = self.metrics.clone();
@@ -253,14 +254,14 @@ impl PeerEvents for Receiver {
     }
 }
 
-/// A snapshot on its way in.
+/// A snapshot that is being received.
 struct Sink {
     number: u64,
     began: Instant,
     metrics: Arc<Metrics>,
     complete: bool,
     backend: Option<TreeBackend>,
-    /// Rows that have come since the last commit.
+    /// The rows received since the last commit.
     gathered: Batch,
     gathered_bytes: usize,
     next: u64,

@@ -1,10 +1,10 @@
-//! Long reads, on threads of their own over immutable views: the node never waits for them.
+//! Runs large reads on a thread pool over immutable views, so that they never block the node.
 //!
-//! An answer that may be sent in frames claims its memory from a [`Budget`] until the client has taken it. What is
-//! too long for that, or for what is left, is read in slices while it is sent (`cairn_net::row_frames`), by threads
-//! that rest often, so that others get a core.
+//! A response that can be sent in frames reserves its memory from a [`Budget`] until the client has read it.
+//! A response that is too large, or does not fit into the remaining budget, is read in slices while it is
+//! sent. The threads that read slices pause often, to leave the CPU to other work.
 //!
-//! Invariant: no thread here waits for a client.
+//! Invariant: these threads never wait for a client.
 
 use std::sync::{Arc, Weak};
 use std::thread;
@@ -24,28 +24,28 @@ use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use super::{Event, Inbox, Stopped};
 use crate::metrics::Metrics;
 
-/// Long reads that may wait; beyond, clients are told to come back.
+/// The maximum number of queued reads. Further reads are rejected with "too many requests".
 const QUEUE_MAX: usize = 1024;
-/// A read that is over within this time gives way to nobody.
+/// A read starts pausing for other work only after this time.
 const SHORT: Duration = Duration::from_millis(2);
-/// An answer of more bytes is read in slices.
+/// A larger response is read in slices.
 const WHOLE_BYTES_MAX: usize = 8 << 20;
-/// What a body that is no frames takes for each byte: itself and its encoding.
+/// The memory per byte of a response that is not sent in frames: the response and its encoding.
 const BODY_COPIES: usize = 2;
 
-/// A read and the request that it answers.
+/// A read and the ID of its request.
 pub(super) struct ReadJob {
     id: u64,
     task: ReadTask,
-    /// Whether a long range may be answered in frames.
+    /// Whether a large range may be sent in frames.
     in_frames: bool,
     /// The connection that the frames are charged to.
     source: Option<Source>,
-    /// What the answer may take, and where it goes, if it had to wait for that.
+    /// The reserved memory and the reply channel, if the read had to wait for memory.
     granted: Option<(Claim, ReplySender)>,
 }
 
-/// A few threads that run reads; clones share them.
+/// A small thread pool for reads. Clones share the threads.
 #[derive(Clone)]
 pub(crate) struct ReadPool(Arc<Shared>);
 
@@ -61,7 +61,7 @@ fn whole(response: Response) -> Reply {
     Reply { response, view: None, long: None }
 }
 
-/// A reply whose body is elsewhere.
+/// Builds a reply whose body is delivered through a [`LargeReply`].
 fn long(header: Header, long: LargeReply) -> Reply {
     let body = ResponseBody::Range(RangeResponse::default());
     Reply { long: Some(long), ..whole(Response { header, body }) }
@@ -73,7 +73,7 @@ impl ReadJob {
     }
 }
 
-/// A thread's work, until the pool or the node has ended.
+/// Runs reads until the pool is dropped or the node stops.
 fn run_reads(queue: Receiver<ReadJob>, shared: &Weak<Shared>, metrics: &Metrics) {
     for job in queue {
         let Some(pool) = shared.upgrade().map(ReadPool) else { return };
@@ -85,7 +85,7 @@ fn run_reads(queue: Receiver<ReadJob>, shared: &Weak<Shared>, metrics: &Metrics)
     }
 }
 
-/// The same for slices.
+/// Reads slices until the pool is dropped or the node stops.
 fn run_slices(queue: Receiver<RowSlices>, shared: &Weak<Shared>, metrics: &Metrics) {
     for rows in queue {
         let Some(pool) = shared.upgrade().map(ReadPool) else { return };
@@ -103,7 +103,8 @@ fn run_slices(queue: Receiver<RowSlices>, shared: &Weak<Shared>, metrics: &Metri
 }
 
 impl ReadPool {
-    /// Starts the threads; they end with the last clone. Long answers claim what they take from `budget`.
+    /// Starts the threads, which exit when the last clone is dropped. Large responses reserve memory from
+    /// `budget`.
     pub(crate) fn start_threads(
         threads: usize,
         budget: Budget,
@@ -111,7 +112,7 @@ impl ReadPool {
         metrics: &Arc<Metrics>,
     ) -> std::io::Result<Self> {
         let (jobs, queue) = bounded::<ReadJob>(QUEUE_MAX);
-        // An answer has one job here at a time, and the budget bounds the answers.
+        // Each response queues at most one slice at a time, and the budget bounds the number of responses.
         let (slices, rests) = unbounded::<RowSlices>();
         metrics.show_answers(budget.clone());
         let (events, lists) = (events.clone(), Lists::default());
@@ -121,15 +122,16 @@ impl ReadPool {
             let name = format!("read-{number}");
             thread::Builder::new().name(name).spawn(move || run_reads(jobs, &shared, &count))?;
             let (jobs, shared, count) = (rests.clone(), Arc::downgrade(&pool.0), metrics.clone());
-            // Not of a lower priority: on a busy machine a client would wait for each slice.
+            // These threads keep the normal priority. Otherwise a client would wait for every slice on a busy
+            // machine.
             let run = move || cairn_background::run(Duration::ZERO, || run_slices(jobs, &shared, &count));
             thread::Builder::new().name(format!("slice-{number}")).spawn(run)?;
         }
         Ok(pool)
     }
 
-    /// Runs a job of the node on a thread of its own: it must not wait behind reads, because the node applies
-    /// nothing before it is done.
+    /// Runs a job of the node on a new thread. It must not queue behind reads, because the node applies
+    /// nothing until the job is done.
     pub(super) fn run_job(&self, job: Job) {
         let events = self.0.events.clone();
         let run = move || {
@@ -139,7 +141,7 @@ impl ReadPool {
                 Ok(done) => done.map(|done| Event::Input(Input::JobDone { done })),
                 Err(fatal) => Some(Event::Fatal(fatal)),
             };
-            // A node that has stopped wants nothing more.
+            // A send error means that the node has stopped.
             let _ = event.map(|event| events.send(event));
         };
         if let Err(error) = thread::Builder::new().name("job".to_owned()).spawn(run) {
@@ -148,7 +150,7 @@ impl ReadPool {
         }
     }
 
-    /// Queues a read; false when the queue is full.
+    /// Queues a read. Returns false if the queue is full.
     pub(super) fn start(&self, job: ReadJob) -> bool {
         self.0.jobs.try_send(job).is_ok()
     }
@@ -187,7 +189,7 @@ impl ReadPool {
                     let rows = self.0.lists.add(range, view, measured);
                     return Ok(self.begin_slices(job, rows));
                 }
-                // In another order than that of the keys.
+                // The rows are not sorted by key, so they cannot be read in slices.
                 (None, None) => return Ok(self.wait(job, bytes)),
             },
         };
@@ -197,7 +199,7 @@ impl ReadPool {
         Ok(sent)
     }
 
-    /// Runs a read whose answer is made as a whole, for which it must have the memory if that is much.
+    /// Runs a read whose response is built in one piece. A large response first waits for its memory.
     fn run_whole(&self, job: ReadJob) -> Result<Result<(), Stopped>, Fatal> {
         let (claim, answered) =
             job.granted.map(|(claim, answered)| (Some(claim), Some(answered))).unwrap_or_default();
@@ -215,7 +217,7 @@ impl ReadPool {
         Ok(self.answer(job.id, answered, result))
     }
 
-    /// Answers a request, by way of the node if it has not heard of the answer yet.
+    /// Sends a result: through the node, or directly if the node has already returned a deferred reply.
     fn answer(
         &self,
         id: u64,
@@ -225,14 +227,14 @@ impl ReadPool {
         match answered {
             None => self.0.events.send(Event::ReadDone { id, result }),
             Some(answered) => {
-                // A client that is gone needs no answer.
+                // A send error means that the client has gone away.
                 let _ = answered.send(result);
                 Ok(())
             }
         }
     }
 
-    /// Answers a read as soon as there is memory for its slices.
+    /// Starts a sliced response as soon as memory for its slices is available.
     fn begin_slices(&self, job: ReadJob, rows: Arc<SharedRows>) -> Result<(), Stopped> {
         let (pool, header) = (self.clone(), job.task.header());
         let begin = move |claim| {
@@ -249,7 +251,7 @@ impl ReadPool {
         }
     }
 
-    /// Runs a read again when there is memory for its whole answer.
+    /// Reruns a read when memory for its whole response is available.
     fn wait(&self, job: ReadJob, bytes: usize) -> Result<(), Stopped> {
         let (pool, id, header) = (self.clone(), job.id, job.task.header());
         self.later(id, header, bytes, move |claim, answered| {
@@ -262,7 +264,8 @@ impl ReadPool {
         })
     }
 
-    /// Has the client's own task wait for memory: it knows how long it can, and ends when the client goes away.
+    /// Defers the reply, so that the client's task waits for the memory. That task knows the deadline, and is
+    /// dropped if the client goes away.
     fn later(
         &self,
         id: u64,
@@ -274,11 +277,11 @@ impl ReadPool {
         self.answer(id, None, Ok(long(header, LargeReply::Deferred(later))))
     }
 
-    /// Sends the next slice at once if it is at hand, and else when a thread has read it.
+    /// Sends the next slice immediately if it is cached, and otherwise queues it for a reader thread.
     fn slice(&self, rows: RowSlices) {
         match rows.recent() {
             Some(slice) => self.send_slice(rows, slice),
-            // Without threads the process is about to end.
+            // The threads are gone only when the process is exiting.
             None => drop(self.0.slices.send(rows)),
         }
     }

@@ -1,23 +1,22 @@
-//! Queues of those who wait for the same thing, served in rounds.
+//! A two-level round-robin queue: over clients, and over each client's connections.
 //!
-//! Each party has one item a round, however many it has brought, and each of a party's connections has one in as many of
-//! the party's turns as there are connections. What comes from a connection with nothing else in the queue is thus
-//! served soon, and a long queue delays its own connection only.
+//! Each client gets one item per round, however many it has queued, and its connections take turns. An item
+//! from an otherwise idle connection is therefore served soon, and a backlog delays only its own connection.
 //!
-//! Invariant: the items of one connection leave in the order in which they came, and an empty queue holds no memory of
-//! who was in it.
+//! Invariant: the items of one connection leave in FIFO order, and an empty queue retains no client or
+//! connection.
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
 
-/// See the module. `P` names a party and `C` a connection of it.
+/// A fair queue of items `T`, where `P` identifies a client and `C` one of its connections.
 #[derive(Debug)]
 pub(super) struct Rounds<P, C, T> {
     parties: Turns<P, Turns<C, VecDeque<T>>>,
     len: usize,
 }
 
-/// Those who have something, and in which order they have their turn.
+/// One level of the round-robin: the non-empty queues and their order.
 #[derive(Debug)]
 struct Turns<K, V> {
     order: VecDeque<K>,
@@ -38,7 +37,7 @@ impl<K: Clone + Eq + Hash, V: Default> Turns<K, V> {
         })
     }
 
-    /// Takes something from the queue whose turn it is; `take` also says whether more is left there.
+    /// Takes an item from the next queue. `take` also returns whether that queue has more items.
     fn next<T>(&mut self, take: impl FnOnce(&mut V) -> (Option<T>, bool)) -> Option<T> {
         let key = self.order.pop_front()?;
         let (taken, more) = take(self.queues.get_mut(&key)?);

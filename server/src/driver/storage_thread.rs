@@ -1,9 +1,9 @@
-//! The backend's thread: flushes, physical compaction, defragmentation and installed snapshots, one
-//! at a time and in order. None of them stops the node.
+//! The storage thread, which runs flushes, physical compaction, defragmentation and snapshot installs one at
+//! a time and in order. None of these jobs blocks the node.
 //!
-//! Whatever takes long listens for jobs meanwhile, so that nobody waits for work that has lost its purpose: a
-//! snapshot that is to be installed ends it, because its data is about to be replaced, and so does the end of
-//! the node, because the log has everything that is not flushed.
+//! A long job keeps receiving jobs, so that it can be abandoned when it has become pointless. A snapshot
+//! install interrupts it, because the data is about to be replaced. A shutdown interrupts it too, because the
+//! WAL has everything that is not flushed.
 
 use std::collections::VecDeque;
 use std::fs;
@@ -26,13 +26,13 @@ use crate::backend_file::{self, BackendFile, FileState};
 use crate::data_dir::{self, DataDir};
 use crate::metrics::Metrics;
 
-/// How long to wait for space before the next try.
+/// The retry interval while the disk is full.
 const FULL_RETRY: Duration = Duration::from_secs(1);
 
-/// What the client of a defragmentation is told that was given up.
+/// The error for a defragmentation that was abandoned because of the write load.
 const TOO_MUCH: &str = "too much was written during the defragmentation: try again when there is less load";
 
-/// Work for the backend.
+/// A job for the storage thread.
 #[derive(Debug)]
 pub(crate) enum StorageJob {
     Flush { flush: Flush },
@@ -42,21 +42,21 @@ pub(crate) enum StorageJob {
     Discard,
 }
 
-/// A snapshot that is complete on disk, beside the current state.
+/// A received snapshot that is complete on disk, beside the current database.
 #[derive(Debug)]
 pub(crate) struct Incoming {
     pub(crate) backend: TreeBackend,
     pub(crate) file: FileState,
 }
 
-/// Snapshots on their way in. They share one path, which is the last one's that has begun.
+/// The state of incoming snapshots. They share one file, which belongs to the transfer that started last.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     pub(crate) begun: u64,
     pub(crate) complete: Option<Incoming>,
 }
 
-/// What the thread works on.
+/// The database and settings that the storage thread works with.
 pub(crate) struct Storage {
     pub(crate) backend: Arc<TreeBackend>,
     pub(crate) file: FileState,
@@ -68,14 +68,14 @@ pub(crate) struct Storage {
     pub(crate) metrics: Arc<Metrics>,
 }
 
-/// Why work ends before it is done.
+/// Why a job was interrupted.
 #[derive(Debug)]
 enum Interrupt {
-    /// The process must not go on.
+    /// The process must exit.
     Fatal(Fatal),
-    /// A snapshot is to be installed: what is worked on is about to be replaced.
+    /// A snapshot install is about to replace the data.
     Install,
-    /// The node is gone.
+    /// The node has stopped.
     Stopped,
 }
 
@@ -85,16 +85,16 @@ impl From<Fatal> for Interrupt {
     }
 }
 
-/// The thread with its way to the node and back.
+/// The storage thread's state and channels.
 struct Worker {
     storage: Storage,
     jobs: Receiver<StorageJob>,
-    /// Jobs that came during another one and wait for its end.
+    /// Jobs that arrived while another job was running.
     put_off: VecDeque<StorageJob>,
     events: Inbox,
 }
 
-/// Starts the thread; it ends when the sending side is dropped.
+/// Starts the storage thread, which exits when the job sender is dropped.
 pub(crate) fn spawn(
     storage: Storage,
     jobs: Receiver<StorageJob>,
@@ -154,8 +154,8 @@ impl Worker {
         }))
     }
 
-    /// Waits for a job until `end`; false when it is over. What cannot wait interrupts the present work or is
-    /// done at once, the rest is put off.
+    /// Receives one job, or returns false at the deadline `end`. An install interrupts the current job, a
+    /// discard runs immediately, and other jobs are deferred.
     fn listen(&mut self, end: Instant) -> Result<bool, Interrupt> {
         match self.jobs.recv_deadline(end) {
             Ok(job) => self.take_in(job).map(|()| true),
@@ -173,7 +173,7 @@ impl Worker {
         Ok(())
     }
 
-    /// Lets `pause` pass, or returns earlier with a flush that is due.
+    /// Waits for `pause`, but returns early with a flush if one is queued.
     fn next_flush(&mut self, pause: Duration) -> Result<Option<Flush>, Interrupt> {
         let end = Instant::now() + pause;
         loop {
@@ -195,8 +195,8 @@ impl Worker {
         Ok(Input::Flushed { size: self.storage.backend.size() })
     }
 
-    /// Commits, and tries again while the disk is full. The node hears of each failure, and decides what
-    /// the member may still take on.
+    /// Commits a batch, and retries while the disk is full. Each failure is reported to the node, which
+    /// decides what requests to accept.
     fn commit(&mut self, batch: &Batch) -> Result<(), Interrupt> {
         let mut was_full = false;
         while let Err(fatal) = self.storage.backend.commit(batch) {
@@ -220,15 +220,15 @@ impl Worker {
         Ok(())
     }
 
-    /// Physical compaction in batches, with a pause between them for others who use the disk (etcd
-    /// #19406 is about the length of the pause). Flushes go on in these pauses; what else comes waits.
+    /// Runs a physical compaction in batches, and pauses between them to leave the disk to other work (see
+    /// etcd #19406 on the pause's length). Flushes run during the pauses; other jobs wait.
     fn compact(&mut self, from: i64, to: i64) -> Result<(), Interrupt> {
         let started = Instant::now();
         let mut cursor = Some(Revision::new(from, 0));
         while let Some(from) = cursor {
             let began = Instant::now();
             let rows_max = compact_rows(self.storage.compaction_rows_max, self.storage.backend.size().total);
-            // Unlike a flush, for which memory waits, it can take its time.
+            // Compaction can run as background work. A flush cannot, because it frees memory.
             let (batch, next) = cairn_background::run(Duration::ZERO, || {
                 let view = self.storage.backend.view()?;
                 let (batch, next) = compact_batch(view.as_ref(), from, to, rows_max)?;
@@ -250,8 +250,8 @@ impl Worker {
         Ok(())
     }
 
-    /// Copies what is alive into a new file and swaps it in. Writes go on in the overlay meanwhile,
-    /// reads on the old file. The inner error leaves everything as it was.
+    /// Copies the live data into a new file and swaps that in. Meanwhile, writes go to the overlay and reads
+    /// use the old file. After the inner error, the database is unchanged.
     fn defragment(&mut self) -> Result<Result<(), String>, Interrupt> {
         let path = self.storage.dir.backend_with_suffix("defrag");
         let (copied, interrupt) = self.copy(&path);
@@ -272,8 +272,8 @@ impl Worker {
         Ok(result)
     }
 
-    /// Copies on a thread of its own, unless a job interrupts it. A flush does, because the node sends one only
-    /// when too much has been written meanwhile.
+    /// Copies the database on a separate thread, unless a job interrupts the copy. A flush interrupts it too,
+    /// because the node sends one during a defragmentation only when the overlay has grown too large.
     fn copy(&mut self, path: &Path) -> (Result<(TreeBackend, FileState), String>, Option<Interrupt>) {
         let (file, state) = match BackendFile::for_copy(path) {
             Ok(copy) => copy,
@@ -282,7 +282,7 @@ impl Worker {
         let (backend, fsync) = (self.storage.backend.clone(), self.storage.fsync);
         let (done, ended) = bounded::<()>(0);
         let copy = move || {
-            // Whatever way it ends, who listens learns it from this end of the channel.
+            // Dropping this sender wakes the `select!` below, however the copy ends.
             let _done = done;
             drop(backend.copy_to(file, backend_file::options(false))?);
             reopen_durable(path, fsync)
@@ -316,10 +316,10 @@ impl Worker {
 }
 
 impl Storage {
-    /// Makes `path` the backend's file, atomically, and `database` its contents. Returns how long it
-    /// took to make that durable.
+    /// Atomically replaces the backend's file with `path`, which holds `database`. Returns the time that the
+    /// directory sync took.
     ///
-    /// If it fails nobody knows which file the next start will find, so nothing may be written any more.
+    /// A failure is fatal: it is unknown which file the next start will find, so no further write is safe.
     fn swap(&mut self, path: &Path, database: TreeBackend, file: FileState) -> Result<Duration, Fatal> {
         let place = self.dir.backend();
         let failed =
@@ -336,7 +336,7 @@ impl Storage {
     fn install(&mut self) -> Result<(), Fatal> {
         let started = Instant::now();
         let incoming = self.incoming.clone();
-        // Held until the path is free for the next one.
+        // Hold the lock until the path is free for the next snapshot.
         let mut transfers = incoming.lock().unwrap_or_else(PoisonError::into_inner);
         match transfers.complete.take() {
             Some(Incoming { backend, file }) => {
@@ -355,7 +355,7 @@ impl Storage {
     }
 }
 
-/// Syncs a file that was written without syncs and opens it for good.
+/// Syncs a file that was written without syncs, and reopens it for normal use.
 pub(super) fn reopen_durable(path: &Path, fsync: bool) -> Result<(TreeBackend, FileState), Fatal> {
     let failed = |error: std::io::Error| Fatal(format!("{}: {error}", path.display()));
     data_dir::private_file(path).and_then(|file| file.sync_all()).map_err(failed)?;
@@ -387,7 +387,8 @@ mod tests {
         thread: thread::JoinHandle<()>,
     }
 
-    /// A thread over a store of one key with ten versions, which compacts a few and then rests for ever.
+    /// Starts a storage thread on one key with ten versions. A compaction runs one batch and then pauses
+    /// indefinitely.
     fn start() -> Running {
         let root = tempfile::tempdir().unwrap();
         let layout = DataDir::new(root.path().to_str().unwrap(), None);
@@ -428,7 +429,7 @@ mod tests {
             }
         }
 
-        /// Ends the node's side and waits for the thread; returns what it has told meanwhile.
+        /// Closes the job channel, waits for the thread to exit, and returns the remaining events.
         fn end(self) -> Vec<Event> {
             drop(self.jobs);
             let deadline = Instant::now() + PATIENCE;
@@ -477,7 +478,7 @@ mod tests {
         running.end();
     }
 
-    /// Whether the copy had ended or not, its client gets an answer before the snapshot is in place.
+    /// The defragmentation reports its result before the install, whether or not the copy had finished.
     #[test]
     fn a_defragmentation_is_answered_before_a_snapshot_replaces_the_data() {
         let running = start();
@@ -511,7 +512,7 @@ mod tests {
         running.file.pretend_full();
         running.jobs.send(compact()).unwrap();
         running.until(|event| matches!(event, Event::Input(Input::StorageFull)));
-        // A second try would find a failure of another kind.
+        // A retry would fail with a different, fatal error.
         let told = running.end();
         assert!(told.is_empty(), "{told:?}");
     }

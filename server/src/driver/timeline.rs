@@ -1,11 +1,10 @@
-//! Where the time of requests goes: queue, Raft, sync of the log, apply, read.
+//! Attributes each request's latency to stages: queue, Raft, WAL sync, apply and read.
 //!
-//! The node has no clock and is not asked. A batch of events has one time when it begins ([`Turn::began`]) and one
-//! when the node has worked it off ([`Turn::worked`]); the log's appends are remembered until their entries are
-//! applied. What a request did between its arrival and its answer follows from these, so requests that went through
-//! a batch together share its times.
+//! The node has no clock, so the driver takes two timestamps per batch of events: [`Turn::began`] and
+//! [`Turn::worked`]. It also remembers each WAL append until its entries are applied. The stages are derived
+//! from these times, so requests in the same batch share them.
 //!
-//! Invariant: nothing here decides anything, and a request costs neither a clock reading nor an allocation.
+//! Invariant: the timings influence no decision, and a request costs neither a clock read nor an allocation.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -20,25 +19,25 @@ use cairn_net::stages::Stages;
 
 use crate::metrics::{Metrics, RequestStage as Stage, StageCounts};
 
-/// Appends that are remembered while no quorum commits them.
+/// The maximum number of appends to remember while no quorum commits them.
 const APPENDS_MAX: usize = 1024;
 
-/// One batch of events.
+/// The timestamps of one batch of events.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Turn {
-    /// When its first event was taken.
+    /// When the first event was accepted.
     pub(super) began: Time,
-    /// When the node had done what follows from its events.
+    /// When the node had finished processing the events.
     pub(super) worked: Time,
 }
 
-/// How far a request has come.
+/// The timestamps of one request.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Passage {
     asked: Time,
     accepted: Time,
     writes: bool,
-    /// When another thread was given its read.
+    /// When the read was handed to the read pool.
     reads_since: Option<Time>,
 }
 
@@ -48,13 +47,13 @@ impl Passage {
         Self { asked, accepted: turn.began, writes: writes(request), reads_since: None }
     }
 
-    /// Another thread is given its read.
+    /// Records that the read was handed to the read pool.
     pub(super) fn reads(&mut self, turn: Turn) {
         self.reads_since = Some(turn.began.max(self.accepted));
     }
 }
 
-/// An append to the log with entries.
+/// A WAL append that contains entries.
 #[derive(Clone, Copy, Debug)]
 struct Logged {
     seq: u64,
@@ -63,7 +62,7 @@ struct Logged {
     durable: Option<Time>,
 }
 
-/// See the module.
+/// Tracks the appends in flight, and accumulates the stage times of completed requests.
 pub(super) struct Timeline {
     metrics: Arc<Metrics>,
     appends: VecDeque<Logged>,
@@ -75,7 +74,7 @@ impl Timeline {
         Self { metrics, appends: VecDeque::new(), counts: StageCounts::default() }
     }
 
-    /// The log is given an append.
+    /// Records that an append was submitted to the WAL.
     pub(super) fn append(&mut self, turn: Turn, seq: u64, append: &Append) {
         let Some(last) = append.entries.last() else { return };
         if self.appends.len() == APPENDS_MAX {
@@ -84,13 +83,13 @@ impl Timeline {
         self.appends.push_back(Logged { seq, last: last.index, given: turn.worked, durable: None });
     }
 
-    /// The log is durable up to this append.
+    /// Records that the WAL is durable up to this append.
     pub(super) fn appended(&mut self, now: Time, seq: u64) {
         let covered = self.appends.iter_mut().rev().skip_while(|append| append.seq > seq);
         covered.take_while(|append| append.durable.is_none()).for_each(|append| append.durable = Some(now));
     }
 
-    /// A request is answered from the present batch.
+    /// Computes the stages of a request that completes in the current batch.
     pub(super) fn answered(&mut self, passage: Passage, turn: Turn) -> Stages {
         let Passage { asked, accepted, writes, reads_since } = passage;
         let mut stages = Stages { queue: micros(accepted, asked), ..Stages::default() };
@@ -103,7 +102,8 @@ impl Timeline {
             self.counts.count(Stage::Read, stages.read);
             return stages;
         }
-        // A leader appends a command in the batch that brings it, a follower when it comes back from the leader.
+        // A leader appends a command in the batch that accepts it. A follower appends it when the leader
+        // replicates it.
         let logged = self.appends.iter().find(|append| append.given >= accepted);
         let (given, durable) = match logged {
             None => (accepted, accepted),
@@ -120,7 +120,7 @@ impl Timeline {
         stages
     }
 
-    /// The batch is done; `applied` tells up to which entry everything is applied.
+    /// Ends the batch and forgets the appends up to the `applied` index.
     pub(super) fn end(&mut self, applied: impl FnOnce() -> Index) {
         if !self.appends.is_empty() {
             let applied = applied();
@@ -128,13 +128,13 @@ impl Timeline {
         }
     }
 
-    /// Lets the metrics know what was counted.
+    /// Adds the accumulated counts to the metrics.
     pub(super) fn publish(&mut self) {
         self.metrics.add_stages(&mut self.counts);
     }
 }
 
-/// Whether the answer waits for an entry of the log.
+/// Returns whether the response waits for a log entry.
 fn writes(request: &Request) -> bool {
     match request {
         Request::Txn(txn) => !is_read_only(txn),
@@ -192,7 +192,7 @@ mod tests {
         let passage = asked(10, brought, &put);
         timeline.append(brought, 1, &append(7));
         timeline.end(|| 6);
-        // The next put comes while the first is written.
+        // The next put arrives while the first is being written.
         let next = turn(40, 44);
         let second = asked(39, next, &put);
         timeline.append(next, 2, &append(8));

@@ -1,10 +1,10 @@
-//! The console form of a line: tab-separated time, level, caller and message,
-//! then the fields as one JSON object when there are any.
+//! The console log format: tab-separated time, level, caller and message, followed by any fields as one JSON
+//! object.
 
 use super::Record;
 use super::json::timestamp;
 
-/// The record as one line, with its line break.
+/// Formats a record as one line, including the newline.
 pub(super) fn line(record: &Record) -> String {
     let mut out =
         format!("{}\t{}\t{}\t{}", timestamp(record.time), record.level.as_str(), record.caller, record.msg);

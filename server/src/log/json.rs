@@ -1,7 +1,6 @@
-//! The JSON form of a line, and the time format both forms share.
+//! The JSON log format, and the timestamp format that both log formats use.
 //!
-//! Keys stand in zap's order: level, ts, caller, msg, then the event's fields
-//! in the order they were given.
+//! Keys are in zap's order: `level`, `ts`, `caller`, `msg`, then the event's fields in the order given.
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -9,7 +8,7 @@ use cairn_core::time::civil;
 
 use super::Record;
 
-/// The record as one line, with its line break.
+/// Formats a record as one line, including the newline.
 pub(super) fn line(record: &Record) -> String {
     let mut out = format!("{{\"level\":\"{}\",\"ts\":\"{}\"", record.level.as_str(), timestamp(record.time));
     let mut pair = |key: &str, value: &serde_json::Value| {
@@ -27,7 +26,7 @@ pub(super) fn line(record: &Record) -> String {
     out
 }
 
-/// `2006-01-02T15:04:05.000000Z`, always UTC.
+/// Formats a time as `2006-01-02T15:04:05.000000Z`, always in UTC.
 pub(crate) fn timestamp(time: SystemTime) -> String {
     let since = time.duration_since(UNIX_EPOCH).unwrap_or_default();
     let (seconds, micros) = (since.as_secs(), since.subsec_micros());

@@ -1,12 +1,11 @@
-//! Log lines in the shape of etcd's: one JSON object (or tab-separated line) an event.
+//! Writes `tracing` events in the format of etcd's logger, zap: one JSON object or tab-separated line per
+//! event.
 //!
-//! Owns the translation of `tracing` events, the level threshold and the
-//! outputs. Code logs with `tracing` macros; field names with dashes are
-//! written as string literals. An event field `zap_level` ("panic", "fatal")
-//! raises an error event to a level that `tracing` does not have; it is not printed.
-//! Invariant: a failing output never fails the server: its lines are dropped.
-//! Times are UTC; the civil date is computed here (`json::timestamp`), which
-//! spares a date crate.
+//! Code logs with the `tracing` macros, and writes field names that contain dashes as string literals. The
+//! special field `zap_level` ("panic" or "fatal") raises an error event to a level that `tracing` lacks, and
+//! is not printed. Times are in UTC.
+//!
+//! Invariant: a failing output never stops the server. Its lines are dropped.
 
 mod console;
 mod json;
@@ -43,14 +42,14 @@ pub enum LogLevel {
     Warn,
     /// Something failed.
     Error,
-    /// A bug; the process ends.
+    /// A bug; the process exits.
     Panic,
-    /// The process cannot go on.
+    /// The process cannot continue.
     Fatal,
 }
 
 impl LogLevel {
-    /// The level of this name, as zap reads it.
+    /// Parses a level name as zap does.
     pub fn parse(text: &str) -> Option<LogLevel> {
         Some(match text.to_ascii_lowercase().as_str() {
             "debug" => LogLevel::Debug,
@@ -63,7 +62,7 @@ impl LogLevel {
         })
     }
 
-    /// Its name.
+    /// Returns the level's name.
     pub fn as_str(self) -> &'static str {
         match self {
             LogLevel::Debug => "debug",
@@ -85,19 +84,19 @@ impl LogLevel {
     }
 }
 
-/// The form of a line.
+/// The format of a log line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
     /// One JSON object.
     Json,
-    /// Columns for people.
+    /// Human-readable columns.
     Console,
 }
 
-/// Where lines go.
+/// A destination for log lines.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LogOutput {
-    /// Standard error; also `default`, since systemd gathers it.
+    /// Standard error. This is also `default`, because systemd collects it.
     Stderr,
     /// Standard output.
     Stdout,
@@ -108,7 +107,7 @@ pub enum LogOutput {
 }
 
 impl LogOutput {
-    /// The output of this name; what is no known name is a path.
+    /// Parses an output name. An unknown name is a file path.
     pub fn parse(name: &str) -> LogOutput {
         match name {
             "default" | "stderr" => LogOutput::Stderr,
@@ -119,14 +118,14 @@ impl LogOutput {
     }
 }
 
-/// When a log file is replaced and which old ones are kept.
+/// When a log file is rotated, and which old files are kept.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Rotation {
-    /// Size at which the file is replaced.
+    /// The size at which the file is rotated.
     pub size_bytes_max: u64,
-    /// Days an old file is kept; 0 is for ever.
+    /// Days to keep an old file; 0 is no limit.
     pub age_days_max: u64,
-    /// Old files to keep; 0 is all.
+    /// The number of old files to keep; 0 keeps all.
     pub backups_max: u64,
 }
 
@@ -135,11 +134,11 @@ pub struct Rotation {
 pub struct LogConfig {
     /// The lowest level that is written.
     pub level: LogLevel,
-    /// The form of a line.
+    /// The format of a line.
     pub format: LogFormat,
-    /// Where lines go.
+    /// The destinations.
     pub outputs: Vec<LogOutput>,
-    /// How the one log file is rotated, if at all.
+    /// How the single log file is rotated, if at all.
     pub rotation: Option<Rotation>,
 }
 
@@ -153,15 +152,15 @@ struct Record {
     fields: Vec<(String, serde_json::Value)>,
 }
 
-/// The target of events that were thinned out before they were put together.
+/// The target of events that the caller has already sampled, to avoid formatting their fields.
 pub(crate) const SAMPLED: &str = "sampled";
-/// Kinds of lines that are counted apart; more of them share their counts.
+/// The number of samplers. Call sites are hashed to them, so two call sites may share a sampler.
 const SAMPLERS: usize = 1024;
 
-/// The threshold of the process's logger, which may change while it runs.
+/// The global logger's level, which can change at run time.
 static THRESHOLD: OnceLock<Arc<AtomicU8>> = OnceLock::new();
 
-/// A `tracing` layer that writes zap-shaped lines.
+/// A `tracing` layer that writes lines in zap's format.
 #[derive(Debug)]
 pub struct ZapLayer {
     /// The lowest [`LogLevel`] that is written.
@@ -172,8 +171,8 @@ pub struct ZapLayer {
     started: Instant,
 }
 
-/// Opens the outputs and makes the layer the process's logger. The error text
-/// is etcd's for an output that cannot be opened.
+/// Opens the outputs and installs the global logger. An output that cannot be opened gets etcd's error
+/// message.
 pub fn init(config: &LogConfig) -> Result<(), String> {
     let layer = ZapLayer::open(config)?;
     // A second call fails below.
@@ -182,8 +181,8 @@ pub fn init(config: &LogConfig) -> Result<(), String> {
     tracing::subscriber::set_global_default(subscriber).map_err(|error| error.to_string())
 }
 
-/// Changes what the process logs from now on; false if there is no level of that name. Besides zap's names it knows
-/// those of etcd 3.4.
+/// Changes the log level. Accepts the level names of zap and of etcd 3.4, and returns false for any other
+/// name.
 pub fn set_level(name: &str) -> bool {
     let level = match name.to_ascii_uppercase().as_str() {
         "" => None,
@@ -195,13 +194,13 @@ pub fn set_level(name: &str) -> bool {
     };
     if let (Some(level), Some(threshold)) = (level, THRESHOLD.get()) {
         let announce = || tracing::info!("the log level becomes {}", level.as_str());
-        // With the more verbose of the two levels, so that it is written.
+        // Log the change while the more verbose of the two levels is in effect.
         let before = threshold.load(Ordering::Relaxed) <= level as u8;
         if before {
             announce();
         }
         threshold.store(level as u8, Ordering::Relaxed);
-        // Whether an event is wanted was decided when it first happened.
+        // `tracing` caches for each call site whether it is enabled.
         tracing::callsite::rebuild_interest_cache();
         if !before {
             announce();
@@ -210,10 +209,11 @@ pub fn set_level(name: &str) -> bool {
     level.is_some()
 }
 
-/// Writes what `config::load` had to say before there was a logger.
+/// Logs the notices that `config::load` produced before the logger existed.
 pub fn write_notices(notices: &[Notice]) {
     for notice in notices {
-        // Names known only at run time travel as one field of pairs, which keeps their order.
+        // `tracing` needs static field names, so dynamic fields are passed as one JSON list of pairs, which
+        // keeps their order.
         let zap_fields = serde_json::json!(notice.fields).to_string();
         match notice.level {
             LogLevel::Debug => tracing::debug!(zap_fields, "{}", notice.msg),
@@ -236,7 +236,7 @@ impl ZapLayer {
         Ok(ZapLayer::new(threshold, config.format, sinks))
     }
 
-    /// A layer that writes to any writer.
+    /// Creates a layer that writes to `writer`.
     pub fn to_writer(level: LogLevel, format: LogFormat, writer: Box<dyn io::Write + Send>) -> ZapLayer {
         let threshold = Arc::new(AtomicU8::new(level as u8));
         ZapLayer::new(threshold, format, vec![Sink::Writer(writer)])
@@ -247,7 +247,7 @@ impl ZapLayer {
         ZapLayer { threshold, format, sinks: Mutex::new(sinks), samplers, started: Instant::now() }
     }
 
-    /// Whether this is not one of too many equal events. Those that are made at one place count as equal.
+    /// Returns whether the event passes sampling, which counts events per call site.
     fn samples(&self, metadata: &tracing::Metadata<'_>) -> bool {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(metadata.callsite());
         metadata.target() == SAMPLED || self.samplers[hash as usize % SAMPLERS].takes(self.started)
@@ -267,7 +267,7 @@ impl ZapLayer {
 
 impl<S: Subscriber> Layer<S> for ZapLayer {
     fn enabled(&self, metadata: &tracing::Metadata<'_>, _: Context<'_, S>) -> bool {
-        // An error event may turn out to be a panic or fatal one.
+        // An error event may be raised to the panic or fatal level by its fields.
         self.writes(LogLevel::of(*metadata.level())) || *metadata.level() == Level::ERROR
     }
 
@@ -302,7 +302,7 @@ impl<S: Subscriber> Layer<S> for ZapLayer {
     }
 }
 
-/// `directory/file.rs:line`, as zap shortens it.
+/// Formats the caller as `directory/file.rs:line`, like zap.
 fn caller(file: Option<&str>, line: Option<u32>) -> String {
     let file = file.unwrap_or("unknown");
     let mut slashes = file.rmatch_indices('/').map(|(at, _)| at);

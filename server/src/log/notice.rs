@@ -1,11 +1,11 @@
-//! What was found out before there was a logger.
+//! Log messages that are produced before the logger exists.
 
 use super::LogLevel;
 
 /// A line to log once the logger exists.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Notice {
-    /// Its level.
+    /// The log level.
     pub level: LogLevel,
     /// The message.
     pub msg: String,

@@ -1,7 +1,7 @@
-//! Where lines go: streams, files, rotated files, the systemd journal.
+//! Log outputs: standard streams, files, rotated files and the systemd journal.
 //!
-//! Writes are whole lines. A write that fails is dropped: logging must not stop
-//! the server, and there is nowhere to report it. A reader that has stopped is not waited for (`stream.rs`).
+//! Lines are written whole. A failed write is dropped, because logging must not stop the server and the
+//! failure cannot be reported anywhere. A stalled reader does not block the server either (see [`Stream`]).
 
 use std::fs::{File, OpenOptions, Permissions};
 use std::io::{self, Write};
@@ -21,7 +21,7 @@ pub(super) enum Sink {
     Stderr(Stream<io::Stderr>),
     Stdout(Stream<io::Stdout>),
     Journal(UnixDatagram),
-    /// Perhaps a named pipe.
+    /// A file, which may be a named pipe.
     File(Stream<File>),
     Writer(Box<dyn Write + Send>),
     Rotated(RotatedFile),
@@ -51,7 +51,7 @@ impl Sink {
                     socket.connect(JOURNAL_SOCKET)?;
                     Ok(socket)
                 });
-                // Without a journal standard error is the better place than nowhere.
+                // Fall back to standard error if there is no journal.
                 Ok(connected.map_or_else(|_| Self::stderr(), Sink::Journal))
             }
             LogOutput::File(path) => match rotation {
@@ -69,7 +69,7 @@ impl Sink {
         Sink::Stderr(Stream::new(io::stderr()))
     }
 
-    /// How many lines were dropped because nobody read them, when somebody reads again.
+    /// Returns the number of dropped lines once a stalled reader has resumed.
     pub(super) fn recovered(&mut self) -> Option<u64> {
         match self {
             Sink::Stderr(stream) => stream.recovered(),
@@ -92,8 +92,8 @@ impl Sink {
     }
 }
 
-/// The journal's native protocol; the length form because a console line's
-/// message may contain a line break.
+/// Encodes an entry in the journal's native protocol. The message is length-prefixed, because a console line
+/// may contain a newline.
 fn journal_entry(level: LogLevel, line: &str) -> Vec<u8> {
     let priority = match level {
         LogLevel::Debug => 7,
@@ -117,8 +117,8 @@ fn open_append(path: &Path, mode: u32) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).mode(mode).open(path)
 }
 
-/// A file that is renamed when it is full. Names of old files are those of the
-/// rotation library etcd uses: `name-2006-01-02T15-04-05.000.ext`.
+/// A file that is renamed when it is full. Old files are named as by etcd's rotation library:
+/// `name-2006-01-02T15-04-05.000.ext`.
 #[derive(Debug)]
 pub(crate) struct RotatedFile {
     path: PathBuf,
@@ -136,7 +136,7 @@ impl RotatedFile {
     /// Opens a file that only its owner can read. An existing file keeps its mode unless all users have access.
     pub(crate) fn open_private(path: &Path, rotation: Rotation) -> io::Result<RotatedFile> {
         let file = open_append(path, 0o600)?;
-        // A link such as /dev/stdout leads to a file that another program owns.
+        // A link such as /dev/stdout leads to a file that another process owns.
         let found = path.symlink_metadata()?;
         if found.is_file()
             && found.permissions().mode() & 0o007 != 0
@@ -163,8 +163,8 @@ impl RotatedFile {
     }
 
     fn rotate(&mut self, now: SystemTime) -> io::Result<()> {
-        // Milliseconds name a file. Names must rise even when several rotations fall
-        // into one: the oldest are removed by name.
+        // Names have millisecond resolution and must be strictly increasing, because the oldest files are
+        // found by name.
         let mut at = now.max(self.last_rotation + Duration::from_millis(1));
         while self.backup_path(at).exists() {
             at += Duration::from_millis(1);
@@ -201,7 +201,7 @@ impl RotatedFile {
                 let path = entry.ok()?.path();
                 let name = path.file_name()?.to_str()?;
                 let stamp = name.strip_prefix(&prefix)?.strip_suffix(&ext)?;
-                // Only what this rotation wrote may be deleted.
+                // Delete only files that rotation created.
                 let is_stamp =
                     stamp.len() == 23 && stamp.as_bytes()[10] == b'T' && stamp.starts_with(char::is_numeric);
                 is_stamp.then(|| (stamp.to_owned(), path.clone()))

@@ -1,28 +1,28 @@
-//! Thins out lines that repeat too often, as etcd's logger does: of one kind, the first hundred of a second are
-//! written and then each hundredth.
+//! Samples repetitive log lines as etcd's logger does: in each second, the first hundred lines of a kind are
+//! written, and then every hundredth.
 //!
-//! A client that sends far more than the server can do would otherwise have it write a line for each of its slow
-//! requests, and spend more on these than on requests.
+//! Without sampling, an overloaded server would log every slow request, and spend more time on logging than
+//! on requests.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
-/// Lines of a kind that are written in a second before they are thinned out.
+/// The number of lines per second that are written before sampling starts.
 const FIRST: u64 = 100;
-/// Which of the others are written.
+/// After that, one in this many lines is written.
 const EACH: u64 = 100;
 
-/// Counts lines of one kind, or of kinds that share it.
+/// Counts the lines of one kind in the current second.
 #[derive(Debug, Default)]
 pub(crate) struct Sampler(AtomicU64);
 
 impl Sampler {
-    /// Whether a line that is due now is to be written. It counts as one in any case.
+    /// Counts a line, and returns whether to write it.
     pub(crate) fn takes(&self, since_start: Instant) -> bool {
         self.count(since_start.elapsed().as_secs())
     }
 
-    /// The upper half has the second, the lower one the lines in it.
+    /// The counter's upper 32 bits hold the second, and the lower 32 bits the number of lines in that second.
     fn count(&self, second: u64) -> bool {
         let next = |before: u64| if before >> 32 == second { before + 1 } else { second << 32 | 1 };
         let before = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |before| Some(next(before)));

@@ -1,7 +1,7 @@
-//! An output that others read: a pipe, a socket or a terminal, whose reader may have stopped.
+//! A log output whose reader may stall: a pipe, a socket or a terminal.
 //!
-//! Whoever logs is a thread that the member needs, so no write waits for long. Lines that find no room are
-//! dropped and counted until there is room again.
+//! The threads that log are needed to run the member, so a write never blocks for long. While the output is
+//! full, lines are dropped and counted.
 
 use std::io::{self, Write};
 use std::os::fd::AsFd;
@@ -10,16 +10,16 @@ use std::time::Duration;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
-/// How long a reader that falls behind is waited for. Once it has lost a line it is not waited for any more.
+/// How long to wait for a slow reader. After a line has been dropped, writes do not wait at all.
 const PATIENCE: Duration = Duration::from_millis(100);
-/// A pipe with room takes as many bytes without waiting (`PIPE_BUF`).
+/// A writable pipe accepts this many bytes without blocking (`PIPE_BUF`).
 const PIECE_BYTES: usize = 4096;
 
-/// See the module.
+/// A writer that drops lines instead of blocking.
 pub(super) struct Stream<W> {
     out: W,
     lost: u64,
-    /// The last line was written in part.
+    /// Whether the last line was written only in part.
     torn: bool,
 }
 
@@ -45,13 +45,13 @@ impl<W: Write + AsFd> Stream<W> {
         self.out.flush()
     }
 
-    /// How many lines were dropped, once there is room to say so.
+    /// Returns and resets the number of dropped lines, once the output is writable again.
     pub(super) fn recovered(&mut self) -> Option<u64> {
         let recovered = self.lost > 0 && self.has_room(Duration::ZERO);
         recovered.then(|| std::mem::take(&mut self.lost))
     }
 
-    /// Whether a write would not wait. One that fails does not wait either.
+    /// Returns whether a write would complete or fail without blocking.
     fn has_room(&self, patience: Duration) -> bool {
         let limit = Timespec { tv_sec: 0, tv_nsec: patience.subsec_nanos().into() };
         loop {

@@ -1,4 +1,4 @@
-//! Line shapes, levels and rotation.
+//! Tests of line formats, levels and rotation.
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, UNIX_EPOCH};

@@ -1,7 +1,5 @@
-//! Families of etcd's that count what a member here does not do: the gRPC proxy's work, the
-//! marshalling of a snapshot in one piece. Zero is the true number; dashboards find what they ask for.
-//!
-//! Whoever builds one of these features takes its families out of here.
+//! Families that etcd exports for work that a Cairn member never does: gRPC proxying, and marshalling a
+//! snapshot in one piece. They are exported as zero, so that dashboards find them.
 
 use super::text::{Histogram, Kind, Page};
 

@@ -1,4 +1,4 @@
-//! The memory of long answers that clients have not read yet.
+//! Metrics of the memory budget for large responses that clients have not read yet.
 
 use std::sync::OnceLock;
 
@@ -6,7 +6,7 @@ use cairn_net::budget::{Budget, Usage};
 
 use super::text::{Kind, Page};
 
-/// What those answers may take, once the member serves clients.
+/// The budget, which is set when the member starts.
 #[derive(Debug, Default)]
 pub(super) struct Answers(OnceLock<Budget>);
 

@@ -1,7 +1,7 @@
-//! How long commands took to be applied, by kind and outcome.
+//! Apply durations by operation and outcome.
 //!
-//! The state machine has no clock: what is measured is the turn of the node's thread that applied them,
-//! shared evenly among its commands.
+//! The state machine has no clock. The duration of a batch of the event loop is therefore divided evenly
+//! among the commands that the batch applied.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ impl ApplyMetrics {
         Self { slow: Counter::default(), seconds }
     }
 
-    /// A turn took `took` and moved the counts on.
+    /// Records a batch that raised the counts of applied commands from `before` to `now`.
     pub(super) fn turn(&self, before: &AppliedOps, now: &AppliedOps, took: Duration, slow: bool) {
         let applied = |op: usize, ok: usize| now[op][ok] - before[op][ok];
         let all: u64 = (0..APPLIED_OPS.len()).map(|op| applied(op, 0) + applied(op, 1)).sum();

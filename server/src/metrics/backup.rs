@@ -1,4 +1,4 @@
-//! What became of scheduled backups.
+//! Metrics of scheduled backups.
 
 use std::sync::{Mutex, OnceLock, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -8,11 +8,11 @@ use serde_json::{Value, json};
 use super::text::{Counter, Gauge, Page};
 use crate::backup::Schedule;
 
-/// See the module.
+/// The outcomes of scheduled backups, and the newest known backup.
 #[derive(Debug, Default)]
 pub(crate) struct BackupMetrics {
     schedule: OnceLock<Schedule>,
-    /// The name of the newest backup that this member knows, whoever wrote it.
+    /// The name of the newest known backup, which another member may have written.
     newest: Mutex<String>,
     successes: Counter,
     failures: Counter,
@@ -22,18 +22,18 @@ pub(crate) struct BackupMetrics {
 }
 
 impl BackupMetrics {
-    /// There will be backups: only then are they counted.
+    /// Enables these metrics, which are exported only if backups are scheduled.
     pub(crate) fn scheduled(&self, schedule: Schedule) {
         // Set once, when the member starts.
         let _ = self.schedule.set(schedule);
     }
 
-    /// There is a backup of this name, and none that is newer.
+    /// Records the name of the newest backup.
     pub(crate) fn found(&self, newest: &str) {
         newest.clone_into(&mut self.newest.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// For the status page; null without scheduled backups.
+    /// Returns the summary for the status page, or null if no backups are scheduled.
     pub(crate) fn report(&self) -> Value {
         let Some(schedule) = self.schedule.get() else { return Value::Null };
         let due = schedule.last_due(SystemTime::now()).duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! When certificates expire.
+//! Metrics of certificate expiry.
 
 use std::fmt;
 use std::sync::OnceLock;

@@ -1,11 +1,11 @@
-//! Counts of calls and messages, as a layer around every service.
+//! Counts gRPC calls and messages, as a tower layer around every service.
 //!
-//! It sees what the wire sees: a call is handled when its status is known, which may be in the headers,
-//! in the trailers or, if the client goes away first, never; etcd counts that as `Canceled`. Messages are
-//! counted by walking the length prefixes of both bodies; nothing is copied. Methods that etcd does not
-//! have are not counted, so that a client cannot make up series.
+//! A call counts as handled when its status appears in the headers or trailers. If the client goes away
+//! first, the call counts as `Canceled`, as in etcd. Messages are counted from the length prefixes in both
+//! bodies, without copying. Methods that etcd lacks are not counted, so that a client cannot create arbitrary
+//! series.
 //!
-//! Invariant: a call that was started is handled exactly once.
+//! Invariant: every started call is counted as handled exactly once.
 
 mod direct;
 mod durations;
@@ -28,7 +28,7 @@ use tower::{Layer, Service};
 use super::text::{Counter, Histogram, Page};
 use durations::Durations;
 
-/// Services with their methods; one that is no plain call has its type behind a colon.
+/// The services and their methods. A streaming method has its type after a colon.
 const SERVICES: [(&str, &str); 9] = [
     (
         "etcdserverpb.Auth",
@@ -72,10 +72,10 @@ const CODES: [&str; 17] = [
 const CANCELED: usize = 1;
 const UNKNOWN: usize = 2;
 
-/// Upper bounds of the durations of calls, in seconds.
+/// The bucket bounds for call durations, in seconds.
 const HANDLING_SECONDS: [f64; 11] = [0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
 
-/// Versions that clients may name before the rest is counted as unknown.
+/// The maximum number of distinct client versions. Further versions count as unknown.
 const CLIENT_VERSIONS_MAX: usize = 32;
 const UNKNOWN_VERSION: &str = "unknown";
 static CLIENT_VERSION: HeaderName = HeaderName::from_static("client-api-version");
@@ -97,17 +97,17 @@ struct Method {
 #[derive(Debug)]
 pub(super) struct GrpcMetrics {
     methods: BTreeMap<String, Arc<Method>>,
-    /// The same by number.
+    /// The same methods by index, for the direct path.
     ordered: Vec<Arc<Method>>,
     received_bytes: Counter,
     sent_bytes: Counter,
     durations: Durations,
-    /// By the version that the client names and the type of the call.
+    /// Unary and streaming calls by the client's API version.
     clients: RwLock<BTreeMap<String, [Counter; 2]>>,
 }
 
 impl GrpcMetrics {
-    /// `extensive` adds how long calls take.
+    /// `extensive` adds histograms of call durations.
     pub(super) fn new(extensive: bool) -> Self {
         let mut methods = BTreeMap::new();
         for (service, names) in SERVICES {
@@ -203,7 +203,7 @@ impl GrpcMetrics {
     }
 }
 
-/// Counts what passes through the services that it is put around.
+/// A tower layer that counts the calls and messages of the services that it wraps.
 #[derive(Clone, Debug)]
 pub struct GrpcMetricsLayer {
     metrics: Arc<GrpcMetrics>,
@@ -214,7 +214,7 @@ impl GrpcMetricsLayer {
         Self { metrics }
     }
 
-    /// Puts the layer around all of `routes`.
+    /// Wraps all of `routes` in the layer.
     pub fn around(self, mut routes: Routes) -> Routes {
         let inner = std::mem::take(routes.axum_router_mut());
         *routes.axum_router_mut() = inner.layer(self);
@@ -229,7 +229,7 @@ impl<S> Layer<S> for GrpcMetricsLayer {
     }
 }
 
-/// See [`GrpcMetricsLayer`].
+/// A service wrapped by [`GrpcMetricsLayer`].
 #[derive(Clone, Debug)]
 pub struct GrpcMetricsService<S> {
     inner: S,
@@ -271,13 +271,13 @@ where
     }
 }
 
-/// The status in headers or trailers, if there is one.
+/// Returns the gRPC status code in the headers or trailers, if any.
 fn status(headers: &HeaderMap) -> Option<usize> {
     let code = headers.get("grpc-status")?.to_str().ok().and_then(|code| code.parse().ok());
     Some(code.filter(|code| *code < CODES.len()).unwrap_or(UNKNOWN))
 }
 
-/// The words of a status. Those of refusals need no escapes but for blanks.
+/// Returns the status message. Only spaces are unescaped, which suffices for the errors of a promotion.
 fn message(headers: &HeaderMap) -> String {
     let message = headers.get("grpc-message").and_then(|message| message.to_str().ok());
     message.unwrap_or_default().replace("%20", " ")
@@ -293,7 +293,7 @@ struct Call {
 }
 
 impl Call {
-    /// `None` for methods that etcd does not have.
+    /// Counts the start of a call. Returns `None` for methods that etcd lacks.
     fn start(metrics: &Arc<GrpcMetrics>, path: &str, headers: &HeaderMap) -> Option<Self> {
         let method = metrics.methods.get(path)?;
         method.started.inc();
@@ -313,7 +313,7 @@ impl Drop for Call {
     }
 }
 
-/// Whose messages a body carries.
+/// The direction of a body, with the counters for its messages.
 #[derive(Debug)]
 enum Counts {
     Received(Arc<GrpcMetrics>, Arc<Method>),
@@ -385,7 +385,8 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Counted<B> {
     }
 }
 
-/// Finds the messages in a body: a flag and a length in front of each, cut anywhere by frames.
+/// Finds the gRPC messages in a body. Each has a five-byte prefix with its length, and frames may split it
+/// anywhere.
 #[derive(Debug, Default)]
 struct Prefixes {
     prefix: [u8; 5],

@@ -1,4 +1,4 @@
-//! What the health probes over HTTP were answered.
+//! The results of HTTP health checks.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};

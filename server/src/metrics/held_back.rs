@@ -1,4 +1,4 @@
-//! How often clients were held back so that others are served.
+//! Metrics of client requests that fair scheduling delayed or a rate limit rejected.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 

@@ -1,6 +1,6 @@
-//! Requests of the v2 API for keys, under etcd's names.
+//! Metrics of the v2 keys API, under etcd's names.
 //!
-//! As in etcd a method has its series from its first request on, and long polls are not counted.
+//! As in etcd, a method's series appear with its first request, and long polls are not counted as requests.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -14,7 +14,7 @@ use super::text::{Counter, Gauge, Histogram, Kind, Page};
 struct Method {
     received: Counter,
     durations: Histogram,
-    /// By status.
+    /// Failures by HTTP status.
     failed: BTreeMap<u16, Counter>,
 }
 
@@ -28,7 +28,7 @@ impl Default for Method {
     }
 }
 
-/// Counters by method, and of reads and long polls.
+/// Request counters by method, and counters of reads and long polls.
 #[derive(Debug, Default)]
 pub(super) struct KeysMetrics {
     methods: Mutex<BTreeMap<&'static str, Method>>,
@@ -66,7 +66,7 @@ impl KeysMetrics {
         }
     }
 
-    /// `changes` are those of the store.
+    /// `changes` holds the v2 store's write statistics.
     pub(super) fn encode(&self, page: &mut Page, changes: &Stats) {
         let help = "Total number of expired keys of the v2 API.";
         let name = "etcd_debugging_store_expires_total";

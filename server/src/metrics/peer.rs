@@ -1,7 +1,7 @@
-//! What goes to and comes from each peer, under etcd's names and label names.
+//! Traffic and connection metrics for each peer, under etcd's names and labels.
 //!
-//! [`super::Metrics::peer`] hands out one [`PeerMetrics`] a peer; whoever carries messages keeps it, so
-//! that counting takes no lock.
+//! [`super::Metrics::peer`] returns one shared [`PeerMetrics`] per peer. A caller that keeps it can count
+//! without a lock.
 
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -59,22 +59,22 @@ pub struct PeerMetrics {
     pub received_failures: Counter,
     /// Times that the connection was lost.
     pub disconnected: Counter,
-    /// 1 while we are connected.
+    /// 1 while the peer is connected.
     pub active: Gauge,
     /// Round trips, in seconds.
     pub round_trip: Histogram,
     trips: Mutex<Trips>,
-    /// Snapshots on their way to the peer.
+    /// Snapshots that are being sent to the peer.
     pub snapshot_sends: Gauge,
     /// Snapshots sent.
     pub snapshot_send_success: Counter,
-    /// Snapshots whose sending failed.
+    /// Snapshots that could not be sent.
     pub snapshot_send_failures: Counter,
-    /// Snapshots on their way from the peer.
+    /// Snapshots that are being received from the peer.
     pub snapshot_receives: Gauge,
     /// Snapshots received.
     pub snapshot_receive_success: Counter,
-    /// Snapshots whose receiving failed.
+    /// Snapshots that could not be received.
     pub snapshot_receive_failures: Counter,
     /// How long sending a snapshot took, in seconds.
     pub snapshot_send_seconds: Histogram,
@@ -105,24 +105,24 @@ impl PeerMetrics {
         }
     }
 
-    /// The peer answered after this time.
+    /// Records the round-trip time of a probe.
     pub fn answered(&self, after: Duration) {
         self.round_trip.seconds(after);
         self.trips.lock().unwrap_or_else(PoisonError::into_inner).add(after.as_secs_f64() * 1000.0);
     }
 
-    /// What the v2 API tells of the peer.
+    /// Returns the peer's statistics for the v2 API.
     pub fn follower_stats(&self) -> FollowerStats {
         let stats = self.trips.lock().unwrap_or_else(PoisonError::into_inner).stats();
         FollowerStats { fail: self.sent_failures.value(), ..stats }
     }
 
-    /// We are connected to the peer.
+    /// Records that the peer is connected.
     pub fn connected(&self) {
         self.active.set(1);
     }
 
-    /// A message to the peer was lost, and with it, if there was one, the connection.
+    /// Records a failed send, and a disconnect if the peer was connected.
     pub fn unreachable(&self) {
         self.sent_failures.inc();
         if self.active.value() != 0 {
@@ -131,7 +131,7 @@ impl PeerMetrics {
         }
     }
 
-    /// `local` and `remote` are member ids as operators write them.
+    /// `local` and `remote` are member IDs in hexadecimal.
     pub(super) fn encode(&self, page: &mut Page, local: &str, remote: &str) {
         let both = &[("Local", local), ("Remote", remote)];
         let (to, from) = (&[("To", remote)], &[("From", remote)]);

@@ -1,6 +1,6 @@
-//! What the kernel knows of this process, read from `/proc` at each scrape.
+//! Process metrics, read from `/proc` at each scrape.
 //!
-//! A file that cannot be read leaves its metrics out: a wrong number is worse than none.
+//! If a file cannot be read, its metrics are omitted instead of being reported with wrong values.
 
 use std::fs;
 
@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 
 use super::text::{Kind, Page};
 
-/// The unit of times in `/proc`: Linux shows user space 100 a second on every architecture.
+/// The unit of times in `/proc`. Linux reports 100 ticks per second to user space on every architecture.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// Adds the `process_*` and `os_fd_*` families, and the tasks of `runtimes`.
@@ -34,7 +34,7 @@ pub(super) fn encode(page: &mut Page, runtimes: &[Handle]) {
     let kilobytes = |name| status.as_deref().and_then(|status| field_kilobytes(status, name));
     gauge("process_resident_memory_bytes", "Resident memory size in bytes.", kilobytes("VmRSS:"));
     let threads = status.as_deref().and_then(|status| field(status, "Threads:"));
-    // Dashboards ask for these two; a task is what a goroutine is.
+    // Dashboards expect these two Go metrics. Tokio tasks are reported as goroutines.
     gauge("go_threads", "Number of OS threads.", threads);
     let tasks: usize = runtimes.iter().map(|runtime| runtime.metrics().num_alive_tasks()).sum();
     gauge("go_goroutines", "Number of the runtimes' tasks that currently exist.", Some(tasks as f64));
@@ -53,7 +53,7 @@ pub(super) fn encode(page: &mut Page, runtimes: &[Handle]) {
     let help = "Total user and system CPU time spent in seconds.";
     page.sample("process_cpu_seconds_total", Kind::Counter, help, &[], cpu);
 
-    // The kernel counts them for the whole network namespace, and so does Go's collector.
+    // These counters cover the whole network namespace, as in Go's collector.
     let netstat = read("/proc/self/net/netstat");
     let mut octets = |name, help: &str, field| {
         if let Some(octets) = netstat.as_deref().and_then(|netstat| octets_of(netstat, field)) {
@@ -72,7 +72,8 @@ pub(super) fn encode_panics(page: &mut Page, name: &'static str) {
     page.sample(name, Kind::Counter, help, &[], cairn_net::panics::contained() as f64);
 }
 
-/// A number of the table `IpExt` of `/proc/self/net/netstat`, which has its names in one line and its numbers in the next.
+/// Reads a value from the `IpExt` table of `/proc/self/net/netstat`, which has one line of names and one of
+/// values.
 fn octets_of(netstat: &str, name: &str) -> Option<u64> {
     let mut lines = netstat.lines().filter_map(|line| line.strip_prefix("IpExt: "));
     let (names, numbers) = (lines.next()?, lines.next()?);
@@ -80,7 +81,7 @@ fn octets_of(netstat: &str, name: &str) -> Option<u64> {
     numbers.split(' ').nth(at)?.parse().ok()
 }
 
-/// A soft limit of `/proc/self/limits`; -1 says that there is none, as Go's collector does.
+/// Reads a soft limit from `/proc/self/limits`. As in Go's collector, -1 means unlimited.
 fn soft_limit(limits: &str, name: &str) -> Option<f64> {
     let line = limits.lines().find_map(|line| line.strip_prefix(name))?;
     match line.split_whitespace().next()? {
@@ -89,18 +90,18 @@ fn soft_limit(limits: &str, name: &str) -> Option<f64> {
     }
 }
 
-/// A size of `/proc/self/status`, in bytes.
+/// Reads a size from `/proc/self/status`, in bytes.
 fn field_kilobytes(status: &str, name: &str) -> Option<f64> {
     field(status, name).map(|kilobytes| kilobytes * 1024.0)
 }
 
-/// A number of `/proc/self/status`.
+/// Reads a number from `/proc/self/status`.
 fn field(status: &str, name: &str) -> Option<f64> {
     let line = status.lines().find_map(|line| line.strip_prefix(name))?;
     line.split_whitespace().next()?.parse().ok()
 }
 
-/// When the machine was started, in seconds of unix time.
+/// Reads the machine's boot time, in Unix seconds.
 fn boot_seconds(stat: &str) -> Option<f64> {
     stat.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()
 }
@@ -114,7 +115,7 @@ struct Stat {
 
 impl Stat {
     fn parse(stat: &str) -> Option<Self> {
-        // The name, in parentheses, may hold anything.
+        // The process name, in parentheses, may contain any character.
         let (_, rest) = stat.rsplit_once(") ")?;
         let field = |number: usize| rest.split(' ').nth(number - 3)?.parse::<f64>().ok();
         Some(Self { cpu_ticks: field(14)? + field(15)?, start_ticks: field(22)? })

@@ -1,4 +1,4 @@
-//! What `--proxy` counts, under etcd's names.
+//! Metrics of the HTTP proxy (`--proxy`), under etcd's names.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::text::{Counter, Histogram, Page};
 
-/// Counters by method; statuses and reasons are few.
+/// Counters by HTTP method. The sets of statuses and reasons are small.
 #[derive(Debug, Default)]
 pub(crate) struct ProxyMetrics {
     counts: Mutex<Counts>,
@@ -20,7 +20,7 @@ struct Counts {
     durations: BTreeMap<String, Histogram>,
 }
 
-/// A method of HTTP; whatever else a client makes up shares one series.
+/// Returns the label for an HTTP method. Nonstandard methods share one label.
 fn label(method: &http::Method) -> String {
     match method.as_str() {
         known @ ("GET" | "PUT" | "POST" | "DELETE" | "HEAD" | "OPTIONS" | "PATCH") => known.to_owned(),
@@ -33,12 +33,12 @@ impl ProxyMetrics {
         self.counts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A request has come.
+    /// Records an incoming request.
     pub(crate) fn request(&self, method: &http::Method) {
         self.counts().requests.entry(label(method)).or_default().inc();
     }
 
-    /// A member has answered.
+    /// Records a member's response.
     pub(crate) fn handled(&self, method: &http::Method, status: u16, took: Duration) {
         let mut counts = self.counts();
         counts.handled.entry((label(method), status)).or_default().inc();
@@ -46,12 +46,12 @@ impl ProxyMetrics {
         durations.or_insert_with(|| Histogram::exponential(0.0005, 2.0, 13)).seconds(took);
     }
 
-    /// No member has taken it.
+    /// Records a request that could not be forwarded.
     pub(crate) fn dropped(&self, method: &http::Method, reason: &'static str) {
         self.counts().dropped.entry((label(method), reason)).or_default().inc();
     }
 
-    /// The text of `/metrics`.
+    /// Renders `/metrics`.
     pub(crate) fn encode(&self) -> String {
         let counts = self.counts();
         let mut page = Page::default();

@@ -1,7 +1,7 @@
-//! How long requests spent in each stage on their way through the member.
+//! Histograms of the time that requests spend in each stage.
 //!
-//! Whoever runs the node counts for itself ([`StageCounts`]) and passes the numbers on a few times in a second; the end
-//! of a call is counted at once. Nothing here measures.
+//! The event loop accumulates its measurements in [`StageCounts`] and adds them a few times per second. The
+//! send stage is recorded directly.
 
 use std::time::Duration;
 
@@ -11,25 +11,25 @@ use super::text::{Histogram, Page};
 const BOUNDS: [u32; 13] =
     [10, 30, 100, 300, 1_000, 3_000, 10_000, 30_000, 100_000, 300_000, 1_000_000, 3_000_000, 10_000_000];
 
-/// A part of a request's way.
+/// A stage in the handling of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Stage {
-    /// Until the node took it in.
+    /// Waiting for the node to accept the request.
     Queue,
-    /// Until a quorum agreed, this member's own log excepted.
+    /// Waiting for a quorum, excluding this member's WAL sync.
     Raft,
-    /// Until this member's log was durable.
+    /// Waiting for this member's WAL sync.
     Fsync,
-    /// Until its command was applied.
+    /// Applying the command.
     Apply,
-    /// Until its keys were read.
+    /// Reading the keys.
     Read,
-    /// Until its answer was encoded and given to the connection.
+    /// Encoding the response and handing it to the connection.
     Send,
 }
 
 impl Stage {
-    /// All of them, each at its own number.
+    /// All stages, indexed by their discriminants.
     pub(crate) const ALL: [Self; 6] =
         [Self::Queue, Self::Raft, Self::Fsync, Self::Apply, Self::Read, Self::Send];
 
@@ -45,7 +45,7 @@ impl Stage {
     }
 }
 
-/// Counts for one thread, until [`super::Metrics::add_stages`] takes them.
+/// Non-atomic counts, which accumulate until [`super::Metrics::add_stages`] takes them.
 #[derive(Debug, Default)]
 pub(crate) struct StageCounts([Counts; Stage::ALL.len()]);
 
@@ -56,7 +56,7 @@ struct Counts {
 }
 
 impl StageCounts {
-    /// A request was in a stage for so long.
+    /// Records the time that one request spent in a stage.
     pub(crate) fn count(&mut self, stage: Stage, micros: u32) {
         let counts = &mut self.0[stage as usize];
         counts.buckets[BOUNDS.partition_point(|bound| *bound < micros)] += 1;

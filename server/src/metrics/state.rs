@@ -1,4 +1,4 @@
-//! What the node publishes about itself ([`Status`]), as samples.
+//! Metrics derived from the node's published [`Status`].
 
 use cairn_core::api::AlarmKind;
 use cairn_core::node::{Role, Status};
@@ -19,7 +19,7 @@ pub(super) fn encode(page: &mut Page, status: &Status) {
     gauge("etcd_server_proposals_applied_total", "The last applied index.", status.applied);
     gauge("etcd_server_proposals_pending", "Requests that are not answered yet.", count(status.requests));
     gauge("etcd_mvcc_db_total_size_in_bytes", "The size of the backend's file in bytes.", status.db_size);
-    // 3.4's name of the same, which its dashboards use.
+    // etcd 3.4's name for the same metric, which its dashboards use.
     let help = "The size of the backend's file in bytes.";
     gauge("etcd_debugging_mvcc_db_total_size_in_bytes", help, status.db_size);
     let help = "The part of the backend's file that is in use, in bytes.";
@@ -54,7 +54,7 @@ fn encode_labelled(page: &mut Page, status: &Status) {
     let help = "Server or member ID in hexadecimal format.";
     page.sample("etcd_server_id", Kind::Gauge, help, &labels, 1);
     if let Some(version) = &status.cluster_version {
-        // As etcd shows it, without the patch number.
+        // Like etcd, omit the patch number.
         let short = version.rsplit_once('.').map_or(version.as_str(), |(short, _)| short);
         let help = "Which cluster version is running.";
         page.sample("etcd_cluster_version", Kind::Gauge, help, &[("cluster_version", short)], 1);

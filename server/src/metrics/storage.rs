@@ -1,19 +1,19 @@
-//! What the log, the backend and snapshots cost.
+//! Metrics of the WAL, the backend and snapshots.
 //!
-//! etcd's backend splits a commit into rebalance, spill and write. Here pages are merged and split in one
-//! step while rows are put into the tables, which is all counted as spill; rebalance is a true zero.
-//! A compaction removes index rows in the batches of the history, so the index itself is never paused.
+//! etcd splits a commit into rebalance, spill and write. Cairn merges and splits pages while it inserts rows,
+//! which all counts as spill, so rebalance is always zero. A compaction removes index rows in the same
+//! batches as the history, so the index pause is always zero too.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::text::{Counter, Gauge, Histogram, Page};
 
-/// How long an append to the log took, and where the time went.
+/// The durations of the two phases of a WAL append.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogTimes {
-    /// Writing.
+    /// The time spent writing.
     pub write: Duration,
-    /// Synchronising.
+    /// The time spent syncing.
     pub sync: Duration,
 }
 
@@ -160,7 +160,7 @@ impl StorageMetrics {
         let help = "The unix time of the last physical compaction.";
         page.gauge("etcd_debugging_mvcc_db_compaction_last", help, &[], &self.compaction_last);
         let help = "The number of currently open read transactions.";
-        // The one below the overlay is always open.
+        // The view below the overlay is always open.
         let open = 1 + self.open_views.value();
         page.sample("etcd_mvcc_db_open_read_transactions", super::Kind::Gauge, help, &[], open);
     }

@@ -1,17 +1,17 @@
-//! Counters, gauges and histograms of atomics, and the text that Prometheus scrapes.
+//! Atomic counters, gauges and histograms, and an encoder for Prometheus text format 0.0.4.
 //!
-//! etcd's names come from before OpenMetrics: it has gauges and histograms named `*_total` and counters
-//! without that ending, which the `OpenMetrics` writers rename. This writes format 0.0.4, where a name is
-//! what it is. Nothing here knows a metric; updates never wait and never allocate.
+//! etcd's names predate OpenMetrics: some gauges and histograms end in `_total` and some counters do not, so
+//! OpenMetrics encoders would rename them. This encoder writes names unchanged. Updates never block or
+//! allocate.
 //!
-//! Invariant: a histogram's buckets are cumulative and its count is that of the last one.
+//! Invariant: the encoded buckets of a histogram are cumulative, and its count equals the last bucket.
 
 use std::collections::BTreeMap;
 use std::fmt::{self, Write as _};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// A number that only grows.
+/// A monotonic counter.
 #[derive(Debug, Default)]
 pub struct Counter(AtomicU64);
 
@@ -26,18 +26,18 @@ impl Counter {
         self.0.fetch_add(count, Relaxed);
     }
 
-    /// The number.
+    /// Returns the current value.
     pub fn value(&self) -> u64 {
         self.0.load(Relaxed)
     }
 }
 
-/// A number that goes both ways.
+/// A value that can go up and down.
 #[derive(Debug, Default)]
 pub struct Gauge(AtomicI64);
 
 impl Gauge {
-    /// Replaces the number; what is larger than a gauge holds becomes the largest.
+    /// Sets the value, saturating at `i64::MAX`.
     pub fn set(&self, value: impl TryInto<i64>) {
         self.0.store(value.try_into().unwrap_or(i64::MAX), Relaxed);
     }
@@ -47,30 +47,30 @@ impl Gauge {
         self.0.fetch_add(count, Relaxed);
     }
 
-    /// The number.
+    /// Returns the current value.
     pub fn value(&self) -> i64 {
         self.0.load(Relaxed)
     }
 }
 
-/// How observations spread over buckets.
+/// A distribution of observations over buckets.
 #[derive(Debug)]
 pub struct Histogram {
     bounds: Vec<f64>,
-    /// One a bound, and one for what is above the last.
+    /// One count per bound, and a last count for larger values.
     counts: Vec<AtomicU64>,
     /// The bits of an `f64`.
     sum: AtomicU64,
 }
 
 impl Histogram {
-    /// Buckets with these upper bounds, which ascend.
+    /// Creates a histogram with these ascending upper bounds.
     pub fn new(bounds: Vec<f64>) -> Self {
         let counts = (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect();
         Self { bounds, counts, sum: AtomicU64::new(0) }
     }
 
-    /// `count` buckets; the first ends at `start`, each next one is `factor` times as wide.
+    /// Creates `count` buckets, whose bounds start at `start` and grow by `factor`.
     pub fn exponential(start: f64, factor: f64, count: usize) -> Self {
         Self::new(std::iter::successors(Some(start), |bound| Some(bound * factor)).take(count).collect())
     }
@@ -80,7 +80,7 @@ impl Histogram {
         self.observe_many(value, 1);
     }
 
-    /// Counts `count` observations of the same.
+    /// Counts `count` observations of the same value.
     pub fn observe_many(&self, value: f64, count: u64) {
         if count == 0 {
             return;
@@ -91,7 +91,7 @@ impl Histogram {
         let _ = self.sum.fetch_update(Relaxed, Relaxed, |bits| Some((f64::from_bits(bits) + more).to_bits()));
     }
 
-    /// Adds what somebody else has counted, a number a bucket.
+    /// Adds observations that were counted elsewhere, with one count per bucket.
     pub(super) fn add(&self, counts: &[u64], sum: f64) {
         for (bucket, count) in self.counts.iter().zip(counts).filter(|(_, count)| **count > 0) {
             bucket.fetch_add(*count, Relaxed);
@@ -99,7 +99,7 @@ impl Histogram {
         let _ = self.sum.fetch_update(Relaxed, Relaxed, |bits| Some((f64::from_bits(bits) + sum).to_bits()));
     }
 
-    /// Takes over what somebody else has counted, a number a bucket.
+    /// Replaces the contents with observations that were counted elsewhere, with one count per bucket.
     pub(super) fn load(&self, counts: &[u64], sum: f64) {
         assert_eq!(counts.len(), self.counts.len(), "one count a bucket");
         for (bucket, count) in self.counts.iter().zip(counts) {
@@ -108,7 +108,7 @@ impl Histogram {
         self.sum.store(sum.to_bits(), Relaxed);
     }
 
-    /// How many observations there were.
+    /// Returns the number of observations.
     pub(super) fn count(&self) -> u64 {
         self.counts.iter().map(|count| count.load(Relaxed)).sum()
     }
@@ -122,7 +122,7 @@ impl Histogram {
 /// Label names with their values.
 pub(super) type Labels<'a> = [(&'a str, &'a str)];
 
-/// What a family is.
+/// The type of a metric family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Counter,
@@ -140,14 +140,14 @@ impl Kind {
     }
 }
 
-/// A scrape in the making: families in order of name, as etcd answers.
+/// The output of one scrape. Families are sorted by name, as in etcd.
 #[derive(Debug, Default)]
 pub(super) struct Page {
     families: BTreeMap<&'static str, String>,
 }
 
 impl Page {
-    /// The family's samples, begun with its header if this is the first of them.
+    /// Returns a family's output buffer, and writes the family's header on first use.
     fn family(&mut self, name: &'static str, kind: Kind, help: &str) -> &mut String {
         self.families
             .entry(name)
@@ -198,7 +198,7 @@ impl Page {
     }
 }
 
-/// A number as Go's `%g` writes it, because bounds are compared as texts.
+/// Formats a number like Go's `%g`, because queries compare bucket bounds as strings.
 fn go_number(number: f64) -> String {
     let shortest = format!("{number:e}");
     match shortest.split_once('e').map(|(digits, exponent)| (digits, exponent.parse::<i32>())) {
@@ -210,7 +210,7 @@ fn go_number(number: f64) -> String {
     }
 }
 
-/// Labels in braces, with a bucket's bound behind them; nothing if there are none.
+/// Formats labels in braces, followed by a bucket's bound if given. Writes nothing if there are neither.
 struct Braces<'a>(&'a Labels<'a>, Option<&'a str>);
 
 impl fmt::Display for Braces<'_> {

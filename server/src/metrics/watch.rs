@@ -1,4 +1,4 @@
-//! How long the responses of watch streams take to be written, under the names of etcd's send loop.
+//! The time taken to write watch responses, under the names of etcd's send loop metrics.
 
 use std::time::Duration;
 

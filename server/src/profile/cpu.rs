@@ -1,7 +1,8 @@
-//! CPU profiles: a signal of the kernel's timer interrupts whoever works, a hundred times in a second of CPU time,
-//! and its stack is noted.
+//! CPU profiles. A timer signal interrupts the running thread a hundred times per second of CPU time and
+//! records its stack.
 //!
-//! Nothing runs while nobody asks for a profile, and there is one at a time. A client that goes away ends its own.
+//! The profiler runs only during a request, and for one request at a time. It stops if the client
+//! disconnects.
 
 use std::sync::Once;
 use std::time::Duration;
@@ -9,18 +10,18 @@ use std::time::Duration;
 use pprof::{ProfilerGuard, ProfilerGuardBuilder};
 use pprof_util::{StackProfile, WeightedStack};
 
-/// Go's rate.
+/// The same sampling rate as Go's.
 const SAMPLES_A_SECOND: i32 = 100;
 const SAMPLE_NANOS: f64 = 1e9 / SAMPLES_A_SECOND as f64;
 /// The signal of the timer.
 const SIGPROF: i32 = 27;
 
-/// Watches the process for `time`. It ends early when it is dropped.
+/// Profiles the process for `time`. Dropping the future stops the profiler.
 pub(super) async fn profile(time: Duration) -> Result<Vec<u8>, String> {
     prepare();
     let profiler = start(SAMPLES_A_SECOND)?;
     tokio::time::sleep(time).await;
-    // Names are looked up in the program's file.
+    // Symbolizing reads the binary, so it blocks.
     let encoded = tokio::task::spawn_blocking(move || encode(&profiler)).await;
     encoded.map_err(|error| error.to_string())?
 }
@@ -30,8 +31,8 @@ fn start(samples_a_second: i32) -> Result<ProfilerGuard<'static>, String> {
     profiler.map_err(|error| format!("Could not enable CPU profiling: {error}"))
 }
 
-/// The first sample allocates the tables by which stacks are read. It must not interrupt an allocation, so it is
-/// taken here, before the timer has run for the first time.
+/// Takes a first sample before the timer runs. That sample allocates the unwinding tables, so it must not
+/// interrupt an allocation.
 fn prepare() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -51,7 +52,8 @@ fn encode(profiler: &ProfilerGuard<'_>) -> Result<Vec<u8>, String> {
             profile.annotations.push(name);
             profile.annotations.len() - 1
         });
-        // The outermost function comes first. All others are at the address to which they return.
+        // pprof expects return addresses with the outermost frame first. The interrupted frame has an exact
+        // address, so 1 is added to it.
         let mut addrs: Vec<usize> = stack.frames.iter().map(|frame| frame.ip).collect();
         if let Some(interrupted) = addrs.first_mut() {
             *interrupted += 1;

@@ -1,8 +1,8 @@
-//! Profiles of the memory in use, which the allocator samples.
+//! Heap profiles, from jemalloc's sampling of allocations.
 //!
-//! The allocator decides when the process starts whether it samples, because each allocation and release must know.
-//! So that nobody else pays for it, a server with `--enable-pprof` starts itself once more with the allocator's
-//! variable set: same process, same arguments.
+//! Sampling must be enabled when the process starts, and has a cost for every allocation. So that other
+//! servers do not pay that cost, a server with `--enable-pprof` re-executes itself with jemalloc's variable
+//! set. The process ID and the arguments stay the same.
 
 use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;
@@ -13,22 +13,22 @@ use flate2::read::GzDecoder;
 use flate2::write::GzEncoder;
 use jemalloc_pprof::PROF_CTL;
 
-/// The allocator's own settings, which it reads before the program begins.
+/// The variable with jemalloc's settings, which jemalloc reads before `main`.
 const VARIABLE: &str = "_RJEM_MALLOC_CONF";
 /// One allocation in about 512 KiB is sampled, as in Go.
 const SETTINGS: &str = "prof:true,prof_active:true,lg_prof_sample:19";
-/// Functions that allocate for whoever calls them: memory is counted to the caller.
+/// Matches the functions that allocate on behalf of their callers. Their memory is attributed to the caller.
 const ALLOCATORS: &str = "(_rjem_|prof_|__rust_alloc|__rust_realloc).*|<?alloc::(alloc|raw_vec)::.*|\
     (alloc|alloc_zeroed|allocate|box_new_uninit|collect|exchange_malloc|extend|finish_grow|from_iter|grow_amortized|\
     grow_one|into_boxed_slice|new_uninit|push|push_mut|realloc|reserve|reserve_rehash|resize_inner|shrink_to_fit|\
     spec_extend|to_vec|try_allocate_in|with_capacity|with_capacity_in)(<.*)?";
 
-/// The keys of two fields of a profile: a string, and the number of the string that names functions to leave out.
+/// The protobuf tags of two fields of a profile: `string_table` and `drop_frames`.
 const STRING: u64 = 6 << 3 | 2;
 const DROP_FRAMES: u64 = 7 << 3;
 
-/// Starts this program again, with an allocator that samples, if it does not yet. Returns only when that is done or
-/// fails.
+/// Re-executes this binary with heap sampling enabled. Returns only if sampling is already configured, or on
+/// failure.
 pub fn restart_with_profiles() -> io::Result<()> {
     let given = std::env::var(VARIABLE).unwrap_or_default();
     if given.contains("prof:") {
@@ -46,7 +46,7 @@ pub fn restart_with_profiles() -> io::Result<()> {
 pub(super) async fn profile() -> Result<Vec<u8>, String> {
     let sampling = PROF_CTL.as_ref().ok_or("the allocator takes no samples: it was not restarted for it")?;
     let mut sampling = sampling.clone().lock_owned().await;
-    // It goes through a file, and names are looked up in the program's.
+    // Dumping writes a file and symbolizing reads the binary, so this blocks.
     let encoded = tokio::task::spawn_blocking(move || {
         let profile = sampling.dump_pprof().map_err(|error| error.to_string())?;
         without_allocators(&profile).map_err(|error| error.to_string())
@@ -54,7 +54,8 @@ pub(super) async fn profile() -> Result<Vec<u8>, String> {
     encoded.await.map_err(|error| error.to_string())?
 }
 
-/// Has the tool leave out the allocators. Fields that are appended to a message are added to it.
+/// Sets `drop_frames`, so that pprof hides the allocator functions. Protobuf merges fields that are appended
+/// to a message.
 fn without_allocators(profile: &[u8]) -> io::Result<Vec<u8>> {
     let mut message = Vec::new();
     GzDecoder::new(profile).read_to_end(&mut message)?;
@@ -69,7 +70,7 @@ fn without_allocators(profile: &[u8]) -> io::Result<Vec<u8>> {
     packed.finish()
 }
 
-/// All fields of a profile are numbers, or have a length.
+/// Counts the entries of the string table. Every field of a profile is a varint or length-delimited.
 fn count_strings(mut message: &[u8]) -> Option<u64> {
     let mut count = 0;
     while !message.is_empty() {
@@ -82,7 +83,7 @@ fn count_strings(mut message: &[u8]) -> Option<u64> {
     Some(count)
 }
 
-/// Reads a number of seven bits a byte, the lowest first.
+/// Reads a varint.
 fn take_number(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
@@ -110,7 +111,7 @@ mod tests {
 
     #[test]
     fn the_pattern_is_the_string_that_the_last_field_names() {
-        // A sample of three bytes, the empty string, one more, and a time.
+        // A sample of three bytes, the empty string, another string, and a timestamp.
         let profile = [&[2 << 3 | 2, 3, 50, 50, 50, 50, 0, 50, 1, b'a', 9 << 3, 200, 1][..]].concat();
         let mut packed = GzEncoder::new(Vec::new(), Compression::default());
         packed.write_all(&profile).unwrap();

@@ -1,7 +1,7 @@
-//! `/debug/pprof/`: profiles of CPU time and memory, in the form that `go tool pprof` reads.
+//! `/debug/pprof/`: CPU and heap profiles in the format that `go tool pprof` reads.
 //!
-//! Paths, parameters and headers are those of Go's `net/http/pprof`, which etcd serves with `--enable-pprof`. What
-//! only a Go process has is answered by a text that says so.
+//! Paths, parameters and headers match Go's `net/http/pprof`, which etcd serves with `--enable-pprof`.
+//! Profiles that only a Go process has return an explanatory error.
 
 mod cpu;
 mod heap;
@@ -18,19 +18,19 @@ use http::{HeaderValue, StatusCode, header};
 
 pub use heap::restart_with_profiles;
 
-/// How long a CPU profile takes if nobody says.
+/// The default duration of a CPU profile.
 const SECONDS: u64 = 30;
 
-/// What there is, with what it is.
+/// The available profiles with their descriptions.
 const PROFILES: [(&str, &str); 3] = [
     ("cmdline", "The command line of this process, its arguments separated by NUL."),
     ("heap", "The memory in use by the places that allocated it; a sample of it."),
     ("profile", "CPU profile. The parameter seconds says for how long; without it, for 30 seconds."),
 ];
-/// What Go's runtime tells of itself.
+/// The profiles that only the Go runtime provides.
 const OF_GO: [&str; 6] = ["allocs", "block", "goroutine", "mutex", "threadcreate", "trace"];
 
-/// Registers the routes. As in etcd they need no user: the flag is the operator's consent.
+/// Registers the routes. As in etcd, they require no authentication once the operator has enabled them.
 pub(crate) fn register(table: &mut RouteTable) {
     table.http("/debug/pprof", Policy::Anybody, Port::HTTP, any(redirect));
     table.http("/debug/pprof/", Policy::Anybody, Port::HTTP, any(index));
@@ -67,7 +67,7 @@ async fn profile(Path(name): Path<String>, Query(query): Query<Vec<(String, Stri
             let arguments = std::env::args_os().map(|argument| argument.to_string_lossy().into_owned());
             return text(StatusCode::OK, arguments.collect::<Vec<_>>().join("\0"));
         }
-        // Profiles come with the names of their functions.
+        // The profiles are already symbolized.
         "symbol" => return text(StatusCode::OK, "num_symbols: 0\n".to_owned()),
         name if OF_GO.contains(&name) => {
             let why = format!("There is no profile {name:?}: this server is not written in Go.\n");

@@ -1,7 +1,7 @@
-//! `grpc-proxy start`: the flags, ports and pages of the gRPC proxy.
+//! `grpc-proxy start`: the gRPC proxy's flags, ports and HTTP endpoints. [`GrpcProxy`] handles the calls.
 //!
-//! What it does with calls is `net/src/proxy`. The pages are etcd's: `/health` asks the cluster, and `/metrics` are
-//! those of a member with the proxy's own numbers in them, so that monitoring a proxy covers its cluster.
+//! The endpoints match etcd's. `/health` checks the cluster, and `/metrics` merges a member's metrics with
+//! the proxy's, so that monitoring a proxy covers its cluster.
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -31,15 +31,15 @@ use crate::log::{self, LogConfig, LogFormat, LogLevel, LogOutput};
 use crate::ready;
 use crate::run::Signals;
 
-/// How long a member may take to tell its metrics.
+/// The timeout for fetching a member's metrics.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
-/// More than a member has to tell.
+/// The size limit for a member's metrics.
 const METRICS_BYTES_MAX: usize = 16 << 20;
-/// More than a member accepts with any `--max-request-bytes`.
+/// The request size limit, which is above the largest valid `--max-request-bytes`.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
-/// How long open calls may take when the proxy stops.
+/// How long calls in flight may take to complete at shutdown.
 const GRACE: Duration = Duration::from_secs(2);
-/// How often the cluster is asked for its members where no flag says so.
+/// The default interval for refreshing the member list.
 const SYNC_PERIOD: Duration = Duration::from_secs(5);
 
 /// The flags of `grpc-proxy start`.
@@ -61,10 +61,10 @@ pub struct GrpcProxyOptions {
     /// comma separated etcd cluster endpoints
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379")]
     endpoints: Vec<String>,
-    /// period of asking the cluster for its members; 0 is every 5 seconds
+    /// interval for refreshing the member list; 0 means 5 seconds
     #[arg(long, default_value = "0s", value_parser = parse_go_duration)]
     endpoints_auto_sync_interval: Duration,
-    /// also use the client URLs that members advertise; false keeps to the given endpoints
+    /// also use the client URLs that members advertise; false uses only the given endpoints
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true",
         action = ArgAction::Set, value_parser = BoolishValueParser::new())]
     follow_members: bool,
@@ -83,14 +83,14 @@ pub struct GrpcProxyOptions {
     /// string to prefix to all keys for namespacing requests
     #[arg(long, default_value = "")]
     namespace: String,
-    /// there is no Go runtime to profile: accepted without effect
+    /// accepted without effect: the proxy serves no profiles
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true",
         action = ArgAction::Set, value_parser = BoolishValueParser::new())]
     enable_pprof: bool,
     /// Data directory for persistent data
     #[arg(long, default_value = "default.proxy")]
     data_dir: String,
-    /// accepted without effect: a member limits what it takes
+    /// accepted without effect: members enforce their own request size limit
     #[arg(long, default_value_t = 1_572_864)]
     max_send_bytes: i64,
     /// message receive limits in bytes; at most 64 MiB are accepted
@@ -126,7 +126,7 @@ pub struct GrpcProxyOptions {
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true",
         action = ArgAction::Set, value_parser = BoolishValueParser::new())]
     auto_tls: bool,
-    /// years that a generated certificate lasts
+    /// validity of a generated certificate, in years
     #[arg(long, default_value_t = 1)]
     self_signed_cert_validity: u64,
     /// proxy client certificate revocation list file.
@@ -142,19 +142,20 @@ pub struct GrpcProxyOptions {
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true",
         action = ArgAction::Set, value_parser = BoolishValueParser::new())]
     experimental_serializable_ordering: bool,
-    /// prefix of the leasing keys, with which the proxy owns keys and answers linearizable reads of them from memory
+    /// prefix of the leasing keys, which let the proxy own keys and serve linearizable reads of them from
+    /// memory
     #[arg(long, default_value = "")]
     experimental_leasing_prefix: String,
-    /// URLs to answer DNS queries on, such as udp://0.0.0.0:53,tcp://0.0.0.0:53
+    /// URLs to listen on for DNS queries, such as udp://0.0.0.0:53,tcp://0.0.0.0:53
     #[arg(long, value_delimiter = ',')]
     listen_dns_urls: Vec<String>,
-    /// domains that are answered from keys
+    /// domains whose DNS records are stored in keys
     #[arg(long, value_delimiter = ',')]
     dns_domain: Vec<String>,
     /// prefix of the keys with DNS records
     #[arg(long, default_value = "/skydns")]
     dns_prefix: String,
-    /// name servers for all other names
+    /// upstream name servers for all other domains
     #[arg(long, value_delimiter = ',')]
     dns_forward: Vec<String>,
     /// enable debug-level logging for grpc-proxy
@@ -163,7 +164,7 @@ pub struct GrpcProxyOptions {
     debug: bool,
 }
 
-/// Runs the proxy until a signal ends it.
+/// Runs the proxy until it receives a signal.
 pub(super) async fn run(options: GrpcProxyOptions) -> ExitCode {
     let level = if options.debug { LogLevel::Debug } else { LogLevel::Info };
     let log = LogConfig { level, format: LogFormat::Json, outputs: vec![LogOutput::Stderr], rotation: None };
@@ -225,7 +226,7 @@ async fn start(options: GrpcProxyOptions) -> Result<(), String> {
             receive_bytes_max: options.max_recv_bytes.min(REQUEST_BYTES_MAX),
         },
     );
-    // As a name server beside the members would, it sees all keys, not those of the namespace.
+    // The DNS server ignores the namespace, so it sees the same keys as a DNS server on a member.
     let _dns =
         dns.map(|dns| dns.serve(|prefix, out| follow::cluster(own, prefix.into(), out))).transpose()?;
     let table = routes(Arc::new(Pages { proxy: proxy.clone(), pool }));
@@ -276,7 +277,7 @@ fn path(text: &str) -> Option<std::path::PathBuf> {
     (!text.is_empty()).then(|| text.into())
 }
 
-/// The TLS of the proxy's own port.
+/// Builds the TLS settings of the proxy's own port.
 fn encryption(options: &GrpcProxyOptions) -> Result<Encryption, String> {
     let mut tls = TlsOptions {
         cert_file: path(&options.cert_file),
@@ -306,7 +307,8 @@ fn wants_tls(options: &GrpcProxyOptions) -> bool {
     !options.cert.is_empty() || !options.cacert.is_empty() || options.insecure_skip_tls_verify
 }
 
-/// How members are dialed. A certificate with a name would make every client of the proxy that user.
+/// Builds the dialer for members. A certificate with a common name is rejected, because every client of the
+/// proxy would act as that user.
 fn dialer(options: &GrpcProxyOptions) -> Result<Dialer, String> {
     if !wants_tls(options) {
         return Ok(Dialer::default());
@@ -356,7 +358,7 @@ fn routes(pages: Arc<Pages>) -> RouteTable {
     ] {
         table.http(path, Policy::Public, Port::MONITORING, handler.with_state(pages.clone()));
     }
-    // As in etcd, the proxy answers a member list itself, with the addresses of proxies.
+    // As in etcd, the proxy serves the member list itself, with the addresses of proxies.
     let policy = |path: &str| if path.ends_with("/MemberList") { Policy::Public } else { Policy::Forwarded };
     table.grpc(METHODS.iter().map(|(path, _)| (*path, policy(path))), Port::GRPC, pages.proxy.routes());
     table

@@ -1,8 +1,8 @@
-//! `--proxy on|readonly`: passes every HTTP request on to a member, the v2 API's above all.
+//! `--proxy on|readonly`: forwards every HTTP request to a member, mainly for the v2 API.
 //!
-//! It asks the members' peer ports who belongs to the cluster, remembers the answer over restarts, and leaves out a
-//! member that has just failed. gRPC is not passed on, as in etcd: `gateway start` does that. Request bodies are read
-//! whole, so that the next member can be asked with the same; answers are streamed.
+//! The proxy fetches the member list from the peer ports, persists the peer URLs across restarts, and avoids
+//! members that have recently failed. As in etcd, gRPC is not forwarded; `gateway start` does that. Request
+//! bodies are buffered so that they can be retried on another member, and responses are streamed.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -39,14 +39,14 @@ use crate::ready;
 use crate::run::Signals;
 use crate::security::Security;
 
-/// More than a member accepts.
+/// The request size limit, which is above what any member accepts.
 const BODY_BYTES_MAX: usize = 64 << 20;
-/// How long the members' peer ports may take to list the members.
+/// The timeout for fetching the member list.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The least time between two looks at the membership.
+/// The minimum time between two refreshes of the member list.
 const REFRESH_PAUSE: Duration = Duration::from_millis(500);
 
-/// Headers that belong to one connection.
+/// Headers that apply to a single connection and are not forwarded.
 const HOP_BY_HOP: [&str; 9] = [
     "connection",
     "keep-alive",
@@ -75,17 +75,18 @@ struct Proxy {
     read_timeout: Duration,
     failure_wait: Duration,
     dialer: Dialer,
-    /// An endpoint has failed: the list may be out of date.
+    /// Notified when an endpoint fails, because the member list may be out of date.
     outdated: Notify,
-    /// The same members, for the name server.
+    /// A gRPC client for the same members, which the DNS server uses.
     pool: Pool,
     metrics: ProxyMetrics,
 }
 
-/// Runs the proxy until a signal ends it, and returns that. `members` is what discovery has found already.
+/// Runs the proxy until it receives a signal, and returns the signal. `members` is the result of discovery,
+/// if that has already run.
 ///
 /// # Errors
-/// What keeps it from starting.
+/// The proxy cannot start.
 pub(crate) async fn run(config: &Config, members: Option<String>) -> Result<i32, String> {
     tracing::info!("v2 API proxy starting");
     let dir = DataDir::new(&config.data_dir, None);
@@ -124,7 +125,7 @@ pub(crate) async fn run(config: &Config, members: Option<String>) -> Result<i32,
     Ok(signal)
 }
 
-/// Whom to ask for the members first.
+/// Returns the peer URLs for the first fetch of the member list.
 async fn first_peers(
     config: &Config,
     file: &PeersFile,
@@ -153,7 +154,8 @@ async fn first_peers(
     Ok(members.iter().flat_map(|(_, urls)| urls.iter().map(ToString::to_string)).collect())
 }
 
-/// Members are asked with the certificate for clients, or with that for peers if there is none.
+/// Builds the dialer for members' client ports. It uses the client TLS flags, or the peer TLS flags if there
+/// are none.
 fn client_dialer(config: &Config, security: &Security) -> Result<Dialer, String> {
     let options = &config.client_tls.options;
     if *options == TlsOptions::default() && !config.client_tls.auto {
@@ -174,7 +176,8 @@ async fn refresh(
     let (given, mut cluster) = (peers.clone(), None);
     loop {
         let mut fetched = fetch_members(&dialer, &peers, FETCH_TIMEOUT).await;
-        // An advertised peer URL may lead to another cluster. Only the URLs of the start may change the cluster.
+        // An advertised peer URL may lead to another cluster. Only the initial URLs may change the cluster
+        // ID.
         if fetched.as_ref().is_ok_and(|(found, _)| cluster.is_some_and(|known| known != *found)) {
             fetched = fetch_members(&dialer, &given, FETCH_TIMEOUT).await;
         }
@@ -207,7 +210,8 @@ async fn refresh(
     }
 }
 
-/// Leaves out the URLs that name another cluster. A URL that names none stays: it may serve HTTP only.
+/// Removes the URLs that report another cluster ID. A URL that reports no ID is kept, because it may serve
+/// HTTP only.
 async fn without_other_clusters(dialer: &Dialer, cluster: ClusterId, urls: Vec<String>) -> Vec<String> {
     let checks = urls.into_iter().map(|url| async move {
         let is_other = cluster_at(dialer, &url).await.is_ok_and(|found| found != cluster);
@@ -234,8 +238,7 @@ impl Proxy {
         *endpoints = new.collect();
     }
 
-    /// The endpoints in the order in which they are to be asked: a different one first each time, those that have
-    /// just failed last.
+    /// Returns the endpoints in the order to try them: round-robin, with recently failed endpoints last.
     fn choices(&self, now: Instant) -> Vec<String> {
         let mut endpoints = self.lock().clone();
         if !endpoints.is_empty() {
@@ -284,7 +287,7 @@ fn remove_hop_by_hop(headers: &mut HeaderMap) {
     });
 }
 
-/// Members trust the proxy's certificate, so the metrics port forwards health checks and nothing else.
+/// Builds the routes. Members trust the proxy's certificate, so the metrics port forwards only health checks.
 fn routes(proxy: &Arc<Proxy>) -> RouteTable {
     let mut table = RouteTable::default();
     let mut add = |path, policy, ports, handler: MethodRouter<Arc<Proxy>>| {
@@ -310,7 +313,7 @@ async fn list_endpoints(State(proxy): State<Arc<Proxy>>) -> Response {
     page("application/json", json!({ "endpoints": endpoints }).to_string())
 }
 
-/// Passes one request on.
+/// Forwards one request.
 async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
     let (head, body) = request.into_parts();
     if proxy.readonly && head.method != Method::GET {
@@ -331,7 +334,7 @@ async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response 
             headers.insert("x-forwarded-for", chain);
         }
     }
-    // This header keeps a member from taking the proxy's certificate for the client's.
+    // This header stops a member from treating the proxy's certificate as the client's identity.
     headers.entry("x-forwarded-for").or_insert(HeaderValue::from_static("unknown"));
     let endpoints = proxy.choices(Instant::now());
     if endpoints.is_empty() {
@@ -355,7 +358,8 @@ async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response 
                 tracing::warn!(endpoint, %error, "failed to direct a request");
                 proxy.metrics.dropped(&head.method, "failed_sending_request");
                 proxy.failed(endpoint);
-                // A write that a member may have carried out is not repeated: only the client can judge that.
+                // Do not retry a write that the member may have executed. Only the client knows whether that
+                // is safe.
                 if error.sent && !matches!(head.method, Method::GET | Method::HEAD) {
                     break;
                 }

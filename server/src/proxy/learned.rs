@@ -1,7 +1,8 @@
-//! Members that the gateway learns of from the cluster, and the check before a client is connected to one.
+//! Members that the gateway discovers from the cluster, and the check that runs before a client is connected
+//! to such a member.
 //!
-//! Invariant: at most one check of a member is in progress, and its result is shared. An address that leads back to
-//! the gateway, through NAT for instance, therefore cannot cause a chain of connections.
+//! Invariant: at most one check of a member is in progress, and its result is shared. An address that leads
+//! back to the gateway, through NAT for instance, therefore cannot cause a chain of connections.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
@@ -15,7 +16,7 @@ use tokio::net::lookup_host;
 use tokio::sync::Mutex;
 use tokio::time::timeout;
 
-/// How long a member may take to list the members.
+/// The timeout for fetching the member list.
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An advertised client URL.
@@ -46,7 +47,7 @@ impl Learned {
     }
 }
 
-/// Whether `address` is that of the listener at `own`.
+/// Returns whether `address` refers to the listener at `own`.
 pub(super) async fn is_own(address: &str, own: SocketAddr) -> bool {
     let Ok(found) = lookup_host(address).await else { return false };
     found.filter(|found| found.port() == own.port()).any(|found| match own.ip().is_unspecified() {
@@ -56,7 +57,7 @@ pub(super) async fn is_own(address: &str, own: SocketAddr) -> bool {
     })
 }
 
-/// The cluster at `url`, and the client URLs of each of its members.
+/// Fetches the cluster ID and each member's client URLs from `url`.
 pub(super) async fn list_members(dialer: &Dialer, url: &str) -> Option<(ClusterId, Vec<Vec<String>>)> {
     #[derive(Deserialize)]
     struct List {

@@ -1,8 +1,9 @@
-//! What the program can be instead of a member: a proxy.
+//! The proxies that the binary can run instead of a member:
 //!
-//! - `gateway start` passes TCP connections on to members (`tcp.rs`);
-//! - `grpc-proxy start` serves etcd's API out of that of the members (`grpc.rs`);
-//! - `--proxy on` passes HTTP requests on (`http.rs`), and so does a member that comes to a full cluster.
+//! - `gateway start` forwards TCP connections to members (`gateway`).
+//! - `grpc-proxy start` serves etcd's gRPC API on top of the members' API (`grpc`).
+//! - `--proxy on` forwards HTTP requests (`http`). A new member also falls back to this mode if discovery
+//!   finds the cluster full.
 
 mod grpc;
 mod http;
@@ -18,7 +19,7 @@ pub use self::tcp::GatewayOptions;
 
 use clap::{Parser, Subcommand};
 
-/// The program's sub-commands. The server's own flags follow Go's rules and are parsed elsewhere.
+/// The binary's subcommands. The server's own flags follow Go's syntax and are parsed by `config`.
 #[derive(Debug, Parser)]
 #[command(name = "etcd", disable_help_subcommand = true)]
 struct Command {
@@ -54,12 +55,12 @@ enum Gateway {
     Start(GatewayOptions),
 }
 
-/// Whether the arguments begin with a sub-command of this module.
+/// Returns whether the arguments start with a proxy subcommand.
 pub fn is_command(args: &[String]) -> bool {
     args.first().is_some_and(|name| name == "gateway" || name == "grpc-proxy")
 }
 
-/// Runs the sub-command that the arguments begin with, until a signal ends it.
+/// Runs the proxy subcommand in `args` until it receives a signal.
 pub async fn run_command(args: Vec<String>) -> ExitCode {
     let program = std::iter::once("etcd".to_owned());
     match Command::try_parse_from(program.chain(args)) {

@@ -1,4 +1,4 @@
-//! The peer URLs that a proxy remembers over restarts: `DATA/proxy/cluster`, in etcd's form.
+//! Persists the HTTP proxy's peer URLs across restarts, in `DATA/proxy/cluster` and in etcd's format.
 
 use std::fs;
 use std::io::{ErrorKind, Write as _};
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::data_dir::{create_dir, private_file, sync_dir};
 
-/// The file.
+/// The file with the peer URLs.
 #[derive(Debug)]
 pub(super) struct PeersFile {
     path: PathBuf,
@@ -21,7 +21,7 @@ struct Content {
 }
 
 impl PeersFile {
-    /// The file below a data directory, whose folder is made if it is missing.
+    /// Locates the file in a data directory, and creates its parent directory if necessary.
     pub(super) fn open(root: &Path) -> Result<Self, String> {
         let folder = root.join("proxy");
         create_dir(&folder)
@@ -29,12 +29,12 @@ impl PeersFile {
         Ok(Self { path: folder.join("cluster") })
     }
 
-    /// Where it is.
+    /// Returns the file's path.
     pub(super) fn path(&self) -> &Path {
         &self.path
     }
 
-    /// What an earlier start wrote.
+    /// Reads the stored URLs, or returns `None` if the file does not exist.
     pub(super) fn read(&self) -> Result<Option<Vec<String>>, String> {
         let text = match fs::read(&self.path) {
             Ok(text) => text,
@@ -50,7 +50,7 @@ impl PeersFile {
         Ok(Some(content.peer_urls))
     }
 
-    /// Replaces the content as a whole.
+    /// Replaces the stored URLs atomically.
     pub(super) fn write(&self, peer_urls: &[String]) -> Result<(), String> {
         let new = self.path.with_extension("bak");
         let content =

@@ -1,8 +1,9 @@
-//! `gateway start`: a TCP balancer in front of a cluster, for clients that know one address.
+//! `gateway start`: a TCP load balancer that gives a cluster a single address.
 //!
-//! It copies bytes and knows nothing of what they mean, so TLS stays between client and member. A member that refuses
-//! a connection is left out for a while; if all do, each of them is tried all the same. Members that join later are
-//! learned from the cluster and used after those that were given, once they have named the same cluster.
+//! It copies bytes without inspecting them, so TLS is end to end. A member that refuses a connection is
+//! skipped for a while, unless all members are in that state. Members that join later are discovered from the
+//! cluster. They are used after the configured endpoints, and only once they have reported the same cluster
+//! ID.
 
 use std::net::SocketAddr;
 use std::process::ExitCode;
@@ -25,13 +26,13 @@ use crate::config::parse_go_duration;
 use crate::ready;
 use crate::run::Signals;
 
-/// How long a member may take to accept a connection.
+/// The timeout for connecting to a member.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often the cluster is asked for its members. All of them may be replaced while one connection lasts.
+/// How often the member list is refreshed. All members may be replaced during one client connection.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-/// The least time between two such questions.
+/// The minimum time between two refreshes.
 const REFRESH_PAUSE: Duration = Duration::from_secs(1);
-/// The priority of members that were not given, behind every one of an SRV record.
+/// The priority of discovered members, which ranks below that of any SRV record.
 const LEARNED: u32 = u32::MAX;
 
 /// The flags of `gateway start`.
@@ -55,7 +56,7 @@ pub struct GatewayOptions {
     /// comma separated etcd cluster endpoints
     #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379")]
     endpoints: Vec<String>,
-    /// also use the client URLs that members advertise; false keeps to the given endpoints
+    /// also use the client URLs that members advertise; false uses only the given endpoints
     #[arg(long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true",
         action = ArgAction::Set, value_parser = BoolishValueParser::new())]
     follow_members: bool,
@@ -70,13 +71,13 @@ struct Backend {
     address: String,
     priority: u32,
     weight: u32,
-    /// It refused a connection and is left out until then.
+    /// After a failed connection, the member is skipped until this time.
     inactive_until: Option<Instant>,
-    /// `None` for a given endpoint.
+    /// `None` for a configured endpoint.
     learned: Option<Arc<Learned>>,
 }
 
-/// The members, and whose turn it is.
+/// Chooses members by priority and weight.
 #[derive(Debug)]
 struct Balancer {
     backends: Vec<Backend>,
@@ -84,7 +85,7 @@ struct Balancer {
 }
 
 impl Balancer {
-    /// The next member to try that is not in `tried`.
+    /// Returns the next member to try, excluding those in `tried`.
     fn pick(&mut self, tried: &[String], now: Instant) -> Option<String> {
         let left = |backend: &&Backend| !tried.contains(&backend.address);
         let active = |backend: &&Backend| backend.inactive_until.is_none_or(|until| until <= now);
@@ -99,7 +100,7 @@ impl Balancer {
         let share = |backend: &Backend| if weighted { (backend.weight as usize * 100).max(1) } else { 1 };
         let total: usize = choices.iter().map(|backend| share(backend)).sum();
         self.turn = self.turn.wrapping_add(1);
-        // Steps of the golden ratio spread the turns evenly over the shares.
+        // Multiplying by the golden ratio interleaves the members in proportion to their weights.
         let mut at = if weighted { self.turn.wrapping_mul(0x9e37_79b9) % total } else { self.turn % total };
         for backend in choices {
             if at < share(backend) {
@@ -120,7 +121,7 @@ impl Balancer {
         self.backends.iter().find(|backend| backend.address == address)?.learned.clone()
     }
 
-    /// Replaces the learned members by these, each with its address.
+    /// Replaces the discovered members. Each is given with its address.
     fn learn(&mut self, members: Vec<(String, Learned)>) {
         let is_listed =
             |old: &Learned| members.iter().any(|(_, new)| new.url == old.url && new.cluster == old.cluster);
@@ -141,7 +142,7 @@ impl Balancer {
     }
 }
 
-/// Runs the gateway until a signal ends it.
+/// Runs the gateway until it receives a signal.
 pub(super) async fn run(options: GatewayOptions) -> ExitCode {
     match start(options).await {
         Ok(()) => ExitCode::SUCCESS,
@@ -176,7 +177,7 @@ async fn start(options: GatewayOptions) -> Result<(), String> {
                 Ok((client, _)) => {
                     tokio::spawn(connect(balancer.clone(), client, options.retry_delay, outdated.clone()));
                 }
-                // Too many open files, for instance: connections that end make room.
+                // For example, too many open files. Retry after some connections have closed.
                 Err(error) => {
                     eprintln!("cannot accept a connection: {error}");
                     tokio::time::sleep(Duration::from_millis(50)).await;
@@ -186,7 +187,7 @@ async fn start(options: GatewayOptions) -> Result<(), String> {
     }
 }
 
-/// The members' URLs with their addresses, from DNS or from the flag.
+/// Returns the members' URLs and addresses, from SRV records or from `--endpoints`.
 async fn endpoints(options: &GatewayOptions) -> Result<Vec<(String, Backend)>, String> {
     let backend = |address: &str, priority, weight| Backend {
         address: address.to_owned(),
@@ -214,7 +215,8 @@ async fn endpoints(options: &GatewayOptions) -> Result<Vec<(String, Backend)>, S
     if found.is_empty() { Err("no endpoints found".to_owned()) } else { Ok(found) }
 }
 
-/// The client URLs that a domain's SRV records name; those without TLS only where that is accepted.
+/// Returns the client URLs in a domain's SRV records. URLs without TLS are included only if `insecure` is
+/// set.
 pub(super) async fn discovered(
     domain: &str,
     name: &str,
@@ -230,7 +232,7 @@ pub(super) async fn discovered(
     }
 }
 
-/// `host:port` of a URL.
+/// Returns a URL's `host:port`.
 fn address(url: &str) -> Option<String> {
     let (_, rest) = url.split_once("://")?;
     let authority = rest.split('/').next()?;
@@ -247,7 +249,7 @@ fn dialer(options: &GatewayOptions) -> Result<Dialer, String> {
     Connector::open(&tls).map(Dialer::from).map_err(|error| error.to_string())
 }
 
-/// Passes one connection on.
+/// Forwards one connection.
 async fn connect(
     balancer: Arc<Mutex<Balancer>>,
     mut client: TcpStream,
@@ -274,7 +276,7 @@ async fn connect(
         let why = match timeout(DIAL_TIMEOUT, dial).await {
             Ok(Ok(mut member)) => {
                 let _ = (client.set_nodelay(true), member.set_nodelay(true));
-                // Either side may end it, in any way.
+                // Either side may close or reset the connection.
                 let _ = copy_bidirectional(&mut client, &mut member).await;
                 return;
             }
@@ -288,8 +290,8 @@ async fn connect(
     }
 }
 
-/// Keeps the list of members up to date: it may be `outdated` when one of them refuses. A cluster that does not tell
-/// leaves it as it was given.
+/// Refreshes the member list periodically, and early when `outdated` is notified. If no member responds, the
+/// list stays unchanged.
 async fn follow(
     balancer: Arc<Mutex<Balancer>>,
     given: Vec<String>,

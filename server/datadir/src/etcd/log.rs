@@ -1,11 +1,12 @@
-//! etcd's write-ahead log, read only.
+//! A reader for etcd's write-ahead log.
 //!
-//! A segment is a row of frames: the record's length in 8 bytes, little-endian, whose top byte tells the filling up to
-//! 8 bytes; then the record, a protobuf message with a kind, a CRC-32C and data. The checksum runs on from record to
-//! record and over segments. A new segment opens with the sum so far, the owner and the hard state. Behind the last
-//! record of the last segment are zeros, and whatever a write left there that never ended.
+//! A segment is a sequence of frames. A frame starts with the record's length as 8 little-endian bytes, whose
+//! top byte encodes the padding to a multiple of 8. The record follows as a protobuf message with a kind, a
+//! CRC-32C and data. The checksum is chained across records and segments. A new segment starts with the
+//! checksum so far, the member's IDs and the hard state. The last record of the last segment is followed by
+//! zeros, or by the remains of a torn write.
 //!
-//! Invariants: the files are not changed; memory holds where each entry lies, not the entries.
+//! Invariants: the files are never changed, and only the entries' locations are kept in memory.
 
 use std::collections::VecDeque;
 use std::fs::{self, File};
@@ -18,7 +19,7 @@ use cairn_core::bolt::message::{Field, fields};
 use cairn_core::wal::{HardState, LogStart, Metadata};
 
 const FRAME_BYTES: u64 = 8;
-/// A write that a crash has cut ends at a multiple of this.
+/// A torn write ends at a multiple of this size.
 const SECTOR: u64 = 512;
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -28,23 +29,23 @@ const KIND_STATE: i64 = 3;
 const KIND_CRC: i64 = 4;
 const KIND_SNAPSHOT: i64 = 5;
 
-/// What an entry holds.
+/// The type of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EtcdEntryKind {
-    /// A request, or nothing.
+    /// A request, or an empty entry.
     Normal,
-    /// A change of the membership.
+    /// A membership change.
     ConfChange,
 }
 
 /// An entry as etcd wrote it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EtcdEntry {
-    /// Its term.
+    /// The entry's term.
     pub term: u64,
-    /// Its index.
+    /// The entry's index.
     pub index: u64,
-    /// What `data` is.
+    /// The type of `data`.
     pub kind: EtcdEntryKind,
     /// A protobuf message.
     pub data: Bytes,
@@ -53,13 +54,13 @@ pub struct EtcdEntry {
 /// A log that was read and verified.
 #[derive(Debug)]
 pub struct EtcdLog {
-    /// Whose it is.
+    /// The member and cluster IDs.
     pub metadata: Metadata,
-    /// The last one that was written.
+    /// The last hard state that was written.
     pub hard_state: HardState,
-    /// The snapshots that the log knows of, in order.
+    /// The snapshots that the log records, in order.
     pub snapshots: Vec<LogStart>,
-    /// What was cut off at the end, because the write never returned.
+    /// A description of the torn write at the end of the log, if any.
     pub torn: Option<String>,
     segments: Vec<(PathBuf, File)>,
     first: u64,
@@ -68,7 +69,7 @@ pub struct EtcdLog {
     snapshot_records: Vec<(u32, u64)>,
 }
 
-/// Where an entry's record lies.
+/// The location of an entry's record.
 #[derive(Clone, Copy, Debug)]
 struct Place {
     term: u64,
@@ -113,12 +114,12 @@ fn parse_entry(data: &Bytes) -> Result<EtcdEntry, String> {
     Ok(EtcdEntry { term, index, kind, data: body })
 }
 
-/// No log reaches such an index. Refusing it keeps arithmetic on indexes from overflowing.
+/// Rejects an impossibly large index, so that arithmetic on indexes cannot overflow.
 fn check_index(index: u64) -> Result<(), String> {
     if index > u64::MAX / 2 { Err(format!("index {index} is out of range")) } else { Ok(()) }
 }
 
-/// Two or three numbers of a small message, by their fields.
+/// Decodes the integer fields 1 to 3 of a message.
 fn numbers(data: &[u8]) -> Result<[u64; 3], String> {
     let mut numbers = [0; 3];
     fields(data, |field, value| {
@@ -129,7 +130,7 @@ fn numbers(data: &[u8]) -> Result<[u64; 3], String> {
     Ok(numbers)
 }
 
-/// The segments of a directory in order; their names are numbers.
+/// Returns the names of a directory's segments, in order.
 pub(crate) fn segment_names(dir: &Path) -> io::Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -142,7 +143,7 @@ pub(crate) fn segment_names(dir: &Path) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Whether a file begins as each of etcd's segments does, with the record of a checksum.
+/// Returns whether a file starts with a checksum record, as every etcd segment does.
 pub(crate) fn is_segment(path: &Path) -> io::Result<bool> {
     let mut head = [0; 10];
     let mut file = File::open(path)?;
@@ -152,19 +153,19 @@ pub(crate) fn is_segment(path: &Path) -> io::Result<bool> {
         && head[8..] == [0x08, 0x04])
 }
 
-/// How the reading of a segment ended.
+/// How a segment ends.
 enum End {
-    /// With zeros, or with the file.
+    /// With zeros or at the end of the file.
     Clean,
-    /// With something that is not whole.
+    /// With an incomplete record: its offset and a description.
     Torn(u64, String),
 }
 
 impl EtcdLog {
-    /// Reads the log of a directory.
+    /// Reads and verifies the log in a directory.
     ///
     /// # Errors
-    /// It is damaged; the text names the file, the place and what to do.
+    /// The log is damaged. The message names the file and the offset.
     pub fn open(dir: &Path) -> Result<Self, String> {
         let names = segment_names(dir).map_err(|error| format!("{}: {error}", dir.display()))?;
         let mut log = Self {
@@ -287,7 +288,8 @@ impl EtcdLog {
             KIND_SNAPSHOT => {
                 let [index, term, _] = numbers(&record.data)?;
                 check_index(index)?;
-                // The snapshot before this one is still there if this one turns out not to be.
+                // Drop entries only up to the previous snapshot, which is needed if this snapshot's file is
+                // missing.
                 if let Some(last) = self.snapshots.last().map(|last| last.index) {
                     while self.first <= last && self.places.pop_front().is_some() {
                         self.first += 1;
@@ -305,7 +307,7 @@ impl EtcdLog {
         Ok(())
     }
 
-    /// An entry replaces the log from its index on.
+    /// Adds an entry, which replaces any entries from its index onwards.
     fn place(&mut self, index: u64, place: Place) -> Result<(), String> {
         check_index(index)?;
         let follows_snapshot = || self.snapshots.iter().any(|snapshot| snapshot.index + 1 == index);
@@ -336,12 +338,12 @@ impl EtcdLog {
         }
     }
 
-    /// The index of the first entry that is there.
+    /// Returns the index of the first available entry.
     pub fn first(&self) -> u64 {
         self.first
     }
 
-    /// The index of the last entry; the one before the first if there is none.
+    /// Returns the index of the last entry, or `first() - 1` if there are no entries.
     pub fn last(&self) -> u64 {
         (self.first + self.places.len() as u64).saturating_sub(1)
     }
@@ -350,13 +352,13 @@ impl EtcdLog {
         self.places.get(usize::try_from(index.checked_sub(self.first)?).ok()?)
     }
 
-    /// The term of an entry.
+    /// Returns the term of an entry or of a recorded snapshot.
     pub fn term(&self, index: u64) -> Option<u64> {
         let snapshot = self.snapshots.iter().find(|snapshot| snapshot.index == index);
         self.place_of(index).map(|place| place.term).or(snapshot.map(|snapshot| snapshot.term))
     }
 
-    /// About how large an entry is; 0 if there is none.
+    /// Returns the approximate size of an entry, or 0 if the entry does not exist.
     pub fn entry_bytes(&self, index: u64) -> u64 {
         self.place_of(index).map_or(0, |place| place.len.into())
     }
@@ -364,7 +366,7 @@ impl EtcdLog {
     /// Reads an entry.
     ///
     /// # Errors
-    /// There is none, or it cannot be read any more.
+    /// The entry does not exist or cannot be read.
     pub fn entry(&self, index: u64) -> Result<EtcdEntry, String> {
         let place = self.place_of(index).ok_or_else(|| format!("the log has no entry {index}"))?;
         let (path, file) = &self.segments[place.segment as usize];
@@ -376,7 +378,7 @@ impl EtcdLog {
     }
 }
 
-/// Whether a sector of what was read is empty: the write was cut there.
+/// Returns whether the record contains an all-zero sector, which indicates a torn write.
 fn has_empty_sector(bytes: &[u8], start: u64) -> bool {
     let first = usize::try_from(SECTOR - start % SECTOR).unwrap_or_default().min(bytes.len());
     let (head, rest) = bytes.split_at(first);
@@ -384,7 +386,7 @@ fn has_empty_sector(bytes: &[u8], start: u64) -> bool {
     empty(head) || rest.chunks(SECTOR as usize).any(empty)
 }
 
-/// An error about one of etcd's own files.
+/// Formats an error about one of etcd's files.
 pub(crate) fn damaged(path: &Path, what: &str) -> String {
     format!("{} cannot be taken over: {what}", path.display())
 }

@@ -1,4 +1,4 @@
-//! The files of an etcd member, which are read and never written: its log, its snapshots and its database.
+//! Read-only access to an etcd member's files: its WAL, its snapshot files and its database.
 
 pub mod log;
 pub mod snap;
@@ -10,14 +10,14 @@ use std::path::Path;
 
 use crate::data_dir::DataDir;
 
-/// Where a database of bbolt has its magic number, and what it is.
+/// The offset and value of bbolt's magic number.
 const MAGIC_OFFSET: u64 = 16;
 const MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
 
-/// Whether an etcd has written this member's files.
+/// Returns whether etcd wrote this member's files.
 ///
 /// # Errors
-/// They cannot be read.
+/// The files cannot be read.
 pub fn is_of_etcd(dir: &DataDir) -> io::Result<bool> {
     let absent =
         |error: io::Error| if error.kind() == io::ErrorKind::NotFound { Ok(false) } else { Err(error) };
@@ -30,7 +30,7 @@ pub fn is_of_etcd(dir: &DataDir) -> io::Result<bool> {
     }
 }
 
-/// Whether the member has a log.
+/// Returns whether the WAL directory contains a segment.
 ///
 /// # Errors
 /// The directory cannot be read.

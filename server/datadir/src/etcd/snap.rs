@@ -1,6 +1,8 @@
-//! etcd's snapshot files, `member/snap/*.snap`: the v2 store as of an index, with the members in it.
+//! A reader for etcd's snapshot files, `member/snap/*.snap`, which hold the v2 store and the members at a log
+//! index.
 //!
-//! A file is a protobuf message with a CRC-32C and the snapshot; that has the store's JSON and the place in the log.
+//! A file is a protobuf message with a CRC-32C and the snapshot. The snapshot contains the store as JSON, and
+//! its index and term.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -16,17 +18,18 @@ use super::log::damaged;
 pub struct EtcdSnap {
     /// The file.
     pub path: PathBuf,
-    /// The entry whose effect is the last one in it.
+    /// The last entry that the snapshot includes.
     pub at: LogStart,
     /// The store's JSON.
     pub store: Bytes,
 }
 
 impl EtcdSnap {
-    /// Reads the newest snapshot that the log knows of. Others were not complete, or not decided.
+    /// Reads the newest snapshot that the log records as committed. Other files are incomplete or
+    /// uncommitted.
     ///
     /// # Errors
-    /// It is damaged.
+    /// The file is damaged.
     pub fn newest(dir: &Path, known: &[LogStart], commit: u64) -> Result<Option<Self>, String> {
         let mut known: Vec<LogStart> =
             known.iter().copied().filter(|at| at.index > 0 && at.index <= commit).collect();

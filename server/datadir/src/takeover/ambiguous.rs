@@ -24,7 +24,7 @@ const STRICT: u32 = 7;
 /// The minor version from which an alarm leaves the permission checks in place.
 const CHECKS_UNDER_ALARM: u32 = 6;
 
-/// The first such entry: its index, and what it is.
+/// Returns the index and a description of the first ambiguous entry.
 pub(super) fn find(plan: &Plan) -> Result<Option<(u64, &'static str)>, String> {
     let minor = minor(&plan.version);
     if minor >= STRICT {
@@ -49,7 +49,7 @@ struct State {
 }
 
 impl State {
-    /// Follows a command, and describes it if releases disagree on it.
+    /// Applies a command to the state. Returns a description if etcd releases disagree on its outcome.
     fn step(&mut self, command: &Command) -> Option<&'static str> {
         let caller = match &command.caller {
             Caller::User(user) => Some((user.name.as_str(), user.auth_revision)),
@@ -110,7 +110,7 @@ impl State {
     }
 }
 
-/// The part of a transaction that every release checks.
+/// Returns the part of a transaction that every release checks.
 fn checked_by_all(txn: &TxnRequest) -> TxnRequest {
     let checked = |op: &RequestOp| match op {
         RequestOp::Txn(_) => None,
@@ -121,7 +121,7 @@ fn checked_by_all(txn: &TxnRequest) -> TxnRequest {
     TxnRequest { compare: txn.compare.clone(), success: branch(&txn.success), failure: branch(&txn.failure) }
 }
 
-/// Every key that may be attached to the leases that the transactions of users name.
+/// The keys that may be attached to each lease that a user's transaction refers to.
 #[derive(Default)]
 struct Leased(BTreeMap<LeaseId, BTreeSet<Bytes>>);
 

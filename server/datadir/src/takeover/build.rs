@@ -18,12 +18,12 @@ use crate::data_dir::{DataDir, sync_dir};
 use crate::import::{self, Imported, Progress, Revisions, Source};
 use crate::wal_disk::FsDisk;
 
-/// Memory for nodes of the new database.
+/// The node cache size for the new database.
 const CACHE_BYTES: usize = 4 << 20;
-/// Entries that are written at once.
+/// The size of one WAL append.
 const APPEND_BYTES: usize = 4 << 20;
 
-/// Makes the new files below `to`. Returns what was imported, and the number of v2 keys and directories.
+/// Writes the new files below `to`. Returns what was imported, and the number of v2 keys and directories.
 pub(super) fn build(plan: Plan, to: &DataDir, progress: Progress<'_>) -> Result<(Imported, usize), String> {
     let Plan { database, commands, start, replay, alarms, .. } = plan;
     let source = Source::open(&database)?;
@@ -49,7 +49,7 @@ pub(super) fn build(plan: Plan, to: &DataDir, progress: Progress<'_>) -> Result<
     write_log(to, &commands, start)?;
     drop(locked);
     let member = to.root().join("member");
-    // Nothing has it but the process that built it.
+    // Only this process has used the lock file.
     let _ = std::fs::remove_file(member.join("lock"));
     for folder in [to.snap(), to.wal().to_owned(), member, to.root().to_owned()] {
         sync_dir(&folder).map_err(|error| failed(&folder, error.to_string()))?;

@@ -1,16 +1,18 @@
-//! Puts new files in the place of the old ones.
+//! Replaces etcd's files with the new files.
 //!
 //! | | `DATA/member` | `DATA/member.takeover` |
 //! |---|---|---|
-//! | while the new files are built | etcd's | `member`: Cairn's, not complete |
+//! | while the new files are built | etcd's | `member`: Cairn's, incomplete |
 //! | after the exchange | Cairn's | `member`: etcd's |
 //! | at the end | Cairn's | gone; etcd's files are in `DATA/member.etcd-3.4` |
 //!
-//! Linux exchanges two directories in one step, but not on every file system. Where it cannot, etcd's directory first
-//! goes to `DATA/member.takeover/etcd`: then there is no `DATA/member` for a moment, and the next start goes on from that.
+//! Linux can exchange two directories atomically, but not on every file system. Otherwise etcd's directory is
+//! first moved to `DATA/member.takeover/etcd`. `DATA/member` is then briefly missing, and after a crash the
+//! next start resumes from that state.
 //!
-//! The same two steps replace the database of a member whose files are replaced one by one (`layout.rs`). A log that does
-//! not move with `member` follows before the last line. Each file tells whose it is, so that step can be repeated.
+//! The same two steps replace the database of a member whose files are replaced individually (see `layout`).
+//! A WAL that does not move with `member` is exchanged before the table's last row. Each segment's format
+//! shows whether etcd or Cairn wrote it, so that step can be repeated.
 
 use std::fs;
 use std::io;
@@ -40,17 +42,17 @@ impl Staging {
         self.path.exists()
     }
 
-    /// What replaces [`Layout::live`].
+    /// Returns the path that will replace [`Layout::live`].
     fn built(&self) -> PathBuf {
         self.path.join(if self.layout.by_file { "member/snap/db" } else { "member" })
     }
 
-    /// Where etcd's files are after an exchange in two steps.
+    /// Returns the location of etcd's files after a two-step exchange.
     fn aside(&self) -> PathBuf {
         self.path.join("etcd")
     }
 
-    /// Where etcd's files are if the exchange has begun and not ended.
+    /// Returns the location of etcd's files if an exchange is in progress.
     pub(super) fn displaced(&self) -> io::Result<Option<PathBuf>> {
         if self.layout.database(&self.aside()).exists() {
             return Ok(Some(self.aside()));
@@ -59,7 +61,8 @@ impl Staging {
         Ok(etcd::is_of_etcd(&staged)?.then(|| self.built()))
     }
 
-    /// Completes an exchange that has begun, and returns where the old files are. Otherwise removes the new files.
+    /// Completes an exchange that has started, and returns where the old files are kept. Otherwise removes
+    /// the new files.
     pub(super) fn finish(&self) -> io::Result<Option<PathBuf>> {
         if !self.exists() {
             return Ok(None);
@@ -69,7 +72,7 @@ impl Staging {
         Ok(kept)
     }
 
-    /// An empty directory for the new files.
+    /// Creates an empty directory for the new files.
     pub(super) fn prepare(&self) -> io::Result<DataDir> {
         self.discard();
         create_dir(&self.path)?;
@@ -77,7 +80,7 @@ impl Staging {
         Ok(DataDir::new(&self.path.to_string_lossy(), log.as_deref()))
     }
 
-    /// Removes new files that are not complete.
+    /// Removes incomplete new files.
     pub(super) fn discard(&self) {
         if let Some(log) = &self.layout.log {
             let _ = fs::remove_dir_all(log.join(STAGING));
@@ -85,7 +88,8 @@ impl Staging {
         let _ = fs::remove_dir_all(&self.path);
     }
 
-    /// The step after which the takeover can only be completed, by [`Staging::finish`]. An error changes nothing.
+    /// Performs the commit point, after which the takeover can only be completed by [`Staging::finish`]. On
+    /// error, nothing has changed.
     pub(super) fn commit(&self) -> io::Result<()> {
         let live = self.layout.live();
         if self.layout.by_file {
@@ -101,7 +105,7 @@ impl Staging {
         [old, &self.path, base].into_iter().try_for_each(sync_dir)?;
         if old == self.aside() && self.built().exists() {
             if live.exists() {
-                // An etcd that was started between the two steps has made it.
+                // An etcd that was started between the two steps has created this path.
                 rename(&live, &unused(&self.layout.beside("stray")))?;
             }
             if self.layout.by_file {
@@ -119,7 +123,7 @@ impl Staging {
     }
 }
 
-/// Puts the new log in the place of the old one, as far as that has not been done.
+/// Replaces the old WAL with the new one, resuming if that was interrupted.
 fn exchange_log(log: &Path, kept: &str) -> io::Result<()> {
     let new = log.join(STAGING);
     if !new.exists() {
@@ -131,7 +135,7 @@ fn exchange_log(log: &Path, kept: &str) -> io::Result<()> {
     fs::remove_dir(&new)
 }
 
-/// The version of etcd that wrote a database.
+/// Returns the etcd version that wrote a database, or an empty string.
 pub(super) fn version_of(database: &Path) -> String {
     let file = crate::snapshot::SnapshotFile::open(database);
     let version =
@@ -143,7 +147,7 @@ pub(super) fn version_of(database: &Path) -> String {
 mod tests {
     use super::*;
 
-    /// A directory as it is between two steps of a takeover.
+    /// Creates a directory in an intermediate state of a takeover.
     fn between(new: &str, old: &str) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         let mut magic = vec![0; 20];
@@ -178,7 +182,7 @@ mod tests {
         let log = tempfile::tempdir().unwrap();
         let segment = [&[4, 0, 0, 0, 0, 0, 0, 0x84, 8, 4, 0x10, 0][..], &[0; 20]].concat();
         fs::create_dir(log.path().join(STAGING)).unwrap();
-        // One of the new segments has been moved before.
+        // One of the new segments has already been moved.
         for (name, bytes) in
             [("0-0.wal", &segment[..]), ("1.tmp", b""), ("1-1.wal", b"new"), ("takeover/2-2.wal", b"new")]
         {

@@ -15,19 +15,19 @@ use std::path::{Path, PathBuf};
 
 use crate::data_dir::{DataDir, create_dir, sync_dir};
 
-/// One of the two columns above.
+/// One of the two layouts in the module's table.
 #[derive(Clone, Debug)]
 pub(super) struct Layout {
-    /// The directory in which names change.
+    /// The directory in which entries are renamed.
     pub(super) base: PathBuf,
-    /// Whether files are replaced, and not the directory `member`.
+    /// Whether individual files are replaced, instead of the directory `member`.
     pub(super) by_file: bool,
     /// The log's directory, unless it moves with `member`.
     pub(super) log: Option<PathBuf>,
 }
 
 impl Layout {
-    /// Both layouts, to look for the files of an earlier takeover.
+    /// Returns both layouts, to search for the files of an earlier takeover.
     pub(super) fn both(dir: &DataDir) -> [Self; 2] {
         let log = dir.wal().to_owned();
         let is_usual = resolve(&log) == resolve(&dir.root().join("member/wal"));
@@ -37,7 +37,7 @@ impl Layout {
         ]
     }
 
-    /// The layout for a new takeover.
+    /// Chooses the layout for a new takeover.
     pub(super) fn of(dir: &DataDir) -> Self {
         let [plain, by_file] = Self::both(dir);
         let member = dir.root().join("member");
@@ -52,22 +52,22 @@ impl Layout {
         }
     }
 
-    /// What the member opens: its directory, or its database.
+    /// Returns the path that is replaced: the directory `member`, or the database.
     pub(super) fn live(&self) -> PathBuf {
         self.base.join(if self.by_file { "db" } else { "member" })
     }
 
-    /// A name beside it.
+    /// Returns a sibling path of [`Layout::live`].
     pub(super) fn beside(&self, name: &str) -> PathBuf {
         self.base.join(if self.by_file { name.to_owned() } else { format!("member.{name}") })
     }
 
-    /// The database in a directory of kept files.
+    /// Returns the database's path in a directory of kept files.
     pub(super) fn database(&self, kept: &Path) -> PathBuf {
         kept.join(if self.by_file { "db" } else { "snap/db" })
     }
 
-    /// The directories in which takeovers have kept etcd's files.
+    /// Returns the directories in which takeovers have kept etcd's files.
     pub(super) fn kept(&self) -> Vec<PathBuf> {
         let prefix = if self.by_file { "etcd" } else { "member.etcd" };
         let entries = fs::read_dir(&self.base).into_iter().flatten().flatten();
@@ -78,9 +78,9 @@ impl Layout {
     }
 }
 
-/// Keeps other takeovers and undos out of a data directory, until the result is dropped.
+/// Locks a data directory against other takeovers and undos, until the result is dropped.
 pub(super) fn lock(dir: &DataDir) -> Result<Vec<File>, String> {
-    // Containers may share the volume with the database and not the directory above it.
+    // Lock both, because containers may share the database's volume without sharing the directory above it.
     let files: Vec<File> = [dir.root(), &dir.snap()].into_iter().flat_map(File::open).collect();
     if files.iter().any(is_taken) {
         return Err(format!("data directory {} is in use by another process", dir.root().display()));
@@ -88,17 +88,17 @@ pub(super) fn lock(dir: &DataDir) -> Result<Vec<File>, String> {
     Ok(files)
 }
 
-/// Tries to lock a file; whether another process has the lock.
+/// Tries to lock a file, and returns whether another process holds the lock.
 pub(super) fn is_taken(file: &File) -> bool {
     matches!(file.try_lock(), Err(TryLockError::WouldBlock))
 }
 
-/// The name for the files of a version of etcd.
+/// Returns the directory name for the kept files of an etcd version.
 pub(super) fn kept_name(version: &str) -> String {
     if version.is_empty() { "etcd".to_owned() } else { format!("etcd-{version}") }
 }
 
-/// The path, with a number appended if it exists.
+/// Returns the path, with a number appended if it already exists.
 pub(super) fn unused(path: &Path) -> PathBuf {
     let numbered = (2..).map(|number| PathBuf::from(format!("{}.{number}", path.display())));
     let mut names = std::iter::once(path.to_owned()).chain(numbered);

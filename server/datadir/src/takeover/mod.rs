@@ -1,11 +1,11 @@
-//! Makes an etcd member's directory Cairn's: the start on a directory that etcd 3.4 to 3.7 wrote.
+//! Converts a data directory that etcd 3.4 to 3.7 wrote into Cairn's format.
 //!
-//! The old files are read and checked first (`plan`, `ambiguous`, `space`). Then the new files are built beside them
-//! (`build`) and take their place (`exchange`). The old ones stay as they are, under another name, until the operator
-//! removes them or brings them back (`undo`).
+//! The old files are read and checked first (`plan`, `ambiguous`, `space`). The new files are then built
+//! beside them (`build`) and swapped in (`exchange`). The old files are kept unchanged under another name,
+//! until the operator removes or restores them ([`undo`]).
 //!
-//! **Invariant:** until the exchange nothing has changed, and after it everything has. Whatever ends the process, the
-//! next start goes on from the one or the other.
+//! Invariant: the exchange is the commit point. After a crash, the next start either finds etcd's files
+//! unchanged or completes the takeover.
 
 mod ambiguous;
 mod build;
@@ -30,57 +30,57 @@ use crate::data_dir::DataDir;
 use crate::etcd::{self, log::EtcdEntry};
 use crate::import::{Imported, Progress, Source};
 
-/// What an operator can do when the files cannot be read.
+/// The advice for an operator when the files cannot be read.
 const ADVICE: &str = "Nothing was changed. If a file is damaged and other members have the data, remove this member from the \
                       cluster and add it again with an empty data directory; else restore a snapshot with cairnctl \
                       snapshot restore";
 
-/// Turns an entry of the cluster's log into the command of equal effect; `None` if it has none. The same entry must come
-/// to the same bytes on every member.
+/// Translates an etcd log entry, given the cluster ID, into the equivalent command, or `None` if the entry
+/// has no effect. The same entry must yield the same bytes on every member.
 pub type Translate = fn(u64, &EtcdEntry) -> Result<Option<Command>, String>;
 
 /// How etcd's log is read.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// The translation of its entries.
+    /// Translates the log's entries.
     pub translate: Translate,
     /// `--max-learners`, which etcd has from 3.6 on.
     pub learners_max: usize,
 }
 
-/// What was taken over.
+/// A summary of a completed takeover.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TakenOver {
-    /// The version that wrote the files, such as `3.4`; empty if they do not say.
+    /// The etcd version that wrote the files, such as `3.4`; empty if it is not recorded.
     pub version: String,
-    /// Whose they are.
+    /// The member and cluster IDs.
     pub ids: Metadata,
-    /// The data.
+    /// The imported data.
     pub data: Imported,
-    /// Members of the cluster.
+    /// The number of members.
     pub members: usize,
-    /// Keys and directories of the v2 API.
+    /// The number of v2 keys and directories.
     pub v2_nodes: usize,
     /// The entry up to which the database was imported.
     pub applied: u64,
     /// The last entry of the log.
     pub last: u64,
-    /// A write that a crash had cut, and which was never acknowledged.
+    /// A description of the torn write at the end of etcd's log, which was never acknowledged.
     pub torn: Option<String>,
-    /// Where the old files are.
+    /// Where the old files are kept.
     pub kept: PathBuf,
 }
 
 /// What a start finds in a data directory.
 #[derive(Debug)]
 pub enum Found {
-    /// No files of etcd.
+    /// No etcd files.
     Nothing,
     /// The empty database of an etcd whose first start failed. etcd would start as a new member too.
     Unused,
     /// A takeover that was interrupted after its files were built.
     Interrupted,
-    /// Files of etcd that can be taken over.
+    /// etcd files that can be taken over.
     Etcd(Box<Takeover>),
 }
 
@@ -96,7 +96,7 @@ pub struct Takeover {
 }
 
 impl Takeover {
-    /// The version that wrote the files, such as `3.4`; empty if they do not say.
+    /// Returns the etcd version that wrote the files, such as `3.4`; empty if it is not recorded.
     pub fn version(&self) -> &str {
         &self.plan.version
     }
@@ -110,16 +110,16 @@ impl Takeover {
 /// A takeover that holds the locks of the data directory and of etcd's database.
 #[derive(Debug)]
 pub struct Locked {
-    /// What was found.
+    /// The checked source.
     pub takeover: Takeover,
     _locks: Vec<File>,
 }
 
 impl Locked {
-    /// Builds the new files and makes them the member's.
+    /// Builds the new files and swaps them in.
     ///
     /// # Errors
-    /// They cannot be written. The text says whether anything was changed.
+    /// The files cannot be written. The message says whether anything was changed.
     pub fn convert(self, progress: Progress<'_>) -> Result<TakenOver, String> {
         let Takeover { plan, layout, .. } = self.takeover;
         let (version, members, applied, last) =
@@ -148,10 +148,11 @@ fn incomplete(path: &Path, error: &std::io::Error) -> String {
     format!("cannot take over {}: {error}. The next start continues the takeover", path.display())
 }
 
-/// Completes an interrupted takeover, or locks and checks the files of an etcd; `None` if there is nothing to convert.
+/// Completes an interrupted takeover, or locks and checks etcd's files. Returns `None` if there is nothing to
+/// convert.
 ///
 /// # Errors
-/// What is wrong with which file, and what to do.
+/// A message with the file, the problem and its remedy.
 pub fn begin(dir: &DataDir, options: Options) -> Result<Option<Locked>, String> {
     let mut locks = layout::lock(dir)?;
     finish_interrupted(dir)?;
@@ -183,7 +184,7 @@ fn finish_interrupted(dir: &DataDir) -> Result<(), String> {
     Layout::both(dir).into_iter().try_for_each(finish).map_err(|error| incomplete(dir.root(), &error))
 }
 
-/// Whether an etcd or a Cairn is running on the directory.
+/// Returns whether etcd or Cairn is running on the directory.
 pub fn is_in_use(dir: &DataDir) -> bool {
     [dir.backend(), dir.root().join("member/lock")]
         .iter()
@@ -191,10 +192,10 @@ pub fn is_in_use(dir: &DataDir) -> bool {
         .any(|file| layout::is_taken(&file))
 }
 
-/// Reads and checks the files of an etcd. It takes no lock and writes nothing.
+/// Reads and checks etcd's files, without locking or writing anything.
 ///
 /// # Errors
-/// Why a takeover is refused, and what to do.
+/// A message with the reason why a takeover is refused, and the remedy.
 pub fn inspect(dir: &DataDir, options: Options) -> Result<Found, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", dir.root().display());
     for layout in Layout::both(dir) {
@@ -258,7 +259,8 @@ fn check_volumes(dir: &DataDir) -> Result<(), String> {
             dir.snap().display()
         ));
     }
-    // Commit `878263f` renamed `member` with the mount points in it, and wrote to the parent's file system.
+    // Release 0.1.1 renamed `member` together with the mount points in it, and wrote to the parent's file
+    // system.
     let [plain, _] = Layout::both(dir);
     for part in ["snap", "wal"] {
         let mount = plain.live().join(part);

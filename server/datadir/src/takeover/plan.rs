@@ -1,10 +1,12 @@
-//! Reads etcd's files and decides what the new ones will hold. It writes nothing, so a dry run uses it too.
+//! Reads etcd's files and plans the contents of the new files. It writes nothing, so a dry run uses it too.
 //!
-//! etcd's database has applied the log up to its *consistent index*. Before 3.6 the members and the v2 store were last
-//! written to an older snapshot file, and are brought to the same index by replaying the log. Later entries, committed or
-//! not, keep their index and term, so that members that stopped at different indexes form one cluster again.
+//! etcd's database has applied the log up to its *consistent index*. Before 3.6 the members and the v2 store
+//! were last written to an older snapshot file, and are brought to the same index by replaying the log. Later
+//! entries, committed or not, keep their index and term, so that members that stopped at different indexes
+//! form one cluster again.
 //!
-//! **Invariant:** the new log begins where the imported state ends. A member that is further behind gets a snapshot.
+//! Invariant: the new log starts where the imported state ends. A member that is further behind gets a
+//! snapshot.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -27,14 +29,14 @@ use crate::etcd::snap::EtcdSnap;
 use crate::import::Source;
 use crate::snapshot::SnapshotFile;
 
-/// The minor version from which the database is the authority on members, the v2 store has no keys, and the number of
-/// learners is configurable.
+/// The minor version from which the database is the source of truth for members, the v2 store has no keys,
+/// and the number of learners is configurable.
 const WITHOUT_V2: u32 = 6;
 
 /// What a takeover will import.
 #[derive(Debug)]
 pub(super) struct Plan {
-    /// The version that wrote the files, such as `3.4`; empty if they do not say.
+    /// The etcd version that wrote the files, such as `3.4`; empty if it is not recorded.
     pub(super) version: String,
     pub(super) database: SnapshotFile,
     pub(super) commands: Commands,
@@ -49,7 +51,7 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn read(dir: &DataDir, options: Options) -> Result<Self, String> {
-        // The database comes first: beside a running etcd, the log must not be the older of the two.
+        // Read the database first: if etcd is running, the log must not be older than the database.
         let (mut file, mut applied) = database(&dir.backend())?;
         let mut log = EtcdLog::open(dir.wal())?;
         let commit = log.hard_state.commit.max(applied);
@@ -118,7 +120,8 @@ pub(super) struct Commands {
     wal: PathBuf,
     translate: Translate,
     learners_max: usize,
-    /// Additions of learners that etcd refused. It checks the limit when it applies an entry, Cairn before it proposes one.
+    /// The indexes of learner additions that etcd rejected. etcd checks the limit when it applies an entry,
+    /// whereas Cairn checks before it proposes.
     refused: BTreeSet<u64>,
 }
 
@@ -148,7 +151,7 @@ impl Commands {
         })
     }
 
-    /// The operation of an entry, unless it adds one learner too many to `cluster`.
+    /// Returns an entry's operation, unless the entry would exceed the learner limit of `cluster`.
     fn accepted(&mut self, index: u64, cluster: &Cluster) -> Result<Option<Op>, String> {
         let op = self.command(index)?.map(|command| command.op);
         let adds_learner = matches!(&op, Some(Op::Member(MemberChange::Add(member))) if member.is_learner);
@@ -165,13 +168,13 @@ pub(super) fn minor(version: &str) -> u32 {
     version.strip_prefix("3.").and_then(|minor| minor.parse().ok()).unwrap_or(0)
 }
 
-/// Whether a database has seen no entry and no key.
+/// Returns whether a database has no applied entry and no key.
 pub(super) fn is_empty(path: &Path) -> Result<bool, String> {
     let (file, applied) = database(path)?;
     Ok(applied == 0 && Source::open(&file)?.rows("key")?.next().is_none())
 }
 
-/// Opens a database and reads up to which entry it has applied the log.
+/// Opens a database and reads its consistent index.
 pub(super) fn database(path: &Path) -> Result<(SnapshotFile, u64), String> {
     let file = SnapshotFile::open(path)?;
     let row = Source::open(&file)?.value("meta", rows::CONSISTENT_INDEX)?;
@@ -180,7 +183,7 @@ pub(super) fn database(path: &Path) -> Result<(SnapshotFile, u64), String> {
     Ok((file, index))
 }
 
-/// The database that a leader had sent, if the process ended before it was renamed.
+/// Returns the path of a database that the leader had sent, if etcd exited before renaming it.
 fn received_database(dir: &DataDir, snap: &EtcdSnap, applied: u64) -> Result<PathBuf, String> {
     let received = dir.snap().join(format!("{:016x}.snap.db", snap.at.index));
     if received.exists() {
@@ -190,7 +193,7 @@ fn received_database(dir: &DataDir, snap: &EtcdSnap, applied: u64) -> Result<Pat
     Err(damaged(&dir.backend(), &what))
 }
 
-/// The members and the v2 store after the entry `applied`.
+/// Returns the members and the v2 store after the entry `applied`.
 fn state_at(
     commands: &mut Commands,
     source: &Source<'_>,
@@ -239,7 +242,7 @@ fn state_at(
     Ok(replay)
 }
 
-/// The members that the database lists.
+/// Returns the members that the database lists.
 pub(super) fn stored_cluster(source: &Source<'_>, cluster_id: u64) -> Result<Cluster, String> {
     let (mut members, mut removed) = (Vec::new(), Vec::new());
     for row in source.rows("members")? {
@@ -263,7 +266,7 @@ fn cluster(id: u64, members: &[Member], removed: &[MemberId]) -> Result<Cluster,
     )
 }
 
-/// The entry up to which the database has applied the log, with its term.
+/// Returns the index and term of the last entry that the database has applied.
 fn position(source: &Source<'_>, log: &EtcdLog, cluster: &Cluster, applied: u64) -> Result<LogStart, String> {
     if applied == 0 {
         return Ok(LogStart::default());
@@ -271,7 +274,8 @@ fn position(source: &Source<'_>, log: &EtcdLog, cluster: &Cluster, applied: u64)
     if let Some(term) = log.term(applied) {
         return Ok(LogStart { index: applied, term });
     }
-    // Releases before 3.4.21 and 3.5.5 could apply an entry before it was in the log of a member that is alone.
+    // In a single-member cluster, releases before 3.4.21 and 3.5.5 could apply an entry before it was in the
+    // log.
     if applied > log.last() && cluster.voters().count() == 1 {
         return Ok(LogStart { index: applied, term: log.hard_state.term });
     }

@@ -11,10 +11,10 @@ use super::layout::Layout;
 /// What the member needs on each volume for its first writes.
 const RESERVE_BYTES: u64 = 2 << 20;
 
-/// Checks that a path can be written, or created with the directories above it.
+/// Checks that a path can be written, or created together with its parents.
 ///
 /// # Errors
-/// It cannot.
+/// The nearest existing ancestor is not a directory or is not writable.
 pub fn check_writable(path: &Path) -> Result<(), String> {
     let existing = path.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
     if existing != path && !existing.is_dir() {

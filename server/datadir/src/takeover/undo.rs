@@ -1,7 +1,8 @@
-//! Gives a data directory back to etcd: the files that a takeover kept return to their place.
+//! Returns a data directory to etcd, by moving the files that a takeover kept back into place.
 //!
-//! The first step renames them to `undo`. While that name exists Cairn does not start, and another undo continues
-//! with the remaining steps. Cairn's files are set aside under the name `cairn`; nothing is deleted.
+//! The first step renames them to `undo`. While that name exists Cairn does not start, and another undo
+//! continues with the remaining steps. Cairn's files are set aside under the name `cairn`; nothing is
+//! deleted.
 
 use std::fs::{self, File};
 use std::io;
@@ -37,7 +38,7 @@ pub struct Undo {
     _locks: Vec<File>,
 }
 
-/// What Cairn has done since the takeover.
+/// The changes since the takeover, which an undo discards.
 #[derive(Debug)]
 pub struct Loss {
     /// The revision of etcd's database.
@@ -58,7 +59,7 @@ impl Undo {
     /// Locks the directory, and finds and checks etcd's files.
     ///
     /// # Errors
-    /// The member is running, or has no usable files of etcd.
+    /// The member is running, or has no usable etcd files.
     pub fn prepare(dir: &DataDir) -> Result<Self, String> {
         let root = dir.root().display();
         let mut locks = layout::lock(dir)?;
@@ -87,7 +88,7 @@ impl Undo {
         Ok(Self { kept, loss: Some(loss), layout, _locks: locks })
     }
 
-    /// Brings etcd's files back. Returns the directories to which Cairn's files were moved.
+    /// Restores etcd's files. Returns the directories to which Cairn's files were moved.
     ///
     /// # Errors
     /// A file cannot be renamed. Another undo continues from there.
@@ -128,7 +129,7 @@ impl Undo {
     }
 }
 
-/// The directory of the log that belongs to kept files.
+/// Returns the directory of the WAL that belongs to the kept files.
 fn kept_log(layout: &Layout, kept: &Path) -> PathBuf {
     match &layout.log {
         Some(log) => log.join(kept_name(&version_of(&layout.database(kept)))),
@@ -136,7 +137,7 @@ fn kept_log(layout: &Layout, kept: &Path) -> PathBuf {
     }
 }
 
-/// The files of this member's latest takeover.
+/// Finds the files that this member's latest takeover kept.
 fn newest_kept(dir: &DataDir, own: Option<&Recovered>) -> Result<(Layout, PathBuf, EtcdLog), String> {
     let mut found = Vec::new();
     let mut refusal = format!("{} has no files that a takeover kept", dir.root().display());
@@ -206,7 +207,7 @@ fn loss(
     Ok(Loss { etcd_revision, revision, entries, participated, peers, etcd_peers })
 }
 
-/// The revision and the members in Cairn's database.
+/// Returns the revision and the members in Cairn's database.
 fn read_state(dir: &DataDir, cluster_id: u64) -> Result<(i64, Cluster), String> {
     let view = Store::open(verify::open_untouched(dir)?).map_err(|fatal| fatal.0)?.view();
     let rows = view.rows(Some((Table::Members, Bytes::new()))).collect::<Result<Vec<_>, _>>();

@@ -1,4 +1,4 @@
-//! The section "Auth".
+//! Validates the authentication flags.
 
 use cairn_net::auth::JwtOptions;
 

@@ -1,4 +1,4 @@
-//! The flags of automatic compaction.
+//! Validates the flags of automatic compaction.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! What a member advertises that listens everywhere.
+//! Chooses the advertised URLs of a member that listens on 0.0.0.0.
 
 use std::io;
 use std::net::IpAddr;
@@ -8,15 +8,15 @@ use super::super::values::Values;
 use super::super::{Notice, table};
 use crate::log::LogLevel;
 
-/// The advertised URLs, and the cluster made of them.
+/// The advertised URLs, and the initial cluster derived from them.
 pub(super) struct Hosts {
     pub(super) peer: Vec<Url>,
     pub(super) client: Vec<Url>,
     pub(super) initial_cluster: String,
 }
 
-/// etcd's default-host rule: a member that listens everywhere and was not told
-/// what to advertise advertises the address of its default route.
+/// Applies etcd's default-host rule: a member that listens on 0.0.0.0 and has the default advertised URLs
+/// advertises the source address of its default route.
 pub(super) fn default_hosts(
     values: &Values,
     default_host: &dyn Fn() -> io::Result<IpAddr>,
@@ -65,8 +65,8 @@ pub(super) fn default_hosts(
         }
     }
     let name = values.str("name");
-    // With the default name too when the URL was replaced: etcd leaves localhost
-    // there and the start then fails on a mismatch the operator did not write.
+    // If the peer URL was replaced, update the initial cluster even for the default name. etcd leaves
+    // localhost there, and then fails on a mismatch that the operator did not cause.
     if hosts.initial_cluster == default_cluster && (name != default_of("name") || moved) {
         let name = if name.is_empty() { default_of("name") } else { name };
         let pairs: Vec<String> = hosts.peer.iter().map(|url| format!("{name}={url}")).collect();

@@ -1,4 +1,4 @@
-//! Bounds of numbers and durations.
+//! Checks the bounds of numbers and durations.
 
 use std::time::Duration;
 
@@ -12,8 +12,8 @@ use crate::log::LogLevel;
 const ELECTION_MS_MAX: u64 = 50_000;
 const QUOTA_DEFAULT: u64 = 2 * 1024 * 1024 * 1024;
 const QUOTA_RECOMMENDED_MAX: u64 = 8 * 1024 * 1024 * 1024;
-/// What fits into one message to a peer beside its frame. An entry that does not would stay in the leader's log
-/// for ever, and everything behind it.
+/// The largest request that fits into one peer message with its framing. A larger entry could never be
+/// replicated, and would block all later entries.
 const REQUEST_BYTES_MAX: u64 = (MESSAGE_BYTES_MAX - (4 << 20)) as u64;
 const REQUEST_BYTES_RECOMMENDED_MAX: u64 = 10 * 1024 * 1024;
 

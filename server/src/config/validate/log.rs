@@ -1,4 +1,4 @@
-//! The section "Logging".
+//! Validates the logging flags.
 
 use super::super::flags::quote;
 use super::super::values::Values;

@@ -1,9 +1,8 @@
-//! From raw values to `Config`: every check that needs no data directory.
+//! Builds a `Config` from raw values, with every check that needs no data directory.
 //!
-//! The order of the checks is etcd's, because with two mistakes the first one
-//! is reported. Errors carry etcd's text; `Values::error` adds the source.
-//! Never opens a file or a socket (the default host is a parameter). What belongs to one section of the table
-//! of flags stands in a module of its own.
+//! The checks run in etcd's order, because only the first mistake is reported. Errors use etcd's messages,
+//! and `Values::error` adds the value's source. Validation opens no file or socket. Larger groups of flags
+//! have their own submodules.
 
 mod auth;
 mod compaction;
@@ -70,7 +69,7 @@ pub(super) fn build(
         }
         dir => dir.to_owned(),
     };
-    // Nothing reads these, but a value that is out of range is an operator's mistake all the same.
+    // These values are unused, but an out-of-range value still deserves a warning.
     for name in ["raft-read-timeout", "raft-write-timeout"] {
         limits::no_less(values, name, RAFT_TIMEOUT_MIN, notices);
     }
@@ -159,7 +158,7 @@ pub(super) fn build(
     Ok(config)
 }
 
-/// A page that is not served cannot change keys.
+/// Reads `--ui-writable`, which requires the status page to be served.
 fn ui_writable(values: &Values) -> Result<bool, ConfigError> {
     let writable = values.bool("ui-writable");
     match ["enable-ui", "enable-grpc-gateway"].into_iter().find(|name| !values.bool(name)) {
@@ -196,7 +195,7 @@ fn check_advertised(values: &Values, name: &str) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// There is one way to find the members.
+/// Checks that at most one discovery method is configured.
 fn check_bootstrap_flags(values: &Values) -> Result<(), ConfigError> {
     let ways = ["discovery", "discovery-srv", "discovery-token"]
         .iter()
@@ -208,12 +207,12 @@ fn check_bootstrap_flags(values: &Values) -> Result<(), ConfigError> {
     Ok(())
 }
 
-/// etcd's text for a start with two ways of finding the members.
+/// etcd's error message for conflicting discovery methods.
 pub(super) const CONFLICTING_BOOTSTRAP: &str = "multiple discovery or bootstrap flags are set. Choose one of \
      \"initial-cluster\", \"discovery\" or \"discovery-srv\"";
 
 fn check_client_advertise(values: &Values) -> Result<(), ConfigError> {
-    // A proxy has nothing to advertise, and a member that discovery finds superfluous becomes one.
+    // A proxy advertises no URLs, and a member becomes a proxy if discovery finds the cluster full.
     let may_be_proxy = values.str("proxy") != "off"
         || (!values.str("discovery").is_empty() && roles::falls_back_to_proxy(values));
     if may_be_proxy {
@@ -239,7 +238,7 @@ fn features(values: &Values) -> Result<Features, ConfigError> {
     Ok(features)
 }
 
-/// Empty or `*` means all, which is an empty list here.
+/// Parses an allow list. An empty string or `*` allows everything, which is represented by an empty list.
 fn word_set(text: &str) -> Vec<String> {
     let words: std::collections::BTreeSet<&str> =
         text.split(',').map(str::trim).filter(|w| !w.is_empty()).collect();

@@ -1,4 +1,4 @@
-//! The flags of TLS. Files are not opened here; a listener that cannot be encrypted is refused.
+//! Validates the TLS flags without opening any file. An `https` listener without a certificate is an error.
 
 use cairn_net::tls::{TlsError, TlsOptions, Version};
 
@@ -7,7 +7,7 @@ use super::super::values::Values;
 use super::super::{ConfigError, Notice, Tls};
 use crate::log::LogLevel;
 
-/// The options of both sides.
+/// The TLS options for client and peer connections.
 pub(super) struct Sides {
     pub(super) client: Tls,
     pub(super) peer: Tls,
@@ -42,7 +42,7 @@ pub(super) fn options(values: &Values, notices: &mut Vec<Notice>) -> Result<Side
     Ok(Sides { client, peer })
 }
 
-/// One side's flags, whose names begin with `prefix`.
+/// Reads the client or peer flags, whose names start with `prefix`.
 fn side(values: &Values, prefix: &str, notices: &mut Vec<Notice>) -> Result<Tls, ConfigError> {
     let text = |name: &str| values.str(&format!("{prefix}{name}"));
     let file = |name: &str| Some(text(name)).filter(|path| !path.is_empty()).map(Into::into);
@@ -75,7 +75,8 @@ fn side(values: &Values, prefix: &str, notices: &mut Vec<Notice>) -> Result<Tls,
         notices.push(Notice::warn(format!("ignoring {who} auto TLS since certs given")));
         auto = false;
     }
-    // Peers are dialled with the certificate too; that for clients is not opened without an https URL.
+    // The peer certificate is also used for dialing. The client certificate is needed only for an `https`
+    // listener.
     let urls = ["listen-client-urls", "listen-client-http-urls", "listen-metrics-urls"];
     let needed = is_peer || urls.iter().any(|name| values.urls(name).iter().any(Url::is_tls));
     if needed && options.cert_file.is_some() != options.key_file.is_some() {
@@ -95,7 +96,7 @@ fn side(values: &Values, prefix: &str, notices: &mut Vec<Notice>) -> Result<Tls,
     })
 }
 
-/// An `https` URL needs a certificate, given or generated.
+/// Checks that every `https` listener has a certificate, either given or generated.
 fn check_listeners(values: &Values, client: &Tls, peer: &Tls) -> Result<(), ConfigError> {
     for name in ["listen-peer-urls", "listen-client-urls", "listen-client-http-urls", "listen-metrics-urls"] {
         let side = if name == "listen-peer-urls" { peer } else { client };

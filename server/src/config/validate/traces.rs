@@ -1,14 +1,14 @@
-//! The flags of distributed tracing.
+//! Validates the flags of distributed tracing.
 //!
-//! As in etcd, they are looked at only if tracing is on, and the collector's address may be anything that could be
-//! one: whether somebody answers there is found out later and stops nothing.
+//! As in etcd, they are checked only if tracing is enabled. The collector is not contacted here, and an
+//! unreachable collector does not prevent the start.
 
 use cairn_net::trace::TraceOptions;
 
 use super::super::ConfigError;
 use super::super::values::Values;
 
-/// The largest rate: all traces.
+/// The sampling rate that traces every call.
 const RATE_MAX: i64 = 1_000_000;
 
 pub(super) fn options(values: &Values) -> Result<Option<TraceOptions>, ConfigError> {
@@ -17,7 +17,7 @@ pub(super) fn options(values: &Values) -> Result<Option<TraceOptions>, ConfigErr
     }
     let rate = values.int("distributed-tracing-sampling-rate");
     let refuse = |why: &str| {
-        // The words are etcd's, with their mistake.
+        // The message is etcd's, including its typo.
         let text = format!("distributed tracing configurition is not valid: ({why})");
         Err(values.error("distributed-tracing-sampling-rate", text))
     };

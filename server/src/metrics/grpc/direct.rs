@@ -1,4 +1,4 @@
-//! The same counts for the calls that pass no layer.
+//! Counts the calls on the direct path, which bypasses the tower layer.
 
 use std::time::Duration;
 

@@ -1,5 +1,4 @@
-//! How long requests took, of those whose durations etcd tells by names of their own, and which of the
-//! calls failed that etcd counts as failures of their own kind.
+//! The durations and failures of specific gRPC methods, for which etcd has separate metrics.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -8,7 +7,7 @@ use std::time::Duration;
 use super::super::text::{Counter, Histogram, Page};
 use super::{CANCELED, Method};
 
-/// Requests with a name in `etcd_server_request_duration_seconds`.
+/// The methods in `etcd_server_request_duration_seconds`, with their `type` label.
 const TYPES: [(&str, &str); 10] = [
     ("Range", "Range"),
     ("Put", "Put"),
@@ -22,7 +21,7 @@ const TYPES: [(&str, &str); 10] = [
     ("Alarm", "Alarm"),
 ];
 
-/// Reasons of refused promotions before the rest is counted as other.
+/// The maximum number of distinct reasons for failed promotions. Further reasons count as "other".
 const REASONS_MAX: usize = 16;
 
 #[derive(Debug)]
@@ -51,7 +50,7 @@ impl Durations {
         }
     }
 
-    /// A call was handled with that code after that time.
+    /// Records a completed call.
     pub(super) fn handled(&self, method: &Method, code: usize, took: Duration) {
         let ok = usize::from(code == 0);
         if let Some(place) = method.request_type {
@@ -61,14 +60,14 @@ impl Durations {
             "Range" => self.ranges[ok].seconds(took),
             "Hash" => self.hash.seconds(took),
             "HashKV" => self.hash_revision.seconds(took),
-            // A client that goes away is no failure.
+            // A client's disconnect does not count as a failure.
             "Watch" if method.kind == "bidi_stream" && code > CANCELED => self.watch_failures.inc(),
             "LeaseKeepAlive" if code > CANCELED => self.keep_alive_failures.inc(),
             _ => {}
         }
     }
 
-    /// A promotion was refused for that reason.
+    /// Records a rejected promotion.
     pub(super) fn promotion_refused(&self, reason: &str) {
         let mut reasons = self.promote_failures.lock().unwrap_or_else(PoisonError::into_inner);
         let reason = if reasons.len() < REASONS_MAX { reason } else { "other" };
@@ -110,7 +109,7 @@ impl Durations {
     }
 }
 
-/// The place of a method in the durations of requests.
+/// Returns a method's index in [`TYPES`].
 pub(super) fn request_type(service: &str, name: &str) -> Option<usize> {
     service
         .starts_with("etcdserverpb.")

@@ -33,7 +33,7 @@ fn messages_are_found_however_frames_cut_them() {
     }
 }
 
-/// A health service that serves, or refuses every question about a named service.
+/// A health service that reports "serving" for the server and "not found" for any named service.
 #[derive(Debug)]
 struct Serving;
 

@@ -1,4 +1,4 @@
-//! Logs written here as etcd writes them, then damaged.
+//! Writes logs in etcd's format, damages them, and reads them back.
 
 use cairn_core::bolt::message::{put_bytes, put_int};
 
@@ -21,7 +21,7 @@ impl Writer {
     fn frame(&mut self, kind: i64, crc: u32, data: &[u8]) {
         let mut record = Vec::new();
         put_int(&mut record, 1, kind);
-        // etcd writes this field in any case.
+        // etcd writes this field even if it is zero.
         record.push(0x10);
         let mut number = Vec::new();
         put_int(&mut number, 0, i64::from(crc));
@@ -54,7 +54,7 @@ fn numbers_of(numbers: &[i64]) -> Vec<u8> {
     out
 }
 
-/// Two segments: entries 1 to 4, of which 3 and 4 are replaced, a snapshot at 2, and entry 5.
+/// Writes two segments: entries 1 to 4, a snapshot at 2, replacements for 3 and 4, and entry 5.
 fn write(dir: &Path) -> (PathBuf, PathBuf) {
     let mut first = Writer::new(0);
     first.record(KIND_SNAPSHOT, &[]);
@@ -97,7 +97,7 @@ fn a_write_that_was_cut_is_left_out() {
     let dir = tempfile::tempdir().unwrap();
     let (_, second) = write(dir.path());
     let bytes = fs::read(&second).unwrap();
-    // Within the long entry, at the end of a sector.
+    // Tear the large entry at a sector boundary.
     let mut cut = bytes.clone();
     cut[1024..].fill(0);
     fs::write(&second, &cut).unwrap();
@@ -134,7 +134,7 @@ fn damage_is_named_and_nothing_is_left_out() {
 
 #[test]
 fn a_received_snapshot_voids_the_entries_that_it_contradicts() {
-    // The terms of entries 2 to 4, after a snapshot at 3 and perhaps a new entry 4.
+    // Returns the terms of entries 2 to 4, after a snapshot at 3 and optionally a new entry 4.
     let terms = |term: i64, continued: bool| {
         let mut writer = Writer::new(0);
         (1..=5).for_each(|index| writer.entry(1, index, b"old"));

@@ -19,6 +19,7 @@ pub mod planted;
 pub mod rng;
 pub mod state;
 pub mod switch;
+pub mod testing;
 pub mod time;
 pub mod types;
 pub mod url;

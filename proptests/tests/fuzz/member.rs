@@ -1,7 +1,7 @@
-//! A member in memory behind the services: the core's node on a thread, with a map for its rows and no log.
+//! A single in-memory member behind the real services. Its node runs on a thread and keeps no log.
 //!
-//! Its time stands still while nobody waits for it, and runs fast while somebody does, so that whatever a request waits
-//! for happens soon: the end of a lease, or of a request that no quorum can answer.
+//! The member's clock stops while no request or stream is open, and runs fast otherwise. Lease expiries and request
+//! timeouts therefore happen quickly.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -10,27 +10,26 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use cairn_core::api::{RangeRequest, RangeResponse, ResponseBody, WatchBatch};
-use cairn_core::backend::Backend;
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::cluster::Cluster;
 use cairn_core::error::Error;
-use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, RangeOutcome, Selected, StoreView, compact_batch};
-use cairn_core::node::{Config, Input, Node, Output, Recovered, bootstrap_batch};
+use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, RangeOutcome, Selected, StoreView};
+use cairn_core::node::{Config, Input, Output};
+use cairn_core::testing::{Driver, NoLog, bootstrap};
 use cairn_core::time::Time;
 use cairn_core::types::{KeyValue, Revision};
-use cairn_core::wal::HardState;
 use cairn_net::auth::Authenticator;
 use cairn_net::budget::Budget;
 use cairn_net::handle::{Call, Handle, MemberStatus, Reply, Responder, StreamId};
 use cairn_net::services::{CallLog, Export, Report, Reports, ServerInfo, Views, WatchResponses};
 use tokio::sync::{mpsc as channel, watch};
 
-/// The longest request that the member takes.
+/// The size of the largest request that the member accepts.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1 << 20;
-/// How far time moves while somebody waits.
+/// How far the clock advances in each step while a request or stream is open.
 const STEP: Duration = Duration::from_millis(20);
-/// How long the thread waits for a call before time moves on.
-const PATIENCE: Duration = Duration::from_micros(100);
+/// How long the thread waits for a call before it advances the clock.
+const IDLE_TIMEOUT: Duration = Duration::from_micros(100);
 
 enum Message {
     Call(Box<Call>),
@@ -45,7 +44,7 @@ pub(crate) struct Member {
 }
 
 impl Member {
-    /// A cluster of one. It tells `auth` of its users.
+    /// Starts a single-member cluster, which reports changes of its users to `auth`.
     pub(crate) fn start(seed: u64, auth: Arc<Authenticator>) -> Self {
         let (messages, received) = mpsc::channel();
         let urls = vec!["http://127.0.0.1:2380".to_owned()];
@@ -59,28 +58,28 @@ impl Member {
             cluster_version: "3.7.0".to_owned(),
             ..MemberStatus::default()
         };
-        let mut driver = Driver::new(&cluster, member_id, seed, auth);
-        let thread = thread::spawn(move || driver.run(&received));
+        let mut event_loop = EventLoop::new(&cluster, member_id, seed, auth);
+        let thread = thread::spawn(move || event_loop.run(&received));
         let calls = messages.clone();
         let submit = move |call| calls.send(Message::Call(Box::new(call))).map_err(|_| Error::Stopped);
         Self { handle: Handle::new(Arc::new(submit), watch::channel(status).1), messages, thread }
     }
 
-    /// Whether its thread has panicked.
+    /// Returns whether the member's thread has panicked.
     pub(crate) fn has_failed(&self) -> bool {
         self.thread.is_finished()
     }
 
-    /// Ends it; false if it had panicked.
+    /// Stops the member. Returns `false` if its thread had panicked.
     pub(crate) fn stop(self) -> bool {
         let _ = self.messages.send(Message::Stop);
         self.thread.join().is_ok()
     }
 }
 
-struct Driver {
-    node: Node,
-    backend: Arc<MemBackend>,
+/// Translates between the services' calls and the node's inputs and outputs.
+struct EventLoop {
+    driver: Driver<NoLog>,
     auth: Arc<Authenticator>,
     now: Time,
     next_id: u64,
@@ -88,24 +87,21 @@ struct Driver {
     streams: BTreeMap<StreamId, channel::UnboundedSender<WatchBatch>>,
 }
 
-impl Driver {
+impl EventLoop {
     fn new(cluster: &Cluster, member_id: u64, seed: u64, auth: Arc<Authenticator>) -> Self {
         let backend = Arc::new(MemBackend::new());
-        let (batch, log_start) = bootstrap_batch(cluster);
-        backend.commit(&batch).expect("memory takes it");
-        let hard_state = HardState { term: 1, vote: 0, commit: log_start.index };
-        let recovered = Recovered { log_start, hard_state, ..Recovered::default() };
+        let recovered = bootstrap(cluster, &*backend);
         let config = Config { name: "fuzz".to_owned(), ..Config::new(member_id, cluster.id(), 1, seed) };
-        let node = Node::start(config, recovered, backend.clone(), Time(0)).expect("a fresh member starts");
+        let driver = Driver::start(config, recovered, NoLog, backend, Time(0)).expect("a new member starts");
         let (replies, streams) = Default::default();
-        Self { node, backend, auth, now: Time(0), next_id: 0, replies, streams }
+        Self { driver, auth, now: Time(0), next_id: 0, replies, streams }
     }
 
     fn run(&mut self, messages: &mpsc::Receiver<Message>) {
         loop {
             let awaited = !self.replies.is_empty() || !self.streams.is_empty();
             let message = match awaited {
-                true => messages.recv_timeout(PATIENCE),
+                true => messages.recv_timeout(IDLE_TIMEOUT),
                 false => messages.recv().map_err(|_| mpsc::RecvTimeoutError::Disconnected),
             };
             let input = match message {
@@ -117,7 +113,7 @@ impl Driver {
                 Ok(Message::Stop) | Err(mpsc::RecvTimeoutError::Disconnected) => return,
             };
             if let Some(input) = input {
-                self.turn(input);
+                self.handle(input);
             }
         }
     }
@@ -147,88 +143,49 @@ impl Driver {
         })
     }
 
-    /// Handles an input and all that follows from it.
-    fn turn(&mut self, input: Input) {
-        let mut inputs = vec![input];
-        while !inputs.is_empty() {
-            for input in inputs.drain(..) {
-                self.node.handle(self.now, input);
+    /// Handles an input and all the work that it causes.
+    fn handle(&mut self, input: Input) {
+        let mut next = Some(input);
+        while let Some(input) = next {
+            self.driver.node.handle(self.now, input);
+            while let Some(output) = self.driver.poll(self.now) {
+                self.dispatch(output);
             }
-            while let Some(output) = self.node.poll() {
-                inputs.extend(self.perform(output));
-            }
-            let due = self.node.next_wakeup().is_some_and(|wakeup| wakeup.at <= self.now);
-            if inputs.is_empty() && due {
-                inputs.push(Input::Wakeup);
-            }
+            next = self.driver.is_due(self.now).then_some(Input::Wakeup);
         }
     }
 
-    fn perform(&mut self, output: Output) -> Option<Input> {
+    fn dispatch(&mut self, output: Output) {
         match output {
-            Output::Append { seq, .. } | Output::Repair { seq, .. } => return Some(Input::Appended { seq }),
             Output::Reply { id, result } => {
                 let reply = result.map(|response| {
                     let view = match response.body {
-                        ResponseBody::Snapshot { view } => self.node.take_view(view),
+                        ResponseBody::Snapshot { view } => self.driver.node.take_view(view),
                         _ => None,
                     };
                     Reply { response, view, long: None }
                 });
-                self.reply(id, reply);
-            }
-            Output::StartRead { id } => {
-                let read =
-                    self.node.take_read(id).expect("just announced").run().expect("memory does not fail");
-                self.reply(id, read.map(|response| Reply { response, view: None, long: None }));
-            }
-            Output::StartJob { id } => {
-                let job =
-                    self.node.take_job(id).expect("just announced").run().expect("memory does not fail");
-                return job.map(|done| Input::JobDone { done });
+                if let Some(sender) = self.replies.remove(&id) {
+                    // The client may have canceled the request.
+                    let _ = sender.send(reply.into());
+                }
             }
             Output::Watch { stream, batch } => {
                 if let Some(out) = self.streams.get(&stream) {
-                    // Its client may have gone.
+                    // The client may have closed the stream.
                     let _ = out.send(batch);
                 }
             }
             Output::CloseWatch { stream } => drop(self.streams.remove(&stream)),
-            Output::Flush { flush } => {
-                self.backend.commit(&flush.into_batch()).expect("memory takes it");
-                return Some(Input::Flushed { size: self.backend.size() });
-            }
-            Output::Compact { from, to } => {
-                let mut next = Some(Revision::new(from, 0));
-                while let Some(cursor) = next {
-                    let view = self.backend.view().expect("memory does not fail");
-                    let (batch, rest) =
-                        compact_batch(&*view, cursor, to, 1000).expect("memory does not fail");
-                    self.backend.commit(&batch).expect("memory takes it");
-                    next = rest;
-                }
-                return Some(Input::Compacted { to, size: self.backend.size() });
-            }
-            Output::Defragment => {
-                return Some(Input::Defragmented { result: Ok(()), size: self.backend.size() });
-            }
-            Output::Auth(news) => self.auth.learn(news),
+            Output::Auth(update) => self.auth.learn(update),
             Output::Fatal(fatal) => panic!("the member failed: {fatal}"),
-            // There is nobody else, and no log.
+            // The member has no peers, and its events are not logged.
             _ => {}
-        }
-        None
-    }
-
-    fn reply(&mut self, id: u64, reply: Result<Reply, Error>) {
-        if let Some(sender) = self.replies.remove(&id) {
-            // Whoever asked may have given up.
-            let _ = sender.send(reply.into());
         }
     }
 }
 
-/// The settings of the services in front of such a member.
+/// Returns the settings for the services in front of a [`Member`].
 pub(crate) fn server_info(auth: Arc<Authenticator>) -> ServerInfo {
     // A closed channel would end every stream at once.
     static SERVING: LazyLock<watch::Sender<bool>> = LazyLock::new(|| watch::Sender::new(true));
@@ -241,11 +198,11 @@ pub(crate) fn server_info(auth: Arc<Authenticator>) -> ServerInfo {
         views: Arc::new(MemoryViews),
         auth,
         serving: SERVING.subscribe(),
-        reports: Reports { slow_after: Duration::from_secs(60), log: Arc::new(NoLog), tracer: None },
+        reports: Reports { slow_after: Duration::from_secs(60), log: Arc::new(NoCallLog), tracer: None },
     }
 }
 
-/// Reads the views of such a member.
+/// Reads a [`Member`]'s views on the calling thread.
 struct MemoryViews;
 
 impl Views for MemoryViews {
@@ -286,10 +243,10 @@ impl Views for MemoryViews {
     }
 }
 
-/// Nobody reads how long calls took.
-struct NoLog;
+/// A call log that discards everything.
+struct NoCallLog;
 
-impl CallLog for NoLog {
+impl CallLog for NoCallLog {
     fn sent(&self, _: Duration) {}
     fn wants(&self, _: bool) -> bool {
         false

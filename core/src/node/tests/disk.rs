@@ -1,102 +1,96 @@
-//! Disks that are slow or full.
+//! Slow disks and full disks.
 
 use super::*;
 
-/// Of two members the one that leads is removed while writes are under way, and the other one's disk is slower
-/// than its patience: it led before its log was durable, which the `raft` crate does not survive.
+/// The leader of two members is removed while writes are in flight, and the other member's disk stalls for
+/// longer than the election timeout. That member used to become leader before its log was durable, which
+/// makes the `raft` crate panic.
 #[test]
-fn a_member_that_is_left_alone_waits_for_its_disk_before_it_leads() {
+fn the_last_member_waits_for_its_disk_before_it_becomes_leader() {
     for killed in [true, false] {
-        let (mut world, leader, follower) = World::settled(2, |_| {});
-        world.request(follower, Request::MemberRemove { id: leader });
-        let (from, to, message) = world.messages.pop_front().unwrap();
+        let (mut cluster, leader, follower) = TestCluster::settled(2, |_| {});
+        cluster.submit(follower, Request::MemberRemove { id: leader });
+        let (from, to, message) = cluster.messages.pop_front().unwrap();
         assert_eq!((from, to), (follower, leader));
-        world.input(leader, Input::Peer { from, message });
-        // The leader appends a put while it makes the commit of its removal durable.
-        world.slow.insert(leader);
-        world.deliver();
-        world.request(leader, put("a", "1"));
-        world.slow = [follower].into();
-        for (id, input) in std::mem::take(&mut world.late) {
-            world.input(id, input);
-        }
-        world.deliver();
-        // On the follower the commit becomes durable, and the put does not.
-        let (id, commit) = world.late.remove(0);
-        world.input(id, commit);
-        assert!(world.members[&follower].node.status().removed_members.contains(&leader));
-        world.members.remove(&leader);
+        cluster.input(leader, Input::Peer { from, message });
+        // The leader appends a put while it is still persisting the commit index of its removal.
+        cluster.stall(leader, Task::Append);
+        cluster.deliver();
+        cluster.submit(leader, put("a", "1"));
+        cluster.stall(follower, Task::Append);
+        cluster.resume(leader);
+        cluster.deliver();
+        // On the follower the commit index becomes durable, but the put does not.
+        let commit = cluster.member(follower).delayed.remove(0);
+        cluster.input(follower, commit);
+        assert!(cluster.members[&follower].node.status().removed_members.contains(&leader));
+        cluster.members.remove(&leader);
         if killed {
-            world.input(follower, Input::PeerLost { peer: leader });
+            cluster.input(follower, Input::PeerLost { peer: leader });
         }
-        world.run(Duration::from_secs(3));
-        assert_eq!(world.leader(), None);
-        world.slow.clear();
-        for (id, input) in std::mem::take(&mut world.late) {
-            world.input(id, input);
-        }
-        world.run(Duration::from_secs(3));
-        assert_eq!(world.leader(), Some(follower));
+        cluster.run(Duration::from_secs(3));
+        assert_eq!(cluster.leader(), None);
+        cluster.resume(follower);
+        cluster.run(Duration::from_secs(3));
+        assert_eq!(cluster.leader(), Some(follower));
     }
 }
 
-fn fill(world: &mut World, id: u64) {
-    world.input(id, Input::StorageFull);
-    world.run(Duration::from_millis(500));
+fn fill_disk(cluster: &mut TestCluster, id: u64) {
+    cluster.input(id, Input::StorageFull);
+    cluster.run(Duration::from_millis(500));
 }
 
-fn alarms(world: &World) -> usize {
-    world.members.values().map(|member| member.node.status().alarms.len()).max().unwrap_or(0)
+fn alarms(cluster: &TestCluster) -> usize {
+    cluster.members.values().map(|member| member.node.status().alarms.len()).max().unwrap_or(0)
 }
 
 #[test]
 fn the_full_disk_of_one_member_does_not_stop_the_others() {
-    let (mut world, leader, follower) = World::settled(3, |_| {});
-    fill(&mut world, follower);
-    assert_eq!(world.leader(), Some(leader));
-    world.put(leader, "a", "1").unwrap();
-    // The leader's own one: it gives its place to the member that has space.
-    fill(&mut world, leader);
-    fill(&mut world, leader);
-    assert_eq!(alarms(&world), 1, "two of three are a quorum");
+    let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
+    fill_disk(&mut cluster, follower);
+    assert_eq!(cluster.leader(), Some(leader));
+    cluster.put(leader, "a", "1").unwrap();
+    // The leader's disk fills up too, so it transfers leadership to the last member with free space.
+    fill_disk(&mut cluster, leader);
+    fill_disk(&mut cluster, leader);
+    assert_eq!(alarms(&cluster), 1, "two of three are a quorum");
 
-    let (mut world, leader, _) = World::settled(3, |_| {});
-    fill(&mut world, leader);
-    let next = world.leader().unwrap();
+    let (mut cluster, leader, _) = TestCluster::settled(3, |_| {});
+    fill_disk(&mut cluster, leader);
+    let next = cluster.leader().unwrap();
     assert_ne!(next, leader);
-    world.put(next, "a", "1").unwrap();
-    assert_eq!(alarms(&world), 0);
+    cluster.put(next, "a", "1").unwrap();
+    assert_eq!(alarms(&cluster), 0);
 }
 
 #[test]
-fn a_member_alone_says_that_its_disk_is_full() {
-    let (mut world, leader, _) = World::settled(2, |_| {});
-    fill(&mut world, leader);
-    assert_eq!(world.put(leader, "a", "1"), Err(Error::NoSpace), "without this one there is no quorum");
+fn a_full_disk_rejects_writes_if_the_quorum_needs_that_member() {
+    let (mut cluster, leader, _) = TestCluster::settled(2, |_| {});
+    fill_disk(&mut cluster, leader);
+    assert_eq!(cluster.put(leader, "a", "1"), Err(Error::NoSpace), "the other member alone is not a quorum");
 }
 
 #[test]
-fn nothing_is_applied_that_would_only_wait_in_memory() {
-    let (mut world, leader, follower) = World::settled(3, |config| config.unflushed_bytes_max = 50_000);
-    world.run(Duration::from_secs(1));
-    // The follower's flushes do not end any more.
-    world.held_flushes = Some((follower, Vec::new()));
+fn applying_pauses_while_flushes_are_stalled() {
+    let (mut cluster, leader, follower) =
+        TestCluster::settled(3, |config| config.unflushed_bytes_max = 50_000);
+    cluster.run(Duration::from_secs(1));
+    // The follower's flushes stop completing.
+    cluster.stall(follower, Task::Flush);
     for number in 0..400 {
-        world.put(leader, &format!("k{number}"), &"v".repeat(500)).unwrap();
+        cluster.put(leader, &format!("k{number}"), &"v".repeat(500)).unwrap();
     }
-    let pending = world.members[&follower].node.state.store().pending();
+    let pending = cluster.members[&follower].node.state.store().pending();
     assert!(pending.bytes < 60_000, "{pending:?}");
-    let status = world.members[&follower].node.status();
-    assert!(status.committed > status.applied + 100, "it still acknowledges entries: {status:?}");
-    world.input(follower, Input::StorageFull);
-    assert_eq!(world.put(follower, "a", "1"), Err(Error::NoSpace));
-    // There is space again.
-    let (_, flushes) = world.held_flushes.take().unwrap();
-    assert_eq!(flushes.len(), 1);
-    for input in flushes {
-        world.input(follower, input);
-    }
-    world.run(Duration::from_secs(4));
-    world.put(follower, "a", "1").unwrap();
-    assert_eq!(world.hashes().len(), 1);
+    let status = cluster.members[&follower].node.status();
+    assert!(status.committed > status.applied + 100, "the follower still acknowledges entries: {status:?}");
+    cluster.input(follower, Input::StorageFull);
+    assert_eq!(cluster.put(follower, "a", "1"), Err(Error::NoSpace));
+    // Space becomes available again.
+    assert_eq!(cluster.member(follower).delayed.len(), 1);
+    cluster.resume(follower);
+    cluster.run(Duration::from_secs(4));
+    cluster.put(follower, "a", "1").unwrap();
+    assert_eq!(cluster.hashes().len(), 1);
 }

@@ -1,127 +1,123 @@
-//! The leader's process ends, or is only believed to have ended.
+//! Fast failover when the leader's process exits, or only appears to have exited.
 
 use super::*;
 
-/// A settled cluster.
-fn settled(size: usize) -> (World, u64) {
-    let mut world = World::new(size, |_| {});
-    world.run(Duration::from_secs(4));
-    let leader = world.leader().unwrap();
-    world.put(leader, "a", "1").unwrap();
-    (world, leader)
-}
-
-fn others(world: &World, leader: u64) -> Vec<u64> {
-    world.members.keys().copied().filter(|id| *id != leader).collect()
+/// Returns a cluster that has committed a write, and its leader.
+fn settled(size: usize) -> (TestCluster, u64) {
+    let mut cluster = TestCluster::new(size, |_| {});
+    cluster.run(Duration::from_secs(4));
+    let leader = cluster.leader().unwrap();
+    cluster.put(leader, "a", "1").unwrap();
+    (cluster, leader)
 }
 
 #[test]
-fn a_leader_that_ended_is_replaced_long_before_the_election_timeout() {
+fn a_leader_that_exited_is_replaced_long_before_the_election_timeout() {
     for size in [3, 5, 7] {
-        let (mut world, leader) = settled(size);
-        let term = world.members[&leader].node.status().term;
-        world.members.remove(&leader);
-        for id in others(&world, leader) {
-            world.input(id, Input::PeerLost { peer: leader });
+        let (mut cluster, leader) = settled(size);
+        let term = cluster.members[&leader].node.status().term;
+        cluster.members.remove(&leader);
+        for id in cluster.others(leader) {
+            cluster.input(id, Input::PeerLost { peer: leader });
         }
-        world.run(Duration::from_millis(60) * (size as u32 - 2));
-        let new = world.leader().expect("a leader well within the election timeout of a second");
-        assert_eq!(world.members[&new].node.status().term, term + 1, "nobody else asked for votes");
-        world.put(new, "a", "2").unwrap();
+        cluster.run(Duration::from_millis(60) * (size as u32 - 2));
+        let new = cluster.leader().expect("a leader well within the election timeout of a second");
+        assert_eq!(cluster.members[&new].node.status().term, term + 1, "only one member campaigned");
+        cluster.put(new, "a", "2").unwrap();
     }
 }
 
 #[test]
-fn members_that_are_told_late_are_asked_again() {
-    let (mut world, leader) = settled(3);
-    world.members.remove(&leader);
-    for id in others(&world, leader) {
-        world.input(id, Input::PeerLost { peer: leader });
-        world.run(Duration::from_millis(90));
+fn pre_votes_are_retried_if_members_notice_the_loss_late() {
+    let (mut cluster, leader) = settled(3);
+    cluster.members.remove(&leader);
+    for id in cluster.others(leader) {
+        cluster.input(id, Input::PeerLost { peer: leader });
+        cluster.run(Duration::from_millis(90));
     }
-    world.run(Duration::from_millis(200));
-    assert!(world.leader().is_some());
+    cluster.run(Duration::from_millis(200));
+    assert!(cluster.leader().is_some());
 }
 
 #[test]
-fn a_leader_that_lives_is_not_disturbed() {
-    let (mut world, leader) = settled(3);
-    let term = world.members[&leader].node.status().term;
-    let follower = world.follower();
+fn a_false_alarm_does_not_disturb_a_live_leader() {
+    let (mut cluster, leader) = settled(3);
+    let term = cluster.members[&leader].node.status().term;
+    let follower = cluster.follower();
     for _ in 0..20 {
-        world.input(follower, Input::PeerLost { peer: leader });
-        world.run(Duration::from_millis(170));
-        assert_eq!(world.leader(), Some(leader));
-        world.put(leader, "a", "2").unwrap();
+        cluster.input(follower, Input::PeerLost { peer: leader });
+        cluster.run(Duration::from_millis(170));
+        assert_eq!(cluster.leader(), Some(leader));
+        cluster.put(leader, "a", "2").unwrap();
     }
-    // It cannot reach anybody: it asks in vain, and comes back without having raised the term.
-    world.cut.insert(follower);
-    world.input(follower, Input::PeerLost { peer: leader });
-    world.run(Duration::from_secs(5));
-    world.cut.clear();
-    world.run(Duration::from_secs(1));
-    assert_eq!(world.leader(), Some(leader));
-    let statuses = world.members.values().map(|member| member.node.status());
+    // An isolated follower gets no pre-votes, so it rejoins without having raised the term.
+    cluster.faults.isolated.insert(follower);
+    cluster.input(follower, Input::PeerLost { peer: leader });
+    cluster.run(Duration::from_secs(5));
+    cluster.faults.isolated.clear();
+    cluster.run(Duration::from_secs(1));
+    assert_eq!(cluster.leader(), Some(leader));
+    let statuses = cluster.members.values().map(|member| member.node.status());
     assert!(statuses.into_iter().all(|status| status.term == term && status.leader == leader));
 }
 
 #[test]
-fn only_the_loss_of_the_leader_counts() {
-    let (mut world, leader) = settled(3);
-    let [first, second] = others(&world, leader)[..] else { panic!() };
-    let before = world.members[&first].node.next_wakeup();
-    world.input(first, Input::PeerLost { peer: second });
-    world.input(leader, Input::PeerLost { peer: second });
-    assert_eq!(world.members[&first].node.next_wakeup(), before);
-    world.run(Duration::from_secs(2));
-    assert_eq!(world.leader(), Some(leader));
+fn the_loss_of_a_follower_starts_no_election() {
+    let (mut cluster, leader) = settled(3);
+    let [first, second] = cluster.others(leader)[..] else { panic!() };
+    let before = cluster.members[&first].node.next_wakeup();
+    cluster.input(first, Input::PeerLost { peer: second });
+    cluster.input(leader, Input::PeerLost { peer: second });
+    assert_eq!(cluster.members[&first].node.next_wakeup(), before);
+    cluster.run(Duration::from_secs(2));
+    assert_eq!(cluster.leader(), Some(leader));
 }
 
 #[test]
 fn candidates_that_split_the_votes_do_not_wait_for_the_election_timeout() {
     for size in [3, 5] {
-        let (mut world, leader) = settled(size);
-        let term = world.members[&leader].node.status().term;
-        world.members.remove(&leader);
-        let left = others(&world, leader);
+        let (mut cluster, leader) = settled(size);
+        let term = cluster.members[&leader].node.status().term;
+        cluster.members.remove(&leader);
+        let left = cluster.others(leader);
         for id in &left {
-            world.input(*id, Input::PeerLost { peer: leader });
+            cluster.input(*id, Input::PeerLost { peer: leader });
         }
-        // All were granted their pre-votes before any of them heard of the others' candidacy.
+        // Every member won its pre-vote before it learned of the other candidates.
         for id in &left {
-            world.members.get_mut(id).unwrap().node.consensus.campaign_at_once();
-            world.input(*id, Input::Wakeup);
+            cluster.member(*id).node.consensus.campaign_at_once();
+            cluster.input(*id, Input::Wakeup);
         }
-        world.run(Duration::from_millis(300));
-        let new = world.leader().expect("a leader well within the election timeout of a second");
-        assert_eq!(world.members[&new].node.status().term, term + 2);
+        cluster.run(Duration::from_millis(300));
+        let new = cluster.leader().expect("a leader well within the election timeout of a second");
+        assert_eq!(cluster.members[&new].node.status().term, term + 2);
     }
 }
 
 #[test]
 fn members_that_were_paused_keep_their_leader() {
-    let (mut world, leader) = settled(3);
-    let term = world.members[&leader].node.status().term;
-    // The whole host slept, again and again.
+    let (mut cluster, leader) = settled(3);
+    let term = cluster.members[&leader].node.status().term;
+    // The whole host is suspended repeatedly.
     for _ in 0..20 {
-        world.now = world.now + Duration::from_secs(8);
-        world.run(Duration::from_secs(1));
-        assert_eq!((world.leader(), world.members[&leader].node.status().term), (Some(leader), term));
+        cluster.now = cluster.now + Duration::from_secs(8);
+        cluster.run(Duration::from_secs(1));
+        assert_eq!((cluster.leader(), cluster.members[&leader].node.status().term), (Some(leader), term));
     }
-    // All but one follower stopped, and its messages waited for them.
-    let awake = world.follower();
+    // All members except one follower are paused. That follower's messages stay queued.
+    let awake = cluster.follower();
     let waiting: Vec<u64> =
-        (0..100).map(|i| world.request(awake, put(&format!("waiting/{i}"), "1"))).collect();
+        (0..100).map(|i| cluster.submit(awake, put(&format!("waiting/{i}"), "1"))).collect();
     for _ in 0..800 {
-        world.now = world.now + Duration::from_millis(10);
-        world.input(awake, Input::Wakeup);
+        cluster.now = cluster.now + Duration::from_millis(10);
+        cluster.input(awake, Input::Wakeup);
     }
-    assert!(waiting.iter().all(|id| world.replies.contains_key(&(awake, *id))), "their time was over");
-    let id = world.request(awake, put("back", "1"));
-    world.run(Duration::from_millis(250));
+    assert!(waiting.iter().all(|id| cluster.replies.contains_key(id)), "the requests timed out");
+    let id = cluster.submit(awake, put("back", "1"));
+    cluster.run(Duration::from_millis(250));
     assert!(
-        matches!(world.replies.get(&(awake, id)), Some(Ok(_))),
-        "it goes on at the leader's next heartbeat"
+        matches!(cluster.replies.get(&id), Some(Ok(_))),
+        "the follower resumes at the leader's next heartbeat"
     );
-    assert_eq!((world.leader(), world.members[&leader].node.status().term), (Some(leader), term));
+    assert_eq!((cluster.leader(), cluster.members[&leader].node.status().term), (Some(leader), term));
 }

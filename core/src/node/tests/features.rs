@@ -1,148 +1,138 @@
-//! The first use of a feature, and what older versions make of it.
+//! Enabling a feature, and how older versions react to it.
 
 use super::*;
 use crate::backend::Table;
-use crate::feature::Feature;
 
 fn enable() -> Request {
     Request::EnableFeature(Feature::V2)
 }
 
-fn announce(world: &mut World, to: u64, from: u64, features: &[Feature]) {
+fn announce(cluster: &mut TestCluster, to: u64, from: u64, features: &[Feature]) {
     let features = features.iter().copied().collect();
-    world.input(to, Input::PeerAnnounced { peer: from, features });
+    cluster.input(to, Input::PeerAnnounced { peer: from, features });
 }
 
-fn uses(world: &World, id: u64) -> bool {
-    world.members[&id].node.feature_enabled(Feature::V2)
+fn uses(cluster: &TestCluster, id: u64) -> bool {
+    cluster.members[&id].node.feature_enabled(Feature::V2)
 }
 
-fn format_of_last_entry(world: &World, id: u64) -> u8 {
-    world.members[&id].log.entries.iter().rfind(|entry| !entry.data.is_empty()).unwrap().data[0]
+fn format_of_last_entry(cluster: &TestCluster, id: u64) -> u8 {
+    cluster.members[&id].log.entries.iter().rfind(|entry| !entry.data.is_empty()).unwrap().data[0]
 }
 
 #[test]
 fn a_feature_is_used_only_when_every_member_has_announced_it() {
-    let mut world = World::new(3, |_| {});
-    world.run(Duration::from_secs(3));
-    let leader = world.leader().unwrap();
-    let others: Vec<u64> = world.members.keys().copied().filter(|id| *id != leader).collect();
-    announce(&mut world, leader, others[0], &[Feature::V2]);
-    let refused = world.call(leader, enable()).unwrap_err();
-    let name = world.cluster.member(others[1]).unwrap().name.clone();
+    let mut cluster = TestCluster::new(3, |_| {});
+    cluster.run(Duration::from_secs(3));
+    let leader = cluster.leader().unwrap();
+    let others = cluster.others(leader);
+    announce(&mut cluster, leader, others[0], &[Feature::V2]);
+    let refused = cluster.call(leader, enable()).unwrap_err();
+    let name = cluster.membership.member(others[1]).unwrap().name.clone();
     assert_eq!(refused.code(), crate::error::Code::FailedPrecondition);
     assert!(refused.to_string().contains(&format!("none from {:x} ({name}):", others[1])), "{refused}");
-    assert!(!uses(&world, leader));
-    assert_eq!(format_of_last_entry(&world, leader), 1);
+    assert!(!uses(&cluster, leader));
+    assert_eq!(format_of_last_entry(&cluster, leader), 1);
 
-    // A member that was downgraded says so when it comes back.
-    announce(&mut world, leader, others[1], &[Feature::V2]);
-    announce(&mut world, leader, others[1], &[]);
-    assert!(world.call(leader, enable()).is_err());
+    // A downgraded member announces its smaller feature set when it reconnects.
+    announce(&mut cluster, leader, others[1], &[Feature::V2]);
+    announce(&mut cluster, leader, others[1], &[]);
+    assert!(cluster.call(leader, enable()).is_err());
 
-    announce(&mut world, leader, others[1], &Feature::ALL);
-    assert_eq!(world.call(leader, enable()), Ok(ResponseBody::Done));
-    world.run(Duration::from_secs(1));
-    for id in world.members.keys().copied().collect::<Vec<_>>() {
-        assert!(uses(&world, id));
-        assert_eq!(format_of_last_entry(&world, id), 2);
-        world.restart(id);
-        assert!(uses(&world, id), "after a restart");
+    announce(&mut cluster, leader, others[1], &Feature::ALL);
+    assert_eq!(cluster.call(leader, enable()), Ok(ResponseBody::Done));
+    cluster.run(Duration::from_secs(1));
+    for id in cluster.ids() {
+        assert!(uses(&cluster, id));
+        assert_eq!(format_of_last_entry(&cluster, id), 2);
+        cluster.restart(id);
+        assert!(uses(&cluster, id), "after a restart");
     }
-    // Nobody is asked again.
-    world.run(Duration::from_secs(3));
-    let leader = world.leader().unwrap();
-    assert_eq!(world.call(leader, enable()), Ok(ResponseBody::Done));
+    // An enabled feature needs no new announcements.
+    cluster.run(Duration::from_secs(3));
+    let leader = cluster.leader().unwrap();
+    assert_eq!(cluster.call(leader, enable()), Ok(ResponseBody::Done));
 }
 
 #[test]
 fn the_first_use_waits_for_members_that_are_about_to_connect() {
-    let mut world = World::new(3, |_| {});
-    world.run(Duration::from_secs(3));
-    let follower = world.follower();
-    let id = world.ask(follower, enable());
-    assert!(!world.replies.contains_key(&(follower, id)));
-    let others: Vec<u64> = world.members.keys().copied().filter(|id| *id != follower).collect();
+    let mut cluster = TestCluster::new(3, |_| {});
+    cluster.run(Duration::from_secs(3));
+    let follower = cluster.follower();
+    let id = cluster.send(follower, enable());
+    assert!(!cluster.replies.contains_key(&id));
+    let others = cluster.others(follower);
     for other in others {
-        announce(&mut world, follower, other, &Feature::ALL);
+        announce(&mut cluster, follower, other, &Feature::ALL);
     }
-    world.run(Duration::from_millis(100));
-    let reply = world.replies.remove(&(follower, id)).unwrap();
-    assert_eq!(reply.unwrap().body, ResponseBody::Done);
+    cluster.run(Duration::from_millis(100));
+    assert_eq!(cluster.take_reply(id), Some(Ok(ResponseBody::Done)));
 }
 
 #[test]
 fn a_snapshot_carries_the_features_in_use() {
-    let mut world = World::new(3, |config| {
+    let mut cluster = TestCluster::new(3, |config| {
         config.catchup_entries = 1;
         config.snapshot_count = 1;
     });
-    world.run(Duration::from_secs(3));
-    let (leader, behind) = (world.leader().unwrap(), world.follower());
-    for other in world.members.keys().copied().filter(|id| *id != leader).collect::<Vec<_>>() {
-        announce(&mut world, leader, other, &Feature::ALL);
+    cluster.run(Duration::from_secs(3));
+    let (leader, behind) = (cluster.leader().unwrap(), cluster.follower());
+    for other in cluster.others(leader) {
+        announce(&mut cluster, leader, other, &Feature::ALL);
     }
-    world.cut.insert(behind);
-    assert_eq!(world.call(leader, enable()), Ok(ResponseBody::Done));
+    cluster.faults.isolated.insert(behind);
+    assert_eq!(cluster.call(leader, enable()), Ok(ResponseBody::Done));
     for number in 0..200 {
-        world.put(leader, "k", &number.to_string()).unwrap();
+        cluster.put(leader, "k", &number.to_string()).unwrap();
     }
-    world.cut.clear();
-    world.run(Duration::from_secs(5));
-    let installed = |(id, event): &(u64, NodeEvent)| {
-        *id == behind && matches!(event, NodeEvent::SnapshotInstalled { .. })
-    };
-    assert!(world.events.iter().any(installed));
-    assert!(uses(&world, behind));
+    cluster.faults.isolated.clear();
+    cluster.run(Duration::from_secs(5));
+    assert!(cluster.installed_snapshot(behind));
+    assert!(uses(&cluster, behind));
 }
 
 #[test]
 fn a_database_with_an_unknown_feature_is_not_opened() {
-    let mut world = World::new(1, |_| {});
-    world.run(Duration::from_secs(2));
-    let id = world.leader().unwrap();
-    let Member { log, backend, .. } = world.members.remove(&id).unwrap();
+    let mut cluster = TestCluster::new(1, |_| {});
+    cluster.run(Duration::from_secs(2));
+    let id = cluster.leader().unwrap();
+    let Driver { log, backend, .. } = cluster.members.remove(&id).unwrap();
     let row = (Table::Features, Bytes::from_static(b"later"), Some(Bytes::new()));
     backend.commit(&Batch { changes: vec![row] }).unwrap();
-    let config = Config::new(id, world.cluster.id(), 9, 7);
-    let refused = Node::start(config, log.recovered(), backend, world.now).unwrap_err();
+    let config = Config::new(id, cluster.membership.id(), 9, 7);
+    let refused = Node::start(config, log.recovered(), backend, cluster.now).unwrap_err();
     assert!(refused.0.contains("uses the feature \"later\""), "{refused}");
 }
 
 #[test]
-fn an_older_version_stops_before_it_applies_what_it_does_not_support() {
-    let mut world = World::new(1, |_| {});
-    world.run(Duration::from_secs(2));
-    let id = world.leader().unwrap();
-    assert_eq!(world.call(id, enable()), Ok(ResponseBody::Done));
-    let Member { log, .. } = world.members.remove(&id).unwrap();
-    let backend = Arc::new(MemBackend::new());
-    backend.commit(&bootstrap_batch(&world.cluster).0).unwrap();
-    let mut config = Config::new(id, world.cluster.id(), 9, 7);
+fn an_older_version_stops_before_it_applies_an_unsupported_entry() {
+    let mut cluster = TestCluster::new(1, |_| {});
+    cluster.run(Duration::from_secs(2));
+    let id = cluster.leader().unwrap();
+    assert_eq!(cluster.call(id, enable()), Ok(ResponseBody::Done));
+    let Driver { log, .. } = cluster.members.remove(&id).unwrap();
+    let backend = cluster.initial_backend();
+    let mut config = Config::new(id, cluster.membership.id(), 9, 7);
     config.features = BTreeSet::new();
-    let mut node = Node::start(config, log.recovered(), backend, world.now).unwrap();
+    let mut member = Driver::start(config, log.recovered(), log, backend, cluster.now).unwrap();
     let fatal = loop {
-        match node.poll().expect("it stops") {
-            Output::Append { seq, .. } => node.handle(world.now, Input::Appended { seq }),
-            Output::Fatal(fatal) => break fatal,
-            _ => {}
+        if let Output::Fatal(fatal) = member.poll(cluster.now).expect("the member stops") {
+            break fatal;
         }
     };
     assert!(fatal.0.contains("uses the feature \"v2\""), "{fatal}");
 }
 
-/// Sim seed 116: a member that had just joined knew of no members, so none lacked the feature.
+/// Simulator seed 116: a member that had just joined knew no other members, so it found none that lacked the
+/// feature.
 #[test]
-fn a_member_that_knows_nobody_yet_puts_no_feature_into_use() {
-    let mut world = World::new(1, |_| {});
-    world.run(Duration::from_secs(6));
-    let first = world.leader().unwrap();
-    let peer_urls = vec!["http://127.0.0.1:9999".to_owned()];
-    let add = Request::MemberAdd { peer_urls, is_learner: true, unix_seconds: 1 };
-    let ResponseBody::MemberAdd { member, .. } = world.call(first, add).unwrap() else { panic!() };
-    world.start(member.id, Log::default(), Arc::new(MemBackend::new()));
-    let id = world.request(member.id, enable());
-    world.run(Duration::from_secs(2));
-    assert!(world.replies.remove(&(member.id, id)).expect("its time is over").is_err());
-    assert!(!uses(&world, first));
+fn a_member_that_knows_no_peers_yet_cannot_enable_a_feature() {
+    let mut cluster = TestCluster::new(1, |_| {});
+    cluster.run(Duration::from_secs(6));
+    let first = cluster.leader().unwrap();
+    let learner = cluster.add_learner(first);
+    let id = cluster.submit(learner, enable());
+    cluster.run(Duration::from_secs(2));
+    assert!(cluster.take_reply(id).expect("the request timed out").is_err());
+    assert!(!uses(&cluster, first));
 }

@@ -1,8 +1,9 @@
-//! The target of a migration as its members see it: who is refused, what a snapshot brings, and when leases run.
+//! The target cluster of a migration: rejection of clients, catch-up by snapshot, and the start of lease
+//! timers.
 
 use super::*;
 use crate::api::{MigrationOp, MigrationRequest, SourceChange};
-use crate::feature::Feature;
+
 use crate::types::KeyValue;
 
 fn change(op: MigrationOp) -> Request {
@@ -23,66 +24,59 @@ fn copy(revision: i64) -> Request {
     change(MigrationOp::Copy { after, changes, revision, compacted: -1 })
 }
 
-fn get() -> Request {
-    Request::Range(RangeRequest { key: "k2".into(), ..RangeRequest::default() })
-}
-
 #[test]
 fn a_target_refuses_clients_on_every_member_and_keeps_leases_until_it_opens() {
-    let mut world = World::new(3, |config| {
+    let mut cluster = TestCluster::new(3, |config| {
         config.catchup_entries = 1;
         config.snapshot_count = 1;
     });
-    world.run(Duration::from_secs(6));
-    let ids: Vec<u64> = world.members.keys().copied().collect();
-    for (&id, &peer) in ids.iter().flat_map(|id| ids.iter().map(move |peer| (id, peer))) {
-        if id != peer {
-            world.input(id, Input::PeerAnnounced { peer, features: Feature::ALL.into() });
-        }
-    }
-    let (leader, behind) = (world.leader().unwrap(), world.follower());
-    assert_eq!(world.call(leader, copy(2)), Err(Error::NoMigration));
-    assert!(!world.members[&leader].node.feature_enabled(Feature::Migration), "a refusal leaves no trace");
-    world.input(behind, Input::WatchOpen { stream: 1 });
+    cluster.run(Duration::from_secs(6));
+    let ids = cluster.ids();
+    cluster.announce_features();
+    let (leader, behind) = (cluster.leader().unwrap(), cluster.follower());
+    assert_eq!(cluster.call(leader, copy(2)), Err(Error::NoMigration));
+    assert!(!cluster.members[&leader].node.feature_enabled(Feature::Migration), "a refusal leaves no trace");
+    cluster.input(behind, Input::WatchOpen { stream: 1 });
     let watch = |start_revision| {
         let (key, range_end) = ("k".into(), "l".into());
         let request = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
         Input::WatchCreate { stream: 1, caller: Caller::Anonymous, request }
     };
-    world.input(behind, watch(0));
-    world.call(behind, change(MigrationOp::Begin { source: 9 })).unwrap();
+    cluster.input(behind, watch(0));
+    cluster.call(behind, change(MigrationOp::Begin { source: 9 })).unwrap();
 
-    world.cut.insert(behind);
+    cluster.faults.isolated.insert(behind);
     for revision in 2..100 {
-        world.call(leader, copy(revision)).unwrap();
+        cluster.call(leader, copy(revision)).unwrap();
     }
-    world.call(leader, change(MigrationOp::Leases { first: true, leases: vec![(5, 10)] })).unwrap();
-    world.cut.clear();
-    world.run(Duration::from_secs(30));
-    let installed = |(id, event): &(u64, NodeEvent)| {
-        *id == behind && matches!(event, NodeEvent::SnapshotInstalled { .. })
-    };
-    assert!(world.events.iter().any(installed));
-    world.restart(leader);
-    world.run(Duration::from_secs(30));
+    cluster.call(leader, change(MigrationOp::Leases { first: true, leases: vec![(5, 10)] })).unwrap();
+    cluster.faults.isolated.clear();
+    cluster.run(Duration::from_secs(30));
+    assert!(cluster.installed_snapshot(behind));
+    cluster.restart(leader);
+    cluster.run(Duration::from_secs(30));
     for &id in &ids {
-        assert_eq!(world.call(id, get()), Err(Error::Migrating));
-        assert_eq!(world.put(id, "k2", "x").unwrap_err(), Error::Migrating);
+        assert_eq!(cluster.call(id, get("k2")), Err(Error::Migrating));
+        assert_eq!(cluster.put(id, "k2", "x").unwrap_err(), Error::Migrating);
     }
-    let ended = world.watch.iter().filter(|(.., response)| response.canceled).count();
-    assert_eq!(ended, 1, "the watcher that was there is told");
+    let ended = cluster.watch_responses.iter().filter(|response| response.canceled).count();
+    assert_eq!(ended, 1, "the existing watcher is canceled");
 
-    world.call(behind, change(MigrationOp::Open { revision: 99, auth: None })).unwrap();
-    world.run(Duration::from_secs(7));
+    cluster.call(behind, change(MigrationOp::Open { revision: 99, auth: None })).unwrap();
+    cluster.run(Duration::from_secs(7));
     for &id in &ids {
-        let Ok(ResponseBody::Range(found)) = world.call(id, get()) else { panic!("it is open") };
-        assert_eq!(found.kvs.len(), 1, "the lease begins with its full time");
+        let Ok(ResponseBody::Range(found)) = cluster.call(id, get("k2")) else {
+            panic!("the target is open")
+        };
+        assert_eq!(found.kvs.len(), 1, "the lease starts with its full TTL");
     }
-    world.watch.clear();
-    world.input(behind, watch(50));
-    world.run(Duration::from_secs(10));
-    let Ok(ResponseBody::Range(found)) = world.call(leader, get()) else { panic!("it is open") };
-    assert!(found.kvs.is_empty(), "and ends in time");
-    let events: usize = world.watch.iter().map(|(.., response)| response.events.len()).sum();
-    assert_eq!(events, 50 + 98, "the history from there on, and the end of all keys");
+    cluster.watch_responses.clear();
+    cluster.input(behind, watch(50));
+    cluster.run(Duration::from_secs(10));
+    let Ok(ResponseBody::Range(found)) = cluster.call(leader, get("k2")) else {
+        panic!("the target is open")
+    };
+    assert!(found.kvs.is_empty(), "the lease expires on time");
+    let events: usize = cluster.watch_responses.iter().map(|response| response.events.len()).sum();
+    assert_eq!(events, 50 + 98, "the history from revision 50, and the deletion of all keys");
 }

@@ -1,214 +1,199 @@
-//! Members that are removed.
+//! Member removal.
 
 use super::*;
 use crate::api::DeleteRangeRequest;
 
 #[test]
-fn a_member_that_only_its_peers_can_tell_answers_who_asked_for_its_removal() {
-    let mut world = World::new(3, |_| {});
-    world.run(Duration::from_secs(6));
-    let leader = world.leader().unwrap();
-    let follower = world.follower();
-    // It is cut off, so neither its proposal gets out nor does it hear of the removal.
-    world.cut.insert(follower);
-    let waiting = world.ask(follower, Request::MemberRemove { id: follower });
-    let other = world.ask(follower, put("a", "1"));
-    world.call(leader, Request::MemberRemove { id: follower }).unwrap();
-    assert!(!world.replies.contains_key(&(follower, waiting)));
+fn a_member_completes_its_own_removal_request_when_a_peer_reports_the_removal() {
+    let mut cluster = TestCluster::new(3, |_| {});
+    cluster.run(Duration::from_secs(6));
+    let leader = cluster.leader().unwrap();
+    let follower = cluster.follower();
+    // The follower is isolated, so it can neither send its proposal nor learn of the removal from the log.
+    cluster.faults.isolated.insert(follower);
+    let waiting = cluster.send(follower, Request::MemberRemove { id: follower });
+    let other = cluster.send(follower, put("a", "1"));
+    cluster.call(leader, Request::MemberRemove { id: follower }).unwrap();
+    assert!(!cluster.replies.contains_key(&waiting));
 
-    world.input(follower, Input::Removed);
-    world.input(follower, Input::Removed);
-    let answer = world.replies.remove(&(follower, waiting)).expect("answered at once").unwrap();
-    let ResponseBody::Members { members } = answer.body else { panic!("{answer:?}") };
+    cluster.input(follower, Input::Removed);
+    cluster.input(follower, Input::Removed);
+    let response = cluster.take_reply(waiting).expect("the response is immediate").unwrap();
+    let ResponseBody::Members { members } = response else { panic!("{response:?}") };
     assert_eq!(members.len(), 2);
     assert!(members.iter().all(|member| member.id != follower));
-    assert!(world.members[&follower].node.status().removed);
-    let told = world.events.iter().filter(|event| **event == (follower, NodeEvent::RemovedSelf));
-    assert_eq!(told.count(), 1, "said once");
-    // Nobody knows what became of the rest.
-    assert!(!world.replies.contains_key(&(follower, other)));
+    assert!(cluster.members[&follower].node.status().removed);
+    let reports = cluster.events.iter().filter(|event| **event == (follower, NodeEvent::RemovedSelf));
+    assert_eq!(reports.count(), 1, "the removal is reported once");
+    // The outcome of the other request is unknown.
+    assert!(!cluster.replies.contains_key(&other));
 }
 
-/// Sim seeds 101415 and 101976 of 60 s.
+/// Simulator seeds 101415 and 101976 (60 s runs).
 #[test]
-fn a_member_that_is_left_alone_knows_so_after_a_restart() {
-    let mut world = World::new(2, |_| {});
-    world.run(Duration::from_secs(6));
-    let (leader, follower) = (world.leader().unwrap(), world.follower());
-    world.call(leader, Request::MemberRemove { id: follower }).unwrap();
-    world.members.remove(&follower);
-    // Nothing was flushed since.
-    world.restart(leader);
-    world.run(Duration::from_secs(4));
-    assert_eq!(world.leader(), Some(leader), "nobody else has to vote");
-    world.put(leader, "a", "1").unwrap();
+fn the_last_member_elects_itself_after_a_restart() {
+    let mut cluster = TestCluster::new(2, |_| {});
+    cluster.run(Duration::from_secs(6));
+    let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
+    cluster.call(leader, Request::MemberRemove { id: follower }).unwrap();
+    cluster.members.remove(&follower);
+    // The removal has not been flushed yet.
+    cluster.restart(leader);
+    cluster.run(Duration::from_secs(4));
+    assert_eq!(cluster.leader(), Some(leader), "no other vote is needed");
+    cluster.put(leader, "a", "1").unwrap();
 }
 
-/// Sim seed 300931 of 60 s.
+/// Simulator seed 300931 (60 s run).
 #[test]
-fn a_member_that_is_left_alone_knows_so_though_it_had_not_applied_the_removal() {
-    let mut world = World::new(2, |config| config.apply_rows_max = 10);
-    world.run(Duration::from_secs(6));
-    let (leader, follower) = (world.leader().unwrap(), world.follower());
+fn the_last_member_elects_itself_after_a_restart_before_applying_the_removal() {
+    let mut cluster = TestCluster::new(2, |config| config.apply_rows_max = 10);
+    cluster.run(Duration::from_secs(6));
+    let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
     for i in 0..50 {
-        world.put(leader, &format!("k/{i:02}"), "v").unwrap();
+        cluster.put(leader, &format!("k/{i:02}"), "v").unwrap();
     }
-    // Another thread deletes the keys, and is not done before the process ends.
-    world.held = Some(Vec::new());
+    // Another thread deletes the keys, and the process exits before that thread finishes.
+    cluster.stall(leader, Task::Background);
     let (key, range_end) = ("k/".into(), "k0".into());
-    world.ask(leader, Request::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }));
-    let removal = world.ask(leader, Request::MemberRemove { id: follower });
-    world.run(Duration::from_secs(2));
-    assert!(!world.replies.contains_key(&(leader, removal)), "it waits for the deletion");
-    world.held = None;
-    world.members.remove(&follower);
-    world.restart(leader);
-    world.run(Duration::from_secs(4));
-    assert_eq!(world.leader(), Some(leader), "nobody else has to vote");
+    cluster.send(leader, Request::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false }));
+    let removal = cluster.send(leader, Request::MemberRemove { id: follower });
+    cluster.run(Duration::from_secs(2));
+    assert!(!cluster.replies.contains_key(&removal), "the removal waits for the deletion");
+
+    cluster.members.remove(&follower);
+    cluster.restart(leader);
+    cluster.run(Duration::from_secs(4));
+    assert_eq!(cluster.leader(), Some(leader), "no other vote is needed");
 }
 
-/// Sim seed 701491 of 60 s: the log of the one that stays failed before it knew for good, and the other one had ended.
+/// Simulator seed 701491 (60 s run): the remaining member's log failed before the commit index of the removal
+/// was durable, and the removed member had already stopped.
 #[test]
-fn a_member_hears_of_its_removal_when_its_only_peer_cannot_forget_it() {
-    fn deliver(world: &mut World) {
-        while let Some((from, to, message)) = world.messages.pop_front() {
-            world.input(to, Input::Peer { from, message });
-        }
-    }
-    let mut world = World::new(2, |_| {});
-    world.run(Duration::from_secs(6));
-    let (leader, follower) = (world.leader().unwrap(), world.follower());
-    world.next_id += 1;
-    let (id, request) = (world.next_id, Request::MemberRemove { id: follower });
-    world.input(leader, Input::Request { id, caller: Caller::Anonymous, request, timeout: None });
-    world.slow.insert(leader);
-    deliver(&mut world);
-    let raft = &world.members[&leader].node.consensus;
+fn a_member_learns_of_its_removal_only_when_its_only_peer_has_persisted_the_commit() {
+    let mut cluster = TestCluster::new(2, |_| {});
+    cluster.run(Duration::from_secs(6));
+    let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
+    cluster.submit(leader, Request::MemberRemove { id: follower });
+    cluster.stall(leader, Task::Append);
+    cluster.deliver();
+    let raft = &cluster.members[&leader].node.consensus;
     assert_eq!(raft.committed(), raft.last());
-    assert!(!world.members[&follower].node.status().removed);
-    world.slow.clear();
-    for (id, input) in std::mem::take(&mut world.late) {
-        world.input(id, input);
-    }
-    deliver(&mut world);
-    assert!(world.members[&follower].node.status().removed);
+    assert!(!cluster.members[&follower].node.status().removed);
+    cluster.resume(leader);
+    cluster.deliver();
+    assert!(cluster.members[&follower].node.status().removed);
 }
 
-/// Sim seed 1006779 of 60 s: the operator took the removed member away, and the other one forgot the commit in a crash.
+/// Simulator seed 1006779 (60 s run): the operator shut down the removed member, and the other member lost
+/// the commit index in a crash.
 #[test]
 fn a_removal_is_reported_only_when_its_commit_is_durable() {
-    let mut world = World::new(2, |_| {});
-    let (leader, follower) = removed_leader(&mut world);
-    let reported = |world: &World| {
-        let listed = world.members[&follower].node.status().removed_members.contains(&leader);
-        (listed, world.replies.contains_key(&(follower, world.next_id)))
+    let mut cluster = TestCluster::new(2, |_| {});
+    let (leader, follower) = removed_leader(&mut cluster);
+    let reported = |cluster: &TestCluster| {
+        let listed = cluster.members[&follower].node.status().removed_members.contains(&leader);
+        // The removal is the only request.
+        (listed, !cluster.replies.is_empty())
     };
-    world.slow.insert(follower);
-    world.run(Duration::from_millis(300));
-    assert_eq!(reported(&world), (false, false));
-    for (id, input) in std::mem::take(&mut world.late) {
-        world.input(id, input);
-    }
-    assert_eq!(reported(&world), (true, true));
+    cluster.stall(follower, Task::Append);
+    cluster.run(Duration::from_millis(300));
+    assert_eq!(reported(&cluster), (false, false));
+    cluster.resume(follower);
+    assert_eq!(reported(&cluster), (true, true));
 }
 
-/// Sim seed 1009056 of 60 s: a learner refused the removed leader, which stopped before the other voter knew.
+/// Simulator seed 1009056 (60 s run): a learner rejected the removed leader, which then stopped before the
+/// other voter knew of the removal.
 #[test]
-fn a_learner_tells_the_last_voter_that_the_removal_of_their_leader_is_committed() {
+fn a_learner_notifies_the_last_voter_that_the_removal_of_their_leader_is_committed() {
     for restarts in [false, true] {
-        let (mut world, leader, follower) = World::settled(2, |_| {});
-        let peer_urls = vec!["http://127.0.0.1:9999".to_owned()];
-        let add = Request::MemberAdd { peer_urls, is_learner: true, unix_seconds: 1 };
-        let ResponseBody::MemberAdd { member, .. } = world.call(leader, add).unwrap() else { panic!() };
-        world.start(member.id, Log::default(), Arc::new(MemBackend::new()));
-        world.run(Duration::from_secs(3));
-        world.request(follower, Request::MemberRemove { id: leader });
-        while !world.members[&leader].node.status().removed {
-            let (from, to, message) = world.messages.pop_front().expect("it is removed in the end");
-            world.input(to, Input::Peer { from, message });
+        let (mut cluster, leader, follower) = TestCluster::settled(2, |_| {});
+        let learner = cluster.add_learner(leader);
+        cluster.run(Duration::from_secs(3));
+        cluster.submit(follower, Request::MemberRemove { id: leader });
+        while !cluster.members[&leader].node.status().removed {
+            assert!(cluster.deliver_next(), "the leader is eventually removed");
         }
-        world.cut.insert(follower);
-        world.run(Duration::from_secs(3));
-        world.members.remove(&leader);
+        cluster.faults.isolated.insert(follower);
+        cluster.run(Duration::from_secs(3));
+        cluster.members.remove(&leader);
         if restarts {
-            world.restart(member.id);
-            world.restart(follower);
+            cluster.restart(learner);
+            cluster.restart(follower);
         }
-        let knows = |id| world.members[&id].node.status().removed_members.contains(&leader);
-        assert_eq!((knows(member.id), knows(follower)), (true, false));
-        world.cut.clear();
-        world.run(Duration::from_secs(3));
-        assert_eq!(world.leader(), Some(follower));
+        let knows = |id| cluster.members[&id].node.status().removed_members.contains(&leader);
+        assert_eq!((knows(learner), knows(follower)), (true, false));
+        cluster.faults.isolated.clear();
+        cluster.run(Duration::from_secs(3));
+        assert_eq!(cluster.leader(), Some(follower));
     }
 }
 
-/// Two voters, one of which has removed itself as their leader and has not told the other that this is
-/// committed: both, the one that leads first.
-fn removed_leader(world: &mut World) -> (u64, u64) {
-    world.run(Duration::from_secs(6));
-    let follower = world.follower();
-    let leader = *world.members.keys().find(|id| **id != follower).expect("there are two");
-    world.next_id += 1;
-    let (id, request) = (world.next_id, Request::MemberRemove { id: leader });
-    world.input(follower, Input::Request { id, caller: Caller::Anonymous, request, timeout: None });
-    while !world.members[&leader].node.status().removed {
-        let (from, to, message) = world.messages.pop_front().expect("it is removed in the end");
-        world.input(to, Input::Peer { from, message });
+/// Makes the leader of two voters apply its own removal, without notifying the follower of the commit.
+/// Returns the leader and the follower.
+fn removed_leader(cluster: &mut TestCluster) -> (u64, u64) {
+    cluster.run(Duration::from_secs(6));
+    let follower = cluster.follower();
+    let leader = *cluster.members.keys().find(|id| **id != follower).expect("there are two");
+    cluster.submit(follower, Request::MemberRemove { id: leader });
+    while !cluster.members[&leader].node.status().removed {
+        assert!(cluster.deliver_next(), "the leader is eventually removed");
     }
-    world.messages.clear();
-    assert!(!world.members[&follower].node.status().removed_members.contains(&leader));
-    assert!(!world.stops(leader), "the other one may need its vote");
+    cluster.messages.clear();
+    assert!(!cluster.members[&follower].node.status().removed_members.contains(&leader));
+    assert!(!cluster.has_stopped(leader), "the follower may need the leader's vote");
     (leader, follower)
 }
 
-impl World {
-    fn stops(&self, id: u64) -> bool {
+impl TestCluster {
+    fn has_stopped(&self, id: u64) -> bool {
         self.events.contains(&(id, NodeEvent::RemovedSelf))
     }
 }
 
 #[test]
-fn a_leader_that_removed_itself_says_so_until_the_other_one_knows() {
-    let mut world = World::new(2, |_| {});
-    let (leader, follower) = removed_leader(&mut world);
-    world.run(Duration::from_millis(300));
-    assert!(world.members[&follower].node.status().removed_members.contains(&leader));
-    world.input(leader, Input::Removed);
-    assert!(world.stops(leader));
-    world.members.remove(&leader);
-    world.run(Duration::from_secs(4));
-    world.put(follower, "a", "1").unwrap();
+fn a_leader_that_removed_itself_keeps_announcing_the_commit_until_the_follower_knows() {
+    let mut cluster = TestCluster::new(2, |_| {});
+    let (leader, follower) = removed_leader(&mut cluster);
+    cluster.run(Duration::from_millis(300));
+    assert!(cluster.members[&follower].node.status().removed_members.contains(&leader));
+    cluster.input(leader, Input::Removed);
+    assert!(cluster.has_stopped(leader));
+    cluster.members.remove(&leader);
+    cluster.run(Duration::from_secs(4));
+    cluster.put(follower, "a", "1").unwrap();
 }
 
-/// Sim seeds 105441 and 106643 of 60 s.
+/// Simulator seeds 105441 and 106643 (60 s runs).
 #[test]
-fn a_leader_that_removed_itself_votes_for_the_other_one_until_that_one_knows() {
-    let mut world = World::new(2, |_| {});
-    let (leader, follower) = removed_leader(&mut world);
-    // So long that the other one campaigns.
-    world.cut.insert(leader);
-    world.run(Duration::from_secs(10));
-    assert!(!world.stops(leader));
-    world.cut.clear();
+fn a_leader_that_removed_itself_keeps_voting_until_the_follower_knows() {
+    let mut cluster = TestCluster::new(2, |_| {});
+    let (leader, follower) = removed_leader(&mut cluster);
+    // The isolation lasts long enough for the follower to campaign.
+    cluster.faults.isolated.insert(leader);
+    cluster.run(Duration::from_secs(10));
+    assert!(!cluster.has_stopped(leader));
+    cluster.faults.isolated.clear();
     for _ in 0..400 {
-        world.run(Duration::from_millis(10));
-        if world.stops(leader) {
-            world.members.remove(&leader);
+        cluster.run(Duration::from_millis(10));
+        if cluster.has_stopped(leader) {
+            cluster.members.remove(&leader);
             break;
         }
     }
-    assert!(world.members[&follower].node.status().removed_members.contains(&leader));
-    world.run(Duration::from_secs(4));
-    world.put(follower, "a", "1").unwrap();
+    assert!(cluster.members[&follower].node.status().removed_members.contains(&leader));
+    cluster.run(Duration::from_secs(4));
+    cluster.put(follower, "a", "1").unwrap();
 }
 
 #[test]
-fn a_leader_that_removed_itself_does_not_wait_for_ever() {
-    let mut world = World::new(2, |_| {});
-    let (leader, follower) = removed_leader(&mut world);
-    world.members.remove(&follower);
-    world.run(Duration::from_secs(59));
-    assert!(!world.stops(leader));
-    world.run(Duration::from_secs(2));
-    assert!(world.stops(leader));
+fn a_leader_that_removed_itself_does_not_wait_forever() {
+    let mut cluster = TestCluster::new(2, |_| {});
+    let (leader, follower) = removed_leader(&mut cluster);
+    cluster.members.remove(&follower);
+    cluster.run(Duration::from_secs(59));
+    assert!(!cluster.has_stopped(leader));
+    cluster.run(Duration::from_secs(2));
+    assert!(cluster.has_stopped(leader));
 }

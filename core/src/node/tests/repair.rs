@@ -1,41 +1,36 @@
-//! Entries of the log that rotted at rest.
+//! Repair of log entries that were corrupted on disk.
 
 use super::*;
 
 const MEMBERS: usize = 3;
 const ENTRIES: usize = 4;
 
-/// The logs of three members, each with all that was ever written, and where the four last puts are.
-fn written() -> (BTreeMap<u64, Log>, Vec<u64>) {
-    let mut world = World::new(MEMBERS, |_| {});
-    world.run(Duration::from_secs(4));
-    let leader = world.leader().unwrap();
+/// Returns the complete logs of three members, and the indexes of the last four puts.
+fn written() -> (BTreeMap<u64, MemLog>, Vec<u64>) {
+    let mut cluster = TestCluster::new(MEMBERS, |_| {});
+    cluster.run(Duration::from_secs(4));
+    let leader = cluster.leader().unwrap();
     for i in 0..ENTRIES {
-        world.put(leader, &format!("k{i}"), "value").unwrap();
+        cluster.put(leader, &format!("k{i}"), "value").unwrap();
     }
-    world.run(Duration::from_millis(200));
-    let logs: BTreeMap<u64, Log> =
-        world.members.values().map(|member| (member.id, member.log.clone())).collect();
+    cluster.run(Duration::from_millis(200));
+    let logs: BTreeMap<u64, MemLog> =
+        cluster.members.iter().map(|(id, member)| (*id, member.log.clone())).collect();
     let last = logs[&leader].entries.last().unwrap().index;
     (logs, (last + 1 - ENTRIES as u64..=last).collect())
 }
 
-/// A cluster whose members start now, with empty backends.
-fn started(logs: &BTreeMap<u64, Log>) -> World {
-    let mut world = World::new(MEMBERS, |_| {});
-    world.members.clear();
-    world.messages.clear();
-    let (batch, _) = bootstrap_batch(&world.cluster);
+/// Starts a cluster from these logs, with nothing flushed.
+fn started(logs: &BTreeMap<u64, MemLog>) -> TestCluster {
+    let mut cluster = TestCluster::stopped(MEMBERS, |_| {});
     for (id, log) in logs {
-        let backend = Arc::new(MemBackend::new());
-        backend.commit(&batch).unwrap();
-        world.start(*id, log.clone(), backend);
+        cluster.start(*id, log.clone(), cluster.initial_backend());
     }
-    world
+    cluster
 }
 
-fn events(world: &World, wanted: impl Fn(&NodeEvent) -> bool) -> usize {
-    world.events.iter().filter(|(_, event)| wanted(event)).count()
+fn events(cluster: &TestCluster, wanted: impl Fn(&NodeEvent) -> bool) -> usize {
+    cluster.events.iter().filter(|(_, event)| wanted(event)).count()
 }
 
 fn is_repaired(event: &NodeEvent) -> bool {
@@ -43,73 +38,77 @@ fn is_repaired(event: &NodeEvent) -> bool {
 }
 
 #[test]
-fn a_rotten_entry_is_fetched_at_once_and_alone() {
+fn only_the_corrupt_entry_is_fetched_and_without_delay() {
     let (mut logs, at) = written();
-    let (&rotten, log) = logs.iter_mut().next().unwrap();
-    log.rot(at[1]);
-    let mut world = started(&logs);
-    world.deliver();
-    assert!(world.members[&rotten].log.damaged.is_empty(), "before any time has passed");
-    assert_eq!(events(&world, |event| matches!(event, NodeEvent::LogRepaired { entries: 1, .. })), 1);
-    assert!(world.bytes[&rotten] < 500, "{} bytes came to the member", world.bytes[&rotten]);
-    world.run(Duration::from_secs(3));
-    assert_eq!(world.value(rotten, "k1").as_deref(), Some("value"));
-    assert_eq!(world.hashes().len(), 1);
+    let (&damaged, log) = logs.iter_mut().next().unwrap();
+    log.corrupt(at[1]);
+    let mut cluster = started(&logs);
+    cluster.deliver();
+    assert!(cluster.members[&damaged].log.damaged.is_empty(), "before any time has passed");
+    assert_eq!(events(&cluster, |event| matches!(event, NodeEvent::LogRepaired { entries: 1, .. })), 1);
+    assert!(
+        cluster.bytes_received[&damaged] < 500,
+        "{} bytes were received",
+        cluster.bytes_received[&damaged]
+    );
+    cluster.run(Duration::from_secs(3));
+    assert_eq!(cluster.value(damaged, "k1").as_deref(), Some("value"));
+    assert_eq!(cluster.hashes().len(), 1);
 }
 
-/// Sim seed 200488 of 60 s.
+/// Simulator seed 200488 (60 s run).
 #[test]
-fn a_rotten_entry_is_asked_for_though_nobody_is_known_to_be_connected() {
+fn a_corrupt_entry_is_requested_even_from_peers_that_seem_unreachable() {
     let (mut logs, at) = written();
-    let (&rotten, log) = logs.iter_mut().next().unwrap();
-    log.rot(at[1]);
-    let peers: Vec<u64> = logs.keys().copied().filter(|id| *id != rotten).collect();
-    let mut world = started(&logs);
-    world.messages.clear();
+    let (&damaged, log) = logs.iter_mut().next().unwrap();
+    log.corrupt(at[1]);
+    let peers: Vec<u64> = logs.keys().copied().filter(|id| *id != damaged).collect();
+    let mut cluster = started(&logs);
+    cluster.messages.clear();
     for peer in peers {
-        world.input(rotten, Input::PeerUnreachable { peer });
+        cluster.input(damaged, Input::PeerUnreachable { peer });
     }
-    // The others say nothing by themselves.
-    world.now = world.now + Duration::from_millis(100);
-    world.input(rotten, Input::Wakeup);
-    world.deliver();
-    assert_eq!(events(&world, is_repaired), 1);
+    // Only the damaged member is woken, so its peers send nothing on their own.
+    cluster.now = cluster.now + Duration::from_millis(100);
+    cluster.input(damaged, Input::Wakeup);
+    cluster.deliver();
+    assert_eq!(events(&cluster, is_repaired), 1);
 }
 
-/// CTRL, FAST'18, section 5.1: every way in which four entries rot on three members.
+/// CTRL (FAST'18), section 5.1: every combination of corrupt copies of four entries on three members.
 #[test]
 fn every_recoverable_case_is_recovered_and_no_other_is_served() {
     let (logs, at) = written();
     let ids: Vec<u64> = logs.keys().copied().collect();
     let (mut recovered, mut unavailable) = (0, 0);
     for case in 0u32..1 << (MEMBERS * ENTRIES) {
-        let rotten = |member: usize, entry: usize| case >> (member * ENTRIES + entry) & 1 == 1;
+        let damaged = |member: usize, entry: usize| case >> (member * ENTRIES + entry) & 1 == 1;
         let mut logs = logs.clone();
         for (member, entry) in (0..MEMBERS).flat_map(|m| (0..ENTRIES).map(move |e| (m, e))) {
-            if rotten(member, entry) {
-                logs.get_mut(&ids[member]).unwrap().rot(at[entry]);
+            if damaged(member, entry) {
+                logs.get_mut(&ids[member]).unwrap().corrupt(at[entry]);
             }
         }
-        let lost = (0..ENTRIES).any(|entry| (0..MEMBERS).all(|member| rotten(member, entry)));
-        let mut world = started(&logs);
-        world.deliver();
+        let lost = (0..ENTRIES).any(|entry| (0..MEMBERS).all(|member| damaged(member, entry)));
+        let mut cluster = started(&logs);
+        cluster.deliver();
         for _ in 0..40 {
-            world.now = world.now + Duration::from_millis(100);
+            cluster.now = cluster.now + Duration::from_millis(100);
             for id in &ids {
-                world.input(*id, Input::Wakeup);
+                cluster.input(*id, Input::Wakeup);
             }
-            world.deliver();
-            if world.leader().is_some() {
+            cluster.deliver();
+            if cluster.leader().is_some() {
                 break;
             }
         }
-        match world.leader() {
+        match cluster.leader() {
             Some(leader) => {
                 assert!(!lost, "case {case:03x} was served");
                 for entry in 0..ENTRIES {
-                    assert_eq!(world.value(leader, &format!("k{entry}")).as_deref(), Some("value"));
+                    assert_eq!(cluster.value(leader, &format!("k{entry}")).as_deref(), Some("value"));
                 }
-                assert!(world.members.values().all(|member| member.log.damaged.is_empty()));
+                assert!(cluster.members.values().all(|member| member.log.damaged.is_empty()));
                 recovered += 1;
             }
             None => {
@@ -122,18 +121,17 @@ fn every_recoverable_case_is_recovered_and_no_other_is_served() {
 }
 
 #[test]
-fn rot_that_nobody_can_repair_ends_the_start() {
-    let mut world = World::new(1, |_| {});
-    world.run(Duration::from_millis(100));
-    let id = world.leader().unwrap();
-    world.put(id, "a", "1").unwrap();
-    let Member { mut log, .. } = world.members.remove(&id).unwrap();
+fn a_single_member_with_a_corrupt_entry_fails_to_start() {
+    let mut cluster = TestCluster::new(1, |_| {});
+    cluster.run(Duration::from_millis(100));
+    let id = cluster.leader().unwrap();
+    cluster.put(id, "a", "1").unwrap();
+    let Driver { mut log, .. } = cluster.members.remove(&id).unwrap();
     let last = log.entries.last().unwrap().index;
-    log.rot(last);
-    let backend = Arc::new(MemBackend::new());
-    backend.commit(&bootstrap_batch(&world.cluster).0).unwrap();
-    let config = Config::new(id, world.cluster.id(), 9, 7);
-    let error = Node::start(config, log.recovered(), backend, world.now).unwrap_err();
+    log.corrupt(last);
+    let backend = cluster.initial_backend();
+    let config = Config::new(id, cluster.membership.id(), 9, 7);
+    let error = Node::start(config, log.recovered(), backend, cluster.now).unwrap_err();
     assert!(
         error.0.contains(&format!("index {last}")) && error.0.contains("is damaged at offset"),
         "{error}"
@@ -141,213 +139,214 @@ fn rot_that_nobody_can_repair_ends_the_start() {
 }
 
 #[test]
-fn what_the_backend_has_needs_no_repair() {
-    let mut world = World::new(MEMBERS, |_| {});
-    world.run(Duration::from_secs(4));
-    let leader = world.leader().unwrap();
-    world.put(leader, "a", "1").unwrap();
-    world.run(Duration::from_secs(2));
-    let member = world.members.get_mut(&leader).unwrap();
+fn a_flushed_entry_needs_no_repair() {
+    let mut cluster = TestCluster::new(MEMBERS, |_| {});
+    cluster.run(Duration::from_secs(4));
+    let leader = cluster.leader().unwrap();
+    cluster.put(leader, "a", "1").unwrap();
+    cluster.run(Duration::from_secs(2));
+    let member = cluster.member(leader);
     let flushed = member.node.status().flushed;
-    member.log.rot(flushed - 1);
-    world.members.retain(|id, _| *id == leader);
-    world.restart(leader);
-    assert_eq!(world.members[&leader].node.status().first, flushed);
-    assert_eq!(events(&world, |event| matches!(event, NodeEvent::LogEntryDamaged(_))), 0);
+    member.log.corrupt(flushed - 1);
+    cluster.members.retain(|id, _| *id == leader);
+    cluster.restart(leader);
+    assert_eq!(cluster.members[&leader].node.status().first, flushed);
+    assert_eq!(events(&cluster, |event| matches!(event, NodeEvent::LogEntryDamaged(_))), 0);
 }
 
-/// One member has an entry that the others never got, and it rots.
-fn alone_with_an_entry(commit: bool) -> (BTreeMap<u64, Log>, u64, u64) {
-    with_an_entry_alone(written().0, commit)
+/// Returns logs in which one member has a corrupt entry that the others never received, that member's id, and
+/// the entry's index.
+fn written_with_unreplicated_entry(commit: bool) -> (BTreeMap<u64, MemLog>, u64, u64) {
+    add_unreplicated_entry(written().0, commit)
 }
 
-fn with_an_entry_alone(mut logs: BTreeMap<u64, Log>, commit: bool) -> (BTreeMap<u64, Log>, u64, u64) {
+fn add_unreplicated_entry(
+    mut logs: BTreeMap<u64, MemLog>,
+    commit: bool,
+) -> (BTreeMap<u64, MemLog>, u64, u64) {
     let (&alone, log) = logs.iter_mut().next().unwrap();
     let index = log.start.index + log.entries.len() as u64 + 1;
     log.entries.push(LogEntry { term: log.hard_state.term, index, ..LogEntry::default() });
     log.hard_state.commit = if commit { index } else { index - 1 };
-    log.rot(index);
+    log.corrupt(index);
     (logs, alone, index)
 }
 
 #[test]
-fn an_entry_that_was_never_committed_is_left_out() {
-    let (logs, alone, index) = alone_with_an_entry(false);
-    let mut world = started(&logs);
-    world.deliver();
-    assert_eq!(events(&world, is_repaired), 0, "a leader of the same term may still count on it");
-    world.run(Duration::from_secs(4));
-    assert_eq!(events(&world, |event| matches!(event, NodeEvent::LogEntryDiscarded { .. })), 1);
-    let leader = world.leader().unwrap();
+fn an_entry_that_was_never_committed_is_discarded() {
+    let (logs, alone, index) = written_with_unreplicated_entry(false);
+    let mut cluster = started(&logs);
+    cluster.deliver();
+    assert_eq!(events(&cluster, is_repaired), 0, "a leader of the same term may still rely on the entry");
+    cluster.run(Duration::from_secs(4));
+    assert_eq!(events(&cluster, |event| matches!(event, NodeEvent::LogEntryDiscarded { .. })), 1);
+    let leader = cluster.leader().unwrap();
     assert_ne!(leader, alone);
-    world.put(leader, "after", "1").unwrap();
-    assert_eq!(world.value(alone, "after").as_deref(), Some("1"));
-    assert_eq!(world.hashes().len(), 1);
-    let log = &world.members[&alone].log;
+    cluster.put(leader, "after", "1").unwrap();
+    assert_eq!(cluster.value(alone, "after").as_deref(), Some("1"));
+    assert_eq!(cluster.hashes().len(), 1);
+    let log = &cluster.members[&alone].log;
     assert!(log.damaged.is_empty(), "entry {index} was replaced");
 }
 
-/// Sim seed 320091 of 60 s: the log's file kept what was left out. After a restart it was damaged once more, and a
-/// disk had been lost that had no copy of it before.
+/// Simulator seed 320091 (60 s run): the log file kept a discarded entry. After a restart the entry counted
+/// as damaged again, and one of the members that had confirmed its absence had lost its disk.
 #[test]
-fn what_was_left_out_is_never_met_again() {
-    let empty = World::new(MEMBERS, |_| {});
-    let empty: BTreeMap<u64, Log> =
-        empty.members.values().map(|member| (member.id, member.log.clone())).collect();
+fn a_discarded_entry_does_not_reappear_after_a_restart() {
+    let empty =
+        TestCluster::new(MEMBERS, |_| {}).members.into_iter().map(|(id, member)| (id, member.log)).collect();
     for logs in [written().0, empty] {
-        let (mut logs, alone, index) = with_an_entry_alone(logs, false);
+        let (mut logs, alone, index) = add_unreplicated_entry(logs, false);
         for (_, log) in logs.iter_mut().filter(|(id, _)| **id != alone) {
             log.hard_state = HardState { term: log.hard_state.term + 1, vote: 0, ..log.hard_state };
         }
-        let mut world = started(&logs);
-        world.deliver();
-        assert_eq!(events(&world, is_repaired), 1, "before any time has passed");
-        let log = &world.members[&alone].log;
+        let mut cluster = started(&logs);
+        cluster.deliver();
+        assert_eq!(events(&cluster, is_repaired), 1, "before any time has passed");
+        let log = &cluster.members[&alone].log;
         assert_eq!(log.start.index + log.entries.len() as u64, index - 1);
         let gone = *logs.keys().find(|id| **id != alone).unwrap();
-        world.members.remove(&gone);
-        world.restart(alone);
-        assert_eq!(events(&world, |event| matches!(event, NodeEvent::LogEntryDamaged(_))), 1);
-        world.run(Duration::from_secs(4));
-        assert!(world.leader().is_some());
+        cluster.members.remove(&gone);
+        cluster.restart(alone);
+        assert_eq!(events(&cluster, |event| matches!(event, NodeEvent::LogEntryDamaged(_))), 1);
+        cluster.run(Duration::from_secs(4));
+        assert!(cluster.leader().is_some());
     }
 }
 
-/// The only other member has committed another entry there: its state is the proof.
+/// The only other running member has committed a different entry at that index, and its state proves this.
 #[test]
 fn the_state_of_one_member_shows_that_an_entry_was_never_committed() {
-    let (mut logs, alone, _) = alone_with_an_entry(false);
-    let rotten = logs.remove(&alone).unwrap();
-    let mut world = started(&logs);
-    world.run(Duration::from_secs(4));
-    let leader = world.leader().unwrap();
-    world.put(leader, "after", "1").unwrap();
-    world.members.retain(|id, _| *id == leader);
-    let backend = Arc::new(MemBackend::new());
-    backend.commit(&bootstrap_batch(&world.cluster).0).unwrap();
-    world.start(alone, rotten, backend);
-    world.run(Duration::from_secs(4));
-    assert_eq!(events(&world, is_repaired), 1);
-    assert!(world.leader().is_some());
-    assert_eq!(world.value(alone, "after").as_deref(), Some("1"));
+    let (mut logs, alone, _) = written_with_unreplicated_entry(false);
+    let damaged = logs.remove(&alone).unwrap();
+    let mut cluster = started(&logs);
+    cluster.run(Duration::from_secs(4));
+    let leader = cluster.leader().unwrap();
+    cluster.put(leader, "after", "1").unwrap();
+    cluster.members.retain(|id, _| *id == leader);
+    let backend = cluster.initial_backend();
+    cluster.start(alone, damaged, backend);
+    cluster.run(Duration::from_secs(4));
+    assert_eq!(events(&cluster, is_repaired), 1);
+    assert!(cluster.leader().is_some());
+    assert_eq!(cluster.value(alone, "after").as_deref(), Some("1"));
 }
 
 #[test]
-fn without_a_quorum_that_lacks_it_an_entry_is_waited_for() {
-    let (logs, alone, _) = alone_with_an_entry(false);
-    let mut world = started(&logs);
+fn a_corrupt_entry_is_kept_until_a_quorum_confirms_its_absence() {
+    let (logs, alone, _) = written_with_unreplicated_entry(false);
+    let mut cluster = started(&logs);
     let gone = *logs.keys().find(|id| **id != alone).unwrap();
-    world.members.remove(&gone);
-    world.run(Duration::from_secs(12));
-    assert_eq!(world.leader(), None, "the rotten member must not vote");
-    assert!(events(&world, |event| matches!(event, NodeEvent::LogEntryUnavailable(_))) >= 1);
-    assert_eq!(events(&world, is_repaired), 0);
+    cluster.members.remove(&gone);
+    cluster.run(Duration::from_secs(12));
+    assert_eq!(cluster.leader(), None, "the damaged member must not vote");
+    assert!(events(&cluster, |event| matches!(event, NodeEvent::LogEntryUnavailable(_))) >= 1);
+    assert_eq!(events(&cluster, is_repaired), 0);
 }
 
 #[test]
-fn a_committed_entry_is_never_left_out() {
-    let (logs, alone, _) = alone_with_an_entry(true);
-    let mut world = started(&logs);
-    world.run(Duration::from_secs(12));
-    assert_eq!(events(&world, is_repaired), 0);
-    assert!(world.leader().is_some_and(|leader| leader != alone), "the others go on");
-    assert_eq!(world.members[&alone].node.status().role, Role::Follower);
+fn a_committed_entry_is_never_discarded() {
+    let (logs, alone, _) = written_with_unreplicated_entry(true);
+    let mut cluster = started(&logs);
+    cluster.run(Duration::from_secs(12));
+    assert_eq!(events(&cluster, is_repaired), 0);
+    assert!(cluster.leader().is_some_and(|leader| leader != alone), "the other members continue");
+    assert_eq!(cluster.members[&alone].node.status().role, Role::Follower);
 }
 
-/// Three members of which only the first entries are in nobody's memory any more; the leader.
-fn compacted() -> (World, u64) {
-    let mut world = World::new(MEMBERS, |config| {
+/// Returns a cluster of three members that have all dropped the first entries from memory, and its leader.
+fn compacted() -> (TestCluster, u64) {
+    let mut cluster = TestCluster::new(MEMBERS, |config| {
         (config.catchup_entries, config.snapshot_count) = (2, 2);
     });
-    world.run(Duration::from_secs(4));
-    let leader = world.leader().unwrap();
+    cluster.run(Duration::from_secs(4));
+    let leader = cluster.leader().unwrap();
     for i in 0..20 {
-        world.put(leader, &format!("k{i}"), "value").unwrap();
+        cluster.put(leader, &format!("k{i}"), "value").unwrap();
     }
-    (world, leader)
+    (cluster, leader)
 }
 
-/// Ends a member and starts it with nothing flushed and a log in which the entry at `index` rotted.
-fn start_rotten(world: &mut World, id: u64, index: u64) {
-    let Some(Member { mut log, .. }) = world.members.remove(&id) else { return };
-    world.messages.clear();
-    log.rot(index);
-    let backend = Arc::new(MemBackend::new());
-    let _ = backend.commit(&bootstrap_batch(&world.cluster).0);
-    world.start(id, log, backend);
-}
-
-#[test]
-fn an_entry_that_all_others_have_compacted_comes_with_their_state() {
-    let (mut world, leader) = compacted();
-    let rotten = world.follower();
-    let index = world.members[&rotten].log.entries[5].index;
-    world.cut.insert(rotten);
-    world.put(leader, "later", "value").unwrap();
-    world.cut.clear();
-    start_rotten(&mut world, rotten, index);
-    world.deliver();
-    assert_eq!(events(&world, is_repaired), 1, "before any time has passed");
-    assert_eq!(events(&world, |event| matches!(event, NodeEvent::LogEntryUnavailable(_))), 0);
-    let log = &world.members[&rotten].log;
-    assert!(log.start.index > index && log.damaged.is_empty(), "the log begins where the state stands");
-    world.run(Duration::from_secs(3));
-    assert_eq!(world.value(rotten, "k1").as_deref(), Some("value"));
-    assert_eq!(world.value(rotten, "later").as_deref(), Some("value"));
-    assert_eq!(world.hashes().len(), 1);
+/// Restarts a member with nothing flushed and with a corrupt log entry at `index`.
+fn restart_with_corrupt_entry(cluster: &mut TestCluster, id: u64, index: u64) {
+    let Driver { mut log, .. } = cluster.members.remove(&id).unwrap();
+    cluster.messages.clear();
+    log.corrupt(index);
+    let backend = cluster.initial_backend();
+    cluster.start(id, log, backend);
 }
 
 #[test]
-fn what_follows_the_state_in_the_log_stays() {
-    let (mut world, leader) = compacted();
-    let index = world.members[&leader].log.entries[5].index;
-    let others: Vec<u64> = world.members.keys().copied().filter(|id| *id != leader).collect();
-    world.cut.extend(others);
+fn an_entry_that_all_others_have_compacted_is_repaired_by_a_snapshot() {
+    let (mut cluster, leader) = compacted();
+    let damaged = cluster.follower();
+    let index = cluster.members[&damaged].log.entries[5].index;
+    cluster.faults.isolated.insert(damaged);
+    cluster.put(leader, "later", "value").unwrap();
+    cluster.faults.isolated.clear();
+    restart_with_corrupt_entry(&mut cluster, damaged, index);
+    cluster.deliver();
+    assert_eq!(events(&cluster, is_repaired), 1, "before any time has passed");
+    assert_eq!(events(&cluster, |event| matches!(event, NodeEvent::LogEntryUnavailable(_))), 0);
+    let log = &cluster.members[&damaged].log;
+    assert!(log.start.index > index && log.damaged.is_empty(), "the log starts at the snapshot");
+    cluster.run(Duration::from_secs(3));
+    assert_eq!(cluster.value(damaged, "k1").as_deref(), Some("value"));
+    assert_eq!(cluster.value(damaged, "later").as_deref(), Some("value"));
+    assert_eq!(cluster.hashes().len(), 1);
+}
+
+#[test]
+fn entries_after_the_repair_snapshot_are_kept() {
+    let (mut cluster, leader) = compacted();
+    let index = cluster.members[&leader].log.entries[5].index;
+    let others = cluster.others(leader);
+    cluster.faults.isolated.extend(others);
     for i in 0..3 {
-        world.ask(leader, put(&format!("tail{i}"), "value"));
+        cluster.send(leader, put(&format!("tail{i}"), "value"));
     }
-    world.cut.clear();
-    let before = world.members[&leader].log.clone();
-    start_rotten(&mut world, leader, index);
-    world.deliver();
-    assert_eq!(events(&world, |event| matches!(event, NodeEvent::LogRepaired { entries: 0, .. })), 1);
+    cluster.faults.isolated.clear();
+    let before = cluster.members[&leader].log.clone();
+    restart_with_corrupt_entry(&mut cluster, leader, index);
+    cluster.deliver();
+    assert_eq!(events(&cluster, |event| matches!(event, NodeEvent::LogRepaired { entries: 0, .. })), 1);
     for _ in 0..2 {
-        let member = &world.members[&leader];
+        let member = &cluster.members[&leader];
         let status = member.node.status();
         assert_eq!(status.last, before.entries.last().unwrap().index);
         assert!(status.applied < status.last && !member.node.is_repairing());
-        let tail = |log: &Log| log.entries[log.entries.len() - 3..].to_vec();
-        assert_eq!(tail(&member.log), tail(&before), "what it acknowledged");
+        let tail = |log: &MemLog| log.entries[log.entries.len() - 3..].to_vec();
+        assert_eq!(tail(&member.log), tail(&before), "acknowledged entries are kept");
         assert_eq!(member.log.hard_state, before.hard_state);
-        // What is damaged stands before what the backend has.
-        world.restart(leader);
+        // The backend now covers the damaged entry, so a restart needs no repair.
+        cluster.restart(leader);
     }
-    world.run(Duration::from_secs(4));
-    assert_eq!(world.value(leader, "k1").as_deref(), Some("value"));
-    assert_eq!(world.hashes().len(), 1);
+    cluster.run(Duration::from_secs(4));
+    assert_eq!(cluster.value(leader, "k1").as_deref(), Some("value"));
+    assert_eq!(cluster.hashes().len(), 1);
 }
 
 #[test]
-fn a_tail_that_the_state_contradicts_goes() {
-    let (mut world, leader) = compacted();
-    let index = world.members[&leader].log.entries[5].index;
-    let others: Vec<u64> = world.members.keys().copied().filter(|id| *id != leader).collect();
-    world.cut.extend(others);
+fn entries_that_conflict_with_the_repair_snapshot_are_discarded() {
+    let (mut cluster, leader) = compacted();
+    let index = cluster.members[&leader].log.entries[5].index;
+    let others = cluster.others(leader);
+    cluster.faults.isolated.extend(others);
     for i in 0..9 {
-        world.ask(leader, put(&format!("tail{i}"), "value"));
+        cluster.send(leader, put(&format!("tail{i}"), "value"));
     }
-    world.cut = BTreeSet::from([leader]);
-    world.run(Duration::from_secs(4));
-    let next = world.leader().unwrap();
-    world.put(next, "other", "value").unwrap();
-    let applied = world.members[&next].node.status().applied;
-    assert!(world.members[&leader].log.entries.last().unwrap().index > applied);
-    world.cut.clear();
-    start_rotten(&mut world, leader, index);
-    world.deliver();
-    assert_eq!(world.members[&leader].node.status().last, applied);
-    world.run(Duration::from_secs(4));
-    assert_eq!(world.value(leader, "other").as_deref(), Some("value"));
-    assert_eq!(world.value(leader, "tail0"), None);
-    assert_eq!(world.hashes().len(), 1);
+    cluster.faults.isolated = BTreeSet::from([leader]);
+    cluster.run(Duration::from_secs(4));
+    let next = cluster.leader().unwrap();
+    cluster.put(next, "other", "value").unwrap();
+    let applied = cluster.members[&next].node.status().applied;
+    assert!(cluster.members[&leader].log.entries.last().unwrap().index > applied);
+    cluster.faults.isolated.clear();
+    restart_with_corrupt_entry(&mut cluster, leader, index);
+    cluster.deliver();
+    assert_eq!(cluster.members[&leader].node.status().last, applied);
+    cluster.run(Duration::from_secs(4));
+    assert_eq!(cluster.value(leader, "other").as_deref(), Some("value"));
+    assert_eq!(cluster.value(leader, "tail0"), None);
+    assert_eq!(cluster.hashes().len(), 1);
 }

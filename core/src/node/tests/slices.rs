@@ -1,4 +1,4 @@
-//! Long work leaves the event loop free, and nobody can tell from the answers.
+//! Large operations do not block the event loop, and their responses are the same as if they did.
 
 use super::*;
 use crate::api::DeleteRangeRequest;
@@ -8,8 +8,8 @@ fn delete(prefix: &str) -> Request {
     Request::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false })
 }
 
-/// What a member has under `k/`, without asking the leader.
-fn count(world: &mut World, id: u64) -> i64 {
+/// Counts a member's keys under `k/` with a serializable read.
+fn count(cluster: &mut TestCluster, id: u64) -> i64 {
     let range = RangeRequest {
         key: "k/".into(),
         range_end: "k0".into(),
@@ -17,26 +17,19 @@ fn count(world: &mut World, id: u64) -> i64 {
         serializable: true,
         ..RangeRequest::default()
     };
-    let ResponseBody::Range(range) = world.call(id, Request::Range(range)).unwrap() else { panic!() };
+    let ResponseBody::Range(range) = cluster.call(id, Request::Range(range)).unwrap() else { panic!() };
     range.count
 }
 
-fn single(configure: fn(&mut Config)) -> (World, u64) {
-    let mut world = World::new(1, configure);
-    world.run(Duration::from_millis(50));
-    let id = world.leader().unwrap();
-    (world, id)
-}
-
 #[test]
-fn a_deletion_of_many_keys_is_atomic_though_other_work_goes_on() {
-    let (mut world, id) = single(|config| {
+fn a_deletion_of_many_keys_is_atomic_while_other_work_continues() {
+    let (mut cluster, id) = TestCluster::single(|config| {
         config.apply_rows_max = 10;
         config.watch.revision_rows_max = 20;
         config.flush_entries_max = 30;
     });
     for i in 0..50 {
-        world.put(id, &format!("k/{i:02}"), "v").unwrap();
+        cluster.put(id, &format!("k/{i:02}"), "v").unwrap();
     }
     let request = WatchCreateRequest {
         key: "k/".into(),
@@ -44,90 +37,82 @@ fn a_deletion_of_many_keys_is_atomic_though_other_work_goes_on() {
         prev_kv: true,
         ..WatchCreateRequest::default()
     };
-    world.input(id, Input::WatchOpen { stream: 1 });
-    world.input(id, Input::WatchCreate { stream: 1, caller: Caller::Anonymous, request });
-    world.held = Some(Vec::new());
-    let deletion = world.ask(id, delete("k"));
-    let later = world.ask(id, put("k/new", "v"));
-    world.run(Duration::from_secs(2));
-    assert_eq!(world.held.as_ref().map(Vec::len), Some(1), "another thread applies it");
-    assert!(!world.replies.contains_key(&(id, deletion)) && !world.replies.contains_key(&(id, later)));
-    assert_eq!(count(&mut world, id), 50);
-    let flushed = crate::mvcc::Store::open(world.members[&id].backend.clone()).unwrap();
-    assert!(flushed.revision() <= 51, "no part of it was flushed");
+    cluster.input(id, Input::WatchOpen { stream: 1 });
+    cluster.input(id, Input::WatchCreate { stream: 1, caller: Caller::Anonymous, request });
+    cluster.stall(id, Task::Background);
+    let deletion = cluster.send(id, delete("k"));
+    let later = cluster.send(id, put("k/new", "v"));
+    cluster.run(Duration::from_secs(2));
+    assert_eq!(cluster.member(id).delayed.len(), 1, "another thread applies the deletion");
+    assert!(!cluster.replies.contains_key(&deletion) && !cluster.replies.contains_key(&later));
+    assert_eq!(count(&mut cluster, id), 50);
+    let flushed = crate::mvcc::Store::open(cluster.members[&id].backend.clone()).unwrap();
+    assert!(flushed.revision() <= 51, "no part of the deletion was flushed");
 
-    for input in world.held.take().unwrap() {
-        world.input(id, input);
-    }
-    world.run(Duration::from_secs(1));
-    let Ok(Response { body: ResponseBody::DeleteRange(deleted), .. }) = &world.replies[&(id, deletion)]
-    else {
+    cluster.resume(id);
+    cluster.run(Duration::from_secs(1));
+    let Ok(Response { body: ResponseBody::DeleteRange(deleted), .. }) = &cluster.replies[&deletion] else {
         panic!()
     };
     assert_eq!(deleted.deleted, 50);
-    assert_eq!(count(&mut world, id), 1);
+    assert_eq!(count(&mut cluster, id), 1);
     let sizes: Vec<usize> =
-        world.watch.iter().map(|(.., response)| response.events.len()).filter(|len| *len > 0).collect();
+        cluster.watch_responses.iter().map(|response| response.events.len()).filter(|len| *len > 0).collect();
     assert_eq!(sizes, [50, 1], "one revision is one response");
-    let events = world.watch.iter().flat_map(|(.., response)| response.events.iter());
+    let events = cluster.watch_responses.iter().flat_map(|response| response.events.iter());
     assert!(events.take(50).all(|event| event.prev_kv.is_some()));
-    world.restart(id);
-    world.run(Duration::from_millis(50));
-    assert_eq!(count(&mut world, id), 1);
+    cluster.restart(id);
+    cluster.run(Duration::from_millis(50));
+    assert_eq!(count(&mut cluster, id), 1);
 }
 
 #[test]
-fn all_members_apply_long_commands_alike() {
-    let mut world = World::new(3, |config| config.apply_rows_max = 5);
-    world.run(Duration::from_secs(4));
-    let (leader, follower) = (world.leader().unwrap(), world.follower());
-    world.call(leader, Request::LeaseGrant { id: 7, ttl: 5 }).unwrap();
+fn all_members_apply_large_commands_identically() {
+    let mut cluster = TestCluster::new(3, |config| config.apply_rows_max = 5);
+    cluster.run(Duration::from_secs(4));
+    let (leader, follower) = (cluster.leader().unwrap(), cluster.follower());
+    cluster.call(leader, Request::LeaseGrant { id: 7, ttl: 5 }).unwrap();
     for i in 0..20 {
         let request = PutRequest { key: format!("k/{i}").into(), lease: 7, ..PutRequest::default() };
-        world.call(follower, Request::Put(request)).unwrap();
-        world.put(leader, &format!("other/{i}"), "v").unwrap();
+        cluster.call(follower, Request::Put(request)).unwrap();
+        cluster.put(leader, &format!("other/{i}"), "v").unwrap();
     }
-    // The lease ends with its keys.
-    world.run(Duration::from_secs(10));
-    assert_eq!((count(&mut world, leader), count(&mut world, follower)), (0, 0));
-    world.call(follower, delete("other")).unwrap();
-    world.run(Duration::from_secs(1));
-    assert_eq!(world.hashes().len(), 1);
-    assert_eq!(world.value(leader, "other/7"), None);
+    // The lease expires and its keys are deleted.
+    cluster.run(Duration::from_secs(10));
+    assert_eq!((count(&mut cluster, leader), count(&mut cluster, follower)), (0, 0));
+    cluster.call(follower, delete("other")).unwrap();
+    cluster.run(Duration::from_secs(1));
+    assert_eq!(cluster.hashes().len(), 1);
+    assert_eq!(cluster.value(leader, "other/7"), None);
 }
 
 #[test]
 fn many_committed_entries_are_applied_in_slices() {
-    let (mut world, id) = single(|config| config.slice_work_max = 1000);
-    let before = world.members[&id].node.status().applied;
-    let now = world.now;
+    let (mut cluster, id) = TestCluster::single(|config| config.slice_work_max = 1000);
+    let before = cluster.members[&id].node.status().applied;
+    let now = cluster.now;
     for number in 0..500 {
-        let request = put(&format!("k/{number}"), "v");
-        let node = &mut world.members.get_mut(&id).unwrap().node;
-        node.handle(
-            now,
-            Input::Request { id: 1_000_000 + number, caller: Caller::Anonymous, request, timeout: None },
-        );
+        cluster.enqueue(id, Caller::Anonymous, put(&format!("k/{number}"), "v"), None);
     }
-    world.drain(id);
-    let node = &world.members[&id].node;
+    cluster.drain(id);
+    let node = &cluster.members[&id].node;
     assert!(node.status().applied < before + 100, "{} at once", node.status().applied - before);
-    assert!(node.next_wakeup().is_some_and(|wakeup| wakeup.at <= now), "it goes on at once");
+    assert!(node.next_wakeup().is_some_and(|wakeup| wakeup.at <= now), "the next slice is due immediately");
     for _ in 0..500 {
-        world.input(id, Input::Wakeup);
+        cluster.input(id, Input::Wakeup);
     }
-    assert_eq!(world.members[&id].node.status().applied, before + 500);
-    assert_eq!(count(&mut world, id), 500);
+    assert_eq!(cluster.members[&id].node.status().applied, before + 500);
+    assert_eq!(count(&mut cluster, id), 500);
 }
 
 #[test]
-fn watchers_catch_up_by_one_slice_a_drain() {
-    let (mut world, id) = single(|config| config.watch.catch_up_rows_max = 10);
+fn watchers_catch_up_by_one_slice_per_drain() {
+    let (mut cluster, id) = TestCluster::single(|config| config.watch.catch_up_rows_max = 10);
     for i in 0..300 {
-        world.put(id, &format!("k/{i}"), "v").unwrap();
+        cluster.put(id, &format!("k/{i}"), "v").unwrap();
     }
-    let now = world.now;
-    let node = &mut world.members.get_mut(&id).unwrap().node;
+    let now = cluster.now;
+    let node = &mut cluster.member(id).node;
     let request = WatchCreateRequest {
         key: "k/".into(),
         range_end: "k0".into(),
@@ -155,40 +140,34 @@ fn watchers_catch_up_by_one_slice_a_drain() {
 }
 
 #[test]
-fn what_is_written_during_a_defragmentation_is_bounded() {
-    let (mut world, id) = single(|config| config.flush_entries_max = 20);
-    world.put(id, "a", "0").unwrap();
-    world.held = Some(Vec::new());
-    world.ask(id, Request::Defragment);
-    world.run(Duration::from_secs(1));
+fn unflushed_writes_are_bounded_during_a_defragmentation() {
+    let (mut cluster, id) = TestCluster::single(|config| config.flush_entries_max = 20);
+    cluster.put(id, "a", "0").unwrap();
+    cluster.stall(id, Task::Background);
+    cluster.send(id, Request::Defragment);
+    cluster.run(Duration::from_secs(1));
     for i in 0..2000 {
-        world.put(id, &format!("k/{i}"), "v").unwrap();
-        let pending = world.members[&id].node.state.store().pending();
+        cluster.put(id, &format!("k/{i}"), "v").unwrap();
+        let pending = cluster.members[&id].node.state.store().pending();
         assert!(pending.entries < 200, "{pending:?}");
     }
 }
 
 #[test]
-fn the_only_voter_answers_a_read_at_once_unless_committed_entries_wait() {
-    let (mut world, id) = single(|config| config.apply_rows_max = 10);
+fn the_only_voter_serves_a_read_immediately_unless_committed_entries_are_unapplied() {
+    let (mut cluster, id) = TestCluster::single(|config| config.apply_rows_max = 10);
     for i in 0..20 {
-        world.put(id, &format!("k/{i:02}"), "v").unwrap();
+        cluster.put(id, &format!("k/{i:02}"), "v").unwrap();
     }
-    let get = Request::Range(RangeRequest { key: "k/00".into(), ..RangeRequest::default() });
-    let node = &mut world.members.get_mut(&id).unwrap().node;
-    node.handle(
-        world.now,
-        Input::Request { id: 1000, caller: Caller::Anonymous, request: get.clone(), timeout: None },
-    );
-    assert!(matches!(node.outputs.front(), Some(Output::Reply { id: 1000, result: Ok(_) })));
+    let read = cluster.enqueue(id, Caller::Anonymous, get("k/00"), None);
+    let output = cluster.member(id).node.outputs.front();
+    assert!(matches!(output, Some(Output::Reply { id, result: Ok(_) }) if *id == read));
 
-    world.held = Some(Vec::new());
-    world.ask(id, delete("k"));
-    let read = world.ask(id, get);
-    assert!(!world.replies.contains_key(&(id, read)), "the deletion is committed and not applied");
-    for input in world.held.take().unwrap() {
-        world.input(id, input);
-    }
-    let answer = &world.replies[&(id, read)].as_ref().unwrap().body;
-    assert!(matches!(answer, ResponseBody::Range(range) if range.count == 0), "{answer:?}");
+    cluster.stall(id, Task::Background);
+    cluster.send(id, delete("k"));
+    let read = cluster.send(id, get("k/00"));
+    assert!(!cluster.replies.contains_key(&read), "the deletion is committed and not applied");
+    cluster.resume(id);
+    let response = &cluster.replies[&read].as_ref().unwrap().body;
+    assert!(matches!(response, ResponseBody::Range(range) if range.count == 0), "{response:?}");
 }

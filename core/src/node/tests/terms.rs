@@ -1,4 +1,4 @@
-//! Votes and the terms that they belong to.
+//! Votes and their terms.
 
 use super::*;
 use crate::node::snapshot::recover_log;
@@ -7,7 +7,7 @@ fn entry(index: u64, term: u64) -> LogEntry {
     LogEntry { index, term, ..LogEntry::default() }
 }
 
-/// The process ended after it had installed a snapshot of a later term, before the log heard of it.
+/// The process exited after installing a snapshot from a later term, before the log recorded the snapshot.
 #[test]
 fn a_vote_does_not_outlive_its_term() {
     let recovered = |term| Recovered {
@@ -24,21 +24,21 @@ fn a_vote_does_not_outlive_its_term() {
     }
 }
 
-/// Sim seed 30327 of 60 s: without pre-votes two members campaigned side by side for ever, one because it needed
-/// the vote of the other, the other because its log was behind.
+/// Simulator seed 30327 (60 s run): without pre-votes, two members campaigned forever. One needed the other's
+/// vote, and the other could not win because its log was behind.
 #[test]
 fn a_candidate_of_an_earlier_term_learns_the_newer_one() {
-    let (mut world, leader, away) = World::settled(3, |config| config.pre_vote = false);
-    let term = |world: &World, id: u64| world.members[&id].node.status().term;
-    world.cut.insert(away);
-    world.run(Duration::from_secs(10));
-    let candidate = *world.members.keys().find(|id| ![leader, away].contains(id)).unwrap();
-    world.members.remove(&leader);
-    world.cut.clear();
-    world.messages.clear();
-    world.members.get_mut(&candidate).unwrap().node.consensus.campaign();
-    world.input(candidate, Input::Wakeup);
-    assert!(term(&world, candidate) < term(&world, away));
-    world.deliver();
-    assert_eq!(term(&world, candidate), term(&world, away));
+    let (mut cluster, leader, away) = TestCluster::settled(3, |config| config.pre_vote = false);
+    let term = |cluster: &TestCluster, id: u64| cluster.members[&id].node.status().term;
+    cluster.faults.isolated.insert(away);
+    cluster.run(Duration::from_secs(10));
+    let candidate = *cluster.members.keys().find(|id| ![leader, away].contains(id)).unwrap();
+    cluster.members.remove(&leader);
+    cluster.faults.isolated.clear();
+    cluster.messages.clear();
+    cluster.member(candidate).node.consensus.campaign();
+    cluster.input(candidate, Input::Wakeup);
+    assert!(term(&cluster, candidate) < term(&cluster, away));
+    cluster.deliver();
+    assert_eq!(term(&cluster, candidate), term(&cluster, away));
 }

@@ -1,11 +1,11 @@
-//! Members that take over at different places of etcd's log come to the same state.
+//! Members that take over at different positions in etcd's log reach the same state.
 
 use super::*;
 use crate::api::{AuthOp, Member as ClusterMember, Secret, V2Op};
 use crate::auth::Auth;
 use crate::backend::Table;
 use crate::command::{Command, CommandId, MemberChange, Op};
-use crate::feature::Feature;
+
 use crate::node::{Replay, cluster_batch};
 use crate::v2::import::new_store;
 use crate::v2::{Command as V2Command, Path};
@@ -28,7 +28,7 @@ fn v2(command: fn(Path) -> V2Command) -> Op {
     Op::V2(V2Op { command: command(Path::new(b"/k").unwrap()), now: 5 })
 }
 
-/// What a cluster of one did that added a learner and removed it again.
+/// Returns the log of a single-member cluster that added a learner and removed it again.
 fn log() -> Vec<Op> {
     vec![
         member(1, false),
@@ -48,7 +48,7 @@ fn log() -> Vec<Op> {
     ]
 }
 
-/// The backend of a member that has imported the effect of `ops`.
+/// Returns the backend of a member that has imported the result of `ops`.
 fn imported(cluster_id: u64, ops: &[Op]) -> Arc<MemBackend> {
     let empty = Cluster::load(cluster_id, []).unwrap();
     let mut replay = Replay::new(empty, Some(new_store())).unwrap();
@@ -59,7 +59,7 @@ fn imported(cluster_id: u64, ops: &[Op]) -> Arc<MemBackend> {
             auth.apply(op).unwrap();
         }
     }
-    // As read from a database, which does not say since when a user has its password.
+    // An imported database does not record when a password was set.
     auth.revoke_tokens();
     let index = ops.len() as u64;
     let mut batch = cluster_batch(&replay.cluster, LogStart { index, term: index.min(1) });
@@ -79,43 +79,43 @@ fn imported(cluster_id: u64, ops: &[Op]) -> Arc<MemBackend> {
 }
 
 #[test]
-fn the_place_of_the_takeover_does_not_matter() {
+fn the_position_of_the_takeover_does_not_matter() {
     let ops = log();
-    let states = (0..=ops.len()).map(|place| {
-        let mut world = World::new(1, |config| config.name = "new name".to_owned());
-        world.members.clear();
-        let backend = imported(world.cluster.id(), &ops[..place]);
+    let states = (0..=ops.len()).map(|position| {
+        let mut cluster = TestCluster::stopped(1, |config| config.name = "new name".to_owned());
+        let backend = imported(cluster.membership.id(), &ops[..position]);
         let entry = |(index, op): (u64, &Op)| {
             let changes_voters = matches!(op, Op::Member(_));
             let kind = if changes_voters { EntryKind::ConfChange } else { EntryKind::Normal };
             let command = Command { id: CommandId::ETCD, caller: Caller::Internal, op: op.clone() };
             LogEntry { index, term: 1, kind, data: command.encode().into() }
         };
-        let entries = (place as u64 + 1..).zip(&ops[place..]).map(entry).collect();
-        let start = LogStart { index: place as u64, term: u64::from(place > 0) };
+        let entries = (position as u64 + 1..).zip(&ops[position..]).map(entry).collect();
+        let start = LogStart { index: position as u64, term: u64::from(position > 0) };
         let hard_state = HardState { term: 1, vote: 1, commit: ops.len() as u64 };
-        world.start(1, Log { start, hard_state, entries, ..Log::default() }, backend);
-        world.run(Duration::from_secs(5));
-        assert_eq!(world.leader(), Some(1), "taken over after entry {place}");
-        let node = &world.members[&1].node;
+        cluster.start(1, MemLog { start, hard_state, entries, ..MemLog::default() }, backend);
+        cluster.run(Duration::from_secs(5));
+        assert_eq!(cluster.leader(), Some(1), "taken over after entry {position}");
+        let node = &cluster.members[&1].node;
         assert_eq!(
             node.state.cluster().member(1).unwrap().name,
             "new name",
-            "its own name counts, not etcd's"
+            "the member's own name replaces the name from etcd's log"
         );
-        assert_eq!(node.state.cluster().version(), Some("3.7.0"), "and not etcd's version");
+        assert_eq!(node.state.cluster().version(), Some("3.7.0"), "Cairn's version replaces etcd's");
         let tables = [Table::V2, Table::Auth, Table::Features, Table::Members, Table::Removed];
         tables.map(|table| node.state.store().scan(table).unwrap())
     });
     let states: Vec<_> = states.collect();
-    for (place, state) in states.iter().enumerate() {
-        assert_eq!(state, &states[0], "taken over after entry {place}");
+    for (position, state) in states.iter().enumerate() {
+        assert_eq!(state, &states[0], "taken over after entry {position}");
     }
 }
 
 #[test]
-fn applied_entries_of_etcd_are_not_offered_to_other_members() {
-    // The index after which the recovered log begins, if its first `translated` entries came from etcd.
+fn applied_entries_from_etcd_are_not_offered_to_other_members() {
+    // Returns the index after which the recovered log starts, if its first `translated` entries came from
+    // etcd.
     let start = |translated: u64, applied: u64| {
         let entry = |index| {
             let id = if index <= translated { CommandId::ETCD } else { CommandId::default() };

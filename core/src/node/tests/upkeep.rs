@@ -1,4 +1,4 @@
-//! What is kept in memory, and for how long.
+//! Bounds on unflushed rows and on log entries in memory, also during a compaction.
 
 use super::*;
 
@@ -7,98 +7,91 @@ fn compact(revision: i64) -> Request {
 }
 
 #[test]
-fn flushes_go_on_while_a_compaction_lasts() {
-    let mut world = World::new(1, |config| config.flush_entries_max = 20);
-    world.run(Duration::from_millis(50));
-    let id = world.leader().unwrap();
+fn flushes_continue_during_a_compaction() {
+    let (mut cluster, id) = TestCluster::single(|config| config.flush_entries_max = 20);
     for i in 0..8 {
-        world.put(id, "a", &i.to_string()).unwrap();
+        cluster.put(id, "a", &i.to_string()).unwrap();
     }
-    world.held = Some(Vec::new());
-    world.call(id, compact(5)).unwrap();
-    world.run(Duration::from_secs(1));
-    world.held.as_mut().unwrap().retain(|input| matches!(input, Input::Compacted { .. }));
-    assert_eq!(world.held.as_ref().map(Vec::len), Some(1), "the compaction has begun");
-    let before = world.flushes;
+    cluster.stall(id, Task::Background);
+    cluster.call(id, compact(5)).unwrap();
+    cluster.run(Duration::from_secs(1));
+    cluster.member(id).delayed.retain(|input| matches!(input, Input::Compacted { .. }));
+    assert_eq!(cluster.member(id).delayed.len(), 1, "the compaction has started");
+    let mut flushed_indexes = BTreeSet::new();
     for i in 0..200 {
-        world.put(id, &format!("k{i}"), "v").unwrap();
-        assert!(world.members[&id].node.state.store().pending().entries < 30);
+        cluster.put(id, &format!("k{i}"), "v").unwrap();
+        assert!(cluster.members[&id].node.state.store().pending().entries < 30);
+        flushed_indexes.insert(cluster.members[&id].node.status().flushed);
     }
-    assert!(world.flushes >= before + 10, "{} flushes", world.flushes - before);
-    // Another compaction waits for the first.
-    world.call(id, compact(100)).unwrap();
-    world.run(Duration::from_secs(1));
-    let first = world.held.take().unwrap();
-    assert_eq!(first.len(), 1);
-    world.input(id, first.into_iter().next().unwrap());
-    world.run(Duration::from_secs(1));
-    assert_eq!(world.value(id, "a").as_deref(), Some("7"));
-    world.restart(id);
-    world.run(Duration::from_secs(4));
-    assert_eq!(world.value(id, "k199").as_deref(), Some("v"));
+    assert!(flushed_indexes.len() > 10, "flushed at {flushed_indexes:?}");
+    // A second compaction waits for the first.
+    cluster.call(id, compact(100)).unwrap();
+    cluster.run(Duration::from_secs(1));
+    assert_eq!(cluster.member(id).delayed.len(), 1);
+    cluster.resume(id);
+    cluster.run(Duration::from_secs(1));
+    assert_eq!(cluster.value(id, "a").as_deref(), Some("7"));
+    cluster.restart(id);
+    cluster.run(Duration::from_secs(4));
+    assert_eq!(cluster.value(id, "k199").as_deref(), Some("v"));
     let old = RangeRequest { key: "a".into(), revision: 50, ..RangeRequest::default() };
-    assert_eq!(world.call(id, Request::Range(old)), Err(Error::Compacted));
+    assert_eq!(cluster.call(id, Request::Range(old)), Err(Error::Compacted));
 }
 
 #[test]
-fn who_asks_for_a_physical_compaction_is_answered_however_long_it_takes() {
-    let mut world = World::new(1, |_| {});
-    world.run(Duration::from_millis(50));
-    let id = world.leader().unwrap();
+fn a_physical_compaction_request_does_not_time_out() {
+    let (mut cluster, id) = TestCluster::single(|_| {});
     for i in 0..8 {
-        world.put(id, "a", &i.to_string()).unwrap();
+        cluster.put(id, "a", &i.to_string()).unwrap();
     }
-    world.held = Some(Vec::new());
-    let waiting = world.ask(id, Request::Compact { revision: 5, physical: true });
-    world.run(Duration::from_secs(60));
-    assert!(!world.replies.contains_key(&(id, waiting)));
-    for input in world.held.take().unwrap() {
-        world.input(id, input);
-    }
-    let answer = world.replies.remove(&(id, waiting)).expect("answered at once");
-    assert_eq!(answer.unwrap().body, ResponseBody::Compact);
+    cluster.stall(id, Task::Background);
+    let waiting = cluster.send(id, Request::Compact { revision: 5, physical: true });
+    cluster.run(Duration::from_secs(60));
+    assert!(!cluster.replies.contains_key(&waiting));
+    cluster.resume(id);
+    assert_eq!(cluster.take_reply(waiting), Some(Ok(ResponseBody::Compact)));
 }
 
-/// Entries that a member holds in memory.
-fn held(world: &World, id: u64) -> u64 {
-    let log = world.members[&id].node.consensus.log();
+/// Returns the number of log entries that a member holds in memory.
+fn held(cluster: &TestCluster, id: u64) -> u64 {
+    let log = cluster.members[&id].node.consensus.log();
     log.last() + 1 - log.first()
 }
 
 #[test]
-fn large_entries_stay_in_memory_for_those_who_lack_them_only() {
-    let mut world = World::new(3, |config| {
+fn large_entries_stay_in_memory_only_for_members_that_lack_them() {
+    let mut cluster = TestCluster::new(3, |config| {
         config.log_bytes_max = 1 << 20;
         config.log_shared_bytes_max = 16 << 10;
     });
-    world.run(Duration::from_secs(4));
-    let behind = world.follower();
-    let leader = world.leader().unwrap();
+    cluster.run(Duration::from_secs(4));
+    let behind = cluster.follower();
+    let leader = cluster.leader().unwrap();
     let value = "v".repeat(4 << 10);
     for i in 0..20 {
-        world.put(leader, &format!("k{i}"), &value).unwrap();
+        cluster.put(leader, &format!("k{i}"), &value).unwrap();
     }
-    assert!(world.members.keys().all(|id| held(&world, *id) <= 6), "all have them");
-    world.cut.insert(behind);
+    assert!(cluster.members.keys().all(|id| held(&cluster, *id) <= 6), "all members have the entries");
+    cluster.faults.isolated.insert(behind);
     for i in 20..40 {
-        world.put(leader, &format!("k{i}"), &value).unwrap();
+        cluster.put(leader, &format!("k{i}"), &value).unwrap();
     }
-    assert!(held(&world, leader) >= 20, "one lacks them");
-    world.cut.clear();
-    world.run(Duration::from_secs(3));
+    assert!(held(&cluster, leader) >= 20, "one member lacks the entries");
+    cluster.faults.isolated.clear();
+    cluster.run(Duration::from_secs(3));
     let sent = |(_, event): &(u64, NodeEvent)| matches!(event, NodeEvent::SnapshotSending { .. });
-    assert!(!world.events.iter().any(sent), "the log has sufficed");
-    assert_eq!(world.value(behind, "k39"), Some(value.clone()));
-    assert!(held(&world, leader) <= 6);
-    // There is a bound to it all the same.
-    world.cut.insert(behind);
+    assert!(!cluster.events.iter().any(sent), "no snapshot was needed");
+    assert_eq!(cluster.value(behind, "k39"), Some(value.clone()));
+    assert!(held(&cluster, leader) <= 6);
+    // The entries kept for a lagging member are bounded too.
+    cluster.faults.isolated.insert(behind);
     for i in 40..400 {
-        world.put(leader, &format!("k{i}"), &value).unwrap();
+        cluster.put(leader, &format!("k{i}"), &value).unwrap();
     }
-    assert!(held(&world, leader) < 260);
-    world.cut.clear();
-    world.run(Duration::from_secs(5));
-    assert!(world.events.iter().any(sent));
-    assert_eq!(world.value(behind, "k399"), Some(value));
-    assert_eq!(world.hashes().len(), 1);
+    assert!(held(&cluster, leader) < 260);
+    cluster.faults.isolated.clear();
+    cluster.run(Duration::from_secs(5));
+    assert!(cluster.events.iter().any(sent));
+    assert_eq!(cluster.value(behind, "k399"), Some(value));
+    assert_eq!(cluster.hashes().len(), 1);
 }

@@ -1,0 +1,114 @@
+//! The write-ahead logs that a test driver can use.
+
+use std::collections::BTreeMap;
+
+use crate::disk::Disk;
+use crate::error::Fatal;
+use crate::node::Recovered;
+use crate::types::Index;
+use crate::wal::{Append, Damaged, HardState, LogEntry, LogStart, Wal};
+
+/// A write-ahead log whose writes are durable when they return. Any error stops the node.
+pub trait Log {
+    /// Appends entries and a hard state.
+    fn append(&mut self, append: &Append) -> Result<(), Fatal>;
+
+    /// Overwrites damaged entries with intact copies.
+    fn repair(&mut self, entries: &[(Damaged, LogEntry)]) -> Result<(), Fatal>;
+
+    /// Allows the log to discard the entries up to `index`. By default it keeps them.
+    fn release(&mut self, _index: Index) -> Result<(), Fatal> {
+        Ok(())
+    }
+}
+
+/// A log that stores nothing, for nodes that never restart.
+#[derive(Clone, Copy, Debug)]
+pub struct NoLog;
+
+impl Log for NoLog {
+    fn append(&mut self, _: &Append) -> Result<(), Fatal> {
+        Ok(())
+    }
+
+    fn repair(&mut self, _: &[(Damaged, LogEntry)]) -> Result<(), Fatal> {
+        Ok(())
+    }
+}
+
+/// A log in a vector, which tests can inspect and modify. It never discards released entries.
+#[derive(Clone, Debug, Default)]
+pub struct MemLog {
+    /// The position before the first entry.
+    pub start: LogStart,
+    /// The latest term, vote and commit index.
+    pub hard_state: HardState,
+    /// The entries after `start`, with their original payloads even if they are marked as damaged.
+    pub entries: Vec<LogEntry>,
+    /// The entries that a restart finds damaged, by index.
+    pub damaged: BTreeMap<Index, Damaged>,
+}
+
+impl MemLog {
+    /// Returns what a restart would read from this log. Damaged entries have no payload.
+    pub fn recovered(&self) -> Recovered {
+        let mut entries = self.entries.clone();
+        for entry in entries.iter_mut().filter(|entry| self.damaged.contains_key(&entry.index)) {
+            (entry.kind, entry.data) = Default::default();
+        }
+        let damaged = self.damaged.values().cloned().collect();
+        Recovered { log_start: self.start, hard_state: self.hard_state, entries, damaged }
+    }
+
+    /// Marks an entry's payload as damaged. Its term, index and checksum stay readable.
+    pub fn corrupt(&mut self, index: Index) {
+        let entry = self.entries.iter().find(|entry| entry.index == index).expect("the log has the entry");
+        self.damaged.insert(index, Damaged::of(entry, "log", 0));
+    }
+}
+
+impl From<Recovered> for MemLog {
+    fn from(Recovered { log_start, hard_state, entries, damaged }: Recovered) -> Self {
+        assert!(damaged.is_empty(), "the payloads of damaged entries are unknown");
+        Self { start: log_start, hard_state, entries, damaged: BTreeMap::new() }
+    }
+}
+
+impl Log for MemLog {
+    fn append(&mut self, append: &Append) -> Result<(), Fatal> {
+        if let Some(start) = append.log_start {
+            self.start = start;
+            self.entries.clear();
+            self.damaged.clear();
+        }
+        if let Some(first) = append.entries.first() {
+            self.damaged.retain(|index, _| *index < first.index);
+            self.entries.truncate((first.index - self.start.index - 1) as usize);
+        }
+        self.entries.extend(append.entries.iter().cloned());
+        self.hard_state = append.hard_state.unwrap_or(self.hard_state);
+        Ok(())
+    }
+
+    fn repair(&mut self, entries: &[(Damaged, LogEntry)]) -> Result<(), Fatal> {
+        for (damaged, entry) in entries {
+            assert_eq!(self.damaged.remove(&entry.index).as_ref(), Some(damaged));
+            assert!(damaged.is(entry) && self.entries.contains(entry), "the copy differs from the original");
+        }
+        Ok(())
+    }
+}
+
+impl<D: Disk> Log for Wal<D> {
+    fn append(&mut self, append: &Append) -> Result<(), Fatal> {
+        Wal::append(self, append).map(drop).map_err(|error| Fatal(error.to_string()))
+    }
+
+    fn repair(&mut self, entries: &[(Damaged, LogEntry)]) -> Result<(), Fatal> {
+        Wal::repair(self, entries).map(drop).map_err(|error| Fatal(error.to_string()))
+    }
+
+    fn release(&mut self, index: Index) -> Result<(), Fatal> {
+        Wal::release(self, index).map_err(|error| Fatal(error.to_string()))
+    }
+}

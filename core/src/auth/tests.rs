@@ -1,3 +1,5 @@
+//! Users, roles and permissions, one rule per test. The model test is in `proptests`.
+
 use super::access::{Need, put_needs, txn_needs};
 use super::command::{AuthOp, Permission, PermissionKind, Secret};
 use super::{Auth, ROOT};
@@ -21,7 +23,7 @@ fn grant(kind: PermissionKind, range: KeyRange) -> AuthOp {
     AuthOp::RoleGrantPermission { role: "reader".to_owned(), permission: Permission { kind, range } }
 }
 
-/// `root`, and `ann` who reads `a` to `c`; not enabled.
+/// Returns two users, `root` and `ann`, who may read the range from `a` to `c`. Authentication is disabled.
 fn with_ann() -> Auth {
     let mut auth = Auth::default();
     let role = AuthOp::RoleAdd { name: "reader".to_owned() };
@@ -43,12 +45,12 @@ fn enabling_needs_root_with_its_role() {
     auth.apply(&grant_role(ROOT, ROOT)).unwrap();
     let revision = auth.revision();
     assert_eq!(auth.apply(&AuthOp::Enable).unwrap().len(), 1);
-    assert_eq!(auth.apply(&AuthOp::Enable), Ok(Vec::new()), "once is enough");
-    assert_eq!(auth.revision(), revision, "enabling is no change of the users");
+    assert_eq!(auth.apply(&AuthOp::Enable), Ok(Vec::new()), "a second enable changes nothing");
+    assert_eq!(auth.revision(), revision, "enabling does not change the auth revision");
 }
 
 #[test]
-fn root_stays_while_authentication_is_on() {
+fn root_cannot_be_removed_while_authentication_is_enabled() {
     let mut auth = with_ann();
     auth.apply(&AuthOp::RoleAdd { name: ROOT.to_owned() }).unwrap();
     auth.apply(&AuthOp::Enable).unwrap();
@@ -82,20 +84,24 @@ fn only_valid_ranges_are_granted() {
 }
 
 #[test]
-fn an_identity_ends_with_its_password() {
+fn an_identity_becomes_invalid_when_the_password_changes() {
     let mut auth = with_ann();
     auth.apply(&AuthOp::Enable).unwrap();
-    let proven = auth.revision();
-    assert!(auth.access(Some(("ann", proven))).is_ok());
+    let revision = auth.revision();
+    assert!(auth.access(Some(("ann", revision))).is_ok());
     auth.apply(&add_user("bob")).unwrap();
-    assert!(auth.access(Some(("ann", proven))).is_ok(), "a change of others does not matter");
+    assert!(auth.access(Some(("ann", revision))).is_ok(), "changes to other users do not matter");
     let password = Secret("$2a$04$other".to_owned());
     auth.apply(&AuthOp::UserChangePassword { name: "ann".to_owned(), password }).unwrap();
-    assert_eq!(auth.access(Some(("ann", proven))).unwrap_err(), Error::AuthOldRevision);
+    assert_eq!(auth.access(Some(("ann", revision))).unwrap_err(), Error::AuthOldRevision);
     auth.apply(&AuthOp::UserDelete { name: "ann".to_owned() }).unwrap();
-    assert_eq!(auth.access(Some(("ann", proven))).unwrap_err(), Error::PermissionDenied);
+    assert_eq!(auth.access(Some(("ann", revision))).unwrap_err(), Error::PermissionDenied);
     auth.apply(&add_user("ann")).unwrap();
-    assert_eq!(auth.access(Some(("ann", proven))).unwrap_err(), Error::AuthOldRevision, "another ann");
+    assert_eq!(
+        auth.access(Some(("ann", revision))).unwrap_err(),
+        Error::AuthOldRevision,
+        "a new user with the same name"
+    );
 }
 
 #[test]
@@ -118,7 +124,7 @@ fn users_see_themselves_and_their_roles() {
 }
 
 #[test]
-fn every_field_that_reaches_data_is_a_need() {
+fn every_field_that_accesses_data_needs_a_permission() {
     let put = PutRequest { key: "k".into(), lease: 7, prev_kv: true, ..PutRequest::default() };
     let mut needs = Vec::new();
     put_needs(&put, &mut needs);

@@ -1,4 +1,5 @@
-//! Round trips, layout and damage. That etcd itself takes these files is tested in `tests/bolt_oracle.rs`.
+//! Round trips, page layout and corruption of bbolt files. An external test checks that etcd itself accepts
+//! these files.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +14,7 @@ use crate::types::{KeyValue, Revision};
 
 type Bucket = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// The length of the value in a numbered row.
+/// Maps a row's number to the length of its value.
 type ValueLen = fn(u64) -> usize;
 
 #[derive(Default)]
@@ -42,12 +43,13 @@ fn read(file: &[u8], bucket: &str) -> Result<Option<Bucket>, ReadError> {
     rows.map(|row| row.map(|(key, value)| (key.to_vec(), value.to_vec()))).collect::<Result<_, _>>().map(Some)
 }
 
-/// `count` rows; the length of a value is `value(i)`.
+/// Returns `count` rows. The value of row `i` has the length `value(i)`.
 fn numbered(count: u64, value: impl Fn(u64) -> usize) -> Bucket {
     (0..count).map(|i| (i.to_be_bytes().to_vec(), vec![(i % 251) as u8; value(i)])).collect()
 }
 
-/// Ids, kinds and sizes of the data pages, in file order; fails on a gap or a thin branch.
+/// Checks that the pages are contiguous and that each branch has at least two children. Returns the pages'
+/// kinds in file order.
 fn check_layout(file: &[u8]) -> Vec<u16> {
     let mut kinds = Vec::new();
     let mut id = 0;
@@ -77,7 +79,7 @@ fn checksum_is_fnv1a() {
 }
 
 #[test]
-fn what_is_written_is_read() {
+fn written_files_can_be_read_back() {
     let shapes: [(u64, ValueLen); 8] = [
         (0, |_| 0),
         (1, |_| 0),
@@ -101,8 +103,9 @@ fn what_is_written_is_read() {
 }
 
 #[test]
-fn every_number_of_pages_makes_a_sound_tree() {
-    // Long keys: three children fill a branch page, so trees are deep and carrying is frequent.
+fn every_number_of_pages_makes_a_valid_tree() {
+    // With these large keys three children fill a branch page, so trees are deep and pages often overflow
+    // into the next level.
     for count in 0..90u64 {
         let key = |i: u64| [vec![b'k'; 1_400], i.to_be_bytes().to_vec()].concat();
         let bucket: Bucket = (0..count).map(|i| (key(i), vec![7; 3_000])).collect();
@@ -116,7 +119,7 @@ fn every_number_of_pages_makes_a_sound_tree() {
 }
 
 #[test]
-fn rows_that_make_no_file_are_refused() {
+fn unsorted_rows_and_invalid_keys_are_rejected() {
     let attempt = |bucket: Bucket| write(&["b"], &Memory([("b", bucket)].into())).map(|_| ());
     let order = |key: &[u8]| Err(WriteError::Order { bucket: "b".to_owned(), key: key.to_vec() });
     let row = |key: &str| (key.as_bytes().to_vec(), Vec::new());
@@ -144,7 +147,7 @@ fn a_source_that_changes_and_a_sink_that_fails_are_reported() {
 }
 
 #[test]
-fn a_damaged_meta_page_is_survived_and_two_are_not() {
+fn one_damaged_meta_page_is_tolerated_but_not_two() {
     let bucket = numbered(300, |_| 40);
     let good = write(&["b"], &Memory([("b", bucket.clone())].into())).unwrap();
     for page in [0, 1] {
@@ -182,7 +185,8 @@ fn corrupt_pages_are_named() {
     assert_eq!(damage(4, 12, &[0xff, 0xff, 0xff, 0xff]).0, 4);
     assert_eq!(damage(4, PAGE_HEADER + 4, &[0xff, 0xff, 0xff, 0xff]).0, 4);
     assert_eq!(damage(4, PAGE_HEADER, &[1]), (4, "a bucket inside a bucket".to_owned()));
-    // The second child becomes the first again, the branch itself, a meta page, a page behind the end.
+    // The child pointer is changed to a duplicate of the first child, the branch itself, a meta page, and a
+    // page beyond the end.
     let child = PAGE_HEADER + ELEMENT + 8;
     assert_eq!(damage(branch, child, &[3]), (3, "its keys do not ascend".to_owned()));
     assert_eq!(damage(branch, child, &[branch as u8]), (3, "its keys do not ascend".to_owned()));
@@ -196,7 +200,7 @@ fn no_damaged_byte_makes_the_reader_panic() {
     let good = write(&["a", "b"], &Memory([("b", numbered(300, |_| 10))].into())).unwrap();
     let mut file = good.clone();
     let mut refused = 0;
-    // Every byte of headers and first elements, a sample of the rest.
+    // Flips every byte of the page headers and first elements, and a sample of the other bytes.
     for at in (0..good.len()).filter(|at| at % PAGE_SIZE < 80 || at % 61 == 0) {
         for flip in [0x01, 0xff] {
             file[at] ^= flip;
@@ -272,7 +276,7 @@ fn keys_of_rows_round_trip() {
 }
 
 #[test]
-fn messages_pass_over_unknown_fields_and_refuse_cut_ones() {
+fn messages_skip_unknown_fields_and_reject_truncated_fields() {
     // Field 9 with each wire type, then the TTL.
     let bytes = b"\x48\x01\x49\0\0\0\0\0\0\0\0\x4a\x02hi\x4d\0\0\0\0\x10\x05";
     assert_eq!(rows::decode_lease(bytes), Ok(LeaseRow { ttl: 5, ..LeaseRow::default() }));
@@ -284,13 +288,13 @@ fn messages_pass_over_unknown_fields_and_refuse_cut_ones() {
 }
 
 #[test]
-fn a_checksum_shows_in_the_length() {
+fn the_file_length_reveals_an_appended_checksum() {
     assert!(has_checksum(73_760));
     assert!(!has_checksum(73_728));
 }
 
 #[test]
-fn the_length_of_a_row_is_that_of_its_bytes() {
+fn the_computed_row_length_equals_the_encoded_length() {
     for bits in 0..64 {
         for number in [1i64 << bits, (1i64 << bits).wrapping_sub(1), i64::MIN] {
             let value = vec![0; bits << (bits % 12)].into();

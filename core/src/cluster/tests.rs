@@ -1,4 +1,4 @@
-//! The expected texts, ids and orders of checks come from runs of etcd 3.4.23.
+//! Membership rules. The expected messages, ids and order of checks come from runs of etcd 3.4.23.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn urls_of(id: MemberId) -> Vec<String> {
     vec![format!("http://h{id}:1")]
 }
 
-/// A member whose only URL says its id.
+/// Returns a member whose only URL contains its id.
 fn member(id: MemberId, started: bool, is_learner: bool) -> Member {
     let name = if started { format!("n{id}") } else { String::new() };
     Member { id, name, peer_urls: urls_of(id), client_urls: Vec::new(), is_learner }
@@ -27,7 +27,7 @@ fn cluster(members: &[(MemberId, bool, bool)]) -> Cluster {
 const STARTED: [(MemberId, bool, bool); 3] = [(1, true, false), (2, true, false), (3, true, false)];
 
 #[test]
-fn ids_are_those_of_etcd() {
+fn ids_match_etcd() {
     // Printed by etcd 3.4.23 for `--initial-cluster d=URL`.
     for (urls, member, cluster) in [
         (&["http://localhost:2380"][..], 0x8e9e_05c5_2164_694d, 0xcdf8_1819_4e3a_8c32),
@@ -49,7 +49,8 @@ fn ids_are_those_of_etcd() {
         let made = Cluster::from_initial("etcd-cluster", &[("d".to_owned(), strings(urls))]).unwrap();
         assert_eq!((made.members().next().unwrap().id, made.id()), (member, cluster), "{urls:?}");
     }
-    // An addition at run time, seen from a real cluster: no token, the time in seconds.
+    // A member that was added to a running etcd cluster: its id depends on the time in seconds, not on the
+    // token.
     let added = member_id(&strings(&["http://y:2", "http://x:9"]), "", Some(1_795_218_494));
     assert_eq!(added, 0x0f50_31f9_a26f_3c56);
 }
@@ -108,11 +109,11 @@ fn strict_removal_leaves_a_started_quorum() {
 }
 
 #[test]
-fn the_last_voter_stays() {
+fn the_last_voter_cannot_be_removed() {
     let mut cluster = cluster(&[(1, true, false), (2, true, true)]);
     for strict in [false, true] {
-        let verdict = cluster.validate(&MemberChange::Remove(1), strict, 1);
-        assert_eq!(verdict, Err(Error::MemberNotEnoughStarted));
+        let result = cluster.validate(&MemberChange::Remove(1), strict, 1);
+        assert_eq!(result, Err(Error::MemberNotEnoughStarted));
     }
     assert_eq!(cluster.apply(&MemberChange::Remove(1)), Err(Error::MemberNotEnoughStarted));
     assert_eq!(cluster.members().len(), 2);
@@ -143,7 +144,7 @@ fn an_addition_is_refused_for_its_urls_its_id_or_too_many_learners() {
 }
 
 #[test]
-fn a_removed_id_never_returns() {
+fn a_removed_id_cannot_be_used_again() {
     let mut cluster = cluster(&STARTED);
     let rows = cluster.apply(&MemberChange::Remove(3)).unwrap();
     let key = Bytes::copy_from_slice(&3u64.to_be_bytes());
@@ -283,9 +284,9 @@ fn joining_adopts_the_ids_of_the_running_cluster() {
     );
 }
 
-/// As in etcd, where the first check belongs to the server that is asked.
+/// This is etcd's order: the member that receives the request validates the URLs first.
 #[test]
-fn urls_are_judged_before_the_member_is_looked_for() {
+fn urls_are_validated_before_the_member_is_looked_up() {
     let cluster = cluster(&STARTED);
     let update = |id, url| cluster.check(&MemberChange::Update(id, strings(&[url])));
     assert_eq!(update(9, "http://h9:1"), Err(Error::MemberNotFound));

@@ -1,4 +1,4 @@
-//! The bytes of log entries: those of format 1 must stay as commit `2c6059b` writes and reads them.
+//! The encoding of log entries. Format 1 must stay exactly as Cairn 0.1.0 writes and reads it.
 
 use super::*;
 use crate::api::{Compare, CompareResult, CompareTarget, RangeRequest, RequestOp};
@@ -9,7 +9,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Every kind of command of the released version, with the bytes after format and id.
+/// Returns every kind of command in Cairn 0.1.0, with its encoding after the format byte and the id.
 fn released() -> Vec<(Op, &'static str)> {
     let put = PutRequest {
         key: "k".into(),
@@ -61,7 +61,7 @@ fn released() -> Vec<(Op, &'static str)> {
 }
 
 #[test]
-fn commands_of_the_released_version_keep_their_bytes() {
+fn commands_in_format_1_keep_their_encoding() {
     for (op, bytes) in released() {
         let command = Command { id: ID, caller: Caller::Anonymous, op };
         let encoded = command.encode();
@@ -71,7 +71,7 @@ fn commands_of_the_released_version_keep_their_bytes() {
 }
 
 #[test]
-fn an_entry_without_a_caller_is_the_clusters_own_or_an_anonymous_clients() {
+fn an_entry_without_a_caller_is_internal_or_anonymous() {
     let caller = |origin, seq| {
         let id = CommandId { origin, boot: 2, seq };
         let command = Command { id, caller: id.caller(), op: Op::LeaseRevoke { id: 5 } };
@@ -81,14 +81,15 @@ fn an_entry_without_a_caller_is_the_clusters_own_or_an_anonymous_clients() {
     assert_eq!(caller(1, 3), Caller::Anonymous);
     assert_eq!(caller(1, CommandId::INTERNAL), Caller::Internal);
     assert_eq!(caller(0, 0), Caller::Internal, "made by --force-new-cluster");
-    // With authentication on, a member may ask with a client's number, for example to raise an alarm.
+    // With authentication enabled, a member may propose under a client's sequence number, for example to
+    // raise an alarm.
     let command = Command { id: ID, caller: Caller::Internal, op: Op::LeaseRevoke { id: 5 } };
     assert_eq!(command.encode()[0], FORMAT_CALLER);
     assert_eq!(Command::decode(&command.encode()), Ok(command));
 }
 
 #[test]
-fn a_user_travels_with_the_command() {
+fn the_user_is_encoded_with_the_command() {
     let command = Command { id: ID, caller: Caller::user("root", 4), op: Op::LeaseRevoke { id: 5 } };
     assert_eq!(command.features().collect::<Vec<_>>(), [Feature::Auth]);
     let encoded = command.encode();
@@ -97,7 +98,7 @@ fn a_user_travels_with_the_command() {
 }
 
 #[test]
-fn what_is_no_command_is_refused() {
+fn malformed_commands_are_rejected() {
     assert_eq!(Command::decode(&[]).unwrap_err(), "an empty command");
     assert_eq!(Command::decode(&[3, 1, 2, 3]).unwrap_err(), "command format 3, this version reads up to 2");
     let encoded = Command { id: ID, caller: Caller::Anonymous, op: Op::Compact { revision: 1 } }.encode();

@@ -1,5 +1,4 @@
-//! The lessor's rules one by one, and a random schedule against the promise that matters most: what
-//! was renewed in time is not revoked, and nothing grows without a renewal.
+//! The lessor's rules, one per test. Its model test is in `proptests`.
 
 use super::*;
 use crate::rng::Rng;
@@ -8,7 +7,7 @@ fn at(seconds: u64) -> Time {
     Time(0) + Duration::from_secs(seconds)
 }
 
-/// With few checkpoints, 300 s apart.
+/// Returns a lessor that writes few checkpoints, 300 s apart.
 fn lessor() -> Lessor {
     Lessor::new(2, LessorOptions { checkpoints_per_ttl: 1, ..LessorOptions::default() })
 }
@@ -75,7 +74,7 @@ fn chosen_ids_are_positive_and_unused() {
 }
 
 #[test]
-fn expiry_is_named_once_then_retried_and_never_renewed() {
+fn an_expired_lease_is_reported_until_it_is_revoked_and_cannot_be_renewed() {
     let mut l = primary();
     l.grant(1, 10, at(0)).unwrap();
     l.grant(2, 5, at(0)).unwrap();
@@ -120,18 +119,18 @@ fn a_deposed_leader_neither_revokes_nor_renews() {
 }
 
 #[test]
-fn expiries_pile_up_slowly_and_in_order() {
+fn expiries_are_rate_limited_and_ordered() {
     let mut l = primary();
     for id in 1..=2500 {
         l.grant(id, 10, at(0)).unwrap();
     }
-    let mut named: Vec<(Time, usize)> = Vec::new();
+    let mut reported: Vec<(Time, usize)> = Vec::new();
     let mut order = Vec::new();
     let mut now = at(10);
     while order.len() < 2500 {
         let ids = l.due(now);
         assert!(ids.len() <= 500);
-        named.push((now, ids.len()));
+        reported.push((now, ids.len()));
         for &id in &ids {
             l.revoke(id).unwrap();
         }
@@ -140,11 +139,12 @@ fn expiries_pile_up_slowly_and_in_order() {
         now = now + Duration::from_millis(37);
     }
     assert_eq!(order, (1..=2500).collect::<Vec<_>>());
-    for (i, &(start, _)) in named.iter().enumerate() {
-        let within = named[i..].iter().take_while(|(at, _)| at.since(start) < SECOND);
+    for (i, &(start, _)) in reported.iter().enumerate() {
+        let within = reported[i..].iter().take_while(|(at, _)| at.since(start) < SECOND);
         assert!(within.map(|(_, count)| count).sum::<usize>() <= 1000);
     }
-    // With the rate used up the deadline is when it returns, so nobody spins.
+    // When the rate limit is reached, the next deadline is the end of the current second, so the caller does
+    // not spin.
     let mut l = primary();
     for id in 1..=1500 {
         l.grant(id, 10, at(0)).unwrap();
@@ -155,7 +155,7 @@ fn expiries_pile_up_slowly_and_in_order() {
 }
 
 #[test]
-fn checkpoints_survive_a_change_of_leader() {
+fn checkpoints_survive_a_leader_change() {
     let mut l = primary();
     l.grant(1, 1000, at(0)).unwrap();
     l.grant(2, 300, at(0)).unwrap();
@@ -164,13 +164,13 @@ fn checkpoints_survive_a_change_of_leader() {
     assert_eq!(l.checkpoints_due(at(300), 1), [(1, 700)], "only leases longer than the interval");
     assert_eq!(l.checkpoint(1, 700), Some(Lease { id: 1, ttl: 1000, remaining_ttl: 700 }));
     assert_eq!(l.checkpoint(9, 700), None);
-    assert_eq!(l.time_to_live(1, at(310)), Some((1000, 690)), "the leader's own clock goes on");
+    assert_eq!(l.time_to_live(1, at(310)), Some((1000, 690)), "the leader's own timer keeps running");
     assert_eq!(l.checkpoints_due(at(605), 1), [(1, 395)]);
     l.demote();
     assert_eq!(l.time_to_live(1, at(700)), Some((1000, 700)));
     l.promote(at(700), false);
     assert_eq!(l.time_to_live(1, at(700)), Some((1000, 700)), "not the full TTL again");
-    // A renewal gives the full TTL and asks for the checkpoint to be cleared until that is applied.
+    // A renewal restores the full TTL. It requests a reset of the checkpoint until that reset is applied.
     assert_eq!(l.renew(1, at(800), at(800), 1), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
     assert_eq!(l.renew(1, at(801), at(801), 1), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
     l.checkpoint(1, 0);
@@ -183,7 +183,7 @@ fn checkpoints_survive_a_change_of_leader() {
 }
 
 #[test]
-fn a_checkpoint_that_a_renewal_overtook_is_taken_back() {
+fn a_renewal_resets_a_checkpoint_that_is_still_in_flight() {
     let mut l = primary();
     l.grant(1, 1000, at(0)).unwrap();
     assert_eq!(l.checkpoints_due(at(300), 1), [(1, 700)]);
@@ -200,7 +200,7 @@ fn a_checkpoint_that_a_renewal_overtook_is_taken_back() {
 }
 
 #[test]
-fn a_new_leader_starts_the_clocks_of_many_leases_in_slices() {
+fn a_new_leader_starts_the_timers_of_many_leases_in_slices() {
     let options = LessorOptions { started_max: 10, ..LessorOptions::default() };
     let mut l = Lessor::new(2, options);
     for id in 1..=35 {
@@ -209,7 +209,7 @@ fn a_new_leader_starts_the_clocks_of_many_leases_in_slices() {
     l.promote(at(100), false);
     l.invariants();
     assert_eq!((l.due.len(), l.next_deadline()), (10, Some(Time(0))));
-    // Nobody can tell which ones have been started.
+    // Responses are the same whether or not a lease's timer has been started yet.
     assert_eq!(l.time_to_live(30, at(101)), Some((40, 39)));
     assert_eq!(l.leases(), (1..=35).collect::<Vec<_>>());
     assert_eq!(l.renew(30, at(101), at(101), 1), Some(Renewal { ttl: 40, reset_checkpoint: false }));
@@ -230,7 +230,7 @@ fn a_new_leader_starts_the_clocks_of_many_leases_in_slices() {
 }
 
 #[test]
-fn short_leases_keep_their_rest_and_renewed_ones_cost_nothing() {
+fn short_leases_are_checkpointed_unless_they_are_renewed() {
     let mut l = Lessor::new(2, LessorOptions::default());
     l.promote(at(0), false);
     for id in [1, 2] {
@@ -247,11 +247,11 @@ fn short_leases_keep_their_rest_and_renewed_ones_cost_nothing() {
             );
         }
         for (id, seconds) in l.checkpoints_due(now, 1) {
-            assert_eq!((id, seconds), (1, left - 1), "only the one that nobody renews");
+            assert_eq!((id, seconds), (1, left - 1), "only the abandoned lease is checkpointed");
             left = l.checkpoint(id, seconds).unwrap().remaining_ttl;
         }
         let exact = l.time_to_live(1, now).unwrap().1;
-        assert!((exact..=exact + 1).contains(&left), "{left} s are on record, {exact} s are left");
+        assert!((exact..=exact + 1).contains(&left), "{left} s are checkpointed, {exact} s are left");
     }
     l.invariants();
 }
@@ -363,7 +363,7 @@ fn a_lease_stays_renewable_for_a_grace_period_after_an_outage() {
         let mut l = lessor();
         l.load(rows(&[1, 2].map(|id| Lease { id, ttl, remaining_ttl: 3 }))).unwrap();
         l.promote(at(0), after_outage);
-        assert_eq!(l.time_to_live(1, at(0)), Some((ttl, 3)), "the grace is not promised");
+        assert_eq!(l.time_to_live(1, at(0)), Some((ttl, 3)), "the grace period is not reported");
         let last = at(deadline - 1);
         assert!(l.due(last).is_empty());
         assert!(l.renew(1, last, last, 1).is_some());
@@ -372,8 +372,8 @@ fn a_lease_stays_renewable_for_a_grace_period_after_an_outage() {
     }
 }
 
-/// The seconds under leaders until an abandoned lease expires, if each leadership lasts `term` seconds and follows an
-/// outage.
+/// Returns how many seconds of leadership pass until an abandoned lease expires, if each leadership lasts
+/// `term` seconds and follows an outage.
 fn lifetime_between_outages(ttl: i64, term: u64) -> Option<u64> {
     let mut l = Lessor::new(2, LessorOptions::default());
     l.grant(1, ttl, at(0)).unwrap();
@@ -396,7 +396,7 @@ fn an_abandoned_lease_expires_despite_repeated_outages() {
     for ttl in [2, 5, 12, 45, 600, 3600] {
         for term in 1..=40 {
             let lifetime = lifetime_between_outages(ttl, term).expect("the lease expires") as i64;
-            // A long lease has fewer checkpoints: up to half of a short leadership is not counted.
+            // A long lease has fewer checkpoints, so up to half of a short leadership is not counted.
             let bound = if ttl < 60 { ttl + GRACE } else { 2 * ttl + GRACE };
             assert!((ttl..=bound).contains(&lifetime), "TTL {ttl}, terms of {term} s: {lifetime} s");
         }

@@ -1,4 +1,5 @@
-//! Each rule of the store on its own, and HashKV against values that etcd 3.4.23 gave.
+//! The store's rules, one per test, and `HashKV` against values from etcd 3.4.23. The store's model tests are
+//! in `proptests`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, ControlFlow};
@@ -34,7 +35,7 @@ fn all() -> RangeRequest {
     range("\0", "\0")
 }
 
-/// A store with its backend, flushed and compacted by hand.
+/// A store and its backend. Tests trigger flushes and compactions explicitly.
 struct Fixture {
     backend: MemBackend,
     store: Store,
@@ -157,7 +158,7 @@ fn ranges_name_keys_by_etcd_conventions() {
 }
 
 #[test]
-fn a_sort_target_without_an_order_sorts_what_the_limit_left() {
+fn a_sort_target_without_an_order_sorts_after_the_limit_is_applied() {
     let mut fixture = Fixture::new();
     for (key, value) in [("s1", "b"), ("s2", "a"), ("s3", "0"), ("s2", "1")] {
         fixture.put(key, value);
@@ -187,7 +188,7 @@ fn revisions_of_reads_are_checked() {
 }
 
 #[test]
-fn a_range_over_more_rows_than_allowed_is_handed_back() {
+fn a_range_over_the_row_limit_is_reported_as_too_large() {
     let mut fixture = Fixture::new();
     for key in ["a", "b", "c"] {
         fixture.put(key, "v");
@@ -257,7 +258,7 @@ fn compares_follow_etcd_for_missing_keys_and_ranges() {
 fn transactions_see_their_own_writes_and_share_a_revision() {
     let mut fixture = Fixture::new();
     fixture.put("a", "1");
-    // The nested compare looks at the state before the transaction.
+    // The nested comparison sees the state before the transaction.
     let nested = TxnRequest {
         compare: vec![compare("b", CompareResult::Equal, CompareTarget::Version(0))],
         success: vec![RequestOp::Put(put("c", "3")), RequestOp::Range(all())],
@@ -301,7 +302,7 @@ fn a_transaction_that_fails_changes_nothing() {
     let failures = [
         (RequestOp::Put(PutRequest { lease: 9, ..put("z", "1") }), Error::LeaseNotFound),
         (RequestOp::Put(PutRequest { lease: 9, ..ignoring }), Error::KeyNotFound),
-        // The revision that the transaction itself would make is still in the future.
+        // The transaction's own revision counts as a future revision.
         (range_at(4), Error::FutureRevision),
         (range_at(2), Error::Compacted),
     ];
@@ -312,12 +313,12 @@ fn a_transaction_that_fails_changes_nothing() {
         assert_eq!(fixture.txn(&request), Err(error));
         assert_eq!((fixture.store.revision(), fixture.keys(&all())), (3, vec!["a".to_owned()]));
     }
-    // The key is there before the transaction, but not when the put would need it.
+    // The key exists before the transaction, but is deleted before the put.
     let ignoring = PutRequest { ignore_value: true, ..put("a", "") };
     let after = success(vec![RequestOp::DeleteRange(delete("a", "\0")), RequestOp::Put(ignoring)]);
     assert_eq!(fixture.txn(&after), Err(Error::KeyNotFound));
     assert_eq!(fixture.store.revision(), 3);
-    // The error of a put is reported before that of an earlier range.
+    // A put's error takes precedence over the error of an earlier range.
     let both = vec![range_at(9), RequestOp::Put(PutRequest { lease: 9, ..put("z", "1") })];
     let request = TxnRequest { success: both, ..TxnRequest::default() };
     assert_eq!(fixture.txn(&request), Err(Error::LeaseNotFound));
@@ -379,7 +380,7 @@ fn a_branch_writes_a_key_once() {
 }
 
 #[test]
-fn costs_are_the_dearer_branch() {
+fn a_transaction_costs_as_much_as_its_more_expensive_branch() {
     let cheap = RequestOp::Put(put("k", "v"));
     let nested = RequestOp::Txn(success(vec![RequestOp::Put(put("key", "value"))]));
     let request = TxnRequest {
@@ -442,7 +443,7 @@ fn changes_come_in_whole_revisions() {
     assert_eq!((changes.len(), next), (1, None));
 }
 
-/// The newest change below the compact revision belongs to a key that lives on.
+/// A compaction keeps the latest change of a key that still exists, so that row must be present.
 #[test]
 fn a_lost_row_below_the_compact_revision_is_reported() {
     let mut fixture = Fixture::new();
@@ -510,7 +511,7 @@ fn all_rows_can_be_read_in_pieces_and_make_the_same_store() {
 }
 
 #[test]
-fn a_flush_with_nothing_but_a_compaction_is_still_a_flush() {
+fn a_compaction_alone_causes_a_flush() {
     let mut fixture = Fixture::new();
     assert!(fixture.store.take_flush().is_none());
     fixture.put("a", "1");
@@ -523,9 +524,9 @@ fn a_flush_with_nothing_but_a_compaction_is_still_a_flush() {
     assert!(!fixture.store.pending().flushing);
 }
 
-/// The same commands were given to etcd 3.4.23 with etcdctl, and these are its hashes.
+/// The expected hashes come from etcd 3.4.23, after the same commands through etcdctl.
 #[test]
-fn hashes_are_those_of_etcd() {
+fn hashes_match_etcd() {
     let mut fixture = Fixture::new();
     assert_eq!(fixture.hash(0), Ok((1_084_519_789, -1)));
     fixture.put("a", "1");
@@ -629,7 +630,7 @@ fn long_answers_have_the_value_of_each_key_wherever_it_is() {
 }
 
 #[test]
-fn a_long_answer_misses_no_value_in_silence() {
+fn a_large_range_reports_a_missing_value() {
     let mut fixture = Fixture::new();
     for key in 0..20 {
         fixture.put(&format!("{key:02}"), "v");
@@ -648,7 +649,7 @@ fn a_long_answer_misses_no_value_in_silence() {
     }
 }
 
-/// Replaces the index rows of the first `keys` keys by what `change` makes of them.
+/// Applies `change` to the index rows of the first `keys` keys.
 fn change_index(fixture: &mut Fixture, keys: usize, change: impl Fn(&mut record::IndexRow)) {
     let view = fixture.backend.view().unwrap();
     let mut changes = Vec::new();
@@ -663,7 +664,7 @@ fn change_index(fixture: &mut Fixture, keys: usize, change: impl Fn(&mut record:
 }
 
 #[test]
-fn lengths_of_values_are_known_before_them() {
+fn value_lengths_are_known_before_the_values_are_read() {
     let mut fixture = Fixture::new();
     for key in 0..20 {
         fixture.put(&format!("{key:02}"), &"v".repeat(key));
@@ -682,7 +683,7 @@ fn lengths_of_values_are_known_before_them() {
 }
 
 #[test]
-fn an_index_that_is_wrong_about_a_value_is_reported() {
+fn a_wrong_value_length_in_the_index_is_reported() {
     for keys in [1, 20] {
         let mut fixture = Fixture::new();
         for key in 0..keys {
@@ -696,31 +697,31 @@ fn an_index_that_is_wrong_about_a_value_is_reported() {
 }
 
 #[test]
-fn a_read_far_back_or_of_large_values_is_moved_to_another_thread() {
+fn a_read_of_an_old_revision_or_of_large_values_is_moved_to_another_thread() {
     let mut fixture = Fixture::new();
     for number in 0..100 {
         fixture.put("hot", &number.to_string());
     }
-    let asked = |fixture: &Fixture, request: &RangeRequest| {
+    let read_inline = |fixture: &Fixture, request: &RangeRequest| {
         fixture.store.view().range(request, Some(20)).unwrap().unwrap()
     };
     let old = RangeRequest { revision: 2, ..range("hot", "") };
-    assert_eq!(asked(&fixture, &old), RangeOutcome::TooLarge);
+    assert_eq!(read_inline(&fixture, &old), RangeOutcome::TooLarge);
     assert_eq!(fixture.range(&old).kvs[0].value, "0");
     let recent = RangeRequest { revision: 95, ..range("hot", "") };
-    assert_eq!(asked(&fixture, &recent), RangeOutcome::Done(fixture.range(&recent)));
+    assert_eq!(read_inline(&fixture, &recent), RangeOutcome::Done(fixture.range(&recent)));
     for key in ["l1", "l2", "l3"] {
         fixture.put(key, &"v".repeat(30 << 10));
     }
     let large = range("l", "m");
-    assert_eq!(asked(&fixture, &large), RangeOutcome::TooLarge);
-    for short in [RangeRequest { limit: 2, ..large.clone() }, RangeRequest { keys_only: true, ..large }] {
-        assert_eq!(asked(&fixture, &short), RangeOutcome::Done(fixture.range(&short)));
+    assert_eq!(read_inline(&fixture, &large), RangeOutcome::TooLarge);
+    for small in [RangeRequest { limit: 2, ..large.clone() }, RangeRequest { keys_only: true, ..large }] {
+        assert_eq!(read_inline(&fixture, &small), RangeOutcome::Done(fixture.range(&small)));
     }
 }
 
-/// etcd 3.4.23 and 3.7.1 answer the same, the latter once it was started again: until then it shows the hash from
-/// before the compaction.
+/// etcd 3.4.23 and 3.7.1 return the same hashes. 3.7.1 does so only after a restart, and returns the hash
+/// from before the compaction until then.
 #[test]
 fn a_hash_at_the_compact_revision_leaves_its_deletion_out() {
     const NOTHING: u32 = 1_084_519_789;
@@ -737,6 +738,6 @@ fn a_hash_at_the_compact_revision_leaves_its_deletion_out() {
 #[test]
 fn a_compaction_of_a_large_file_commits_more_rows_at_once() {
     assert_eq!([0, 1 << 30].map(|bytes| compact_rows(1000, bytes)), [1000, 1000]);
-    // Ten million revisions of 100 GB then write a gigabyte of maps and not 32.
+    // Compacting ten million revisions in a 100 GB file then writes 1 GB of block maps instead of 32 GB.
     assert_eq!(compact_rows(1000, 100 << 30), 32_768);
 }

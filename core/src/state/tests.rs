@@ -37,7 +37,7 @@ fn options() -> StateOptions {
     }
 }
 
-fn founded() -> (Replicated, Arc<MemBackend>) {
+fn bootstrapped() -> (Replicated, Arc<MemBackend>) {
     let initial =
         [("a".to_owned(), vec!["http://a:1".to_owned()]), ("b".to_owned(), vec!["http://b:1".to_owned()])];
     let cluster = Cluster::from_initial("token", &initial).unwrap();
@@ -46,7 +46,7 @@ fn founded() -> (Replicated, Arc<MemBackend>) {
     (Replicated::open(backend.clone(), options()).unwrap(), backend)
 }
 
-/// Applies the next command, on another thread if it takes long.
+/// Applies the next command. A large command is run to completion and adopted, as the node does with a job.
 fn apply_as(state: &mut Replicated, caller: &Caller, op: Op) -> Applied {
     let LogStart { index, term } = state.applied();
     let command = Command { id: CommandId::default(), caller: caller.clone(), op };
@@ -92,7 +92,7 @@ fn everything() -> Op {
     Op::DeleteRange(DeleteRangeRequest { key, range_end, ..DeleteRangeRequest::default() })
 }
 
-/// At least one command of each kind, and some that are refused.
+/// Returns at least one command of each kind, including some that are rejected.
 fn commands() -> Vec<(Caller, Op)> {
     let learner =
         Member { id: 9, peer_urls: vec!["http://c:1".to_owned()], is_learner: true, ..Member::default() };
@@ -169,11 +169,11 @@ fn commands() -> Vec<(Caller, Op)> {
     all
 }
 
-/// What a part keeps in memory and forgets to store would show here as another answer or another row.
+/// State that is kept in memory but not stored would show up here as a different response or row.
 #[test]
-fn a_member_that_restarts_before_each_command_comes_to_the_same_state() {
-    let (mut running, backend) = founded();
-    let (mut restarting, other) = founded();
+fn a_member_that_restarts_before_each_command_reaches_the_same_state() {
+    let (mut running, backend) = bootstrapped();
+    let (mut restarting, other) = bootstrapped();
     for (at, (caller, op)) in commands().into_iter().enumerate() {
         restarting = {
             flush(&mut restarting, &other);
@@ -189,19 +189,19 @@ fn a_member_that_restarts_before_each_command_comes_to_the_same_state() {
 }
 
 #[test]
-fn a_put_answers_and_lists_its_change() {
-    let (mut state, _) = founded();
+fn a_put_returns_its_response_and_its_change() {
+    let (mut state, _) = bootstrapped();
     let Applied { result, changes, events, effects } = apply(&mut state, put("a", 0));
     assert!(matches!(result, Ok(ResponseBody::Put(_))), "{result:?}");
     let Changes::Listed(changes) = changes else { panic!("{changes:?}") };
     assert_eq!(changes.iter().map(|change| change.kv.key.as_ref()).collect::<Vec<_>>(), [b"a"]);
-    assert!(events.is_empty() && effects.is_empty(), "nobody has to do anything else");
+    assert!(events.is_empty() && effects.is_empty(), "a put has no other effects");
     assert_eq!((state.applied().index, state.store().revision()), (3, 2));
 }
 
 #[test]
 fn a_refused_command_is_applied_and_changes_nothing() {
-    let (mut state, _) = founded();
+    let (mut state, _) = bootstrapped();
     let alarm = AlarmMember { member_id: 7, alarm: AlarmKind::NoSpace };
     let raise = Op::Alarm { action: AlarmAction::Activate, member_id: 7, alarm: AlarmKind::NoSpace };
     assert_eq!(apply(&mut state, raise.clone()).effects, [Effect::Alarm { alarm, active: true }]);
@@ -210,12 +210,12 @@ fn a_refused_command_is_applied_and_changes_nothing() {
     let before = state.store().revision();
     assert_eq!(apply(&mut state, put("a", 0)).result, Err(Error::NoSpace));
     assert_eq!((state.applied().index, state.store().revision()), (5, before));
-    assert!(apply(&mut state, everything()).result.is_ok(), "what frees space is allowed");
+    assert!(apply(&mut state, everything()).result.is_ok(), "a deletion is allowed");
 }
 
 #[test]
-fn the_end_of_a_lease_deletes_its_keys() {
-    let (mut state, _) = founded();
+fn revoking_a_lease_deletes_its_keys() {
+    let (mut state, _) = bootstrapped();
     apply(&mut state, Op::LeaseGrant { id: 5, ttl: 60 });
     apply(&mut state, put("a", 5));
     apply(&mut state, put("b", 0));
@@ -226,46 +226,50 @@ fn the_end_of_a_lease_deletes_its_keys() {
     assert!(!state.lessor().contains(5));
     let again = apply(&mut state, Op::LeaseRevoke { id: 5 });
     assert_eq!(again.result, Err(Error::LeaseNotFound));
-    assert_eq!(again.effects, [Effect::LeaseRevoked { id: 5 }], "a leader that proposed it can forget it");
+    assert_eq!(
+        again.effects,
+        [Effect::LeaseRevoked { id: 5 }],
+        "the proposing leader can stop tracking the revocation"
+    );
 }
 
 #[test]
-fn a_missing_lease_is_not_found_however_many_keys_name_it() {
-    let (mut state, _) = founded();
+fn a_missing_lease_is_not_found_even_if_many_keys_refer_to_it() {
+    let (mut state, _) = bootstrapped();
     apply(&mut state, Op::LeaseGrant { id: 5, ttl: 60 });
     (0..200).for_each(|key| drop(apply(&mut state, put(&format!("a{key}"), 5))));
-    // As after the import of a database whose keys have outlived their lease.
+    // An imported database can contain keys whose lease no longer exists.
     state.lessor.revoke(5).unwrap();
     let applied = apply(&mut state, Op::LeaseRevoke { id: 5 });
     assert_eq!((applied.result, applied.changes), (Err(Error::LeaseNotFound), Changes::default()));
 }
 
-/// Whether a command takes long is for each member to decide: what it leaves behind must not show it.
+/// Each member decides for itself whether a command is large, so that decision must not affect the result.
 #[test]
-fn a_long_command_leaves_the_same_behind_as_a_short_one() {
-    let (mut short, backend) = founded();
-    let (mut long, other) = founded();
-    short.options.apply_rows_max = usize::MAX;
-    long.options.apply_rows_max = 10;
-    for state in [&mut short, &mut long] {
+fn a_command_has_the_same_result_inline_and_as_a_job() {
+    let (mut inline, backend) = bootstrapped();
+    let (mut background, other) = bootstrapped();
+    inline.options.apply_rows_max = usize::MAX;
+    background.options.apply_rows_max = 10;
+    for state in [&mut inline, &mut background] {
         apply(state, Op::LeaseGrant { id: 5, ttl: 60 });
         (0..50).for_each(|key| drop(apply(state, put(&format!("a{key}"), 5 * (key % 2)))));
     }
     for (op, changes) in [(Op::LeaseRevoke { id: 5 }, 25), (everything(), 25), (everything(), 0)] {
-        let (a, b) = (apply(&mut short, op.clone()), apply(&mut long, op));
+        let (a, b) = (apply(&mut inline, op.clone()), apply(&mut background, op));
         let Changes::Listed(listed) = &a.changes else { panic!("{a:?}") };
         assert_eq!(listed.len(), changes);
         assert_eq!(b.changes == Changes::InHistory, changes > 0);
         assert_eq!((a.result, a.effects), (b.result, b.effects));
     }
-    flush(&mut short, &backend);
-    flush(&mut long, &other);
+    flush(&mut inline, &backend);
+    flush(&mut background, &other);
     assert_eq!(rows(&backend), rows(&other));
 }
 
 #[test]
-fn the_first_command_of_a_feature_puts_it_into_use() {
-    let (mut state, _) = founded();
+fn the_first_command_of_a_feature_enables_the_feature() {
+    let (mut state, _) = bootstrapped();
     let add = |name: &str| Op::Auth(AuthOp::RoleAdd { name: name.to_owned() });
     let first = apply(&mut state, add("r"));
     let changed = Effect::Auth(AuthUpdate::State { enabled: false, revision: 2 });
@@ -273,7 +277,7 @@ fn the_first_command_of_a_feature_puts_it_into_use() {
     assert_eq!(apply(&mut state, add("s")).effects.len(), 1);
     assert!(state.uses(Feature::Auth) && !state.uses(Feature::V2));
 
-    let mut older = founded().0;
+    let mut older = bootstrapped().0;
     older.options.features = BTreeSet::new();
     let command = Command { id: CommandId::default(), caller: Caller::Internal, op: add("r") };
     let at = LogStart { index: 3, term: 1 };
@@ -281,8 +285,8 @@ fn the_first_command_of_a_feature_puts_it_into_use() {
 }
 
 #[test]
-fn a_missing_lease_that_many_imported_keys_name_is_not_found() {
-    let (mut state, _) = founded();
+fn a_missing_lease_of_many_imported_keys_is_not_found() {
+    let (mut state, _) = bootstrapped();
     for key in 0..=options().apply_rows_max {
         let put = PutRequest { key: key.to_string().into(), lease: 7, ..PutRequest::default() };
         state.store.put(&put, &|_| true).unwrap();

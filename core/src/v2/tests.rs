@@ -1,4 +1,4 @@
-//! The v2 store against the naive one, and the rules that random requests rarely meet.
+//! Rules of the v2 store that random requests rarely reach. Its model test is in `proptests`.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -142,7 +142,7 @@ fn the_history_goes_back_a_thousand_indices() {
 }
 
 #[test]
-fn paths_are_cleaned_and_have_a_bound() {
+fn paths_are_cleaned_and_limited_in_depth() {
     for (text, clean) in [("", ""), ("/", ""), ("a//b/./c/../d/", "/a/b/d"), ("../..", ""), ("/_x", "/_x")] {
         assert_eq!(path(text).as_bytes(), clean.as_bytes());
     }
@@ -167,7 +167,7 @@ fn the_deepest_tree_works() {
 }
 
 #[test]
-fn a_ttl_beyond_the_calendar_is_for_ever() {
+fn a_ttl_that_overflows_the_clock_never_expires() {
     let mut rows = Table::default();
     let mut store = V2Store::load(&rows).unwrap();
     for ttl in [u64::MAX, 10_000_000_000] {

@@ -1,4 +1,4 @@
-//! What the log promises, against a disk that loses, tears and rots.
+//! The log's guarantees on a disk that loses, tears and corrupts writes. Its model test is in `proptests`.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -94,7 +94,7 @@ fn reopen(disk: &MemDisk, options: WalOptions) -> Recovered {
     Wal::open(disk.clone(), options).unwrap().1
 }
 
-/// Where the segment's batches are, without the filling after each.
+/// Returns the byte range of each batch in a segment, without padding.
 fn batches(bytes: &[u8]) -> Vec<Range<usize>> {
     let (mut found, mut offset) = (Vec::new(), BATCHES_OFFSET as usize);
     while let Some(head) = BatchHead::decode(&bytes[offset..]) {
@@ -105,7 +105,7 @@ fn batches(bytes: &[u8]) -> Vec<Range<usize>> {
 }
 
 #[test]
-fn holds_what_was_appended() {
+fn a_reopened_log_contains_all_appends() {
     let disk = MemDisk::new();
     let snapshot = Append { log_start: Some(LogStart { index: 20, term: 4 }), ..hard_state(4, 0, 20) };
     let conf = LogEntry { kind: EntryKind::ConfChange, ..entry(5, 21, b"") };
@@ -138,7 +138,7 @@ fn create_refuses_a_directory_with_a_log() {
 }
 
 #[test]
-fn starting_costs_little_and_preparing_is_done_in_steps() {
+fn the_first_segment_is_small_and_the_next_is_prepared_in_steps() {
     let disk = MemDisk::new();
     let mut wal = write(&disk, WalOptions::default(), &[Append::default()]);
     assert!(disk.bytes(&segment_name(1, 1)).unwrap().len() <= 2 << 20);
@@ -151,7 +151,7 @@ fn starting_costs_little_and_preparing_is_done_in_steps() {
 }
 
 #[test]
-fn a_disk_that_others_fill_stops_neither_this_segment_nor_the_next() {
+fn a_full_disk_blocks_neither_the_current_nor_the_prepared_segment() {
     let disk = MemDisk::new();
     let mut wal = write(&disk, options(64 << 10), &[Append::default()]);
     while wal.prepare_next().unwrap() {}
@@ -242,7 +242,7 @@ fn a_failed_sync_poisons_the_log_and_is_not_trusted_after_a_restart() {
     assert_eq!(wal.prepare_next().unwrap_err(), poisoned);
     drop(wal);
 
-    // The cache still shows the batch and calls it clean; opening must make it durable again.
+    // The page cache still contains the batch and considers it clean, so opening the log must write it again.
     let lost = disk.duplicate();
     lost.crash(&mut Rng::new(1));
     assert!(Model::with(&appends[..1]).matches(&reopen(&lost, WalOptions::default())));
@@ -252,25 +252,29 @@ fn a_failed_sync_poisons_the_log_and_is_not_trusted_after_a_restart() {
 }
 
 #[test]
-fn rot_before_a_later_batch_is_not_cut_but_told() {
+fn corruption_before_a_later_batch_is_reported_and_not_truncated() {
     let disk = MemDisk::new();
     let mut wal = write(&disk, WalOptions::default(), &[entries(3, 1..=4, 900)]);
     let name = segment_name(1, 1);
-    let rot =
+    let corrupt =
         |disk: &MemDisk| disk.damage(&name, |bytes| bytes[BATCHES_OFFSET as usize + 96 + 932 + 500] ^= 1);
 
     let unsealed = disk.duplicate();
-    rot(&unsealed);
+    corrupt(&unsealed);
     let recovered = reopen(&unsealed, WalOptions::default());
     assert_eq!(recovered.entries, []);
     assert!(matches!(recovered.tail, TailReport::Torn { offset: BATCHES_OFFSET, .. }));
-    assert_eq!(reopen(&unsealed, WalOptions::default()).tail, TailReport::Clean, "it was cut for good");
+    assert_eq!(
+        reopen(&unsealed, WalOptions::default()).tail,
+        TailReport::Clean,
+        "the truncation is permanent"
+    );
 
     let syncs = disk.syncs();
     wal.seal().unwrap();
     wal.seal().unwrap();
-    assert_eq!(disk.syncs(), syncs + 1, "a sealed log stays as it is");
-    rot(&disk);
+    assert_eq!(disk.syncs(), syncs + 1, "sealing twice writes once");
+    corrupt(&disk);
     let recovered = reopen(&disk, WalOptions::default());
     assert_eq!((recovered.entries.len(), recovered.damaged.len(), recovered.tail), (4, 1, TailReport::Clean));
     let damaged = &recovered.damaged[0];
@@ -281,7 +285,11 @@ fn rot_before_a_later_batch_is_not_cut_but_told() {
         text.contains(&name) && text.contains("index 2, term 3") && text.contains("remove this member"),
         "{text}"
     );
-    assert_eq!(reopen(&disk, WalOptions::default()).damaged, recovered.damaged, "it stays until repaired");
+    assert_eq!(
+        reopen(&disk, WalOptions::default()).damaged,
+        recovered.damaged,
+        "the damage is reported until it is repaired"
+    );
 }
 
 #[test]
@@ -297,7 +305,8 @@ fn missing_and_foreign_segments_are_refused() {
         let refused = Wal::open(copy, options(4096)).unwrap_err();
         assert!(matches!(refused, WalError::Corrupt { .. }), "{gone}: {refused:?}");
     }
-    // Without the first, the log only begins later, which the caller compares with what it applied.
+    // Without the first segment the log just starts later. The caller checks that start against its applied
+    // index.
     let copy = disk.duplicate();
     copy.remove(&names[0]).unwrap();
     let (_, first) = parse_segment_name(&names[1]).unwrap();
@@ -337,8 +346,8 @@ fn one_copy_of_a_header_is_enough_and_the_other_is_restored() {
     assert!(matches!(refused, WalError::Corrupt { offset: 0, .. }));
 }
 
-/// A change of these bytes is a change of the format: it needs a new version number, and code that
-/// still reads the old one.
+/// Changing these bytes changes the format. That needs a new version number, and code that still reads the
+/// old format.
 #[test]
 fn the_format_is_pinned() {
     let disk = MemDisk::new();
@@ -375,7 +384,7 @@ const GOLDEN: [&str; 5] = [
      0200000000000000b20000000000000006000000000000000000000043454e444781b64f",
 ];
 
-/// Every byte of a log of two segments, flipped one at a time.
+/// Flips one bit in every byte of a log with two segments, one byte at a time.
 #[test]
 fn no_flipped_bit_goes_unnoticed() {
     let appends = [
@@ -394,7 +403,7 @@ fn no_flipped_bit_goes_unnoticed() {
         let names = segment_names(&disk).unwrap();
         assert_eq!(names.len(), 2);
         let (all, but_last) = (Model::with(&appends), Model::with(&appends[..appends.len() - 1]));
-        let (mut repaired, mut mended, mut cut, mut harmless) = (0, 0, 0, 0);
+        let (mut repaired, mut redundant, mut cut, mut harmless) = (0, 0, 0, 0);
         for name in &names {
             let bytes = disk.bytes(name).unwrap();
             let mut needed = batches(&bytes);
@@ -418,13 +427,13 @@ fn no_flipped_bit_goes_unnoticed() {
                         assert_eq!(copy.bytes(name).unwrap()[at], *byte, "{name} {at}");
                         repaired += 1;
                     }
-                    // Another copy said the same, or the entry was replaced later.
-                    None if all.matches(&recovered) && is_needed => mended += 1,
+                    // A redundant copy was intact, or the entry was overwritten later.
+                    None if all.matches(&recovered) && is_needed => redundant += 1,
                     None if all.matches(&recovered) => harmless += 1,
                     None => {
                         assert!(
                             !sealed && name == &names[1] && at >= last_batch,
-                            "{name} {at}: cut what was durable"
+                            "{name} {at}: durable data was truncated"
                         );
                         assert!(but_last.matches(&recovered), "{name} {at}: {recovered:?}");
                         assert_ne!(recovered.tail, TailReport::Clean, "{name} {at}");
@@ -433,14 +442,14 @@ fn no_flipped_bit_goes_unnoticed() {
                 }
             }
         }
-        let counts = format!("{repaired} {mended} {cut} {harmless}");
-        assert!(repaired > 1500 && mended > 1000 && harmless > 2048 && (cut > 0) != sealed, "{counts}");
+        let counts = format!("{repaired} {redundant} {cut} {harmless}");
+        assert!(repaired > 1500 && redundant > 1000 && harmless > 2048 && (cut > 0) != sealed, "{counts}");
     }
 }
 
-/// The power goes at every step of creating a log.
+/// The power fails at each step of creating a log.
 #[test]
-fn a_log_is_created_whole_or_not_at_all() {
+fn a_log_is_created_atomically() {
     let first = Append { entries: entries(1, 1..=5, 400).entries, ..hard_state(1, 7, 0) };
     let mut outcomes = BTreeSet::new();
     for changes in 0..12 {
@@ -459,7 +468,7 @@ fn a_log_is_created_whole_or_not_at_all() {
             outcomes.insert((created, exists));
         }
     }
-    assert_eq!(outcomes.len(), 3, "neither, named but not returned, returned");
+    assert_eq!(outcomes.len(), 3, "not created, created despite the error, created");
 }
 
 fn random_append(rng: &mut Rng, model: &Model) -> Append {
@@ -583,7 +592,7 @@ fn a_second_vote_in_a_term_is_refused() {
 }
 
 #[test]
-fn nothing_is_left_of_the_spares_of_an_earlier_log() {
+fn creating_a_log_removes_old_spare_segments() {
     let disk = MemDisk::new();
     disk.create("left.spare").unwrap();
     write(&disk, WalOptions::default(), &[Append::default()]);

@@ -1,4 +1,4 @@
-//! Documents for the JSON gateway.
+//! Generates requests for the JSON gateway and checks its responses.
 
 use cairn_core::rng::Rng;
 use http::{Method, StatusCode};
@@ -6,9 +6,9 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::mutate::{self, pick};
-use super::{Answered, Asked, fuzz};
+use super::{FuzzRequest, FuzzResponse, fuzz};
 
-/// Paths with a valid request, and whether the answer may wait for others.
+/// Each path with a valid request, and whether the response may block or stream forever.
 const VALID: [(&str, &str, bool); 44] = [
     ("kv/put", r#"{"key":"Zm9v","value":"YmFy","lease":"0","prev_kv":true}"#, false),
     ("kv/put", r#"{"key":"YQ==","ignore_value":true,"ignore_lease":false}"#, false),
@@ -88,7 +88,7 @@ const VALID: [(&str, &str, bool); 44] = [
     ("election/leader", r#"{"name":"bmFtZQ=="}"#, false),
 ];
 
-/// Members of some messages, in both spellings.
+/// Field names of various messages, in snake case and in camel case.
 const NAMES: [&str; 34] = [
     "key",
     "range_end",
@@ -126,54 +126,54 @@ const NAMES: [&str; 34] = [
     "nope",
 ];
 
-fn make(rng: &mut Rng) -> Asked {
-    let (path, document, waits) = *pick(rng, &VALID);
+fn generate(rng: &mut Rng) -> FuzzRequest {
+    let (path, document, may_block) = *pick(rng, &VALID);
     let others: Vec<&str> = VALID.iter().map(|(_, document, _)| *document).collect();
-    let (path, waits) = match rng.chance(1, 20) {
+    let (path, may_block) = match rng.chance(1, 20) {
         true => {
-            let (path, _, waits) = *pick(rng, &VALID);
-            (path, waits)
+            let (path, _, may_block) = *pick(rng, &VALID);
+            (path, may_block)
         }
-        false => (path, waits),
+        false => (path, may_block),
     };
     let prefix = if rng.chance(1, 20) { "/v3beta/" } else { "/v3/" };
     let method = if rng.chance(1, 100) { Method::PUT } else { Method::POST };
     let body = mutate::document(rng, document, &NAMES, &others);
-    Asked { method, uri: format!("{prefix}{path}"), form: false, body, waits }
+    FuzzRequest { method, uri: format!("{prefix}{path}"), form: false, body, may_block }
 }
 
-/// An error is a document with etcd's members, or a line of text for what is no call at all.
-fn judge(asked: &Asked, answered: &Answered) -> Result<(), String> {
-    if asked.method != Method::POST {
+/// An error must be a JSON object with etcd's fields. A wrong HTTP method gets a line of plain text instead.
+fn check(request: &FuzzRequest, response: &FuzzResponse) -> Result<(), String> {
+    if request.method != Method::POST {
         let refused =
-            answered.status == StatusCode::METHOD_NOT_ALLOWED && answered.body == b"Method Not Allowed\n";
-        return if refused { Ok(()) } else { Err("another method is refused".to_owned()) };
+            response.status == StatusCode::METHOD_NOT_ALLOWED && response.body == b"Method Not Allowed\n";
+        return if refused { Ok(()) } else { Err("methods other than POST must be rejected".to_owned()) };
     }
-    // Not as values, whose nesting is limited: a transaction may lie in many others.
-    let documents = serde_json::Deserializer::from_slice(&answered.body).into_iter::<&RawValue>();
+    // `Value` limits nesting, and transactions can be nested deeply.
+    let documents = serde_json::Deserializer::from_slice(&response.body).into_iter::<&RawValue>();
     let documents: Vec<&RawValue> = match documents.collect() {
         Ok(documents) => documents,
-        Err(error) if answered.whole => return Err(error.to_string()),
-        // It was cut off.
+        Err(error) if response.complete => return Err(error.to_string()),
+        // Only a part of the body was read.
         Err(_) => return Ok(()),
     };
-    if answered.status.is_success() {
+    if response.status.is_success() {
         return match documents.iter().all(|document| document.get().starts_with('{')) {
             true => Ok(()),
-            false => Err("an answer consists of objects".to_owned()),
+            false => Err("a response must consist of JSON objects".to_owned()),
         };
     }
-    let [error] = documents.as_slice() else { return Err("an error is one document".to_owned()) };
+    let [error] = documents.as_slice() else { return Err("an error must be a single document".to_owned()) };
     let error: Value = serde_json::from_str(error.get()).map_err(|error| error.to_string())?;
-    let members: Vec<&String> = error.as_object().into_iter().flat_map(|error| error.keys()).collect();
-    let sound = members == ["code", "error", "message"]
+    let fields: Vec<&String> = error.as_object().into_iter().flat_map(|error| error.keys()).collect();
+    let valid = fields == ["code", "error", "message"]
         && error["code"].as_u64().is_some_and(|code| (1..=16).contains(&code))
         && error["message"].as_str().is_some_and(|message| !message.is_empty())
         && error["message"] == error["error"];
-    if sound { Ok(()) } else { Err("this is no error of the gateway".to_owned()) }
+    if valid { Ok(()) } else { Err("the error is not in the gateway's format".to_owned()) }
 }
 
 #[test]
-fn the_gateway_answers_whatever_it_is_asked() {
-    fuzz(make, judge);
+fn the_gateway_responds_to_every_request() {
+    fuzz(generate, check);
 }

@@ -1,8 +1,8 @@
-//! Damaged requests to the JSON gateway and the v2 API, in this process: each is answered, in etcd's form, and nothing
-//! panics or grows.
+//! Sends malformed requests to the JSON gateway and the v2 API of an in-process member. Every request must
+//! get a response in etcd's format, without a panic or unbounded memory use.
 //!
-//! `CAIRN_FUZZ_SECONDS` (5) is how long each of the two tests runs, `CAIRN_FUZZ_SEED` (1) where it begins. The same seed
-//! makes the same requests in the same order.
+//! `CAIRN_FUZZ_SECONDS` (default 5) is the duration of each of the two tests, and `CAIRN_FUZZ_SEED` (default
+//! 1) is their seed. The same seed produces the same requests in the same order.
 //!
 //! `seeded` is a short run of the fuzz targets in `parsers`.
 
@@ -34,50 +34,50 @@ use http_body_util::BodyExt as _;
 use member::{Member, REQUEST_BYTES_MAX, server_info};
 use tower::ServiceExt as _;
 
-/// Requests to one member; what they leave behind goes with it.
-const REQUESTS_A_MEMBER: u64 = 10_000;
-/// What this process may take, with the data of its members.
+/// The member is replaced after this many requests, which discards their data.
+const REQUESTS_PER_MEMBER: u64 = 10_000;
+/// The memory limit of this process, including its members' data.
 const MEMORY_BYTES_MAX: u64 = 1 << 30;
-/// How long any answer may take to begin, unless it may wait for others.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
-/// What is waited for of an answer that may go on for ever.
-const GLANCE: Duration = Duration::from_millis(5);
-/// What is read of an answer.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+/// The timeout for a response that must not block.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long to wait for a response that may block or stream forever.
+const BLOCKING_TIMEOUT: Duration = Duration::from_millis(5);
+/// How much of a response body is read.
+const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
-/// A request that may be damaged.
+/// A request that may be malformed.
 #[derive(Clone, Debug)]
-struct Asked {
+struct FuzzRequest {
     method: Method,
     uri: String,
     form: bool,
     body: Vec<u8>,
-    /// It may wait for something that never comes.
-    waits: bool,
+    /// The request may wait for an event that never happens.
+    may_block: bool,
 }
 
 #[derive(Debug)]
-struct Answered {
+struct FuzzResponse {
     status: StatusCode,
     headers: HeaderMap,
     body: Vec<u8>,
-    /// The body has come to its end.
-    whole: bool,
+    /// Whether the whole body was read.
+    complete: bool,
 }
 
 fn number(variable: &str, default: u64) -> u64 {
     let given = std::env::var(variable).ok();
-    given.map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{variable} is to be a number")))
+    given.map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{variable} must be a number")))
 }
 
-/// The most memory that this process has ever had.
+/// Returns the peak resident memory of this process.
 fn peak_bytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
     line.trim().trim_end_matches(" kB").parse::<u64>().unwrap() << 10
 }
 
-/// All pages of a member's client port.
+/// Returns all HTTP routes of a member's client port.
 fn pages(member: &Member, auth: Arc<Authenticator>) -> Router {
     let admission = Admission::new(member.handle.clone(), auth.clone(), None, None);
     let info = server_info(auth);
@@ -89,7 +89,7 @@ fn pages(member: &Member, auth: Arc<Authenticator>) -> Router {
         vars: Arc::new(String::new),
         set_log_level: |_| false,
         checked: Arc::new(|_| ()),
-        probe_timeout: ANSWER_MAX,
+        probe_timeout: RESPONSE_TIMEOUT,
         cors: Vec::new(),
         host_whitelist: Vec::new(),
         gateway: Some(json_gateway::router(grpc, REQUEST_BYTES_MAX)),
@@ -98,72 +98,75 @@ fn pages(member: &Member, auth: Arc<Authenticator>) -> Router {
     routes.for_port(Port::Client).0.into_router()
 }
 
-/// The answer; nothing if it has not begun and need not.
-async fn ask(pages: Router, asked: Asked) -> Option<Answered> {
-    let mut request = Request::builder().method(asked.method).uri(asked.uri).header("host", "x");
-    if asked.form {
+/// Sends a request. Returns `None` if its URI is invalid, or if it may block and no response has started.
+async fn send(pages: Router, input: FuzzRequest) -> Option<FuzzResponse> {
+    let mut request = Request::builder().method(input.method).uri(input.uri).header("host", "x");
+    if input.form {
         request = request.header("content-type", "application/x-www-form-urlencoded");
     }
-    // A client whose address no server would take is refused before it comes here.
-    let request = request.body(Body::from(asked.body)).ok()?;
-    let patience = if asked.waits { GLANCE } else { ANSWER_MAX };
+    // The HTTP server would reject an invalid URI before it reaches a route.
+    let request = request.body(Body::from(input.body)).ok()?;
+    let patience = if input.may_block { BLOCKING_TIMEOUT } else { RESPONSE_TIMEOUT };
     let response = match tokio::time::timeout(patience, pages.oneshot(request)).await {
         Ok(Ok(response)) => response,
-        Err(_) if asked.waits => return None,
-        Err(_) => panic!("no answer after {ANSWER_MAX:?}"),
+        Err(_) if input.may_block => return None,
+        Err(_) => panic!("no response after {RESPONSE_TIMEOUT:?}"),
     };
     let (head, mut body) = response.into_parts();
-    let mut answered =
-        Answered { status: head.status, headers: head.headers, body: Vec::new(), whole: false };
-    while answered.body.len() < ANSWER_BYTES_MAX {
+    let mut output =
+        FuzzResponse { status: head.status, headers: head.headers, body: Vec::new(), complete: false };
+    while output.body.len() < RESPONSE_BYTES_MAX {
         match tokio::time::timeout(patience, body.frame()).await {
             Ok(None) => {
-                answered.whole = true;
+                output.complete = true;
                 break;
             }
             Ok(Some(frame)) => {
-                let data = frame.expect("an answer does not break off").into_data();
-                answered.body.extend_from_slice(&data.unwrap_or_default());
+                let data = frame.expect("the response body has no error").into_data();
+                output.body.extend_from_slice(&data.unwrap_or_default());
             }
-            Err(_) if asked.waits => break,
-            Err(_) => panic!("half an answer after {ANSWER_MAX:?}"),
+            Err(_) if input.may_block => break,
+            Err(_) => panic!("the response is incomplete after {RESPONSE_TIMEOUT:?}"),
         }
     }
-    Some(answered)
+    Some(output)
 }
 
-/// Sends requests until the time is up. `judge` says what is wrong with an answer.
-fn fuzz(make: impl Fn(&mut Rng) -> Asked, judge: impl Fn(&Asked, &Answered) -> Result<(), String>) {
+/// Sends generated requests until the time is up. `check` describes the problem with an invalid response.
+fn fuzz(
+    generate: impl Fn(&mut Rng) -> FuzzRequest,
+    check: impl Fn(&FuzzRequest, &FuzzResponse) -> Result<(), String>,
+) {
     let duration = Duration::from_secs(number("CAIRN_FUZZ_SECONDS", 5));
     let seed = number("CAIRN_FUZZ_SEED", 1);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let begin = Instant::now();
-    let (mut sent, mut good, mut refused) = (0_u64, 0_u64, 0_u64);
+    let (mut sent, mut succeeded, mut refused) = (0_u64, 0_u64, 0_u64);
     while begin.elapsed() < duration {
         let auth = AuthOptions { bcrypt_cost: 4, ..AuthOptions::default() };
         let auth = Arc::new(Authenticator::new(auth));
         let member = Member::start(seed, auth.clone());
         let pages = runtime.block_on(async { pages(&member, auth) });
-        let last = sent + REQUESTS_A_MEMBER;
+        let last = sent + REQUESTS_PER_MEMBER;
         while sent < last && begin.elapsed() < duration {
-            let asked = make(&mut Rng::derive(seed, &[sent]));
+            let input = generate(&mut Rng::derive(seed, &[sent]));
             let explain = |what: &dyn Debug| -> ! {
-                let body = String::from_utf8_lossy(&asked.body);
-                let Asked { method, uri, .. } = &asked;
+                let body = String::from_utf8_lossy(&input.body);
+                let FuzzRequest { method, uri, .. } = &input;
                 let what = format!("{what:?}");
                 panic!("seed {seed}, request {sent}: {method} {uri}\n{body:.2000}\n{what:.2000}")
             };
-            // In a task of its own, whose panic is told together with the request.
-            let answer = runtime.block_on(runtime.spawn(ask(pages.clone(), asked.clone())));
-            match answer {
+            // The request runs in its own task, so that a panic can be reported together with the request.
+            let result = runtime.block_on(runtime.spawn(send(pages.clone(), input.clone())));
+            match result {
                 Err(error) => explain(&error),
                 Ok(_) if member.has_failed() => explain(&"the member's thread has panicked"),
                 Ok(None) => {}
-                Ok(Some(answered)) => {
-                    if let Err(wrong) = judge(&asked, &answered) {
-                        explain(&(wrong, String::from_utf8_lossy(&answered.body), answered.status));
+                Ok(Some(output)) => {
+                    if let Err(problem) = check(&input, &output) {
+                        explain(&(problem, String::from_utf8_lossy(&output.body), output.status));
                     }
-                    *(if answered.status.is_success() { &mut good } else { &mut refused }) += 1;
+                    *(if output.status.is_success() { &mut succeeded } else { &mut refused }) += 1;
                 }
             }
             sent += 1;
@@ -172,6 +175,9 @@ fn fuzz(make: impl Fn(&mut Rng) -> Asked, judge: impl Fn(&Asked, &Answered) -> R
         let peak = peak_bytes();
         assert!(peak < MEMORY_BYTES_MAX, "seed {seed}: {peak} bytes after {sent} requests");
     }
-    println!("{sent} requests: {good} succeeded, {refused} were refused; at most {} MiB", peak_bytes() >> 20);
-    assert!(good > 100 && refused > 100, "{good} and {refused} of {sent}");
+    println!(
+        "{sent} requests: {succeeded} succeeded, {refused} were refused; at most {} MiB",
+        peak_bytes() >> 20
+    );
+    assert!(succeeded > 100 && refused > 100, "{succeeded} and {refused} of {sent}");
 }

@@ -1,14 +1,14 @@
-//! Requests that were valid once: each is changed in a few places, with what means something to the decoders.
+//! Mutates valid requests in a few places, with values and tokens that are significant to the decoders.
 
 use cairn_core::rng::Rng;
 use serde_json::Value;
 
-/// An element of a list.
+/// Returns a random element.
 pub(crate) fn pick<'a, T>(rng: &mut Rng, list: &'a [T]) -> &'a T {
     &list[rng.below(list.len() as u64) as usize]
 }
 
-/// Values that are at the edge of something.
+/// Boundary values in JSON.
 const SCALARS: [&str; 26] = [
     "null",
     "true",
@@ -38,7 +38,7 @@ const SCALARS: [&str; 26] = [
     "{}",
 ];
 
-/// Pieces of text that decoders look for.
+/// Tokens that are significant in JSON, URLs or forms.
 const PIECES: [&str; 30] = [
     "{",
     "}",
@@ -72,7 +72,8 @@ const PIECES: [&str; 30] = [
     "99999999999999999999",
 ];
 
-/// Changes a document in up to three places. `names` are members that some message has.
+/// Changes a JSON document in up to three places. It may insert field names from `names` and documents from
+/// `others`.
 pub(crate) fn document(rng: &mut Rng, text: &str, names: &[&str], others: &[&str]) -> Vec<u8> {
     let Ok(mut value) = serde_json::from_str::<Value>(text) else { return bytes(rng, text.as_bytes()) };
     for _ in 0..rng.below(4) {
@@ -92,7 +93,7 @@ fn count(value: &Value) -> u64 {
     }
 }
 
-/// Changes the node of this number, in the order of a walk from the root.
+/// Changes the node at position `at` in a pre-order traversal.
 fn change(rng: &mut Rng, value: &mut Value, at: u64, names: &[&str], others: &[&str]) {
     if at > 0 {
         let mut before = 1;
@@ -139,7 +140,7 @@ fn change(rng: &mut Rng, value: &mut Value, at: u64, names: &[&str], others: &[&
     }
 }
 
-/// Changes a text without regard to its structure.
+/// Changes bytes without regard to their structure.
 pub(crate) fn bytes(rng: &mut Rng, text: &[u8]) -> Vec<u8> {
     let mut text = text.to_vec();
     for _ in 0..=rng.below(4) {

@@ -1,4 +1,4 @@
-//! Forms and documents for the v2 API.
+//! Generates requests for the v2 API and checks its responses.
 
 use cairn_core::rng::Rng;
 use http::Method;
@@ -6,7 +6,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 
 use super::mutate::{self, pick};
-use super::{Answered, Asked, fuzz};
+use super::{FuzzRequest, FuzzResponse, fuzz};
 
 const METHODS: [Method; 5] = [Method::GET, Method::PUT, Method::POST, Method::DELETE, Method::HEAD];
 
@@ -62,7 +62,7 @@ const VALUES: [&str; 16] = [
     "9223372036854775807",
 ];
 
-/// What is not about keys.
+/// The endpoints other than `/v2/keys`, each with a valid body.
 const OTHERS: [(&str, &str); 10] = [
     ("/v2/members", r#"{"peerURLs":["http://127.0.0.1:1"]}"#),
     ("/v2/members/1", r#"{"peerURLs":["http://127.0.0.1:1"]}"#),
@@ -86,13 +86,13 @@ fn fields(rng: &mut Rng) -> Vec<u8> {
     if rng.chance(1, 4) { mutate::bytes(rng, &text) } else { text }
 }
 
-fn make(rng: &mut Rng) -> Asked {
+fn generate(rng: &mut Rng) -> FuzzRequest {
     let method = pick(rng, &METHODS).clone();
     if rng.chance(1, 8) {
         let (path, document) = *pick(rng, &OTHERS);
         let others: Vec<&str> = OTHERS.iter().map(|(_, document)| *document).collect();
         let body = mutate::document(rng, document, &NAMES, &others);
-        return Asked { method, uri: path.to_owned(), form: false, body, waits: false };
+        return FuzzRequest { method, uri: path.to_owned(), form: false, body, may_block: false };
     }
     let key = *pick(rng, &KEYS);
     let key = match rng.chance(1, 8) {
@@ -101,38 +101,39 @@ fn make(rng: &mut Rng) -> Asked {
     };
     let query = String::from_utf8_lossy(&fields(rng)).into_owned();
     let body = fields(rng);
-    let waits = query.contains("wait");
-    Asked { method, uri: format!("/v2/keys{key}?{query}"), form: !rng.chance(1, 20), body, waits }
+    let may_block = query.contains("wait");
+    FuzzRequest { method, uri: format!("/v2/keys{key}?{query}"), form: !rng.chance(1, 20), body, may_block }
 }
 
-/// An error has a number, a message and an index; what is no request for keys has a message only, or is plain text.
-fn judge(asked: &Asked, answered: &Answered) -> Result<(), String> {
-    let is_json = answered.headers.get("content-type").is_some_and(|kind| kind == "application/json");
-    if !is_json || answered.body.is_empty() {
-        let sound =
-            answered.body.is_empty() || answered.body.ends_with(b"\n") || answered.status.is_success();
-        return if sound { Ok(()) } else { Err("a text ends with a line".to_owned()) };
+/// A JSON error from `/v2/keys` must have a code, a message and an index. Other endpoints return only a
+/// message, or plain text.
+fn check(request: &FuzzRequest, response: &FuzzResponse) -> Result<(), String> {
+    let is_json = response.headers.get("content-type").is_some_and(|kind| kind == "application/json");
+    if !is_json || response.body.is_empty() {
+        let valid =
+            response.body.is_empty() || response.body.ends_with(b"\n") || response.status.is_success();
+        return if valid { Ok(()) } else { Err("a plain text error must end with a newline".to_owned()) };
     }
-    // Not as a value, whose nesting is limited: directories may lie in many others.
-    let document: &RawValue = match serde_json::from_slice(&answered.body) {
+    // `Value` limits nesting, and directories can be nested deeply.
+    let document: &RawValue = match serde_json::from_slice(&response.body) {
         Ok(document) => document,
-        Err(error) if answered.whole => return Err(error.to_string()),
+        Err(error) if response.complete => return Err(error.to_string()),
         Err(_) => return Ok(()),
     };
-    if answered.status.is_success() {
+    if response.status.is_success() {
         return Ok(());
     }
     let document: Value = serde_json::from_str(document.get()).map_err(|error| error.to_string())?;
     let has = |name: &str| document.get(name).is_some();
-    let about_keys = asked.uri.starts_with("/v2/keys");
-    let sound = match about_keys {
+    let about_keys = request.uri.starts_with("/v2/keys");
+    let valid = match about_keys {
         true => has("errorCode") && has("message") && has("index"),
         false => has("message"),
     };
-    if sound { Ok(()) } else { Err("this is no error of the v2 API".to_owned()) }
+    if valid { Ok(()) } else { Err("the error is not in the v2 API's format".to_owned()) }
 }
 
 #[test]
-fn the_v2_api_answers_whatever_it_is_asked() {
-    fuzz(make, judge);
+fn the_v2_api_responds_to_every_request() {
+    fuzz(generate, check);
 }

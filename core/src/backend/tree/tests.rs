@@ -1,4 +1,4 @@
-//! The engine against a naive model, and against a disk that loses, tears and rots.
+//! The storage engine on a disk that loses, tears and corrupts writes. Its model tests are in `proptests`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -216,7 +216,7 @@ fn commit(backend: &TreeBackend, step: u8) {
     backend.commit(&Batch { changes }).unwrap();
 }
 
-fn holding(image: &[u8]) -> MemDisk {
+fn disk_with(image: &[u8]) -> MemDisk {
     let disk = MemDisk::new();
     create(&disk).write_all_at(0, image).unwrap();
     disk
@@ -231,28 +231,28 @@ fn a_flipped_byte_is_never_served() {
     }
     let last = read_all(&*backend.view().unwrap()).unwrap();
     let image = disk.bytes(NAME).unwrap();
-    let (mut told, mut harmless) = (0, 0);
+    let (mut detected, mut harmless) = (0, 0);
     for at in (0..image.len()).step_by(61) {
         let mut damaged = image.clone();
         damaged[at] ^= 1 << (at % 8);
-        match open(&holding(&damaged)).and_then(|backend| read_all(&*backend.view()?)) {
+        match open(&disk_with(&damaged)).and_then(|backend| read_all(&*backend.view()?)) {
             Ok(rows) => {
                 assert!(rows == last, "the flip at {at} changed what is read");
                 harmless += 1;
             }
             Err(fatal) => {
                 assert!(fatal.0.contains("offset") && fatal.0.contains("snapshot"), "{at}: {fatal}");
-                told += 1;
+                detected += 1;
             }
         }
     }
-    assert!(told > 100 && harmless > 100, "{told} told, {harmless} harmless");
+    assert!(detected > 100 && harmless > 100, "{detected} detected, {harmless} harmless");
 }
 
-/// A head that cannot be read is as good as a commit that never came. If it can be read again later, its
-/// blocks hold something else by then.
+/// An unreadable head is treated as a commit that never happened. If the head becomes readable again, its
+/// blocks may already contain other data.
 #[test]
-fn a_head_that_is_lost_for_a_while_does_not_come_back() {
+fn a_temporarily_unreadable_head_is_never_used_again() {
     let disk = MemDisk::new();
     let backend = TreeBackend::open(create(&disk), options(0)).unwrap();
     (0..4).for_each(|step| commit(&backend, step));
@@ -275,9 +275,9 @@ fn a_head_that_is_lost_for_a_while_does_not_come_back() {
     }
 }
 
-/// Commit `2c6059b` reads format 2 and would drop the rows of tables that it does not know.
+/// Cairn 0.1.0 reads format 2 and would drop the rows of tables that it does not know.
 #[test]
-fn no_head_of_the_released_format_is_left_when_a_new_table_gets_its_first_row() {
+fn no_head_in_format_2_is_left_when_a_new_table_gets_its_first_row() {
     let formats = |disk: &MemDisk| {
         let image = disk.bytes(NAME).unwrap();
         [0, BLOCK / 2, BLOCK, BLOCK * 3 / 2].map(|head| image[head + 8])
@@ -296,7 +296,7 @@ fn no_head_of_the_released_format_is_left_when_a_new_table_gets_its_first_row() 
         disk.stop_after(changes);
         let done = backend.commit(&row(Table::Features)).is_ok();
         disk.crash(&mut Rng::new(changes));
-        // Before a start, which makes both heads good.
+        // This is checked before the database is opened, because opening repairs both heads.
         assert!(!done || formats(&disk) == [3; 4], "{changes}");
         let found = open(&disk).unwrap().view().unwrap().get(Table::Features, b"k").unwrap().is_some();
         assert!(found || !done);
@@ -308,9 +308,9 @@ fn no_head_of_the_released_format_is_left_when_a_new_table_gets_its_first_row() 
     assert!((1..20).contains(&committed), "{committed}");
 }
 
-/// An interrupted commit writes over what the older head leads to.
+/// An interrupted commit overwrites blocks that the older head refers to.
 #[test]
-fn a_start_after_an_interrupted_commit_makes_both_heads_good() {
+fn a_start_after_an_interrupted_commit_repairs_both_heads() {
     for changes in 0..12 {
         let disk = MemDisk::new();
         let backend = TreeBackend::open(create(&disk), options(0)).unwrap();
@@ -326,13 +326,13 @@ fn a_start_after_an_interrupted_commit_makes_both_heads_good() {
         let newest = usize::try_from(lock(&backend.database().committed).head.offset()).unwrap();
         let mut image = disk.bytes(NAME).unwrap();
         image[newest..newest + BLOCK].fill(0);
-        let found = open(&holding(&image)).and_then(|backend| read_all(&*backend.view()?));
+        let found = open(&disk_with(&image)).and_then(|backend| read_all(&*backend.view()?));
         assert!(found.unwrap() == expected, "stopped after {changes} changes");
     }
 }
 
 #[test]
-fn a_write_that_was_lost_or_went_elsewhere_is_noticed() {
+fn lost_and_misdirected_writes_are_detected() {
     let disk = MemDisk::new();
     let backend = TreeBackend::open(create(&disk), options(0)).unwrap();
     (0..6).for_each(|step| commit(&backend, step));
@@ -340,7 +340,7 @@ fn a_write_that_was_lost_or_went_elsewhere_is_noticed() {
     (0..6).for_each(|step| commit(&backend, step));
     let expected = read_all(&*backend.view().unwrap()).unwrap();
     let image = disk.bytes(NAME).unwrap();
-    let mut told = 0;
+    let mut detected = 0;
     for block in 2..older.len() / BLOCK {
         let place = block * BLOCK..(block + 1) * BLOCK;
         if image[place.clone()] == older[place.clone()] {
@@ -351,16 +351,16 @@ fn a_write_that_was_lost_or_went_elsewhere_is_noticed() {
         let mut misdirected = image.clone();
         misdirected.copy_within(place, 2 * BLOCK);
         for damaged in [lost, misdirected] {
-            match open(&holding(&damaged)).and_then(|backend| read_all(&*backend.view()?)) {
+            match open(&disk_with(&damaged)).and_then(|backend| read_all(&*backend.view()?)) {
                 Ok(rows) => assert!(rows == expected, "block {block}"),
                 Err(fatal) => {
                     assert!(fatal.0.contains("damaged: its checksum is"), "{fatal}");
-                    told += 1;
+                    detected += 1;
                 }
             }
         }
     }
-    assert!(told > 10, "{told}");
+    assert!(detected > 10, "{detected}");
 }
 
 #[test]
@@ -383,10 +383,11 @@ fn damage_under_an_open_database_names_the_table_and_the_key() {
 }
 
 #[test]
-fn what_is_no_whole_database_of_this_format_is_refused() {
-    // Zeros as well: a read that brings them for another reason must not begin a new database (simulated, 337).
+fn foreign_truncated_and_unsupported_files_are_rejected() {
+    // Zeros are rejected too: a faulty read that returns zeros must not start a new database (simulator seed
+    // 337).
     for (byte, shown) in [(0x5a, "ZZZZ"), (0, "\\x00\\x00")] {
-        let fatal = open(&holding(&[byte; 3 * BLOCK])).unwrap_err();
+        let fatal = open(&disk_with(&[byte; 3 * BLOCK])).unwrap_err();
         let expected = format!("magic number is \"{shown}");
         assert!(fatal.0.contains("while opening") && fatal.0.contains(&expected), "{fatal}");
     }
@@ -395,28 +396,28 @@ fn what_is_no_whole_database_of_this_format_is_refused() {
     (0..3).for_each(|step| commit(&backend, step));
     let image = disk.bytes(NAME).unwrap();
     for blocks in 1..image.len() / BLOCK {
-        let fatal = open(&holding(&image[..blocks * BLOCK])).unwrap_err();
+        let fatal = open(&disk_with(&image[..blocks * BLOCK])).unwrap_err();
         assert!(fatal.0.contains("truncated"), "{blocks}: {fatal}");
     }
-    // What follows the last block was never promised to anybody.
+    // Bytes after the last block belong to no commit and are ignored.
     let longer = [&image[..], &[7; 5000]].concat();
     assert_eq!(
-        read_all(&*open(&holding(&longer)).unwrap().view().unwrap()).unwrap().len(),
+        read_all(&*open(&disk_with(&longer)).unwrap().view().unwrap()).unwrap().len(),
         Table::ALL.len() * 35
     );
     let mut other = image;
     (0..4).for_each(|copy| other[copy * BLOCK / 2 + 8] = 1);
-    let fatal = open(&holding(&other)).unwrap_err();
+    let fatal = open(&disk_with(&other)).unwrap_err();
     assert!(fatal.0.contains("its format is 1, and this program reads formats 2 and 3 only"), "{fatal}");
 }
 
-/// A file with faults that pass.
+/// A file with faults that a test can switch on and off.
 #[derive(Debug)]
 struct Faulty {
     file: MemFile,
-    /// Nothing can be written beyond it.
+    /// Writes beyond this offset fail with a full disk.
     full_from: Arc<AtomicU64>,
-    /// The block here cannot be read.
+    /// The block at this offset cannot be read.
     hidden: Arc<AtomicU64>,
     reads: Arc<AtomicU64>,
 }
@@ -459,7 +460,7 @@ impl DiskFile for Faulty {
 }
 
 #[test]
-fn a_commit_that_met_a_full_disk_can_be_tried_again() {
+fn a_commit_can_be_retried_after_a_full_disk() {
     let disk = MemDisk::new();
     create(&disk);
     let file = Faulty::new(&disk);
@@ -480,11 +481,12 @@ fn a_commit_that_met_a_full_disk_can_be_tried_again() {
     limit.store(u64::MAX, Ordering::Relaxed);
     backend.commit(&changes(2)).unwrap();
     assert!(read_all(&*backend.view().unwrap()).unwrap().values().all(|value| value[0] == 2));
-    assert!(read_all(&*view).unwrap().values().all(|value| value[0] == 1), "no view has lost anything");
+    assert!(read_all(&*view).unwrap().values().all(|value| value[0] == 1), "the old view is unchanged");
     no_block_is_lost(&backend);
 }
 
-/// A head whose write or sync failed may be durable or not: nothing may be written over what either needs.
+/// A head whose write or sync failed may or may not be durable, so the blocks of both states must be
+/// preserved.
 #[test]
 fn nothing_is_written_after_a_commit_in_doubt() {
     let (mut in_doubt, mut changes) = (0, 0);
@@ -527,7 +529,7 @@ fn a_copy_replaces_the_database_under_live_views() {
     let disk = MemDisk::new();
     backend.replace(backend.copy_to(create(&disk), TreeOptions::default()).unwrap());
     assert!(backend.size().total < size.total / 4, "{:?} {size:?}", backend.size());
-    // Neither head alone may stand for a part of the copy.
+    // Each head alone must lead to the complete copy.
     for slot in [0, BLOCK] {
         let copy = disk.duplicate();
         copy.damage(NAME, |bytes| bytes[slot..slot + BLOCK].fill(1));
@@ -540,7 +542,7 @@ fn a_copy_replaces_the_database_under_live_views() {
 }
 
 #[test]
-fn the_blocks_of_a_view_are_used_again_when_it_is_gone() {
+fn a_views_blocks_are_reused_after_it_is_dropped() {
     let disk = MemDisk::new();
     let backend = TreeBackend::open(create(&disk), options(0)).unwrap();
     let rounds = |count: u8| {
@@ -556,7 +558,7 @@ fn the_blocks_of_a_view_are_used_again_when_it_is_gone() {
 }
 
 #[test]
-fn a_long_scan_reads_adjacent_leaves_together_and_names_the_one_that_fails() {
+fn a_large_scan_reads_adjacent_leaves_together_and_names_an_unreadable_leaf() {
     let disk = MemDisk::new();
     create(&disk);
     let file = Faulty::new(&disk);

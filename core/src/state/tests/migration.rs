@@ -1,4 +1,5 @@
-//! What a migration has copied is what the source had, whatever the source did and the target went through.
+//! The target of a migration ends up with the source's data, whatever the source's history and despite
+//! restarts of the target.
 
 use super::*;
 use crate::api::{MigrationOp, MigrationStatus, SourceAuth, SourceChange};
@@ -21,7 +22,7 @@ fn begin(state: &mut Replicated) -> Result<MigrationStatus, Error> {
     migrate(state, MigrationOp::Begin { source: SOURCE })
 }
 
-/// Removes what the compact revision hides, as the storage thread does.
+/// Runs the physical compaction, as the storage thread does.
 fn compact(state: &mut Replicated, backend: &MemBackend) {
     flush(state, backend);
     let Some(due) = state.store().compaction_due() else { return };
@@ -75,7 +76,7 @@ fn random_op(rng: &mut Rng, revision: i64) -> Op {
     }
 }
 
-/// Copies what the target lacks, in parts of any size, with repetitions and restarts.
+/// Copies the changes that the target lacks, in chunks of random size, with repeated commands and restarts.
 fn copy(rng: &mut Rng, source: &Replicated, target: &mut Replicated, backend: &Arc<MemBackend>) {
     let view = source.store().view();
     let mut last = target.migration_status().unwrap().last;
@@ -92,7 +93,7 @@ fn copy(rng: &mut Rng, source: &Replicated, target: &mut Replicated, backend: &A
         let status = migrate(target, op.clone()).unwrap();
         assert!(target.store().revision() == before || whole || target.store().revision() < main);
         if rng.chance(1, 4) {
-            assert_eq!(migrate(target, op), Ok(status), "twice is once");
+            assert_eq!(migrate(target, op), Ok(status), "the command is idempotent");
         }
         if rng.chance(1, 4) {
             flush(target, backend);
@@ -122,13 +123,14 @@ fn assert_equal(source: &Replicated, target: &Replicated, what: &str) {
 fn a_copied_history_equals_the_original() {
     for seed in 0..300 {
         let mut rng = Rng::new(seed);
-        let (mut source, there) = founded();
-        let (mut target, here) = founded();
+        let (mut source, there) = bootstrapped();
+        let (mut target, here) = bootstrapped();
         begin(&mut target).unwrap();
         for round in 0..4 {
             for _ in 0..rng.below(40) {
                 let op = random_op(&mut rng, source.store().revision());
-                // What a snapshot of the source lacks, it lacks before the first copy only.
+                // The source may compact before the first copy, which starts from a snapshot, but not while
+                // it is being followed.
                 if round == 0 || !matches!(op, Op::Compact { .. }) {
                     drop(apply(&mut source, op));
                 }
@@ -151,7 +153,7 @@ fn a_copied_history_equals_the_original() {
             while !migrate(&mut target, MigrationOp::Clear { rows_max: 7 }).unwrap().is_empty {}
             assert_eq!(target.store().counts().keys, 0);
             copy(&mut rng, &source, &mut target, &here);
-            assert_equal(&source, &target, &format!("seed {seed}, begun anew"));
+            assert_equal(&source, &target, &format!("seed {seed}, after a clear"));
         }
         let leases = source.lessor().leases();
         let copied = leases.iter().map(|id| (*id, source.lessor().lease(*id).unwrap().ttl)).collect();
@@ -168,9 +170,9 @@ fn a_copied_history_equals_the_original() {
 
 #[test]
 fn a_target_serves_no_clients_before_it_is_open() {
-    let (mut state, _) = founded();
+    let (mut state, _) = bootstrapped();
     begin(&mut state).unwrap();
-    assert_eq!(begin(&mut state).map(|status| status.source), Ok(SOURCE), "the command is given again");
+    assert_eq!(begin(&mut state).map(|status| status.source), Ok(SOURCE), "the command is idempotent");
     let other = MigrationOp::Begin { source: 78 };
     assert_eq!(migrate(&mut state, other), Err(Error::MigrationOfAnother));
     let grant = Op::LeaseGrant { id: 5, ttl: 60 };
@@ -189,32 +191,32 @@ fn a_target_serves_no_clients_before_it_is_open() {
     let auth = Some(SourceAuth { enabled: true, revision: 40, users, roles: Vec::new() });
     let opened = apply(&mut state, Op::Migrate(MigrationOp::Open { revision: 0, auth }));
     assert!(opened.result.is_ok(), "{opened:?}");
-    let news = Effect::Auth(AuthUpdate::State { enabled: true, revision: 40 });
+    let auth_changed = Effect::Auth(AuthUpdate::State { enabled: true, revision: 40 });
     let ended = Effect::MigrationEnded { revision: 0 };
-    assert_eq!(opened.effects, [news, ended]);
+    assert_eq!(opened.effects, [auth_changed, ended]);
     assert_eq!(state.lessor().leases(), [5]);
     assert!(apply(&mut state, put("a", 5)).result.is_ok());
     let copy = MigrationOp::Copy { after: Revision::default(), changes: vec![], revision: 9, compacted: -1 };
     assert_eq!(migrate(&mut state, copy), Err(Error::NoMigration));
-    let as_nobody = apply_as(&mut state, &Caller::Anonymous, Op::Migrate(MigrationOp::Begin { source: 1 }));
-    assert_eq!(as_nobody.result, Err(Error::UserEmpty), "it needs root");
+    let anonymous = apply_as(&mut state, &Caller::Anonymous, Op::Migrate(MigrationOp::Begin { source: 1 }));
+    assert_eq!(anonymous.result, Err(Error::UserEmpty), "a migration needs root");
 }
 
 #[test]
-fn a_cluster_that_was_used_is_no_target() {
-    let (mut state, _) = founded();
+fn a_cluster_that_has_been_written_to_cannot_be_a_target() {
+    let (mut state, _) = bootstrapped();
     apply(&mut state, put("a", 0));
     apply(&mut state, everything());
     assert_eq!(begin(&mut state), Err(Error::MigrationIntoKeys));
-    assert!(apply(&mut state, put("a", 0)).result.is_ok(), "it goes on serving");
-    let (mut state, _) = founded();
+    assert!(apply(&mut state, put("a", 0)).result.is_ok(), "the cluster keeps serving");
+    let (mut state, _) = bootstrapped();
     apply(&mut state, Op::LeaseGrant { id: 5, ttl: 60 });
     assert_eq!(begin(&mut state), Err(Error::MigrationIntoKeys));
 }
 
 #[test]
-fn changes_that_make_no_sense_change_nothing() {
-    let (mut state, _) = founded();
+fn invalid_changes_are_rejected_without_effect() {
+    let (mut state, _) = bootstrapped();
     begin(&mut state).unwrap();
     let kv = |key: &'static str, at| KeyValue {
         key: key.into(),

@@ -1,8 +1,9 @@
-//! Rot in each copy of what a batch says, alone and together.
+//! Corruption of the redundant copies in a batch, singly and in combination.
 
 use super::*;
 
-/// A sealed log of one segment: a batch of three entries between two others.
+/// Returns a sealed log with one segment, the segment's name, the expected contents, and the byte range of a
+/// batch of three entries that lies between other batches.
 fn sealed() -> (MemDisk, String, Model, Range<usize>) {
     let appends = [
         hard_state(1, 7, 0),
@@ -17,11 +18,11 @@ fn sealed() -> (MemDisk, String, Model, Range<usize>) {
     (disk, name, Model::with(&appends), batch)
 }
 
-/// Puts back every entry that is reported and opens the log again.
+/// Repairs every damaged entry, reopens the log and checks its contents. Returns the number of repairs.
 fn repair(disk: &MemDisk, model: &Model) -> Result<usize, WalError> {
     let (mut wal, recovered) = Wal::open(disk.clone(), WalOptions::default())?;
     let entry = |damaged: &Damaged| model.entries.iter().find(|entry| damaged.is(entry)).unwrap().clone();
-    let repairs: Vec<_> = recovered.damaged.iter().map(|one| (one.clone(), entry(one))).collect();
+    let repairs: Vec<_> = recovered.damaged.iter().map(|damaged| (damaged.clone(), entry(damaged))).collect();
     wal.repair(&repairs)?;
     let again = reopen(disk, WalOptions::default());
     assert!(model.matches(&again) && again.damaged.is_empty(), "{again:?}");
@@ -33,7 +34,7 @@ fn one_copy_of_an_identity_is_enough() {
     let (disk, name, model, batch) = sealed();
     let (head, trailer) = (batch.start..batch.start + 96, batch.end - 36 - 3 * 28..batch.end);
     let data = batch.start + 96 + 32 + 1200 + 32 + 100;
-    // Where the identities of the second entry are: before it and in the trailer.
+    // The second entry's identity is stored twice: before the entry and in the trailer.
     let before = batch.start + 96 + 32 + 1200..batch.start + 96 + 32 + 1200 + 32;
     let row = trailer.start + 28..trailer.start + 56;
     let byte = |at: usize| at..at + 1;
@@ -46,11 +47,11 @@ fn one_copy_of_an_identity_is_enough() {
         (vec![byte(data), byte(data - 1200), byte(data + 1200)], Some(3)),
         (vec![head.clone(), byte(data)], Some(1)),
         (vec![head.clone(), before.clone()], Some(1)),
-        // The hard state and the checksum at the end, but no identity.
+        // The trailer's hard state and checksum are damaged, but its identities are not.
         (vec![byte(data), trailer.end - 36..trailer.end], Some(1)),
-        // The identity of another entry, which is whole.
+        // The damaged identity belongs to another entry, which is intact.
         (vec![byte(data), trailer.start..trailer.start + 28], Some(1)),
-        // Both copies.
+        // Both copies are damaged.
         (vec![byte(data), row.clone()], None),
         (vec![before, row], None),
         (vec![head, trailer], None),
@@ -68,12 +69,12 @@ fn one_copy_of_an_identity_is_enough() {
 }
 
 #[test]
-fn whole_sectors_are_repaired_or_refused_and_never_cut() {
+fn whole_sectors_are_repaired_or_refused_and_never_truncated() {
     let (disk, name, model, _) = sealed();
     let end = batches(&disk.bytes(&name).unwrap()).last().unwrap().start / SECTOR as usize;
     let (mut whole, mut refused) = (0, 0);
     for fill in [0, 0xff] {
-        // One sector, or two neighbours.
+        // Overwrites one sector or two adjacent sectors.
         for (first, len) in (0..end).flat_map(|first| [(first, 1), (first, 2)]) {
             let copy = disk.duplicate();
             let range = first * SECTOR as usize..(first + len).min(end) * SECTOR as usize;
@@ -85,12 +86,13 @@ fn whole_sectors_are_repaired_or_refused_and_never_cut() {
             }
         }
     }
-    // Headers, and the sectors of the large batch; small batches lose all they said.
+    // The headers and the large batch's sectors are recoverable. A small batch loses both copies with a
+    // single sector.
     assert!(whole >= 24 && refused > 0, "{whole} whole, {refused} refused");
 }
 
 #[test]
-fn damage_to_an_entry_that_was_replaced_is_of_no_account() {
+fn damage_to_an_entry_that_was_replaced_is_ignored() {
     let disk = MemDisk::new();
     let appends = [entries(1, 1..=4, 900), entries(2, 3..=3, 10)];
     write(&disk, WalOptions::default(), &appends).seal().unwrap();
@@ -103,7 +105,7 @@ fn damage_to_an_entry_that_was_replaced_is_of_no_account() {
 }
 
 #[test]
-fn an_entry_that_is_another_is_no_repair() {
+fn only_an_identical_entry_can_repair_a_damaged_entry() {
     let (disk, name, model, batch) = sealed();
     disk.damage(&name, |bytes| bytes[batch.start + 96 + 32 + 5] ^= 1);
     let damaged = reopen(&disk, WalOptions::default()).damaged.remove(0);
@@ -116,7 +118,7 @@ fn an_entry_that_is_another_is_no_repair() {
 }
 
 #[test]
-fn damage_to_what_a_snapshot_replaced_is_of_no_account() {
+fn damage_to_entries_that_a_snapshot_replaced_is_ignored() {
     let disk = MemDisk::new();
     let start = Some(LogStart { index: 20, term: 2 });
     let appends = [entries(1, 1..=4, 900), Append { log_start: start, ..hard_state(2, 0, 20) }];
@@ -126,9 +128,10 @@ fn damage_to_what_a_snapshot_replaced_is_of_no_account() {
     assert!(Model::with(&appends).matches(&recovered) && recovered.damaged.is_empty());
 }
 
-/// Where a part of a write was lost, an entry of an earlier batch may stand, which is whole in itself.
+/// After a partly lost write, the disk may still contain a valid entry of an earlier batch at the same
+/// offset.
 #[test]
-fn a_whole_entry_of_another_batch_is_not_taken_for_one_of_this() {
+fn a_valid_entry_from_another_batch_counts_as_damage() {
     let [disk, other] = [1, 2].map(|byte| {
         let disk = MemDisk::new();
         let entries = (1..=3).map(|index| entry(1, index, &[byte; 900])).collect();

@@ -19,7 +19,7 @@ use super::rows::read_keys;
 
 /// Edits for [`damage`], then the pages of the file.
 pub(super) const PAGES: Format = Format { seeds: page_seeds, run: |input| read(input).is_ok() };
-/// Rows, each after a letter for its bucket.
+/// Rows, each prefixed with a letter that selects its bucket.
 pub(super) const ROWS: Format = Format { seeds: || vec![valid_rows()], run: |input| import(input).is_some() };
 
 /// The smallest page size keeps inputs short.

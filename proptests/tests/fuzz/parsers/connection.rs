@@ -33,8 +33,8 @@ impl Server {
         Self { _serving: runtime.block_on(async { serve(listener, options) }), runtime, dir }
     }
 
-    /// Sends bytes in chunks, reads until `done` accepts the response, and closes the connection. The server must then
-    /// close its side. Returns all that it sent.
+    /// Sends bytes in chunks, reads until `done` accepts the response, and closes the connection. The server
+    /// must then close its side. Returns everything that the server sent.
     pub(super) fn exchange(&self, bytes: &[u8], chunk: usize, done: fn(&[u8]) -> bool) -> Vec<u8> {
         let exchange = async {
             let mut stream = UnixStream::connect(self.dir.path().join("socket")).await.unwrap();

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::Format;
 use super::input::{damage, integers, join, message, padded, split};
 
-/// Edits for [`damage`], then records, each after its kind. A checksum record starts a segment.
+/// Edits for [`damage`], then records, each prefixed with its kind. A checksum record starts a segment.
 pub(super) const SEGMENTS: Format = Format { seeds: segment_seeds, run: open };
 /// The data of one entry.
 pub(super) const ENTRY: Format = Format { seeds: entry_seeds, run: translate };
@@ -122,7 +122,7 @@ fn needs_bcrypt(entry: &[u8]) -> bool {
     found
 }
 
-/// A translated command must survive Cairn's log.
+/// A translated command must be unchanged after encoding and decoding.
 fn translate(entry: &[u8]) -> bool {
     if needs_bcrypt(entry) {
         return false;

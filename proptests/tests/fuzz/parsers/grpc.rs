@@ -121,7 +121,8 @@ fn message_seeds() -> Vec<Vec<u8>> {
     vec![seed(0, TXN_TAGS, &txn), seed(126, TXN_TAGS, &txn), seed(2, GROUP_TAGS, &txn)]
 }
 
-/// Too short a message to exceed the limit must pass the check if prost accepts it. No message overflows the stack.
+/// A message that is too short to exceed the nesting limit must pass the check if prost accepts it. No
+/// message may overflow the stack.
 fn decode(input: &[u8]) -> bool {
     fn decode_as<M: prost::Name + Default>(message: &Bytes) -> bool {
         let accepted = nesting::decode::<M>(message.clone()).is_ok();

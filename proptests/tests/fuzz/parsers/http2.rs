@@ -13,8 +13,8 @@ use super::connection::{
 };
 use super::input::{damage, join, split};
 
-/// Two numbers with edits for [`damage`], then frames without their lengths. The numbers say in how many writes the bytes
-/// are sent, and how often CONTINUATION frames within a block are repeated.
+/// Two numbers and edits for [`damage`], then frames without their lengths. The numbers are the count of
+/// writes that send the bytes, and how often each CONTINUATION frame inside a header block is repeated.
 pub(super) const CONNECTION: Format = Format { seeds: connection_seeds, run: connect };
 /// The header blocks of one connection.
 pub(super) const HPACK: Format = Format { seeds: hpack_seeds, run: decode };

@@ -45,7 +45,7 @@ fn sign(header: &[u8], claims: &[u8]) -> String {
     encode(&[header, claims, signature.as_ref()])
 }
 
-/// No changed token may be accepted. Returns whether the token has the three parts of one.
+/// No modified token may be accepted. Returns whether the input has three parts, as a token does.
 fn verify_unsigned(input: &[u8]) -> bool {
     let token = String::from_utf8_lossy(input);
     assert_eq!(HMAC.verify(&token).is_some(), token == *VALID);

@@ -118,7 +118,7 @@ fn disk(input: &[u8]) -> MemDisk {
     disk
 }
 
-/// An accepted log is contiguous, reads the same after its repair, and accepts an append.
+/// An accepted log must be contiguous, have the same contents when it is reopened, and accept an append.
 fn open(input: &[u8]) -> bool {
     let disk = disk(input);
     let Ok((_, log)) = Wal::open(disk.clone(), OPTIONS) else { return false };
@@ -179,7 +179,7 @@ fn invalid_logs_with_valid_checksums_are_refused() {
 }
 
 #[test]
-fn a_damaged_batch_before_a_torn_one_survives_restarts() {
+fn a_damaged_batch_before_a_torn_batch_survives_restarts() {
     let mut parts = written(&[append(1, &[1, 2]), append(1, &[3])]);
     // No seal, and one changed bit in the data of each batch.
     parts.pop();
@@ -192,7 +192,7 @@ fn a_damaged_batch_before_a_torn_one_survives_restarts() {
 }
 
 #[test]
-fn a_command_cannot_claim_memory_or_stack() {
+fn a_command_cannot_exhaust_memory_or_the_stack() {
     let put_with_huge_key = [&[1, 0, 0, 0, 0, 253][..], &(1_u64 << 60).to_le_bytes()].concat();
     assert!(!decode(&put_with_huge_key));
     let nested = |depth| [vec![1, 0, 0, 0, 2], [0, 1, 3].repeat(depth), vec![0; depth + 3]].concat();

@@ -37,7 +37,7 @@ fn seeds() -> Vec<Vec<u8>> {
     backends.map(|backend| join(&parts(backend))).into()
 }
 
-/// Reads all keys at a revision; 0 is the current one.
+/// Reads all keys at a revision. Revision 0 means the current revision.
 pub(super) fn read_keys(store: &Store, revision: i64) -> Result<(), Fatal> {
     let all = RangeRequest { key: "\0".into(), range_end: "\0".into(), revision, ..RangeRequest::default() };
     store.view().range(&all, None).map(drop).and(store.view().hash_kv(revision).map(drop))

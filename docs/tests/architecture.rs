@@ -370,6 +370,8 @@ fn replicated_state_has_one_owner() {
     node.retain(|file, _| !file.contains("/tests"));
     let mut others = all_sources();
     others.retain(|file, _| !file.starts_with("core/") && !file.starts_with("benches/"));
+    // Model tests check each part of the state on its own.
+    others.retain(|file, _| !file.starts_with("proptests/tests/models/"));
     // It takes the place of a node, and changes the state by commands only.
     others.remove("sim/src/migration/site.rs").expect("the file exists");
     let opened = ["Store::open", "Lessor::new", "V2Store::load", "Auth::load", "Cluster::load"];

@@ -15,8 +15,6 @@ pub mod keys;
 mod rows;
 
 #[cfg(test)]
-mod model;
-#[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -445,84 +445,9 @@ impl Overlay {
 mod tests {
     use super::*;
     use crate::backend::mem::MemBackend;
-    use crate::rng::Rng;
-    use std::collections::BTreeMap;
 
     fn key(number: u64) -> Bytes {
         Bytes::from(format!("{number:02}"))
-    }
-
-    fn rows(view: &OverlayView, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Vec<(Bytes, Bytes)> {
-        let rows: Vec<_> = view.range(Table::Index, start, end).unwrap().map(Result::unwrap).collect();
-        // A scan shows the same, up to wherever it is stopped.
-        for visited_max in [1, 3, usize::MAX] {
-            let mut visited = Vec::new();
-            let visit = |key: &[u8], value: &[u8]| {
-                visited.push((Bytes::copy_from_slice(key), Bytes::copy_from_slice(value)));
-                Ok(if visited.len() < visited_max {
-                    ControlFlow::Continue(())
-                } else {
-                    ControlFlow::Break(())
-                })
-            };
-            view.scan(Table::Index, start, end, visit).unwrap();
-            assert_eq!(visited, rows[..rows.len().min(visited_max)]);
-        }
-        rows
-    }
-
-    #[test]
-    fn reads_do_not_depend_on_flushes() {
-        for seed in 0..200 {
-            let mut rng = Rng::new(seed);
-            let backend = MemBackend::new();
-            let mut overlay = Overlay::new(&backend).unwrap();
-            let mut model = BTreeMap::new();
-            let mut in_flight: Option<Batch> = None;
-            let mut kept = Vec::new();
-            for step in 0..300 {
-                match rng.below(20) {
-                    0 => in_flight = overlay.take_flush().map(Flush::into_batch).or(in_flight),
-                    1 => {
-                        if let Some(batch) = in_flight.take() {
-                            backend.commit(&batch).unwrap();
-                            overlay.flushed(&backend).unwrap();
-                        }
-                    }
-                    2 => {
-                        kept.truncate(3);
-                        kept.push((overlay.view().clone(), model.clone()));
-                    }
-                    3..8 => {
-                        let gone = key(rng.below(30));
-                        model.remove(&gone);
-                        overlay.set(Table::Index, gone, None);
-                    }
-                    _ => {
-                        let (key, value) = (key(rng.below(30)), Bytes::from(format!("{step}")));
-                        model.insert(key.clone(), value.clone());
-                        overlay.set(Table::Index, key, Some(value));
-                    }
-                }
-                let probe = key(rng.below(30));
-                assert_eq!(overlay.view().get(Table::Index, &probe).unwrap(), model.get(&probe).cloned());
-                let (from, to) = (key(rng.below(30)), key(rng.below(30)));
-                let expected: Vec<_> = model
-                    .iter()
-                    .filter(|(key, _)| **key >= from && **key < to)
-                    .map(|(key, value)| (key.clone(), value.clone()))
-                    .collect();
-                let (start, end) = (Bound::Included(from.as_ref()), Bound::Excluded(to.as_ref()));
-                assert_eq!(rows(overlay.view(), start, end), expected, "seed {seed} step {step}");
-            }
-            kept.push((overlay.view().clone(), model));
-            for (view, model) in kept {
-                assert_eq!(
-                    rows(&view, Bound::Unbounded, Bound::Unbounded),
-                    model.into_iter().collect::<Vec<_>>()
-                );
-            }
-        }
     }
 
     #[test]

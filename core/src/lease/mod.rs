@@ -99,7 +99,7 @@ impl Lease {
     }
 
     /// Seconds that the lease has left for a leader that knows nothing but the replicated part.
-    fn left(&self) -> i64 {
+    pub fn left(&self) -> i64 {
         if self.remaining_ttl > 0 { self.remaining_ttl } else { self.ttl }
     }
 }

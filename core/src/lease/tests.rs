@@ -1,7 +1,6 @@
 //! The lessor's rules, one per test. Its model test is in `proptests`.
 
 use super::*;
-use crate::rng::Rng;
 
 fn at(seconds: u64) -> Time {
     Time(0) + Duration::from_secs(seconds)
@@ -264,97 +263,6 @@ fn checkpoints_are_bounded() {
     }
     let sizes: Vec<usize> = (0..4).map(|_| l.checkpoints_due(at(300), 1).len()).collect();
     assert_eq!(sizes, [1000, 1000, 500, 0]);
-}
-
-/// One leader after another over the same replicated leases, with every proposal applied late or never.
-#[test]
-fn renewed_in_time_is_never_revoked_and_nothing_grows() {
-    let (mut revoked, mut grown_by_renewal, mut leaders) = (0, 0, 0);
-    for seed in 0..300 {
-        let mut rng = Rng::new(seed);
-        let mut l = primary();
-        let mut now = Time(0);
-        // For each lease: until when the clients were promised it, and the most that it may have left.
-        let mut promised: BTreeMap<LeaseId, Time> = BTreeMap::new();
-        let mut bound: BTreeMap<LeaseId, i64> = BTreeMap::new();
-        let mut proposed: VecDeque<(LeaseId, i64)> = VecDeque::new();
-        for _ in 0..400 {
-            now = now + Duration::from_millis(rng.below(20_000));
-            match rng.below(10) {
-                0 | 1 => {
-                    let id = rng.next_u64() as i64;
-                    let ttl = l.grant(id, rng.below(2000) as i64, now).unwrap().ttl;
-                    promised.insert(id, now + Duration::from_secs(ttl.unsigned_abs()));
-                    bound.insert(id, ttl);
-                }
-                2 | 3 => {
-                    let ids = l.leases();
-                    if let Some(&id) = ids.get(rng.below(ids.len() as u64) as usize)
-                        && let Some(renewal) = l.renew(id, now, now, Index::from(proposed.is_empty()))
-                    {
-                        assert!(promised[&id] > now, "seed {seed}: an expired lease was renewed");
-                        promised.insert(id, now + Duration::from_secs(renewal.ttl.unsigned_abs()));
-                        bound.insert(id, renewal.ttl);
-                        grown_by_renewal += 1;
-                        if renewal.reset_checkpoint {
-                            // The reset follows all that was proposed before it.
-                            for (id, left) in proposed.drain(..).chain([(id, 0)]) {
-                                l.checkpoint(id, left);
-                            }
-                        }
-                    }
-                }
-                4 => proposed.extend(l.checkpoints_due(now, 1)),
-                5 => {
-                    for _ in 0..rng.below(4) {
-                        if let Some((id, left)) = proposed.pop_front() {
-                            l.checkpoint(id, left);
-                        }
-                    }
-                }
-                6 if rng.chance(1, 5) => {
-                    // What was not proposed when the leader went is lost; a stale checkpoint is not.
-                    while let Some((id, left)) = proposed.pop_front() {
-                        l.checkpoint(id, left);
-                    }
-                    for (id, left) in l.checkpoints_due(now, 1) {
-                        l.checkpoint(id, left);
-                    }
-                    l.invariants();
-                    let all: Vec<Lease> = l.leases().iter().map(|&id| l.lease(id).unwrap()).collect();
-                    l.demote();
-                    assert!(l.due(now + SECOND * 100_000).is_empty());
-                    l = lessor();
-                    l.load(rows(&all)).unwrap();
-                    l.promote(now, false);
-                    leaders += 1;
-                    // A new leader may promise more than the old one, up to the last checkpoint.
-                    for lease in all {
-                        let left = l.time_to_live(lease.id, now).unwrap().1;
-                        let until = now + Duration::from_secs(left.unsigned_abs());
-                        promised.entry(lease.id).and_modify(|at| *at = until.max(*at));
-                        bound.insert(lease.id, lease.left());
-                    }
-                }
-                _ => {
-                    for id in l.due(now) {
-                        assert!(promised[&id] <= now, "seed {seed}: revoked before its time");
-                        if rng.chance(1, 2) {
-                            l.revoke(id).unwrap();
-                            revoked += 1;
-                        }
-                    }
-                }
-            }
-            l.invariants();
-            for id in l.leases() {
-                let left = l.time_to_live(id, now).unwrap().1;
-                let before = bound.insert(id, left).unwrap();
-                assert!(left <= before, "seed {seed}: {before} s grew to {left} s");
-            }
-        }
-    }
-    assert!(revoked > 1000 && grown_by_renewal > 1000 && leaders > 300);
 }
 
 #[test]

@@ -45,6 +45,4 @@ pub use view::{Changes, HistoryLimits, RangeOutcome, StoreRow, StoreView};
 pub use crate::backend::overlay::Pending;
 
 #[cfg(test)]
-mod model;
-#[cfg(test)]
 mod tests;

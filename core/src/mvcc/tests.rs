@@ -1,7 +1,7 @@
 //! The store's rules, one per test, and `HashKV` against values from etcd 3.4.23. The store's model tests are
 //! in `proptests`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
@@ -12,7 +12,6 @@ use crate::api::*;
 use crate::backend::mem::MemBackend;
 use crate::backend::{Backend, Batch, Table};
 use crate::error::Error;
-use crate::rng::Rng;
 use crate::types::{EventKind, KeyValue, Revision};
 
 fn bytes(text: &str) -> Bytes {
@@ -575,58 +574,6 @@ fn hashes_match_etcd() {
     assert_eq!(fixture.hash(0), Ok((65_189_333, 19)));
     fixture.compact(21);
     assert_eq!(fixture.hash(0), Ok((2_012_309_563, 21)));
-}
-
-#[test]
-fn long_answers_have_the_value_of_each_key_wherever_it_is() {
-    for seed in 0..60 {
-        let mut rng = Rng::new(seed);
-        let mut fixture = Fixture::new();
-        let mut expected = BTreeMap::new();
-        for step in 0..400 {
-            // Few keys that change often lie together, one of many alone; some share a revision.
-            let spread = [10, 40, 300][rng.below(3) as usize];
-            let key = |rng: &mut Rng| format!("{:03}", rng.below(spread));
-            let value = "v".repeat(rng.below(20) as usize) + &step.to_string();
-            match rng.below(20) {
-                0 => fixture.flush(),
-                1 if rng.chance(1, 4) && fixture.store.revision() > 20 => {
-                    let compacted = fixture.store.compact_revision().max(1);
-                    let revision = compacted + 1 + rng.below(10) as i64;
-                    if revision <= fixture.store.revision() {
-                        fixture.compact(revision);
-                    }
-                }
-                2 => {
-                    let key = key(&mut rng);
-                    fixture.delete(&key, "");
-                    expected.remove(&bytes(&key));
-                }
-                3 => {
-                    let keys: BTreeSet<String> = (0..12).map(|_| key(&mut rng)).collect();
-                    let puts = keys.iter().map(|key| RequestOp::Put(put(key, &value))).collect();
-                    fixture.txn(&TxnRequest { success: puts, ..TxnRequest::default() }).unwrap();
-                    expected.extend(keys.iter().map(|key| (bytes(key), bytes(&value))));
-                }
-                _ => {
-                    let key = key(&mut rng);
-                    fixture.put(&key, &value);
-                    expected.insert(bytes(&key), bytes(&value));
-                }
-            }
-            if step % 10 == 9 {
-                let found = fixture.range(&all()).kvs.into_iter().map(|kv| (kv.key, kv.value));
-                assert!(found.eq(expected.clone()), "seed {seed} step {step}");
-            }
-        }
-        let by_value = RangeRequest { sort_target: SortTarget::Value, ..all() };
-        let sorted = RangeRequest { sort_order: SortOrder::Ascend, limit: 100, ..by_value };
-        let mut expected: Vec<Bytes> = expected.into_values().collect();
-        expected.sort();
-        expected.truncate(100);
-        let found = fixture.range(&sorted).kvs.into_iter().map(|kv| kv.value);
-        assert!(found.eq(expected), "seed {seed}");
-    }
 }
 
 #[test]

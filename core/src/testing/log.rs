@@ -6,7 +6,7 @@ use crate::disk::Disk;
 use crate::error::Fatal;
 use crate::node::Recovered;
 use crate::types::Index;
-use crate::wal::{Append, Damaged, HardState, LogEntry, LogStart, Wal};
+use crate::wal::{self, Append, Damaged, HardState, LogEntry, LogStart, Wal};
 
 /// A write-ahead log whose writes are durable when they return. Any error stops the node.
 pub trait Log {
@@ -36,7 +36,8 @@ impl Log for NoLog {
     }
 }
 
-/// A log in a vector, which tests can inspect and modify. It never discards released entries.
+/// A log in a vector, which tests can inspect and modify. It keeps released entries. It is also the model that
+/// [`Wal`] is compared with.
 #[derive(Clone, Debug, Default)]
 pub struct MemLog {
     /// The position before the first entry.
@@ -47,6 +48,8 @@ pub struct MemLog {
     pub entries: Vec<LogEntry>,
     /// The entries that a restart finds damaged, by index.
     pub damaged: BTreeMap<Index, Damaged>,
+    /// The highest index that was released.
+    pub released: Index,
 }
 
 impl MemLog {
@@ -60,6 +63,20 @@ impl MemLog {
         Recovered { log_start: self.start, hard_state: self.hard_state, entries, damaged }
     }
 
+    /// Returns whether a real log has recovered the same contents. It may lack a prefix of released entries.
+    pub fn matches(&self, recovered: &wal::Recovered) -> bool {
+        let start = recovered.log_start;
+        let dropped = start.index.wrapping_sub(self.start.index) as usize;
+        let valid_start = if dropped == 0 {
+            start == self.start
+        } else {
+            start.index > self.start.index
+                && start.index <= self.released
+                && self.entries.get(dropped - 1).is_some_and(|entry| entry.term == start.term)
+        };
+        valid_start && recovered.entries == self.entries[dropped..] && recovered.hard_state == self.hard_state
+    }
+
     /// Marks an entry's payload as damaged. Its term, index and checksum stay readable.
     pub fn corrupt(&mut self, index: Index) {
         let entry = self.entries.iter().find(|entry| entry.index == index).expect("the log has the entry");
@@ -70,7 +87,7 @@ impl MemLog {
 impl From<Recovered> for MemLog {
     fn from(Recovered { log_start, hard_state, entries, damaged }: Recovered) -> Self {
         assert!(damaged.is_empty(), "the payloads of damaged entries are unknown");
-        Self { start: log_start, hard_state, entries, damaged: BTreeMap::new() }
+        Self { start: log_start, hard_state, entries, ..Self::default() }
     }
 }
 
@@ -95,6 +112,11 @@ impl Log for MemLog {
             assert_eq!(self.damaged.remove(&entry.index).as_ref(), Some(damaged));
             assert!(damaged.is(entry) && self.entries.contains(entry), "the copy differs from the original");
         }
+        Ok(())
+    }
+
+    fn release(&mut self, index: Index) -> Result<(), Fatal> {
+        self.released = self.released.max(index);
         Ok(())
     }
 }

@@ -312,7 +312,7 @@ impl Model {
 }
 
 /// Whether an event concerns somebody who watches.
-pub(super) fn wants(watch: &Watch, event: &Event) -> bool {
+pub fn wants(watch: &Watch, event: &Event) -> bool {
     let (watched, key) = (text(&watch.path) + "/", text(&event.node.key) + "/");
     let below = key.strip_prefix(&watched);
     let ended = matches!(event.action, Action::Delete | Action::Expire) && event.node.dir;

@@ -4,12 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
-use proptest::prelude::*;
 
-use super::model::{self, Model};
-use super::{
-    Code, Command, DEPTH_MAX, Expected, Found, Path, Rows, RowsMut, V2Error, V2Store, Waiters, Watch, get,
-};
+use super::{Code, Command, DEPTH_MAX, Found, Path, Rows, RowsMut, V2Error, V2Store, Watch, get};
 use crate::backend::Visit;
 use crate::error::Fatal;
 
@@ -42,77 +38,6 @@ impl RowsMut for Table {
 
 fn path(text: &str) -> Path {
     Path::new(text.as_bytes()).unwrap()
-}
-
-fn paths() -> impl Strategy<Value = Path> {
-    let name = prop_oneof![4 => Just("a"), 4 => Just("b"), 1 => Just("a-b"), 1 => Just("_h"), 1 => Just("c")];
-    prop::collection::vec(name, 0..4).prop_map(|names| path(&names.join("/")))
-}
-
-fn commands() -> impl Strategy<Value = Command> {
-    let value = || prop_oneof![Just(""), Just("x"), Just("y")].prop_map(Bytes::from);
-    let ttl = || prop::option::weighted(0.3, 0_u64..5);
-    let expected = (value(), prop_oneof![Just(0_u64), 4..40_u64]);
-    let expected = expected.prop_map(|(value, index)| Expected { value, index });
-    let (any, few) = (any::<bool>, || prop::bool::weighted(0.2));
-    prop_oneof![
-        6 => (paths(), few(), value(), ttl(), few())
-            .prop_map(|(path, dir, value, ttl, refresh)| Command::Set { path, dir, value, ttl, refresh }),
-        2 => (paths(), any(), value(), ttl())
-            .prop_map(|(path, dir, value, ttl)| Command::Create { path, dir, value, ttl }),
-        1 => (paths(), few(), value(), ttl())
-            .prop_map(|(path, dir, value, ttl)| Command::CreateInOrder { path, dir, value, ttl }),
-        2 => (paths(), value(), ttl(), any())
-            .prop_map(|(path, value, ttl, refresh)| Command::Update { path, value, ttl, refresh }),
-        2 => (paths(), expected.clone(), value(), ttl(), few()).prop_map(
-            |(path, expected, value, ttl, refresh)| {
-                Command::CompareAndSwap { path, expected, value, ttl, refresh }
-            }
-        ),
-        2 => (paths(), any(), any())
-            .prop_map(|(path, dir, recursive)| Command::Delete { path, dir, recursive }),
-        1 => (paths(), expected)
-            .prop_map(|(path, expected)| Command::CompareAndDelete { path, expected }),
-        1 => (1_u32..5).prop_map(|max| Command::Expire { max }),
-    ]
-}
-
-fn watches() -> impl Strategy<Value = Watch> {
-    (paths(), any::<bool>(), 1..60_u64).prop_map(|(path, recursive, since)| Watch { path, recursive, since })
-}
-
-proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
-
-    #[test]
-    fn behaves_as_the_model(
-        steps in prop::collection::vec((commands(), 0_i64..1_500_000_000, paths(), watches()), 1..60),
-    ) {
-        let (mut rows, mut model, mut waiters) = (Table::default(), Model::default(), Waiters::default());
-        let mut store = V2Store::load(&rows).unwrap();
-        let mut now = 1_700_000_000_000_000_000;
-        for (id, (command, pause, read, watch)) in steps.into_iter().enumerate() {
-            now += pause;
-            let result = store.apply(&mut rows, &command, now).unwrap();
-            prop_assert_eq!(&result, &model.apply(&command, now), "{:?}", command);
-            for recursive in [false, true] {
-                let answer = get(&rows, &read, recursive, now).unwrap();
-                prop_assert_eq!(answer, model.get_at(model.index(), &read, recursive, now));
-            }
-            prop_assert_eq!(store.find(&rows, &watch).unwrap(), model.find_at(model.index(), &watch));
-            prop_assert_eq!(&V2Store::load(&rows).unwrap(), &store, "the rows hold all of it");
-            for event in result.unwrap_or_default() {
-                let waiting = (0..id as u64).filter_map(|id| waiters.remove(id).map(|watch| (id, watch)));
-                let waiting: Vec<_> = waiting.collect();
-                let wants = |watch: &Watch| event.index() >= watch.since && model::wants(watch, &event);
-                let expected: Vec<u64> =
-                    waiting.iter().filter(|(_, watch)| wants(watch)).map(|(id, _)| *id).collect();
-                waiting.into_iter().for_each(|(id, watch)| assert!(waiters.add(id, watch)));
-                prop_assert_eq!(waiters.notify(&event), expected);
-            }
-            waiters.add(id as u64, watch);
-        }
-    }
 }
 
 fn set(key: &str) -> Command {

@@ -10,6 +10,7 @@ use super::log::{parse_segment_name, segment_name, segment_names};
 use super::*;
 use crate::disk::{Disk, MemDisk, SECTOR};
 use crate::rng::Rng;
+use crate::testing::{Log as _, MemLog};
 
 const METADATA: Metadata = Metadata { cluster_id: 0xc1, member_id: 0xa1 };
 
@@ -32,54 +33,11 @@ fn hard_state(term: u64, vote: u64, commit: u64) -> Append {
     Append { hard_state: Some(HardState { term, vote, commit }), ..Append::default() }
 }
 
-/// What the log must hold: the same rules, with none of the machinery.
-#[derive(Clone, Debug, Default, PartialEq)]
-struct Model {
-    start: LogStart,
-    entries: Vec<LogEntry>,
-    hard_state: HardState,
-    released: u64,
-}
-
-impl Model {
-    fn with(appends: &[Append]) -> Self {
-        let mut model = Self::default();
-        appends.iter().for_each(|append| model.apply(append));
-        model
-    }
-
-    fn last(&self) -> u64 {
-        self.start.index + self.entries.len() as u64
-    }
-
-    fn apply(&mut self, append: &Append) {
-        if let Some(start) = append.log_start {
-            self.start = start;
-            self.entries.clear();
-        }
-        if let Some(first) = append.entries.first() {
-            self.entries.retain(|entry| entry.index < first.index);
-            self.entries.extend(append.entries.iter().cloned());
-        }
-        self.hard_state = append.hard_state.unwrap_or(self.hard_state);
-    }
-
-    /// The log may begin later than the model, by what was released.
-    fn matches(&self, recovered: &Recovered) -> bool {
-        let start = recovered.log_start;
-        let dropped = start.index.wrapping_sub(self.start.index) as usize;
-        let start_known = if dropped == 0 {
-            start == self.start
-        } else {
-            start.index > self.start.index
-                && start.index <= self.released
-                && self.entries.get(dropped - 1).is_some_and(|entry| entry.term == start.term)
-        };
-        start_known
-            && recovered.entries == self.entries[dropped..]
-            && recovered.hard_state == self.hard_state
-            && recovered.metadata == METADATA
-    }
+/// Returns the contents that a log must have after these appends.
+fn expected(appends: &[Append]) -> MemLog {
+    let mut log = MemLog::default();
+    appends.iter().for_each(|append| log.append(append).unwrap());
+    log
 }
 
 fn write(disk: &MemDisk, options: WalOptions, appends: &[Append]) -> Wal<MemDisk> {
@@ -91,7 +49,9 @@ fn write(disk: &MemDisk, options: WalOptions, appends: &[Append]) -> Wal<MemDisk
 }
 
 fn reopen(disk: &MemDisk, options: WalOptions) -> Recovered {
-    Wal::open(disk.clone(), options).unwrap().1
+    let (_, recovered) = Wal::open(disk.clone(), options).unwrap();
+    assert_eq!(recovered.metadata, METADATA);
+    recovered
 }
 
 /// Returns the byte range of each batch in a segment, without padding.
@@ -124,7 +84,7 @@ fn a_reopened_log_contains_all_appends() {
         assert!(Wal::exists(&disk).unwrap());
         let recovered = reopen(&disk, WalOptions::default());
         assert_eq!(recovered.tail, TailReport::Clean);
-        assert!(Model::with(&appends[..upto]).matches(&recovered), "{upto}: {recovered:?}");
+        assert!(expected(&appends[..upto]).matches(&recovered), "{upto}: {recovered:?}");
     }
     assert_eq!(Wal::open(disk, WalOptions::default()).unwrap_err(), WalError::Missing);
 }
@@ -196,7 +156,7 @@ fn segments_are_cut_released_and_recycled() {
     assert!((1..=4).contains(&spares), "{names:?}");
     assert!(names.len() <= 4 + 4, "{names:?}");
     assert!(names.iter().all(|name| disk.bytes(name).unwrap().len() as u64 <= options.segment_bytes));
-    let model = Model { released: 390, ..Model::with(&appended) };
+    let model = MemLog { released: 390, ..expected(&appended) };
     let recovered = reopen(&disk, options);
     assert!(recovered.log_start.index > 370 && model.matches(&recovered), "{:?}", recovered.log_start);
 }
@@ -206,7 +166,7 @@ fn an_append_may_be_larger_than_a_segment() {
     let disk = MemDisk::new();
     let appends = [entries(1, 1..=3, 10), entries(1, 4..=5, 50_000), entries(1, 6..=6, 10)];
     let mut wal = write(&disk, options(4096), &appends);
-    assert!(Model::with(&appends).matches(&reopen(&disk, options(4096))));
+    assert!(expected(&appends).matches(&reopen(&disk, options(4096))));
     wal.append(&hard_state(1, 0, 6)).unwrap();
     wal.release(6).unwrap();
     assert!(disk.list().unwrap().iter().all(|name| disk.bytes(name).unwrap().len() <= 4096));
@@ -245,10 +205,10 @@ fn a_failed_sync_poisons_the_log_and_is_not_trusted_after_a_restart() {
     // The page cache still contains the batch and considers it clean, so opening the log must write it again.
     let lost = disk.duplicate();
     lost.crash(&mut Rng::new(1));
-    assert!(Model::with(&appends[..1]).matches(&reopen(&lost, WalOptions::default())));
-    assert!(Model::with(&appends).matches(&reopen(&disk, WalOptions::default())));
+    assert!(expected(&appends[..1]).matches(&reopen(&lost, WalOptions::default())));
+    assert!(expected(&appends).matches(&reopen(&disk, WalOptions::default())));
     disk.crash(&mut Rng::new(1));
-    assert!(Model::with(&appends).matches(&reopen(&disk, WalOptions::default())));
+    assert!(expected(&appends).matches(&reopen(&disk, WalOptions::default())));
 }
 
 #[test]
@@ -339,7 +299,7 @@ fn one_copy_of_a_header_is_enough_and_the_other_is_restored() {
     let name = segment_name(1, 1);
     for start in [0, 512] {
         disk.damage(&name, |bytes| bytes[start..start + 512].fill(0xff));
-        assert!(Model::with(&appends).matches(&reopen(&disk, WalOptions::default())));
+        assert!(expected(&appends).matches(&reopen(&disk, WalOptions::default())));
     }
     disk.damage(&name, |bytes| bytes[..1024].fill(0));
     let refused = Wal::open(disk, WalOptions::default()).unwrap_err();
@@ -402,7 +362,7 @@ fn no_flipped_bit_goes_unnoticed() {
         }
         let names = segment_names(&disk).unwrap();
         assert_eq!(names.len(), 2);
-        let (all, but_last) = (Model::with(&appends), Model::with(&appends[..appends.len() - 1]));
+        let (all, but_last) = (expected(&appends), expected(&appends[..appends.len() - 1]));
         let (mut repaired, mut redundant, mut cut, mut harmless) = (0, 0, 0, 0);
         for name in &names {
             let bytes = disk.bytes(name).unwrap();
@@ -461,7 +421,7 @@ fn a_log_is_created_atomically() {
             let exists = Wal::exists(&disk).unwrap();
             assert!(exists || !created);
             if exists {
-                assert!(Model::with(std::slice::from_ref(&first)).matches(&reopen(&disk, options(8192))));
+                assert!(expected(std::slice::from_ref(&first)).matches(&reopen(&disk, options(8192))));
             } else {
                 write(&disk, options(8192), std::slice::from_ref(&first));
             }
@@ -469,112 +429,6 @@ fn a_log_is_created_atomically() {
         }
     }
     assert_eq!(outcomes.len(), 3, "not created, created despite the error, created");
-}
-
-fn random_append(rng: &mut Rng, model: &Model) -> Append {
-    let mut state = model.hard_state;
-    let (mut first, mut log_start) = (model.last() + 1, None);
-    if rng.chance(1, 12) {
-        let index = state.commit + rng.below(12);
-        let term = model.entries.last().map_or(model.start.term, |entry| entry.term).max(state.term);
-        log_start = Some(LogStart { index, term });
-        state = HardState { term: state.term.max(term), vote: state.vote, commit: index };
-        first = index + 1;
-    } else if rng.chance(1, 4) && model.last() > state.commit {
-        first = state.commit + 1 + rng.below(model.last() - state.commit);
-        state = HardState { term: state.term + 1, vote: rng.below(4), commit: state.commit };
-    }
-    let most = [0, 1, 2, 6][rng.below(4) as usize];
-    let count = if most == 0 { 0 } else { 1 + rng.below(most) };
-    let entries = (first..first + count).map(|index| {
-        let len = if rng.chance(1, 30) { 9000 } else { rng.below(500) };
-        let data: Vec<u8> = (0..len).map(|_| rng.next_u64() as u8).collect();
-        let kind = if rng.chance(1, 8) { EntryKind::ConfChange } else { EntryKind::Normal };
-        LogEntry { kind, ..entry(state.term, index, &data) }
-    });
-    let entries: Vec<LogEntry> = entries.collect();
-    let last = if entries.is_empty() && log_start.is_none() { model.last() } else { first + count - 1 };
-    if rng.chance(1, 2) && last > state.commit {
-        state.commit += rng.below(last - state.commit + 1);
-    }
-    let changed = state != model.hard_state || rng.chance(1, 4);
-    Append { log_start, entries, hard_state: changed.then_some(state) }
-}
-
-/// Random use with the power failing at random steps, while the log is opened too.
-fn survive(seed: u64) -> (usize, usize) {
-    let mut rng = Rng::new(seed);
-    let options = options(4096 << rng.below(3));
-    let disk = MemDisk::new();
-    let mut model = Model::default();
-    let mut wal = Wal::create(disk.clone(), METADATA, &Append::default(), options).unwrap();
-    let (mut torn, mut recycled) = (0, 0);
-    for _ in 0..8 {
-        disk.stop_after(rng.below(120));
-        let mut after = model.clone();
-        for _ in 0..200 {
-            let done = match rng.below(12) {
-                0 => wal.seal(),
-                1 => wal.prepare_next().map(drop),
-                2 => {
-                    let index = rng.below(model.hard_state.commit + 1);
-                    model.released = model.released.max(index);
-                    after.released = model.released;
-                    wal.release(index)
-                }
-                _ => {
-                    let append = random_append(&mut rng, &model);
-                    after.apply(&append);
-                    wal.append(&append).map(drop)
-                }
-            };
-            if done.is_err() {
-                break;
-            }
-            model = after.clone();
-        }
-        recycled += disk.list().unwrap().iter().filter(|name| name.ends_with(".spare")).count();
-        drop(wal);
-        // A process that dies alone leaves the cache as it is.
-        if rng.chance(5, 6) {
-            disk.crash(&mut rng);
-        } else {
-            disk.stop_after(u64::MAX);
-        }
-        let recovered;
-        (wal, recovered) = loop {
-            if rng.chance(1, 3) {
-                disk.stop_after(rng.below(4));
-                match Wal::open(disk.clone(), options) {
-                    Ok(_) | Err(WalError::Io { .. }) => {}
-                    Err(other) => panic!("seed {seed}: {other}"),
-                }
-                disk.crash(&mut rng);
-            } else {
-                break Wal::open(disk.clone(), options)
-                    .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
-            }
-        };
-        torn += usize::from(recovered.tail != TailReport::Clean);
-        if after.matches(&recovered) {
-            model = after;
-        }
-        assert!(model.matches(&recovered), "seed {seed}:\n{model:?}\n{recovered:?}");
-    }
-    (torn, recycled)
-}
-
-const SEEDS: u64 = 300;
-
-#[test]
-fn every_returned_append_survives_crashes() {
-    let (mut torn, mut recycled) = (0, 0);
-    for seed in 0..SEEDS {
-        let seen = survive(seed);
-        torn += seen.0;
-        recycled += seen.1;
-    }
-    assert!(torn > 20 && recycled > 100, "the runs did not reach what they are for: {torn} {recycled}");
 }
 
 #[test]

@@ -75,7 +75,7 @@ impl Batch {
 
 /// See the module.
 #[derive(Debug)]
-pub(crate) struct Window {
+pub struct Window {
     changes: Vec<Change>,
     /// The main revisions that the window covers.
     from: i64,
@@ -239,7 +239,7 @@ impl Window {
 
 /// A long revision to be read on another thread, with the groups whose watchers wait for it.
 #[derive(Debug)]
-pub(crate) struct WindowTask {
+pub struct WindowTask {
     from: i64,
     bytes_max: usize,
     /// What was read before, if only some group is missing.
@@ -266,7 +266,7 @@ impl WindowTask {
     ///
     /// # Errors
     /// The store could not be read.
-    pub(crate) fn run(self, store: &dyn HistoryReader) -> Result<Window, Fatal> {
+    pub fn run(self, store: &dyn HistoryReader) -> Result<Window, Fatal> {
         let Self { from, bytes_max, window, groups } = self;
         let window = window.filter(|window| window.covers(from, store));
         let mut window = match window {

@@ -47,7 +47,7 @@ struct Node {
 
 /// A set of (range, value) pairs that finds all values whose range contains a key.
 #[derive(Debug)]
-pub(super) struct RangeIndex {
+pub struct RangeIndex {
     single: BTreeMap<Bytes, Vec<u32>>,
     nodes: Vec<Node>,
     free: Vec<u32>,
@@ -57,7 +57,7 @@ pub(super) struct RangeIndex {
 
 impl RangeIndex {
     /// An empty index; `seed` only shapes the tree.
-    pub(super) fn new(seed: u64) -> Self {
+    pub fn new(seed: u64) -> Self {
         Self {
             single: BTreeMap::new(),
             nodes: Vec::new(),
@@ -68,7 +68,7 @@ impl RangeIndex {
     }
 
     /// Adds a pair. The caller adds each at most once and adds no empty range.
-    pub(super) fn insert(&mut self, range: &KeyRange, value: u32) {
+    pub fn insert(&mut self, range: &KeyRange, value: u32) {
         debug_assert!(!range.is_empty());
         match bounds(range) {
             None => self.single.entry(range.start().clone()).or_default().push(value),
@@ -84,7 +84,7 @@ impl RangeIndex {
     }
 
     /// Takes a pair out; nothing happens when it is not there.
-    pub(super) fn remove(&mut self, range: &KeyRange, value: u32) {
+    pub fn remove(&mut self, range: &KeyRange, value: u32) {
         match bounds(range) {
             None => {
                 if let Some(values) = self.single.get_mut(range.start()) {
@@ -106,7 +106,7 @@ impl RangeIndex {
     }
 
     /// Calls `hit` with the value of every range that contains `key`.
-    pub(super) fn stab(&self, key: &[u8], hit: &mut impl FnMut(u32)) {
+    pub fn stab(&self, key: &[u8], hit: &mut impl FnMut(u32)) {
         for &value in self.single.get(key).into_iter().flatten() {
             hit(value);
         }
@@ -265,50 +265,6 @@ fn bounds(range: &KeyRange) -> Option<(&Bytes, End)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    fn random_range(rng: &mut Rng) -> KeyRange {
-        let key = |rng: &mut Rng| {
-            let len = 1 + rng.below(3) as usize;
-            Bytes::from((0..len).map(|_| b'a' + rng.below(4) as u8).collect::<Vec<_>>())
-        };
-        let (a, b) = (key(rng), key(rng));
-        match rng.below(4) {
-            0 => KeyRange::Single(a),
-            1 => KeyRange::From(a),
-            _ if a < b => KeyRange::HalfOpen(a, b),
-            _ => KeyRange::HalfOpen(b, a),
-        }
-    }
-
-    #[test]
-    fn queries_match_a_linear_scan() {
-        for seed in 0..60 {
-            let mut rng = Rng::new(seed);
-            let mut index = RangeIndex::new(seed);
-            let mut model: Vec<(KeyRange, u32)> = Vec::new();
-            for value in 0..300 {
-                if rng.chance(1, 3) && !model.is_empty() {
-                    let (range, value) = model.remove(rng.below(model.len() as u64) as usize);
-                    index.remove(&range, value);
-                } else {
-                    let range = random_range(&mut rng);
-                    if range.is_empty() {
-                        continue;
-                    }
-                    index.insert(&range, value);
-                    model.push((range, value));
-                }
-                let probe = random_range(&mut rng).start().clone();
-                let mut got = Vec::new();
-                index.stab(&probe, &mut |value| got.push(value));
-                got.sort_unstable();
-                let mut want: Vec<u32> =
-                    model.iter().filter(|(range, _)| range.contains(&probe)).map(|&(_, v)| v).collect();
-                want.sort_unstable();
-                assert_eq!(got, want, "seed {seed}, key {probe:?}");
-            }
-        }
-    }
 
     #[test]
     fn stays_shallow_and_releases_its_nodes() {

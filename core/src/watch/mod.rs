@@ -31,7 +31,8 @@ pub use message::{WatchBatch, WatchEvents, WatchResponse};
 
 pub use crate::mvcc::{Change, Changes, HistoryLimits};
 
-pub(crate) use catch_up::{Window, WindowTask};
+pub use catch_up::{Window, WindowTask};
+pub use interval::RangeIndex;
 
 /// What the hub reads of the store.
 pub trait HistoryReader {

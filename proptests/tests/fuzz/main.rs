@@ -78,7 +78,7 @@ fn peak_bytes() -> u64 {
 }
 
 /// Returns all HTTP routes of a member's client port.
-fn pages(member: &Member, auth: Arc<Authenticator>) -> Router {
+fn client_router(member: &Member, auth: Arc<Authenticator>) -> Router {
     let admission = Admission::new(member.handle.clone(), auth.clone(), None, None);
     let info = server_info(auth);
     let grpc = services::router(admission.clone(), info).prepare().into_axum_router();
@@ -99,15 +99,15 @@ fn pages(member: &Member, auth: Arc<Authenticator>) -> Router {
 }
 
 /// Sends a request. Returns `None` if its URI is invalid, or if it may block and no response has started.
-async fn send(pages: Router, input: FuzzRequest) -> Option<FuzzResponse> {
+async fn send(router: Router, input: FuzzRequest) -> Option<FuzzResponse> {
     let mut request = Request::builder().method(input.method).uri(input.uri).header("host", "x");
     if input.form {
         request = request.header("content-type", "application/x-www-form-urlencoded");
     }
     // The HTTP server would reject an invalid URI before it reaches a route.
     let request = request.body(Body::from(input.body)).ok()?;
-    let patience = if input.may_block { BLOCKING_TIMEOUT } else { RESPONSE_TIMEOUT };
-    let response = match tokio::time::timeout(patience, pages.oneshot(request)).await {
+    let timeout = if input.may_block { BLOCKING_TIMEOUT } else { RESPONSE_TIMEOUT };
+    let response = match tokio::time::timeout(timeout, router.oneshot(request)).await {
         Ok(Ok(response)) => response,
         Err(_) if input.may_block => return None,
         Err(_) => panic!("no response after {RESPONSE_TIMEOUT:?}"),
@@ -116,7 +116,7 @@ async fn send(pages: Router, input: FuzzRequest) -> Option<FuzzResponse> {
     let mut output =
         FuzzResponse { status: head.status, headers: head.headers, body: Vec::new(), complete: false };
     while output.body.len() < RESPONSE_BYTES_MAX {
-        match tokio::time::timeout(patience, body.frame()).await {
+        match tokio::time::timeout(timeout, body.frame()).await {
             Ok(None) => {
                 output.complete = true;
                 break;
@@ -140,15 +140,15 @@ fn fuzz(
     let duration = Duration::from_secs(number("CAIRN_FUZZ_SECONDS", 5));
     let seed = number("CAIRN_FUZZ_SEED", 1);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-    let begin = Instant::now();
+    let started = Instant::now();
     let (mut sent, mut succeeded, mut refused) = (0_u64, 0_u64, 0_u64);
-    while begin.elapsed() < duration {
+    while started.elapsed() < duration {
         let auth = AuthOptions { bcrypt_cost: 4, ..AuthOptions::default() };
         let auth = Arc::new(Authenticator::new(auth));
         let member = Member::start(seed, auth.clone());
-        let pages = runtime.block_on(async { pages(&member, auth) });
+        let router = runtime.block_on(async { client_router(&member, auth) });
         let last = sent + REQUESTS_PER_MEMBER;
-        while sent < last && begin.elapsed() < duration {
+        while sent < last && started.elapsed() < duration {
             let input = generate(&mut Rng::derive(seed, &[sent]));
             let explain = |what: &dyn Debug| -> ! {
                 let body = String::from_utf8_lossy(&input.body);
@@ -157,7 +157,7 @@ fn fuzz(
                 panic!("seed {seed}, request {sent}: {method} {uri}\n{body:.2000}\n{what:.2000}")
             };
             // The request runs in its own task, so that a panic can be reported together with the request.
-            let result = runtime.block_on(runtime.spawn(send(pages.clone(), input.clone())));
+            let result = runtime.block_on(runtime.spawn(send(router.clone(), input.clone())));
             match result {
                 Err(error) => explain(&error),
                 Ok(_) if member.has_failed() => explain(&"the member's thread has panicked"),

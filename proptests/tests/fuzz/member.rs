@@ -99,8 +99,8 @@ impl EventLoop {
 
     fn run(&mut self, messages: &mpsc::Receiver<Message>) {
         loop {
-            let awaited = !self.replies.is_empty() || !self.streams.is_empty();
-            let message = match awaited {
+            let has_clients = !self.replies.is_empty() || !self.streams.is_empty();
+            let message = match has_clients {
                 true => messages.recv_timeout(IDLE_TIMEOUT),
                 false => messages.recv().map_err(|_| mpsc::RecvTimeoutError::Disconnected),
             };

@@ -25,6 +25,7 @@ mod cursor;
 mod database;
 mod edit;
 mod head;
+mod invariants;
 mod node;
 mod pages;
 mod read_ahead;

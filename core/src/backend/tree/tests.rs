@@ -1,20 +1,17 @@
-//! The storage engine on a disk that loses, tears and corrupts writes. Its model tests are in `proptests`.
+//! The storage engine on a disk that loses, tears and corrupts writes. Its expected tests are in `proptests`.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
 
-use super::head::HEADS;
 use super::node::BLOCK;
-use super::pages::Pages;
 use super::*;
 use crate::disk::MemFile;
 use crate::rng::Rng;
 
-type Model = BTreeMap<(Table, Bytes), Bytes>;
+type Rows = BTreeMap<(Table, Bytes), Bytes>;
 
 const NAME: &str = "db";
 
@@ -32,8 +29,8 @@ fn open(disk: &MemDisk) -> Result<TreeBackend, Fatal> {
     TreeBackend::open(disk.open(NAME).unwrap(), options(0))
 }
 
-fn read_all(view: &dyn View) -> Result<Model, Fatal> {
-    let mut rows = Model::new();
+fn read_all(view: &dyn View) -> Result<Rows, Fatal> {
+    let mut rows = Rows::new();
     for table in Table::ALL {
         for row in view.range(table, Bound::Unbounded, Bound::Unbounded)? {
             let (key, value) = row?;
@@ -45,163 +42,13 @@ fn read_all(view: &dyn View) -> Result<Model, Fatal> {
     Ok(rows)
 }
 
-fn change(model: &mut Model, batch: &Batch) {
+fn change(expected: &mut Rows, batch: &Batch) {
     for (table, key, value) in &batch.changes {
         match value {
-            Some(value) => model.insert((*table, key.clone()), value.clone()),
-            None => model.remove(&(*table, key.clone())),
+            Some(value) => expected.insert((*table, key.clone()), value.clone()),
+            None => expected.remove(&(*table, key.clone())),
         };
     }
-}
-
-/// A key of a few lengths, among them some that fill blocks and begin alike.
-fn any_key(rng: &mut Rng, table: Table) -> Bytes {
-    let number = rng.below(3000);
-    let key = format!("{number:05}");
-    match number % 500 {
-        0 if table == Table::Index => format!("{}{key}", "long".repeat(1500)).into(),
-        1 if table == Table::Index => format!("{}{key}", "long".repeat(20_000)).into(),
-        _ => key.into(),
-    }
-}
-
-fn any_batch(rng: &mut Rng, model: &Model) -> Batch {
-    let mut changes = BTreeMap::new();
-    let tables = &Table::ALL[..1 + rng.below(3) as usize];
-    let delete = rng.below(10);
-    for _ in 0..[1, 10, 300, 3000][rng.below(4) as usize] {
-        let table = tables[rng.below(tables.len() as u64) as usize];
-        let longest = if rng.chance(1, 20) { 6 } else { 4 };
-        let len = [0, 20, 60, 300, 2100, 9000][rng.below(longest) as usize];
-        let value = (!rng.chance(delete, 10)).then(|| Bytes::from(vec![rng.next_u64() as u8; len]));
-        changes.insert((table, any_key(rng, table)), value);
-    }
-    // Now and then everything from some key on, as a compaction does.
-    if rng.chance(1, 8) {
-        let from = (Table::History, any_key(rng, Table::History));
-        changes.extend(model.range(from..).take(2000).map(|(row, _)| (row.clone(), None)));
-    }
-    Batch { changes: changes.into_iter().map(|((table, key), value)| (table, key, value)).collect() }
-}
-
-fn agrees(view: &dyn View, model: &Model, rng: &mut Rng) {
-    for _ in 0..20 {
-        let (table, key) = (Table::ALL[rng.below(3) as usize], any_key(rng, Table::Index));
-        assert_eq!(view.get(table, &key).unwrap().as_ref(), model.get(&(table, key)));
-    }
-    for _ in 0..5 {
-        let table = Table::ALL[rng.below(3) as usize];
-        let (start, end) = (any_key(rng, table), any_key(rng, table));
-        let any = |key, rng: &mut Rng| match rng.below(3) {
-            0 => Bound::Unbounded,
-            1 => Bound::Included(key),
-            _ => Bound::Excluded(key),
-        };
-        let (start, end) = (any(&start[..], rng), any(&end[..], rng));
-        let is_in = |key: &&(Table, Bytes)| {
-            key.0 == table && std::ops::RangeBounds::<[u8]>::contains(&(start, end), &key.1[..])
-        };
-        let expected: Vec<_> = model.keys().filter(is_in).map(|(_, key)| key.clone()).collect();
-        let rows = view.range(table, start, end).unwrap().map(|row| row.unwrap().0);
-        assert!(rows.eq(expected.iter().cloned()), "{start:?} {end:?}");
-        let mut shown = Vec::new();
-        let visit = &mut |key: &[u8], _: &[u8]| {
-            shown.push(Bytes::copy_from_slice(key));
-            Ok(if shown.len() == 100 { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
-        };
-        view.scan(table, start, end, visit).unwrap();
-        assert_eq!(shown, expected[..expected.len().min(100)]);
-    }
-}
-
-/// Every block is in use by exactly what the last commit has, or free.
-fn no_block_is_lost(backend: &TreeBackend) {
-    fn visit(pages: &Pages, at: node::Pointer, level: Option<u8>, blocks: &mut u32) {
-        *blocks += at.blocks;
-        let node = pages.node(at).unwrap();
-        assert!(node.len() > 0 && level.is_none_or(|level| level == node.level()));
-        if node.level() > 0 {
-            for child in 0..node.len() {
-                visit(pages, node.pointer(child), Some(node.level() - 1), blocks);
-            }
-        }
-    }
-    let database = backend.database();
-    let head = lock(&database.committed).head;
-    let mut blocks = HEADS + head.map.map_or(0, |map| map.blocks);
-    for root in head.roots.into_iter().flatten() {
-        visit(&database.pages, root, None, &mut blocks);
-    }
-    assert_eq!(u64::from(blocks) * BLOCK as u64, backend.size().in_use);
-}
-
-#[test]
-fn views_answer_as_the_model_did_when_they_were_taken() {
-    for seed in 0..25 {
-        let mut rng = Rng::new(seed);
-        let disk = MemDisk::new();
-        let cache = [0, 200 << 10, 8 << 20][seed as usize % 3];
-        let mut backend = TreeBackend::open(create(&disk), options(cache)).unwrap();
-        let mut model = Model::new();
-        let mut views: Vec<(Arc<dyn View>, Model)> = Vec::new();
-        for _ in 0..40 {
-            let batch = any_batch(&mut rng, &model);
-            backend.commit(&batch).unwrap();
-            change(&mut model, &batch);
-            agrees(&*backend.view().unwrap(), &model, &mut rng);
-            if rng.chance(1, 3) {
-                views.push((backend.view().unwrap(), model.clone()));
-            }
-            if rng.chance(1, 4) && !views.is_empty() {
-                let (view, model) = views.swap_remove(rng.below(views.len() as u64) as usize);
-                assert!(read_all(&*view).unwrap() == model, "seed {seed}");
-            }
-            if rng.chance(1, 10) {
-                views.clear();
-                backend = TreeBackend::open(disk.open(NAME).unwrap(), options(cache)).unwrap();
-                assert!(read_all(&*backend.view().unwrap()).unwrap() == model, "seed {seed}");
-            }
-            no_block_is_lost(&backend);
-        }
-    }
-}
-
-/// A process may end, and a machine stop, between any two operations: of those that no sync has
-/// confirmed any may be missing. What was committed before is there, or what was being committed.
-#[test]
-fn a_commit_is_there_wholly_or_not_at_all_whenever_the_power_goes() {
-    let mut halfway = 0;
-    for seed in 0..400 {
-        let mut rng = Rng::new(seed);
-        let disk = MemDisk::new();
-        drop(TreeBackend::open(create(&disk), options(0)).unwrap());
-        let mut model = Model::new();
-        for _ in 0..6 {
-            let backend = open(&disk).unwrap();
-            assert!(read_all(&*backend.view().unwrap()).unwrap() == model, "seed {seed}");
-            disk.stop_after(rng.below(25));
-            let batch = loop {
-                let batch = any_batch(&mut rng, &model);
-                if backend.commit(&batch).is_err() {
-                    break batch;
-                }
-                change(&mut model, &batch);
-            };
-            // The process may end alone: then the next one finds what the disk may not have.
-            if rng.chance(1, 3) {
-                disk.stop_after(u64::MAX);
-            } else {
-                disk.crash(&mut rng);
-            }
-            let found = read_all(&*open(&disk).unwrap().view().unwrap()).unwrap();
-            if found != model {
-                change(&mut model, &batch);
-                assert!(found == model, "seed {seed}: neither the last commit nor the one under way");
-                halfway += 1;
-            }
-        }
-    }
-    assert!(halfway > 20, "only {halfway} commits were found that had not returned");
 }
 
 fn commit(backend: &TreeBackend, step: u8) {
@@ -482,7 +329,7 @@ fn a_commit_can_be_retried_after_a_full_disk() {
     backend.commit(&changes(2)).unwrap();
     assert!(read_all(&*backend.view().unwrap()).unwrap().values().all(|value| value[0] == 2));
     assert!(read_all(&*view).unwrap().values().all(|value| value[0] == 1), "the old view is unchanged");
-    no_block_is_lost(&backend);
+    backend.invariants();
 }
 
 /// A head whose write or sync failed may or may not be durable, so the blocks of both states must be
@@ -567,12 +414,12 @@ fn a_large_scan_reads_adjacent_leaves_together_and_names_an_unreadable_leaf() {
     let row = |number: u32| {
         (Table::History, number.to_be_bytes().to_vec().into(), Some(vec![number as u8; 1000].into()))
     };
-    let (batch, mut model) = (Batch { changes: (0..2000).map(row).collect() }, Model::new());
+    let (batch, mut expected) = (Batch { changes: (0..2000).map(row).collect() }, Rows::new());
     backend.commit(&batch).unwrap();
-    change(&mut model, &batch);
+    change(&mut expected, &batch);
     let view = backend.view().unwrap();
     reads.store(0, Ordering::Relaxed);
-    assert!(read_all(&*view).unwrap() == model);
+    assert!(read_all(&*view).unwrap() == expected);
     assert!(reads.load(Ordering::Relaxed) < 60, "{reads:?} reads of 500 leaves");
     for offset in [100 * BLOCK as u64, 101 * BLOCK as u64] {
         hidden.store(offset, Ordering::Relaxed);

@@ -4,7 +4,7 @@ use super::*;
 
 /// Returns a sealed log with one segment, the segment's name, the expected contents, and the byte range of a
 /// batch of three entries that lies between other batches.
-fn sealed() -> (MemDisk, String, Model, Range<usize>) {
+fn sealed() -> (MemDisk, String, MemLog, Range<usize>) {
     let appends = [
         hard_state(1, 7, 0),
         entries(1, 1..=2, 40),
@@ -15,11 +15,11 @@ fn sealed() -> (MemDisk, String, Model, Range<usize>) {
     write(&disk, WalOptions::default(), &appends).seal().unwrap();
     let name = segment_name(1, 1);
     let batch = batches(&disk.bytes(&name).unwrap())[2].clone();
-    (disk, name, Model::with(&appends), batch)
+    (disk, name, expected(&appends), batch)
 }
 
 /// Repairs every damaged entry, reopens the log and checks its contents. Returns the number of repairs.
-fn repair(disk: &MemDisk, model: &Model) -> Result<usize, WalError> {
+fn repair(disk: &MemDisk, model: &MemLog) -> Result<usize, WalError> {
     let (mut wal, recovered) = Wal::open(disk.clone(), WalOptions::default())?;
     let entry = |damaged: &Damaged| model.entries.iter().find(|entry| damaged.is(entry)).unwrap().clone();
     let repairs: Vec<_> = recovered.damaged.iter().map(|damaged| (damaged.clone(), entry(damaged))).collect();
@@ -99,7 +99,7 @@ fn damage_to_an_entry_that_was_replaced_is_ignored() {
     let at = |entry: usize| BATCHES_OFFSET as usize + 96 + entry * 932 + 500;
     disk.damage(&segment_name(1, 1), |bytes| bytes[at(3)] ^= 1);
     let recovered = reopen(&disk, WalOptions::default());
-    assert!(Model::with(&appends).matches(&recovered) && recovered.damaged.is_empty());
+    assert!(expected(&appends).matches(&recovered) && recovered.damaged.is_empty());
     disk.damage(&segment_name(1, 1), |bytes| bytes[at(1)] ^= 1);
     assert_eq!(reopen(&disk, WalOptions::default()).damaged[0].id, EntryId { term: 1, index: 2 });
 }
@@ -125,7 +125,7 @@ fn damage_to_entries_that_a_snapshot_replaced_is_ignored() {
     write(&disk, WalOptions::default(), &appends).seal().unwrap();
     disk.damage(&segment_name(1, 1), |bytes| bytes[BATCHES_OFFSET as usize + 96 + 932 + 500] ^= 1);
     let recovered = reopen(&disk, WalOptions::default());
-    assert!(Model::with(&appends).matches(&recovered) && recovered.damaged.is_empty());
+    assert!(expected(&appends).matches(&recovered) && recovered.damaged.is_empty());
 }
 
 /// After a partly lost write, the disk may still contain a valid entry of an earlier batch at the same

@@ -27,17 +27,17 @@ enum Advance {
 
 impl WatchHub {
     /// A revision to be read on another thread; [`WatchHub::handle_window`] takes the result.
-    pub(crate) fn take_task(&mut self) -> Option<WindowTask> {
+    pub fn take_task(&mut self) -> Option<WindowTask> {
         self.task.take()
     }
 
     /// Windows whose memory takes long to free.
-    pub(crate) fn take_retired(&mut self) -> Vec<Window> {
+    pub fn take_retired(&mut self) -> Vec<Window> {
         std::mem::take(&mut self.retired)
     }
 
     /// A task has ended; the next slice serves those who wait for it.
-    pub(crate) fn handle_window(&mut self, window: Window) {
+    pub fn handle_window(&mut self, window: Window) {
         self.arrived = Some(window);
     }
 

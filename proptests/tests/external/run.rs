@@ -1,11 +1,12 @@
-//! Drives both servers with the same operations and compares every answer.
+//! Sends each operation to both servers and compares the responses. Panics at the first difference.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_harness::{Cluster, diff, grpc};
 use cairn_net::proto::etcdserverpb::{
     CompactionRequest, HashKvRequest, HashKvResponse, LeaseGrantRequest, LeaseLeasesRequest,
     LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, WatchCancelRequest,
@@ -17,16 +18,12 @@ use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 
 use crate::exceptions;
-use crate::generate::{Generator, Op, Revisions};
+use crate::ops::{Op, Revisions};
 use crate::watches::{Item, Stream};
 
-/// How many differences are collected before a run ends.
-const DIVERGENCES_MAX: usize = 5;
-/// How many operations before a difference are shown.
-const CONTEXT: usize = 12;
-/// How many watchers live at once.
+/// The maximum number of concurrent watchers.
 const WATCHERS_MAX: usize = 40;
-/// The watcher of everything; its key range is all keys.
+/// The id of the watcher that watches all keys for the whole run.
 const SENTINEL: i64 = 0;
 const DELETE: i32 = 1;
 
@@ -41,7 +38,7 @@ struct Client {
 
 impl Client {
     async fn connect(url: &str) -> Client {
-        let channel = Channel::from_shared(url.to_owned()).unwrap().connect().await.unwrap();
+        let channel = grpc::connect(url).await.unwrap();
         Client {
             kv: KvClient::new(channel.clone()).max_decoding_message_size(usize::MAX),
             lease: LeaseClient::new(channel.clone()),
@@ -54,36 +51,37 @@ impl Client {
 #[derive(Clone, Debug)]
 struct Watcher {
     request: WatchCreateRequest,
-    /// The first revision that it is told about.
+    /// The first revision whose events the watcher receives.
     from: i64,
-    /// Events of the history that it has been checked against.
+    /// How many events of the history the watcher has been checked against.
     seen: usize,
     cancel_expected: bool,
-    /// The current revision at its creation.
+    /// The current revision when the watcher was created.
     created_at: i64,
-    /// Whether it is known to have caught up with the present (it was told of something newer).
+    /// Whether the watcher is known to have caught up, because it has received an event newer than itself.
     synced: bool,
 }
 
-/// A run in progress.
-pub(crate) struct Run {
+/// A comparison of two servers.
+pub(crate) struct Run<'a> {
     etcd: Client,
     ours: Client,
+    /// Our server, whose log is shown after a difference.
+    our_server: &'a Cluster,
     at: Revisions,
-    /// Revisions with a tombstone (see compacted-tombstone).
+    /// The revisions that contain a tombstone; see the exception `compacted-tombstone`.
     deletions: BTreeSet<i64>,
     hash_comparable: bool,
     watchers: BTreeMap<i64, Watcher>,
-    /// Ids that the server took away: whether they may be used again is no promise.
+    /// The ids of watchers that a server canceled. It is unspecified whether they can be reused.
     retired: BTreeSet<i64>,
-    /// Every event of etcd, as the sentinel saw it.
+    /// Every event that the sentinel watcher received from etcd.
     history: Vec<Event>,
     barriers: u64,
-    recent: VecDeque<String>,
-    /// What differed, as text.
-    pub(crate) divergences: Vec<String>,
-    /// How many of each kind of operation succeeded on etcd.
+    last_explicit_watch_id: i64,
+    /// How many operations of each kind succeeded on etcd.
     pub(crate) succeeded: BTreeMap<&'static str, u64>,
+    /// The number of the current operation, counted from 1.
     number: usize,
 }
 
@@ -95,16 +93,17 @@ async fn both<T>(
         result.map(Response::into_inner).map_err(|status| (status.code(), status.message().to_owned()))
     };
     let limit = Duration::from_secs(30);
-    let timeout = || Err(Status::deadline_exceeded("no answer within the test's own limit"));
+    let timeout = || Err(Status::deadline_exceeded("no response within the test's timeout"));
     let (etcd, ours) = tokio::join!(tokio::time::timeout(limit, etcd), tokio::time::timeout(limit, ours));
     (reply(etcd.unwrap_or_else(|_| timeout())), reply(ours.unwrap_or_else(|_| timeout())))
 }
 
-impl Run {
-    pub(crate) async fn new(etcd: &str, ours: &str) -> Run {
+impl<'a> Run<'a> {
+    pub(crate) async fn new(etcd: &Cluster, ours: &'a Cluster) -> Self {
         let mut run = Run {
-            etcd: Client::connect(etcd).await,
-            ours: Client::connect(ours).await,
+            etcd: Client::connect(&etcd.client_url(0)).await,
+            ours: Client::connect(&ours.client_url(0)).await,
+            our_server: ours,
             at: Revisions { current: 1, compacted: 0 },
             deletions: BTreeSet::new(),
             hash_comparable: true,
@@ -112,8 +111,7 @@ impl Run {
             retired: BTreeSet::new(),
             history: Vec::new(),
             barriers: 0,
-            recent: VecDeque::new(),
-            divergences: Vec::new(),
+            last_explicit_watch_id: 1_000,
             succeeded: BTreeMap::new(),
             number: 0,
         };
@@ -129,32 +127,24 @@ impl Run {
         run
     }
 
-    /// Plays that many operations; stops early once there are too many differences.
-    pub(crate) async fn play(&mut self, generator: &mut Generator, ops: usize) {
-        for _ in 0..ops {
-            if self.divergences.len() >= DIVERGENCES_MAX {
-                return;
-            }
+    /// Applies the operations, and then compares all outstanding watch events.
+    pub(crate) async fn play(&mut self, ops: &[Op]) {
+        for op in ops {
             self.number += 1;
-            let op = generator.op(self.at);
-            self.recent.push_back(format!("{}: {op:?}", self.number));
-            if self.recent.len() > CONTEXT {
-                self.recent.pop_front();
-            }
-            self.apply(op, generator).await;
+            self.apply(op.clone()).await;
         }
         self.barrier().await;
     }
 
-    /// A put that only our side sees: for the test of this test.
-    pub(crate) async fn plant(&mut self, key: &'static [u8]) {
-        let put = PutRequest { key: Bytes::from_static(key), ..PutRequest::default() };
+    /// Makes the servers differ, to check that the comparison notices.
+    pub(crate) async fn put_on_our_side_only(&mut self, key: &'static str) {
+        let put = PutRequest { key: key.into(), ..PutRequest::default() };
         self.ours.kv.put(put).await.unwrap();
     }
 
-    async fn apply(&mut self, op: Op, generator: &mut Generator) {
+    async fn apply(&mut self, op: Op) {
         match op {
-            Op::Range(request) => self.range(request).await,
+            Op::Range(range) => self.range(range.resolve(self.at)).await,
             Op::Put(request) => self.put(request).await,
             Op::Delete(request) => {
                 let (mut etcd, mut ours) =
@@ -169,7 +159,8 @@ impl Run {
                 }
                 self.compare("delete", etcd, ours);
             }
-            Op::Txn(request) => {
+            Op::Txn(txn) => {
+                let request = txn.resolve(self.at);
                 let (mut etcd, mut ours) =
                     both(self.etcd.kv.txn(request.clone()), self.ours.kv.txn(request.clone())).await;
                 for reply in [&mut etcd, &mut ours].into_iter().flatten() {
@@ -182,7 +173,7 @@ impl Run {
                 self.compare("txn", etcd, ours);
             }
             Op::Compact { revision, physical } => {
-                self.compact(CompactionRequest { revision, physical }).await
+                self.compact(CompactionRequest { revision: revision.resolve(self.at), physical }).await;
             }
             Op::Grant { id, ttl } => {
                 let request = LeaseGrantRequest { id, ttl };
@@ -215,14 +206,14 @@ impl Run {
                 .await;
                 for reply in [&mut etcd, &mut ours].into_iter().flatten() {
                     exceptions::header(&mut reply.header);
-                    // The order of keys is that of a hash table.
+                    // etcd returns the keys in hash table order.
                     reply.keys.sort();
                 }
                 if let (Ok(etcd), Ok(ours)) = (&etcd, &mut ours)
                     && (etcd.ttl - ours.ttl).abs() <= 2
                     && etcd.ttl > 0
                 {
-                    // The two were granted at slightly different times.
+                    // The two servers granted the lease at slightly different times.
                     ours.ttl = etcd.ttl;
                 }
                 self.compare("time to live", etcd, ours);
@@ -233,28 +224,28 @@ impl Run {
                     both(self.etcd.lease.lease_leases(request), self.ours.lease.lease_leases(request)).await;
                 for reply in [&mut etcd, &mut ours].into_iter().flatten() {
                     exceptions::header(&mut reply.header);
-                    // By expiry, which two that were granted together may share.
+                    // Leases are listed by expiry time, so the order of leases that were granted together is
+                    // unspecified.
                     reply.leases.sort_by_key(|lease| lease.id);
                 }
                 self.compare("leases", etcd, ours);
             }
-            Op::HashKv(revision) => self.hash(revision).await,
-            Op::Watch(mut request) => {
-                if self.watchers.len() >= WATCHERS_MAX {
-                    return self.cancel(generator).await;
-                }
+            Op::HashKv(revision) => self.hash(revision.resolve(self.at)).await,
+            Op::Watch(_) if self.watchers.len() >= WATCHERS_MAX => self.cancel(self.number).await,
+            Op::Watch(watch) => {
+                let mut request = watch.resolve(self.at, &mut self.last_explicit_watch_id);
                 if self.retired.contains(&request.watch_id) {
                     request.watch_id = 0;
                 }
                 self.watch(request).await;
             }
-            Op::Cancel => self.cancel(generator).await,
+            Op::Cancel(position) => self.cancel(position).await,
             Op::Barrier => self.barrier().await,
             Op::Progress => self.progress().await,
         }
     }
 
-    /// A successful write on etcd ended at that revision.
+    /// Records the revision after a successful write on etcd.
     fn wrote(&mut self, revision: i64, deleted: bool) {
         self.at.current = self.at.current.max(revision);
         if deleted {
@@ -266,22 +257,18 @@ impl Run {
         if etcd.is_ok() {
             *self.succeeded.entry(kind).or_default() += 1;
         }
-        if etcd != ours {
-            let (etcd, ours) = (format!("{etcd:#?}"), format!("{ours:#?}"));
-            self.diverged(kind, &etcd, &ours);
-        }
+        self.assert_same(kind, &etcd, &ours);
     }
 
-    fn diverged(&mut self, what: &str, etcd: &str, ours: &str) {
-        let diff = cairn_e2e::diff::lines(etcd, ours);
-        let context: Vec<String> = self.recent.iter().cloned().collect();
-        self.divergences.push(format!(
-            "op {}: {what} (current revision {}, compacted {}); - etcd, + ours\n{diff}the operations before, and this one last:\n  {}\n",
+    fn assert_same<T: Debug + PartialEq>(&self, what: &str, etcd: &T, ours: &T) {
+        assert!(
+            etcd == ours,
+            "the servers differ at operation {}: {what} ({:?}); - etcd, + ours\n{}\n{}",
             self.number,
-            self.at.current,
-            self.at.compacted,
-            context.join("\n  "),
-        ));
+            self.at,
+            diff(&format!("{etcd:#?}"), &format!("{ours:#?}")),
+            self.our_server.log_tails(),
+        );
     }
 
     async fn range(&mut self, request: RangeRequest) {
@@ -309,10 +296,10 @@ impl Run {
     }
 
     async fn compact(&mut self, request: CompactionRequest) {
-        // Previous values and old events must have been read before they go.
+        // Watchers must receive old events and previous values before the compaction removes them.
         self.barrier().await;
-        // A watcher that had nothing to be told may still be in the past, where the compaction would
-        // overtake it or not: such a race has no right answer.
+        // A watcher that has received no new event may still be catching up. It would race with the
+        // compaction, and either outcome would be correct.
         let behind: Vec<i64> =
             self.watchers.iter().filter(|(_, watcher)| !watcher.synced).map(|(id, _)| *id).collect();
         for id in behind {
@@ -352,7 +339,7 @@ impl Run {
         self.compare("hash", etcd, ours);
     }
 
-    /// hash-revision, compacted-tombstone, hash-of-nothing.
+    /// Exceptions `hash-revision`, `compacted-tombstone` and `hash-of-nothing`.
     fn normalise_hash(&self, reply: &mut HashKvResponse) {
         reply.hash_revision = 0;
         if !self.hash_comparable {
@@ -368,13 +355,10 @@ impl Run {
         self.ours.watches.send(RequestUnion::CreateRequest(request.clone())).await;
         let mut created = Vec::new();
         for client in [&mut self.etcd, &mut self.ours] {
-            client.watches.await_that(|log| !log.created.is_empty()).await;
+            client.watches.wait_until(|log| !log.created.is_empty()).await;
             created.push(client.watches.log(|log| std::mem::take(&mut log.created)));
         }
-        if created[0] != created[1] {
-            let (etcd, ours) = (format!("{:#?}", created[0]), format!("{:#?}", created[1]));
-            return self.diverged("watch creation", &etcd, &ours);
-        }
+        self.assert_same("watch creation", &created[0], &created[1]);
         let Some(created) = created[0].first().filter(|created| !created.canceled) else { return };
         *self.succeeded.entry("watch").or_default() += 1;
         let start = request.start_revision;
@@ -389,7 +373,8 @@ impl Run {
         self.watchers.insert(created.watch_id, watcher);
     }
 
-    /// watch-negative-revision: both end cancelled; how is a matter of the release.
+    /// Exception `watch-negative-revision`: both servers must cancel the watcher, but their responses may
+    /// differ.
     async fn watch_from_negative_revision(&mut self, request: WatchCreateRequest) {
         let id = request.watch_id;
         let mut ends = Vec::new();
@@ -397,66 +382,58 @@ impl Run {
             client.watches.send(RequestUnion::CreateRequest(request.clone())).await;
             let refused = |created: &crate::watches::Created| created.canceled;
             let ended =
-                client.watches.await_that(|log| log.created.iter().any(refused) || log.canceled(id)).await;
+                client.watches.wait_until(|log| log.created.iter().any(refused) || log.canceled(id)).await;
             client.watches.log(|log| {
                 log.created.clear();
                 log.items.remove(&id);
             });
-            ends.push(format!("cancelled: {ended}"));
+            ends.push(ended);
         }
         self.retired.insert(id);
-        if ends[0] != ends[1] {
-            self.diverged("watch from a negative revision", &ends[0].clone(), &ends[1].clone());
-        }
+        self.assert_same("cancellation of a watch from a negative revision", &ends[0], &ends[1]);
     }
 
-    async fn cancel(&mut self, generator: &mut Generator) {
+    async fn cancel(&mut self, position: usize) {
         self.barrier().await;
         let ids: Vec<i64> = self.watchers.keys().copied().filter(|id| *id != SENTINEL).collect();
         if ids.is_empty() {
             return;
         }
-        let id = ids[usize::try_from(generator.random.below(ids.len() as u64)).unwrap()];
-        self.cancel_watcher(id).await;
+        self.cancel_watcher(ids[position % ids.len()]).await;
     }
 
-    /// Only after a barrier, so that no event is on its way.
+    /// Cancels a watcher. A barrier must precede this, so that no event is in flight.
     async fn cancel_watcher(&mut self, id: i64) {
         self.watchers.remove(&id);
         let mut items = Vec::new();
         for client in [&mut self.etcd, &mut self.ours] {
             client.watches.send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id: id })).await;
-            client.watches.await_that(|log| log.canceled(id)).await;
+            client.watches.wait_until(|log| log.canceled(id)).await;
             items.push(client.watches.log(|log| log.items.remove(&id)));
         }
         *self.succeeded.entry("cancel").or_default() += 1;
-        if items[0] != items[1] {
-            let (etcd, ours) = (format!("{:#?}", items[0]), format!("{:#?}", items[1]));
-            self.diverged("watch cancellation", &etcd, &ours);
-        }
+        self.assert_same("watch cancellation", &items[0], &items[1]);
     }
 
-    /// progress-unsynced: after a barrier every watcher is synced, so the answer must be the current revision.
+    /// Exception `progress-unsynced`: after a barrier every watcher is synced, so both servers must report
+    /// the current revision.
     async fn progress(&mut self) {
         self.barrier().await;
         let now = self.at.current;
         if self.watchers.values().any(|watcher| watcher.request.start_revision > now) {
             return; // progress-future
         }
-        let mut answers = Vec::new();
+        let mut revisions = Vec::new();
         for client in [&mut self.etcd, &mut self.ours] {
             client.watches.send(RequestUnion::ProgressRequest(WatchProgressRequest {})).await;
-            client.watches.await_that(|log| !log.progress.is_empty()).await;
-            answers.push(client.watches.log(|log| std::mem::take(&mut log.progress)));
+            client.watches.wait_until(|log| !log.progress.is_empty()).await;
+            revisions.push(client.watches.log(|log| std::mem::take(&mut log.progress)));
         }
         *self.succeeded.entry("progress").or_default() += 1;
-        if answers[0] != answers[1] {
-            let (etcd, ours) = (format!("{:?}", answers[0]), format!("{:?}", answers[1]));
-            self.diverged("progress request", &etcd, &ours);
-        }
+        self.assert_same("progress request", &revisions[0], &revisions[1]);
     }
 
-    /// Waits until every watcher on both sides has been told everything, and compares what they were told.
+    /// Waits until every watcher has received all its events from both servers, and compares the events.
     async fn barrier(&mut self) {
         self.barriers += 1;
         let value = Bytes::from(self.barriers.to_string());
@@ -469,14 +446,14 @@ impl Run {
         for client in [&mut self.etcd, &mut self.ours] {
             client
                 .watches
-                .await_that(|log| {
-                    // The barrier is the last write there is.
+                .wait_until(|log| {
+                    // The barrier's put is the latest write.
                     log.items.get(&SENTINEL).and_then(|items| items.last()).is_some_and(arrived)
                 })
                 .await;
         }
-        let news = self.etcd.watches.log(|log| log.items.get(&SENTINEL).cloned().unwrap_or_default());
-        self.history.extend(news.into_iter().filter_map(|item| match item {
+        let new_events = self.etcd.watches.log(|log| log.items.get(&SENTINEL).cloned().unwrap_or_default());
+        self.history.extend(new_events.into_iter().filter_map(|item| match item {
             Item::Event(event) => Some(event),
             Item::Canceled { .. } => None,
         }));
@@ -486,19 +463,17 @@ impl Run {
         }
         for (name, client) in [("etcd", &self.etcd), ("our server", &self.ours)] {
             let violations = client.watches.log(|log| std::mem::take(&mut log.violations));
-            for violation in violations {
-                self.divergences.push(format!("op {}: {name}: {violation}", self.number));
-            }
+            assert!(violations.is_empty(), "operation {}: {name}: {violations:?}", self.number);
         }
     }
 
     async fn check_watcher(&mut self, id: i64) {
-        let watcher = self.watchers.get_mut(&id).expect("ids come from the map");
+        let watcher = self.watchers.get_mut(&id).expect("the watcher exists");
         let expected = if watcher.cancel_expected {
             1
         } else {
-            let news = &self.history[watcher.seen..];
-            news.iter().filter(|event| wanted(watcher, event, &self.deletions)).count()
+            let new_events = &self.history[watcher.seen..];
+            new_events.iter().filter(|event| matches_event(watcher, event, &self.deletions)).count()
         };
         watcher.seen = self.history.len();
         let watcher = watcher.clone();
@@ -506,17 +481,18 @@ impl Run {
         for client in [&mut self.etcd, &mut self.ours] {
             client
                 .watches
-                .await_that(|log| {
+                .wait_until(|log| {
                     log.canceled(id) || {
-                        let told = log.items.get(&id).into_iter().flatten();
-                        let extra = told.filter(|item| uncertain(&watcher, item, &self.deletions)).count();
+                        let received = log.items.get(&id).into_iter().flatten();
+                        let extra =
+                            received.filter(|item| may_be_compacted(&watcher, item, &self.deletions)).count();
                         log.events(id) - extra >= expected
                     }
                 })
                 .await;
-            let mut told = client.watches.log(|log| log.items.remove(&id)).unwrap_or_default();
-            told.retain(|item| !uncertain(&watcher, item, &self.deletions));
-            items.push(told);
+            let mut received = client.watches.log(|log| log.items.remove(&id)).unwrap_or_default();
+            received.retain(|item| !may_be_compacted(&watcher, item, &self.deletions));
+            items.push(received);
         }
         let newest = items[0].iter().rev().find_map(|item| match item {
             Item::Event(event) => event.kv.as_ref().map(|kv| kv.mod_revision),
@@ -532,20 +508,15 @@ impl Run {
             self.retired.insert(id);
         }
         let what = format!("events of watcher {id} ({expected} expected), created by {:?}", watcher.request);
-        if items[0] != items[1] {
-            let (etcd, ours) = (format!("{:#?}", items[0]), format!("{:#?}", items[1]));
-            self.diverged(&what, &etcd, &ours);
-        } else if items[0].len() != expected {
-            let (expected, told) = (format!("{expected} events"), format!("{} events", items[0].len()));
-            self.diverged(&what, &expected, &told);
-        }
+        self.assert_same(&what, &items[0], &items[1]);
+        assert_eq!(items[0].len(), expected, "operation {}: {what}", self.number);
     }
 }
 
-/// Whether the watcher must be told of the event: by range, revision and filters.
-fn wanted(watcher: &Watcher, event: &Event, deletions: &BTreeSet<i64>) -> bool {
+/// Returns whether an event matches a watcher's range, start revision and filters.
+fn matches_event(watcher: &Watcher, event: &Event, deletions: &BTreeSet<i64>) -> bool {
     let Some(kv) = &event.kv else { return false };
-    // An empty key means the least one.
+    // An empty key means the smallest key.
     let key: &[u8] = if watcher.request.key.is_empty() { b"\0" } else { &watcher.request.key };
     let end: &[u8] = &watcher.request.range_end;
     let inside = match end {
@@ -556,11 +527,12 @@ fn wanted(watcher: &Watcher, event: &Event, deletions: &BTreeSet<i64>) -> bool {
     inside
         && kv.mod_revision >= watcher.from
         && !watcher.request.filters.contains(&event.r#type)
-        && !uncertain(watcher, &Item::Event(event.clone()), deletions)
+        && !may_be_compacted(watcher, &Item::Event(event.clone()), deletions)
 }
 
-/// compacted-tombstone: a deletion at the very revision from which the watcher started may have been compacted.
-fn uncertain(watcher: &Watcher, item: &Item, deletions: &BTreeSet<i64>) -> bool {
+/// Exception `compacted-tombstone`: etcd may have compacted a deletion at exactly the watcher's start
+/// revision.
+fn may_be_compacted(watcher: &Watcher, item: &Item, deletions: &BTreeSet<i64>) -> bool {
     let Item::Event(event) = item else { return false };
     event.r#type == DELETE
         && watcher.request.start_revision > 0

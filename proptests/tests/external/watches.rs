@@ -1,4 +1,4 @@
-//! One watch stream of one side: sends requests and sorts what comes back by watcher.
+//! A watch stream to one server. It sends requests and groups the responses by watcher.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -12,17 +12,17 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 
-/// How long an awaited response may take.
-const AWAIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long to wait for an expected response.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What a watcher was told, without how events were grouped into responses.
+/// An event or a cancellation that a watcher received. The grouping of events into responses is not recorded.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Item {
     Event(Event),
     Canceled { compact_revision: i64, reason: String },
 }
 
-/// A response to a creation.
+/// The response to a create request.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Created {
     pub(crate) watch_id: i64,
@@ -31,13 +31,14 @@ pub(crate) struct Created {
     pub(crate) reason: String,
 }
 
-/// Everything that one stream has received and nobody has taken.
+/// The responses that a stream has received and the test has not taken yet.
 #[derive(Debug, Default)]
 pub(crate) struct Log {
     pub(crate) created: Vec<Created>,
     pub(crate) progress: Vec<i64>,
     pub(crate) items: BTreeMap<i64, Vec<Item>>,
-    /// Broken promises of a single stream: a revision split over responses, or the stream's end.
+    /// Errors that need no comparison: events out of order, a revision split over responses, or the end of
+    /// the stream.
     pub(crate) violations: Vec<String>,
     last_revision: BTreeMap<i64, i64>,
 }
@@ -86,7 +87,7 @@ impl Log {
     }
 }
 
-/// One stream.
+/// A watch stream, read by a background task.
 #[derive(Debug)]
 pub(crate) struct Stream {
     requests: mpsc::Sender<WatchRequest>,
@@ -126,17 +127,17 @@ impl Stream {
         self.requests.send(request).await.expect("the stream's task keeps the receiver");
     }
 
-    /// Waits until it holds; false when it does not in time.
-    pub(crate) async fn await_that(&mut self, holds: impl Fn(&Log) -> bool) -> bool {
+    /// Waits until the condition condition. Returns `false` on a timeout.
+    pub(crate) async fn wait_until(&mut self, condition: impl Fn(&Log) -> bool) -> bool {
         let waiting = async {
-            while !holds(&self.log.lock().unwrap()) {
+            while !condition(&self.log.lock().unwrap()) {
                 if self.changed.changed().await.is_err() {
                     return false;
                 }
             }
             true
         };
-        tokio::time::timeout(AWAIT_TIMEOUT, waiting).await.unwrap_or(false)
+        tokio::time::timeout(RESPONSE_TIMEOUT, waiting).await.unwrap_or(false)
     }
 
     pub(crate) fn log<T>(&self, read: impl FnOnce(&mut Log) -> T) -> T {

@@ -1,8 +1,6 @@
 //! The watch hub's rules, one per test. The model test in `proptests` checks the guarantees together under
 //! random schedules.
 
-mod model;
-
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,20 +14,20 @@ use crate::types::EventKind;
 
 /// An in-memory history that compacts as the store does and counts the bytes that are read.
 #[derive(Clone, Debug)]
-pub(super) struct History {
+struct History {
     /// Every change, including the compacted ones.
-    pub(super) all: Vec<Change>,
+    all: Vec<Change>,
     /// The changes that compaction has kept.
     kept: BTreeMap<Revision, Change>,
-    pub(super) live: BTreeMap<Bytes, (Revision, KeyValue)>,
-    pub(super) revision: i64,
-    pub(super) compacted: i64,
+    live: BTreeMap<Bytes, (Revision, KeyValue)>,
+    revision: i64,
+    compacted: i64,
     /// The value bytes that were read: the maximum in one call, and the total.
     read: Cell<(usize, usize)>,
 }
 
 impl History {
-    pub(super) fn new() -> Self {
+    fn new() -> Self {
         Self {
             all: Vec::new(),
             kept: BTreeMap::new(),
@@ -41,7 +39,7 @@ impl History {
     }
 
     /// Applies a transaction, in which `None` deletes a key, and returns its changes.
-    pub(super) fn txn(&mut self, ops: &[(&str, Option<&str>)]) -> Vec<Change> {
+    fn txn(&mut self, ops: &[(&str, Option<&str>)]) -> Vec<Change> {
         let main = self.revision + 1;
         let mut changes: Vec<Change> = Vec::new();
         for &(key, value) in ops {
@@ -81,7 +79,7 @@ impl History {
         changes
     }
 
-    pub(super) fn compact(&mut self, revision: i64) {
+    fn compact(&mut self, revision: i64) {
         self.compacted = revision;
         let mut latest: BTreeMap<Bytes, Revision> = BTreeMap::new();
         for change in self.kept.values().filter(|change| change.revision.main <= revision) {

@@ -3,10 +3,11 @@
 use std::process::ExitCode;
 
 use cairn_core::planted::Bug;
-use cairn_sim::planted::{self, Hunt};
-use cairn_sim::shrink::{Kept, shrink};
-use cairn_sim::swarm::{self, Swarm};
-use cairn_sim::{Options, ctrl, migration, report, speed};
+use cairn_sim::cli::planted::{self, Hunt};
+use cairn_sim::cli::shrink::{Kept, shrink};
+use cairn_sim::cli::swarm::{self, Swarm};
+use cairn_sim::cli::{report, speed};
+use cairn_sim::{Options, ctrl, migration};
 
 const USAGE: &str = "usage:
   cargo sim SEED [--seconds S] [--quiet] [--report]

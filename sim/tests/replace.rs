@@ -1,6 +1,6 @@
 //! `member replace` interrupted at every step, with the old member running and without it.
 
-use cairn_sim::replace::replace;
+use cairn_sim::simulation::replace::replace;
 
 #[test]
 fn a_replacement_that_is_interrupted_at_any_step_ends_well() {

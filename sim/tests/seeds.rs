@@ -81,7 +81,7 @@ fn switches_with_planted_bugs_fail() {
         (Bug::SwitchSkipsAbort, "two clusters take writes"),
         (Bug::SwitchWithoutRetry, "gave up after transient faults"),
     ] {
-        let violation = |seed| cairn_sim::planted::violation(Some(bug), seed, SECONDS);
+        let violation = |seed| cairn_sim::cli::planted::violation(Some(bug), seed, SECONDS);
         let found = (1..500).find(|seed| violation(*seed).is_some_and(|what| what.contains(wanted)));
         println!("{bug:?}: seed {}", found.unwrap_or_else(|| panic!("{bug:?} is not found")));
     }

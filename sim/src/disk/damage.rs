@@ -1,7 +1,7 @@
 //! Damage to what was durable: rot, lost and misdirected writes, files that are gone or changed.
 //!
 //! It knows nothing of what it hits; whether a good copy is left elsewhere is the atlas's business
-//! (`crate::atlas`). Everything here is applied at rest: the cache forgets the sectors.
+//! (`crate::nemesis::damage`). Everything here is applied at rest: the cache forgets the sectors.
 
 use super::device::{Folder, SimDisk, State};
 use super::store::DB;

@@ -16,7 +16,7 @@ use cairn_core::types::{KeyRange, MemberId};
 
 use super::script::{Record, Script, Told};
 use super::{Draw, choose, lease, register, txn};
-use crate::cluster::Cluster;
+use crate::simulation::Cluster;
 
 /// The users beside `root`. The first has no password.
 pub const USERS: [&str; 3] = ["ann", "bob", "cat"];

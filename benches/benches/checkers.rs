@@ -25,7 +25,7 @@ const TIME: u64 = 25;
 
 fn history(operations: u64) -> (Vec<Operation>, Replay) {
     let (mut rng, mut ops) = (Rng::new(1), Vec::new());
-    let mut replay = Replay::new(&[]).expect("nothing contradicts itself");
+    let mut replay = Replay::new(&[]).expect("an empty history is valid");
     for number in 0..operations {
         let key = format!("key{}", rng.below(KEYS));
         let read = rng.chance(1, 2);
@@ -44,7 +44,7 @@ fn history(operations: u64) -> (Vec<Operation>, Replay) {
         let at = replay.revision() + i64::from(!read);
         let (body, changes): (Body, Vec<Change>) = replay.evaluate(&action, replay.revision());
         for change in changes {
-            replay.push(change).expect("revisions follow each other");
+            replay.push(change).expect("the revisions are consecutive");
         }
         let outcome = match lost {
             true => Outcome::Unknown { why: "the connection broke".to_owned() },

@@ -23,7 +23,7 @@ use criterion::{Criterion, SamplingMode, Throughput, criterion_group, criterion_
 
 const SIZES: [u64; 4] = [10_000, 100_000, 1_000_000, 10_000_000];
 /// Files with fewer keys are recreated for each run.
-const KEPT_FROM: u64 = 10_000_000;
+const CACHED_FROM: u64 = 10_000_000;
 /// Increment this when the key layout or the file format changes.
 const VERSION: u32 = 2;
 const PUTS: u64 = 10_000;
@@ -47,14 +47,14 @@ impl Bench {
         let (file, _) = BackendFile::open(file).expect("the directory for temporary files is writable");
         let options = TreeOptions { fsync: false, ..TreeOptions::default() };
         let backend: Arc<dyn Backend> =
-            Arc::new(TreeBackend::open(file, options).expect("the file is sound"));
+            Arc::new(TreeBackend::open(file, options).expect("the file is valid"));
         let store = Store::open(backend.clone()).expect("the store opens");
         Self { store, backend, rng: Rng::new(1), keys }
     }
 
     fn put(&mut self, number: u64) {
         let put = PutRequest { key: key(number), value: vec![7; 16].into(), ..PutRequest::default() };
-        self.store.put(&put, &|_| true).expect("the disk works").result.expect("a sound put");
+        self.store.put(&put, &|_| true).expect("the disk works").result.expect("a valid put");
     }
 
     fn flush(&mut self) {
@@ -83,19 +83,19 @@ impl Bench {
     fn get(&mut self) {
         let range = RangeRequest { key: key(self.rng.below(self.keys)), ..RangeRequest::default() };
         let ranged = self.store.view().range(&range, None).expect("the disk works");
-        ranged.expect("a sound range");
+        ranged.expect("a valid range");
     }
 }
 
 /// Returns the path of the cached database with `keys` keys, and creates the database if necessary.
-fn kept(keys: u64) -> PathBuf {
-    let folder = std::env::temp_dir().join(format!("cairn-bench-index-{keys}-v{VERSION}"));
-    let (file, complete) = (folder.join("db"), folder.join("complete"));
+fn cached_database(keys: u64) -> PathBuf {
+    let directory = std::env::temp_dir().join(format!("cairn-bench-index-{keys}-v{VERSION}"));
+    let (file, complete) = (directory.join("db"), directory.join("complete"));
     if !complete.exists() {
-        eprintln!("index: writing {keys} keys into {}, once", folder.display());
+        eprintln!("index: writing {keys} keys into {}, once", directory.display());
         // Remove the remains of an interrupted run.
-        let _ = std::fs::remove_dir_all(&folder);
-        std::fs::create_dir_all(&folder).expect("the directory for temporary files is writable");
+        let _ = std::fs::remove_dir_all(&directory);
+        std::fs::create_dir_all(&directory).expect("the directory for temporary files is writable");
         Bench::open(&file, keys).fill();
         std::fs::write(&complete, "").expect("the directory for temporary files is writable");
     }
@@ -104,20 +104,20 @@ fn kept(keys: u64) -> PathBuf {
 
 fn index(criterion: &mut Criterion) {
     // `cargo test --benches` only checks that the benchmarks run.
-    let tried = std::env::args().any(|argument| argument == "--test");
+    let smoke_test = std::env::args().any(|argument| argument == "--test");
     let mut group = criterion.benchmark_group("index");
     group.sample_size(10).warm_up_time(Duration::from_millis(500));
     group.measurement_time(Duration::from_secs(2));
     // Use the same number of iterations in each sample. Criterion's default of growing samples would run five
     // times as many slow iterations.
     group.sampling_mode(SamplingMode::Flat);
-    let sizes = if tried { &SIZES[..1] } else { &SIZES };
+    let sizes = if smoke_test { &SIZES[..1] } else { &SIZES };
     for &keys in sizes {
-        let directory = tempfile::tempdir().expect("there is a directory for temporary files");
-        let mut bench = if keys >= KEPT_FROM {
-            Bench::open(&kept(keys), keys)
+        let temporary = tempfile::tempdir().expect("there is a directory for temporary files");
+        let mut bench = if keys >= CACHED_FROM {
+            Bench::open(&cached_database(keys), keys)
         } else {
-            let mut bench = Bench::open(&directory.path().join("db"), keys);
+            let mut bench = Bench::open(&temporary.path().join("db"), keys);
             bench.fill();
             bench
         };

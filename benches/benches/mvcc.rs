@@ -62,7 +62,7 @@ impl Bench {
 
     fn put(&mut self, number: u64) {
         let put = self.put_request(number);
-        self.store.put(&put, &|_| true).expect("memory does not fail").result.expect("a sound put");
+        self.store.put(&put, &|_| true).expect("memory does not fail").result.expect("a valid put");
     }
 
     fn flush(&mut self) {
@@ -107,7 +107,7 @@ impl Bench {
             success: vec![RequestOp::Put(self.put_request(number)), RequestOp::Range(range)],
             failure: Vec::new(),
         };
-        self.store.txn(&txn, &|_| true).expect("memory does not fail").result.expect("a sound txn");
+        self.store.txn(&txn, &|_| true).expect("memory does not fail").result.expect("a valid txn");
     }
 
     fn range(&mut self, rows: u64) {
@@ -115,7 +115,7 @@ impl Bench {
         let range_end = if rows == 1 { Bytes::new() } else { key(first + rows) };
         let range = RangeRequest { key: key(first), range_end, ..RangeRequest::default() };
         let ranged = self.store.view().range(&range, None).expect("memory does not fail");
-        ranged.expect("a sound range");
+        ranged.expect("a valid range");
     }
 }
 

@@ -104,7 +104,7 @@ impl Bench {
             self.change(number);
             taken += self.take();
         }
-        assert_eq!(taken, events, "every watcher hears of every change");
+        assert_eq!(taken, events, "every watcher receives every change");
     }
 }
 

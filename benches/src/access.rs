@@ -5,14 +5,14 @@
 
 use std::path::PathBuf;
 
-use cairn_net::dial::Dialer;
 use cairn_net::proto::etcdserverpb::AuthenticateRequest;
 use cairn_net::proto::etcdserverpb::auth_client::AuthClient;
 use cairn_net::tls::{Connector, TlsOptions};
 use clap::Args;
 use http::HeaderValue;
 
-use crate::connection::{BenchError, connect};
+use crate::connection::{Access, connect};
+use crate::error::BenchError;
 
 /// The command-line flags for credentials.
 #[derive(Args, Clone, Debug, Default, PartialEq, Eq)]
@@ -29,13 +29,6 @@ pub struct AccessOptions {
     /// User to log in as.
     #[arg(long, value_name = "NAME:PASSWORD")]
     pub user: Option<String>,
-}
-
-/// The loaded credentials that connections use. Clones share the certificates.
-#[derive(Clone, Debug, Default)]
-pub struct Access {
-    pub(crate) dialer: Dialer,
-    pub(crate) token: Option<HeaderValue>,
 }
 
 impl AccessOptions {
@@ -58,10 +51,10 @@ impl AccessOptions {
         let Some(user) = &self.user else { return Ok(access) };
         let (name, password) = user.split_once(':').unwrap_or((user, ""));
         let request = AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
-        let answer = AuthClient::new(connect(endpoint, &access).await?).authenticate(request).await;
-        let token = answer.map_err(BenchError::prepare("logging in"))?.into_inner().token;
+        let response = AuthClient::new(connect(endpoint, &access).await?).authenticate(request).await;
+        let token = response.map_err(BenchError::prepare("logging in"))?.into_inner().token;
         let token = HeaderValue::from_str(&token);
-        access.token = Some(token.map_err(|error| BenchError::Options(format!("the token: {error}")))?);
+        access.token = Some(token.map_err(|error| BenchError::Failed(format!("invalid token: {error}")))?);
         Ok(access)
     }
 }

@@ -7,7 +7,7 @@ use std::thread;
 use std::time::Duration;
 
 use cairn_net::connection_threads::ConnectionThreads;
-use cairn_net::dial::Stream;
+use cairn_net::dial::{Dialer, Stream};
 use cairn_net::proto::etcdserverpb::RangeRequest;
 use cairn_net::proto::etcdserverpb::kv_client::KvClient;
 use http::uri::{Authority, InvalidUri, Scheme};
@@ -22,61 +22,27 @@ use tonic::Status;
 use tonic::body::Body;
 use tower::Service;
 
-use crate::access::Access;
-use crate::guard::READY;
+use crate::error::BenchError;
 use crate::unary::Unary;
 
 /// The gRPC path of the `Range` method.
 pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
 
+/// The key that readiness checks and warm-up requests use.
+pub(crate) const READY: &str = "ready";
+/// HTTP/2's default for the largest frame that an endpoint accepts.
+const DEFAULT_FRAME_BYTES: u32 = 16 << 10;
 /// The size of the read buffer. Without this buffer, HTTP/2 reads 8 KiB at a time, or 360 times for a
 /// response with 10,000 rows.
 const READ_BYTES: usize = 64 << 10;
 /// The connect timeout.
-const CONNECT_MAX: Duration = Duration::from_secs(5);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The reason why a load cannot run.
-#[derive(Debug, thiserror::Error)]
-pub enum BenchError {
-    /// The options are invalid, or a step failed for the given reason.
-    #[error("{0}")]
-    Options(String),
-    /// A connection could not be opened.
-    #[error("cannot connect to {endpoint}: {text}; is the server running?")]
-    Connect {
-        /// The address.
-        endpoint: String,
-        /// The error message.
-        text: String,
-    },
-    /// A request that prepares the load failed.
-    #[error("{doing} failed: {status}")]
-    Prepare {
-        /// A description of the step.
-        doing: &'static str,
-        /// The server's error.
-        status: Box<tonic::Status>,
-    },
-    /// An operation on a local process or file failed.
-    #[error("{doing}: {source}")]
-    Io {
-        /// A description of the step.
-        doing: String,
-        /// The error.
-        source: std::io::Error,
-    },
-}
-
-impl BenchError {
-    /// Returns a `map_err` adapter for requests that prepare a load.
-    pub fn prepare(doing: &'static str) -> impl FnOnce(tonic::Status) -> Self {
-        move |status| Self::Prepare { doing, status: Box::new(status) }
-    }
-
-    /// Returns a `map_err` adapter for system calls.
-    pub fn io(doing: impl Into<String>) -> impl FnOnce(std::io::Error) -> Self {
-        move |source| Self::Io { doing: doing.into(), source }
-    }
+/// The loaded credentials that connections use. Clones share the certificates.
+#[derive(Clone, Debug, Default)]
+pub struct Access {
+    pub(crate) dialer: Dialer,
+    pub(crate) token: Option<HeaderValue>,
 }
 
 /// A connection that several clients share.
@@ -149,8 +115,8 @@ impl<C: Link> Connections<C> {
             requests.spawn(channel.clone().range(range));
         }
         while let Some(request) = requests.join_next().await {
-            let answered = request.expect("a request does not panic");
-            answered.map_err(BenchError::prepare("the first request of a connection"))?;
+            let response = request.expect("a request does not panic");
+            response.map_err(BenchError::prepare("the first request of a connection"))?;
         }
         Ok(())
     }
@@ -188,7 +154,7 @@ impl Service<Request<Body>> for Connection {
     fn call(&mut self, mut request: Request<Body>) -> Self::Future {
         let mut uri = std::mem::take(request.uri_mut()).into_parts();
         (uri.scheme, uri.authority) = (Some(self.scheme.clone()), Some(self.authority.clone()));
-        *request.uri_mut() = Uri::from_parts(uri).expect("it has all parts");
+        *request.uri_mut() = Uri::from_parts(uri).expect("the URI has all parts");
         if let Some(token) = &self.token {
             request.headers_mut().insert("token", token.clone());
         }
@@ -201,12 +167,24 @@ impl Service<Request<Body>> for Connection {
 /// # Errors
 /// The connection cannot be opened.
 pub async fn connect(endpoint: &str, access: &Access) -> Result<Connection, BenchError> {
+    connect_with_frame_size(endpoint, access, DEFAULT_FRAME_BYTES).await
+}
+
+/// Like [`connect`], and lets the server send frames of up to `frame_bytes`.
+pub(crate) async fn connect_with_frame_size(
+    endpoint: &str,
+    access: &Access,
+    frame_bytes: u32,
+) -> Result<Connection, BenchError> {
     let (stream, scheme, authority) = dial(endpoint, access).await?;
     let stream = TokioIo::new(BufReader::with_capacity(READ_BYTES, stream));
-    let (requests, connection) =
-        http2::Builder::new(TokioExecutor::new()).timer(TokioTimer::new()).handshake(stream).await.map_err(
-            |error| BenchError::Connect { endpoint: endpoint.to_owned(), text: with_sources(&error) },
-        )?;
+    let handshake = http2::Builder::new(TokioExecutor::new())
+        .timer(TokioTimer::new())
+        .max_frame_size(frame_bytes)
+        .handshake(stream)
+        .await;
+    let (requests, connection) = handshake
+        .map_err(|error| BenchError::Connect { endpoint: endpoint.to_owned(), text: with_sources(&error) })?;
     // If the connection fails, each request reports the error.
     tokio::spawn(connection);
     Ok(Connection { requests, scheme, authority, token: access.token.clone() })
@@ -217,8 +195,8 @@ async fn dial(endpoint: &str, access: &Access) -> Result<(Stream, Scheme, Author
     let url = if endpoint.contains("://") { endpoint.to_owned() } else { format!("http://{endpoint}") };
     let uri: Uri = url.parse().map_err(|error: InvalidUri| failed(error.to_string()))?;
     let scheme = uri.scheme().cloned().unwrap_or(Scheme::HTTP);
-    let authority = uri.authority().cloned().ok_or_else(|| failed("it names no host".to_owned()))?;
-    let connecting = tokio::time::timeout(CONNECT_MAX, access.dialer.http2(&uri)).await;
+    let authority = uri.authority().cloned().ok_or_else(|| failed("the URL has no host".to_owned()))?;
+    let connecting = tokio::time::timeout(CONNECT_TIMEOUT, access.dialer.http2(&uri)).await;
     let stream = connecting.map_err(|elapsed| failed(elapsed.to_string()))?;
     Ok((stream.map_err(|error| failed(error.to_string()))?, scheme, authority))
 }

@@ -57,7 +57,7 @@ pub struct Measured {
 
 /// Returns an empty histogram that covers one microsecond to ten minutes with three significant digits.
 pub fn histogram() -> Histogram<u64> {
-    Histogram::new_with_bounds(1, 600_000_000, 3).expect("the bounds are sound")
+    Histogram::new_with_bounds(1, 600_000_000, 3).expect("the bounds are valid")
 }
 
 /// Records a time in microseconds.
@@ -96,7 +96,7 @@ impl Measured {
         }
     }
 
-    fn note(&mut self, start: Instant, due: Instant, sent: Instant, result: Result<(), Status>) {
+    fn record_result(&mut self, start: Instant, due: Instant, sent: Instant, result: Result<(), Status>) {
         let now = Instant::now();
         self.elapsed = now - start;
         match result {
@@ -198,7 +198,7 @@ pub async fn drive<'a, W: Worker>(
                 while let Some((number, due)) = tickets.take().await {
                     let sent = Instant::now();
                     let result = worker.operate(number).await;
-                    measured.note(start, due, sent, result);
+                    measured.record_result(start, due, sent, result);
                 }
                 measured
             })
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_loop_ends_after_its_total_and_counts_errors_apart() {
+    fn a_closed_loop_ends_after_its_total_and_counts_errors_separately() {
         let plan = Plan { total: Some(10), duration: None, rate: None };
         let measured = run(vec![Slow(Duration::ZERO), Slow(Duration::ZERO)], plan);
         assert_eq!(measured.done(), 9);
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn an_open_loop_of_some_duration_has_the_operations_of_its_rate() {
+    fn an_open_loop_sends_rate_times_duration_operations() {
         let plan = Plan { total: None, duration: Some(Duration::from_millis(100)), rate: Some(500.0) };
         let measured = run(vec![Slow(Duration::ZERO), Slow(Duration::ZERO)], plan);
         assert_eq!(measured.done() + measured.errors.values().sum::<u64>(), 50);

@@ -14,8 +14,8 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tonic::Status;
 
-use crate::connection::BenchError;
 use crate::drive::Worker;
+use crate::error::BenchError;
 use crate::options::{HttpCall, LoadOptions};
 use crate::workload::Keys;
 
@@ -57,7 +57,7 @@ impl HttpWorker {
         let mut rng = Rng::derive(options.seed, &[number]);
         // Letters need no escaping, so the value has the same length in a form.
         let letters: String =
-            (0..options.val_size.most()).map(|_| char::from(b'a' + rng.below(26) as u8)).collect();
+            (0..options.val_size.max()).map(|_| char::from(b'a' + rng.below(26) as u8)).collect();
         let value = if call == HttpCall::JsonPut { STANDARD.encode(letters) } else { letters };
         Ok(Self { requests, address, call, keys, rng, value })
     }
@@ -90,11 +90,11 @@ impl HttpWorker {
             request = request.header(CONTENT_TYPE, kind);
         }
         let request = request.body(Full::from(body)).expect("keys of a load are plain text");
-        let gone = |error: hyper::Error| Status::unavailable(error.to_string());
-        self.requests.ready().await.map_err(gone)?;
-        let response = self.requests.send_request(request).await.map_err(gone)?;
+        let unavailable = |error: hyper::Error| Status::unavailable(error.to_string());
+        self.requests.ready().await.map_err(unavailable)?;
+        let response = self.requests.send_request(request).await.map_err(unavailable)?;
         let status = response.status();
-        let body = response.into_body().collect().await.map_err(gone)?.to_bytes();
+        let body = response.into_body().collect().await.map_err(unavailable)?.to_bytes();
         // The gateway also returns 200 for a range that matches no key.
         let found = self.call != HttpCall::JsonRange || body.windows(5).any(|part| part == b"\"kvs\"");
         match status.is_success() && found {

@@ -1,26 +1,35 @@
-//! Measuring: the load generator behind `cairn-bench`, and the in-memory cluster that the criterion
-//! benches drive.
+//! Benchmarks for Cairn, and the library behind `cairn-bench`.
 //!
-//! The load generator speaks etcd's gRPC API and nothing else, so that one program measures etcd and
-//! Cairn alike. It never reaches into a server; what it reports of one comes from `/proc`.
+//! - [`load::run`] runs one load, described by [`options::LoadOptions`], and returns a [`report::Report`].
+//!   [`drive`] schedules the operations of [`drive::Worker`]s in a closed or an open loop.
+//! - [`compare`] runs a table of loads on etcd and on Cairn and checks the ratios. [`testbed::Testbed`] starts the
+//!   servers for it.
+//! - [`scenario`] has the stress scenarios, such as a greedy client or a million keys.
+//! - [`world`] is the in-memory cluster for the Criterion benchmarks in `benches/`.
 //!
-//! Invariant: an operation counts as done only after its reply was read and was a success; everything
-//! else is an error in the report, by its text.
+//! The load generator uses only etcd's public API, so it measures etcd and Cairn in the same way. It reads a server's
+//! resource usage from `/proc`. The generator shares the machine with the servers, so loads use their own lean
+//! clients ([`unary`], [`connection`], [`http1`]) instead of the test clients of [`cairn_harness`].
+//!
+//! Invariant: an operation counts as done only after a successful response. Every other result is reported as an
+//! error with its message.
 
 pub mod access;
-mod answer;
 pub mod compare;
 pub mod connection;
 pub mod drive;
-mod guard;
+pub mod error;
+mod frames;
 pub mod http1;
 pub mod load;
 pub mod options;
-pub mod process;
+mod range_rows;
 pub mod report;
-pub mod server;
+pub mod scenario;
+pub mod security;
 pub mod session;
 pub mod size;
+pub mod testbed;
 pub mod unary;
 pub mod watch;
 pub mod workload;

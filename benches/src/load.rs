@@ -3,13 +3,13 @@
 use std::time::Instant;
 
 use cairn_core::rng::Rng;
+use cairn_harness::usage::{self, Usage};
 
-use crate::access::Access;
-use crate::connection::{BenchError, Connections, Link};
+use crate::connection::{Access, Connections, Link};
 use crate::drive::{Plan, drive};
+use crate::error::BenchError;
 use crate::http1::HttpWorker;
 use crate::options::{HttpCall, Kind, LoadOptions};
-use crate::process::{self, Usage};
 use crate::report::{Report, Used};
 use crate::session::{ConnectWorker, LeaseWorker, LockWorker};
 use crate::unary::Unary;
@@ -45,7 +45,7 @@ pub async fn run(kind: Kind, options: &LoadOptions) -> Result<Report, BenchError
         for client in clients {
             workers.push(LeaseWorker::open(connections.of(client), ttl).await?);
         }
-        let before = usage(options)?;
+        let before = read_usage(options)?;
         let measured = drive(workers, runtime, plan).await;
         return Ok(Report::new(kind, options, &measured, used(options, before, measured.done())?));
     }
@@ -53,7 +53,7 @@ pub async fn run(kind: Kind, options: &LoadOptions) -> Result<Report, BenchError
         let endpoints = options.endpoints.iter().cycle();
         let worker = |endpoint: &String| ConnectWorker::new(endpoint.clone(), access.clone());
         let workers = endpoints.take(options.clients).map(worker).collect();
-        let before = usage(options)?;
+        let before = read_usage(options)?;
         let measured = drive(workers, runtime, plan).await;
         return Ok(Report::new(kind, options, &measured, used(options, before, measured.done())?));
     }
@@ -63,18 +63,18 @@ pub async fn run(kind: Kind, options: &LoadOptions) -> Result<Report, BenchError
             let rng = Rng::derive(options.seed, &[client as u64]);
             workers.push(LockWorker::open(connections.of(client), keys.clone(), rng).await?);
         }
-        let before = usage(options)?;
+        let before = read_usage(options)?;
         let measured = drive(workers, runtime, plan).await;
         return Ok(Report::new(kind, options, &measured, used(options, before, measured.done())?));
     }
-    let Kind::Http(call) = kind else { unreachable!("the others were run") };
+    let Kind::Http(call) = kind else { unreachable!("all other kinds returned above") };
     let mut workers = Vec::with_capacity(options.clients);
     for (client, endpoint) in clients.zip(options.endpoints.iter().cycle()) {
         let (endpoint, keys, options) = (endpoint.clone(), keys.clone(), options.clone());
         let opening = async move { HttpWorker::open(&endpoint, call, keys, &options, client as u64).await };
         workers.push(runtime(client).spawn(opening).await.expect("connecting does not panic")?);
     }
-    let before = usage(options)?;
+    let before = read_usage(options)?;
     let measured = drive(workers, runtime, plan).await;
     Ok(Report::new(kind, options, &measured, used(options, before, measured.done())?))
 }
@@ -103,7 +103,7 @@ async fn run_kv(
         }
         _ => None,
     };
-    let before = usage(options)?;
+    let before = read_usage(options)?;
     let measured = drive(workers, |client| connections.runtime(client), plan).await;
     let watched = match (watchers, kind) {
         (Some(open), Kind::Watch { streams, watchers }) => {
@@ -140,32 +140,32 @@ pub async fn fill(kind: Kind, options: &LoadOptions) -> Result<(), BenchError> {
 }
 
 fn check(kind: Kind, options: &LoadOptions) -> Result<(), BenchError> {
-    let wrong = |text: &str| Err(BenchError::Options(text.to_owned()));
+    let invalid = |text: &str| Err(BenchError::Options(text.to_owned()));
     if options.clients == 0 || options.conns == 0 || options.endpoints.is_empty() {
-        return wrong("a load needs a client, a connection and an endpoint");
+        return invalid("a load needs a client, a connection and an endpoint");
     }
     if options.rate.is_some_and(|rate| rate <= 0.0 || !rate.is_finite()) {
-        return wrong("--rate must be above zero");
+        return invalid("--rate must be above zero");
     }
     match kind {
-        Kind::Watch { .. } if options.val_size.least() < 8 => {
-            wrong("a watch load needs values of 8 bytes or more, which hold the time")
+        Kind::Watch { .. } if options.val_size.min() < 8 => {
+            invalid("a watch load needs values of 8 bytes or more, for the timestamp")
         }
         Kind::Range { rows, .. } if rows == 0 || rows > options.keys => {
-            wrong("--rows must be between 1 and --keys")
+            invalid("--rows must be between 1 and --keys")
         }
-        Kind::Stm if options.keys < 2 => wrong("--keys must be 2 or more"),
+        Kind::Stm if options.keys < 2 => invalid("--keys must be 2 or more"),
         Kind::Txn { writes, .. } if u64::from(writes) > options.keys => {
-            wrong("--writes must not exceed --keys")
+            invalid("--writes must not exceed --keys")
         }
         _ => Ok(()),
     }
 }
 
 /// Returns the resource usage of this process and the summed usage of the servers.
-fn usage(options: &LoadOptions) -> Result<(Usage, Option<Usage>), BenchError> {
+fn read_usage(options: &LoadOptions) -> Result<(Usage, Option<Usage>), BenchError> {
     let of =
-        |pid| process::usage(pid).map_err(BenchError::io(format!("reading what process {pid} has used")));
+        |pid| usage::of(pid).map_err(BenchError::io(format!("reading the resource usage of process {pid}")));
     let servers = options.server_pids.iter().map(|pid| of(*pid)).collect::<Result<Vec<_>, _>>()?;
     Ok((of(std::process::id())?, servers.into_iter().reduce(|sum, one| sum + one)))
 }
@@ -175,7 +175,7 @@ fn used(
     before: (Usage, Option<Usage>),
     operations: u64,
 ) -> Result<(Used, Option<Used>), BenchError> {
-    let after = usage(options)?;
+    let after = read_usage(options)?;
     let server = before.1.zip(after.1).map(|(before, after)| Used::new(before, after, operations));
     Ok((Used::new(before.0, after.0, operations), server))
 }

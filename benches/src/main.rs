@@ -8,9 +8,11 @@ use std::process::ExitCode;
 // The generator allocates often, and the system allocator would take a seventh of its CPU time.
 use cairn_allocator as _;
 use cairn_benches::compare::{CompareOptions, compare};
-use cairn_benches::connection::BenchError;
+use cairn_benches::error::BenchError;
 use cairn_benches::load;
 use cairn_benches::options::{Consistency, HttpCall, Kind, LoadOptions};
+use cairn_benches::scenario::{Big, HalfOpen, Lists, Overload, Stalls};
+use cairn_harness::Binary;
 use clap::{Parser, Subcommand};
 
 /// Load generator and benchmarks for servers with etcd's API.
@@ -109,6 +111,23 @@ enum Command {
         #[command(flatten)]
         options: CompareOptions,
     },
+    #[command(flatten)]
+    Scenario(Scenario),
+}
+
+/// The stress scenarios. They start the server that `CAIRN_BIN` names, or else the workspace's `cairn`.
+#[derive(Debug, Subcommand)]
+enum Scenario {
+    /// Scenario: a million keys; measures memory, disk space, restarts, and puts during a full range.
+    Big(Big),
+    /// Scenario: many clients list all keys at once from a server with little memory; requires root.
+    Lists(Lists),
+    /// Scenario: one client sends twenty times the server's capacity while other clients keep working.
+    Overload(Overload),
+    /// Scenario: measures the slowest put during expensive requests and after a member was isolated.
+    Stalls(Stalls),
+    /// Scenario: thousands of connections never finish their TLS handshake while other clients keep working.
+    HalfOpen(HalfOpen),
 }
 
 #[tokio::main]
@@ -127,6 +146,7 @@ async fn main() -> ExitCode {
         Command::Connect { load } => (Kind::Connect, load),
         Command::Http { load, call } => (Kind::Http(call), load),
         Command::Compare { options } => return finish(run_comparison(&options).await),
+        Command::Scenario(scenario) => return finish(run_scenario(scenario).await),
     };
     finish(run_load(kind, &load).await)
 }
@@ -155,11 +175,25 @@ async fn run_load(kind: Kind, options: &LoadOptions) -> Result<u64, BenchError> 
 async fn run_comparison(options: &CompareOptions) -> Result<u64, BenchError> {
     let outcome = compare(options, |step| eprintln!("{step}")).await?;
     print!("{}", outcome.table());
-    if let Some(folder) = &options.results {
-        eprintln!("written: {}.*", outcome.write(folder)?.display());
+    if let Some(directory) = &options.results {
+        eprintln!("written: {}.*", outcome.write(directory)?.display());
     }
     // A quick run only shows that all rows work, so its figures are not checked.
     Ok(if options.quick { outcome.failed_runs() } else { outcome.failures() } as u64)
+}
+
+async fn run_scenario(scenario: Scenario) -> Result<u64, BenchError> {
+    let binary = Binary::under_test()?;
+    println!("binary: {} ({})", binary.path.display(), binary.label());
+    let figures = match scenario {
+        Scenario::Big(scenario) => scenario.run(&binary).await?,
+        Scenario::Lists(scenario) => scenario.run(&binary).await?,
+        Scenario::Overload(scenario) => scenario.run(&binary).await?,
+        Scenario::Stalls(scenario) => scenario.run(&binary).await?,
+        Scenario::HalfOpen(scenario) => scenario.run(&binary).await?,
+    };
+    println!("{figures}PASSED");
+    Ok(0)
 }
 
 fn json(report: &impl serde::Serialize) -> Result<serde_json::Value, BenchError> {

@@ -210,6 +210,6 @@ impl Kind {
 /// The string is not a valid duration.
 pub fn seconds(text: &str) -> Result<Duration, String> {
     let number = text.strip_suffix('s').unwrap_or(text);
-    let seconds: f64 = number.parse().map_err(|_| format!("{text} is no number of seconds"))?;
+    let seconds: f64 = number.parse().map_err(|_| format!("{text} is not a number of seconds"))?;
     Duration::try_from_secs_f64(seconds).map_err(|error| error.to_string())
 }

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
+use cairn_harness::usage::Usage;
 use comfy_table::{CellAlignment, Table, presets};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
 use crate::drive::Measured;
 use crate::options::{Kind, LoadOptions};
-use crate::process::Usage;
 use crate::watch::Watched;
 
 /// The number of reported quantiles per halving of the distance to 100%.
@@ -185,13 +185,13 @@ impl Report {
         if let Some(watch) = &self.watch_us {
             row("watch", watch);
         }
-        right(&mut table);
+        align_right(&mut table);
         text.push_str(&format!("{table}\n"));
         if let [.., _] = self.per_second[..]
             && let Some(whole) = self.per_second.get(..self.per_second.len() - 1)
             && let (Some(least), Some(most)) = (whole.iter().min(), whole.iter().max())
         {
-            text.push_str(&format!("per second: least {least}, most {most}\n"));
+            text.push_str(&format!("per second: min {least}, max {most}\n"));
         }
         for (name, used) in [("generator", Some(self.generator)), ("server", self.server)] {
             if let Some(used) = used {
@@ -224,7 +224,7 @@ pub fn plain_table(header: &[&str]) -> Table {
 }
 
 /// Right-aligns all columns of a finished table except the first.
-pub fn right(table: &mut Table) {
+pub fn align_right(table: &mut Table) {
     for column in table.column_iter_mut().skip(1) {
         column.set_cell_alignment(CellAlignment::Right);
     }
@@ -238,7 +238,7 @@ mod tests {
     use crate::drive::{histogram, record};
 
     #[test]
-    fn a_report_names_its_numbers() {
+    fn a_report_renders_as_text_and_json() {
         let mut latency = histogram();
         for micros in 1..=1000 {
             record(&mut latency, Duration::from_micros(micros));
@@ -258,8 +258,7 @@ mod tests {
         assert_eq!(report.throughput, 500.0);
         assert_eq!((report.latency_us.p50, report.latency_us.p99), (500, 990));
         let table = report.table();
-        for part in ["500/s", "2 errors", "50.0 us CPU/op", "RSS 3.0 MiB", "2 x Unavailable: x", "least 600"]
-        {
+        for part in ["500/s", "2 errors", "50.0 us CPU/op", "RSS 3.0 MiB", "2 x Unavailable: x", "min 600"] {
             assert!(table.contains(part), "{part} is not in {table}");
         }
         let json = serde_json::to_value(&report).unwrap();
@@ -269,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_closed_loop_is_corrected_for_what_it_did_not_ask_meanwhile() {
+    fn a_closed_loop_is_corrected_for_coordinated_omission() {
         let mut latency = histogram();
         for _ in 0..999 {
             record(&mut latency, Duration::from_millis(1));

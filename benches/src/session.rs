@@ -1,5 +1,6 @@
 //! Load clients for lease renewals, locks and new connections.
 
+use cairn_core::rng::Rng;
 use cairn_net::proto::etcdserverpb::kv_client::KvClient;
 use cairn_net::proto::etcdserverpb::lease_client::LeaseClient;
 use cairn_net::proto::etcdserverpb::{
@@ -11,12 +12,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::access::Access;
-use crate::connection::{BenchError, Connection, connect};
+use crate::connection::{Access, Connection, READY, connect};
 use crate::drive::Worker;
-use crate::guard::READY;
+use crate::error::BenchError;
 use crate::workload::Keys;
-use cairn_core::rng::Rng;
 
 /// A client that connects, reads one key and disconnects.
 #[derive(Debug)]
@@ -62,7 +61,7 @@ impl LeaseWorker {
         let (requests, outgoing) = mpsc::channel(4);
         // etcd sends the stream's response headers only with the first response.
         let first = requests.send(LeaseKeepAliveRequest { id }).await;
-        first.expect("the receiver is right here");
+        first.expect("the receiver is still in scope");
         let opened = client.lease_keep_alive(ReceiverStream::new(outgoing)).await;
         let responses = opened.map_err(BenchError::prepare("opening a keepalive stream"))?.into_inner();
         let mut worker = Self { id, requests, responses };
@@ -73,7 +72,7 @@ impl LeaseWorker {
     async fn receive(&mut self) -> Result<(), Status> {
         match self.responses.message().await? {
             Some(response) if response.ttl > 0 => Ok(()),
-            Some(_) => Err(Status::not_found("the lease is gone")),
+            Some(_) => Err(Status::not_found("the lease has expired")),
             None => Err(Status::unavailable("the keepalive stream ended")),
         }
     }

@@ -11,47 +11,47 @@ use cairn_core::rng::Rng;
 use crate::zipf::Zipf;
 
 /// The largest size: more than any server accepts, but small enough to allocate.
-const MOST: usize = 64 << 20;
+const BYTES_MAX: usize = 64 << 20;
 
 /// A fixed size or a distribution of sizes.
 #[derive(Clone, Copy, Debug)]
 pub struct Size {
-    least: usize,
-    most: usize,
+    min: usize,
+    max: usize,
     zipf: Option<(f64, Zipf)>,
 }
 
 impl Size {
     /// Creates a fixed size.
     pub const fn fixed(size: usize) -> Self {
-        Self { least: size, most: size, zipf: None }
+        Self { min: size, max: size, zipf: None }
     }
 
     /// Returns the smallest size.
-    pub fn least(&self) -> usize {
-        self.least
+    pub fn min(&self) -> usize {
+        self.min
     }
 
     /// Returns the largest size.
-    pub fn most(&self) -> usize {
-        self.most
+    pub fn max(&self) -> usize {
+        self.max
     }
 
     /// Draws a size.
     pub fn pick(&self, rng: &mut Rng) -> usize {
-        let sizes = (self.most - self.least) as u64 + 1;
+        let sizes = (self.max - self.min) as u64 + 1;
         let above = match &self.zipf {
             _ if sizes == 1 => 0,
             None => rng.below(sizes),
             Some((_, zipf)) => zipf.pick(rng),
         };
-        self.least + above as usize
+        self.min + above as usize
     }
 }
 
 impl PartialEq for Size {
     fn eq(&self, other: &Self) -> bool {
-        let parts = |size: &Self| (size.least, size.most, size.zipf.map(|(exponent, _)| exponent));
+        let parts = |size: &Self| (size.min, size.max, size.zipf.map(|(exponent, _)| exponent));
         parts(self) == parts(other)
     }
 }
@@ -64,38 +64,38 @@ impl FromStr for Size {
             Some((bounds, exponent)) => (bounds, Some(exponent)),
             None => (text, None),
         };
-        let (least, most) = bounds.split_once('-').unwrap_or((bounds, bounds));
+        let (min, max) = bounds.split_once('-').unwrap_or((bounds, bounds));
         let bytes = |text: &str| {
-            text.parse().map_err(|_| format!("{text:?} is no number of bytes")).and_then(
-                |bytes| match bytes {
-                    ..=MOST => Ok(bytes),
-                    _ => Err(format!("{bytes} bytes are more than {MOST}")),
-                },
-            )
+            text.parse().map_err(|_| format!("{text:?} is not a number of bytes")).and_then(|bytes| {
+                match bytes {
+                    ..=BYTES_MAX => Ok(bytes),
+                    _ => Err(format!("{bytes} bytes exceed the maximum of {BYTES_MAX}")),
+                }
+            })
         };
-        let (least, most) = (bytes(least)?, bytes(most)?);
-        if least > most {
-            return Err(format!("{least} is more than {most}"));
+        let (min, max) = (bytes(min)?, bytes(max)?);
+        if min > max {
+            return Err(format!("the minimum {min} exceeds the maximum {max}"));
         }
         let zipf = match exponent {
             None => None,
             Some(text) => {
-                let exponent: f64 = text.parse().map_err(|_| format!("{text:?} is no exponent"))?;
+                let exponent: f64 = text.parse().map_err(|_| format!("{text:?} is not an exponent"))?;
                 if !(exponent > 0.0 && exponent < 1.0) {
                     return Err(format!("the exponent {exponent} must be between 0 and 1"));
                 }
-                Some((exponent, Zipf::new((most - least) as u64 + 1, exponent)))
+                Some((exponent, Zipf::new((max - min) as u64 + 1, exponent)))
             }
         };
-        Ok(Self { least, most, zipf })
+        Ok(Self { min, max, zipf })
     }
 }
 
 impl fmt::Display for Size {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}", self.least)?;
-        if self.most != self.least {
-            write!(f, "-{}", self.most)?;
+        write!(f, "{}", self.min)?;
+        if self.max != self.min {
+            write!(f, "-{}", self.max)?;
         }
         if let Some((exponent, _)) = self.zipf {
             write!(f, ":{exponent}")?;
@@ -124,14 +124,14 @@ mod tests {
     }
 
     #[test]
-    fn zipf_prefers_small_ones() {
+    fn zipf_prefers_small_sizes() {
         let mean = |text: &str| draw(text).iter().sum::<usize>() / 10_000;
         assert!((480..520).contains(&mean("0-1000")), "{}", mean("0-1000"));
         assert!(mean("0-1000:0.99") < 200, "{}", mean("0-1000:0.99"));
     }
 
     #[test]
-    fn what_is_written_is_read_again_and_nonsense_is_refused() {
+    fn sizes_round_trip_and_invalid_sizes_are_rejected() {
         for text in ["16", "16-64", "16-64:0.5"] {
             assert_eq!(text.parse::<Size>().unwrap().to_string(), text);
         }

@@ -25,14 +25,16 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 use tonic::Status;
 
-const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-const HEAD_BYTES: usize = 9;
+use crate::frames::{
+    ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, FRAME_HEADER_BYTES, GOAWAY, HEADERS, PADDED, PING,
+    PREFACE, PREFIX_BYTES, PRIORITY, RST_STREAM, SETTINGS, WINDOW_BYTES, WINDOW_UPDATE, frame, grpc_message,
+};
+
 const HEADER_BYTES_MAX: usize = 1 << 20;
 const READ_BYTES: usize = 64 << 10;
 /// The largest frame that every server accepts.
 const FRAME_BYTES_MAX: usize = 16 << 10;
-/// HTTP/2's initial flow-control window of a connection and of a stream.
-const WINDOW_BYTES: i64 = 65_535;
+
 /// The receive window. It is so large that no response waits for flow control.
 const GRANTED_BYTES: u32 = i32::MAX as u32;
 /// The connection's receive window is replenished after this many bytes.
@@ -42,23 +44,7 @@ const TABLE_BYTES: usize = 4096;
 const ENTRY_BYTES: usize = 32;
 /// The number of entries in HPACK's static table.
 const STATIC_ENTRIES: usize = 61;
-/// The length of a gRPC message's prefix: a compression flag and the message length.
-const PREFIX_BYTES: usize = 5;
-
-// Frame types, flags and settings.
-const DATA: u8 = 0;
-const HEADERS: u8 = 1;
-const RST_STREAM: u8 = 3;
-const SETTINGS: u8 = 4;
-const PING: u8 = 6;
-const GOAWAY: u8 = 7;
-const WINDOW_UPDATE: u8 = 8;
-const CONTINUATION: u8 = 9;
-const ACK: u8 = 1;
-const END_STREAM: u8 = 1;
-const END_HEADERS: u8 = 4;
-const PADDED: u8 = 8;
-const PRIORITY: u8 = 0x20;
+/// The identifiers of SETTINGS_HEADER_TABLE_SIZE and SETTINGS_INITIAL_WINDOW_SIZE.
 const SETTING_TABLE: u16 = 1;
 const SETTING_WINDOW: u16 = 4;
 
@@ -71,7 +57,7 @@ struct Callers(Arc<Mutex<Shared>>);
 impl Drop for Callers {
     fn drop(&mut self) {
         let mut shared = lock(&self.0);
-        shared.ended.get_or_insert_with(|| Status::cancelled("nobody calls any more"));
+        shared.closed.get_or_insert_with(|| Status::cancelled("the client was dropped"));
         shared.wake();
     }
 }
@@ -82,7 +68,7 @@ impl std::fmt::Debug for Unary {
     }
 }
 
-type Answer = Result<Bytes, Status>;
+type Response = Result<Bytes, Status>;
 
 struct Shared {
     /// The headers of every request, except the path.
@@ -101,7 +87,7 @@ struct Shared {
     /// Wakes the connection's task.
     task: Option<Waker>,
     /// The reason why the connection has closed.
-    ended: Option<Status>,
+    closed: Option<Status>,
 }
 
 struct Sending {
@@ -113,19 +99,11 @@ struct Sending {
 
 struct Waiting {
     message: Vec<u8>,
-    answer: oneshot::Sender<Answer>,
-}
-
-fn frame(out: &mut Vec<u8>, kind: u8, flags: u8, stream: u32, payload: &[u8]) {
-    let len = u32::try_from(payload.len()).expect("a frame is short");
-    out.extend_from_slice(&len.to_be_bytes()[1..]);
-    out.extend([kind, flags]);
-    out.extend(stream.to_be_bytes());
-    out.extend_from_slice(payload);
+    responder: oneshot::Sender<Response>,
 }
 
 /// Appends an HPACK string literal: the length as an integer with a 7-bit prefix, then the bytes.
-fn text(block: &mut Vec<u8>, text: &[u8]) {
+fn string_literal(block: &mut Vec<u8>, text: &[u8]) {
     match text.len() {
         len @ ..127 => block.push(len as u8),
         len => {
@@ -172,7 +150,7 @@ impl Unary {
             stream_window: WINDOW_BYTES,
             waiting: HashMap::new(),
             task: None,
-            ended: None,
+            closed: None,
         }));
         tokio::spawn(serve(shared.clone(), stream));
         Self(Arc::new(Callers(shared)))
@@ -182,14 +160,11 @@ impl Unary {
     ///
     /// # Errors
     /// The server returns an error, or the connection has closed.
-    pub async fn call(&self, path: &'static str, request: &impl Message) -> Answer {
-        let (answer, answered) = oneshot::channel();
-        let mut body = Vec::with_capacity(PREFIX_BYTES + request.encoded_len());
-        body.push(0);
-        body.extend(u32::try_from(request.encoded_len()).expect("a request is short").to_be_bytes());
-        request.encode(&mut body).expect("a vector grows");
-        lock(&self.0.0).send(path, body, answer)?;
-        answered.await.unwrap_or_else(|_| Err(Status::unavailable("the connection has ended")))
+    pub async fn call(&self, path: &'static str, request: &impl Message) -> Response {
+        let (responder, response) = oneshot::channel();
+        let body = grpc_message(request);
+        lock(&self.0.0).send(path, body, responder)?;
+        response.await.unwrap_or_else(|_| Err(Status::unavailable("the connection has closed")))
     }
 }
 
@@ -202,10 +177,10 @@ impl Shared {
         &mut self,
         path: &'static str,
         body: Vec<u8>,
-        answer: oneshot::Sender<Answer>,
+        responder: oneshot::Sender<Response>,
     ) -> Result<(), Status> {
-        if let Some(ended) = &self.ended {
-            return Err(ended.clone());
+        if let Some(closed) = &self.closed {
+            return Err(closed.clone());
         }
         let stream = self.next_stream;
         self.next_stream += 2;
@@ -217,7 +192,7 @@ impl Shared {
         self.fields = fields;
         frame(&mut self.out, HEADERS, END_HEADERS, stream, &block);
         self.sending.push_back(Sending { stream, body, sent: 0, window: self.stream_window });
-        self.waiting.insert(stream, Waiting { message: Vec::new(), answer });
+        self.waiting.insert(stream, Waiting { message: Vec::new(), responder });
         self.send_bodies();
         self.wake();
         Ok(())
@@ -234,14 +209,14 @@ impl Shared {
     fn field(&mut self, block: &mut Vec<u8>, name: &'static str, value: &str) {
         if let Some(at) = self.table.iter().position(|entry| entry.0 == name && entry.1 == value) {
             let index = STATIC_ENTRIES + self.table.len() - at;
-            block.push(0x80 | u8::try_from(index).expect("there are a few headers"));
+            block.push(0x80 | u8::try_from(index).expect("the table has few entries"));
             return;
         }
         let bytes = self.table_bytes + name.len() + value.len() + ENTRY_BYTES;
         let fits = bytes <= TABLE_BYTES;
         block.push(if fits { 0x40 } else { 0 });
-        text(block, name.as_bytes());
-        text(block, value.as_bytes());
+        string_literal(block, name.as_bytes());
+        string_literal(block, value.as_bytes());
         if fits {
             self.table_bytes = bytes;
             self.table.push((name, value.to_owned()));
@@ -271,11 +246,11 @@ impl Shared {
         });
     }
 
-    fn end(&mut self, why: Status) {
+    fn end(&mut self, reason: Status) {
         for (_, waiting) in self.waiting.drain() {
-            let _ = waiting.answer.send(Err(why.clone()));
+            let _ = waiting.responder.send(Err(reason.clone()));
         }
-        self.ended.get_or_insert(why);
+        self.closed.get_or_insert(reason);
     }
 }
 
@@ -301,14 +276,14 @@ async fn serve(connection: Arc<Mutex<Shared>>, stream: impl AsyncRead + AsyncWri
         taken: 0,
     };
     let (mut buffer, mut writing, mut written) = (vec![0; READ_BYTES], Vec::new(), 0);
-    let why = poll_fn(|cx| {
+    let reason = poll_fn(|cx| {
         loop {
             let was_read = match read(stream.as_mut(), cx, &mut buffer) {
                 Poll::Ready(Ok(0)) => return Poll::Ready("the server has closed the connection".to_owned()),
                 Poll::Ready(Ok(len)) => {
                     incoming.bytes.extend_from_slice(&buffer[..len]);
-                    if let Err(why) = incoming.take(&mut lock(&connection)) {
-                        return Poll::Ready(why);
+                    if let Err(reason) = incoming.take(&mut lock(&connection)) {
+                        return Poll::Ready(reason);
                     }
                     true
                 }
@@ -324,8 +299,8 @@ async fn serve(connection: Arc<Mutex<Shared>>, stream: impl AsyncRead + AsyncWri
                 // writing.
                 shared.task = writing.is_empty().then(|| cx.waker().clone());
                 if writing.is_empty() && !was_read {
-                    return match &shared.ended {
-                        Some(ended) => Poll::Ready(ended.message().to_owned()),
+                    return match &shared.closed {
+                        Some(closed) => Poll::Ready(closed.message().to_owned()),
                         None => Poll::Pending,
                     };
                 }
@@ -344,7 +319,7 @@ async fn serve(connection: Arc<Mutex<Shared>>, stream: impl AsyncRead + AsyncWri
         }
     })
     .await;
-    lock(&connection).end(Status::unavailable(why));
+    lock(&connection).end(Status::unavailable(reason));
 }
 
 fn read(
@@ -361,7 +336,7 @@ impl Incoming {
     fn take(&mut self, shared: &mut Shared) -> Result<(), String> {
         let mut bytes = std::mem::take(&mut self.bytes);
         let mut rest = &bytes[..];
-        while let Some((head, after)) = rest.split_first_chunk::<HEAD_BYTES>() {
+        while let Some((head, after)) = rest.split_first_chunk::<FRAME_HEADER_BYTES>() {
             let [a, b, c, kind, flags, stream @ ..] = *head;
             let len = u32::from_be_bytes([0, a, b, c]) as usize;
             let Some((payload, after)) = after.split_at_checked(len) else { break };
@@ -383,7 +358,7 @@ impl Incoming {
     ) -> Result<(), String> {
         let number = |at: usize| {
             let bytes = payload.get(at..at + 4).and_then(|bytes| bytes.try_into().ok());
-            bytes.map(u32::from_be_bytes).ok_or("a frame is cut".to_owned())
+            bytes.map(u32::from_be_bytes).ok_or("a frame is truncated".to_owned())
         };
         match kind {
             DATA => {
@@ -410,7 +385,7 @@ impl Incoming {
             HEADERS => {
                 let block = unpadded(flags, payload)?;
                 let priority = if flags & PRIORITY == 0 { 0 } else { 5 };
-                self.block = block.get(priority..).ok_or("a frame is cut")?.to_vec();
+                self.block = block.get(priority..).ok_or("a frame is truncated")?.to_vec();
                 self.ends_stream = flags & END_STREAM != 0;
                 if flags & END_HEADERS != 0 {
                     self.headers(shared, stream)?;
@@ -424,7 +399,8 @@ impl Incoming {
             }
             RST_STREAM => {
                 if let Some(waiting) = shared.waiting.remove(&stream) {
-                    let _ = waiting.answer.send(Err(Status::unavailable("the server has reset the stream")));
+                    let _ =
+                        waiting.responder.send(Err(Status::unavailable("the server has reset the stream")));
                 }
             }
             SETTINGS if flags & ACK == 0 => {
@@ -437,9 +413,7 @@ impl Incoming {
                             shared.sending.iter_mut().for_each(|sending| sending.window += change);
                         }
                         SETTING_TABLE if (value as usize) < TABLE_BYTES => {
-                            return Err(
-                                "the server's table of headers is smaller than the default".to_owned()
-                            );
+                            return Err("the server's HPACK table is smaller than the default".to_owned());
                         }
                         _ => {}
                     }
@@ -448,7 +422,7 @@ impl Incoming {
                 shared.send_bodies();
             }
             PING if flags & ACK == 0 => frame(&mut shared.out, PING, ACK, 0, payload),
-            GOAWAY => return Err("the server closes the connection".to_owned()),
+            GOAWAY => return Err("the server sent GOAWAY".to_owned()),
             WINDOW_UPDATE => {
                 let more = i64::from(number(0)?);
                 if stream == 0 {
@@ -473,36 +447,36 @@ impl Incoming {
         if self.ends_stream
             && let Some(waiting) = shared.waiting.remove(&stream)
         {
-            let answer = match waiting.message.len() {
-                _ if !ok => Err(refusal(&fields)),
-                ..PREFIX_BYTES => Err(Status::internal("the answer has no message")),
+            let response = match waiting.message.len() {
+                _ if !ok => Err(error_status(&fields)),
+                ..PREFIX_BYTES => Err(Status::internal("the response has no message")),
                 _ => {
                     let mut message = Bytes::from(waiting.message);
                     message.advance(PREFIX_BYTES);
                     Ok(message)
                 }
             };
-            let _ = waiting.answer.send(answer);
+            let _ = waiting.responder.send(response);
         }
         Ok(())
     }
 }
 
 /// Converts the trailers of a failed call to a status.
-fn refusal(fields: &[Field]) -> Status {
+fn error_status(fields: &[Field]) -> Status {
     let pairs = fields.iter().filter_map(|field| {
         let name = HeaderName::from_bytes(&field.name).ok()?;
         Some((name, HeaderValue::from_bytes(&field.value).ok()?))
     });
     let status = Status::from_header_map(&HeaderMap::from_iter(pairs));
-    status.unwrap_or_else(|| Status::unknown("the answer has no status"))
+    status.unwrap_or_else(|| Status::unknown("the response has no status"))
 }
 
 fn unpadded(flags: u8, payload: &[u8]) -> Result<&[u8], String> {
     if flags & PADDED == 0 {
         return Ok(payload);
     }
-    let (padding, rest) = payload.split_first().ok_or("a frame is cut")?;
-    let len = rest.len().checked_sub(usize::from(*padding)).ok_or("a frame is cut")?;
+    let (padding, rest) = payload.split_first().ok_or("a frame is truncated")?;
+    let len = rest.len().checked_sub(usize::from(*padding)).ok_or("a frame is truncated")?;
     Ok(&rest[..len])
 }

@@ -18,11 +18,12 @@ use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
 
-use crate::connection::{BenchError, Connection, Connections};
+use crate::connection::{Connection, Connections};
 use crate::drive::{histogram, record};
+use crate::error::BenchError;
 
 /// At the end of a load, outstanding events count as lost if no event arrives for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(10);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The watchers' measurements.
 #[derive(Clone, Debug)]
@@ -75,7 +76,7 @@ impl Watchers {
     /// Waits for `expected` events, closes the streams and returns their measurements.
     pub async fn finish(self, expected: u64) -> Watched {
         let mut last = (self.received.load(Ordering::Relaxed), Instant::now());
-        while last.0 < expected && last.1.elapsed() < SILENCE_MAX {
+        while last.0 < expected && last.1.elapsed() < EVENT_TIMEOUT {
             tokio::time::sleep(Duration::from_millis(5)).await;
             let received = self.received.load(Ordering::Relaxed);
             if received != last.0 {
@@ -105,7 +106,7 @@ async fn open(channel: Connection, watchers: usize, range: &(Bytes, Bytes)) -> R
         let (key, range_end) = range.clone();
         let create = WatchCreateRequest { key, range_end, ..WatchCreateRequest::default() };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        requests.send(request).await.expect("the receiver is right here");
+        requests.send(request).await.expect("the receiver is still in scope");
     }
     let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
     let opened = client.watch(ReceiverStream::new(outgoing)).await;
@@ -113,7 +114,7 @@ async fn open(channel: Connection, watchers: usize, range: &(Bytes, Bytes)) -> R
     for _ in 0..watchers {
         let response = responses.message().await.map_err(BenchError::prepare("creating a watcher"))?;
         if !response.as_ref().is_some_and(|response| response.created && !response.canceled) {
-            return Err(BenchError::Options(format!("a watcher was refused: {response:?}")));
+            return Err(BenchError::Failed(format!("a watcher was rejected: {response:?}")));
         }
     }
     Ok(Stream { requests, responses })

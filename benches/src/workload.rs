@@ -12,10 +12,11 @@ use cairn_net::proto::etcdserverpb::{
 use prost::Message;
 use tonic::Status;
 
-use crate::answer;
-use crate::connection::{BenchError, RANGE};
+use crate::connection::RANGE;
 use crate::drive::Worker;
+use crate::error::BenchError;
 use crate::options::{Consistency, Kind, LoadOptions};
+use crate::range_rows;
 use crate::size::Size;
 use crate::unary::Unary;
 use crate::zipf::Zipf;
@@ -49,11 +50,11 @@ impl Keys {
     /// # Errors
     /// The key size is too small for the number of keys, or the Zipf exponent is out of range.
     pub fn new(options: &LoadOptions) -> Result<Self, BenchError> {
-        let digits = options.key_size.least().saturating_sub(options.prefix.len());
+        let digits = options.key_size.min().saturating_sub(options.prefix.len());
         let needed = options.keys.saturating_sub(1).max(1).ilog10() as usize + 1;
         if options.keys == 0 || digits < needed {
             return Err(BenchError::Options(format!(
-                "{} keys that begin with {:?} need {} bytes each, not {}",
+                "{} keys with the prefix {:?} need {} bytes each, not {}",
                 options.keys,
                 options.prefix,
                 options.prefix.len() + needed,
@@ -126,7 +127,7 @@ impl KvWorker {
     ) -> Self {
         let mut rng = Rng::derive(options.seed, &[number]);
         let val_size = options.val_size;
-        let value = (0..val_size.most()).map(|_| rng.next_u64() as u8).collect::<Vec<u8>>().into();
+        let value = (0..val_size.max()).map(|_| rng.next_u64() as u8).collect::<Vec<u8>>().into();
         Self { server, kind, keys, rng, value, val_size, epoch }
     }
 
@@ -172,8 +173,8 @@ impl KvWorker {
         let mut range = self.range(number, rows);
         range.serializable = consistency == Consistency::S;
         let found = self.server.call(RANGE, &range).await?;
-        let found = answer::rows(&found).ok_or_else(|| Status::internal("the answer is no message"))?;
-        if found == rows { Ok(()) } else { Err(Status::not_found("keys that were written are not there")) }
+        let found = range_rows::count(&found).ok_or_else(|| Status::internal("the response is malformed"))?;
+        if found == rows { Ok(()) } else { Err(Status::not_found("keys that were written are missing")) }
     }
 
     /// Runs one STM transaction. The second key is read at the revision of the first read, as etcd's client
@@ -250,7 +251,7 @@ impl Worker for KvWorker {
                 let txn = self.txn(operation, reads, writes);
                 match self.succeeds(&txn).await? {
                     true => Ok(()),
-                    false => Err(Status::failed_precondition("a compare that holds did not")),
+                    false => Err(Status::failed_precondition("a comparison failed unexpectedly")),
                 }
             }
             Kind::Stm => self.stm(operation).await,
@@ -292,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_of_many_sizes_keep_theirs_and_their_order() {
+    fn variable_size_keys_are_stable_and_ordered() {
         let key_size = "12-40".parse().unwrap();
         let keys = Keys::new(&LoadOptions { keys: 1000, key_size, ..LoadOptions::default() }).unwrap();
         let all: Vec<Bytes> = (0..1000).map(|number| keys.key(number)).collect();
@@ -304,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn sequential_keys_go_round_and_random_ones_repeat_with_the_seed() {
+    fn sequential_keys_wrap_and_random_keys_depend_on_the_seed() {
         let options = LoadOptions { keys: 10, ..LoadOptions::default() };
         let sequential = Keys::new(&LoadOptions { sequential: true, ..options.clone() }).unwrap();
         let mut rng = Rng::new(1);

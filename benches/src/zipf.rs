@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn low_keys_are_drawn_as_the_law_says() {
+    fn keys_follow_the_zipf_distribution() {
         let (zipf, mut rng) = (Zipf::new(1000, 0.99), Rng::new(1));
         let mut drawn = vec![0_u32; 1000];
         for _ in 0..100_000 {

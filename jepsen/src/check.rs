@@ -12,8 +12,9 @@ use cairn_checkers::{
     Action, Body, Change, Compare, Keys, Kv, Operation, Outcome, Replay, Verdicts, durability, revision_order,
 };
 
-use crate::client::Event;
 use crate::report;
+use cairn_harness::client::{Event, text};
+use cairn_net::proto::mvccpb;
 
 /// The key that all writers increment by compare-and-swap.
 pub const COUNTER: &str = "cairn-jepsen/counter";
@@ -66,8 +67,8 @@ impl fmt::Display for Op {
         let (start, end) = (self.start as f64 / 1e6, self.end as f64 / 1e6);
         write!(f, "{start:>10.2}..{end:<10.2} ms writer {:>2} ", self.writer)?;
         // Values are padded with dots, which would only lengthen the line.
-        let text = format!("{} {} {:?} -> {:?}", self.endpoint, self.key, self.kind, self.known);
-        f.write_str(&text.replace("....", ""))
+        let line = format!("{} {} {:?} -> {:?}", self.endpoint, self.key, self.kind, self.known);
+        f.write_str(&line.replace("....", ""))
     }
 }
 
@@ -103,9 +104,9 @@ pub struct Summary {
 /// Returns the first violation found.
 pub fn check(ops: &[Op], events: &[Event], state: &[Kv]) -> Result<Summary, Violation> {
     let mut verdicts = Verdicts::default();
-    let judged = judge(&operations(ops), events, state, &mut verdicts);
-    report::verdicts(verdicts, judged.as_ref().err());
-    let effects = judged.map_err(|violation| around(ops, &violation))?;
+    let checked = run_checkers(&operations(ops), events, state, &mut verdicts);
+    report::verdicts(verdicts, checked.as_ref().err());
+    let effects = checked.map_err(|violation| around(ops, &violation))?;
     let mut summary = Summary { events: events.len(), ..Summary::default() };
     for (op, effect) in ops.iter().zip(effects) {
         match &op.known {
@@ -122,7 +123,7 @@ pub fn check(ops: &[Op], events: &[Event], state: &[Kv]) -> Result<Summary, Viol
 }
 
 /// Runs all checkers and returns the revision at which each operation took effect, if it did.
-fn judge(
+fn run_checkers(
     operations: &[Operation],
     events: &[Event],
     state: &[Kv],
@@ -130,18 +131,30 @@ fn judge(
 ) -> Result<Vec<Option<i64>>, cairn_checkers::Violation> {
     let changes: Vec<Change> = events.iter().map(change).collect();
     let replay =
-        verdicts.note("changes follow each other", "changes", Replay::new(&changes), |_| changes.len())?;
+        verdicts.note("revisions are consecutive", "changes", Replay::new(&changes), |_| changes.len())?;
     let effects = durability::effects(operations, &replay);
-    let effects = verdicts.note("durability of answered writes", "operations", effects, Vec::len)?;
+    let effects = verdicts.note("durability of acknowledged writes", "operations", effects, Vec::len)?;
     let compared = revision_order::check(operations, &effects, &replay);
-    verdicts.note(revision_order::RULE, "answers", compared, |count| *count)?;
-    verdicts.note("the last state", "keys", durability::state(state, &replay), |()| state.len())?;
+    verdicts.note(revision_order::RULE, "responses", compared, |count| *count)?;
+    verdicts.note("the final state", "keys", durability::state(state, &replay), |()| state.len())?;
     Ok(effects)
 }
 
 /// Converts a load's history to the checkers' representation.
 pub fn operations(ops: &[Op]) -> Vec<Operation> {
     ops.iter().zip(0..).map(operation).collect()
+}
+
+/// Converts a key from a response to the checkers' representation.
+pub fn kv(kv: &mvccpb::KeyValue) -> Kv {
+    Kv {
+        key: text(&kv.key),
+        value: text(&kv.value),
+        create_revision: kv.create_revision,
+        mod_revision: kv.mod_revision,
+        version: kv.version,
+        lease: kv.lease,
+    }
 }
 
 fn change(event: &Event) -> Change {
@@ -210,7 +223,7 @@ fn around(ops: &[Op], violation: &cairn_checkers::Violation) -> Violation {
     same.sort_by_key(|op| op.start.abs_diff(center.start));
     same.truncate(12);
     let mut around = format!("the operation: {center}\n");
-    for (title, mut list) in [("near it in time:", near), ("on its key:", same)] {
+    for (title, mut list) in [("operations close in time:", near), ("operations on the same key:", same)] {
         list.sort_by_key(|op| op.start);
         around += title;
         around.push('\n');
@@ -222,5 +235,4 @@ fn around(ops: &[Op], violation: &cairn_checkers::Violation) -> Violation {
 }
 
 #[cfg(test)]
-#[path = "check_tests.rs"]
 mod tests;

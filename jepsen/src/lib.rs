@@ -1,19 +1,22 @@
-//! Real server processes under faults, with checkers.
+//! Fault scenarios for real server processes, in the style of Jepsen.
 //!
-//! Everything here drives a server binary from outside, over its sockets, signals and files, so the
-//! same scenarios run against Cairn and against etcd itself. Nothing here links the server.
+//! A scenario starts a cluster with [`cairn_harness`], runs concurrent clients, injects faults and then checks the
+//! clients' history. It uses only a server's sockets, signals and files, so most scenarios run against both Cairn
+//! and etcd.
 //!
-//! Readiness is always polled; a sleep only paces a poll or a fault. A request is attempted once
-//! and an outcome that is not known is recorded as such: a retry would hide what is being tested.
+//! - [`scenario`] has one type per scenario, such as [`scenario::KillLeader`]. Its fields are the scenario's flags.
+//! - [`load::Load`] runs the writers and records every operation.
+//! - [`control`] starts and kills members and records these events.
+//! - [`verify`] collects the members' final state, and [`check`] runs the checkers of `cairn-checkers` on it.
+//! - [`report`] writes the history, the faults and the verdicts as an HTML page.
+//!
+//! Scenarios poll for readiness and sleep only to pace a load. A writer sends each request once and records an
+//! unknown outcome as such, because a retry would hide the behaviour under test.
 
 pub mod check;
-pub mod client;
-pub mod cluster;
-pub mod failure;
+pub mod control;
 pub mod load;
-pub mod process;
 pub mod proxy;
 pub mod report;
 pub mod scenario;
-
-pub use failure::{Failure, Figures};
+pub mod verify;

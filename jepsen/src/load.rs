@@ -8,19 +8,37 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::{Duration, Instant};
 
+use cairn_core::rng::Rng;
+use cairn_harness::client::{Client, Outcome, put_op, revision};
+use cairn_harness::{Deadline, Error, Result, TIMEOUT};
 use cairn_net::proto::etcdserverpb as pb;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use crate::Failure;
-use crate::check::{COUNTER, Kind, Known, Op};
-use crate::client::{Client, Outcome, kv, put_op, revision};
+use crate::check::{COUNTER, Kind, Known, Op, kv};
 
 /// The prefix of all keys that a load uses.
 pub const PREFIX: &str = "cairn-jepsen/";
 
-/// The members that a load sends requests to. A scenario may change the list while the load runs.
-pub type Endpoints = Arc<RwLock<Vec<Client>>>;
+/// The timeout of a writer's request.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The members or proxies that clients send requests to. Clones share the list, which may change while a load runs.
+#[derive(Clone, Debug, Default)]
+pub struct Endpoints(Arc<RwLock<Vec<Client>>>);
+
+impl Endpoints {
+    fn set(&self, urls: &[String]) {
+        let clients = urls.iter().map(|url| Client::new(url, REQUEST_TIMEOUT)).collect();
+        *self.0.write().expect("no holder of this lock can panic") = clients;
+    }
+
+    /// Returns a client of endpoint `number`, wrapping around at the end of the list.
+    pub fn get(&self, number: usize) -> Client {
+        let clients = self.0.read().expect("no holder of this lock can panic");
+        clients[number % clients.len()].clone()
+    }
+}
 
 /// The parameters of a load.
 #[derive(Clone, Debug)]
@@ -41,7 +59,7 @@ pub struct Plan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
     Work,
-    Hold,
+    Pause,
     Stop,
 }
 
@@ -49,40 +67,53 @@ enum Mode {
 #[derive(Debug)]
 pub struct Load {
     begin: Instant,
+    endpoints: Endpoints,
     ops: Arc<Mutex<Vec<Op>>>,
     newest_acked_start: watch::Receiver<u64>,
     mode: watch::Sender<Mode>,
     /// The number of writers that are paused and have no request in flight.
-    holding: watch::Receiver<u32>,
+    paused: watch::Receiver<u32>,
     tasks: Vec<JoinHandle<()>>,
 }
 
 impl Load {
-    /// Starts the writers.
-    pub fn start(endpoints: &Endpoints, plan: &Plan) -> Self {
+    /// Starts the writers, which send their requests to `urls`.
+    pub fn start(urls: &[String], plan: &Plan) -> Self {
+        let endpoints = Endpoints::default();
+        endpoints.set(urls);
         let begin = Instant::now();
         let ops = Arc::new(Mutex::new(Vec::new()));
         let (acked, newest_acked_start) = watch::channel(0);
         let (mode, modes) = watch::channel(Mode::Work);
-        let (held, holding) = watch::channel(0);
-        let (acked, held) = (Arc::new(acked), Arc::new(held));
+        let (paused_sender, paused) = watch::channel(0);
+        let (acked, paused_sender) = (Arc::new(acked), Arc::new(paused_sender));
         let start_writer = |id| {
             let writer = Writer {
                 id,
                 plan: plan.clone(),
                 endpoints: endpoints.clone(),
                 chosen: id as usize,
-                rng: Rng(plan.seed ^ (u64::from(id) << 32)),
+                rng: Rng::new(plan.seed ^ (u64::from(id) << 32)),
                 counter: None,
                 begin,
                 ops: ops.clone(),
                 acked: acked.clone(),
-                held: held.clone(),
+                paused_sender: paused_sender.clone(),
             };
             tokio::spawn(writer.run(modes.clone()))
         };
         let tasks = (0..plan.writers).map(start_writer).collect();
-        Self { begin, ops, newest_acked_start, mode, holding, tasks }
+        Self { begin, endpoints, ops, newest_acked_start, mode, paused, tasks }
+    }
+
+    /// Returns the list of endpoints that the writers use.
+    pub fn endpoints(&self) -> &Endpoints {
+        &self.endpoints
+    }
+
+    /// Directs all further requests to `urls`.
+    pub fn set_endpoints(&self, urls: &[String]) {
+        self.endpoints.set(urls);
     }
 
     /// Returns the instant from which the history's times are counted.
@@ -96,22 +127,22 @@ impl Load {
     }
 
     /// Waits until a write that started after `at` is acknowledged, and returns the time since `at`.
-    pub async fn acked_after(&mut self, at: u64, limit: Duration) -> Option<Duration> {
+    pub async fn acked_after(&mut self, at: u64) -> Option<Duration> {
         let newer = self.newest_acked_start.wait_for(|start| *start > at);
-        tokio::time::timeout(limit, newer).await.ok()?.ok()?;
+        tokio::time::timeout(TIMEOUT, newer).await.ok()?.ok()?;
         Some(Duration::from_nanos(self.now() - at))
     }
 
     /// Lets each writer finish its operation and pauses it until [`Load::resume`].
     ///
     /// # Errors
-    /// A writer does not finish within `limit`.
-    pub async fn hold(&mut self, limit: Duration) -> Result<(), Failure> {
-        self.mode.send_replace(Mode::Hold);
+    /// A writer does not finish in time.
+    pub async fn pause(&mut self) -> Result<()> {
+        self.mode.send_replace(Mode::Pause);
         let writers = u32::try_from(self.tasks.len()).unwrap_or(u32::MAX);
-        match tokio::time::timeout(limit, self.holding.wait_for(|holding| *holding == writers)).await {
+        match tokio::time::timeout(TIMEOUT, self.paused.wait_for(|paused| *paused == writers)).await {
             Ok(Ok(_)) => Ok(()),
-            _ => Err(Failure::new(format!("writers are still at work after {limit:?}"))),
+            _ => Err(Error::new(format!("the writers have not paused after {TIMEOUT:?}"))),
         }
     }
 
@@ -120,17 +151,16 @@ impl Load {
         self.mode.send_replace(Mode::Work);
     }
 
-    /// Waits until `count` more operations have ended; false when they do not within `limit`.
-    pub async fn progress(&self, count: usize, limit: Duration) -> bool {
-        let goal = self.count() + count;
-        let deadline = Instant::now() + limit;
+    /// Waits until `count` more operations have completed.
+    ///
+    /// # Errors
+    /// The load makes too little progress. The message names `next_step`.
+    pub async fn wait_for_operations(&self, count: usize, next_step: &str) -> Result<()> {
+        let (goal, deadline) = (self.count() + count, Deadline::after(TIMEOUT));
         while self.count() < goal {
-            if Instant::now() > deadline {
-                return false;
-            }
-            tokio::time::sleep(crate::process::POLL).await;
+            deadline.pause_async(format!("{count} operations before {next_step}")).await?;
         }
-        true
+        Ok(())
     }
 
     /// Returns the longest time from the start of a failed attempt to the same writer's next success.
@@ -182,18 +212,18 @@ struct Writer {
     begin: Instant,
     ops: Arc<Mutex<Vec<Op>>>,
     acked: Arc<watch::Sender<u64>>,
-    held: Arc<watch::Sender<u32>>,
+    paused_sender: Arc<watch::Sender<u32>>,
 }
 
 impl Writer {
     async fn run(mut self, mut modes: watch::Receiver<Mode>) {
         let mut number = 0;
         loop {
-            if *modes.borrow() == Mode::Hold {
-                self.held.send_modify(|holding| *holding += 1);
-                let going = modes.wait_for(|mode| *mode != Mode::Hold).await.is_ok();
-                self.held.send_modify(|holding| *holding -= 1);
-                if !going {
+            if *modes.borrow() == Mode::Pause {
+                self.paused_sender.send_modify(|paused| *paused += 1);
+                let resumed = modes.wait_for(|mode| *mode != Mode::Pause).await.is_ok();
+                self.paused_sender.send_modify(|paused| *paused -= 1);
+                if !resumed {
                     return;
                 }
             }
@@ -201,10 +231,7 @@ impl Writer {
                 return;
             }
             number += 1;
-            let client = {
-                let endpoints = self.endpoints.read().expect("no holder of this lock can panic");
-                endpoints[self.chosen % endpoints.len()].clone()
-            };
+            let client = self.endpoints.get(self.chosen);
             let start = nanos(self.begin.elapsed());
             let (key, kind, known) = self.operate(&client, number).await;
             let end = nanos(self.begin.elapsed());
@@ -296,13 +323,13 @@ async fn swap(client: &Client, compared: i64, value: &str) -> Known {
     let success = vec![put_op(COUNTER, value)];
     match client.txn(pb::TxnRequest { compare: vec![compare], success, failure: vec![read] }).await {
         Outcome::Ok(response) if response.succeeded => Known::Wrote(revision(&response.header)),
-        Outcome::Ok(response) => match response.responses.into_iter().next().and_then(|one| one.response) {
+        Outcome::Ok(response) => match response.responses.into_iter().next().and_then(|op| op.response) {
             Some(pb::response_op::Response::ResponseRange(mut range)) => {
                 // Only the outer header has the transaction's revision.
                 range.header = response.header;
                 saw(&range)
             }
-            other => Known::Unknown(format!("a transaction's answer is {other:?}")),
+            other => Known::Unknown(format!("unexpected transaction response: {other:?}")),
         },
         other => not_known(other),
     }
@@ -316,25 +343,10 @@ fn not_known<T>(outcome: Outcome<T>) -> Known {
     match outcome {
         Outcome::Refused(error) => Known::Refused(error),
         Outcome::Unknown(error) => Known::Unknown(error),
-        Outcome::Ok(_) => Known::Unknown("an answer of the wrong kind".to_owned()),
+        Outcome::Ok(_) => Known::Unknown("an unexpected kind of response".to_owned()),
     }
 }
 
 fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).expect("no run lasts five hundred years")
-}
-
-/// splitmix64, so that a seed gives the same choices everywhere.
-#[derive(Clone, Debug)]
-pub struct Rng(pub u64);
-
-impl Rng {
-    /// A number below `bound`.
-    pub fn below(&mut self, bound: u64) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        (z ^ (z >> 31)) % bound
-    }
 }

@@ -1,55 +1,43 @@
-//! A proxy in front of a cluster. Dropping it kills it.
-
-use std::process::{Child, Command, Stdio};
+//! A gRPC proxy or a gateway in front of a cluster.
 
 use cairn_checkers::page::Kind;
+use cairn_harness::{Binary, Cluster, Process, Result, free_port, loopback_url};
 
-use crate::Failure;
-use crate::cluster::Cluster;
-use crate::process::{Binary, free_port};
 use crate::report;
 
-/// See the module.
+/// A running proxy. Dropping it kills the process.
 #[derive(Debug)]
 pub struct Proxy {
-    /// Where clients reach it.
+    /// The URL that clients connect to.
     pub url: String,
-    /// Whether it is ours.
-    pub cairn: bool,
-    child: Child,
+    /// The proxy's binary.
+    pub binary: Binary,
+    _process: Process,
 }
 
 impl Proxy {
-    /// Starts a proxy of a kind, `grpc-proxy` or `gateway`, with further flags; does not wait until it serves.
+    /// Starts a `grpc-proxy` or a `gateway` with additional `flags`. Does not wait until it serves clients.
     ///
     /// # Errors
     /// The process cannot be started.
-    pub fn start(binary: &Binary, kind: &str, cluster: &Cluster, flags: &[&str]) -> Result<Self, Failure> {
-        let address = format!("127.0.0.1:{}", free_port());
-        let members = cluster.members.iter().map(|member| member.client_url.trim_start_matches("http://"));
-        let endpoints = members.collect::<Vec<_>>().join(",");
-        let mut command = Command::new(&binary.path);
-        command.args([kind, "start", "--endpoints", &endpoints, "--listen-addr", &address]).args(flags);
-        let child = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
-        let proxy = Self { url: format!("http://{address}"), cairn: binary.cairn, child };
-        report::mark(&proxy.url, &proxy.name(), Kind::Up, "starts");
+    pub fn start(binary: &Binary, kind: &str, cluster: &Cluster, flags: &[&str]) -> Result<Self> {
+        let port = free_port();
+        let address = format!("127.0.0.1:{port}");
+        let endpoints = cluster.client_urls().join(",").replace("http://", "");
+        let args = [&[kind, "start", "--endpoints", &endpoints, "--listen-addr", &address], flags].concat();
+        let process = Process::start(&binary.path, cluster.directory(), &format!("{kind}-{port}"), &args)?;
+        let proxy = Self { url: loopback_url(port), binary: binary.clone(), _process: process };
+        proxy.mark(Kind::Up, "starts");
         Ok(proxy)
     }
 
-    fn name(&self) -> String {
-        format!("{} proxy", if self.cairn { "cairn" } else { "etcd" })
-    }
-
-    /// SIGKILL, as a fault.
+    /// Kills the proxy and records the fault.
     pub fn kill(self) {
-        report::mark(&self.url, &self.name(), Kind::Fault, "SIGKILL");
-        report::mark(&self.url, &self.name(), Kind::Down, "SIGKILL");
+        self.mark(Kind::Fault, "SIGKILL");
+        self.mark(Kind::Down, "SIGKILL");
     }
-}
 
-impl Drop for Proxy {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+    fn mark(&self, kind: Kind, text: &str) {
+        report::mark(&self.url, &format!("{} proxy", self.binary.label()), kind, text);
     }
 }

@@ -10,15 +10,14 @@ use cairn_net::proto::etcdserverpb::{
 use tokio::task::JoinHandle;
 use tonic::Status;
 
-use super::loads::{Site, Taken, cpu_us, sound};
-use super::outcome::median;
-use crate::access::Access;
-use crate::connection::{BenchError, Connection, Connections, connect};
+use super::loads::{Sample, Target, check_report, cpu_us};
+use super::median::median;
+use crate::connection::{Access, Connection, Connections, connect};
+use crate::error::BenchError;
 use crate::load;
 use crate::options::{Consistency, Kind, LoadOptions};
-use crate::process;
 use crate::report::mebibytes;
-use crate::server::Cluster;
+use crate::testbed::Testbed;
 use crate::unary::Unary;
 use crate::workload::{Keys, KvWorker};
 
@@ -37,17 +36,17 @@ const KEYS_BEFORE_KILL: u64 = 15_000;
 /// How often the loads of `scale` alternate.
 const SCALE_TURNS: usize = 3;
 /// The idle time after which a server has flushed its deferred writes.
-const REST: Duration = Duration::from_secs(2);
+const IDLE_TIME: Duration = Duration::from_secs(2);
 /// The number of leaders that are killed in each round.
 const FAILOVERS: usize = 3;
 /// The interval between write attempts after the leader is killed.
 const FAILOVER_POLL: Duration = Duration::from_millis(10);
 /// How long a cluster may take to accept writes again.
-const FAILOVER_MAX: Duration = Duration::from_secs(20);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Writes `keys` keys, each once.
-async fn fill(cluster: &Cluster, keys: u64) -> Result<(), BenchError> {
-    let endpoints = vec![cluster.endpoint().to_owned()];
+async fn fill(testbed: &Testbed, keys: u64) -> Result<(), BenchError> {
+    let endpoints = vec![testbed.endpoint()];
     let connections = Connections::<Unary>::open(&endpoints, FILLERS as usize, &Access::default()).await?;
     let options = LoadOptions { keys, endpoints, ..LoadOptions::default() };
     let names = Keys::new(&options)?;
@@ -66,73 +65,71 @@ async fn fill(cluster: &Cluster, keys: u64) -> Result<(), BenchError> {
     Ok(())
 }
 
-fn rss_mib(cluster: &Cluster) -> Result<f64, BenchError> {
-    let pid = cluster.pids()[0];
-    let usage = process::usage(pid).map_err(BenchError::io("reading what the server uses"))?;
-    Ok(mebibytes(usage.rss_bytes))
+fn rss_mib(testbed: &Testbed) -> Result<f64, BenchError> {
+    Ok(mebibytes(testbed.cluster.members[0].usage()?.rss_bytes))
 }
 
 /// Loads `keys` keys and returns the memory after loading and after a restart in MiB, then the restart time
 /// and the time of a full snapshot in milliseconds.
-async fn loaded(site: &Site<'_>, keys: u64, starts: usize) -> Result<Vec<f64>, BenchError> {
-    let mut cluster = site.start(1).await?;
-    fill(&cluster, keys).await?;
-    let rss = rss_mib(&cluster)?;
+async fn loaded(target: &Target<'_>, keys: u64, starts: usize) -> Result<Vec<f64>, BenchError> {
+    let mut testbed = target.start(1).await?;
+    fill(&testbed, keys).await?;
+    let rss = rss_mib(&testbed)?;
     // After this flush, the amount of unflushed data at a kill does not depend on the number of keys.
-    tokio::time::sleep(REST).await;
+    tokio::time::sleep(IDLE_TIME).await;
     let (mut started, mut after_restart) = (Vec::with_capacity(starts), Vec::with_capacity(starts));
     for _ in 0..starts {
-        fill(&cluster, keys.min(KEYS_BEFORE_KILL)).await?;
-        cluster.kill(0);
-        started.push(cluster.restart(0).await?.as_secs_f64() * 1e3);
+        fill(&testbed, keys.min(KEYS_BEFORE_KILL)).await?;
+        testbed.cluster.members[0].kill();
+        started.push(testbed.restart(0).await?.as_secs_f64() * 1e3);
         // Count all keys to verify that the restarted server has lost none.
-        count(&cluster, keys).await?;
-        after_restart.push(rss_mib(&cluster)?);
+        count(&testbed, keys).await?;
+        after_restart.push(rss_mib(&testbed)?);
     }
-    let asked = Instant::now();
-    let maintenance = MaintenanceClient::new(connect(cluster.endpoint(), &Access::default()).await?);
+    let requested = Instant::now();
+    let maintenance = MaintenanceClient::new(connect(&testbed.endpoint(), &Access::default()).await?);
     snapshot(maintenance).await.map_err(BenchError::prepare("the snapshot"))?;
-    let snapshot = asked.elapsed().as_secs_f64() * 1e3;
+    let snapshot = requested.elapsed().as_secs_f64() * 1e3;
     Ok(vec![rss, median(&after_restart), median(&started), snapshot])
 }
 
 /// Checks that the server has exactly `keys` keys.
-async fn count(cluster: &Cluster, keys: u64) -> Result<(), BenchError> {
-    let mut kv = KvClient::new(connect(cluster.endpoint(), &Access::default()).await?);
+async fn count(testbed: &Testbed, keys: u64) -> Result<(), BenchError> {
+    let mut kv = KvClient::new(connect(&testbed.endpoint(), &Access::default()).await?);
     let (key, range_end) = Keys::new(&LoadOptions { keys, ..LoadOptions::default() })?.all();
     let all = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
     let found = kv.range(all).await.map_err(BenchError::prepare("counting the keys"))?.into_inner().count;
     if found == i64::try_from(keys).unwrap_or(i64::MAX) {
         return Ok(());
     }
-    Err(BenchError::Options(format!("{found} of {keys} keys are there after the restart")))
+    Err(BenchError::Failed(format!("{found} of {keys} keys exist after the restart")))
 }
 
-pub(super) async fn million(site: Site<'_>) -> Result<Taken, BenchError> {
-    Ok(loaded(&site, site.options.keys, STARTS).await?.into())
+pub(super) async fn million(target: Target<'_>) -> Result<Sample, BenchError> {
+    Ok(loaded(&target, target.options.keys, STARTS).await?.into())
 }
 
-pub(super) async fn ten_times(site: Site<'_>) -> Result<Taken, BenchError> {
-    let small = loaded(&site, site.options.keys, STARTS_COMPARED).await?;
-    let large = loaded(&site, 10 * site.options.keys, STARTS_COMPARED).await?;
+pub(super) async fn ten_times(target: Target<'_>) -> Result<Sample, BenchError> {
+    let small = loaded(&target, target.options.keys, STARTS_COMPARED).await?;
+    let large = loaded(&target, 10 * target.options.keys, STARTS_COMPARED).await?;
     Ok(vec![large[1] / small[1], large[2] / small[2]].into())
 }
 
 /// Compares the CPU time per operation in a small and a large store. Both servers run at once and their loads
 /// alternate, because the speed of the machine's memory varies over time.
-pub(super) async fn scale(site: Site<'_>) -> Result<Taken, BenchError> {
+pub(super) async fn scale(target: Target<'_>) -> Result<Sample, BenchError> {
     let mut sizes = Vec::new();
-    for keys in [10_000, 10 * site.options.keys] {
-        let cluster = site.start(1).await?;
-        fill(&cluster, keys).await?;
-        sizes.push((cluster, keys, [Vec::new(), Vec::new()]));
+    for keys in [10_000, 10 * target.options.keys] {
+        let testbed = target.start(1).await?;
+        fill(&testbed, keys).await?;
+        sizes.push((testbed, keys, [Vec::new(), Vec::new()]));
     }
     let gets = Kind::Mixed { consistency: Consistency::L, read_percent: 100 };
     for _ in 0..SCALE_TURNS {
         for (at, kind) in [Kind::Put, gets].into_iter().enumerate() {
-            for (cluster, keys, costs) in &mut sizes {
-                let load = LoadOptions { keys: *keys, filled: true, ..site.load(cluster, 10, 100) };
-                costs[at].push(cpu_us(&sound(load::run(kind, &load).await?)?));
+            for (testbed, keys, costs) in &mut sizes {
+                let load = LoadOptions { keys: *keys, filled: true, ..target.load(testbed, 10, 100) };
+                costs[at].push(cpu_us(&check_report(load::run(kind, &load).await?)?));
             }
         }
     }
@@ -142,21 +139,21 @@ pub(super) async fn scale(site: Site<'_>) -> Result<Taken, BenchError> {
 
 /// Measures the milliseconds from killing the leader to the first successful write that was sent after the
 /// kill.
-pub(super) async fn failover(site: Site<'_>) -> Result<Taken, BenchError> {
+pub(super) async fn failover(target: Target<'_>) -> Result<Sample, BenchError> {
     let mut times = Vec::new();
     for _ in 0..FAILOVERS {
-        let mut cluster = site.start(3).await?;
-        let leader = cluster.leader().await?;
-        let survivor = connect(cluster.endpoint_of((leader + 1) % 3), &Access::default()).await?;
+        let mut testbed = target.start(3).await?;
+        let leader = testbed.cluster.leader_async().await?.index;
+        let survivor = connect(&testbed.cluster.client_url((leader + 1) % 3), &Access::default()).await?;
         let (done, mut first) = tokio::sync::mpsc::unbounded_channel();
-        cluster.kill(leader);
+        testbed.cluster.members[leader].kill();
         let killed = Instant::now();
         let mut tries = tokio::time::interval(FAILOVER_POLL);
         let recovered = loop {
             tokio::select! {
                 time = first.recv() => break time,
                 _ = tries.tick() => {
-                    if killed.elapsed() > FAILOVER_MAX {
+                    if killed.elapsed() > FAILOVER_TIMEOUT {
                         break None;
                     }
                     let (mut kv, done) = (KvClient::new(survivor.clone()), done.clone());
@@ -171,7 +168,7 @@ pub(super) async fn failover(site: Site<'_>) -> Result<Taken, BenchError> {
             }
         };
         let Some(time) = recovered else {
-            return Err(BenchError::Options("no write succeeds after the leader's death".to_owned()));
+            return Err(BenchError::Failed("no write succeeds after the leader is killed".to_owned()));
         };
         times.push(time.as_secs_f64() * 1e3);
     }
@@ -180,19 +177,20 @@ pub(super) async fn failover(site: Site<'_>) -> Result<Taken, BenchError> {
 
 /// Measures the p99 of puts at a fixed rate during each kind of storage maintenance, relative to the p99
 /// without maintenance, and the duration of the maintenance.
-pub(super) async fn stalls(site: Site<'_>) -> Result<Taken, BenchError> {
-    let cluster = site.start(1).await?;
+pub(super) async fn stalls(target: Target<'_>) -> Result<Sample, BenchError> {
+    let testbed = target.start(1).await?;
     for _ in 0..4 {
-        fill(&cluster, site.options.keys / 4).await?;
+        fill(&testbed, target.options.keys / 4).await?;
     }
-    let load = LoadOptions { rate: Some(STALL_RATE), ..site.load(&cluster, 10, 100) };
-    let puts = async || Ok::<_, BenchError>(sound(load::run(Kind::Put, &load).await?)?.latency_us.p99 as f64);
+    let load = LoadOptions { rate: Some(STALL_RATE), ..target.load(&testbed, 10, 100) };
+    let puts =
+        async || Ok::<_, BenchError>(check_report(load::run(Kind::Put, &load).await?)?.latency_us.p99 as f64);
     let quiet = puts().await?;
-    let channel = connect(cluster.endpoint(), &Access::default()).await?;
+    let channel = connect(&testbed.endpoint(), &Access::default()).await?;
 
     let mut kv = KvClient::new(channel.clone());
     let newest = kv.range(RangeRequest { key: "ready".into(), ..RangeRequest::default() }).await;
-    let header = newest.map_err(BenchError::prepare("asking for the revision"))?.into_inner().header;
+    let header = newest.map_err(BenchError::prepare("reading the revision"))?.into_inner().header;
     let revision = header.map_or(0, |header| header.revision);
     let compact = CompactionRequest { revision, physical: true };
     let compaction = tokio::spawn(async move {
@@ -203,7 +201,7 @@ pub(super) async fn stalls(site: Site<'_>) -> Result<Taken, BenchError> {
 
     // Defragmentation and snapshots are quick on a small database, so they are repeated for the duration of
     // the load.
-    let until = Instant::now() + site.options.duration;
+    let until = Instant::now() + target.options.duration;
     let maintenance = MaintenanceClient::new(channel.clone());
     let defragment = tokio::spawn(repeated(until, move || {
         let mut maintenance = maintenance.clone();
@@ -211,7 +209,7 @@ pub(super) async fn stalls(site: Site<'_>) -> Result<Taken, BenchError> {
     }));
     let defragmenting = (puts().await?, joined(defragment).await?);
 
-    let until = Instant::now() + site.options.duration;
+    let until = Instant::now() + target.options.duration;
     let maintenance = MaintenanceClient::new(channel);
     let snapshots = tokio::spawn(repeated(until, move || snapshot(maintenance.clone())));
     let sending = (puts().await?, joined(snapshots).await?);
@@ -245,5 +243,5 @@ async fn repeated<W: Future<Output = Result<(), Status>>>(
 }
 
 async fn joined(task: JoinHandle<Result<Duration, Status>>) -> Result<Duration, BenchError> {
-    task.await.expect("a client does not panic").map_err(BenchError::prepare("the storage's work"))
+    task.await.expect("a client does not panic").map_err(BenchError::prepare("storage maintenance"))
 }

@@ -6,12 +6,13 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::{CompareOptions, others};
-use crate::connection::BenchError;
+use super::{CompareOptions, background};
+use crate::error::BenchError;
 use crate::load;
 use crate::options::{Consistency, HttpCall, Kind, LoadOptions};
 use crate::report::{Report, Summary, mebibytes};
-use crate::server::{Cluster, Guard};
+use crate::security::Security;
+use crate::testbed::Testbed;
 
 /// The number of puts that precede the measurement of the `after-puts` row.
 const PUTS_BEFORE: u64 = 100_000;
@@ -22,7 +23,7 @@ const RATES: [f64; 10] =
 pub(super) const LINEARIZABLE: Kind = Kind::Range { consistency: Consistency::L, rows: 1 };
 
 /// The idle time after which both servers have passed their deferred writes to the kernel.
-const REST: Duration = Duration::from_secs(1);
+const IDLE_TIME: Duration = Duration::from_secs(1);
 
 /// The quantities that are measured for every load.
 pub(super) const COLUMNS: [&str; 7] =
@@ -33,14 +34,14 @@ pub(super) type Columns = [Option<f64>; COLUMNS.len()];
 
 /// The measurements of one run of one server.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Taken {
+pub(super) struct Sample {
     /// The row's figures, in the order of the row's definition.
     pub(super) values: Vec<f64>,
     /// The loads that were run, by name.
     pub(super) loads: Vec<(&'static str, Columns)>,
 }
 
-impl From<Vec<f64>> for Taken {
+impl From<Vec<f64>> for Sample {
     fn from(values: Vec<f64>) -> Self {
         Self { values, loads: Vec::new() }
     }
@@ -48,27 +49,27 @@ impl From<Vec<f64>> for Taken {
 
 /// A server under test and the directory for its data.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Site<'a> {
+pub(super) struct Target<'a> {
     pub(super) server: &'static str,
-    pub(super) program: &'a Path,
+    pub(super) binary: &'a Path,
     pub(super) parent: &'a Path,
     pub(super) options: &'a CompareOptions,
 }
 
-impl Site<'_> {
-    pub(super) async fn start(&self, members: usize) -> Result<Cluster, BenchError> {
-        Cluster::start(self.program, self.parent, members).await
+impl Target<'_> {
+    pub(super) async fn start(&self, members: usize) -> Result<Testbed, BenchError> {
+        Testbed::start(self.binary, self.parent, members, Security::Open).await
     }
 
     /// Returns the options of a load on the first member with the configured duration.
-    pub(super) fn load(&self, cluster: &Cluster, conns: usize, clients: usize) -> LoadOptions {
+    pub(super) fn load(&self, testbed: &Testbed, conns: usize, clients: usize) -> LoadOptions {
         LoadOptions {
-            endpoints: vec![cluster.endpoint().to_owned()],
+            endpoints: vec![testbed.endpoint()],
             conns,
             clients,
             duration: Some(self.options.duration),
-            server_pids: cluster.pids(),
-            access: cluster.access().clone(),
+            server_pids: testbed.pids(),
+            access: testbed.access.clone(),
             ..LoadOptions::default()
         }
     }
@@ -86,7 +87,7 @@ impl Site<'_> {
             false => None,
         };
         let load = LoadOptions { filled: true, ..load.clone() };
-        let report = sound(load::run(kind, &load).await?)?;
+        let report = check_report(load::run(kind, &load).await?)?;
         let latency = report.watch_us.unwrap_or(report.latency_us);
         let mut columns = [None; COLUMNS.len()];
         columns[0] = Some(report.throughput);
@@ -106,10 +107,10 @@ impl Site<'_> {
     /// Returns the bytes written to the disk after an idle period and a sync, so that a server's deferred
     /// writes are included.
     async fn settled_disk_bytes(&self) -> Option<u64> {
-        tokio::time::sleep(REST).await;
+        tokio::time::sleep(IDLE_TIME).await;
         let sync = tokio::process::Command::new("sync").arg("-f").arg(self.parent).status().await;
         sync.ok().filter(std::process::ExitStatus::success)?;
-        others::disk_bytes(self.parent)
+        background::disk_bytes(self.parent)
     }
 
     /// Runs a short put load, so that the measurement excludes first-use costs of connections and files.
@@ -121,11 +122,11 @@ impl Site<'_> {
 }
 
 /// Returns the report if no operation failed, and the first error otherwise.
-pub(super) fn sound(report: Report) -> Result<Report, BenchError> {
+pub(super) fn check_report(report: Report) -> Result<Report, BenchError> {
     match report.errors.iter().next() {
         None => Ok(report),
         Some((text, count)) => {
-            Err(BenchError::Options(format!("{count} operations of the load {} failed: {text}", report.load)))
+            Err(BenchError::Failed(format!("{count} operations of the load {} failed: {text}", report.load)))
         }
     }
 }
@@ -134,111 +135,111 @@ pub(super) fn cpu_us(report: &Report) -> f64 {
     report.server.map_or(0.0, |used| used.cpu_us_per_op)
 }
 
-pub(super) async fn put(site: Site<'_>, members: usize) -> Result<Taken, BenchError> {
-    let cluster = site.start(members).await?;
-    let endpoints = vec![cluster.endpoint_of(cluster.leader().await?).to_owned()];
-    let load = LoadOptions { endpoints, ..site.load(&cluster, 100, 1000) };
-    site.warm_up(&load).await?;
-    let (report, columns) = site.measure(Kind::Put, &load).await?;
+pub(super) async fn put(target: Target<'_>, members: usize) -> Result<Sample, BenchError> {
+    let testbed = target.start(members).await?;
+    let endpoints = vec![testbed.cluster.client_url(testbed.cluster.leader_async().await?.index)];
+    let load = LoadOptions { endpoints, ..target.load(&testbed, 100, 1000) };
+    target.warm_up(&load).await?;
+    let (report, columns) = target.measure(Kind::Put, &load).await?;
     let values = vec![cpu_us(&report), report.throughput, report.latency_us.p99 as f64];
-    Ok(Taken { values, loads: vec![("put", columns)] })
+    Ok(Sample { values, loads: vec![("put", columns)] })
 }
 
-pub(super) async fn put_alone(site: Site<'_>) -> Result<Taken, BenchError> {
-    let cluster = site.start(1).await?;
-    let load = site.load(&cluster, 1, 1);
-    site.warm_up(&load).await?;
-    let (report, columns) = site.measure(Kind::Put, &load).await?;
-    Ok(Taken { values: vec![report.throughput], loads: vec![("put", columns)] })
+pub(super) async fn put_alone(target: Target<'_>) -> Result<Sample, BenchError> {
+    let testbed = target.start(1).await?;
+    let load = target.load(&testbed, 1, 1);
+    target.warm_up(&load).await?;
+    let (report, columns) = target.measure(Kind::Put, &load).await?;
+    Ok(Sample { values: vec![report.throughput], loads: vec![("put", columns)] })
 }
 
-pub(super) async fn get(site: Site<'_>) -> Result<Taken, BenchError> {
-    let cluster = site.start(1).await?;
-    let load = LoadOptions { keys: 100, ..site.load(&cluster, 100, 1000) };
-    let (report, columns) = site.measure(LINEARIZABLE, &load).await?;
-    Ok(Taken { values: vec![cpu_us(&report), report.throughput], loads: vec![("get", columns)] })
+pub(super) async fn get(target: Target<'_>) -> Result<Sample, BenchError> {
+    let testbed = target.start(1).await?;
+    let load = LoadOptions { keys: 100, ..target.load(&testbed, 100, 1000) };
+    let (report, columns) = target.measure(LINEARIZABLE, &load).await?;
+    Ok(Sample { values: vec![cpu_us(&report), report.throughput], loads: vec![("get", columns)] })
 }
 
-pub(super) async fn after_puts(site: Site<'_>) -> Result<Taken, BenchError> {
-    let cluster = site.start(1).await?;
-    let load = site.load(&cluster, 100, 1000);
+pub(super) async fn after_puts(target: Target<'_>) -> Result<Sample, BenchError> {
+    let testbed = target.start(1).await?;
+    let load = target.load(&testbed, 100, 1000);
     let puts = LoadOptions { duration: None, total: Some(PUTS_BEFORE), ..load.clone() };
-    sound(load::run(Kind::Put, &puts).await?)?;
-    let (gets, get_columns) = site.measure(LINEARIZABLE, &load).await?;
+    check_report(load::run(Kind::Put, &puts).await?)?;
+    let (gets, get_columns) = target.measure(LINEARIZABLE, &load).await?;
     let load = LoadOptions { conns: 10, clients: 100, ..load };
-    let (txns, txn_columns) = site.measure(Kind::Txn { reads: 0, writes: 1 }, &load).await?;
+    let (txns, txn_columns) = target.measure(Kind::Txn { reads: 0, writes: 1 }, &load).await?;
     let loads = vec![("get", get_columns), ("txn", txn_columns)];
-    Ok(Taken { values: vec![gets.throughput, txns.throughput], loads })
+    Ok(Sample { values: vec![gets.throughput, txns.throughput], loads })
 }
 
-pub(super) async fn range(site: Site<'_>) -> Result<Taken, BenchError> {
-    let cluster = site.start(1).await?;
-    let load = site.load(&cluster, 1, 1);
+pub(super) async fn range(target: Target<'_>) -> Result<Sample, BenchError> {
+    let testbed = target.start(1).await?;
+    let load = target.load(&testbed, 1, 1);
     let kind = Kind::Range { consistency: Consistency::S, rows: 10_000 };
-    let (report, columns) = site.measure(kind, &load).await?;
-    Ok(Taken { values: vec![report.latency_us.p50 as f64], loads: vec![("range", columns)] })
+    let (report, columns) = target.measure(kind, &load).await?;
+    Ok(Sample { values: vec![report.latency_us.p50 as f64], loads: vec![("range", columns)] })
 }
 
-pub(super) async fn txn(site: Site<'_>) -> Result<Taken, BenchError> {
-    let cluster = site.start(1).await?;
-    let load = site.load(&cluster, 10, 100);
-    site.warm_up(&load).await?;
-    let (report, columns) = site.measure(Kind::Txn { reads: 0, writes: 10 }, &load).await?;
-    Ok(Taken { values: vec![report.throughput], loads: vec![("txn", columns)] })
+pub(super) async fn txn(target: Target<'_>) -> Result<Sample, BenchError> {
+    let testbed = target.start(1).await?;
+    let load = target.load(&testbed, 10, 100);
+    target.warm_up(&load).await?;
+    let (report, columns) = target.measure(Kind::Txn { reads: 0, writes: 10 }, &load).await?;
+    Ok(Sample { values: vec![report.throughput], loads: vec![("txn", columns)] })
 }
 
-pub(super) async fn stm(site: Site<'_>) -> Result<Taken, BenchError> {
-    let cluster = site.start(1).await?;
-    let load = LoadOptions { keys: 1_000, ..site.load(&cluster, 10, 100) };
-    site.warm_up(&load).await?;
-    let (report, columns) = site.measure(Kind::Stm, &load).await?;
-    Ok(Taken { values: vec![report.throughput], loads: vec![("stm", columns)] })
+pub(super) async fn stm(target: Target<'_>) -> Result<Sample, BenchError> {
+    let testbed = target.start(1).await?;
+    let load = LoadOptions { keys: 1_000, ..target.load(&testbed, 10, 100) };
+    target.warm_up(&load).await?;
+    let (report, columns) = target.measure(Kind::Stm, &load).await?;
+    Ok(Sample { values: vec![report.throughput], loads: vec![("stm", columns)] })
 }
 
 /// Measures requests over HTTP/1.1. Each client has its own connection.
-pub(super) async fn http(site: Site<'_>, call: HttpCall) -> Result<Taken, BenchError> {
+pub(super) async fn http(target: Target<'_>, call: HttpCall) -> Result<Sample, BenchError> {
     let v2 = matches!(call, HttpCall::V2Get | HttpCall::V2Set);
-    let (program, guard) = match site.server {
-        "etcd" if v2 => (site.options.etcd_v2.as_path(), Guard::OpenWithV2),
-        _ if v2 => (site.program, Guard::OpenWithV2),
-        _ => (site.program, Guard::Open),
+    let (binary, security) = match target.server {
+        "etcd" if v2 => (target.options.etcd_v2.as_path(), Security::OpenWithV2),
+        _ if v2 => (target.binary, Security::OpenWithV2),
+        _ => (target.binary, Security::Open),
     };
-    let cluster = Cluster::start_guarded(program, site.parent, 1, guard).await?;
-    let load = LoadOptions { keys: 100, ..site.load(&cluster, 2, 100) };
-    site.warm_up(&load).await?;
-    let (report, columns) = site.measure(Kind::Http(call), &load).await?;
-    Ok(Taken { values: vec![cpu_us(&report), report.throughput], loads: vec![("http", columns)] })
+    let testbed = Testbed::start(binary, target.parent, 1, security).await?;
+    let load = LoadOptions { keys: 100, ..target.load(&testbed, 2, 100) };
+    target.warm_up(&load).await?;
+    let (report, columns) = target.measure(Kind::Http(call), &load).await?;
+    Ok(Sample { values: vec![cpu_us(&report), report.throughput], loads: vec![("http", columns)] })
 }
 
-pub(super) async fn lease(site: Site<'_>) -> Result<Taken, BenchError> {
-    let cluster = site.start(1).await?;
-    let (report, columns) = site.measure(Kind::Lease { ttl: 60 }, &site.load(&cluster, 10, 100)).await?;
-    Ok(Taken { values: vec![cpu_us(&report)], loads: vec![("keepalive", columns)] })
+pub(super) async fn lease(target: Target<'_>) -> Result<Sample, BenchError> {
+    let testbed = target.start(1).await?;
+    let (report, columns) = target.measure(Kind::Lease { ttl: 60 }, &target.load(&testbed, 10, 100)).await?;
+    Ok(Sample { values: vec![cpu_us(&report)], loads: vec![("keepalive", columns)] })
 }
 
-pub(super) async fn watch(site: Site<'_>) -> Result<Taken, BenchError> {
-    let cluster = site.start(1).await?;
-    let load = LoadOptions { rate: Some(100.0), ..site.load(&cluster, 10, 10) };
-    let (report, columns) = site.measure(Kind::Watch { streams: 10, watchers: 10 }, &load).await?;
+pub(super) async fn watch(target: Target<'_>) -> Result<Sample, BenchError> {
+    let testbed = target.start(1).await?;
+    let load = LoadOptions { rate: Some(100.0), ..target.load(&testbed, 10, 10) };
+    let (report, columns) = target.measure(Kind::Watch { streams: 10, watchers: 10 }, &load).await?;
     let p99 = report.watch_us.map_or(0.0, |watch| watch.p99 as f64);
-    Ok(Taken { values: vec![p99], loads: vec![("put to event", columns)] })
+    Ok(Sample { values: vec![p99], loads: vec![("put to event", columns)] })
 }
 
-pub(super) async fn watch_many(site: Site<'_>) -> Result<Taken, BenchError> {
-    let cluster = site.start(1).await?;
-    let load = LoadOptions { keys: 1, rate: Some(1.0), ..site.load(&cluster, 10, 1) };
-    let (report, columns) = site.measure(Kind::Watch { streams: 10, watchers: 1_000 }, &load).await?;
+pub(super) async fn watch_many(target: Target<'_>) -> Result<Sample, BenchError> {
+    let testbed = target.start(1).await?;
+    let load = LoadOptions { keys: 1, rate: Some(1.0), ..target.load(&testbed, 10, 1) };
+    let (report, columns) = target.measure(Kind::Watch { streams: 10, watchers: 1_000 }, &load).await?;
     let last = report.watch_us.map_or(0.0, |watch| watch.max as f64);
-    Ok(Taken { values: vec![last], loads: vec![("put to event", columns)] })
+    Ok(Sample { values: vec![last], loads: vec![("put to event", columns)] })
 }
 
-pub(super) async fn fan_out(site: Site<'_>) -> Result<Taken, BenchError> {
+pub(super) async fn fan_out(target: Target<'_>) -> Result<Sample, BenchError> {
     const WATCHERS: usize = 1_000;
-    let cluster = site.start(1).await?;
-    let load = site.load(&cluster, 10, 10);
+    let testbed = target.start(1).await?;
+    let load = target.load(&testbed, 10, 10);
     let kind = Kind::Watch { streams: 10, watchers: WATCHERS / 10 };
-    let (report, columns) = site.measure(kind, &load).await?;
-    Ok(Taken {
+    let (report, columns) = target.measure(kind, &load).await?;
+    Ok(Sample {
         values: vec![WATCHERS as f64 * 1e6 / cpu_us(&report)],
         loads: vec![("put to event", columns)],
     })
@@ -261,21 +262,21 @@ pub(super) struct Point {
 
 /// Measures latency at increasing offered rates, until each server can no longer keep up. Both servers run
 /// throughout and are measured alternately at each rate. The idle server uses almost no CPU time.
-pub(super) async fn offered(sites: [Site<'_>; 2]) -> Result<[Vec<Point>; 2], BenchError> {
+pub(super) async fn offered(targets: [Target<'_>; 2]) -> Result<[Vec<Point>; 2], BenchError> {
     let mut points = [Vec::new(), Vec::new()];
-    let mut clusters = Vec::new();
-    for site in &sites {
-        let cluster = site.start(1).await?;
-        site.warm_up(&site.load(&cluster, 100, 1000)).await?;
-        clusters.push(cluster);
+    let mut testbeds = Vec::new();
+    for target in &targets {
+        let testbed = target.start(1).await?;
+        target.warm_up(&target.load(&testbed, 100, 1000)).await?;
+        testbeds.push(testbed);
     }
     let mut keep_up = [true; 2];
     for rate in RATES {
-        for (server, site) in sites.iter().enumerate() {
+        for (server, target) in targets.iter().enumerate() {
             if !keep_up[server] {
                 continue;
             }
-            let load = LoadOptions { rate: Some(rate), ..site.load(&clusters[server], 100, 1000) };
+            let load = LoadOptions { rate: Some(rate), ..target.load(&testbeds[server], 100, 1000) };
             let report = load::run(Kind::Put, &load).await?;
             let Summary { p50, p99, p999, .. } = report.latency_us;
             let done = report.throughput;

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use serde::Serialize;
 
-use super::outcome::median;
+use super::median::median;
 
 /// The number of syncs in the disk measurement.
 const SYNCS: usize = 200;
@@ -34,7 +34,7 @@ pub struct Machine {
 
 impl Machine {
     /// Inspects the machine. Values that cannot be determined are `unknown`.
-    pub fn look(etcd: [&Path; 2], cairn: &Path) -> Self {
+    pub fn inspect(etcd: [&Path; 2], cairn: &Path) -> Self {
         let cpuinfo = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
         let field = |text: &str, name: &str| {
             let line = text.lines().find(|line| line.starts_with(name))?;
@@ -78,8 +78,8 @@ fn first_line(command: &mut Command) -> String {
 }
 
 /// Returns the rest of the line that starts with `words` in a binary's `--version` output.
-fn version((program, words): (&Path, &str)) -> String {
-    let text = output(Command::new(program).arg("--version")).unwrap_or_default();
+fn version((binary, words): (&Path, &str)) -> String {
+    let text = output(Command::new(binary).arg("--version")).unwrap_or_default();
     text.lines().find_map(|line| line.strip_prefix(words)).map_or_else(unknown, str::to_owned)
 }
 
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sync_takes_time_and_leaves_nothing() {
+    fn the_sync_measurement_leaves_no_files() {
         let directory = tempfile::tempdir().unwrap();
         sync_time(directory.path()).unwrap();
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);

@@ -9,14 +9,15 @@
 //!
 //! Invariant: a failed run fails its own row only.
 
-mod guarded;
+mod background;
 mod lifecycle;
 mod loads;
 mod machine;
-mod others;
+mod median;
 mod outcome;
 mod plot;
 mod rows;
+mod secured;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -24,11 +25,11 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 
-use crate::connection::BenchError;
+use crate::error::BenchError;
 use crate::options::seconds;
 
 /// A run that takes longer is considered hung. Loading ten million keys takes minutes.
-const RUN_MAX: Duration = Duration::from_secs(1_200);
+const RUN_TIMEOUT: Duration = Duration::from_secs(1_200);
 
 pub use machine::Machine;
 pub use outcome::Outcome;
@@ -84,21 +85,24 @@ pub struct CompareOptions {
 }
 
 impl CompareOptions {
-    fn settled(&self) -> Self {
-        let mut settled = self.clone();
+    fn effective(&self) -> Self {
+        let mut effective = self.clone();
         if self.quick {
-            settled.rounds = 1;
-            settled.repeats = 0;
-            settled.duration = Duration::from_millis(700);
-            settled.keys = self.keys.min(50_000);
+            effective.rounds = 1;
+            effective.repeats = 0;
+            effective.duration = Duration::from_millis(700);
+            effective.keys = self.keys.min(50_000);
         }
-        settled
+        effective
     }
 
     fn rows(&self) -> Result<Vec<&'static Row>, BenchError> {
         if let Some(unknown) = self.rows.iter().find(|name| ROWS.iter().all(|row| row.name != **name)) {
             let names: Vec<&str> = ROWS.iter().map(|row| row.name).collect();
-            return Err(BenchError::Options(format!("no row {unknown}; there are {}", names.join(", "))));
+            return Err(BenchError::Options(format!(
+                "unknown row {unknown}; the rows are {}",
+                names.join(", ")
+            )));
         }
         let wanted = |row: &&Row| match self.rows.is_empty() {
             true => self.long || !row.long,
@@ -109,7 +113,7 @@ impl CompareOptions {
 }
 
 fn minutes(text: &str) -> Result<Duration, String> {
-    let minutes: f64 = text.parse().map_err(|_| format!("{text} is no number of minutes"))?;
+    let minutes: f64 = text.parse().map_err(|_| format!("{text} is not a number of minutes"))?;
     Duration::try_from_secs_f64(minutes * 60.0).map_err(|error| error.to_string())
 }
 
@@ -118,16 +122,12 @@ fn minutes(text: &str) -> Result<Duration, String> {
 /// # Errors
 /// A row name is unknown, or the results cannot be written. Failed runs are reported in the outcome instead.
 pub async fn compare(options: &CompareOptions, progress: impl Fn(&str)) -> Result<Outcome, BenchError> {
-    let options = options.settled();
+    let options = options.effective();
     let rows = options.rows()?;
     let parent = options.dir.clone().unwrap_or_else(std::env::temp_dir);
-    let machine = Machine::look([&options.etcd, &options.etcd_v2], &options.cairn);
-    let sites = [("etcd", &options.etcd), ("cairn", &options.cairn)].map(|(server, program)| loads::Site {
-        server,
-        program,
-        parent: &parent,
-        options: &options,
-    });
+    let machine = Machine::inspect([&options.etcd, &options.etcd_v2], &options.cairn);
+    let targets = [("etcd", &options.etcd), ("cairn", &options.cairn)]
+        .map(|(server, binary)| loads::Target { server, binary, parent: &parent, options: &options });
     let mut comparison = Comparison {
         options: &options,
         outcome: Outcome::new(machine, options.clone()),
@@ -141,24 +141,24 @@ pub async fn compare(options: &CompareOptions, progress: impl Fn(&str)) -> Resul
         comparison.outcome.sync_us.push(sync);
         for row in rows.iter().filter(|row| round == 1 || !row.long) {
             if !comparison.has_time_for(row.name) {
-                comparison.tell(&format!("round {round} {:12} left out: the time is up", row.name));
+                comparison.log(&format!("round {round} {:12} skipped: over budget", row.name));
                 continue;
             }
             let began = Instant::now();
-            for site in sites {
+            for target in targets {
                 // etcd keeps an index of all keys in memory, so ten million keys would measure swapping.
-                if !(row.long && site.server == "etcd") {
-                    comparison.run(round, row, site).await;
+                if !(row.long && target.server == "etcd") {
+                    comparison.run(round, row, target).await;
                 }
             }
             comparison.last.insert(row.name, began.elapsed());
         }
         if options.plot && round == 1 {
-            comparison.plot(sites).await;
+            comparison.plot(targets).await;
         }
-        if let Some(folder) = &options.results {
-            let stem = comparison.outcome.write(folder)?;
-            comparison.tell(&format!("round {round} written: {}.*", stem.display()));
+        if let Some(directory) = &options.results {
+            let stem = comparison.outcome.write(directory)?;
+            comparison.log(&format!("round {round} written: {}.*", stem.display()));
         }
     }
     Ok(comparison.outcome)
@@ -176,7 +176,7 @@ struct Comparison<'a, P> {
 }
 
 impl<P: Fn(&str)> Comparison<'_, P> {
-    fn tell(&self, step: &str) {
+    fn log(&self, step: &str) {
         let seconds = self.started.elapsed().as_secs();
         (self.progress)(&format!("{:3}:{:02} {step}", seconds / 60, seconds % 60));
     }
@@ -192,34 +192,35 @@ impl<P: Fn(&str)> Comparison<'_, P> {
 
     /// Runs a row on one server, and repeats the run up to `--repeats` times while other processes disturb
     /// it.
-    async fn run(&mut self, round: usize, row: &'static Row, site: loads::Site<'_>) {
-        let server = site.server;
+    async fn run(&mut self, round: usize, row: &'static Row, target: loads::Target<'_>) {
+        let server = target.server;
         for repeat in 0..=self.options.repeats {
             let began = Instant::now();
-            let watch = others::Others::watch();
-            let taken = match tokio::time::timeout(RUN_MAX, (row.measure)(site)).await {
-                Ok(taken) => taken,
-                Err(_) => Err(BenchError::Options(format!("not over after {} s", RUN_MAX.as_secs()))),
+            let watch = background::BackgroundCpu::start();
+            let sample = match tokio::time::timeout(RUN_TIMEOUT, (row.measure)(target)).await {
+                Ok(sample) => sample,
+                Err(_) => Err(BenchError::Failed(format!("timed out after {} s", RUN_TIMEOUT.as_secs()))),
             };
             let (others, took) = (watch.share(), began.elapsed());
             let head = format!("round {round} {:12} {server:5} {:5.1} s", row.name, took.as_secs_f64());
-            let taken = match taken {
-                Ok(taken) => taken,
+            let sample = match sample {
+                Ok(sample) => sample,
                 Err(error) => {
-                    self.tell(&format!("{head} FAILED: {error}"));
+                    self.log(&format!("{head} FAILED: {error}"));
                     self.outcome.fail(row, server, error.to_string());
                     return;
                 }
             };
-            let disturbed = others > others::SHARE_MAX;
-            let note = if disturbed { format!("; others used {others:.2} cores") } else { String::new() };
+            let disturbed = others > background::SHARE_MAX;
+            let note =
+                if disturbed { format!("; other processes used {others:.2} cores") } else { String::new() };
             if disturbed && repeat < self.options.repeats && self.may_repeat(round, row, took) {
-                self.tell(&format!("{head} {:.1?}{note}: again", taken.values));
+                self.log(&format!("{head} {:.1?}{note}: repeating", sample.values));
                 self.outcome.repeated += 1;
                 continue;
             }
-            self.tell(&format!("{head} {:.1?}{note}", taken.values));
-            self.outcome.add(row, server, &taken, others);
+            self.log(&format!("{head} {:.1?}{note}", sample.values));
+            self.outcome.add(row, server, &sample, others);
             return;
         }
     }
@@ -236,17 +237,17 @@ impl<P: Fn(&str)> Comparison<'_, P> {
         may
     }
 
-    async fn plot(&mut self, sites: [loads::Site<'_>; 2]) {
-        let watch = others::Others::watch();
-        match loads::offered(sites).await {
+    async fn plot(&mut self, targets: [loads::Target<'_>; 2]) {
+        let watch = background::BackgroundCpu::start();
+        match loads::offered(targets).await {
             Ok([etcd, cairn]) => {
                 let counts = (etcd.len(), cairn.len());
-                self.tell(&format!("latency against offered load: {} and {} points", counts.0, counts.1));
+                self.log(&format!("latency against offered load: {} and {} points", counts.0, counts.1));
                 self.outcome.offered = vec![("etcd", etcd), ("cairn", cairn)];
                 self.outcome.offered_others = watch.share();
             }
             Err(error) => {
-                self.tell(&format!("latency against offered load FAILED: {error}"));
+                self.log(&format!("latency against offered load FAILED: {error}"));
                 self.outcome.failed.push(("plot", "both", error.to_string()));
             }
         }

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 
-use super::loads::{COLUMNS, Columns, Point, Taken};
-use super::others::SHARE_MAX;
+use super::background::SHARE_MAX;
+use super::loads::{COLUMNS, Columns, Point, Sample};
+use super::median::median;
 use super::{Bound, CompareOptions, Figure, Machine, ROWS, Row, plot};
-use crate::connection::BenchError;
-use crate::report::{plain_table, right};
+use crate::error::BenchError;
+use crate::report::{align_right, plain_table};
 
 const SERVERS: [&str; 2] = ["etcd", "cairn"];
 
@@ -36,17 +37,6 @@ pub struct Outcome {
     pub(super) offered_others: f64,
 }
 
-/// Returns the median, or 0 for an empty slice.
-pub(super) fn median(numbers: &[f64]) -> f64 {
-    let mut numbers = numbers.to_vec();
-    numbers.sort_by(f64::total_cmp);
-    match (numbers.len() / 2, numbers.len() % 2) {
-        (0, 0) => 0.0,
-        (half, 0) => f64::midpoint(numbers[half - 1], numbers[half]),
-        (half, _) => numbers[half],
-    }
-}
-
 impl Outcome {
     pub(super) fn new(machine: Machine, options: CompareOptions) -> Self {
         Self {
@@ -63,11 +53,11 @@ impl Outcome {
         }
     }
 
-    pub(super) fn add(&mut self, row: &Row, server: &'static str, taken: &Taken, others: f64) {
-        for (figure, value) in row.figures.iter().zip(&taken.values) {
+    pub(super) fn add(&mut self, row: &Row, server: &'static str, sample: &Sample, others: f64) {
+        for (figure, value) in row.figures.iter().zip(&sample.values) {
             self.figures.entry((row.name, figure.name, server)).or_default().push(*value);
         }
-        for (load, columns) in &taken.loads {
+        for (load, columns) in &sample.loads {
             self.loads.entry((row.name, load, server)).or_default().push(*columns);
         }
         self.others.entry((row.name, server)).or_default().push(others);
@@ -141,19 +131,22 @@ impl Outcome {
              {memory_gib} GiB, Linux {kernel}; a write of 4 KiB and its sync take {:?} us\nmedians of up to \
              {rounds} rounds (runs: etcd/cairn), loads of {duration:?}, {keys} keys{}; the load generator \
              shares the cores\nbusy: runs during which other processes used more than {SHARE_MAX} cores; {} \
-             more were repeated for that\n",
+             more runs were repeated\n",
             count(|figure| figure.must),
             count(|figure| figure.aim),
             versions[0],
             versions[1],
             versions[2],
             self.sync_us,
-            if *quick { "; QUICK: proves nothing" } else { "" },
+            if *quick { "; QUICK: smoke test only" } else { "" },
             self.repeated,
         );
         if !self.offered.is_empty() {
-            let _ =
-                writeln!(text, "others used {:.2} cores while the plot was measured", self.offered_others);
+            let _ = writeln!(
+                text,
+                "other processes used {:.2} cores while the plot was measured",
+                self.offered_others
+            );
         }
         text
     }
@@ -239,7 +232,7 @@ impl Outcome {
             });
             line("", "", "ratio", ratios, |ratio| format!("{ratio:.2}"));
         }
-        right(&mut table);
+        align_right(&mut table);
         table
     }
 
@@ -297,18 +290,19 @@ impl Outcome {
         })
     }
 
-    /// Writes the text, the JSON and the plot into `folder`, and returns their common path without an
+    /// Writes the text, the JSON and the plot into `directory`, and returns their common path without an
     /// extension.
     ///
     /// # Errors
     /// A file cannot be written.
-    pub fn write(&self, folder: &Path) -> Result<PathBuf, BenchError> {
-        let stem = folder.join(format!("{}-{}", self.machine.date, self.machine.commit));
+    pub fn write(&self, directory: &Path) -> Result<PathBuf, BenchError> {
+        let stem = directory.join(format!("{}-{}", self.machine.date, self.machine.commit));
         let write = |extension: &str, text: String| {
             let path = stem.with_extension(extension);
             std::fs::write(&path, text).map_err(BenchError::io(format!("writing {}", path.display())))
         };
-        std::fs::create_dir_all(folder).map_err(BenchError::io(format!("making {}", folder.display())))?;
+        std::fs::create_dir_all(directory)
+            .map_err(BenchError::io(format!("creating {}", directory.display())))?;
         write("txt", self.table())?;
         write("json", format!("{:#}\n", self.json()))?;
         if !self.offered.is_empty() {
@@ -338,13 +332,6 @@ fn number(number: f64) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn medians_are_in_the_middle() {
-        assert_eq!(median(&[]), 0.0);
-        assert_eq!(median(&[3.0, 1.0, 2.0]), 2.0);
-        assert_eq!(median(&[4.0, 1.0, 2.0, 9.0]), 3.0);
-    }
 
     fn outcome() -> Outcome {
         let machine = Machine {
@@ -400,8 +387,8 @@ mod tests {
                 let mut columns = [None; COLUMNS.len()];
                 columns[0] = Some(throughput + round);
                 let values = vec![10.0, throughput + round, 5.0];
-                let taken = Taken { values, loads: vec![("put", columns)] };
-                outcome.add(row("put"), server, &taken, if server == "etcd" { others } else { 0.0 });
+                let sample = Sample { values, loads: vec![("put", columns)] };
+                outcome.add(row("put"), server, &sample, if server == "etcd" { others } else { 0.0 });
             }
         }
         let table = outcome.table();

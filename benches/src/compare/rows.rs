@@ -3,14 +3,14 @@
 
 use std::pin::Pin;
 
-use super::loads::{self, Site, Taken};
-use super::{guarded, lifecycle};
-use crate::connection::BenchError;
+use super::loads::{self, Sample, Target};
+use super::{lifecycle, secured};
+use crate::error::BenchError;
 use crate::options::HttpCall;
-use crate::server::Guard;
+use crate::security::Security;
 
 /// A run of one row on one server.
-pub(super) type Measuring<'a> = Pin<Box<dyn Future<Output = Result<Taken, BenchError>> + Send + 'a>>;
+pub(super) type Measuring<'a> = Pin<Box<dyn Future<Output = Result<Sample, BenchError>> + Send + 'a>>;
 
 /// A bound on a figure.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -70,7 +70,7 @@ pub struct Row {
     /// Whether the row takes minutes. Such a row runs only on request, only for Cairn and only in the first
     /// round.
     pub long: bool,
-    pub(super) measure: for<'a> fn(Site<'a>) -> Measuring<'a>,
+    pub(super) measure: for<'a> fn(Target<'a>) -> Measuring<'a>,
 }
 
 impl std::fmt::Debug for Row {
@@ -106,14 +106,14 @@ pub const ROWS: [Row; 26] = [
             at_most("p99 us", 0.5, 0.4),
         ],
         long: false,
-        measure: |site| Box::pin(loads::put(site, 1)),
+        measure: |target| Box::pin(loads::put(target, 1)),
     },
     Row {
         name: "put-1",
         work: "1 member, puts of 1 connection / 1 client",
         figures: &[at_least("puts/s", 1.25, 1.45)],
         long: false,
-        measure: |site| Box::pin(loads::put_alone(site)),
+        measure: |target| Box::pin(loads::put_alone(target)),
     },
     Row {
         name: "put-3",
@@ -124,133 +124,133 @@ pub const ROWS: [Row; 26] = [
             at_most("p99 us", 0.45, 0.35),
         ],
         long: false,
-        measure: |site| Box::pin(loads::put(site, 3)),
+        measure: |target| Box::pin(loads::put(target, 3)),
     },
     Row {
         name: "get",
         work: "linearizable gets, freshly started, 100 / 1,000",
         figures: &[at_most("server CPU us/get", 0.27, 0.2), at_least("gets/s", 2.5, 3.0)],
         long: false,
-        measure: |site| Box::pin(loads::get(site)),
+        measure: |target| Box::pin(loads::get(target)),
     },
     Row {
         name: "after-puts",
-        work: "the same and txns of one put, after 100,000 puts",
+        work: "gets, and txns of one put, after 100,000 puts",
         figures: &[at_least("gets/s", 2.5, 4.0), at_least("txns/s", 3.0, 4.0)],
         long: false,
-        measure: |site| Box::pin(loads::after_puts(site)),
+        measure: |target| Box::pin(loads::after_puts(target)),
     },
     Row {
         name: "range",
         work: "range of 10,000 keys, 1 client",
         figures: &[at_most("p50 us", 0.3, 0.2)],
         long: false,
-        measure: |site| Box::pin(loads::range(site)),
+        measure: |target| Box::pin(loads::range(target)),
     },
     Row {
         name: "txn",
         work: "txns of 10 puts, 10 / 100",
         figures: &[at_least("txns/s", 3.0, 4.0)],
         long: false,
-        measure: |site| Box::pin(loads::txn(site)),
+        measure: |target| Box::pin(loads::txn(target)),
     },
     Row {
         name: "stm",
         work: "STM, 2 of 1,000 keys, 10 / 100",
         figures: &[at_least("commits/s", 3.0, 4.0)],
         long: false,
-        measure: |site| Box::pin(loads::stm(site)),
+        measure: |target| Box::pin(loads::stm(target)),
     },
     Row {
         name: "tls-put",
         work: "the puts of `put` over TLS, with certificates for both sides",
         figures: &[at_most("server CPU us/put", 0.5, 1.0 / 3.0), at_least("puts/s", 1.3, 1.8)],
         long: false,
-        measure: |site| Box::pin(guarded::put(site, Guard::Certificates)),
+        measure: |target| Box::pin(secured::put(target, Security::Certificates)),
     },
     Row {
         name: "tls-get",
         work: "the gets of `get` over TLS",
         figures: &[at_most("server CPU us/get", 1.0 / 3.0, 0.25), at_least("gets/s", 1.5, 2.5)],
         long: false,
-        measure: |site| Box::pin(guarded::get(site, Guard::Certificates)),
+        measure: |target| Box::pin(secured::get(target, Security::Certificates)),
     },
     Row {
         name: "tls-connect",
-        work: "10 clients connect over TLS, read a key and go",
+        work: "10 clients connect over TLS, read a key and disconnect",
         figures: &[at_most("server CPU us/connection", 1.0, 0.5), at_least("connections/s", 1.0, 1.5)],
         long: false,
-        measure: |site| Box::pin(guarded::connections(site)),
+        measure: |target| Box::pin(secured::connections(target)),
     },
     Row {
         name: "auth-put",
         work: "the puts of `put` by a user with permission for them",
         figures: &[at_most("server CPU us/put", 0.5, 1.0 / 3.0), at_least("puts/s", 1.3, 1.8)],
         long: false,
-        measure: |site| Box::pin(guarded::put(site, Guard::Users)),
+        measure: |target| Box::pin(secured::put(target, Security::Users)),
     },
     Row {
         name: "auth-get",
         work: "the gets of `get` by that user",
         figures: &[at_most("server CPU us/get", 1.0 / 3.0, 0.25), at_least("gets/s", 1.5, 2.5)],
         long: false,
-        measure: |site| Box::pin(guarded::get(site, Guard::Users)),
+        measure: |target| Box::pin(secured::get(target, Security::Users)),
     },
     Row {
         name: "v2-get",
         work: "gets of the v2 API, 100 clients over HTTP/1.1",
         figures: &[at_most("server CPU us/get", 0.5, 1.0 / 3.0), at_least("gets/s", 1.0, 1.5)],
         long: false,
-        measure: |site| Box::pin(loads::http(site, HttpCall::V2Get)),
+        measure: |target| Box::pin(loads::http(target, HttpCall::V2Get)),
     },
     Row {
         name: "v2-set",
-        work: "sets of the v2 API by the same",
+        work: "sets of the v2 API, 100 clients over HTTP/1.1",
         figures: &[at_most("server CPU us/set", 0.5, 1.0 / 3.0), at_least("sets/s", 1.0, 1.5)],
         long: false,
-        measure: |site| Box::pin(loads::http(site, HttpCall::V2Set)),
+        measure: |target| Box::pin(loads::http(target, HttpCall::V2Set)),
     },
     Row {
         name: "json-range",
-        work: "ranges of one key through the JSON gateway by the same",
+        work: "ranges of one key through the JSON gateway, 100 clients",
         figures: &[at_most("server CPU us/range", 0.5, 1.0 / 3.0), at_least("ranges/s", 1.0, 1.5)],
         long: false,
-        measure: |site| Box::pin(loads::http(site, HttpCall::JsonRange)),
+        measure: |target| Box::pin(loads::http(target, HttpCall::JsonRange)),
     },
     Row {
         name: "json-put",
-        work: "puts through the JSON gateway by the same",
+        work: "puts through the JSON gateway, 100 clients",
         figures: &[at_most("server CPU us/put", 0.5, 1.0 / 3.0), at_least("puts/s", 1.0, 1.5)],
         long: false,
-        measure: |site| Box::pin(loads::http(site, HttpCall::JsonPut)),
+        measure: |target| Box::pin(loads::http(target, HttpCall::JsonPut)),
     },
     Row {
         name: "lease",
         work: "lease keepalive, 10 / 100",
         figures: &[at_most("server CPU us/renewal", 0.5, 0.3)],
         long: false,
-        measure: |site| Box::pin(loads::lease(site)),
+        measure: |target| Box::pin(loads::lease(target)),
     },
     Row {
         name: "watch",
         work: "100 watchers, 100 puts/s",
         figures: &[at_most("put to event p99 us", 0.7, 0.5)],
         long: false,
-        measure: |site| Box::pin(loads::watch(site)),
+        measure: |target| Box::pin(loads::watch(target)),
     },
     Row {
         name: "watch-many",
         work: "10,000 watchers on one key",
         figures: &[at_most("last delivery us", 1.0 / 3.0, 1.0 / 6.0)],
         long: false,
-        measure: |site| Box::pin(loads::watch_many(site)),
+        measure: |target| Box::pin(loads::watch_many(target)),
     },
     Row {
         name: "fan-out",
         work: "1,000 watchers, 10 clients that put",
         figures: &[at_least("events per server CPU second", 2.0, 4.0)],
         long: false,
-        measure: |site| Box::pin(loads::fan_out(site)),
+        measure: |target| Box::pin(loads::fan_out(target)),
     },
     Row {
         name: "million",
@@ -262,18 +262,18 @@ pub const ROWS: [Row; 26] = [
             at_most("full snapshot, ms", 1.2, 0.8),
         ],
         long: false,
-        measure: |site| Box::pin(lifecycle::million(site)),
+        measure: |target| Box::pin(lifecycle::million(target)),
     },
     Row {
         name: "failover",
         work: "3 members, kill -9 of the leader",
         figures: &[at_most("to the next write, ms", 0.5, 0.125)],
         long: false,
-        measure: |site| Box::pin(lifecycle::failover(site)),
+        measure: |target| Box::pin(lifecycle::failover(target)),
     },
     Row {
         name: "stalls",
-        work: "p99 of puts while storage works (or --keys revisions), in multiples of quiet",
+        work: "p99 of puts during storage maintenance (--keys revisions), relative to the quiet p99",
         figures: &[
             below("during compaction", 2.0, 1.2),
             below("during defragment", 2.0, 1.2),
@@ -284,21 +284,21 @@ pub const ROWS: [Row; 26] = [
             free("quiet p99, ms"),
         ],
         long: false,
-        measure: |site| Box::pin(lifecycle::stalls(site)),
+        measure: |target| Box::pin(lifecycle::stalls(target)),
     },
     Row {
         name: "ten-million",
         work: "ten times --keys against --keys",
         figures: &[below("RSS grows to", 1.25, 1.05), below("start grows to", 1.25, 1.05)],
         long: true,
-        measure: |site| Box::pin(lifecycle::ten_times(site)),
+        measure: |target| Box::pin(lifecycle::ten_times(target)),
     },
     Row {
         name: "scale",
         work: "server CPU per operation from 10,000 keys to ten times --keys",
         figures: &[below("put grows to", 1.3, 1.15), below("get grows to", 1.4, 1.15)],
         long: true,
-        measure: |site| Box::pin(lifecycle::scale(site)),
+        measure: |target| Box::pin(lifecycle::scale(target)),
     },
 ];
 

@@ -4,10 +4,11 @@
 //! ports, so that names, addresses and indexes are equal. The two outputs must be identical.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
-use cairn_e2e::diff;
-use cairn_e2e::process::{Cluster, Ports, Side};
+use cairn_harness::programs::{self, command};
+use cairn_harness::{Cluster, Ports, diff};
+
+use crate::support::{cairn, output};
 
 /// Debian's Python, which sees the packages that `apt-get` installs. Another Python may come first on the
 /// path.
@@ -24,8 +25,8 @@ pub(crate) fn python_etcd() {
 
 /// Tests etcd3gw, which uses the JSON gateway. Debian does not package this version.
 pub(crate) fn etcd3gw() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let python = install(folder.path(), ETCD3GW);
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let python = install(directory.path(), ETCD3GW);
     expect_same(&python, include_str!("scripts/use_etcd3gw.py"), None);
 }
 
@@ -35,11 +36,11 @@ pub(crate) fn flannel() {
 }
 
 /// Installs a PyPI package into a new virtual environment and returns the environment's interpreter.
-fn install(folder: &Path, package: &str) -> PathBuf {
-    let environment = folder.join("environment");
-    run(Command::new(PYTHON).args(["-m", "venv"]).arg(&environment));
+fn install(directory: &Path, package: &str) -> PathBuf {
+    let environment = directory.join("environment");
+    output(command(PYTHON).args(["-m", "venv"]).arg(&environment));
     let python = environment.join("bin/python");
-    run(Command::new(&python).args([
+    output(command(&python).args([
         "-m",
         "pip",
         "install",
@@ -58,21 +59,13 @@ fn expect_same(python: &Path, script: &str, port: Option<u16>) {
     if let Some(port) = port {
         flags.push(format!("--listen-client-urls={},http://127.0.0.1:{port}", ports.client_url()));
     }
-    let [theirs, ours] = Side::BOTH.map(|side| {
-        let cluster = Cluster::start(side, &[ports], &flags);
-        let file = cluster.folder().join("script.py");
-        std::fs::write(&file, script).expect("the temporary folder is writable");
-        run(Command::new(python).arg(&file).arg(ports.client.to_string()))
+    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
+    let [theirs, ours] = [programs::etcd().expect("etcd is installed"), cairn()].map(|binary| {
+        let cluster = Cluster::start_on(&binary, &[ports], &flags).expect("the server starts");
+        let file = cluster.directory().join("script.py");
+        std::fs::write(&file, script).expect("the temporary directory is writable");
+        output(command(python).arg(&file).arg(ports.client.to_string()))
     });
-    assert!(theirs == ours, "the answers differ (- etcd, + Cairn):\n{}", diff::lines(&theirs, &ours));
-    println!("{} answers are those of etcd", ours.lines().count());
-}
-
-/// The output of a program that must succeed.
-fn run(command: &mut Command) -> String {
-    let output = command.stdin(Stdio::null()).output().expect("the README names the package of the program");
-    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    let (out, errors) = (text(&output.stdout), text(&output.stderr));
-    assert!(output.status.success(), "{command:?}: {}\n{out}{errors}", output.status);
-    out
+    assert!(theirs == ours, "the outputs differ (- etcd, + Cairn):\n{}", diff(&theirs, &ours));
+    println!("{} lines of output match etcd", ours.lines().count());
 }

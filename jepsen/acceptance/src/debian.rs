@@ -5,16 +5,17 @@
 //! starts the service as the unit specifies.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
+use cairn_harness::{Process, TIMEOUT, programs};
 use tempfile::TempDir;
 
-use crate::packaging::{PATIENCE, build, output, until};
+use crate::support::{build, output, until, version_and_commit};
 
 const UNIT: &str = "usr/lib/systemd/system/cairn.service";
 const SETTINGS: &str = "etc/default/cairn";
@@ -22,10 +23,10 @@ const DATA: &str = "var/lib/cairn/default.etcd/member";
 
 /// Runs the scenario.
 pub(crate) fn run() {
-    let folder = TempDir::with_prefix("cairn-debian-").expect("a temporary folder");
-    let package = build("build-deb", folder.path());
-    let older = renamed(&package, folder.path(), "cairn", "0~older", &[]);
-    let debian = Debian::new(&folder.path().join("system"));
+    let directory = TempDir::with_prefix("cairn-debian-").expect("a temporary directory");
+    let package = build("build-deb", directory.path());
+    let older = renamed(&package, directory.path(), "cairn", "0~older", &[]);
+    let debian = Debian::new(&directory.path().join("system"));
 
     debian.install(&older);
     check_files(&debian);
@@ -36,41 +37,44 @@ pub(crate) fn run() {
     // The administrator's settings and the data must survive an upgrade.
     let settings = fs::read_to_string(debian.path(SETTINGS)).expect("the settings are installed");
     let settings = settings + "ETCD_ADVERTISE_CLIENT_URLS=http://127.0.0.1:2379\n";
-    fs::write(debian.path(SETTINGS), &settings).expect("the system is ours");
+    fs::write(debian.path(SETTINGS), &settings).expect("the system's directory is writable");
     debian.install(&package);
     assert!(!debian.run("dpkg-query -W -f '${Version}' cairn").contains("older"));
-    assert_eq!(fs::read_to_string(debian.path(SETTINGS)).expect("kept"), settings);
+    assert_eq!(fs::read_to_string(debian.path(SETTINGS)).expect("the settings are kept"), settings);
     let service = Service::start(&debian);
     assert_eq!(debian.run("etcdctl get greeting --print-value-only"), "hello\n");
     let member = || debian.run("etcdctl member list");
-    until("the address of the settings", || member().contains("http://127.0.0.1:2379").then_some(()));
+    until("the address from the settings", || member().contains("http://127.0.0.1:2379").then_some(()));
     service.stop();
 
     debian.run("apt-get remove -y cairn");
     for gone in ["usr/bin/cairn", "usr/bin/etcd", "usr/bin/etcdctl", UNIT] {
-        assert!(fs::symlink_metadata(debian.path(gone)).is_err(), "{gone} is still there");
+        assert!(fs::symlink_metadata(debian.path(gone)).is_err(), "{gone} still exists");
     }
     assert!(debian.path(SETTINGS).exists() && debian.path(DATA).exists());
     debian.run("apt-get purge -y cairn");
     assert!(!debian.path(SETTINGS).exists() && debian.path(DATA).exists());
 
     // The package must not replace or remove a file that belongs to another package.
-    let tree = folder.path().join("other");
-    fs::create_dir_all(tree.join("usr/bin")).expect("a new folder");
+    let tree = directory.path().join("other");
+    fs::create_dir_all(tree.join("usr/bin")).expect("a new directory");
     fs::write(tree.join("usr/bin/etcd"), "another server").expect("a new file");
-    let other = renamed(&package, folder.path(), "etcd-server", "3.4", &[tree]);
+    let other = renamed(&package, directory.path(), "etcd-server", "3.4", &[tree]);
     debian.install(&other);
     debian.install(&package);
     debian.run("apt-get remove -y cairn");
-    assert_eq!(fs::read(debian.path("usr/bin/etcd")).expect("it was not ours"), b"another server");
+    assert_eq!(
+        fs::read(debian.path("usr/bin/etcd")).expect("the other package's file is kept"),
+        b"another server"
+    );
 }
 
 /// Rebuilds `package` with another name and version. If `trees` is not empty, its files replace the package's
 /// files and maintainer scripts.
-fn renamed(package: &Path, folder: &Path, name: &str, version: &str, trees: &[PathBuf]) -> PathBuf {
-    let tree = folder.join(format!("{name}-{version}"));
+fn renamed(package: &Path, directory: &Path, name: &str, version: &str, trees: &[PathBuf]) -> PathBuf {
+    let tree = directory.join(format!("{name}-{version}"));
     output(Command::new("dpkg-deb").arg("-R").arg(package).arg(&tree));
-    let control = fs::read_to_string(tree.join("DEBIAN/control")).expect("each package has one");
+    let control = fs::read_to_string(tree.join("DEBIAN/control")).expect("the package has a control file");
     let renamed = control.lines().map(|line| match line.split_once(": ") {
         Some(("Package", _)) => format!("Package: {name}\n"),
         Some(("Version", _)) => format!("Version: {version}\n"),
@@ -78,12 +82,12 @@ fn renamed(package: &Path, folder: &Path, name: &str, version: &str, trees: &[Pa
     });
     let renamed: String = renamed.collect();
     for other in trees {
-        fs::remove_dir_all(&tree).expect("it was just made");
+        fs::remove_dir_all(&tree).expect("the file exists");
         output(Command::new("cp").arg("-r").arg(other).arg(&tree));
-        fs::create_dir(tree.join("DEBIAN")).expect("a new folder");
+        fs::create_dir(tree.join("DEBIAN")).expect("a new directory");
     }
-    fs::write(tree.join("DEBIAN/control"), renamed).expect("the tree is ours");
-    let made = folder.join(format!("{name}_{version}.deb"));
+    fs::write(tree.join("DEBIAN/control"), renamed).expect("the directory is writable");
+    let made = directory.join(format!("{name}_{version}.deb"));
     output(Command::new("dpkg-deb").args(["-Znone", "--root-owner-group", "--build"]).arg(&tree).arg(&made));
     made
 }
@@ -109,6 +113,11 @@ fn check_files(debian: &Debian) {
     assert_eq!(debian.run("stat -c '%U %G %a' /var/lib/cairn"), "cairn cairn 700\n");
     assert!(debian.run("etcd --version").starts_with("etcd Version: "));
     assert!(debian.run("etcdctl version").starts_with("etcdctl version: "));
+    let [version, commit] = version_and_commit();
+    assert_eq!(debian.run("dpkg-query -W -f '${Git-Commit}' cairn"), commit);
+    assert!(
+        debian.run("dpkg-query -s cairn").contains(&format!("Cairn {version}, built from commit {commit}"))
+    );
     let completed = ". /usr/share/bash-completion/completions/cairn; COMP_WORDS=(cairn --initial-cluster-state ex); \
                      COMP_CWORD=2; _cairn; echo ${COMPREPLY[*]}";
     assert_eq!(debian.run(completed), "existing\n");
@@ -118,9 +127,9 @@ fn check_files(debian: &Debian) {
 struct Debian {
     root: PathBuf,
     /// Holds the namespaces open. Killing this process kills all processes in the namespaces.
-    keeper: Child,
+    _keeper: Process,
     /// The pid of the system's init process.
-    first: String,
+    init_pid: String,
 }
 
 impl Debian {
@@ -129,20 +138,21 @@ impl Debian {
         let mut debootstrap = Command::new("debootstrap");
         output(debootstrap.arg("--variant=minbase").arg(release).arg(root).arg(mirror));
         // On a real system, the installer writes this file.
-        fs::write(root.join("etc/hosts"), "127.0.0.1 localhost\n").expect("the system is ours");
+        fs::write(root.join("etc/hosts"), "127.0.0.1 localhost\n")
+            .expect("the system's directory is writable");
         let inside =
             "ip link set lo up && mount -t proc proc \"$0/proc\" && exec chroot \"$0\" sleep infinity";
-        let mut keeper = Command::new("unshare");
+        let mut keeper = programs::command("unshare");
         keeper.args(["--mount", "--net", "--pid", "--fork", "--kill-child", "sh", "-c", inside]).arg(root);
-        let keeper = keeper.stdin(Stdio::null()).spawn().expect("unshare is installed");
-        let children = format!("/proc/{0}/task/{0}/children", keeper.id());
-        let first = until("a system of its own", || {
-            let first = fs::read_to_string(&children).ok()?.trim().to_owned();
+        let keeper = Process::spawn(&mut keeper, &root.with_extension("log")).expect("unshare starts");
+        let children = format!("/proc/{0}/task/{0}/children", keeper.pid());
+        let init_pid = until("the system's init process", || {
+            let init_pid = fs::read_to_string(&children).ok()?.trim().to_owned();
             // Until the process has become `sleep`, its root directory is still the host's.
-            let name = fs::read_to_string(format!("/proc/{first}/comm")).ok()?;
-            (name == "sleep\n").then_some(first)
+            let name = fs::read_to_string(format!("/proc/{init_pid}/comm")).ok()?;
+            (name == "sleep\n").then_some(init_pid)
         });
-        Self { root: root.to_owned(), keeper, first }
+        Self { root: root.to_owned(), _keeper: keeper, init_pid }
     }
 
     fn path(&self, path: &str) -> PathBuf {
@@ -151,10 +161,10 @@ impl Debian {
 
     /// Returns a command that runs inside the system. The caller appends the program and its arguments.
     fn command(&self) -> Command {
-        let mut command = Command::new("nsenter");
-        command.args(["--target", &self.first, "--mount", "--net", "--pid", "--root", "env", "-i"]);
+        let mut command = programs::command("nsenter");
+        command.args(["--target", &self.init_pid, "--mount", "--net", "--pid", "--root", "env", "-i"]);
         command.args(["--chdir=/", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "DEBIAN_FRONTEND=noninteractive"]);
-        command.stdin(Stdio::null());
+
         command
     }
 
@@ -165,15 +175,8 @@ impl Debian {
 
     /// Installs a package with apt. The system has no network, which proves that no other package is needed.
     fn install(&self, package: &Path) {
-        fs::copy(package, self.path("root/package.deb")).expect("the system is ours");
+        fs::copy(package, self.path("root/package.deb")).expect("the system's directory is writable");
         self.run("apt-get install -y --no-install-recommends /root/package.deb");
-    }
-}
-
-impl Drop for Debian {
-    fn drop(&mut self) {
-        let _ = self.keeper.kill();
-        let _ = self.keeper.wait();
     }
 }
 
@@ -193,8 +196,7 @@ fn mirror() -> (String, String) {
 /// The server, run as systemd would run it: with the unit's command, user, variables and limits, and with an
 /// `sd_notify` socket.
 struct Service {
-    process: Child,
-    log: PathBuf,
+    process: Process,
     stop: Command,
 }
 
@@ -207,13 +209,12 @@ impl Service {
         let settings = fs::read_to_string(debian.path(settings)).expect("the package has settings");
         let variables = settings.lines().filter(|line| line.starts_with("ETCD_"));
 
-        let news = debian.path("run/notify");
-        let _ = fs::remove_file(&news);
-        let socket = UnixDatagram::bind(&news).expect("the system is ours");
-        fs::set_permissions(&news, fs::Permissions::from_mode(0o777)).expect("it was just made");
-        socket.set_read_timeout(Some(PATIENCE)).expect("a time above zero");
+        let socket_path = debian.path("run/notify");
+        let _ = fs::remove_file(&socket_path);
+        let socket = UnixDatagram::bind(&socket_path).expect("the system's directory is writable");
+        fs::set_permissions(&socket_path, fs::Permissions::from_mode(0o777)).expect("the file exists");
+        socket.set_read_timeout(Some(TIMEOUT)).expect("the timeout is not zero");
 
-        let log = debian.path("run/log");
         let mut command = debian.command();
         command.arg("NOTIFY_SOCKET=/run/notify").args(variables);
         // Raising the limit on open files may fail for a container's root user.
@@ -221,30 +222,25 @@ impl Service {
         command.args(["sh", "-c", &prepare, "sh", "setpriv", "--clear-groups", "--no-new-privs"]);
         command.args([&format!("--reuid={}", unit["User"]), &format!("--regid={}", unit["Group"])]);
         command.args(unit["ExecStart"].split(' '));
-        let output = File::create(&log).expect("the system is ours");
-        command.stdout(output.try_clone().expect("an open file")).stderr(output);
-        let process = command.spawn().expect("nsenter is installed");
+        let process = Process::spawn(&mut command, &debian.path("run/log")).expect("nsenter starts");
         let mut stop = debian.command();
         stop.args(["sh", "-c", "kill -TERM $(cat /run/pid)"]);
-        let service = Self { process, log, stop };
+        let service = Self { process, stop };
 
-        let mut told = [0; 4096];
-        let length = socket.recv(&mut told).unwrap_or_else(|error| panic!("{error}\n{}", service.log()));
-        let told = String::from_utf8_lossy(&told[..length]).into_owned();
-        assert!(told.lines().any(|line| line == "READY=1"), "{told}");
+        let mut message = [0; 4096];
+        let length =
+            socket.recv(&mut message).unwrap_or_else(|error| panic!("{error}\n{}", service.process.log()));
+        let message = String::from_utf8_lossy(&message[..length]).into_owned();
+        assert!(message.lines().any(|line| line == "READY=1"), "{message}");
         // The server must be healthy as soon as it reports readiness.
         debian.run("cairnctl endpoint health");
         service
     }
 
-    fn log(&self) -> String {
-        fs::read_to_string(&self.log).unwrap_or_default()
-    }
-
     /// Stops the service. Like systemd, this accepts termination by SIGTERM as a clean exit.
     fn stop(mut self) {
         output(&mut self.stop);
-        let status = self.process.wait().expect("it was started");
-        assert!(status.success() || status.signal() == Some(15), "{status}\n{}", self.log());
+        let status = self.process.wait_exit().expect("the service stops");
+        assert!(status.success() || status.signal() == Some(15), "{status}\n{}", self.process.log());
     }
 }

@@ -4,15 +4,16 @@
 //! The archive is unpacked by following its OCI index, as a container engine does. The command line is the
 //! usual one for etcd's image, with the same binary path, flags and data volume.
 
-use std::fs::{self, File};
+use std::fs::{self};
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 
+use cairn_harness::Process;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use crate::packaging::{build, output, until};
+use crate::support::{build, output, until, version_and_commit};
 
 /// A user id that owns no other file on this machine.
 const USER: u32 = 47_112;
@@ -34,30 +35,33 @@ const FLAGS: [&str; 13] = [
 
 /// Runs the scenario.
 pub(crate) fn run() {
-    let folder = TempDir::with_prefix("cairn-image-").expect("a temporary folder");
-    let archive = build("build-image", &folder.path().join("image.tar"));
-    let again = build("build-image", &folder.path().join("again.tar"));
-    let read = |path| fs::read(path).expect("it was just made");
-    assert!(read(&archive) == read(&again), "the same binaries give another image");
+    let directory = TempDir::with_prefix("cairn-image-").expect("a temporary directory");
+    let archive = build("build-image", &directory.path().join("image.tar"));
+    let again = build("build-image", &directory.path().join("again.tar"));
+    let read = |path| fs::read(path).expect("the file exists");
+    assert!(read(&archive) == read(&again), "the image is not reproducible");
 
-    let mut container = Container::new(folder.path(), &archive);
+    let mut container = Container::new(directory.path(), &archive);
+    let labels = ["version", "revision"]
+        .map(|name| &container.config["Labels"][format!("org.opencontainers.image.{name}")]);
+    assert_eq!(json!(labels), json!(version_and_commit()));
     container.start(&FLAGS);
     until("a put", || container.exec(&["/usr/local/bin/etcdctl", "put", "greeting", "hello"]));
-    container.waits_for_orphans();
-    let status = container.end();
+    container.check_reaps_orphans();
+    let status = container.stop();
     assert!(status.success(), "{status}\n{}", container.log());
 
     // The default addresses must work too, and the data must still exist.
     container.start(&["--data-dir=/etcd-data", "--name=etcd-reg"]);
     let get = ["/usr/local/bin/etcdctl", "get", "greeting", "--print-value-only"];
-    assert_eq!(until("an answer", || container.exec(&get)), "hello\n");
-    container.end();
+    assert_eq!(until("a get", || container.exec(&get)), "hello\n");
+    container.stop();
 
     // A volume of another user works if it is writable. Otherwise the error must name the cause.
     let volume = container.new_volume(0o777);
     container.start(&FLAGS);
     until("a put", || container.exec(&["/usr/local/bin/etcdctl", "put", "greeting", "hello"]));
-    assert!(container.end().success() && volume.join("member").exists());
+    assert!(container.stop().success() && volume.join("member").exists());
     container.new_volume(0o755);
     container.start(&FLAGS);
     let status = container.wait();
@@ -75,16 +79,16 @@ struct Container {
     /// The image's runtime configuration.
     config: Value,
     volume: PathBuf,
-    process: Option<Child>,
+    process: Option<Process>,
 }
 
 impl Container {
-    fn new(folder: &Path, archive: &Path) -> Self {
-        fs::set_permissions(folder, fs::Permissions::from_mode(0o755)).expect("the folder is ours");
-        let (layout, bundle) = (folder.join("layout"), folder.join("bundle"));
+    fn new(directory: &Path, archive: &Path) -> Self {
+        fs::set_permissions(directory, fs::Permissions::from_mode(0o755)).expect("the directory is writable");
+        let (layout, bundle) = (directory.join("layout"), directory.join("bundle"));
         let root = bundle.join("rootfs");
-        fs::create_dir_all(&root).expect("a new folder");
-        fs::create_dir(&layout).expect("a new folder");
+        fs::create_dir_all(&root).expect("a new directory");
+        fs::create_dir(&layout).expect("a new directory");
         output(Command::new("tar").arg("-xf").arg(archive).arg("-C").arg(&layout));
         let parse = |path: PathBuf| -> Value {
             let text = fs::read(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
@@ -96,7 +100,10 @@ impl Container {
             let digest = digest.expect("a descriptor has a digest");
             let path = layout.join("blobs/sha256").join(digest);
             assert!(output(Command::new("sha256sum").arg(&path)).starts_with(digest), "{}", path.display());
-            assert_eq!(Some(fs::metadata(&path).expect("it was read").len()), descriptor["size"].as_u64());
+            assert_eq!(
+                Some(fs::metadata(&path).expect("the blob exists").len()),
+                descriptor["size"].as_u64()
+            );
             path
         };
         let manifest = parse(blob(&parse(layout.join("index.json"))["manifests"][0]));
@@ -104,9 +111,9 @@ impl Container {
         for layer in manifest["layers"].as_array().expect("an image has layers") {
             output(Command::new("tar").arg("-xf").arg(blob(layer)).arg("-C").arg(&root));
         }
-        fs::create_dir(bundle.join("state")).expect("a new folder");
+        fs::create_dir(bundle.join("state")).expect("a new directory");
         let volume = bundle.join("volume");
-        fs::create_dir(&volume).expect("a new folder");
+        fs::create_dir(&volume).expect("a new directory");
         output(Command::new("chown").arg("-R").arg(format!("{USER}:{USER}")).arg(&bundle));
         Self { bundle, config, volume, process: None }
     }
@@ -125,10 +132,10 @@ impl Container {
 
     /// Replaces the volume with an empty one owned by root, a user that is not mapped into the container.
     fn new_volume(&mut self, mode: u32) -> PathBuf {
-        fs::remove_dir_all(&self.volume).expect("nobody uses it");
-        fs::create_dir(&self.volume).expect("it was removed");
+        fs::remove_dir_all(&self.volume).expect("the volume is not in use");
+        fs::create_dir(&self.volume).expect("the volume can be recreated");
         chown(&self.volume, Some(0), Some(0)).expect("this scenario runs as root");
-        fs::set_permissions(&self.volume, fs::Permissions::from_mode(mode)).expect("it was just made");
+        fs::set_permissions(&self.volume, fs::Permissions::from_mode(mode)).expect("the file exists");
         self.volume.clone()
     }
 
@@ -137,8 +144,8 @@ impl Container {
         let path = self.bundle.join("config.json");
         let _ = fs::remove_file(&path);
         output(self.runtime().args(["spec", "--rootless"]));
-        let text = fs::read(&path).expect("the runtime has written it");
-        let mut spec: Value = serde_json::from_slice(&text).expect("it is JSON");
+        let text = fs::read(&path).expect("runc has written the spec");
+        let mut spec: Value = serde_json::from_slice(&text).expect("the spec is JSON");
         let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
         let flags = flags.iter().map(|flag| json!(flag));
         spec["process"]["args"] = list(&self.config["Cmd"]).into_iter().chain(flags).collect();
@@ -156,16 +163,14 @@ impl Container {
             );
         };
         bind(&self.volume, "/etcd-data");
-        // The image has no shell, but `waits_for_orphans` needs a shell.
+        // The image has no shell, but `check_reaps_orphans` needs a shell.
         for program in ["/bin/sh", "/bin/sleep"] {
-            bind(&fs::canonicalize(program).expect("this machine has it"), program);
+            bind(&fs::canonicalize(program).expect("the program is installed"), program);
         }
         spec["mounts"] = mounts.into();
-        fs::write(&path, spec.to_string()).expect("the bundle is ours");
-        let log = File::create(self.bundle.join("log")).expect("the bundle is ours");
-        let mut command = self.runtime();
-        command.args(["run", "cairn"]).stdout(log.try_clone().expect("an open file")).stderr(log);
-        self.process = Some(command.spawn().expect("setpriv is installed"));
+        fs::write(&path, spec.to_string()).expect("the bundle is writable");
+        let process = Process::spawn(self.runtime().args(["run", "cairn"]), &self.bundle.join("log"));
+        self.process = Some(process.expect("setpriv starts"));
     }
 
     /// Runs a command in the container and returns its output if it succeeds.
@@ -175,10 +180,10 @@ impl Container {
     }
 
     /// Checks that the server, as the init process, reaps orphaned processes.
-    fn waits_for_orphans(&self) {
+    fn check_reaps_orphans(&self) {
         let state: Value =
             serde_json::from_str(&output(self.runtime().args(["state", "cairn"]))).expect("JSON");
-        let first = state["pid"].as_u64().expect("it runs");
+        let first = state["pid"].as_u64().expect("the container is running");
         let names = || -> Vec<String> {
             let children =
                 fs::read_to_string(format!("/proc/{first}/task/{first}/children")).unwrap_or_default();
@@ -188,29 +193,30 @@ impl Container {
         let has_orphan = || names().iter().any(|name| name == "sleep");
         self.exec(&["/bin/sh", "-c", "/bin/sleep 1 >/dev/null 2>&1 &"]).expect("the shell runs");
         until("an orphan", || has_orphan().then_some(()));
-        until("the end of the orphan", || (!has_orphan()).then_some(()));
+        until("the orphan to be reaped", || (!has_orphan()).then_some(()));
     }
 
     /// Stops the container with SIGTERM, as a container engine does.
-    fn end(&mut self) -> ExitStatus {
+    fn stop(&mut self) -> ExitStatus {
         output(self.runtime().args(["kill", "cairn", "TERM"]));
         self.wait()
     }
 
     fn wait(&mut self) -> ExitStatus {
-        self.process.take().expect("it was started").wait().expect("it is a child")
+        self.process.as_mut().expect("the container was started").wait_exit().expect("the container exits")
     }
 
     fn log(&self) -> String {
-        fs::read_to_string(self.bundle.join("log")).unwrap_or_default()
+        self.process.as_ref().map(Process::log).unwrap_or_default()
     }
 }
 
 impl Drop for Container {
     fn drop(&mut self) {
-        if let Some(mut process) = self.process.take() {
+        if let Some(process) = &mut self.process
+            && process.exit_status().is_none()
+        {
             let _ = self.runtime().args(["delete", "--force", "cairn"]).status();
-            let _ = process.wait();
         }
     }
 }

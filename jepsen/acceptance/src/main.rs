@@ -9,8 +9,8 @@
 mod clients;
 mod debian;
 mod image;
-mod packaging;
 mod patroni;
+mod support;
 mod ui;
 
 use std::process::ExitCode;
@@ -31,19 +31,19 @@ struct Scenario {
 const SCENARIOS: &[Scenario] = &[
     Scenario {
         name: "ui-cluster",
-        about: "the status page of three members, one of which dies, and of a full one",
+        about: "the status page with three members, a lost member and a full database",
         short: false,
         run: ui::cluster,
     },
     Scenario {
         name: "ui-keys",
-        about: "the key browser with markup, controls and a million keys",
+        about: "the key browser with markup, control characters and a million keys",
         short: false,
         run: ui::keys,
     },
     Scenario {
         name: "ui-users",
-        about: "the status page with a login, and who may see and change what",
+        about: "the status page with a login and different permissions",
         short: false,
         run: ui::users,
     },
@@ -111,7 +111,7 @@ fn main() -> ExitCode {
     if let Some(unknown) =
         options.names.iter().find(|name| !SCENARIOS.iter().any(|known| known.name == **name))
     {
-        eprintln!("no scenario is called {unknown:?}; --list prints them");
+        eprintln!("unknown scenario {unknown:?}; --list prints the names");
         return ExitCode::from(2);
     }
     let mut failed = 0;

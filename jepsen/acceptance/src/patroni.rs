@@ -8,19 +8,22 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use cairn_e2e::process::{Cluster, POLL_INTERVAL, Ports, Program, Side, http_get};
+use cairn_harness::{Ports, Process, http};
 use rustix::process::{Pid, Signal, getuid, kill_process};
 use serde_json::{Value, json};
 
+use crate::support::start_cluster;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const USER: &str = "postgres";
 /// The shortest TTL that Patroni accepts for the leader key.
 const TTL_SECONDS: u64 = 20;
 /// A failover takes about one TTL. The rest is a margin for slow machines.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Runs the scenario with the v2 API.
 pub(crate) fn with_v2() {
-    run("etcd", &["--enable-v2".to_owned()]);
+    run("etcd", &["--enable-v2"]);
 }
 
 /// Runs the scenario with the JSON gateway.
@@ -28,15 +31,15 @@ pub(crate) fn with_gateway() {
     run("etcd3", &[]);
 }
 
-fn run(section: &str, flags: &[String]) {
-    let cluster = Cluster::start(Side::Ours, &[Ports::free(), Ports::free(), Ports::free()], flags);
+fn run(section: &str, flags: &[&str]) {
+    let cluster = start_cluster(3, flags);
     let hosts: Vec<String> = (0..3).map(|member| cluster.client_url(member).replace("http://", "")).collect();
-    let site = Site { folder: tempfile::tempdir().expect("a temporary folder"), section, hosts };
-    own(site.folder.path());
+    let setup = Setup { directory: tempfile::tempdir().expect("a temporary directory"), section, hosts };
+    chown_to_postgres(setup.directory.path());
 
-    let mut first = Node::start(&site, "first", Ports::free());
+    let mut first = Node::start(&setup, "first", Ports::free());
     first.await_role("leader");
-    let mut second = Node::start(&site, "second", Ports::free());
+    let mut second = Node::start(&setup, "second", Ports::free());
     second.await_role("replica");
     first.sql("CREATE TABLE seen (what text); INSERT INTO seen VALUES ('before')");
     second.await_rows("before");
@@ -49,14 +52,14 @@ fn run(section: &str, flags: &[String]) {
     second.await_rows("before\nafter");
 
     // The old primary rejoins as a standby of the new primary.
-    let mut first = Node::start(&site, "first", first.ports);
+    let mut first = Node::start(&setup, "first", first.ports);
     first.await_role("replica");
     first.await_rows("before\nafter");
 }
 
 /// The settings that both nodes share.
-struct Site<'a> {
-    folder: tempfile::TempDir,
+struct Setup<'a> {
+    directory: tempfile::TempDir,
     /// The section of Patroni's configuration that names the store: `etcd` or `etcd3`.
     section: &'a str,
     hosts: Vec<String>,
@@ -68,38 +71,37 @@ struct Node {
     /// The database listens on the client port, and Patroni's API listens on the peer port.
     ports: Ports,
     data: PathBuf,
-    patroni: Program,
+    patroni: Process,
 }
 
 impl Node {
-    fn start(site: &Site<'_>, name: &'static str, ports: Ports) -> Self {
-        let folder = site.folder.path().join(name);
-        if !folder.exists() {
-            std::fs::create_dir(&folder).expect("the temporary folder is writable");
-            own(&folder);
+    fn start(setup: &Setup<'_>, name: &'static str, ports: Ports) -> Self {
+        let directory = setup.directory.path().join(name);
+        if !directory.exists() {
+            std::fs::create_dir(&directory).expect("the temporary directory is writable");
+            chown_to_postgres(&directory);
         }
-        let data = folder.join("data");
-        let file = folder.join("patroni.yml");
-        let configuration = configuration(site, name, ports, &folder, &data);
+        let data = directory.join("data");
+        let file = directory.join("patroni.yml");
+        let configuration = configuration(setup, name, ports, &directory, &data);
         // JSON is valid YAML.
-        std::fs::write(&file, configuration.to_string()).expect("the temporary folder is writable");
+        std::fs::write(&file, configuration.to_string()).expect("the temporary directory is writable");
         let file = file.to_str().expect("the path is ASCII");
         let patroni = if getuid().is_root() {
             let user =
                 [&format!("--reuid={USER}"), &format!("--regid={USER}"), "--init-groups", "patroni", file];
-            Program::start(Path::new("setpriv"), &folder, "patroni", &user)
+            Process::start(Path::new("setpriv"), &directory, "patroni", &user)
         } else {
-            Program::start(Path::new("patroni"), &folder, "patroni", &[file])
+            Process::start(Path::new("patroni"), &directory, "patroni", &[file])
         };
-        Self { name, ports, data, patroni }
+        Self { name, ports, data, patroni: patroni.expect("Patroni starts") }
     }
 
     /// Waits until Patroni reports that this node is running with `role`.
     fn await_role(&mut self, role: &str) {
-        let (port, name) = (self.ports.peer, self.name);
+        let (url, name) = (self.ports.peer_url(), self.name);
         self.await_that(&format!("{name} is not the {role}"), || {
-            let answer = http_get(port, "/cluster")?;
-            let cluster: Value = serde_json::from_str(answer.split_once("\r\n\r\n")?.1).ok()?;
+            let cluster: Value = serde_json::from_str(&http::get(&format!("{url}/cluster")).ok()?).ok()?;
             let member = cluster["members"].as_array()?.iter().find(|member| member["name"] == name)?.clone();
             let runs = ["running", "streaming"].iter().any(|state| member["state"] == *state);
             (runs && member["role"] == role).then_some(())
@@ -109,7 +111,7 @@ impl Node {
     /// Waits until the table contains exactly these rows.
     fn await_rows(&mut self, rows: &str) {
         let port = self.ports.client;
-        self.await_that(&format!("{} has other rows than {rows:?}", self.name), || {
+        self.await_that(&format!("{} does not have the rows {rows:?}", self.name), || {
             (psql(port, "SELECT what FROM seen").ok()?.trim() == rows).then_some(())
         });
     }
@@ -121,12 +123,12 @@ impl Node {
     }
 
     fn await_that(&mut self, otherwise: &str, mut holds: impl FnMut() -> Option<()>) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while holds().is_none() {
             let ended = self.patroni.exit_status();
             let in_time = ended.is_none() && Instant::now() < deadline;
             assert!(in_time, "{otherwise} ({ended:?})\n{}", self.patroni.log());
-            std::thread::sleep(POLL_INTERVAL * 5);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 
@@ -150,27 +152,27 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         self.patroni.kill();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while let Some(postgres) = self.postgres() {
             // The database may exit on its own meanwhile. SIGQUIT stops it without a checkpoint.
             let _ = kill_process(postgres, Signal::QUIT);
             if Instant::now() > deadline {
-                eprintln!("the database {} does not end", self.name);
+                eprintln!("the database {} does not exit", self.name);
                 return;
             }
-            std::thread::sleep(POLL_INTERVAL * 5);
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
 }
 
 /// Returns a node's Patroni configuration with the shortest allowed timeouts.
-fn configuration(site: &Site<'_>, name: &str, ports: Ports, folder: &Path, data: &Path) -> Value {
+fn configuration(setup: &Setup<'_>, name: &str, ports: Ports, directory: &Path, data: &Path) -> Value {
     let (database, api) = (format!("127.0.0.1:{}", ports.client), format!("127.0.0.1:{}", ports.peer));
     json!({
         "scope": "accounts",
         "name": name,
         "restapi": { "listen": api, "connect_address": api },
-        site.section: { "hosts": site.hosts },
+        setup.section: { "hosts": setup.hosts },
         "bootstrap": {
             "dcs": {
                 "ttl": TTL_SECONDS,
@@ -184,13 +186,13 @@ fn configuration(site: &Site<'_>, name: &str, ports: Ports, folder: &Path, data:
             "listen": database,
             "connect_address": database,
             "data_dir": data,
-            "bin_dir": programs(),
-            "pgpass": folder.join("pgpass"),
+            "bin_dir": postgres_binaries(),
+            "pgpass": directory.join("pgpass"),
             "authentication": {
                 "superuser": { "username": USER, "password": "secret" },
                 "replication": { "username": "replicator", "password": "secret" },
             },
-            "parameters": { "unix_socket_directories": folder },
+            "parameters": { "unix_socket_directories": directory },
             "pg_hba": ["local all all trust", "host all all 127.0.0.1/32 trust",
                 "host replication all 127.0.0.1/32 trust"],
         },
@@ -198,7 +200,7 @@ fn configuration(site: &Site<'_>, name: &str, ports: Ports, folder: &Path, data:
 }
 
 /// Returns the binary directory of the newest PostgreSQL version that Debian has installed.
-fn programs() -> PathBuf {
+fn postgres_binaries() -> PathBuf {
     let versions =
         std::fs::read_dir("/usr/lib/postgresql").expect("Debian's package postgresql is installed");
     let number = |path: &PathBuf| path.file_name()?.to_str()?.parse::<u32>().ok();
@@ -207,12 +209,12 @@ fn programs() -> PathBuf {
 }
 
 /// Makes the database user the owner of a directory.
-fn own(folder: &Path) {
+fn chown_to_postgres(directory: &Path) {
     if getuid().is_root() {
-        let status = Command::new("chown").arg(format!("{USER}:{USER}")).arg(folder).status();
+        let status = Command::new("chown").arg(format!("{USER}:{USER}")).arg(directory).status();
         assert!(
             status.is_ok_and(|status| status.success()),
-            "Debian's package postgresql makes the user {USER}"
+            "Debian's package postgresql creates the user {USER}"
         );
     }
 }

@@ -1,11 +1,27 @@
 //! A statically bootstrapped cluster in a temporary directory.
 
 use std::path::Path;
+use std::time::Duration;
 
 use tempfile::TempDir;
 
+use crate::client::Client;
 use crate::error::Context as _;
-use crate::{Member, Ports, Result, TIMEOUT, block_on, grpc, initial_cluster};
+use crate::{Deadline, Member, Ports, Result, TIMEOUT, block_on, grpc, initial_cluster};
+
+/// The request timeout of [`Cluster::client`].
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A cluster's leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Leader {
+    /// The leader's index in [`Cluster::members`].
+    pub index: usize,
+    /// The leader's member id.
+    pub id: u64,
+    /// The leader's Raft term.
+    pub term: u64,
+}
 
 /// Members named `m0`, `m1` and so on. Dropping the cluster kills them and deletes their files.
 #[derive(Debug)]
@@ -107,8 +123,40 @@ impl Cluster {
     /// # Errors
     /// No member does within [`TIMEOUT`].
     pub fn leader(&self) -> Result<usize> {
-        let found = block_on(grpc::leader(&self.client_urls(), TIMEOUT));
-        found.map(|(index, _)| index).map_err(|error| error.with(self.log_tails()))
+        block_on(self.leader_async()).map(|leader| leader.index)
+    }
+
+    /// The async form of [`Self::leader`], which also returns the leader's id and term.
+    ///
+    /// # Errors
+    /// As [`Self::leader`].
+    pub async fn leader_async(&self) -> Result<Leader> {
+        let found = grpc::leader(&self.client_urls(), TIMEOUT).await;
+        let (index, status) = found.map_err(|error| error.with(self.log_tails()))?;
+        Ok(Leader { index, id: status.leader, term: status.raft_term })
+    }
+
+    /// Waits until the member at `index` has applied every entry that the member at `other` has committed by now.
+    ///
+    /// # Errors
+    /// The member does not catch up within `timeout`.
+    pub async fn wait_caught_up(&self, index: usize, other: usize, timeout: Duration) -> Result<()> {
+        let (deadline, mut goal) = (Deadline::after(timeout), None);
+        loop {
+            if goal.is_none() {
+                goal = self.client(other).status().await.ok().map(|status| status.raft_index);
+            }
+            let applied = self.client(index).status().await.ok().map(|status| status.raft_applied_index);
+            if goal.is_some() && applied >= goal {
+                return Ok(());
+            }
+            deadline.pause_async(format!("{} to apply index {goal:?}", self.members[index].name)).await?;
+        }
+    }
+
+    /// Returns a client of one member.
+    pub fn client(&self, index: usize) -> Client {
+        Client::new(&self.client_url(index), REQUEST_TIMEOUT)
     }
 
     /// Returns a member's client URL.

@@ -38,6 +38,18 @@ impl fmt::Debug for Error {
 
 impl std::error::Error for Error {}
 
+impl From<std::io::Error> for Error {
+    fn from(error: std::io::Error) -> Self {
+        Self::new(error)
+    }
+}
+
+impl From<tokio::task::JoinError> for Error {
+    fn from(error: tokio::task::JoinError) -> Self {
+        Self::new(error)
+    }
+}
+
 /// Converts any error into an [`Error`] that says which operation failed.
 pub(crate) trait Context<T> {
     fn context(self, operation: impl fmt::Display) -> Result<T>;

@@ -9,27 +9,34 @@
 //! - [`Process`] is any child process with a log file, such as a proxy. Dropping it kills the process.
 //! - [`programs`] finds binaries and runs commands. Under cargo it rebuilds `cairn` and `cairnctl` first, so a test
 //!   never runs a stale binary.
-//! - [`grpc`] and [`http`] are the test clients.
+//! - [`grpc`] and [`http`] are the test clients. [`client::Client`] adds timeouts and tells a rejected request from
+//!   a request whose outcome is unknown.
+//! - [`Binary`], [`usage`] and [`figures`] serve scenarios that measure Cairn and etcd side by side.
 //! - [`poll`] and [`Deadline`] wait for a condition; [`Ports`] and [`free_port`] allocate loopback ports.
 //! - [`diff`] formats the difference between two outputs.
 //!
 //! Failures are returned as an [`Error`] that includes the end of the relevant log. Blocking functions may be called
 //! from async code; those that wait for long also have an `_async` form, which lets other tasks run meanwhile.
 
+mod binary;
+pub mod client;
 mod cluster;
 mod diff;
 mod error;
+pub mod figures;
 pub mod grpc;
 pub mod http;
 mod member;
 mod ports;
 mod process;
 pub mod programs;
+pub mod usage;
 mod wait;
 
 pub use rustix::process::Signal;
 
-pub use self::cluster::Cluster;
+pub use self::binary::Binary;
+pub use self::cluster::{Cluster, Leader};
 pub use self::diff::diff;
 pub use self::error::{Error, Result};
 pub use self::member::{Member, initial_cluster};

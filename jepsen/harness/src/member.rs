@@ -2,8 +2,10 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
+use std::time::Duration;
 
 use crate::process::{log_tail, read_log};
+use crate::usage::{self, Usage};
 use crate::{Error, Ports, Process, Result, programs};
 
 /// A Cairn or etcd member. Dropping it kills its process and leaves its files.
@@ -127,6 +129,24 @@ impl Member {
     pub fn wait_healthy(&mut self) -> Result<()> {
         let url = self.client_url();
         self.process().wait_healthy(&url)
+    }
+
+    /// The async form of [`Self::wait_healthy`]. Returns how long the wait took.
+    ///
+    /// # Errors
+    /// As [`Process::wait_healthy_async`].
+    pub async fn wait_healthy_async(&mut self, timeout: Duration) -> Result<Duration> {
+        let url = self.client_url();
+        self.process().wait_healthy_async(&url, timeout).await
+    }
+
+    /// Returns the CPU time and the memory that the member's process has used.
+    ///
+    /// # Errors
+    /// The process does not exist.
+    pub fn usage(&self) -> Result<Usage> {
+        let pid = self.pid().ok_or_else(|| Error::new(format!("{} was never started", self.name)))?;
+        Ok(usage::of(pid)?)
     }
 
     /// Returns the process of the latest start, which may have exited.

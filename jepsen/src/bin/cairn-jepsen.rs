@@ -8,12 +8,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use cairn_jepsen::process::Binary;
+use cairn_harness::figures::Figures;
+use cairn_harness::{Binary, Error, Result};
+use cairn_jepsen::report;
 use cairn_jepsen::scenario::{
-    Big, CountEvents, Environment, ForceNew, GrowShrink, HalfOpen, KillLeader, KillSingle, Leasing, Lists,
-    Overload, RottenLog, Running, Stalls, Upgrade, Watchers, WipedDisk,
+    CorruptLog, CountEvents, Environment, ForceNew, GrowShrink, KillLeader, KillSingle, Leasing, Running,
+    Upgrade, Watchers, WipedDisk,
 };
-use cairn_jepsen::{Failure, Figures, report};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 
 /// Runs real server processes under faults and checks that they lose no data.
@@ -42,21 +43,12 @@ enum Command {
     /// Kill leasing gRPC proxies of Cairn and etcd under load
     Leasing(Leasing),
     /// Corrupt a follower's log and check that the other members repair it (Cairn only)
-    RottenLog(RottenLog),
+    #[command(alias = "rotten-log")]
+    CorruptLog(CorruptLog),
     /// Perform a rolling upgrade, a downgrade and a second upgrade under load
     Upgrade(Upgrade),
     /// Run ten thousand watchers while two clients stop reading
     Watchers(Watchers),
-    /// a million keys: memory, disk, restart, and puts beside a full range
-    Big(Big),
-    /// the slowest put beside long requests, and a member that comes back with waiting writes
-    Stalls(Stalls),
-    /// thousands of connections without a TLS handshake, beside other clients
-    HalfOpen(HalfOpen),
-    /// many clients list everything at once, and the server has little memory
-    Lists(Lists),
-    /// one client sends twenty times what the server can do, beside others
-    Overload(Overload),
     /// Test a full disk, corrupt files and a data directory that is in use
     Environment(Environment),
     /// Test a running Cairn or etcd cluster at --endpoints
@@ -77,7 +69,7 @@ async fn main() -> ExitCode {
     let matches = Cli::command().get_matches_from(args);
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     if let Command::CountEvents(count) = cli.command {
-        return end(count.run().await.err());
+        return exit_code(count.run().await.err());
     }
     let scenario = matches.subcommand_name().unwrap_or_default();
     let path = cli.report.unwrap_or_else(|| report::default_path(scenario));
@@ -86,27 +78,27 @@ async fn main() -> ExitCode {
             print!("{figures}");
             println!("report: {}", path.display());
             println!("PASSED in {:.1} s", begin.elapsed().as_secs_f64());
-            end(None)
+            exit_code(None)
         }
-        Err(failure) => end(Some(failure)),
+        Err(error) => exit_code(Some(error)),
     }
 }
 
-fn end(failure: Option<Failure>) -> ExitCode {
-    match failure {
+fn exit_code(error: Option<Error>) -> ExitCode {
+    match error {
         None => ExitCode::SUCCESS,
-        Some(failure) => {
-            eprintln!("{failure}");
+        Some(error) => {
+            eprintln!("FAILED: {error}");
             ExitCode::FAILURE
         }
     }
 }
 
-async fn run(command: Command) -> Result<Figures, Failure> {
+async fn run(command: Command) -> Result<Figures> {
     if let Command::Running(scenario) = command {
         return scenario.run().await;
     }
-    let binary = Binary::find()?;
+    let binary = Binary::under_test()?;
     println!("binary: {} ({})", binary.path.display(), binary.label());
     match command {
         Command::KillLeader(scenario) => scenario.run(&binary).await,
@@ -115,14 +107,9 @@ async fn run(command: Command) -> Result<Figures, Failure> {
         Command::GrowShrink(scenario) => scenario.run(&binary).await,
         Command::KillSingle(scenario) => scenario.run(&binary).await,
         Command::Leasing(scenario) => scenario.run(&binary).await,
-        Command::Lists(scenario) => scenario.run(&binary).await,
-        Command::Overload(scenario) => scenario.run(&binary).await,
-        Command::RottenLog(scenario) => scenario.run(&binary).await,
+        Command::CorruptLog(scenario) => scenario.run(&binary).await,
         Command::Upgrade(scenario) => scenario.run(&binary).await,
-        Command::Watchers(scenario) => scenario.run(&binary, std::env::current_exe().ok()).await,
-        Command::Big(scenario) => scenario.run(&binary).await,
-        Command::Stalls(scenario) => scenario.run(&binary).await,
-        Command::HalfOpen(scenario) => scenario.run(&binary).await,
+        Command::Watchers(scenario) => scenario.run(&binary, &std::env::current_exe()?).await,
         Command::Environment(scenario) => scenario.run(&binary).await,
         Command::Running(_) | Command::CountEvents(_) => Ok(Figures::default()),
     }

@@ -9,12 +9,12 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::client::member_id;
-use crate::cluster::{Cluster, EVENTUALLY};
+use cairn_harness::client::{member_id, retry};
+use cairn_harness::figures::{Figures, ms};
+use cairn_harness::{Binary, Cluster, Error, Result, TIMEOUT};
+
 use crate::load::{Load, Plan};
-use crate::process::Binary;
-use crate::scenario::{insist, ms};
-use crate::{Failure, Figures};
+use crate::{control, verify};
 
 /// The key of the extra write. No writer uses this key.
 const LAST: &str = "last";
@@ -38,8 +38,8 @@ impl ForceNew {
     ///
     /// # Errors
     /// A write is lost, the survivor does not start alone, or the cluster does not grow.
-    pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
-        let mut cluster = Cluster::start(binary, 3, &[]).await?;
+    pub async fn run(&self, binary: &Binary) -> Result<Figures> {
+        let mut cluster = control::start_cluster(binary, 3, &[])?;
         let plan = Plan {
             writers: self.writers,
             keys: 500,
@@ -47,76 +47,64 @@ impl ForceNew {
             pause: Duration::from_millis(2),
             seed: self.seed,
         };
-        let mut load = Load::start(&cluster.endpoints, &plan);
+        let mut load = Load::start(&cluster.client_urls(), &plan);
         let outcome = self.faults(&mut cluster, &mut load, binary.cairn).await;
-        cluster.conclude(load, self.seed, outcome).await
+        verify::finish(&cluster, load, self.seed, outcome).await
     }
 
-    async fn faults(
-        &self,
-        cluster: &mut Cluster,
-        load: &mut Load,
-        keeps_last: bool,
-    ) -> Result<Figures, Failure> {
+    async fn faults(&self, cluster: &mut Cluster, load: &mut Load, keeps_last: bool) -> Result<Figures> {
         let mut figures = Figures::default();
-        self.let_work(load, "the loss").await?;
-        load.hold(EVENTUALLY).await?;
-        let (leader, ..) = cluster.leader(EVENTUALLY).await?;
+        load.wait_for_operations(self.between, "the loss").await?;
+        load.pause().await?;
+        let leader = control::leader(cluster).await?.index;
         cluster.client(leader).put(LAST, "").await.or_fail("the last write")?;
         let survivor = (leader + 1) % 3;
-        cluster.caught_up(survivor, leader, EVENTUALLY).await?;
+        cluster.wait_caught_up(survivor, leader, TIMEOUT).await?;
         let id =
             member_id(&cluster.client(survivor).status().await.or_fail("status of the survivor")?.header);
 
-        let mut server = cluster.members.swap_remove(survivor);
-        server.kill();
+        let mut member = cluster.members.swap_remove(survivor);
+        control::kill(&mut member);
         for mut lost in cluster.members.drain(..) {
-            lost.kill();
-            fs::remove_dir_all(&lost.data)?;
-            lost.fault("lost for good");
+            control::kill(&mut lost);
+            fs::remove_dir_all(&lost.data_dir)?;
+            control::fault(&lost, "permanently lost");
         }
         let begin = load.now();
-        server.start_with(&["--force-new-cluster"])?;
-        cluster.members.push(server);
-        cluster.refresh_endpoints();
-        cluster.members[0].healthy(EVENTUALLY).await?;
+        control::spawn_with(&mut member, &["--force-new-cluster"])?;
+        cluster.members.push(member);
+        load.set_endpoints(&cluster.client_urls());
+        cluster.members[0].wait_healthy_async(TIMEOUT).await?;
         let took = Duration::from_nanos(load.now() - begin);
         figures.add(format!("{} alone and healthy after", cluster.members[0].name), ms(took));
         let listed = cluster.client(0).member_list().await.or_fail("member list")?;
         if listed.members.len() != 1 || listed.members[0].id != id {
-            return Err(Failure::new(format!("{id:x} alone expected: {:?}", listed.members)));
+            return Err(Error::new(format!("expected only member {id:x}, found {:?}", listed.members)));
         }
         let kept = !cluster.client(0).read(LAST).await.or_fail("read the last write")?.kvs.is_empty();
-        figures.add("the write that came last was kept", kept);
+        figures.add("the extra write was kept", kept);
         if keeps_last && !kept {
-            return Err(Failure::new("the write that came last is lost"));
+            return Err(Error::new("the extra write is lost"));
         }
         load.resume();
-        self.let_work(load, "the start without the flag").await?;
+        load.wait_for_operations(self.between, "the restart without the flag").await?;
 
-        cluster.members[0].kill();
-        cluster.members[0].start()?;
-        cluster.members[0].healthy(EVENTUALLY).await?;
+        control::kill(&mut cluster.members[0]);
+        control::spawn(&mut cluster.members[0])?;
+        cluster.members[0].wait_healthy_async(TIMEOUT).await?;
         for name in ["new1", "new2"] {
-            self.let_work(load, name).await?;
-            let server = cluster.spare(name);
-            let (leader, ..) = cluster.leader(EVENTUALLY).await?;
+            load.wait_for_operations(self.between, name).await?;
+            let member = control::new_member(cluster, name);
+            let leader = control::leader(cluster).await?.index;
             let client = cluster.client(leader);
-            insist("member add", EVENTUALLY, || client.member_add(&server.peer_url, false)).await?;
-            cluster.join(server)?;
-            let joined = cluster.members.len() - 1;
-            cluster.members[joined].healthy(EVENTUALLY).await?;
-            cluster.caught_up(joined, 0, EVENTUALLY).await?;
-            cluster.refresh_endpoints();
+            let peer_url = member.peer_url();
+            retry("member add", || client.member_add(&peer_url, false)).await?;
+            let joined = control::join(cluster, member)?;
+            cluster.members[joined].wait_healthy_async(TIMEOUT).await?;
+            cluster.wait_caught_up(joined, 0, TIMEOUT).await?;
+            load.set_endpoints(&cluster.client_urls());
         }
-        self.let_work(load, "the end").await?;
+        load.wait_for_operations(self.between, "the end").await?;
         Ok(figures)
-    }
-
-    async fn let_work(&self, load: &Load, before: &str) -> Result<(), Failure> {
-        match load.progress(self.between, EVENTUALLY).await {
-            true => Ok(()),
-            false => Err(Failure::new(format!("no load before {before}"))),
-        }
     }
 }

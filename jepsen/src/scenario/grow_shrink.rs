@@ -5,12 +5,12 @@
 
 use std::time::{Duration, Instant};
 
-use crate::client::Client;
-use crate::cluster::{Cluster, EVENTUALLY};
+use cairn_harness::client::{Client, Outcome, retry};
+use cairn_harness::figures::{Figures, ms};
+use cairn_harness::{Binary, Cluster, Error, Leader, Member, Result, TIMEOUT};
+
 use crate::load::{Load, Plan};
-use crate::process::{Binary, POLL, Server};
-use crate::scenario::{insist, ms};
-use crate::{Failure, Figures};
+use crate::{control, verify};
 
 /// The message that a removed member must log.
 const REMOVED: &str = "permanently removed from the cluster";
@@ -34,8 +34,8 @@ impl GrowShrink {
     ///
     /// # Errors
     /// A write is lost, the members' data differs, or a membership change fails.
-    pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
-        let mut cluster = Cluster::start(binary, 1, &[]).await?;
+    pub async fn run(&self, binary: &Binary) -> Result<Figures> {
+        let mut cluster = control::start_cluster(binary, 1, &[])?;
         let plan = Plan {
             writers: self.writers,
             keys: 64,
@@ -43,95 +43,86 @@ impl GrowShrink {
             pause: Duration::from_millis(5),
             seed: self.seed,
         };
-        let load = Load::start(&cluster.endpoints, &plan);
+        let load = Load::start(&cluster.client_urls(), &plan);
         let mut removed = Vec::new();
         let mut outcome = self.changes(&mut cluster, &load, &mut removed).await;
-        if let Err(failure) = outcome {
-            outcome = Err(removed.iter().fold(failure, |failure, server| failure.note(server.log_tail(25))));
+        if let Err(error) = outcome {
+            outcome = Err(removed.iter().fold(error, |error, member| error.with(member.log_tail())));
         }
-        cluster.conclude(load, self.seed, outcome).await
+        verify::finish(&cluster, load, self.seed, outcome).await
     }
 
     async fn changes(
         &self,
         cluster: &mut Cluster,
         load: &Load,
-        removed: &mut Vec<Server>,
-    ) -> Result<Figures, Failure> {
+        removed: &mut Vec<Member>,
+    ) -> Result<Figures> {
         let mut figures = Figures::default();
-        for (name, learner) in [("etcd1", false), ("etcd2", true), ("etcd3", false), ("etcd4", false)] {
-            self.let_work(load, name).await?;
-            let took = grow(cluster, name, learner).await?;
+        for (name, learner) in [("m1", false), ("m2", true), ("m3", false), ("m4", false)] {
+            load.wait_for_operations(self.between, name).await?;
+            let took = grow(cluster, load, name, learner).await?;
             let how = if learner { "added as a learner and promoted" } else { "added" };
             figures.add(format!("{name} {how}, caught up after"), ms(took));
         }
         for step in ["a follower", "the leader"] {
-            self.let_work(load, step).await?;
-            let (leader, leader_id, _) = cluster.leader(EVENTUALLY).await?;
-            let place = if step == "the leader" { leader } else { (leader + 1) % cluster.members.len() };
+            load.wait_for_operations(self.between, step).await?;
+            let Leader { index: leader, id: leader_id, .. } = control::leader(cluster).await?;
+            let index = if step == "the leader" { leader } else { (leader + 1) % cluster.members.len() };
             let client = cluster.client(leader);
-            let id = if place == leader {
+            let id = if index == leader {
                 leader_id
             } else {
                 let listed = client.member_list().await.or_fail("member list")?;
-                let name = &cluster.members[place].name;
+                let name = &cluster.members[index].name;
                 let member = listed.members.iter().find(|member| member.name == *name);
-                member.ok_or_else(|| Failure::new(format!("{name} is not listed: {listed:?}")))?.id
+                member.ok_or_else(|| Error::new(format!("{name} is not listed: {listed:?}")))?.id
             };
             let begin = Instant::now();
             remove(&client, id).await?;
-            cluster.members[place].fault("removed from the cluster");
-            removed.push(cluster.members.remove(place));
-            cluster.refresh_endpoints();
-            let server = removed.last_mut().expect("just pushed");
-            let status = server.exited(EVENTUALLY).await?;
-            figures.add(format!("{step} ({}) removed, ended after", server.name), ms(begin.elapsed()));
-            if !status.success() || !server.log().contains(REMOVED) {
+            control::fault(&cluster.members[index], "removed from the cluster");
+            removed.push(cluster.members.remove(index));
+            load.set_endpoints(&cluster.client_urls());
+            let member = removed.last_mut().expect("just pushed");
+            let status = member.process().wait_exit_async(TIMEOUT).await?;
+            figures.add(format!("{step} ({}) removed, exited after", member.name), ms(begin.elapsed()));
+            if !status.success() || !member.log().contains(REMOVED) {
                 let what =
-                    format!("removed {} ended with {status}; its log must contain {REMOVED:?}", server.name);
-                return Err(Failure::new(what));
+                    format!("removed {} exited with {status}; its log must contain {REMOVED:?}", member.name);
+                return Err(Error::new(what));
             }
         }
-        self.let_work(load, "the end").await?;
-        let (leader, ..) = cluster.leader(EVENTUALLY).await?;
+        load.wait_for_operations(self.between, "the end").await?;
+        let leader = control::leader(cluster).await?.index;
         let listed = cluster.client(leader).member_list().await.or_fail("member list")?;
         if listed.members.len() != 3 || listed.members.iter().any(|member| member.is_learner) {
-            return Err(Failure::new(format!("three voting members expected: {:?}", listed.members)));
+            return Err(Error::new(format!("expected three voting members, found {:?}", listed.members)));
         }
         Ok(figures)
     }
-
-    async fn let_work(&self, load: &Load, before: &str) -> Result<(), Failure> {
-        match load.progress(self.between, EVENTUALLY).await {
-            true => Ok(()),
-            false => Err(Failure::new(format!("no load before {before}"))),
-        }
-    }
 }
 
-async fn grow(cluster: &mut Cluster, name: &str, learner: bool) -> Result<Duration, Failure> {
-    let server = cluster.spare(name);
-    let (leader, ..) = cluster.leader(EVENTUALLY).await?;
+async fn grow(cluster: &mut Cluster, load: &Load, name: &str, learner: bool) -> Result<Duration> {
+    let member = control::new_member(cluster, name);
+    let leader = control::leader(cluster).await?.index;
     let client = cluster.client(leader);
-    let what = format!("member add {name}");
-    let added = insist(&what, EVENTUALLY, || add_once(&client, &server.peer_url, learner)).await?;
+    let (what, peer_url) = (format!("member add {name}"), member.peer_url());
+    let added = retry(&what, || add_once(&client, &peer_url, learner)).await?;
     let begin = Instant::now();
-    cluster.join(server)?;
-    let place = cluster.members.len() - 1;
+    let index = control::join(cluster, member)?;
     if learner {
         // A learner rejects linearizable reads, so its /health may stay false until it is promoted.
-        insist(&format!("promote {name}"), EVENTUALLY, || client.member_promote(added)).await?;
+        retry(&format!("promote {name}"), || client.member_promote(added)).await?;
     }
-    cluster.members[place].healthy(EVENTUALLY).await?;
-    cluster.caught_up(place, leader, EVENTUALLY).await?;
-    cluster.refresh_endpoints();
+    cluster.members[index].wait_healthy_async(TIMEOUT).await?;
+    cluster.wait_caught_up(index, leader, TIMEOUT).await?;
+    load.set_endpoints(&cluster.client_urls());
     Ok(begin.elapsed())
 }
 
 /// Adds a member and returns its id. Does nothing if an earlier attempt, whose response was lost, already
 /// added the member.
-async fn add_once(client: &Client, peer_url: &str, learner: bool) -> crate::client::Outcome<u64> {
-    use crate::client::Outcome;
+async fn add_once(client: &Client, peer_url: &str, learner: bool) -> Outcome<u64> {
     let known = match client.member_list().await {
         Outcome::Ok(listed) => {
             listed.members.into_iter().find(|m| m.peer_ur_ls.iter().any(|url| url == peer_url))
@@ -145,7 +136,7 @@ async fn add_once(client: &Client, peer_url: &str, learner: bool) -> crate::clie
     match client.member_add(peer_url, learner).await {
         Outcome::Ok(response) => match response.member {
             Some(member) => Outcome::Ok(member.id),
-            None => Outcome::Unknown("the answer names no member".to_owned()),
+            None => Outcome::Unknown("the response contains no member".to_owned()),
         },
         Outcome::Refused(error) => Outcome::Refused(error),
         Outcome::Unknown(error) => Outcome::Unknown(error),
@@ -153,15 +144,13 @@ async fn add_once(client: &Client, peer_url: &str, learner: bool) -> crate::clie
 }
 
 /// Removes a member. A leader that removes itself may exit before it responds.
-async fn remove(client: &Client, id: u64) -> Result<(), Failure> {
-    use crate::client::Outcome;
-    let deadline = Instant::now() + EVENTUALLY;
-    loop {
+async fn remove(client: &Client, id: u64) -> Result<()> {
+    let attempt = || async {
         match client.member_remove(id).await {
-            Outcome::Ok(_) => return Ok(()),
-            Outcome::Unknown(error) if !error.contains("unhealthy cluster") => return Ok(()),
-            other if Instant::now() > deadline => return other.or_fail("member remove").map(drop),
-            Outcome::Refused(_) | Outcome::Unknown(_) => tokio::time::sleep(10 * POLL).await,
+            Outcome::Unknown(error) if error.contains("unhealthy cluster") => Outcome::Unknown(error),
+            Outcome::Refused(error) => Outcome::Refused(error),
+            Outcome::Ok(_) | Outcome::Unknown(_) => Outcome::Ok(()),
         }
-    }
+    };
+    retry("member remove", attempt).await
 }

@@ -5,13 +5,12 @@
 
 use std::time::Duration;
 
-use crate::client::Client;
-use crate::cluster::{Cluster, EVENTUALLY};
+use cairn_harness::figures::{Figures, ms, percentile};
+use cairn_harness::{Binary, Cluster, Error, Leader, Result, TIMEOUT};
+
 use crate::load::{Load, Plan};
-use crate::process::Binary;
 use crate::proxy::Proxy;
-use crate::scenario::{ms, percentile};
-use crate::{Failure, Figures, report};
+use crate::{control, report, verify};
 
 /// The flags of `kill-leader`.
 #[derive(Clone, Debug, clap::Args)]
@@ -32,8 +31,8 @@ pub struct KillLeader {
     #[arg(long, default_value_t = 1)]
     pub seed: u64,
     /// Send all requests through a proxy of this kind: `grpc-proxy` or `gateway`.
-    #[arg(long, default_value = "")]
-    pub proxy: String,
+    #[arg(long, value_name = "KIND")]
+    pub proxy: Option<String>,
 }
 
 impl KillLeader {
@@ -41,17 +40,10 @@ impl KillLeader {
     ///
     /// # Errors
     /// A write is lost, the members' data differs, or writes resume too late.
-    pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
-        let mut cluster = Cluster::start(binary, 3, &[]).await?;
-        let _proxy = match self.proxy.as_str() {
-            "" => None,
-            kind => {
-                let proxy = Proxy::start(binary, kind, &cluster, &[])?;
-                let clients = vec![Client::new(&proxy.url, Duration::from_secs(5))];
-                *cluster.endpoints.write().expect("no holder of this lock can panic") = clients;
-                Some(proxy)
-            }
-        };
+    pub async fn run(&self, binary: &Binary) -> Result<Figures> {
+        let mut cluster = control::start_cluster(binary, 3, &[])?;
+        let proxy = self.proxy.as_ref().map(|kind| Proxy::start(binary, kind, &cluster, &[])).transpose()?;
+        let urls = proxy.as_ref().map_or_else(|| cluster.client_urls(), |proxy| vec![proxy.url.clone()]);
         let plan = Plan {
             writers: self.writers,
             keys: 64,
@@ -59,34 +51,32 @@ impl KillLeader {
             pause: Duration::from_millis(2),
             seed: self.seed,
         };
-        let mut load = Load::start(&cluster.endpoints, &plan);
+        let mut load = Load::start(&urls, &plan);
         let outcome = self.faults(&mut cluster, &mut load).await;
-        cluster.conclude(load, self.seed, outcome).await
+        verify::finish(&cluster, load, self.seed, outcome).await
     }
 
-    async fn faults(&self, cluster: &mut Cluster, load: &mut Load) -> Result<Figures, Failure> {
+    async fn faults(&self, cluster: &mut Cluster, load: &mut Load) -> Result<Figures> {
         let mut figures = Figures::default();
         let mut gaps = Vec::new();
         for kill in 1..=self.kills {
-            if !load.progress(self.between, EVENTUALLY).await {
-                return Err(Failure::new(format!("no load before kill {kill}")));
-            }
-            let (leader, _, term) = cluster.leader(EVENTUALLY).await?;
-            cluster.members[leader].kill();
+            load.wait_for_operations(self.between, &format!("kill {kill}")).await?;
+            let Leader { index: leader, term, .. } = control::leader(cluster).await?;
+            control::kill(&mut cluster.members[leader]);
             let at = load.now();
-            let gap = load.acked_after(at, EVENTUALLY).await;
-            let gap = gap.ok_or_else(|| Failure::new(format!("writes never resumed after kill {kill}")))?;
+            let gap = load.acked_after(at).await;
+            let gap = gap.ok_or_else(|| Error::new(format!("writes never resumed after kill {kill}")))?;
             let name = &cluster.members[leader].name;
             figures.add(format!("kill {kill}: {name}, term {term}; next ack after"), ms(gap));
             gaps.push(gap);
             if gap.as_millis() > u128::from(self.resume_ms) {
                 // Fail at once, while the ends of the logs still show the cause of the delay.
                 let what = format!("writes resumed later than {} ms after kill {kill}", self.resume_ms);
-                return Err(Failure::new(what).note(figures.to_string()));
+                return Err(Error::new(what).with(figures.to_string()));
             }
-            cluster.members[leader].start()?;
-            cluster.members[leader].healthy(EVENTUALLY).await?;
-            cluster.caught_up(leader, (leader + 1) % 3, EVENTUALLY).await?;
+            control::spawn(&mut cluster.members[leader])?;
+            cluster.members[leader].wait_healthy_async(TIMEOUT).await?;
+            cluster.wait_caught_up(leader, (leader + 1) % 3, TIMEOUT).await?;
         }
         let longest = gaps.iter().max().copied().unwrap_or_default();
         report::holds("writes resume in time", gaps.len() as u64, "kills");

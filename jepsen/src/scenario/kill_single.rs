@@ -5,14 +5,15 @@
 
 use std::time::Duration;
 
-use crate::cluster::{Cluster, EVENTUALLY};
-use crate::load::{Load, Plan, Rng};
-use crate::process::Binary;
-use crate::scenario::{ms, percentile};
-use crate::{Failure, Figures, report};
+use cairn_core::rng::Rng;
+use cairn_harness::figures::{Figures, ms, percentile};
+use cairn_harness::{Binary, Cluster, Error, Result};
+
+use crate::load::{Load, Plan};
+use crate::{control, report, verify};
 
 /// A restarted member must be healthy within this time.
-const READY: Duration = Duration::from_secs(10);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The flags of `kill-single`.
 #[derive(Clone, Debug, clap::Args)]
@@ -39,9 +40,9 @@ impl KillSingle {
     ///
     /// # Errors
     /// A write is lost, or a restart is slow or logs an error.
-    pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
+    pub async fn run(&self, binary: &Binary) -> Result<Figures> {
         let count = self.snapshot_count.to_string();
-        let mut cluster = Cluster::start(binary, 1, &["--snapshot-count", &count]).await?;
+        let mut cluster = control::start_cluster(binary, 1, &["--snapshot-count", &count])?;
         let plan = Plan {
             writers: self.writers,
             keys: 64,
@@ -49,26 +50,28 @@ impl KillSingle {
             pause: Duration::ZERO,
             seed: self.seed,
         };
-        let load = Load::start(&cluster.endpoints, &plan);
+        let load = Load::start(&cluster.client_urls(), &plan);
         let outcome = self.faults(&mut cluster, &load).await;
-        cluster.conclude(load, self.seed, outcome).await
+        verify::finish(&cluster, load, self.seed, outcome).await
     }
 
-    async fn faults(&self, cluster: &mut Cluster, load: &Load) -> Result<Figures, Failure> {
-        let mut rng = Rng(self.seed);
+    async fn faults(&self, cluster: &mut Cluster, load: &Load) -> Result<Figures> {
+        let mut rng = Rng::new(self.seed);
         let mut starts = Vec::new();
         for kill in 1..=self.kills {
             let count = usize::try_from(1 + rng.below(self.between)).expect("a count of operations fits");
-            if !load.progress(count, EVENTUALLY).await {
-                return Err(Failure::new(format!("no load before kill {kill}")));
-            }
+            load.wait_for_operations(count, &format!("kill {kill}")).await?;
             let member = &mut cluster.members[0];
-            member.kill();
-            member.start()?;
-            starts.push(member.healthy(READY).await.map_err(|failure| failure.note(format!("kill {kill}")))?);
-            let complaints = member.complaints();
-            if let Some(first) = complaints.first() {
-                return Err(Failure::new(format!("restart {kill} is not clean: {first}")));
+            control::kill(member);
+            control::spawn(member)?;
+            starts.push(
+                member
+                    .wait_healthy_async(RESTART_TIMEOUT)
+                    .await
+                    .map_err(|error| error.with(format!("kill {kill}")))?,
+            );
+            if let Some(first) = control::error_lines(&member.log()).next() {
+                return Err(Error::new(format!("restart {kill} logged an error: {first}")));
             }
         }
         let longest = starts.iter().max().copied().unwrap_or_default();

@@ -13,16 +13,17 @@ use cairn_checkers::history::{NEVER, Relation, Target};
 use cairn_checkers::{
     Action, Body, Compare, Keys, Kv, Operation, Outcome as Known, Verdicts, Violation, register,
 };
+use cairn_core::rng::Rng;
+use cairn_harness::client::{Client, Outcome, prefix_range, put_op, retry, revision};
+use cairn_harness::figures::{Figures, ms};
+use cairn_harness::{Binary, Cluster, Deadline, Error, Result, TIMEOUT, http};
 use cairn_net::proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
 
-use crate::client::{Client, Outcome, kv, prefix_range, put_op, revision};
-use crate::cluster::{Cluster, EVENTUALLY};
-use crate::load::Rng;
-use crate::process::{Binary, POLL, http_get};
+use crate::check::kv;
+use crate::load::REQUEST_TIMEOUT;
 use crate::proxy::Proxy;
-use crate::scenario::ms;
-use crate::{Failure, Figures, report};
+use crate::{control, report};
 
 /// The prefix of the keys that record ownership.
 const PREFIX: &str = "_leasing/";
@@ -51,6 +52,9 @@ pub struct Leasing {
     /// Seed of the clients' random choices.
     #[arg(long, default_value_t = 9)]
     pub seed: u64,
+    /// Run two proxies of the binary under test, and none of etcd.
+    #[arg(long)]
+    pub alone: bool,
 }
 
 /// A proxy or member that clients send requests to.
@@ -69,7 +73,7 @@ struct Shared {
     history: Arc<Mutex<Vec<Operation>>>,
     numbers: Arc<AtomicU64>,
     /// While this is set, clients only read.
-    calm: Arc<AtomicBool>,
+    read_only: Arc<AtomicBool>,
 }
 
 impl Shared {
@@ -81,22 +85,19 @@ impl Shared {
     fn use_only(&self, proxies: &[&Proxy]) {
         // The timeout is long because a write may wait until a dead proxy's lease expires.
         let target = |proxy: &&Proxy| Endpoint {
-            client: Client::new(&proxy.url, EVENTUALLY),
-            puts_twice: !proxy.cairn,
+            client: Client::new(&proxy.url, TIMEOUT),
+            puts_twice: !proxy.binary.cairn,
         };
         *self.proxies.write().expect("no holder of this lock can panic") =
             proxies.iter().map(target).collect();
     }
 
-    async fn progress(&self, operations: usize, what: &str) -> Result<Duration, Failure> {
-        let (begin, goal) = (Instant::now(), self.count() + operations);
+    async fn progress(&self, operations: usize, what: &str) -> Result<Duration> {
+        let (deadline, goal) = (Deadline::after(TIMEOUT), self.count() + operations);
         while self.count() < goal {
-            if begin.elapsed() > EVENTUALLY {
-                return Err(Failure::new(format!("{what}: only {} operations of {goal}", self.count())));
-            }
-            tokio::time::sleep(POLL).await;
+            deadline.pause_async(format!("{operations} operations ({what})")).await?;
         }
-        Ok(begin.elapsed())
+        Ok(deadline.elapsed())
     }
 
     fn now(&self) -> u64 {
@@ -109,20 +110,20 @@ impl Leasing {
     ///
     /// # Errors
     /// A key is not linearizable, or the clients stop making progress.
-    pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
-        let cluster = Cluster::start(binary, 1, &[]).await?;
+    pub async fn run(&self, binary: &Binary) -> Result<Figures> {
+        let cluster = control::start_cluster(binary, 1, &[])?;
         let shared = Shared {
             begin: Instant::now(),
             proxies: Arc::default(),
             history: Arc::default(),
             numbers: Arc::default(),
-            calm: Arc::default(),
+            read_only: Arc::default(),
         };
         let mut clients = JoinSet::new();
         let outcome = self.faults(binary, &cluster, &shared, &mut clients).await;
         clients.abort_all();
         while clients.join_next().await.is_some() {}
-        let mut figures = outcome.map_err(|failure| cluster.explain(failure))?;
+        let mut figures = outcome.map_err(|error| control::with_logs(&cluster, error))?;
         let history = std::mem::take(&mut *shared.history.lock().expect("no holder of this lock can panic"));
         let unknown = history.iter().filter(|op| matches!(op.outcome, Known::Unknown { .. })).count();
         report::operations(&history, shared.begin);
@@ -131,12 +132,15 @@ impl Leasing {
         let found = verdicts.note(register::RULE, "operations", found, |_| history.len() - unknown);
         report::verdicts(verdicts, found.as_ref().err());
         let found = found
-            .map_err(|violation| Failure::new(format!("{violation:?}")).note(around(&history, &violation)))?;
+            .map_err(|violation| Error::new(format!("{violation:?}")).with(around(&history, &violation)))?;
         if found.unknown > 0 {
-            return Err(Failure::new(format!("{} keys could not be judged", found.unknown)));
+            return Err(Error::new(format!(
+                "{} keys could not be checked within the search budget",
+                found.unknown
+            )));
         }
-        figures.add("keys that are linearizable", found.linearizable);
-        figures.add("operations, of unknown outcome", format!("{}, {unknown}", history.len()));
+        figures.add("linearizable keys", found.linearizable);
+        figures.add("operations, unknown outcomes", format!("{}, {unknown}", history.len()));
         Ok(figures)
     }
 
@@ -146,7 +150,7 @@ impl Leasing {
         cluster: &Cluster,
         shared: &Shared,
         clients: &mut JoinSet<()>,
-    ) -> Result<Figures, Failure> {
+    ) -> Result<Figures> {
         let mut figures = Figures::default();
         let member = cluster.client(0);
         for key in 0..self.keys {
@@ -156,10 +160,10 @@ impl Leasing {
         let start = |binary: &Binary| {
             Proxy::start(binary, "grpc-proxy", cluster, &["--experimental-leasing-prefix", PREFIX])
         };
-        let other = Binary::etcd().unwrap_or_else(|| binary.clone());
+        let other = if self.alone { binary.clone() } else { Binary::etcd()? };
         let (ours, theirs) = (start(binary)?, start(&other)?);
         for proxy in [&ours, &theirs] {
-            serves(proxy).await?;
+            wait_until_serving(proxy).await?;
         }
         shared.use_only(&[&ours, &theirs]);
         for client in 0..self.clients {
@@ -169,19 +173,19 @@ impl Leasing {
         let took = shared.progress(self.operations, "both proxies").await?;
         figures.add("both proxies", ms(took));
 
-        self.let_own(shared, &ours, &member).await?;
+        self.wait_until_owned(shared, &ours, &member).await?;
         shared.use_only(&[&theirs]);
         ours.kill();
-        let took = shared.progress(self.operations, "our proxy was killed").await?;
+        let took = shared.progress(self.operations, "the first proxy was killed").await?;
         figures.add(format!("{} proxy killed", binary.label()), ms(took));
 
         let ours = start(binary)?;
-        serves(&ours).await?;
+        wait_until_serving(&ours).await?;
         shared.use_only(&[&ours, &theirs]);
         let took = shared.progress(self.operations, "both proxies again").await?;
         figures.add("both proxies again", ms(took));
 
-        self.let_own(shared, &theirs, &member).await?;
+        self.wait_until_owned(shared, &theirs, &member).await?;
         shared.use_only(&[&ours]);
         theirs.kill();
         // Revoke the dead proxy's lease instead of waiting a minute for its expiry.
@@ -189,69 +193,70 @@ impl Leasing {
         let mut leases: Vec<i64> = owned.kvs.iter().map(|kv| kv.lease).collect();
         leases.sort_unstable();
         leases.dedup();
-        let mut ended = 0;
+        let mut revoked_leases = 0;
         for lease in leases {
-            ended += usize::from(member.revoke_granted_for(lease, ETCD_TTL).await.or_fail("end a lease")?);
+            revoked_leases +=
+                usize::from(member.revoke_granted_for(lease, ETCD_TTL).await.or_fail("revoke a lease")?);
         }
-        figures.add("leasing keys at that time, leases ended", format!("{}, {ended}", owned.kvs.len()));
-        let took = shared.progress(self.operations, "the other proxy was killed").await?;
+        figures.add(
+            "leasing keys at the kill, leases revoked",
+            format!("{}, {revoked_leases}", owned.kvs.len()),
+        );
+        let took = shared.progress(self.operations, "the second proxy was killed").await?;
         figures.add(format!("{} proxy killed", other.label()), ms(took));
 
         // No other proxy is left to own the keys.
-        self.let_own(shared, &ours, &member).await?;
-        shared.progress(self.operations / 10, "our proxy owns all keys").await?;
+        self.wait_until_owned(shared, &ours, &member).await?;
+        shared.progress(self.operations / 10, "the first proxy owns all keys").await?;
         if binary.cairn {
-            let page = http_get(&ours.url, "/proxy/metrics").await.unwrap_or_default();
+            let page = http::get_async(&format!("{}/proxy/metrics", ours.url), REQUEST_TIMEOUT).await?;
             let hits = page.lines().find_map(|line| line.strip_prefix("etcd_grpc_proxy_cache_hits_total "));
             let hits = hits.filter(|hits| *hits != "0");
-            let hits = hits.ok_or_else(|| Failure::new("our proxy answered no read from memory"))?;
-            figures.add("answered from memory by our proxy", hits);
+            let hits = hits.ok_or_else(|| Error::new("Cairn's proxy served no read from its cache"))?;
+            figures.add("cache hits of Cairn's proxy", hits);
         }
 
         let end = member.put(&format!("{PREFIX}~"), "").await.or_fail("write a last leasing key")?;
-        let events = member.events(PREFIX, 1, revision(&end.header), EVENTUALLY).await?;
+        let events = member.events(PREFIX, 1, revision(&end.header)).await?;
         let revoked = events.iter().filter(|event| event.value == "REVOKE").count();
         figures.add("keys owned, revoked", format!("{}, {revoked}", events.len() - revoked - 1));
         match revoked {
-            0 => Err(Failure::new("no proxy has revoked what another one owned").note(figures.to_string())),
+            0 => Err(Error::new("no proxy revoked the other proxy's ownership").with(figures.to_string())),
             _ => Ok(figures),
         }
     }
 
     /// Makes the clients read through `proxy` until every key is owned by one of the proxies.
-    async fn let_own(&self, shared: &Shared, proxy: &Proxy, member: &Client) -> Result<(), Failure> {
-        shared.calm.store(true, Relaxed);
+    async fn wait_until_owned(&self, shared: &Shared, proxy: &Proxy, member: &Client) -> Result<()> {
+        shared.read_only.store(true, Relaxed);
         shared.use_only(&[proxy]);
-        let deadline = Instant::now() + EVENTUALLY;
+        let deadline = Deadline::after(TIMEOUT);
         loop {
             let owned = member.range(prefix_range(PREFIX)).await.or_fail("read the leasing keys")?;
             if owned.count == i64::try_from(self.keys).unwrap_or(i64::MAX) {
-                shared.calm.store(false, Relaxed);
+                shared.read_only.store(false, Relaxed);
                 return Ok(());
             }
-            if Instant::now() > deadline {
-                return Err(Failure::new(format!("only {} keys are owned", owned.count)));
-            }
-            tokio::time::sleep(POLL).await;
+            deadline.pause_async(format!("all keys to be owned, not only {}", owned.count)).await?;
         }
     }
 
     async fn work(&self, shared: &Shared, client: u32) {
-        let mut rng = Rng(self.seed ^ (u64::from(client) << 32));
+        let mut rng = Rng::new(self.seed ^ (u64::from(client) << 32));
         loop {
             let proxy = {
                 let proxies = shared.proxies.read().expect("no holder of this lock can panic");
                 proxies[rng.below(proxies.len() as u64) as usize].clone()
             };
             let (key, choice) = (rng.below(self.keys), rng.below(100));
-            let choice = if shared.calm.load(Relaxed) { 0 } else { choice };
+            let choice = if shared.read_only.load(Relaxed) { 0 } else { choice };
             self.operate(shared, &proxy, key, choice, client).await;
             tokio::time::sleep(PAUSE).await;
         }
     }
 
     /// Reads, writes or swaps a key and records the operation.
-    async fn operate(&self, shared: &Shared, target: &Endpoint, key: u64, choice: u64, who: u32) {
+    async fn operate(&self, shared: &Shared, target: &Endpoint, key: u64, choice: u64, client_id: u32) {
         let client = &target.client;
         let number = shared.numbers.fetch_add(1, Relaxed);
         let (key, value) = (format!("k{key}"), format!("v{number}"));
@@ -263,7 +268,7 @@ impl Leasing {
         };
         let ret = shared.now();
         let (member, boot) = (report::member(&client.url), 0);
-        let op = Operation { number, client: who.into(), member, boot, call, ret, action, outcome };
+        let op = Operation { number, client: client_id.into(), member, boot, call, ret, action, outcome };
         shared.history.lock().expect("no holder of this lock can panic").push(op);
     }
 }
@@ -285,18 +290,12 @@ fn around(history: &[Operation], violation: &Violation) -> String {
 }
 
 /// Waits until a proxy serves reads.
-async fn serves(proxy: &Proxy) -> Result<(), Failure> {
-    let (client, deadline) = (Client::new(&proxy.url, Duration::from_secs(5)), Instant::now() + EVENTUALLY);
-    loop {
-        match client.read("k0").await {
-            Outcome::Ok(_) => return Ok(()),
-            other if Instant::now() > deadline => return other.or_fail("the proxy does not serve").map(drop),
-            _ => tokio::time::sleep(POLL).await,
-        }
-    }
+async fn wait_until_serving(proxy: &Proxy) -> Result<()> {
+    let client = Client::new(&proxy.url, REQUEST_TIMEOUT);
+    retry("read through the proxy", || client.read("k0")).await.map(drop)
 }
 
-fn reading(key: &str) -> Action {
+fn read_action(key: &str) -> Action {
     Action::Range {
         keys: Keys::One(key.to_owned()),
         revision: 0,
@@ -307,7 +306,7 @@ fn reading(key: &str) -> Action {
     }
 }
 
-fn putting(key: &str, value: &str) -> Action {
+fn put_action(key: &str, value: &str) -> Action {
     Action::Put { key: key.to_owned(), value: value.to_owned(), lease: 0, prev_kv: false }
 }
 
@@ -315,7 +314,7 @@ fn not_known<T>(outcome: Outcome<T>) -> Known {
     match outcome {
         Outcome::Refused(error) => Known::Refused { error },
         Outcome::Unknown(why) => Known::Unknown { why },
-        Outcome::Ok(_) => Known::Unknown { why: "an answer of the wrong kind".to_owned() },
+        Outcome::Ok(_) => Known::Unknown { why: "an unexpected kind of response".to_owned() },
     }
 }
 
@@ -332,7 +331,7 @@ async fn read(client: &Client, key: String) -> (Action, Known) {
         }
         other => not_known(other),
     };
-    (reading(&key), outcome)
+    (read_action(&key), outcome)
 }
 
 /// Puts a value. Uses a transaction if the endpoint would execute a plain put `twice`.
@@ -353,7 +352,7 @@ async fn put(client: &Client, key: String, value: String, twice: bool) -> (Actio
             other => not_known(other),
         }
     };
-    (putting(&key, &value), outcome)
+    (put_action(&key, &value), outcome)
 }
 
 /// Reads a key and then swaps its value if the key is unchanged. The transaction also returns the previous
@@ -380,8 +379,8 @@ async fn swap(client: &Client, key: String, value: String) -> (Action, Known) {
     };
     let action = Action::Txn {
         compare: vec![Compare { key: key.clone(), relation: Relation::Equal, target: Target::Mod(at) }],
-        success: vec![reading(&key), putting(&key, &value)],
-        failure: vec![reading(&key)],
+        success: vec![read_action(&key), put_action(&key, &value)],
+        failure: vec![read_action(&key)],
     };
     let outcome = match client.txn(txn).await {
         Outcome::Ok(txn) => match txn.responses.first().and_then(|op| op.response.as_ref()) {
@@ -395,7 +394,7 @@ async fn swap(client: &Client, key: String, value: String) -> (Action, Known) {
                 bodies.insert(0, body);
                 Known::Ok { revision, body: Body::Txn { succeeded: txn.succeeded, bodies } }
             }
-            other => Known::Unknown { why: format!("a transaction's answer is {other:?}") },
+            other => Known::Unknown { why: format!("unexpected transaction response: {other:?}") },
         },
         other => not_known(other),
     };

@@ -4,21 +4,17 @@
 //! faults, but the operator may kill members meanwhile. All keys share one prefix, which is deleted before
 //! and after the run.
 
-use std::sync::{Arc, RwLock};
 use std::time::{Duration, Instant};
 
 use cairn_checkers::page::Kind;
-use cairn_net::proto::etcdserverpb as pb;
+use cairn_harness::client::{Client, Outcome, revision};
+use cairn_harness::figures::Figures;
+use cairn_harness::{Error, Result, TIMEOUT};
 
 use crate::check::{Known, operations};
-use crate::client::{Client, Outcome, prefix_end, revision};
-use crate::cluster::{EVENTUALLY, check_history};
-use crate::load::{Endpoints, Load, PREFIX, Plan};
-use crate::process::POLL;
-use crate::{Failure, Figures, report};
-
-/// The timeout of a writer's request.
-const ATTEMPT: Duration = Duration::from_secs(5);
+use crate::load::{Load, PREFIX, Plan, REQUEST_TIMEOUT};
+use crate::report;
+use crate::verify::{HASH_INTERVAL, check_history};
 
 /// The flags of `running`.
 #[derive(Clone, Debug, clap::Args)]
@@ -42,67 +38,63 @@ impl Running {
     ///
     /// # Errors
     /// A member does not respond, no write is acknowledged, a write is lost, or the members' data differs.
-    pub async fn run(&self) -> Result<Figures, Failure> {
-        let urls = self.endpoints.iter().map(|endpoint| url(endpoint)).collect::<Result<Vec<_>, _>>()?;
-        let urls: Vec<&str> = urls.iter().map(String::as_str).collect();
-        let clients: Vec<Client> = urls.iter().map(|url| Client::new(url, ATTEMPT)).collect();
+    pub async fn run(&self) -> Result<Figures> {
+        let urls = self.endpoints.iter().map(|endpoint| url(endpoint)).collect::<Result<Vec<_>>>()?;
+
+        let clients: Vec<Client> = urls.iter().map(|url| Client::new(url, REQUEST_TIMEOUT)).collect();
         let mut figures = Figures::default();
         for client in &clients {
             let status = client.status().await.or_fail(&client.url)?;
             report::mark(&client.url, client.url.trim_start_matches("http://"), Kind::Up, &status.version);
             figures.add(&client.url, format!("version {}", status.version));
         }
-        let first = empty(&clients[0]).await? + 1;
-        let endpoints: Endpoints = Arc::new(RwLock::new(clients.clone()));
+        let first = delete_keys(&clients[0]).await? + 1;
+
         let pause = Duration::from_millis(2);
         let plan = Plan { writers: self.writers, keys: 64, value_bytes: 64, pause, seed: self.seed };
-        let mut load = Load::start(&endpoints, &plan);
+        let mut load = Load::start(&urls, &plan);
         tokio::time::sleep(Duration::from_secs(self.seconds)).await;
         let ops = load.stop().await;
         report::operations(&operations(&ops), load.begin());
         if !ops.iter().any(|op| matches!(op.known, Known::Wrote(_))) {
             let last = ops.last().map(ToString::to_string).unwrap_or_default();
-            return Err(Failure::new("no write was acknowledged").note(last));
+            return Err(Error::new("no write was acknowledged").with(last));
         }
         let (at, hash) = equal_hashes(&clients).await?;
         report::holds("equal data (HashKV)", clients.len() as u64, "members");
         figures.extend(check_history(&urls, &ops, first).await?);
         figures.add("hash of all members", format!("{hash:08x} at revision {at}"));
-        empty(&clients[0]).await?;
+        delete_keys(&clients[0]).await?;
         Ok(figures)
     }
 }
 
 /// Converts an endpoint in `etcdctl`'s syntax to a URL.
-fn url(endpoint: &str) -> Result<String, Failure> {
+fn url(endpoint: &str) -> Result<String> {
     match endpoint.split_once("://") {
         None => Ok(format!("http://{endpoint}")),
         Some(("http", _)) => Ok(endpoint.to_owned()),
-        Some(_) => Err(Failure::new(format!("{endpoint}: only http is supported"))),
+        Some(_) => Err(Error::new(format!("{endpoint}: only http is supported"))),
     }
 }
 
 /// Deletes all keys of the load and returns the resulting revision.
-async fn empty(client: &Client) -> Result<i64, Failure> {
-    let (key, range_end) = (PREFIX.into(), prefix_end(PREFIX).into());
-    let delete = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
-    let deleted = client.kv().delete_range(delete).await;
-    let deleted = deleted.map_err(|status| Failure::new(format!("delete {PREFIX}: {status}")))?;
-    Ok(revision(&deleted.into_inner().header))
+async fn delete_keys(client: &Client) -> Result<i64> {
+    Ok(revision(&client.delete_prefix(PREFIX).await.or_fail("delete the load's keys")?.header))
 }
 
 /// Waits until all members report the same hash at one revision, and returns that revision and the hash.
 /// Other clients may keep writing.
-async fn equal_hashes(clients: &[Client]) -> Result<(i64, u32), Failure> {
-    let deadline = Instant::now() + EVENTUALLY;
+async fn equal_hashes(clients: &[Client]) -> Result<(i64, u32)> {
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let newest = clients[0].read(PREFIX).await.or_fail("read the last revision")?;
         let at = revision(&newest.header);
-        let mut answers = Vec::new();
+        let mut outcomes = Vec::new();
         for client in clients {
-            answers.push(client.hash_kv(at).await);
+            outcomes.push(client.hash_kv(at).await);
         }
-        let hashes = answers.iter().map(|answer| match answer {
+        let hashes = outcomes.iter().map(|outcome| match outcome {
             Outcome::Ok(response) => Some((response.compact_revision, response.hash)),
             _ => None,
         });
@@ -113,8 +105,8 @@ async fn equal_hashes(clients: &[Client]) -> Result<(i64, u32), Failure> {
             return Ok((at, hash));
         }
         if Instant::now() > deadline {
-            return Err(Failure::new(format!("members differ at revision {at}: {answers:#?}")));
+            return Err(Error::new(format!("members differ at revision {at}: {outcomes:?}")));
         }
-        tokio::time::sleep(10 * POLL).await;
+        tokio::time::sleep(HASH_INTERVAL).await;
     }
 }

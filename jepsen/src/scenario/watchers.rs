@@ -6,24 +6,21 @@
 //! cancellation that reports a compaction.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use cairn_harness::client::{Client, Watch, revision, text};
+use cairn_harness::figures::{Figures, mib, ms};
+use cairn_harness::usage::Usage;
+use cairn_harness::{Binary, Cluster, Error, Result, Signal, TIMEOUT, signal};
 use cairn_net::proto::etcdserverpb as pb;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
-use tokio::sync::mpsc;
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Streaming;
 
-use crate::client::{Client, revision, text, watch_create};
-use crate::cluster::{Cluster, EVENTUALLY};
-use crate::process::{Binary, POLL, Server, signal};
-use crate::scenario::{mib, ms};
-use crate::{Failure, Figures, report};
+use crate::{control, report};
 
 const PREFIX: &str = "watched/";
 
@@ -55,47 +52,43 @@ impl Watchers {
     ///
     /// # Errors
     /// An event is missing or out of order, or the server uses too much memory.
-    pub async fn run(&self, binary: &Binary, own: Option<PathBuf>) -> Result<Figures, Failure> {
-        let cluster = Cluster::start(binary, 1, &[]).await?;
+    pub async fn run(&self, binary: &Binary, own: &Path) -> Result<Figures> {
+        let cluster = control::start_cluster(binary, 1, &[])?;
         let outcome = self.watch(&cluster, own).await;
-        outcome.map_err(|failure| cluster.explain(failure))
+        outcome.map_err(|error| control::with_logs(&cluster, error))
     }
 
-    async fn watch(&self, cluster: &Cluster, own: Option<PathBuf>) -> Result<Figures, Failure> {
-        let url = &cluster.members[0].client_url;
-        let server = &cluster.members[0];
+    async fn watch(&self, cluster: &Cluster, own: &Path) -> Result<Figures> {
+        let url = &cluster.members[0].client_url();
+        let member = &cluster.members[0];
         let mut figures = Figures::default();
-        let (before, _) = server.memory();
+        let before = member.usage()?.rss_bytes;
         let seen = Arc::new(AtomicU64::new(0));
         let mut readers = Vec::new();
         for stream in 1..self.streams {
-            let opened = Stream::open(&Client::new(url, EVENTUALLY), self.keys).await?;
+            let opened = Stream::open(&Client::new(url, TIMEOUT), self.keys).await?;
             let (each, seen) = (self.events / self.keys, seen.clone());
             readers.push(tokio::spawn(async move {
                 let reading = opened.read_all(each, &seen).await;
-                reading.map_err(|failure| failure.note(format!("stream {stream}")))
+                reading.map_err(|error| error.with(format!("stream {stream}")))
             }));
         }
-        let stalled = Stream::open(&Client::with_small_windows(url, EVENTUALLY), self.keys).await?;
-        let mut stopped = match own {
-            Some(own) => Some(StoppedClient::start(own, url, self.keys, self.events).await?),
-            None => None,
-        };
-        server.fault("two clients stop reading");
-        let (watching, _) = server.memory();
+        let stalled = Stream::open(&Client::with_small_windows(url, TIMEOUT), self.keys).await?;
+        let mut stopped = SuspendedClient::start(own, url, self.keys, self.events).await?;
+        control::fault(member, "two clients stop reading");
+        let watching = member.usage()?.rss_bytes;
 
         let begin = Instant::now();
-        let last = self.put_all(url, server).await?;
+        let last = self.put_all(url).await?;
         let putting = begin.elapsed();
         for reader in readers {
-            let read =
-                reader.await.map_err(|error| Failure::new(format!("a reader panicked: {error}")))??;
+            let read = reader.await??;
             if let Read::Compacted(at) = read {
-                return Err(Failure::new(format!("a client that reads was cancelled, compacted at {at}")));
+                return Err(Error::new(format!("a reading client was cancelled, compacted at {at}")));
             }
         }
         let delivered = begin.elapsed();
-        let (after, peak) = server.memory();
+        let Usage { rss_bytes: after, rss_peak_bytes: peak, .. } = member.usage()?;
         let rate = self.events as f64 / putting.as_secs_f64();
         figures.add("watchers on streams", format!("{} on {}", self.streams * self.keys, self.streams));
         figures.add("events put", format!("{} in {} ({rate:.0}/s)", self.events, ms(putting)));
@@ -107,17 +100,15 @@ impl Watchers {
         figures.add("server RSS after, peak", format!("{}, {}", mib(after), mib(peak)));
 
         if self.compact {
-            Client::new(url, EVENTUALLY).compact(last).await.or_fail("compact")?;
+            Client::new(url, TIMEOUT).compact(last).await.or_fail("compact")?;
         }
         let each = self.events / self.keys;
-        figures.add("the client that never read", stalled.late(each, EVENTUALLY).await?);
-        if let Some(stopped) = &mut stopped {
-            figures.add("the client that was stopped", stopped.proceed().await?);
-        }
+        figures.add("the stalled client", stalled.read_late(each, TIMEOUT).await?);
+        figures.add("the suspended client", stopped.resume().await?);
         let growth = peak.saturating_sub(before);
         if growth > self.growth_mib << 20 {
-            let what = format!("the server grew by {} (limit {} MiB)", mib(growth), self.growth_mib);
-            return Err(Failure::new(what).note(figures.to_string()));
+            let what = format!("the server's memory grew by {} (limit {} MiB)", mib(growth), self.growth_mib);
+            return Err(Error::new(what).with(figures.to_string()));
         }
         let delivered = seen.load(Ordering::Relaxed);
         report::holds("each watcher gets every event once, in order", delivered, "events");
@@ -125,11 +116,11 @@ impl Watchers {
     }
 
     /// Sends all puts from several concurrent clients and returns the last revision.
-    async fn put_all(&self, url: &str, server: &Server) -> Result<i64, Failure> {
+    async fn put_all(&self, url: &str) -> Result<i64> {
         const PUTTERS: usize = 16;
         let mut putters = Vec::new();
         for putter in 0..PUTTERS {
-            let (client, plan) = (Client::new(url, EVENTUALLY), self.clone());
+            let (client, plan) = (Client::new(url, TIMEOUT), self.clone());
             putters.push(tokio::spawn(async move {
                 let mut last = 0;
                 for number in 1..=plan.events / plan.keys {
@@ -139,14 +130,12 @@ impl Watchers {
                         last = revision(&put.or_fail("put")?.header);
                     }
                 }
-                Ok::<i64, Failure>(last)
+                Ok::<i64, Error>(last)
             }));
         }
         let mut last = 0;
         for putter in putters {
-            let reached =
-                putter.await.map_err(|error| Failure::new(format!("a putter panicked: {error}")))?;
-            last = last.max(reached.map_err(|failure| failure.note(server.log_tail(10)))?);
+            last = last.max(putter.await??);
         }
         Ok(last)
     }
@@ -158,45 +147,35 @@ fn key_name(key: usize) -> String {
 
 /// One watch stream with a watcher for every key.
 struct Stream {
-    // Dropping the sender would end the stream.
-    _requests: mpsc::Sender<pb::WatchRequest>,
-    responses: Streaming<pb::WatchResponse>,
+    watch: Watch,
     keys: usize,
 }
 
 impl Stream {
-    async fn open(client: &Client, keys: usize) -> Result<Self, Failure> {
-        let (requests, outgoing) = mpsc::channel(keys.max(1));
-        let failed = |what: String| Failure::new(format!("open a watch stream: {what}"));
-        for key in 0..keys {
-            let create = pb::WatchCreateRequest { key: key_name(key).into(), ..Default::default() };
-            requests.send(watch_create(create)).await.map_err(|error| failed(error.to_string()))?;
-        }
-        let answer = client.watch().watch(ReceiverStream::new(outgoing)).await;
-        let mut responses = answer.map_err(|status| failed(status.to_string()))?.into_inner();
+    async fn open(client: &Client, keys: usize) -> Result<Self> {
+        let watcher = |key| pb::WatchCreateRequest { key: key_name(key).into(), ..Default::default() };
+        let mut watch = client.watch((0..keys).map(watcher).collect()).await?;
         for _ in 0..keys {
-            let response = responses.message().await.map_err(|status| failed(status.to_string()))?;
-            if !response.as_ref().is_some_and(|response| response.created) {
-                return Err(failed(format!("not created: {response:?}")));
+            let response = watch.next_response().await?;
+            if !response.created {
+                return Err(Error::new(format!("a watcher was not created: {response:?}")));
             }
         }
-        Ok(Self { _requests: requests, responses, keys })
+        Ok(Self { watch, keys })
     }
 
     /// Reads until every key has had `each` events, in order and without gaps, or until a watcher is
     /// cancelled because its events were compacted.
-    async fn read_all(mut self, each: usize, seen: &AtomicU64) -> Result<Read, Failure> {
+    async fn read_all(mut self, each: usize, seen: &AtomicU64) -> Result<Read> {
         let mut keys: BTreeMap<String, (usize, i64)> = BTreeMap::new();
         let mut left = each * self.keys;
         while left > 0 {
-            let next = tokio::time::timeout(EVENTUALLY, self.responses.message()).await;
-            let next = next.map_err(|_| Failure::new(format!("{left} events did not arrive")))?;
-            let response = next.map_err(|status| Failure::new(format!("watch stream: {status}")))?;
-            let response = response.ok_or_else(|| Failure::new("the watch stream ended"))?;
+            let next = tokio::time::timeout(TIMEOUT, self.watch.next_response()).await;
+            let response = next.map_err(|_| Error::new(format!("{left} events did not arrive")))??;
             match (response.canceled, response.compact_revision) {
                 (false, _) => {}
                 // A cancellation without a compact revision means that the server lost the watcher.
-                (true, 0) => return Err(Failure::new(format!("cancelled: {}", response.cancel_reason))),
+                (true, 0) => return Err(Error::new(format!("cancelled: {}", response.cancel_reason))),
                 (true, compacted) => return Ok(Read::Compacted(compacted)),
             }
             for kv in response.events.iter().filter_map(|event| event.kv.as_ref()) {
@@ -205,8 +184,8 @@ impl Stream {
                 let number = number.split(':').next().unwrap_or_default();
                 if number != (*count + 1).to_string() || kv.mod_revision <= *last {
                     let key = text(&kv.key);
-                    return Err(Failure::new(format!(
-                        "{key}: put {number} came after {count} of revision {last}"
+                    return Err(Error::new(format!(
+                        "{key}: put {number} arrived after put {count} at revision {last}"
                     )));
                 }
                 (*count, *last) = (*count + 1, kv.mod_revision);
@@ -219,15 +198,15 @@ impl Stream {
 
     /// Starts reading after all puts are done. Expects either every event or a cancellation that reports a
     /// compaction.
-    async fn late(self, each: usize, limit: Duration) -> Result<String, Failure> {
+    async fn read_late(self, each: usize, limit: Duration) -> Result<String> {
         let seen = AtomicU64::new(0);
         let reading = tokio::time::timeout(limit, self.read_all(each, &seen)).await;
         let count = seen.load(Ordering::Relaxed);
         match reading {
             Ok(Ok(Read::All)) => Ok(format!("caught up: {count} events in order")),
             Ok(Ok(Read::Compacted(at))) => Ok(format!("{count} events in order, then compacted at {at}")),
-            Ok(Err(failure)) => Err(failure.note(format!("after {count} events"))),
-            Err(_) => Err(Failure::new(format!("the stalled client got {count} events within {limit:?}"))),
+            Ok(Err(error)) => Err(error.with(format!("after {count} events"))),
+            Err(_) => Err(Error::new(format!("the stalled client got {count} events within {limit:?}"))),
         }
     }
 }
@@ -259,52 +238,47 @@ impl CountEvents {
     ///
     /// # Errors
     /// An event is missing or out of order.
-    pub async fn run(&self) -> Result<(), Failure> {
-        let stream = Stream::open(&Client::with_small_windows(&self.url, EVENTUALLY), self.keys).await?;
+    pub async fn run(&self) -> Result<()> {
+        let stream = Stream::open(&Client::with_small_windows(&self.url, TIMEOUT), self.keys).await?;
         println!("ready");
-        println!("{}", stream.late(self.events / self.keys, 2 * EVENTUALLY).await?);
+        println!("{}", stream.read_late(self.events / self.keys, 2 * TIMEOUT).await?);
         Ok(())
     }
 }
 
-struct StoppedClient {
+struct SuspendedClient {
     process: Child,
     lines: tokio::io::Lines<BufReader<tokio::process::ChildStdout>>,
 }
 
-impl StoppedClient {
-    async fn start(own: PathBuf, url: &str, keys: usize, events: usize) -> Result<Self, Failure> {
+impl SuspendedClient {
+    async fn start(own: &Path, url: &str, keys: usize, events: usize) -> Result<Self> {
         let mut command = Command::new(own);
         command.args(["count-events", "--url", url]).args(["--keys", &keys.to_string()]);
         command.args(["--events", &events.to_string()]).stdout(Stdio::piped()).kill_on_drop(true);
         let mut process = command.spawn()?;
-        let stdout = process.stdout.take().ok_or_else(|| Failure::new("the client has no output"))?;
+        let stdout = process.stdout.take().ok_or_else(|| Error::new("the client has no output"))?;
         let mut client = Self { process, lines: BufReader::new(stdout).lines() };
         let ready = client.line().await?;
         if ready != "ready" {
-            return Err(Failure::new(format!("the client said {ready:?}")));
+            return Err(Error::new(format!("the client printed {ready:?}")));
         }
-        signal(client.process.id().unwrap_or(0), "STOP");
+        signal(client.process.id().unwrap_or(0), Signal::STOP);
         Ok(client)
     }
 
-    async fn proceed(&mut self) -> Result<String, Failure> {
-        signal(self.process.id().unwrap_or(0), "CONT");
-        let told = self.line().await?;
-        let deadline = Instant::now() + EVENTUALLY;
-        while Instant::now() < deadline {
-            match self.process.try_wait()? {
-                Some(status) if status.success() => return Ok(told),
-                Some(status) => return Err(Failure::new(format!("the stopped client ended with {status}"))),
-                None => tokio::time::sleep(POLL).await,
-            }
+    async fn resume(&mut self) -> Result<String> {
+        signal(self.process.id().unwrap_or(0), Signal::CONT);
+        let result = self.line().await?;
+        match tokio::time::timeout(TIMEOUT, self.process.wait()).await {
+            Ok(Ok(status)) if status.success() => Ok(result),
+            other => Err(Error::new(format!("the suspended client did not exit cleanly: {other:?}"))),
         }
-        Err(Failure::new("the stopped client did not end"))
     }
 
-    async fn line(&mut self) -> Result<String, Failure> {
-        let line = tokio::time::timeout(2 * EVENTUALLY, self.lines.next_line()).await;
-        let line = line.map_err(|_| Failure::new("the stopped client says nothing"))??;
-        line.ok_or_else(|| Failure::new("the stopped client ended early; its reason is on standard error"))
+    async fn line(&mut self) -> Result<String> {
+        let line = tokio::time::timeout(2 * TIMEOUT, self.lines.next_line()).await;
+        let line = line.map_err(|_| Error::new("the suspended client printed nothing"))??;
+        line.ok_or_else(|| Error::new("the suspended client exited early; see its standard error"))
     }
 }

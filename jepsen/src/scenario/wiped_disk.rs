@@ -3,12 +3,12 @@
 use std::fs;
 use std::time::Duration;
 
-use crate::client::member_id;
-use crate::cluster::{Cluster, EVENTUALLY};
+use cairn_harness::client::{member_id, retry};
+use cairn_harness::figures::{Figures, ms};
+use cairn_harness::{Binary, Cluster, Result, TIMEOUT};
+
 use crate::load::{Load, Plan};
-use crate::process::Binary;
-use crate::scenario::{insist, ms};
-use crate::{Failure, Figures};
+use crate::{control, verify};
 
 /// The flags of `wiped-disk`.
 #[derive(Clone, Debug, clap::Args)]
@@ -35,9 +35,9 @@ impl WipedDisk {
     ///
     /// # Errors
     /// A write is lost, the members' data differs, or the member does not rejoin.
-    pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
+    pub async fn run(&self, binary: &Binary) -> Result<Figures> {
         let count = self.snapshot_count.to_string();
-        let mut cluster = Cluster::start(binary, 3, &["--snapshot-count", &count]).await?;
+        let mut cluster = control::start_cluster(binary, 3, &["--snapshot-count", &count])?;
         let plan = Plan {
             writers: self.writers,
             keys: 500,
@@ -45,40 +45,38 @@ impl WipedDisk {
             pause: Duration::from_millis(2),
             seed: self.seed,
         };
-        let load = Load::start(&cluster.endpoints, &plan);
+        let load = Load::start(&cluster.client_urls(), &plan);
         let outcome = self.faults(&mut cluster, &load).await;
-        cluster.conclude(load, self.seed, outcome).await
+        verify::finish(&cluster, load, self.seed, outcome).await
     }
 
-    async fn faults(&self, cluster: &mut Cluster, load: &Load) -> Result<Figures, Failure> {
+    async fn faults(&self, cluster: &mut Cluster, load: &Load) -> Result<Figures> {
         let mut figures = Figures::default();
         for round in 1..=self.rounds {
-            if !load.progress(self.between, EVENTUALLY).await {
-                return Err(Failure::new(format!("no load before round {round}")));
-            }
+            load.wait_for_operations(self.between, &format!("round {round}")).await?;
             // Odd rounds wipe a follower, and even rounds wipe the leader.
-            let (leader, ..) = cluster.leader(EVENTUALLY).await?;
+            let leader = control::leader(cluster).await?.index;
             let lost = if round % 2 == 1 { (leader + 1) % 3 } else { leader };
             let status = cluster.client(lost).status().await.or_fail("status of the member to wipe")?;
             let id = member_id(&status.header);
-            let mut server = cluster.members.remove(lost);
-            server.kill();
-            fs::remove_dir_all(&server.data)?;
-            server.fault("its disk is wiped");
-            cluster.refresh_endpoints();
-            let (leader, ..) = cluster.leader(EVENTUALLY).await?;
+            let mut member = cluster.members.remove(lost);
+            control::kill(&mut member);
+            fs::remove_dir_all(&member.data_dir)?;
+            control::fault(&member, "its disk is wiped");
+            load.set_endpoints(&cluster.client_urls());
+            let leader = control::leader(cluster).await?.index;
             let client = cluster.client(leader);
-            insist("member remove", EVENTUALLY, || client.member_remove(id)).await?;
-            insist("member add", EVENTUALLY, || client.member_add(&server.peer_url, false)).await?;
+            retry("member remove", || client.member_remove(id)).await?;
+            let peer_url = member.peer_url();
+            retry("member add", || client.member_add(&peer_url, false)).await?;
             let begin = load.now();
-            cluster.join(server)?;
-            let joined = cluster.members.len() - 1;
-            cluster.members[joined].healthy(EVENTUALLY).await?;
-            cluster.caught_up(joined, 0, EVENTUALLY).await?;
-            cluster.refresh_endpoints();
+            let joined = control::join(cluster, member)?;
+            cluster.members[joined].wait_healthy_async(TIMEOUT).await?;
+            cluster.wait_caught_up(joined, 0, TIMEOUT).await?;
+            load.set_endpoints(&cluster.client_urls());
             let took = Duration::from_nanos(load.now() - begin);
             let name = &cluster.members[joined].name;
-            figures.add(format!("round {round}: {name} back and caught up after"), ms(took));
+            figures.add(format!("round {round}: {name} rejoined and caught up after"), ms(took));
         }
         Ok(figures)
     }

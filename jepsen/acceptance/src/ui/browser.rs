@@ -6,33 +6,34 @@
 
 use std::net::TcpStream;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+
 use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use cairn_harness::{Process, programs};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tungstenite::{Message, WebSocket};
 
 /// The timeout for an expected change of the page.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A running Chromium process with a DevTools session for its page.
 pub(crate) struct Browser {
-    child: Child,
+    _process: Process,
     socket: WebSocket<TcpStream>,
     session: String,
     next: u64,
-    complaints: Vec<String>,
+    errors: Vec<String>,
     _profile: TempDir,
 }
 
 impl Browser {
     pub(crate) fn start() -> Self {
-        let profile = tempfile::Builder::new().prefix("browser").tempdir().expect("a temporary folder");
-        let mut command = Command::new("chromium");
+        let profile = tempfile::Builder::new().prefix("browser").tempdir().expect("a temporary directory");
+        let mut command = programs::command("chromium");
         command.args(["--headless=new", "--no-sandbox", "--disable-gpu", "--disable-dev-shm-usage"]);
         command.args(["--no-first-run", "--disable-background-networking", "--disable-component-update"]);
         command.args(["--disable-sync", "--disable-extensions", "--hide-scrollbars", "--lang=en"]);
@@ -40,11 +41,12 @@ impl Browser {
         command.args(["--ignore-certificate-errors", "--no-proxy-server"]);
         command.arg("--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost");
         command.arg("--remote-debugging-port=0").arg(format!("--user-data-dir={}", profile.path().display()));
-        command.arg("about:blank").stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
-        let child = command.spawn().expect("chromium starts: install Debian's package `chromium`");
-        let socket = connect(profile.path());
+        let process = Process::spawn(command.arg("about:blank"), &profile.path().join("chromium.log"));
+        let mut process = process.expect("Debian's package `chromium` is installed");
+        let socket = connect(&mut process, profile.path());
         let session = String::new();
-        let mut browser = Self { child, socket, session, next: 0, complaints: Vec::new(), _profile: profile };
+        let mut browser =
+            Self { _process: process, socket, session, next: 0, errors: Vec::new(), _profile: profile };
         let target =
             browser.command("Target.createTarget", json!({ "url": "about:blank" }))["targetId"].clone();
         let attached =
@@ -67,26 +69,27 @@ impl Browser {
         }
         self.socket.send(Message::text(message.to_string())).expect("the browser runs");
         loop {
-            let answer = self.socket.read().unwrap_or_else(|error| panic!("no answer to {method}: {error}"));
-            let Ok(text) = answer.to_text() else { continue };
-            let Ok(mut answer) = serde_json::from_str::<Value>(text) else { continue };
-            if answer["id"] == id {
-                assert!(answer.get("error").is_none(), "{method}: {}", answer["error"]);
-                return answer["result"].take();
+            let response =
+                self.socket.read().unwrap_or_else(|error| panic!("no response to {method}: {error}"));
+            let Ok(text) = response.to_text() else { continue };
+            let Ok(mut response) = serde_json::from_str::<Value>(text) else { continue };
+            if response["id"] == id {
+                assert!(response.get("error").is_none(), "{method}: {}", response["error"]);
+                return response["result"].take();
             }
-            self.note(&answer);
+            self.record_errors(&response);
         }
     }
 
-    fn note(&mut self, event: &Value) {
+    fn record_errors(&mut self, event: &Value) {
         let entry = &event["params"]["entry"];
         match event["method"].as_str() {
             Some("Runtime.exceptionThrown") => {
-                self.complaints.push(event["params"]["exceptionDetails"].to_string());
+                self.errors.push(event["params"]["exceptionDetails"].to_string());
             }
             // Network errors are expected, because the scenarios kill members.
             Some("Log.entryAdded") if entry["level"] == "error" && entry["source"] != "network" => {
-                self.complaints.push(entry["text"].to_string());
+                self.errors.push(entry["text"].to_string());
             }
             _ => {}
         }
@@ -103,22 +106,22 @@ impl Browser {
     /// Evaluates a JavaScript expression and returns its value. A promise is awaited.
     pub(crate) fn eval(&mut self, expression: &str) -> Value {
         let parameters = json!({ "expression": expression, "awaitPromise": true, "returnByValue": true });
-        let mut answer = self.command("Runtime.evaluate", parameters);
-        assert!(answer.get("exceptionDetails").is_none(), "{expression}: {}", answer["exceptionDetails"]);
-        answer["result"]["value"].take()
+        let mut response = self.command("Runtime.evaluate", parameters);
+        assert!(response.get("exceptionDetails").is_none(), "{expression}: {}", response["exceptionDetails"]);
+        response["result"]["value"].take()
     }
 
     /// Polls until an expression is true and returns the elapsed time.
     pub(crate) fn until(&mut self, expression: &str) -> Duration {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
             let value = self.eval(&format!("Boolean({expression})"));
             if value == true {
-                return begun.elapsed();
+                return started.elapsed();
             }
-            if begun.elapsed() > PATIENCE {
+            if started.elapsed() > TIMEOUT {
                 let text = self.text("body");
-                panic!("not after {PATIENCE:?}: {expression}\n{text}\n{:?}", self.complaints);
+                panic!("still false after {TIMEOUT:?}: {expression}\n{text}\n{:?}", self.errors);
             }
             std::thread::sleep(POLL_INTERVAL);
         }
@@ -168,42 +171,31 @@ impl Browser {
     }
 
     /// Saves a screenshot of the whole page or of the viewport if `CAIRN_SCREENSHOTS` names a directory.
-    pub(crate) fn picture(&mut self, name: &str, whole: bool) {
-        let Some(folder) = std::env::var_os("CAIRN_SCREENSHOTS") else { return };
+    pub(crate) fn screenshot(&mut self, name: &str, whole: bool) {
+        let Some(directory) = std::env::var_os("CAIRN_SCREENSHOTS") else { return };
         let shot = json!({ "format": "png", "captureBeyondViewport": whole });
         let picture = self.command("Page.captureScreenshot", shot);
         let decoded =
             STANDARD.decode(picture["data"].as_str().unwrap_or_default()).expect("a picture in base64");
-        std::fs::write(Path::new(&folder).join(name), decoded).expect("the folder can be written to");
+        std::fs::write(Path::new(&directory).join(name), decoded).expect("the directory can be written to");
     }
 
     /// Closes the browser. Panics if a script failed or violated the content security policy.
     pub(crate) fn close(mut self) {
         self.eval("1");
-        assert!(self.complaints.is_empty(), "the browser complains: {:#?}", self.complaints);
-    }
-}
-
-impl Drop for Browser {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        assert!(self.errors.is_empty(), "the browser reported errors: {:#?}", self.errors);
     }
 }
 
 /// Connects to a newly started browser, which writes its DevTools port and path into its profile.
-fn connect(profile: &Path) -> WebSocket<TcpStream> {
-    let begun = Instant::now();
-    loop {
-        let written = std::fs::read_to_string(profile.join("DevToolsActivePort")).unwrap_or_default();
-        if let Some((port, path)) = written.split_once('\n') {
-            let port: u16 = port.parse().expect("a port");
-            let stream = TcpStream::connect(("127.0.0.1", port)).expect("the browser listens");
-            stream.set_read_timeout(Some(PATIENCE)).expect("a socket has timeouts");
-            let url = format!("ws://127.0.0.1:{port}{}", path.trim());
-            return tungstenite::client(url, stream).expect("a WebSocket").0;
-        }
-        assert!(begun.elapsed() < PATIENCE, "chromium does not start");
-        std::thread::sleep(POLL_INTERVAL);
-    }
+fn connect(process: &mut Process, profile: &Path) -> WebSocket<TcpStream> {
+    let read = |_: &Process| {
+        std::fs::read_to_string(profile.join("DevToolsActivePort")).ok().filter(|text| text.contains('\n'))
+    };
+    let written = process.wait_for("the DevTools port", read).expect("chromium starts");
+    let (port, path) = written.split_once('\n').expect("the file has two lines");
+    let stream = TcpStream::connect(format!("127.0.0.1:{port}")).expect("the browser listens");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("the timeout is not zero");
+    let url = format!("ws://127.0.0.1:{port}{}", path.trim());
+    tungstenite::client(url, stream).expect("the WebSocket handshake succeeds").0
 }

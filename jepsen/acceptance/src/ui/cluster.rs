@@ -1,75 +1,65 @@
 //! Tests the status page of three members with TLS: healthy, after losing the leader, after losing the member
 //! that serves the page, and with a full database.
 
-use std::path::Path;
 use std::time::Duration;
 
-use cairn_e2e::process::{Ports, Program, Side};
+use cairn_harness::{Cluster, Ports, free_port, loopback_url};
 use serde_json::json;
 
 use super::browser::Browser;
+use crate::support::cairn;
 
 /// The page must show a lost member within this time.
 const NOTICED: Duration = Duration::from_secs(8);
 const QUOTA: u64 = 48 << 20;
 
-/// Three members, with a port for clients, one for peers and one for metrics each.
+/// Three members with TLS. Each member also has a plain-text metrics port for health checks.
 struct Members {
-    folder: tempfile::TempDir,
-    ports: Vec<(Ports, u16)>,
-    running: Vec<Option<Program>>,
+    cluster: Cluster,
+    metrics_urls: Vec<String>,
 }
 
 impl Members {
     fn start() -> Self {
-        let ports = (0..3).map(|_| (Ports::free(), Ports::free().client)).collect();
-        let folder = tempfile::Builder::new().prefix("ui").tempdir().expect("a temporary folder");
-        let mut members = Self { folder, ports, running: vec![None, None, None] };
-        (0..3).for_each(|at| members.launch(at));
-        (0..3).for_each(|at| members.await_ready(at));
+        let quota = format!("--quota-backend-bytes={QUOTA}");
+        let flags = ["--auto-tls", "--peer-auto-tls", &quota];
+        let mut cluster =
+            Cluster::new(&cairn(), &Ports::for_members(3), &flags).expect("a temporary directory");
+        let metrics_urls: Vec<String> = (0..3).map(|_| loopback_url(free_port())).collect();
+        let peer_url = |ports: Ports| format!("https://127.0.0.1:{}", ports.peer);
+        let peers: Vec<String> = cluster
+            .members
+            .iter()
+            .enumerate()
+            .map(|(at, member)| format!("infra{at}={}", peer_url(member.ports)))
+            .collect();
+        let backups = cluster.directory().join("backups");
+        for (at, member) in cluster.members.iter_mut().enumerate() {
+            member.name = format!("infra{at}");
+            member.client_tls = true;
+            member.initial_cluster = peers.join(",");
+            member.flags.extend([
+                format!("--listen-peer-urls={}", peer_url(member.ports)),
+                format!("--initial-advertise-peer-urls={}", peer_url(member.ports)),
+                format!("--listen-metrics-urls={}", metrics_urls[at]),
+                format!("--backup-dir={}", backups.display()),
+            ]);
+        }
+        let mut members = Self { cluster, metrics_urls };
+        members.start_stopped();
         members
     }
 
-    fn launch(&mut self, at: usize) {
-        let (ports, metrics) = self.ports[at];
-        let url = |port: u16| format!("https://127.0.0.1:{port}");
-        let cluster: Vec<String> = self
-            .ports
-            .iter()
-            .enumerate()
-            .map(|(at, (ports, _))| format!("infra{at}={}", url(ports.peer)))
-            .collect();
-        let name = format!("infra{at}");
-        let backups = self.folder.path().join("backups").display().to_string();
-        let flags = [
-            ("name", name.clone()),
-            ("listen-client-urls", url(ports.client)),
-            ("advertise-client-urls", url(ports.client)),
-            ("listen-peer-urls", url(ports.peer)),
-            ("initial-advertise-peer-urls", url(ports.peer)),
-            ("initial-cluster", cluster.join(",")),
-            ("listen-metrics-urls", format!("http://127.0.0.1:{metrics}")),
-            ("auto-tls", "true".to_owned()),
-            ("peer-auto-tls", "true".to_owned()),
-            ("quota-backend-bytes", QUOTA.to_string()),
-            ("backup-dir", backups),
-        ];
-        let flags: Vec<String> = flags.into_iter().map(|(name, value)| format!("--{name}={value}")).collect();
-        let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-        self.running[at] = Some(Program::start(&Side::Ours.binary(), self.path(), &name, &flags));
-    }
-
-    fn path(&self) -> &Path {
-        self.folder.path()
-    }
-
-    fn await_ready(&mut self, at: usize) {
-        let port = self.ports[at].1;
-        self.running[at].as_mut().expect("it was started").await_healthy(port);
+    /// Starts every member that is not running, and waits until all are healthy.
+    fn start_stopped(&mut self) {
+        self.cluster.spawn_all().expect("the members start");
+        for (member, url) in self.cluster.members.iter_mut().zip(&self.metrics_urls) {
+            member.process().wait_healthy(url).expect("the member becomes healthy");
+        }
     }
 
     fn page(&self, at: usize) -> String {
-        format!("https://127.0.0.1:{}/ui", self.ports[at].0.client)
+        format!("{}/ui", self.cluster.client_url(at))
     }
 }
 
@@ -89,8 +79,8 @@ const LOAD: &str = "void (async () => {
 const FILL: &str = "(async () => {
     for (let at = 0; at < 200; at++) {
         const body = JSON.stringify({ key: btoa('/large/' + at), value: btoa('x'.repeat(1000000)) });
-        const answer = await fetch('/v3/kv/put', { method: 'POST', body });
-        if (!answer.ok) return (await answer.json()).message;
+        const response = await fetch('/v3/kv/put', { method: 'POST', body });
+        if (!response.ok) return (await response.json()).message;
     }
 })()";
 
@@ -110,36 +100,35 @@ pub(crate) fn run() {
         assert!(text.contains(known), "{known} is missing: {text}");
     }
     browser.check_accessible();
-    browser.picture("ui-healthy.png", true);
+    browser.screenshot("ui-healthy.png", true);
     browser.resize(390, 844, true);
-    browser.picture("ui-phone.png", true);
+    browser.screenshot("ui-phone.png", true);
     browser.resize(1280, 900, false);
 
     let leader = browser.eval(
         "fetch('/ui/api/status').then(a => a.json()).then(({ cluster }) => \
          Number(cluster.members.find(m => m.id === cluster.leader).name.at(-1)))",
     );
-    let leader = usize::try_from(leader.as_u64().expect("a number")).expect("it is small");
+    let leader = usize::try_from(leader.as_u64().expect("a number")).expect("the index is small");
     let here = (leader + 1) % 3;
     browser.open(&members.page(here));
     browser.until_text(".verdict", "Healthy");
     browser.eval(LOAD);
     browser.until("document.querySelector('.line polyline')?.points.numberOfItems > 3");
-    members.running[leader] = None;
+    members.cluster.members[leader].kill();
     let noticed = browser.until_text(".verdict", "Degraded");
-    println!("the page shows after {noticed:?} that the leader is gone");
+    println!("the page showed the lost leader after {noticed:?}");
     assert!(noticed < NOTICED);
     browser.until_text(".problem", &format!("infra{leader} does not answer"));
     browser.until_text("tbody", "Leader");
     browser.until("document.querySelectorAll('.problem').length === 1");
     browser.check_accessible();
-    browser.picture("ui-degraded.png", true);
+    browser.screenshot("ui-degraded.png", true);
 
     // When the member that serves the page dies, the page must link to the other members.
-    members.launch(leader);
-    members.await_ready(leader);
+    members.start_stopped();
     browser.until_text(".verdict", "Healthy");
-    members.running[here] = None;
+    members.cluster.members[here].kill();
     browser.until_text(".verdict", "does not answer");
     // The links are ordered by member id, so sort them for the comparison.
     let links = browser.eval("[...document.querySelectorAll('.links a')].map(a => a.href).sort()");
@@ -147,8 +136,7 @@ pub(crate) fn run() {
     let mut others: Vec<String> = others.collect();
     others.sort();
     assert_eq!(links, json!(others));
-    members.launch(here);
-    members.await_ready(here);
+    members.start_stopped();
     browser.until_text(".verdict", "Healthy");
 
     let refusal = browser.eval(FILL);
@@ -157,6 +145,6 @@ pub(crate) fn run() {
     browser.until_text(".problem", "cairnctl alarm disarm");
     browser.until("!document.querySelector('.state.down')");
     browser.check_accessible();
-    browser.picture("ui-alarm.png", true);
+    browser.screenshot("ui-alarm.png", true);
     browser.close();
 }

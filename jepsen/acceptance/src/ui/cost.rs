@@ -2,41 +2,39 @@
 
 use std::time::{Duration, Instant};
 
-use cairn_e2e::process::{Cluster, Ports, Side, http_get};
+use cairn_harness::http;
 
 use super::browser::Browser;
+use crate::support::start_cluster;
 
-const MEASURED: Duration = Duration::from_secs(30);
+const INTERVAL: Duration = Duration::from_secs(30);
 /// The maximum cost of a page, as a fraction of one core.
 const SHARE_MAX: f64 = 0.01;
 
 /// Returns the member's CPU time in seconds.
-fn used(port: u16) -> f64 {
-    let metrics = http_get(port, "/metrics").expect("the member answers");
-    let line = metrics.lines().find_map(|line| line.strip_prefix("process_cpu_seconds_total "));
-    line.and_then(|seconds| seconds.parse().ok()).expect("a metric of etcd")
+fn cpu_seconds(url: &str) -> f64 {
+    http::metric(url, "process_cpu_seconds_total").expect("the member reports its CPU time")
 }
 
 /// Measures the fraction of a core that the member uses.
-fn share(port: u16) -> f64 {
-    let (begun, before) = (Instant::now(), used(port));
+fn share(url: &str) -> f64 {
+    let (started, before) = (Instant::now(), cpu_seconds(url));
     // This sleep is the measurement interval.
-    std::thread::sleep(MEASURED);
-    (used(port) - before) / begun.elapsed().as_secs_f64()
+    std::thread::sleep(INTERVAL);
+    (cpu_seconds(url) - before) / started.elapsed().as_secs_f64()
 }
 
 pub(crate) fn run() {
-    let ports = [Ports::free(), Ports::free(), Ports::free()];
-    let cluster = Cluster::start(Side::Ours, &ports, &[]);
-    let port = ports[0].client;
-    let idle = share(port);
+    let cluster = start_cluster(3, &[]);
+    let url = cluster.client_url(0);
+    let idle = share(&url);
     let mut browser = Browser::start();
-    browser.open(&format!("{}/ui", cluster.client_url(0)));
+    browser.open(&format!("{url}/ui"));
     browser.until_text(".verdict", "Healthy");
-    let open = share(port);
+    let open = share(&url);
     browser.click("nav a", "Keys");
     browser.until_text(".tree", "There are no keys");
-    let keys = share(port);
+    let keys = share(&url);
     let percent = |share: f64| format!("{:.2}%", 100.0 * share);
     println!(
         "of a core: {} without a page, {} with the status, {} with the keys",

@@ -1,9 +1,9 @@
 //! Tests the key browser with markup and control characters in keys and values, and with a million keys.
 
-use cairn_e2e::process::{Cluster, Ports, Side};
 use serde_json::{Value, json};
 
 use super::browser::Browser;
+use crate::support::start_cluster;
 
 /// A script that writes keys and values that a browser or a reader could misinterpret.
 const STRANGE: &str = r#"(async () => {
@@ -25,14 +25,14 @@ const PART: &str = r#"(async (part) => {
         const name = `/registry/${kinds[number % 5]}/namespace-${number % 5000}/object-${number}`;
         success.push({ request_put: { key: btoa(name), value: btoa(`value ${number}`) } });
     }
-    const answer = await fetch('/v3/kv/txn', { method: 'POST', body: JSON.stringify({ success }) });
-    if (!answer.ok) throw new Error(await answer.text());
+    const response = await fetch('/v3/kv/txn', { method: 'POST', body: JSON.stringify({ success }) });
+    if (!response.ok) throw new Error(await response.text());
 })"#;
 const PARTS: usize = 100;
 
 pub(crate) fn run() {
-    let flags = ["--max-txn-ops=10000", "--max-request-bytes=10000000", "--ui-writable"].map(str::to_owned);
-    let cluster = Cluster::start(Side::Ours, &[Ports::free()], &flags);
+    let flags = ["--max-txn-ops=10000", "--max-request-bytes=10000000", "--ui-writable"];
+    let cluster = start_cluster(1, &flags);
     let mut browser = Browser::start();
     browser.open(&format!("{}/ui#keys", cluster.client_url(0)));
     browser.until_text(".tree", "There are no keys");
@@ -126,7 +126,7 @@ fn million(browser: &mut Browser) {
     browser.click(".leaf", "object-5002");
     browser.until_text(".key .value", "value 5002");
     browser.eval("scrollTo(0, 0)");
-    browser.picture("ui-keys.png", false);
+    browser.screenshot("ui-keys.png", false);
     let rows = browser.eval("document.querySelectorAll('.row').length");
     assert!(rows.as_u64() < Some(2000), "{rows} rows are too many for a page");
 }

@@ -42,7 +42,7 @@ impl Browser {
             NAMED.contains(&role) && node["name"]["value"].as_str().unwrap_or_default().trim().is_empty()
         });
         let nameless: Vec<_> = nameless.collect();
-        assert!(nameless.is_empty(), "a screen reader has nothing to say about {nameless:#?}");
+        assert!(nameless.is_empty(), "these elements have no accessible name: {nameless:#?}");
         self.command("Accessibility.disable", json!({}));
     }
 }

@@ -1,9 +1,10 @@
 //! Tests the login, and what a user without permissions, a user with limited permissions and root may see and
 //! change.
 
-use cairn_e2e::process::{Cluster, Ports, Side, cairnctl};
+use cairn_harness::programs;
 
 use super::browser::Browser;
+use crate::support::{output, start_cluster};
 
 fn login(browser: &mut Browser, name: &str) {
     browser.fill("#user", name);
@@ -16,14 +17,11 @@ fn login(browser: &mut Browser, name: &str) {
 }
 
 pub(crate) fn run() {
-    let mut cluster = Cluster::start(Side::Ours, &[Ports::free()], &["--ui-writable".to_owned()]);
+    let mut cluster = start_cluster(1, &["--ui-writable"]);
     let url = cluster.client_url(0);
-    let ctl = |words: &str| {
-        let words = words.split(' ');
-        let done = std::process::Command::new(cairnctl()).args(["--endpoints", &url]).args(words).output();
-        let done = done.expect("cairnctl runs");
-        assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
-    };
+    let cairnctl = programs::cairnctl().expect("cairnctl is built");
+    let ctl =
+        |words: &str| output(programs::command(&cairnctl).args(["--endpoints", &url]).args(words.split(' ')));
     ctl("put /app/name one");
     ctl("put /secret/name two");
     for user in ["root", "ann", "bob"] {
@@ -65,7 +63,7 @@ pub(crate) fn run() {
     browser.click("button", "Open");
     browser.until_text(".tree", "permission denied");
     // A token that the member no longer knows leads back to the login form.
-    cluster.members()[0].restart();
+    cluster.members[0].restart().expect("the member restarts");
     browser.eval("sessionStorage.setItem('cairn-token', 'unknown.1')");
     browser.click("nav a", "Status");
     browser.until_text("main", "The login has expired.");

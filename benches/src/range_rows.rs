@@ -12,17 +12,17 @@ const FIXED_32: u64 = 5;
 const ROW: u64 = 2 << 3 | LENGTH_DELIMITED;
 
 /// Returns the number of rows in a message, or `None` if the message is truncated or malformed.
-pub(crate) fn rows(mut message: &[u8]) -> Option<u64> {
+pub(crate) fn count(mut message: &[u8]) -> Option<u64> {
     let mut rows = 0;
     while !message.is_empty() {
-        let field = number(&mut message)?;
+        let field = varint(&mut message)?;
         rows += u64::from(field == ROW);
         let len = match field & 7 {
             VARINT => {
-                number(&mut message)?;
+                varint(&mut message)?;
                 0
             }
-            LENGTH_DELIMITED => usize::try_from(number(&mut message)?).ok()?,
+            LENGTH_DELIMITED => usize::try_from(varint(&mut message)?).ok()?,
             FIXED_64 => 8,
             FIXED_32 => 4,
             _ => return None,
@@ -33,7 +33,7 @@ pub(crate) fn rows(mut message: &[u8]) -> Option<u64> {
 }
 
 /// Reads a varint from the front of `message`.
-fn number(message: &mut &[u8]) -> Option<u64> {
+fn varint(message: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
         let byte = message.split_off_first()?;
@@ -50,16 +50,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rows_are_counted_and_a_message_that_is_cut_is_none() {
+    fn rows_are_counted_and_a_truncated_message_is_rejected() {
         let row = [&b"\x12\xb1\x02\x0a\x01k\x2a\xab\x02"[..], &[0x12; 299]].concat();
-        for count in [0, 1, 100] {
+        for rows in [0, 1, 100] {
             let mut message = b"\x0a\x03\x18\xac\x02".to_vec();
-            message.extend(row.repeat(count));
-            assert_eq!(rows(&message), Some(count as u64));
-            assert_eq!(rows(&message[..message.len() - 1]), None);
+            message.extend(row.repeat(rows));
+            assert_eq!(count(&message), Some(rows as u64));
+            assert_eq!(count(&message[..message.len() - 1]), None);
             message.extend_from_slice(b"\x18\x01\x20\x90\x4e");
-            assert_eq!(rows(&message), Some(count as u64));
+            assert_eq!(count(&message), Some(rows as u64));
         }
-        assert_eq!(rows(b"\x0b"), None, "a group is no field");
+        assert_eq!(count(b"\x0b"), None, "groups are not supported");
     }
 }

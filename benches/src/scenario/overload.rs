@@ -10,19 +10,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use cairn_harness::client::Client;
+use cairn_harness::figures::{Figures, ms, percentile};
+use cairn_harness::{Binary, Cluster, Error, Leader, Result, TIMEOUT};
 use tokio::task::JoinSet;
 
-use crate::client::Client;
-use crate::cluster::{Cluster, EVENTUALLY};
-use crate::process::Binary;
-use crate::scenario::{ms, percentile};
-use crate::{Failure, Figures, report};
-use flood::{Flood, Flooded};
+use flood::{Flood, FloodStats};
 
 /// How long the server's capacity is measured.
-const MEASURED: Duration = Duration::from_secs(2);
+const CAPACITY_INTERVAL: Duration = Duration::from_secs(2);
 /// The time between starting the greedy client and measuring the ordinary clients.
-const SETTLED: Duration = Duration::from_millis(500);
+const RAMP_UP: Duration = Duration::from_millis(500);
 
 /// The flags of `overload`.
 #[derive(Clone, Debug, clap::Args)]
@@ -59,18 +57,18 @@ pub struct Overload {
 /// The combined measurements of all phases of one kind.
 #[derive(Default)]
 struct Phases {
-    took: Vec<Duration>,
+    latencies: Vec<Duration>,
     measured: Duration,
-    greedy: Vec<Flooded>,
+    greedy: Vec<FloodStats>,
 }
 
 impl Phases {
     fn rate(&self) -> f64 {
-        self.took.len() as f64 / self.measured.as_secs_f64().max(1e-9)
+        self.latencies.len() as f64 / self.measured.as_secs_f64().max(1e-9)
     }
 
     fn greedy_rate(&self) -> f64 {
-        self.greedy.iter().map(Flooded::rate).sum::<f64>() / self.greedy.len().max(1) as f64
+        self.greedy.iter().map(FloodStats::rate).sum::<f64>() / self.greedy.len().max(1) as f64
     }
 }
 
@@ -79,86 +77,87 @@ impl Overload {
     ///
     /// # Errors
     /// The ordinary clients slow down too much or get an error, a lease expires, or the leader changes.
-    pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
-        let cluster = Cluster::start(binary, self.members, &[]).await?;
-        let outcome = self.take_turns(binary, &cluster).await;
-        outcome.map_err(|failure| cluster.explain(failure))
+    pub async fn run(&self, binary: &Binary) -> Result<Figures> {
+        let cluster = Cluster::start(&binary.path, self.members, &[])?;
+        let outcome = self.alternate(binary, &cluster).await;
+        outcome.map_err(|error| error.with(cluster.log_tails()))
     }
 
-    async fn take_turns(&self, binary: &Binary, cluster: &Cluster) -> Result<Figures, Failure> {
-        let second = Cluster::start(binary, self.members, &[]).await?;
-        let (leader, id, term) = cluster.leader(EVENTUALLY).await?;
-        let (other, ..) = second.leader(EVENTUALLY).await?;
-        let (url, other) = (&cluster.members[leader].client_url, &second.members[other].client_url);
+    async fn alternate(&self, binary: &Binary, cluster: &Cluster) -> Result<Figures> {
+        let second = Cluster::start(&binary.path, self.members, &[])?;
+        let Leader { index: leader, id, term } = cluster.leader_async().await?;
+        let other = second.leader_async().await?.index;
+        let (url, other) = (&cluster.client_url(leader), &second.client_url(other));
         let stop = Arc::new(AtomicBool::new(false));
-        let renewing = tokio::spawn(renew(Client::new(url, EVENTUALLY), self.leases, self.ttl, stop.clone()));
+        let renewing = tokio::spawn(renew(Client::new(url, TIMEOUT), self.leases, self.ttl, stop.clone()));
 
         let measuring = Flood::start(other, None)?;
-        tokio::time::sleep(MEASURED).await;
+        tokio::time::sleep(CAPACITY_INTERVAL).await;
         let capacity = measuring.stop().rate();
         let rate = capacity * self.times;
-        let (mut elsewhere, mut here) = (Phases::default(), Phases::default());
+        let (mut control, mut overload) = (Phases::default(), Phases::default());
         for _ in 0..self.rounds {
-            self.phase(url, other, rate, &mut elsewhere).await?;
-            self.phase(url, url, rate, &mut here).await?;
+            self.phase(url, other, rate, &mut control).await?;
+            self.phase(url, url, rate, &mut overload).await?;
         }
         stop.store(true, Ordering::Relaxed);
-        let lost = joined(renewing.await)??;
-        let (_, id_after, term_after) = cluster.leader(EVENTUALLY).await?;
+        let lost = renewing.await??;
+        let Leader { id: id_after, term: term_after, .. } = cluster.leader_async().await?;
 
         let mut figures = Figures::default();
-        figures.add("what the server can do, requests a second", format!("{capacity:.0}"));
-        figures.add("what the greedy client is to send", format!("{rate:.0}"));
-        let answered = (elsewhere.greedy_rate(), here.greedy_rate());
-        figures
-            .add("its answers a second, elsewhere and here", format!("{:.0}, {:.0}", answered.0, answered.1));
-        let kept = here.rate() / elsewhere.rate().max(1e-9);
-        let rates = format!("{:.0}, {:.0} ({kept:.2})", elsewhere.rate(), here.rate());
-        figures.add("the others' requests a second", rates);
-        let p50 = (percentile(&mut elsewhere.took, 50), percentile(&mut here.took, 50));
-        figures.add("their p50", format!("{}, {}", ms(p50.0), ms(p50.1)));
-        let p99 = (percentile(&mut elsewhere.took, 99), percentile(&mut here.took, 99));
+        figures.add("server capacity, requests/s", format!("{capacity:.0}"));
+        figures.add("greedy client: offered requests/s", format!("{rate:.0}"));
+        let responses = (control.greedy_rate(), overload.greedy_rate());
+        figures.add(
+            "greedy client: responses/s (control, overload)",
+            format!("{:.0}, {:.0}", responses.0, responses.1),
+        );
+        let kept = overload.rate() / control.rate().max(1e-9);
+        let rates = format!("{:.0}, {:.0} ({kept:.2})", control.rate(), overload.rate());
+        figures.add("others: requests/s (control, overload)", rates);
+        let p50 = (percentile(&mut control.latencies, 50), percentile(&mut overload.latencies, 50));
+        figures.add("others: p50 (control, overload)", format!("{}, {}", ms(p50.0), ms(p50.1)));
+        let p99 = (percentile(&mut control.latencies, 99), percentile(&mut overload.latencies, 99));
         let ratio = p99.1.as_secs_f64() / p99.0.as_secs_f64().max(1e-9);
-        figures.add("their p99", format!("{}, {} ({ratio:.2})", ms(p99.0), ms(p99.1)));
-        figures.add("leases lost", format!("{lost} of {}", self.leases));
+        figures.add("others: p99 (control, overload)", format!("{}, {} ({ratio:.2})", ms(p99.0), ms(p99.1)));
+        figures.add("expired leases", format!("{lost} of {}", self.leases));
         figures.add("term before and after", format!("{term}, {term_after}"));
 
-        let mut wrong = Vec::new();
-        if here.greedy.iter().any(|greedy| greedy.ended) {
-            wrong.push("the server ended the greedy client's connection".to_owned());
+        let mut violations = Vec::new();
+        if overload.greedy.iter().any(|greedy| greedy.closed) {
+            violations.push("the server closed the greedy client's connection".to_owned());
         }
         if kept < self.throughput_min {
-            wrong.push(format!("the others keep {kept:.2} of their throughput"));
+            violations.push(format!("the other clients keep only {kept:.2} of their throughput"));
         }
         if ratio > self.p99_ratio_max {
-            wrong.push(format!("the p99 of the others is {ratio:.2} times as long"));
+            violations.push(format!("the other clients' p99 is multiplied by {ratio:.2}"));
         }
         if lost > 0 {
-            wrong.push(format!("{lost} leases were lost"));
+            violations.push(format!("{lost} leases expired"));
         }
         if (id, term) != (id_after, term_after) {
-            wrong.push("there was an election".to_owned());
+            violations.push("there was an election".to_owned());
         }
-        if !wrong.is_empty() {
-            return Err(Failure::new(wrong.join("; ")).note(figures.to_string()));
+        if !violations.is_empty() {
+            return Err(Error::new(violations.join("; ")).with(figures.to_string()));
         }
-        report::holds("a greedy client leaves the others their share", here.took.len() as u64, "requests");
-        report::holds("no lease expires beside it", self.leases as u64, "leases");
+
         Ok(figures)
     }
 
     /// Measures the ordinary clients at `url` while the greedy client floods the server at `loaded`.
-    async fn phase(&self, url: &str, loaded: &str, rate: f64, phases: &mut Phases) -> Result<(), Failure> {
+    async fn phase(&self, url: &str, loaded: &str, rate: f64, phases: &mut Phases) -> Result<()> {
         let greedy = Flood::start(loaded, Some(rate))?;
-        tokio::time::sleep(SETTLED).await;
+        tokio::time::sleep(RAMP_UP).await;
         let begin = Instant::now();
         let end = begin + Duration::from_millis(self.phase);
         let mut clients = JoinSet::new();
         for number in 0..self.clients {
-            clients.spawn(ordinary(Client::new(url, EVENTUALLY), number, end));
+            clients.spawn(ordinary_client(Client::new(url, TIMEOUT), number, end));
         }
         while let Some(client) = clients.join_next().await {
-            phases.took.extend(joined(client)??);
+            phases.latencies.extend(client??);
         }
         phases.measured += begin.elapsed();
         phases.greedy.push(greedy.stop());
@@ -167,22 +166,22 @@ impl Overload {
 }
 
 /// Alternates puts and gets until `end`, and returns their latencies.
-async fn ordinary(client: Client, number: usize, end: Instant) -> Result<Vec<Duration>, Failure> {
+async fn ordinary_client(client: Client, number: usize, end: Instant) -> Result<Vec<Duration>> {
     let key = format!("overload/{number}");
-    let mut took = Vec::new();
+    let mut latencies = Vec::new();
     while Instant::now() < end {
         let begin = Instant::now();
-        client.put(&key, "value").await.or_fail("a put beside the greedy client")?;
-        took.push(begin.elapsed());
+        client.put(&key, "value").await.or_fail("a put during the overload")?;
+        latencies.push(begin.elapsed());
         let begin = Instant::now();
-        client.read(&key).await.or_fail("a get beside the greedy client")?;
-        took.push(begin.elapsed());
+        client.read(&key).await.or_fail("a get during the overload")?;
+        latencies.push(begin.elapsed());
     }
-    Ok(took)
+    Ok(latencies)
 }
 
 /// Renews leases on one connection until `stop` is set, and returns how many expired.
-async fn renew(client: Client, leases: usize, ttl: i64, stop: Arc<AtomicBool>) -> Result<usize, Failure> {
+async fn renew(client: Client, leases: usize, ttl: i64, stop: Arc<AtomicBool>) -> Result<usize> {
     let mut kept = JoinSet::new();
     for _ in 0..leases {
         let lease = client.grant(ttl).await.or_fail("grant a lease")?.id;
@@ -195,16 +194,12 @@ async fn renew(client: Client, leases: usize, ttl: i64, stop: Arc<AtomicBool>) -
                 }
                 tokio::time::sleep(Duration::from_millis(ttl.unsigned_abs() * 1000 / 3)).await;
             }
-            Ok::<_, Failure>(false)
+            Ok::<_, Error>(false)
         });
     }
     let mut lost = 0;
     while let Some(lease) = kept.join_next().await {
-        lost += usize::from(!joined(lease)??);
+        lost += usize::from(!lease??);
     }
     Ok(lost)
-}
-
-fn joined<T>(task: Result<T, tokio::task::JoinError>) -> Result<T, Failure> {
-    task.map_err(|error| Failure::new(format!("a client panicked: {error}")))
 }

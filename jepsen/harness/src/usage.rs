@@ -6,7 +6,7 @@ use std::time::Duration;
 
 /// Clock ticks per second in `/proc/PID/stat`. Linux fixes this value on all supported platforms, regardless
 /// of the kernel's timer frequency.
-pub(crate) const TICKS: u64 = 100;
+pub const TICKS: u64 = 100;
 
 /// The resources that a process has used so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,7 +38,7 @@ impl std::ops::Add for Usage {
 ///
 /// # Errors
 /// The process does not exist or cannot be inspected.
-pub fn usage(pid: u32) -> io::Result<Usage> {
+pub fn of(pid: u32) -> io::Result<Usage> {
     let stat = fs::read_to_string(format!("/proc/{pid}/stat"))?;
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
     // This file needs extra permissions. Without them, report the other values only.
@@ -72,16 +72,16 @@ mod tests {
 
     #[test]
     fn this_process_uses_cpu_and_memory() {
-        let before = usage(std::process::id()).unwrap();
+        let before = of(std::process::id()).unwrap();
         let mut sum = 0_u64;
-        while usage(std::process::id()).unwrap().cpu <= before.cpu {
+        while of(std::process::id()).unwrap().cpu <= before.cpu {
             sum = sum.wrapping_add(1);
         }
         assert!(before.rss_bytes > 0 && before.rss_peak_bytes >= before.rss_bytes, "{before:?} {sum}");
     }
 
     #[test]
-    fn a_name_with_brackets_does_not_confuse() {
+    fn a_command_name_may_contain_parentheses() {
         let stat = "7 (a) b (c) S 1 2 3 4 5 6 7 8 9 10 150 25 0 0";
         assert_eq!(cpu(stat), Some(Duration::from_millis(1750)));
     }

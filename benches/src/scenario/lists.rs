@@ -11,22 +11,19 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use bytes::{BufMut, Bytes, BytesMut};
-use cairn_net::proto::etcdserverpb as pb;
+use bytes::Bytes;
+use cairn_harness::client::{Client, prefix_range};
+use cairn_harness::figures::{Figures, mib, ms, percentile};
+use cairn_harness::{Binary, Cluster, Error, Result, TIMEOUT};
 use http_body_util::{BodyExt, Full};
-use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use prost::Message;
+use tonic::body::Body;
+use tower::Service;
 
-use crate::client::{Client, prefix_range, put_op};
-use crate::cluster::{Cluster, EVENTUALLY};
-use crate::process::Binary;
-use crate::scenario::{apart, mib, ms, percentile};
-use crate::{Failure, Figures};
+use super::shared::{LatencyBound, baseline, load_keys, spawn_isolated};
+use crate::connection::{Access, RANGE, connect_with_frame_size};
+use crate::frames::grpc_message;
 
 const PREFIX: &str = "lists/";
-/// Operations per transaction. This is etcd's default limit.
-const BATCH: usize = 128;
 
 /// Concurrent transactions while the keys are loaded. They mostly wait for the disk.
 const LOADERS: usize = 16;
@@ -51,19 +48,19 @@ pub struct Lists {
     /// Timeout of the lists in seconds.
     #[arg(long, default_value_t = 900)]
     pub seconds_max: u64,
-    /// Fail if the p99 of small puts exceeds that of the control run by more than this factor.
-    #[arg(long, default_value_t = 2.0)]
-    pub p99_ratio_max: f64,
+    /// Maximum ratio of the small puts' p99 to that of the control run, or `none` to skip this check.
+    #[arg(long, default_value = "2")]
+    pub p99_ratio_max: LatencyBound,
     /// Do not run etcd for comparison.
     #[arg(long)]
     pub alone: bool,
 }
 
 /// The result of one round of lists.
-struct Listed {
-    whole: usize,
+struct ListResults {
+    complete: usize,
     first_error: Option<String>,
-    took: Duration,
+    elapsed: Duration,
     puts: Vec<Duration>,
 }
 
@@ -72,60 +69,58 @@ impl Lists {
     ///
     /// # Errors
     /// The server dies, a list is incomplete, or the latency bound is exceeded.
-    pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
+    pub async fn run(&self, binary: &Binary) -> Result<Figures> {
         let mut figures = Figures::default();
-        if !self.alone
-            && binary.cairn
-            && let Some(etcd) = Binary::etcd()
-        {
-            // etcd may run out of memory. That is reported as a figure and is not a failure.
-            let (limit, mut cluster) = self.limited(&etcd).await?;
-            match self.load(&cluster.members[0].client_url).await {
+        if let Some(etcd) = baseline(binary, self.alone)? {
+            // etcd may run out of memory. That is reported as a figure and is not a error.
+            let (limit, mut cluster) = self.start_limited(&etcd)?;
+            match self.load(&cluster.client_url(0)).await {
                 Ok(()) => {
                     let listed = self.list(&cluster, &cluster).await?;
-                    self.note("etcd", &mut cluster, &listed, &mut figures);
+                    self.add_figures("etcd", &mut cluster, &listed, &mut figures);
                 }
-                Err(failure) => figures.add("etcd: the keys could not be written", failure.to_string()),
+                Err(error) => figures.add("etcd: the keys could not be written", error.to_string()),
             }
             drop((cluster, limit));
         }
         // The cluster is dropped before the limit, so the cgroup is empty when it is removed.
-        let (_limit, mut cluster) = self.limited(binary).await?;
-        self.load(&cluster.members[0].client_url).await?;
+        let (_limit, mut cluster) = self.start_limited(binary)?;
+        self.load(&cluster.client_url(0)).await?;
         let control = {
-            let other = Cluster::start(binary, 1, &[]).await?;
-            self.load(&other.members[0].client_url).await?;
+            let other = Cluster::start(&binary.path, 1, &[])?;
+            self.load(&other.client_url(0)).await?;
             self.list(&other, &cluster).await?
         };
         let listed = self.list(&cluster, &cluster).await?;
-        self.note(binary.label(), &mut cluster, &listed, &mut figures);
-        let (mut beside, mut without) = (listed.puts, control.puts);
-        let (p99, control) = (percentile(&mut beside, 99), percentile(&mut without, 99));
+        self.add_figures(binary.label(), &mut cluster, &listed, &mut figures);
+        let (mut loaded, mut without) = (listed.puts, control.puts);
+        let (p99, control) = (percentile(&mut loaded, 99), percentile(&mut without, 99));
         let ratio = p99.as_secs_f64() / control.as_secs_f64().max(1e-9);
-        figures.add("p99 of small puts, with the lists elsewhere", format!("{} ({ratio:.2})", ms(control)));
-        let fault = if !cluster.members[0].running() {
+        figures.add("p99 of small puts in the control run (ratio)", format!("{} ({ratio:.2})", ms(control)));
+        let fault = if !cluster.members[0].is_running() {
             "the server died".to_owned()
-        } else if listed.whole < self.clients {
-            format!("{} lists of {} are whole: {:?}", listed.whole, self.clients, listed.first_error)
-        } else if ratio > self.p99_ratio_max {
-            format!("the lists make the p99 of small puts {ratio:.2} times as long")
+        } else if listed.complete < self.clients {
+            format!(
+                "only {} of {} lists are complete: {:?}",
+                listed.complete, self.clients, listed.first_error
+            )
+        } else if self.p99_ratio_max.is_exceeded(ratio, &mut figures) {
+            format!("the lists multiply the p99 of small puts by {ratio:.2}")
         } else {
             return Ok(figures);
         };
-        Err(cluster.explain(Failure::new(fault).note(figures.to_string())))
+        Err(Error::new(fault).with(figures).with(cluster.log_tails()))
     }
 
-    fn note(&self, label: &str, cluster: &mut Cluster, listed: &Listed, figures: &mut Figures) {
-        let seconds = listed.took.as_secs_f64();
-        figures.add(format!("{label}: lists that are whole"), format!("{} in {seconds:.1} s", listed.whole));
+    fn add_figures(&self, label: &str, cluster: &mut Cluster, listed: &ListResults, figures: &mut Figures) {
+        let seconds = listed.elapsed.as_secs_f64();
+        figures.add(format!("{label}: complete lists"), format!("{} in {seconds:.1} s", listed.complete));
         if let Some(error) = &listed.first_error {
             figures.add(format!("{label}: first error"), error.clone());
         }
-        let state = if cluster.members[0].running() {
-            let (resident, peak) = cluster.members[0].memory();
-            format!("{}, peak {}", mib(resident), mib(peak))
-        } else {
-            "killed".to_owned()
+        let state = match (cluster.members[0].is_running(), cluster.members[0].usage()) {
+            (true, Ok(usage)) => format!("{}, peak {}", mib(usage.rss_bytes), mib(usage.rss_peak_bytes)),
+            _ => "killed".to_owned(),
         };
         figures.add(format!("{label}: memory"), state);
         let mut puts = listed.puts.clone();
@@ -134,95 +129,70 @@ impl Lists {
     }
 
     /// Starts a server with the memory limit.
-    async fn limited(&self, binary: &Binary) -> Result<(MemoryLimit, Cluster), Failure> {
-        let cluster = Cluster::start(binary, 1, &[]).await?;
-        let limit = MemoryLimit::new(cluster.members[0].pid(), self.memory_mib << 20)?;
+    fn start_limited(&self, binary: &Binary) -> Result<(MemoryLimit, Cluster)> {
+        let mut cluster = Cluster::start(&binary.path, 1, &[])?;
+        let limit = MemoryLimit::new(cluster.members[0].process().pid(), self.memory_mib << 20)?;
         Ok((limit, cluster))
     }
 
-    async fn load(&self, url: &str) -> Result<(), Failure> {
-        let client = Client::new(url, EVENTUALLY);
-        let (keys, value) = (self.keys, "v".repeat(self.value_bytes));
-        let mut loaders = tokio::task::JoinSet::new();
-        for loader in 0..LOADERS {
-            let (client, value) = (client.clone(), value.clone());
-            loaders.spawn(async move {
-                for first in (loader * BATCH..keys).step_by(LOADERS * BATCH) {
-                    let batch = first..(first + BATCH).min(keys);
-                    let put = |key| put_op(&format!("{PREFIX}{key:010}"), &value);
-                    let txn = pb::TxnRequest { success: batch.map(put).collect(), ..Default::default() };
-                    client.txn(txn).await.or_fail("load a batch")?;
-                }
-                Ok::<_, Failure>(())
-            });
-        }
-        loaders.join_all().await.into_iter().collect()
+    async fn load(&self, url: &str) -> Result<()> {
+        load_keys(url, PREFIX, self.keys, self.value_bytes, LOADERS).await
     }
 
     /// Runs all lists against `listed` while sending small puts to `put`.
-    async fn list(&self, listed: &Cluster, put: &Cluster) -> Result<Listed, Failure> {
+    async fn list(&self, listed: &Cluster, put: &Cluster) -> Result<ListResults> {
         let stop = Arc::new(AtomicBool::new(false));
         let putting = {
-            let (client, stop) = (Client::new(&put.members[0].client_url, EVENTUALLY), stop.clone());
+            let (client, stop) = (Client::new(&put.client_url(0), TIMEOUT), stop.clone());
             tokio::spawn(async move {
-                let mut took = Vec::new();
+                let mut latencies = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
                     let begin = Instant::now();
                     // Puts fail if the server has died.
                     if client.put("small", "value").await.ok().is_none() && stop.load(Ordering::Relaxed) {
                         break;
                     }
-                    took.push(begin.elapsed());
+                    latencies.push(begin.elapsed());
                     tokio::time::sleep(Duration::from_millis(2)).await;
                 }
-                took
+                latencies
             })
         };
         let begin = Instant::now();
-        let address = listed.members[0].client_url.trim_start_matches("http://").to_owned();
+        let url = listed.client_url(0);
         let (clients, keys, seconds) = (self.clients, self.keys, self.seconds_max);
-        let lists = apart(async move {
+        let lists = spawn_isolated(async move {
             let mut lists = tokio::task::JoinSet::new();
             for _ in 0..clients {
-                let list =
-                    tokio::time::timeout(Duration::from_secs(seconds), list_all(address.clone(), keys));
+                let list = tokio::time::timeout(Duration::from_secs(seconds), list_all(url.clone(), keys));
                 lists.spawn(async move {
-                    list.await.unwrap_or_else(|_| Err(format!("it has not ended after {seconds} s")))
+                    list.await.unwrap_or_else(|_| Err(format!("the list timed out after {seconds} s")))
                 });
             }
             lists.join_all().await
         })?;
-        let lists = lists.await.map_err(|_| Failure::new("the clients panicked"))?;
-        let took = begin.elapsed();
+        let lists = lists.await?;
+        let elapsed = begin.elapsed();
         stop.store(true, Ordering::Relaxed);
-        let puts = putting.await.map_err(|error| Failure::new(format!("the putter panicked: {error}")))?;
-        let whole = lists.iter().filter(|list| list.is_ok()).count();
-        let first_error = lists.into_iter().find_map(Result::err);
-        Ok(Listed { whole, first_error, took, puts })
+        let puts = putting.await?;
+        let complete = lists.iter().filter(|list| list.is_ok()).count();
+        let first_error = lists.into_iter().find_map(|list| list.err());
+        Ok(ListResults { complete, first_error, elapsed, puts })
     }
 }
 
 /// Requests all keys and counts the rows as they arrive.
-async fn list_all(address: String, keys: usize) -> Result<(), String> {
+async fn list_all(url: String, keys: usize) -> std::result::Result<(), String> {
     let text = |error: &dyn std::error::Error| error.to_string();
-    let stream = tokio::net::TcpStream::connect(&address).await.map_err(|error| text(&error))?;
-    let (mut client, connection) = http2::Builder::new(TokioExecutor::new())
-        .max_frame_size(FRAME_BYTES_MAX)
-        .handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| text(&error))?;
-    tokio::spawn(connection);
-    let range = prefix_range(PREFIX);
-    let mut body = BytesMut::new();
-    body.put_u8(0);
-    body.put_u32(range.encoded_len() as u32);
-    range.encode(&mut body).expect("a buffer grows");
-    let request = http::Request::post(format!("http://{address}/etcdserverpb.KV/Range"))
+    let connection = connect_with_frame_size(&url, &Access::default(), FRAME_BYTES_MAX).await;
+    let mut connection = connection.map_err(|error| text(&error))?;
+    let body = Bytes::from(grpc_message(&prefix_range(PREFIX)));
+    let request = http::Request::post(RANGE)
         .header("content-type", "application/grpc")
         .header("te", "trailers")
-        .body(Full::new(body.freeze()))
+        .body(Body::new(Full::new(body)))
         .expect("the parts are valid");
-    let mut response = client.send_request(request).await.map_err(|error| text(&error))?;
+    let mut response = connection.call(request).await.map_err(|error| text(&error))?;
     let (mut rows, mut status) = (Rows::default(), response.headers().get("grpc-message").cloned());
     while let Some(frame) = response.frame().await {
         let frame = frame.map_err(|error| text(&error))?;
@@ -250,7 +220,7 @@ struct Rows {
     skip: usize,
     /// The received part of the gRPC prefix or of a field's header.
     head: Vec<u8>,
-    begun: bool,
+    prefix_read: bool,
 }
 
 impl Rows {
@@ -265,10 +235,10 @@ impl Rows {
             }
             self.head.push(*first);
             data = rest;
-            if !self.begun {
+            if !self.prefix_read {
                 if let [_, a, b, c, d] = self.head[..] {
                     self.left = u32::from_be_bytes([a, b, c, d]) as usize;
-                    (self.begun, self.head) = (true, Vec::new());
+                    (self.prefix_read, self.head) = (true, Vec::new());
                 }
                 continue;
             }
@@ -291,7 +261,7 @@ impl Rows {
 struct MemoryLimit(PathBuf);
 
 impl MemoryLimit {
-    fn new(pid: u32, bytes: u64) -> Result<Self, Failure> {
+    fn new(pid: u32, bytes: u64) -> Result<Self> {
         let name = format!("cairn-lists-{pid}");
         let (first, second) = (PathBuf::from("/sys/fs/cgroup/memory"), PathBuf::from("/sys/fs/cgroup"));
         let (group, file) = if first.is_dir() {
@@ -306,8 +276,8 @@ impl MemoryLimit {
             std::fs::write(limit.0.join("cgroup.procs"), pid.to_string())
         };
         write().map_err(|error| {
-            Failure::new(format!("cannot limit the memory with {}: {error}", limit.0.display()))
-                .note("this scenario needs root and control groups".to_owned())
+            Error::new(format!("cannot limit the memory with {}: {error}", limit.0.display()))
+                .with("this scenario needs root and writable cgroups")
         })?;
         Ok(limit)
     }
@@ -322,19 +292,18 @@ impl Drop for MemoryLimit {
 
 #[cfg(test)]
 mod tests {
+    use cairn_net::proto::etcdserverpb as pb;
+
     use super::*;
 
     #[test]
-    fn rows_are_counted_however_the_message_is_cut() {
+    fn rows_are_counted_for_any_chunk_size() {
         let row =
             |len| cairn_net::proto::mvccpb::KeyValue { value: vec![1; len].into(), ..Default::default() };
         let kvs = vec![row(0), row(10), row(1000), row(100_000)];
         let header = Some(pb::ResponseHeader { revision: 1 << 40, ..Default::default() });
         let response = pb::RangeResponse { header, kvs, count: 300, ..Default::default() };
-        let mut message = BytesMut::new();
-        message.put_u8(0);
-        message.put_u32(response.encoded_len() as u32);
-        response.encode(&mut message).unwrap();
+        let message = grpc_message(&response);
         for size in [1, 3, 7, 4096, message.len()] {
             let mut rows = Rows::default();
             message.chunks(size).for_each(|part| rows.count(&Bytes::copy_from_slice(part)));

@@ -5,23 +5,23 @@
 //! its effect yet.
 
 use std::fs;
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::cluster::{Cluster, EVENTUALLY};
+use cairn_harness::figures::{Figures, ms};
+use cairn_harness::{Binary, Cluster, Error, Member, Result, TIMEOUT};
+
 use crate::load::{Load, Plan};
-use crate::process::Binary;
-use crate::scenario::ms;
-use crate::{Failure, Figures};
+use crate::{control, verify};
 
 const VALUE_BYTES: usize = 512;
-/// The server's log messages when it has repaired the log and when it has found the corruption.
+/// The server logs this message when all entries are repaired.
 const REPAIRED: &str = "repaired the log from other members";
+/// The server logs this message when it finds the corruption.
 const DAMAGED: &str = "an entry of the log is damaged";
 
-/// The flags of `rotten-log`.
+/// The flags of `corrupt-log`.
 #[derive(Clone, Debug, clap::Args)]
-pub struct RottenLog {
+pub struct CorruptLog {
     /// Number of times that a log is corrupted.
     #[arg(long, default_value_t = 10)]
     pub rounds: u32,
@@ -36,13 +36,18 @@ pub struct RottenLog {
     pub seed: u64,
 }
 
-impl RottenLog {
+impl CorruptLog {
     /// Runs the scenario.
     ///
     /// # Errors
     /// A write is lost, the members' data differs, or a member does not repair its log.
-    pub async fn run(&self, binary: &Binary) -> Result<Figures, Failure> {
-        let mut cluster = Cluster::start(binary, 3, &[]).await?;
+    pub async fn run(&self, binary: &Binary) -> Result<Figures> {
+        if !binary.cairn {
+            return Err(Error::new(
+                "this scenario needs Cairn, because etcd does not start with a corrupt log",
+            ));
+        }
+        let mut cluster = control::start_cluster(binary, 3, &[])?;
         let plan = Plan {
             writers: self.writers,
             keys: 500,
@@ -50,56 +55,50 @@ impl RottenLog {
             pause: Duration::from_millis(1),
             seed: self.seed,
         };
-        let load = Load::start(&cluster.endpoints, &plan);
+        let load = Load::start(&cluster.client_urls(), &plan);
         let outcome = self.faults(&mut cluster, &load).await;
-        cluster.conclude(load, self.seed, outcome).await
+        verify::finish(&cluster, load, self.seed, outcome).await
     }
 
-    async fn faults(&self, cluster: &mut Cluster, load: &Load) -> Result<Figures, Failure> {
+    async fn faults(&self, cluster: &mut Cluster, load: &Load) -> Result<Figures> {
         let mut figures = Figures::default();
         let mut repaired = 0;
         for round in 1..=self.rounds {
-            if !load.progress(self.between, EVENTUALLY).await {
-                return Err(Failure::new(format!("no load before round {round}")));
-            }
-            let (leader, ..) = cluster.leader(EVENTUALLY).await?;
-            let rotten = (leader + 1) % 3;
-            let server = &mut cluster.members[rotten];
-            server.kill();
-            rot(&server.data)?;
-            server.fault("a byte of its log rots");
-            server.start()?;
-            server.healthy(EVENTUALLY).await?;
-            let (name, log) = (server.name.clone(), server.log());
-            cluster.caught_up(rotten, leader, EVENTUALLY).await?;
+            load.wait_for_operations(self.between, &format!("round {round}")).await?;
+            let leader = control::leader(cluster).await?.index;
+            let follower = (leader + 1) % 3;
+            let member = &mut cluster.members[follower];
+            control::kill(member);
+            corrupt_log(member)?;
+            control::fault(member, "a bit of its log is flipped");
+            control::spawn(member)?;
+            member.wait_healthy_async(TIMEOUT).await?;
+            let (name, log) = (member.name.clone(), member.log());
+            cluster.wait_caught_up(follower, leader, TIMEOUT).await?;
             // If the backend was flushed just before the kill, the entry is not needed and is not repaired.
-            if let (Some(damaged), Some(whole)) = (time_of(&log, DAMAGED), time_of(&log, REPAIRED)) {
+            if let (Some(damaged), Some(repair)) = (time_of(&log, DAMAGED), time_of(&log, REPAIRED)) {
                 repaired += 1;
                 figures
-                    .add(format!("round {round}: {name} repaired after"), ms(whole.saturating_sub(damaged)));
+                    .add(format!("round {round}: {name} repaired after"), ms(repair.saturating_sub(damaged)));
             }
         }
         if repaired * 2 < self.rounds {
-            return Err(Failure::new(format!("only {repaired} of {} logs were repaired", self.rounds)));
+            return Err(Error::new(format!("only {repaired} of {} logs were repaired", self.rounds)));
         }
         Ok(figures)
     }
 }
 
 /// Flips a bit in one of the last values of the log.
-fn rot(data: &Path) -> Result<(), Failure> {
-    let mut segments: Vec<PathBuf> = fs::read_dir(data.join("member/wal"))?
-        .filter_map(|entry| Some(entry.ok()?.path()))
-        .filter(|path| path.extension().is_some_and(|extension| extension == "wal"))
-        .collect();
-    segments.sort();
-    let segment = segments.last().ok_or_else(|| Failure::new("no log to rot"))?;
+fn corrupt_log(member: &Member) -> Result<()> {
+    let segments = control::wal_segments(member)?;
+    let segment = segments.last().ok_or_else(|| Error::new("the log has no segments"))?;
     let mut bytes = fs::read(segment)?;
     let padding = [b'.'; VALUE_BYTES];
     // Skip the last values: corruption in the final batch looks like a torn write.
-    let place = (0..bytes.len()).rev().filter(|at| bytes[*at..].starts_with(&padding)).nth(20);
-    let place = place.ok_or_else(|| Failure::new("no values in the log"))?;
-    bytes[place + 5] ^= 4;
+    let offset = (0..bytes.len()).rev().filter(|at| bytes[*at..].starts_with(&padding)).nth(20);
+    let offset = offset.ok_or_else(|| Error::new("no values in the log"))?;
+    bytes[offset + 5] ^= 4;
     fs::write(segment, bytes)?;
     Ok(())
 }

@@ -6,6 +6,8 @@
 
 use std::path::Path;
 
+use cairn_core::types::prefix_end;
+use cairn_harness::grpc;
 use cairn_net::proto::authpb::Permission;
 use cairn_net::proto::authpb::permission::Type;
 use cairn_net::proto::etcdserverpb::auth_client::AuthClient;
@@ -18,18 +20,17 @@ use rcgen::{
 };
 use tonic::Status;
 
-use crate::access::{Access, AccessOptions};
-use crate::connection::{BenchError, connect};
+use crate::access::AccessOptions;
+use crate::connection::READY;
+use crate::error::BenchError;
 use crate::options::LoadOptions;
 
 /// The name and password of the user that runs the loads.
 const USER: (&str, &str) = ("bench", "bench-password");
-/// The key of the first request of a connection.
-pub(crate) const READY: &str = "ready";
 
 /// How a server authenticates its clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Guard {
+pub enum Security {
     /// Plain text without authentication.
     #[default]
     Open,
@@ -41,24 +42,24 @@ pub enum Guard {
     Users,
 }
 
-/// Creates a CA, a server certificate and a client certificate in `folder`. Returns the server's flags and
+/// Creates a CA, a server certificate and a client certificate in `directory`. Returns the server's flags and
 /// the client's options.
 ///
 /// # Errors
 /// A file cannot be written.
-pub(crate) fn certificates(folder: &Path) -> Result<(Vec<String>, AccessOptions), BenchError> {
-    let failed = |error: rcgen::Error| BenchError::Options(format!("making a certificate: {error}"));
+pub(crate) fn create_certificates(directory: &Path) -> Result<(Vec<String>, AccessOptions), BenchError> {
+    let failed = |error: rcgen::Error| BenchError::Failed(format!("creating a certificate: {error}"));
     let write = |name: &str, text: String| {
-        let path = folder.join(name);
+        let path = directory.join(name);
         std::fs::write(&path, text).map_err(BenchError::io(format!("writing {}", path.display())))?;
         Ok::<_, BenchError>(path)
     };
-    let mut authority = CertificateParams::new(Vec::new()).map_err(failed)?;
-    authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    authority.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    let mut ca_params = CertificateParams::new(Vec::new()).map_err(failed)?;
+    ca_params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    ca_params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     let key = KeyPair::generate().map_err(failed)?;
-    let ca = write("ca.pem", authority.self_signed(&key).map_err(failed)?.pem())?;
-    let issuer = Issuer::new(authority, key);
+    let ca = write("ca.pem", ca_params.self_signed(&key).map_err(failed)?.pem())?;
+    let issuer = Issuer::new(ca_params, key);
     let mut pairs = Vec::new();
     for name in ["server", "client"] {
         let mut params = CertificateParams::new(vec!["127.0.0.1".to_owned()]).map_err(failed)?;
@@ -84,8 +85,8 @@ pub(crate) fn certificates(folder: &Path) -> Result<(Vec<String>, AccessOptions)
 ///
 /// # Errors
 /// The server rejects a request.
-pub(crate) async fn users(endpoint: &str) -> Result<AccessOptions, BenchError> {
-    let mut client = AuthClient::new(connect(endpoint, &Access::default()).await?);
+pub(crate) async fn enable_auth(endpoint: &str) -> Result<AccessOptions, BenchError> {
+    let mut client = AuthClient::new(grpc::connect(endpoint).await?);
     let mut steps = async || -> Result<(), Status> {
         for (name, role) in [("root", "root"), (USER.0, USER.0)] {
             let (name, role) = (name.to_owned(), role.to_owned());
@@ -96,8 +97,8 @@ pub(crate) async fn users(endpoint: &str) -> Result<AccessOptions, BenchError> {
             client.user_grant_role(AuthUserGrantRoleRequest { user: name, role }).await?;
         }
         let keys = LoadOptions::default().prefix;
-        let end = keys.replace('/', "0");
-        for (key, range_end) in [(keys, end), (READY.to_owned(), String::new())] {
+        let end = prefix_end(keys.as_bytes());
+        for (key, range_end) in [(keys, end), (READY.to_owned(), Vec::new())] {
             let perm = Permission {
                 perm_type: Type::Readwrite.into(),
                 key: key.into(),
@@ -109,6 +110,6 @@ pub(crate) async fn users(endpoint: &str) -> Result<AccessOptions, BenchError> {
         }
         client.auth_enable(AuthEnableRequest {}).await.map(drop)
     };
-    steps().await.map_err(BenchError::prepare("making the users"))?;
+    steps().await.map_err(BenchError::prepare("creating the users"))?;
     Ok(AccessOptions { user: Some(format!("{}:{}", USER.0, USER.1)), ..AccessOptions::default() })
 }

@@ -11,7 +11,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use crate::process::TICKS;
+use cairn_harness::usage::TICKS;
 
 /// A run counts as disturbed if other processes used more than this fraction of a core.
 pub(super) const SHARE_MAX: f64 = 0.15;
@@ -22,14 +22,14 @@ const SECTOR: u64 = 512;
 
 /// A reading of the CPU time of all other processes.
 #[derive(Debug)]
-pub(super) struct Others {
+pub(super) struct BackgroundCpu {
     since: Instant,
     cpu: Duration,
 }
 
-impl Others {
+impl BackgroundCpu {
     /// Takes the initial reading.
-    pub(super) fn watch() -> Self {
+    pub(super) fn start() -> Self {
         Self { since: Instant::now(), cpu: cpu_of_others() }
     }
 
@@ -74,7 +74,7 @@ impl Process {
 
 /// Sums the ticks of all processes except `own`, its descendants and kernel threads.
 fn others(processes: &BTreeMap<u32, Process>, own: u32) -> u64 {
-    let left_out = |pid: u32| {
+    let excluded = |pid: u32| {
         let mut pid = pid;
         // The process table is not read atomically, so it may contain a cycle. Bound the walk.
         for _ in 0..processes.len() {
@@ -88,7 +88,7 @@ fn others(processes: &BTreeMap<u32, Process>, own: u32) -> u64 {
         }
         false
     };
-    processes.iter().filter(|(pid, _)| !left_out(**pid)).map(|(_, process)| process.ticks).sum()
+    processes.iter().filter(|(pid, _)| !excluded(**pid)).map(|(_, process)| process.ticks).sum()
 }
 
 /// Returns the bytes that all processes have written to the block device of `path`, or `None` if `path` is
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_of_this_process_its_servers_and_the_kernel_is_not_that_of_others() {
+    fn this_process_its_descendants_and_kernel_threads_are_excluded() {
         let stat =
             |parent: u32, ticks: u64| format!("7 (a) b) S {parent} 2 3 4 5 6 7 8 9 10 {ticks} 1 1 1 0");
         let process = |parent, ticks| Process::parse(&stat(parent, ticks)).unwrap();
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_place_without_a_disk_has_no_bytes() {
+    fn a_path_without_a_block_device_has_no_byte_count() {
         assert_eq!(disk_bytes(Path::new("/proc")), None);
     }
 }

@@ -1,0 +1,101 @@
+//! The servers of one measurement: a harness cluster, and the credentials that its clients need.
+
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use cairn_harness::{Cluster, Deadline, Member, Ports, TIMEOUT};
+use cairn_net::proto::etcdserverpb::kv_client::KvClient;
+use cairn_net::proto::etcdserverpb::{PutRequest, RangeRequest};
+
+use crate::access::AccessOptions;
+use crate::connection::{READY, connect};
+use crate::error::BenchError;
+use crate::security::{self, Security};
+
+/// 32 GiB, because ten million keys exceed the default quota of 2 GiB.
+const QUOTA: &str = "--quota-backend-bytes=34359738368";
+
+/// A running cluster of etcd or Cairn. Dropping it kills the members and deletes their files.
+#[derive(Debug)]
+pub struct Testbed {
+    /// The members.
+    pub cluster: Cluster,
+    /// The credentials that clients need.
+    pub access: AccessOptions,
+}
+
+impl Testbed {
+    /// Starts `size` members of `binary` below `parent` and waits until each member accepts a write.
+    ///
+    /// # Errors
+    /// A member does not start in time. The error contains the end of its log.
+    pub async fn start(
+        binary: &Path,
+        parent: &Path,
+        size: usize,
+        security: Security,
+    ) -> Result<Self, BenchError> {
+        let mut cluster = Cluster::new_in(parent, binary, &Ports::for_members(size), &[QUOTA])?;
+        let (flags, access) = match security {
+            Security::Certificates => security::create_certificates(cluster.directory())?,
+            Security::OpenWithV2 => (vec!["--enable-v2".to_owned()], AccessOptions::default()),
+            Security::Open | Security::Users => Default::default(),
+        };
+        for member in &mut cluster.members {
+            member.client_tls = security == Security::Certificates;
+            member.flags.extend_from_slice(&flags);
+        }
+        cluster.spawn_all()?;
+        let mut testbed = Self { cluster, access };
+        for index in 0..size {
+            testbed.wait_until_serving(index, true).await?;
+        }
+        if security == Security::Users {
+            testbed.access = security::enable_auth(&testbed.endpoint()).await?;
+        }
+        Ok(testbed)
+    }
+
+    /// Returns the first member's client URL.
+    pub fn endpoint(&self) -> String {
+        self.cluster.client_url(0)
+    }
+
+    /// Returns the members' process ids.
+    pub fn pids(&self) -> Vec<u32> {
+        self.cluster.members.iter().filter_map(Member::pid).collect()
+    }
+
+    /// Starts a killed member again, and returns the time until its first successful read.
+    ///
+    /// # Errors
+    /// As [`Testbed::start`].
+    pub async fn restart(&mut self, index: usize) -> Result<Duration, BenchError> {
+        let started = Instant::now();
+        self.cluster.members[index].spawn()?;
+        self.wait_until_serving(index, false).await?;
+        Ok(started.elapsed())
+    }
+
+    /// Polls with gRPC requests instead of `/health`, because the first request is what a restart is measured by, and
+    /// because the member may require a client certificate.
+    async fn wait_until_serving(&mut self, index: usize, write: bool) -> Result<(), BenchError> {
+        let (deadline, member) = (Deadline::after(TIMEOUT), &mut self.cluster.members[index]);
+        while !serves(&member.client_url(), &self.access, write).await {
+            member.process().check_running()?;
+            let paused = deadline.pause_async("a successful request").await;
+            paused.map_err(|error| error.with(member.log_tail()))?;
+        }
+        Ok(())
+    }
+}
+
+async fn serves(endpoint: &str, access: &AccessOptions, write: bool) -> bool {
+    let Ok(access) = access.open(endpoint).await else { return false };
+    let Ok(connection) = connect(endpoint, &access).await else { return false };
+    let mut kv = KvClient::new(connection);
+    if write {
+        return kv.put(PutRequest { key: READY.into(), ..PutRequest::default() }).await.is_ok();
+    }
+    kv.range(RangeRequest { key: READY.into(), ..RangeRequest::default() }).await.is_ok()
+}

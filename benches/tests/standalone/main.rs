@@ -1,0 +1,6 @@
+//! Runs the loads and the stress scenarios against Cairn, with small sizes. Needs no other programs or privileges.
+
+mod loads;
+mod scenarios;
+#[path = "../support/mod.rs"]
+mod support;

@@ -1,0 +1,67 @@
+//! The stress scenarios with small sizes.
+//!
+//! A shared machine makes latencies unreliable, so the latency bounds are loose or switched off. `cairn-bench` has the
+//! full sizes and the strict bounds as its defaults.
+
+use cairn_benches::scenario::{Big, HalfOpen, LatencyBound, Overload, Stalls};
+use cairn_harness::Binary;
+
+use crate::support::MACHINE;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_range_returns_every_key_and_causes_no_election() {
+    let _machine = MACHINE.lock().await;
+    let scenario = Big {
+        keys: 20_000,
+        value_bytes: 256,
+        members: 3,
+        seconds: 1,
+        putters: 4,
+        p99_ratio_max: LatencyBound(None),
+        alone: true,
+    };
+    println!("{}", scenario.run(&Binary::under_test().unwrap()).await.unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_greedy_client_does_not_starve_other_clients() {
+    let _machine = MACHINE.lock().await;
+    let scenario = Overload {
+        times: 20.0,
+        clients: 8,
+        leases: 10,
+        ttl: 3,
+        rounds: 2,
+        phase: 1_500,
+        throughput_min: 0.5,
+        p99_ratio_max: 5.0,
+        members: 1,
+    };
+    println!("{}", scenario.run(&Binary::under_test().unwrap()).await.unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn expensive_requests_cause_no_election() {
+    let _machine = MACHINE.lock().await;
+    let scenario = Stalls {
+        full: false,
+        large_values: 30,
+        streams: 50,
+        events: 3_000,
+        versions: 3_000,
+        keys: 10_000,
+        waiting: 2_000,
+        put_ms: 5_000,
+        resume_ms: 10_000,
+        alone: true,
+    };
+    println!("{}", scenario.run(&Binary::under_test().unwrap()).await.unwrap());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn half_open_connections_do_not_block_other_clients() {
+    let _machine = MACHINE.lock().await;
+    let scenario =
+        HalfOpen { connections: 500, clients: 4, rounds: 2, phase: 700, p99_ratio_max: 20.0, kib_each: 60 };
+    println!("{}", scenario.run(&Binary::under_test().unwrap()).await.unwrap());
+}

@@ -1,0 +1,65 @@
+//! Helpers and checks that the standalone tests run on Cairn and the external tests run on etcd.
+
+use std::path::Path;
+
+use cairn_benches::load;
+use cairn_benches::options::{Consistency, HttpCall, Kind, LoadOptions};
+use cairn_benches::report::Report;
+use cairn_benches::security::Security;
+use cairn_benches::testbed::Testbed;
+use tokio::sync::Mutex;
+
+/// The number of operations in each load.
+pub(crate) const OPERATIONS: u64 = 200;
+
+/// Serializes the tests, because the scenarios measure latencies.
+pub(crate) static MACHINE: Mutex<()> = Mutex::const_new(());
+
+pub(crate) async fn start(binary: &Path, members: usize, security: Security) -> Testbed {
+    let started = Testbed::start(binary, &std::env::temp_dir(), members, security).await;
+    started.unwrap_or_else(|error| panic!("{security:?}: {error}"))
+}
+
+/// Returns the options of a small load without credentials.
+pub(crate) fn options(testbed: &Testbed) -> LoadOptions {
+    LoadOptions {
+        endpoints: vec![testbed.endpoint()],
+        conns: 3,
+        clients: 7,
+        keys: 50,
+        total: Some(OPERATIONS),
+        server_pids: testbed.pids(),
+        ..LoadOptions::default()
+    }
+}
+
+/// Runs a load and asserts that all its operations succeed.
+pub(crate) async fn run(kind: Kind, options: &LoadOptions) -> Report {
+    let report = load::run(kind, options).await.unwrap_or_else(|error| panic!("{kind:?}: {error}"));
+    assert_eq!((report.operations, report.failures()), (OPERATIONS, 0), "{}", report.table());
+    report
+}
+
+/// Runs the loads of the HTTP/1.1 rows of `compare`.
+pub(crate) async fn check_http_loads(binary: &Path) {
+    let testbed = start(binary, 1, Security::OpenWithV2).await;
+    for call in [HttpCall::V2Get, HttpCall::V2Set, HttpCall::JsonRange, HttpCall::JsonPut] {
+        run(Kind::Http(call), &options(&testbed)).await;
+    }
+}
+
+/// Runs the loads of the TLS and authentication rows of `compare`.
+pub(crate) async fn check_loads_with_credentials(binary: &Path) {
+    for security in [Security::Certificates, Security::Users] {
+        let testbed = start(binary, 1, security).await;
+        let anonymous = options(&testbed);
+        assert!(
+            load::run(Kind::Put, &anonymous).await.is_err(),
+            "{security:?}: an anonymous client was accepted"
+        );
+        let options = LoadOptions { access: testbed.access.clone(), ..anonymous };
+        for kind in [Kind::Put, Kind::Range { consistency: Consistency::L, rows: 1 }, Kind::Connect] {
+            run(kind, &options).await;
+        }
+    }
+}

@@ -1,0 +1,168 @@
+//! Starts, stops and kills members through the harness, and records each event on the report's timeline.
+
+use std::path::PathBuf;
+use std::process::ExitStatus;
+
+use cairn_checkers::page::Kind;
+use cairn_harness::{
+    Binary, Cluster, Error, Leader, Member, Ports, Result, Signal, TIMEOUT, initial_cluster,
+};
+use tempfile::TempDir;
+
+use crate::report;
+
+/// Substrings that mark a log line as an error or a panic, in etcd's log formats and in Cairn's.
+const ERROR_MARKERS: [&str; 9] = [
+    "\"level\":\"error\"",
+    "\"level\":\"fatal\"",
+    "\"level\":\"panic\"",
+    "\"level\":\"dpanic\"",
+    " E | ",
+    " C | ",
+    "panicked at",
+    "panic:",
+    " ERROR ",
+];
+
+/// Starts `size` members with additional `flags` and waits until all are healthy.
+///
+/// # Errors
+/// A member does not become healthy.
+pub fn start_cluster(binary: &Binary, size: usize, flags: &[&str]) -> Result<Cluster> {
+    let mut cluster = Cluster::new(&binary.path, &Ports::for_members(size), flags)?;
+    cluster.members.iter_mut().try_for_each(spawn)?;
+    cluster.start_all().map_err(|error| with_logs(&cluster, error))?;
+    Ok(cluster)
+}
+
+/// Configures a member with the first member's binary and flags, for [`join`].
+pub fn new_member(cluster: &Cluster, name: &str) -> Member {
+    let first = &cluster.members[0];
+    let mut member = Member::new(&first.binary, cluster.directory(), name, Ports::free());
+    member.flags.clone_from(&first.flags);
+    member
+}
+
+/// Starts a member that `MemberAdd` has already added, and returns its index in the cluster.
+///
+/// # Errors
+/// The process cannot be started.
+pub fn join(cluster: &mut Cluster, mut member: Member) -> Result<usize> {
+    member.initial_cluster = initial_cluster(cluster.members.iter().chain([&member]));
+    member.existing = true;
+    spawn(&mut member)?;
+    cluster.members.push(member);
+    Ok(cluster.members.len() - 1)
+}
+
+/// Starts a member's process without waiting for it.
+///
+/// # Errors
+/// The member is already running, or the process cannot be started.
+pub fn spawn(member: &mut Member) -> Result<()> {
+    spawn_with(member, &[])
+}
+
+/// Like [`spawn`], with additional flags for this start only.
+///
+/// # Errors
+/// As [`spawn`].
+pub fn spawn_with(member: &mut Member, flags: &[&str]) -> Result<()> {
+    member.spawn_with(flags)?;
+    mark(member, Kind::Up, "starts");
+    Ok(())
+}
+
+/// Sends SIGKILL and waits until the process is gone.
+pub fn kill(member: &mut Member) {
+    if member.is_running() {
+        fault(member, "SIGKILL");
+        mark(member, Kind::Down, "SIGKILL");
+    }
+    member.kill();
+}
+
+/// Sends SIGTERM and waits for the exit.
+///
+/// # Errors
+/// The process does not exit in time.
+pub async fn terminate(member: &mut Member) -> Result<ExitStatus> {
+    member.process().signal(Signal::TERM);
+    mark(member, Kind::Down, "SIGTERM");
+    member.process().wait_exit_async(TIMEOUT).await
+}
+
+/// Records a fault that the caller injects itself.
+pub fn fault(member: &Member, description: &str) {
+    mark(member, Kind::Fault, description);
+}
+
+fn mark(member: &Member, kind: Kind, text: &str) {
+    report::mark(&member.client_url(), &member.name, kind, text);
+}
+
+/// Waits for a leader and records it.
+///
+/// # Errors
+/// No member becomes the leader in time.
+pub async fn leader(cluster: &Cluster) -> Result<Leader> {
+    let leader = cluster.leader_async().await?;
+    let member = &cluster.members[leader.index];
+    report::leader(&member.client_url(), &member.name, leader.term);
+    Ok(leader)
+}
+
+/// Returns the lines of a log that report an error or a panic.
+pub fn error_lines(log: &str) -> impl Iterator<Item = &str> {
+    log.lines().filter(|line| ERROR_MARKERS.iter().any(|marker| line.contains(marker)))
+}
+
+/// Adds the members' logged errors and the ends of their logs to an error, and saves the complete logs.
+pub fn with_logs(cluster: &Cluster, mut error: Error) -> Error {
+    for member in &cluster.members {
+        // List the errors separately, because a backtrace can push them out of the log's tail.
+        for line in error_lines(&member.log()) {
+            error = error.with(format_args!("{}: {line}", member.name));
+        }
+    }
+    error.with(cluster.log_tails()).with(match save_logs(cluster) {
+        Ok(path) => format!("complete logs: {}", path.display()),
+        Err(error) => format!("the complete logs could not be saved: {error}"),
+    })
+}
+
+/// Copies all logs to a directory that outlives the cluster.
+fn save_logs(cluster: &Cluster) -> std::io::Result<PathBuf> {
+    let saved = TempDir::with_prefix("cairn-jepsen-logs-")?.keep();
+    for entry in std::fs::read_dir(cluster.directory())? {
+        let entry = entry?;
+        if entry.path().extension().is_some_and(|extension| extension == "log") {
+            std::fs::copy(entry.path(), saved.join(entry.file_name()))?;
+        }
+    }
+    Ok(saved)
+}
+
+/// Returns the segment files of a member's write-ahead log in order. The last segment is the active one.
+///
+/// # Errors
+/// The log's directory cannot be read.
+pub fn wal_segments(member: &Member) -> Result<Vec<PathBuf>> {
+    let entries = std::fs::read_dir(member.data_dir.join("member/wal"))?;
+    let paths = entries.filter_map(|entry| entry.ok().map(|entry| entry.path()));
+    let mut segments: Vec<PathBuf> =
+        paths.filter(|path| path.extension().is_some_and(|extension| extension == "wal")).collect();
+    segments.sort();
+    Ok(segments)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn errors_are_found_in_both_log_formats() {
+        let log = "{\"level\":\"info\"}\n{\"level\":\"error\",\"a\":1}\n2026 E | raft: x\nthread 'a' panicked at b\n";
+        assert_eq!(error_lines(log).count(), 3);
+    }
+}

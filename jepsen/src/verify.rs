@@ -1,0 +1,108 @@
+//! The end of a scenario: collects the members' final state and checks the load's history against it.
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use cairn_harness::client::{Client, Outcome, prefix_range, revision};
+use cairn_harness::figures::Figures;
+use cairn_harness::{Cluster, Error, Result, TIMEOUT};
+
+use crate::check::{Op, check, kv, operations};
+use crate::load::{Load, PREFIX};
+use crate::{control, report};
+
+/// The pause between two comparisons of the members' hashes, which are expensive to compute.
+pub(crate) const HASH_INTERVAL: Duration = Duration::from_millis(100);
+/// The timeout for reading a member's final state.
+const READ_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Stops the load. If the fault phase succeeded, checks the history and adds the checks' figures to `outcome`.
+///
+/// # Errors
+/// Returns the fault phase's error or the first violation, with the seed and the members' logs.
+pub async fn finish(
+    cluster: &Cluster,
+    mut load: Load,
+    seed: u64,
+    outcome: Result<Figures>,
+) -> Result<Figures> {
+    let tail = load.tail(40);
+    let ops = load.stop().await;
+    report::operations(&operations(&ops), load.begin());
+    let checked = match outcome {
+        Ok(mut figures) => check_cluster(cluster, &ops).await.map(|more| {
+            figures.add("seed", seed);
+            figures.extend(more);
+            figures
+        }),
+        Err(error) => Err(error.with(format!("the last operations:\n{tail}"))),
+    };
+    checked.map_err(|error| control::with_logs(cluster, error.with(format!("seed {seed}"))))
+}
+
+/// Waits until all members have the same data, and checks the history against that data.
+async fn check_cluster(cluster: &Cluster, ops: &[Op]) -> Result<Figures> {
+    let (last, hash) = wait_for_equal_data(cluster).await?;
+    report::holds("equal data (HashKV)", cluster.members.len() as u64, "members");
+    let mut figures = check_history(&cluster.client_urls(), ops, 1).await?;
+    figures.add("final revision, hash of all members", format!("{last}, {hash:08x}"));
+    Ok(figures)
+}
+
+/// Waits until all members report the same revision and hash, and returns both.
+async fn wait_for_equal_data(cluster: &Cluster) -> Result<(i64, u32)> {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let mut responses = BTreeMap::new();
+        let mut readings = Vec::new();
+        for (index, member) in cluster.members.iter().enumerate() {
+            let outcome = cluster.client(index).hash_kv(0).await;
+            if let Outcome::Ok(response) = &outcome {
+                let reading = (revision(&response.header), response.hash, response.compact_revision);
+                responses.insert(member.name.clone(), format!("{reading:?}"));
+                readings.push(reading);
+            } else {
+                responses.insert(member.name.clone(), format!("{outcome:?}"));
+            }
+        }
+        if readings.len() == cluster.members.len() && readings.windows(2).all(|pair| pair[0] == pair[1]) {
+            return Ok((readings[0].0, readings[0].1));
+        }
+        if Instant::now() > deadline {
+            return Err(Error::new(format!("members differ (revision, hash, compacted): {responses:?}")));
+        }
+        tokio::time::sleep(HASH_INTERVAL).await;
+    }
+}
+
+/// Checks a load's complete history against the final state of the members at `urls`, which must all agree, and
+/// against their changes from revision `first` on.
+///
+/// # Errors
+/// Returns the first violation, with the operations around it.
+pub async fn check_history(urls: &[String], ops: &[Op], first: i64) -> Result<Figures> {
+    let mut states = Vec::new();
+    for url in urls {
+        let mut request = prefix_range(PREFIX);
+        request.serializable = true;
+        let response = Client::new(url, READ_TIMEOUT).range(request).await.or_fail("read the final state")?;
+        states.push(response.kvs.iter().map(kv).collect::<Vec<_>>());
+    }
+    if let Some(index) = (1..states.len()).find(|index| states[*index] != states[0]) {
+        return Err(Error::new(format!("the final states of {} and {} differ", urls[index], urls[0])));
+    }
+
+    let newest = states[0].iter().map(|kv| kv.mod_revision).max().unwrap_or(0);
+    // Read the changes from the newest member, because it has recovered or copied most of its history.
+    let events = Client::new(&urls[urls.len() - 1], READ_TIMEOUT).events(PREFIX, first, newest).await?;
+    let checked = check(ops, &events, &states[0]);
+    let summary = checked.map_err(|violation| Error::new(violation.what).with(violation.around))?;
+
+    let mut figures = Figures::default();
+    figures.add("acknowledged writes, all present", summary.wrote);
+    figures.add("successful reads, all correct", summary.saw);
+    let unknown = format!("{} ({} took effect)", summary.unknown, summary.unknown_effective);
+    figures.add("unknown outcomes", unknown);
+    figures.add("refused", summary.refused);
+    Ok(figures)
+}

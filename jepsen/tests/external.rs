@@ -1,0 +1,42 @@
+//! The scenarios that need `etcd` on the `PATH`, root, or released Cairn binaries.
+
+mod support;
+
+use cairn_harness::Binary;
+use cairn_jepsen::scenario::{Check, Environment, Leasing, Upgrade};
+
+use self::support::{MACHINE, binary, check_running_cluster, passes};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn released_versions_upgrade_and_downgrade_under_load() {
+    let _exclusive = MACHINE.write().await;
+    let paths = std::env::var_os("CAIRN_RELEASED_BINS").filter(|paths| !paths.is_empty());
+    let paths = paths.expect("CAIRN_RELEASED_BINS must list released `cairn` binaries, separated by colons");
+    for old in std::env::split_paths(&paths) {
+        println!("from {}", old.display());
+        let scenario =
+            Upgrade { old, writers: 8, watchers: 3, leases: 3, fail_ms: 6_000, between: 200, seed: 6 };
+        passes(scenario.run(&binary()).await);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leasing_proxies_of_cairn_and_etcd_keep_keys_linearizable() {
+    let _shared = MACHINE.read().await;
+    let scenario = Leasing { clients: 6, keys: 4, operations: 2_000, seed: 9, alone: false };
+    passes(scenario.run(&binary()).await);
+}
+
+/// Mounts a tmpfs, which requires root.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_disk_is_reported_and_loses_no_writes() {
+    let _shared = MACHINE.read().await;
+    let scenario = Environment { disk_mib: 160, written_mib: 80, checks: vec![Check::FullDisk] };
+    passes(scenario.run(&binary()).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_running_etcd_cluster_passes_the_checks() {
+    let _shared = MACHINE.read().await;
+    check_running_cluster(&Binary::etcd().unwrap()).await;
+}

@@ -1,22 +1,16 @@
 //! Tests of JSON web tokens and simple tokens.
 
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use super::simple::{Found, SimpleTokens, prefix};
 use super::*;
 
-fn openssl(folder: &Path, args: &str) {
-    let output = Command::new("openssl").args(args.split(' ')).current_dir(folder).output();
-    let output = output.expect("openssl is installed");
-    assert!(output.status.success(), "openssl {args}: {}", String::from_utf8_lossy(&output.stderr));
-}
-
-/// Makes `name.key` and `name.pub`.
-fn key_pair(folder: &Path, name: &str, how: &str) {
-    openssl(folder, &format!("genpkey {how} -out {name}.key"));
-    openssl(folder, &format!("pkey -in {name}.key -pubout -out {name}.pub"));
+/// Writes `name.key` in PKCS #8 and `name.pub`.
+fn key_pair(directory: &Path, name: &str, algorithm: &'static rcgen::SignatureAlgorithm) {
+    let key = rcgen::KeyPair::generate_for(algorithm).unwrap();
+    std::fs::write(directory.join(format!("{name}.key")), key.serialize_pem()).unwrap();
+    std::fs::write(directory.join(format!("{name}.pub")), key.public_key_pem()).unwrap();
 }
 
 fn options(method: &str, private_key: Option<PathBuf>, public_key: Option<PathBuf>) -> JwtOptions {
@@ -24,14 +18,18 @@ fn options(method: &str, private_key: Option<PathBuf>, public_key: Option<PathBu
 }
 
 #[test]
-fn every_method_signs_and_verifies_with_keys_of_openssl() {
+fn every_method_signs_and_verifies() {
     let folder = tempfile::tempdir().unwrap();
     let at = |name: &str| Some(folder.path().join(name));
-    key_pair(folder.path(), "rsa", "-algorithm RSA -pkeyopt rsa_keygen_bits:2048");
-    for (name, curve) in [("256", "P-256"), ("384", "P-384"), ("512", "P-521")] {
-        key_pair(folder.path(), name, &format!("-algorithm EC -pkeyopt ec_paramgen_curve:{curve}"));
+    for (name, algorithm) in [
+        ("rsa", &rcgen::PKCS_RSA_SHA256),
+        ("256", &rcgen::PKCS_ECDSA_P256_SHA256),
+        ("384", &rcgen::PKCS_ECDSA_P384_SHA384),
+        ("512", &rcgen::PKCS_ECDSA_P521_SHA512),
+        ("ed", &rcgen::PKCS_ED25519),
+    ] {
+        key_pair(folder.path(), name, algorithm);
     }
-    key_pair(folder.path(), "ed", "-algorithm ED25519");
     std::fs::write(folder.path().join("secret"), "a shared secret\n").unwrap();
     let mut tokens: Vec<(&str, String)> = Vec::new();
     for method in [

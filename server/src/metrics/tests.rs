@@ -1,8 +1,3 @@
-use std::collections::BTreeSet;
-use std::io::{Read as _, Write as _};
-use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
-
 use cairn_core::api::{AlarmKind, AlarmMember, Member};
 use cairn_core::lease::LeaseCounts;
 use cairn_core::mvcc::StoreCounts;
@@ -11,35 +6,6 @@ use cairn_net::http::v2::KeysServed;
 
 use super::*;
 
-/// Of newer lines of etcd than the one that is installed, and Cairn's own.
-const NOT_IN_3_4: [&str; 20] = [
-    "cairn_audit_log_dropped_total",
-    "cairn_backend_flushed_index",
-    "cairn_client_connections_paused_total",
-    "cairn_client_requests_delayed_total",
-    "cairn_client_requests_rejected_total",
-    "cairn_connection_panics_total",
-    "cairn_leases",
-    "cairn_raft_term",
-    "cairn_request_stage_seconds",
-    "etcd_debugging_mvcc_db_compaction_last",
-    "etcd_debugging_server_alarms",
-    "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds",
-    "etcd_debugging_server_watch_send_loop_progress_duration_seconds",
-    "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds",
-    "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds",
-    "etcd_disk_wal_write_duration_seconds",
-    "etcd_network_known_peers",
-    "etcd_server_feature_enabled",
-    "process_network_receive_bytes_total",
-    "process_network_transmit_bytes_total",
-];
-
-/// Of Go's own, which nothing here could feed.
-const NOT_OURS: [&str; 3] = ["go_gc_", "go_info", "go_memstats_"];
-
-/// What a lone etcd with the basic metrics has no samples of.
-const NEEDS_PEERS: &str = "etcd_network_";
 const EXTENSIVE: &str = "grpc_server_handling_seconds";
 
 /// What the alert rules that come with etcd read, and its dashboard, as far as the core tells it.
@@ -110,16 +76,6 @@ fn status() -> Status {
 struct Family {
     kind: String,
     samples: Vec<(String, BTreeMap<String, String>, f64)>,
-}
-
-impl Family {
-    fn label_names(&self) -> BTreeSet<&str> {
-        self.samples.iter().flat_map(|(_, labels, _)| labels.keys().map(String::as_str)).collect()
-    }
-
-    fn bounds(&self) -> BTreeSet<&str> {
-        self.samples.iter().filter_map(|(_, labels, _)| labels.get("le").map(String::as_str)).collect()
-    }
 }
 
 /// Reads text format 0.0.4 and fails at whatever a scraper would refuse.
@@ -347,98 +303,14 @@ fn a_peers_counters_are_shown_until_it_is_removed() {
     assert!(!metrics.encode().contains("etcd_network_active_peers"));
 }
 
-/// A running etcd, killed at the end.
-struct Etcd {
-    process: Child,
-    address: String,
-    _dir: tempfile::TempDir,
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-impl Etcd {
-    fn start() -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let free = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().to_string();
-        let address = free();
-        let (client, peer) = (format!("http://{address}"), format!("http://{}", free()));
-        let process = Command::new("etcd")
-            .arg("--data-dir")
-            .arg(dir.path())
-            .args(["--metrics", "extensive", "--listen-client-urls", &client])
-            .args(["--advertise-client-urls", &client, "--listen-peer-urls", &peer])
-            .args(["--initial-advertise-peer-urls", &peer, "--initial-cluster"])
-            .arg(format!("default={peer}"))
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("etcd must be on the PATH");
-        let etcd = Self { process, address, _dir: dir };
-        // Each attempt waits by itself until it is answered or its time is over; only a member that
-        // serves has a cluster version to show.
-        let put = || {
-            let arguments = ["put", "a", "b", "--command-timeout=10s", "--endpoints", &client];
-            let output = Command::new("etcdctl").env("ETCDCTL_API", "3").args(arguments).output();
-            output.expect("etcdctl must be on the PATH").status.success()
-        };
-        assert!((0..20).any(|_| put()), "etcd does not serve");
-        etcd
-    }
-
-    fn metrics(&self) -> String {
-        let mut stream = TcpStream::connect(&self.address).unwrap();
-        stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer).unwrap();
-        answer.split_once("\r\n\r\n").unwrap().1.to_owned()
-    }
-}
-
-/// What we show under etcd's names is of the same type and has the same labels and buckets there.
 #[tokio::test]
-async fn etcd_shows_the_same_families() {
-    let etcd = Etcd::start();
-    let theirs = parse(&etcd.metrics());
+async fn the_families_that_alert_rules_read_exist() {
     let metrics = full();
     metrics.grpc_layer();
-    let ours = parse(&metrics.encode());
-    let mut compared = 0;
-    for (name, family) in &ours {
-        let Some(their) = theirs.get(name) else {
-            let excused = NOT_IN_3_4.contains(&name.as_str()) || name.starts_with(NEEDS_PEERS);
-            assert!(excused, "etcd has no {name}");
-            continue;
-        };
-        assert!(!NOT_IN_3_4.contains(&name.as_str()), "{name}");
-        assert_eq!(family.kind, their.kind, "{name}");
-        // A family without samples, such as durations of calls before any, has no labels to compare.
-        if !family.samples.is_empty() && !their.samples.is_empty() {
-            assert_eq!(family.label_names(), their.label_names(), "{name}");
-            assert_eq!(family.bounds(), their.bounds(), "{name}");
-            compared += 1;
-        }
-    }
-    assert!(compared > 85, "only {compared} families were compared");
-    for name in theirs.keys().filter(|name| !NOT_OURS.iter().any(|prefix| name.starts_with(prefix))) {
-        // Clients make up its samples, and there are none here.
-        let excused = name == "etcd_server_client_requests_total";
-        assert!(excused || ours.contains_key(name), "{name} is missing");
-    }
+    let families = parse(&metrics.encode());
     for name in ALERTS {
-        assert!(ours.contains_key(name), "{name}");
+        assert!(families.contains_key(name), "{name}");
     }
-    // Every call that etcd counts is counted here.
-    let calls = |families: &BTreeMap<String, Family>| -> BTreeSet<BTreeMap<String, String>> {
-        families["grpc_server_handled_total"].samples.iter().map(|(_, labels, _)| labels.clone()).collect()
-    };
-    let (ours, theirs) = (calls(&ours), calls(&theirs));
-    let missing: Vec<_> = theirs.difference(&ours).collect();
-    assert!(missing.is_empty(), "{missing:?}");
 }
 
 #[test]

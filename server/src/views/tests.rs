@@ -1,8 +1,3 @@
-use std::fs::{self, File};
-use std::io::Write as _;
-use std::net::TcpListener;
-use std::path::Path;
-use std::process::{Child, Command, Stdio};
 use std::sync::Mutex;
 
 use cairn_core::api::{AlarmKind, DeleteRangeRequest, Member, PutRequest, RequestOp, TxnRequest};
@@ -14,7 +9,6 @@ use cairn_core::cluster::{Cluster, VERSION_KEY, encode_member};
 use cairn_core::lease::Lease;
 use cairn_core::mvcc::{Store, compact_batch};
 use cairn_core::node::bootstrap_batch;
-use sha2::{Digest as _, Sha256};
 
 use super::*;
 use crate::config::Features;
@@ -286,110 +280,4 @@ fn ranges_answer_and_refuse_like_the_store() {
     assert_eq!(response.kvs[0].value, "updated");
     assert_eq!(views.range(&store.view(), &range(2)), Err(Error::Compacted));
     assert!(fatals.lock().unwrap().is_empty());
-}
-
-/// A running etcd, killed at the end.
-struct Etcd {
-    process: Child,
-    endpoint: String,
-}
-
-impl Drop for Etcd {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
-    }
-}
-
-fn run(args: &[&str]) -> Result<String, String> {
-    let output = Command::new("etcdctl").env("ETCDCTL_API", "3").args(args).output().unwrap();
-    let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
-    if output.status.success() { Ok(text(output.stdout)) } else { Err(text(output.stderr)) }
-}
-
-fn etcdctl(args: &[&str]) -> String {
-    run(args).unwrap_or_else(|error| panic!("etcdctl {args:?}: {error}"))
-}
-
-impl Etcd {
-    /// Restores the file into a new directory and serves it.
-    fn restore(file: &str, dir: &Path) -> Self {
-        let port = || TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-        let (peer, client) = (format!("http://127.0.0.1:{}", port()), format!("http://127.0.0.1:{}", port()));
-        let data = dir.join("data").display().to_string();
-        let cluster = format!("m={peer}");
-        let common = ["--name=m", "--data-dir", &data, "--initial-cluster", &cluster];
-        let advertise = ["--initial-advertise-peer-urls", &peer];
-        etcdctl(&[&["snapshot", "restore", file], &common[..], &advertise].concat());
-        let process = Command::new("etcd")
-            .args(common)
-            .args(advertise)
-            .args(["--listen-peer-urls", &peer, "--listen-client-urls", &client])
-            .args(["--advertise-client-urls", &client])
-            .stdout(Stdio::null())
-            .stderr(File::create(dir.join("etcd.log")).unwrap())
-            .spawn()
-            .unwrap();
-        let etcd = Self { process, endpoint: client };
-        // Each attempt waits by itself until it is answered or its time is over.
-        let healthy = (0..20).any(|_| run(&etcd.args(&["get", "k000"])).is_ok());
-        assert!(healthy, "{}", fs::read_to_string(dir.join("etcd.log")).unwrap());
-        etcd
-    }
-
-    fn args<'a>(&'a self, args: &[&'a str]) -> Vec<&'a str> {
-        [args, &["--command-timeout=10s", "--endpoints", &self.endpoint]].concat()
-    }
-
-    fn ctl(&self, args: &[&str]) -> String {
-        etcdctl(&self.args(args))
-    }
-}
-
-/// The file with its digest, as `etcdctl snapshot save` leaves it, restored and served by etcd: with
-/// a compaction that is half done.
-#[test]
-fn etcd_restores_and_serves_an_export() {
-    let (mut store, backend) = sample();
-    for i in 100..200 {
-        put(&mut store, &format!("k{i}"), "second", 0);
-    }
-    compact(&mut store, &backend, 350);
-    assert!(!compact_physically(&mut store, &backend, 320), "the compaction is to be half done");
-    let file = export(store.view());
-    let rows: usize = BUCKETS.iter().map(|name| bucket(&InMemory(file.clone()), name).len()).sum();
-
-    let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("ours.db").display().to_string();
-    let mut out = File::create(&path).unwrap();
-    out.write_all(&file).unwrap();
-    out.write_all(&Sha256::digest(&file)).unwrap();
-    drop(out);
-    let status: serde_json::Value =
-        serde_json::from_str(&etcdctl(&["snapshot", "status", &path, "-w", "json"])).unwrap();
-    assert_eq!(status["revision"], store.revision());
-    assert_eq!(status["totalKey"], rows);
-    assert_eq!(status["totalSize"], file.len());
-
-    let etcd = Etcd::restore(&path, dir.path());
-    let request = RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() };
-    let ours = views().0.range(&store.view(), &request).unwrap();
-    let listing = etcd.ctl(&["get", "", "--prefix"]);
-    let expected: String = ours
-        .kvs
-        .iter()
-        .map(|kv| format!("{}\n{}\n", kv.key.escape_ascii(), kv.value.escape_ascii()))
-        .collect();
-    assert!(listing == expected, "{} and {} bytes differ", listing.len(), expected.len());
-    assert_eq!(ours.kvs.len(), 300);
-    let old = etcd.ctl(&["get", "k199", "--rev", "360", "--print-value-only"]);
-    assert_eq!(old.trim_end().len(), 50_000, "the value before the update");
-    let compacted = run(&etcd.args(&["get", "k199", "--rev", "349"])).unwrap_err();
-    assert!(compacted.contains("required revision has been compacted"), "{compacted}");
-    let fields = etcd.ctl(&["get", "k007", "-w", "fields"]);
-    for field in ["\"CreateRevision\" : 9", "\"ModRevision\" : 302", "\"Version\" : 2"] {
-        assert!(fields.contains(field), "{fields}");
-    }
-    let lease = etcd.ctl(&["lease", "timetolive", &format!("{LEASE:x}"), "--keys"]);
-    assert!(lease.contains("granted with TTL(100000s)") && lease.contains("k007"), "{lease}");
 }

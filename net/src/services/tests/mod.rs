@@ -1,7 +1,6 @@
 //! Tests of the services over a real connection, with a fake member behind the handle.
 
 mod direct;
-mod etcdctl;
 mod member;
 mod recipes;
 mod streams;

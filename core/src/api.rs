@@ -1,7 +1,7 @@
-//! Requests and responses as the core sees them: etcd's v3 API in plain Rust types.
+//! etcd's v3 API as plain Rust types: the requests and responses that the core handles.
 //!
-//! `net` converts between these and protobuf; nothing here knows the wire. Field meanings are
-//! etcd's unless a comment says otherwise.
+//! `cairn-net` converts between these types and protobuf, so nothing here depends on the wire format. Fields
+//! mean the same as in etcd unless a comment says otherwise.
 
 mod auth;
 mod migration;
@@ -21,20 +21,20 @@ pub use crate::watch::{WatchBatch, WatchEvents, WatchResponse};
 /// The header of every response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
-    /// The cluster that answered.
+    /// The id of the responding cluster.
     pub cluster_id: ClusterId,
-    /// The member that answered.
+    /// The id of the responding member.
     pub member_id: MemberId,
-    /// The store's revision when the request was answered; 0 where etcd leaves it out.
+    /// The store's revision at the time of the response; 0 where etcd omits it.
     pub revision: i64,
-    /// The answering member's Raft term.
+    /// The responding member's Raft term.
     pub raft_term: Term,
 }
 
-/// Order of a range's rows.
+/// The sort order of a range response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SortOrder {
-    /// As the target says: ascending.
+    /// No explicit order, which means ascending.
     #[default]
     None,
     /// Smallest first.
@@ -43,7 +43,7 @@ pub enum SortOrder {
     Descend,
 }
 
-/// What a range is sorted by.
+/// The field that a range response is sorted by.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SortTarget {
     /// The key's bytes.
@@ -79,13 +79,13 @@ pub struct RangeRequest {
 }
 
 impl RangeRequest {
-    /// The keys that the request names.
+    /// Returns the requested key range.
     pub fn range(&self) -> KeyRange {
         KeyRange::new(self.key.clone(), self.range_end.clone())
     }
 }
 
-/// The rows of a range.
+/// The response to a range request.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct RangeResponse {
@@ -106,7 +106,7 @@ pub struct PutRequest {
     pub ignore_lease: bool,
 }
 
-/// The reply to a put.
+/// The response to a put.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct PutResponse {
@@ -123,13 +123,13 @@ pub struct DeleteRangeRequest {
 }
 
 impl DeleteRangeRequest {
-    /// The keys that the request names.
+    /// Returns the requested key range.
     pub fn range(&self) -> KeyRange {
         KeyRange::new(self.key.clone(), self.range_end.clone())
     }
 }
 
-/// The reply to a delete.
+/// The response to a deletion.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct DeleteRangeResponse {
@@ -137,7 +137,7 @@ pub struct DeleteRangeResponse {
     pub prev_kvs: Vec<KeyValue>,
 }
 
-/// How a compare relates the stored value to the given one.
+/// The comparison operator of a [`Compare`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum CompareResult {
@@ -148,7 +148,7 @@ pub enum CompareResult {
     NotEqual,
 }
 
-/// What a compare looks at, with the value to compare against.
+/// The field that a [`Compare`] tests, with the value to compare it to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum CompareTarget {
@@ -179,7 +179,7 @@ pub enum RequestOp {
     Txn(#[serde(deserialize_with = "crate::decode::nested")] TxnRequest),
 }
 
-/// The reply to one operation of a transaction.
+/// The response to one operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum ResponseOp {
@@ -189,7 +189,7 @@ pub enum ResponseOp {
     Txn(#[serde(deserialize_with = "crate::decode::nested")] TxnResponse),
 }
 
-/// If all compares hold, `success`, else `failure`; atomically.
+/// Atomically runs `success` if all compares hold, and `failure` otherwise.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct TxnRequest {
@@ -198,8 +198,8 @@ pub struct TxnRequest {
     pub failure: Vec<RequestOp>,
 }
 
-/// The reply to a transaction. `revision` is what etcd puts into the headers of nested responses:
-/// the revision of the store after the transaction.
+/// The response to a transaction. `revision` is the store's revision after the transaction, which etcd puts
+/// into the headers of nested responses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct TxnResponse {
@@ -208,7 +208,7 @@ pub struct TxnResponse {
     pub responses: Vec<ResponseOp>,
 }
 
-/// What a watch stream must not send.
+/// A kind of event that a watcher does not want.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum WatchFilter {
@@ -230,7 +230,7 @@ pub struct WatchCreateRequest {
     pub fragment: bool,
 }
 
-/// The two alarms.
+/// The kinds of alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum AlarmKind {
@@ -238,7 +238,7 @@ pub enum AlarmKind {
     Corrupt,
 }
 
-/// What to do with alarms.
+/// The action of an [`AlarmRequest`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum AlarmAction {
@@ -264,7 +264,7 @@ pub struct AlarmMember {
     pub alarm: AlarmKind,
 }
 
-/// What to do about a downgrade.
+/// The action of a downgrade request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum DowngradeAction {
@@ -273,7 +273,7 @@ pub enum DowngradeAction {
     Cancel,
 }
 
-/// A member of the cluster, started or not (an unstarted one has no name).
+/// A cluster member. A member that has never started has no name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct Member {
@@ -284,8 +284,10 @@ pub struct Member {
     pub is_learner: bool,
 }
 
-/// Everything that a driver may ask of a [`crate::node::Node`] on behalf of a client. Members forward some
-/// of these to each other: new variants go to the end, and a whole new area is one variant.
+/// A client request to a [`crate::node::Node`].
+///
+/// Members forward some requests to each other, so the variant order is part of the peer protocol. Add new
+/// variants at the end, and give a whole new API area a single variant.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum Request {
@@ -319,7 +321,7 @@ pub enum Request {
 }
 
 impl Request {
-    /// The keys and values that a request for data holds in memory.
+    /// Returns the total size of the request's keys and values.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Range(range) => range.key.len() + range.range_end.len(),
@@ -334,7 +336,7 @@ impl Request {
 }
 
 impl TxnRequest {
-    /// The keys and values that it holds.
+    /// Returns the total size of the transaction's keys and values.
     pub(crate) fn bytes(&self) -> usize {
         let compare = |compare: &Compare| {
             let value = if let CompareTarget::Value(value) = &compare.target { value.len() } else { 0 };
@@ -351,8 +353,8 @@ impl TxnRequest {
     }
 }
 
-/// The body of a reply; the variant answers the request of the same name. New variants go to the end, as
-/// those of [`Request`].
+/// The body of a response. Each variant belongs to the [`Request`] of the same name. As in [`Request`], new
+/// variants go at the end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum ResponseBody {
@@ -366,12 +368,12 @@ pub enum ResponseBody {
         ttl: i64,
     },
     LeaseRevoke,
-    /// `ttl` 0: the lease does not exist or has expired.
+    /// A `ttl` of 0 means that the lease does not exist or has expired.
     LeaseKeepAlive {
         id: LeaseId,
         ttl: i64,
     },
-    /// `ttl` -1: the lease does not exist.
+    /// A `ttl` of -1 means that the lease does not exist.
     LeaseTimeToLive {
         id: LeaseId,
         ttl: i64,
@@ -385,7 +387,7 @@ pub enum ResponseBody {
         member: Member,
         members: Vec<Member>,
     },
-    /// Answers MemberRemove, MemberUpdate, MemberPromote and MemberList.
+    /// The response to MemberRemove, MemberUpdate, MemberPromote and MemberList.
     Members {
         members: Vec<Member>,
     },
@@ -413,12 +415,12 @@ pub enum ResponseBody {
     Downgrade {
         version: String,
     },
-    /// What needs no answer of its own is done.
+    /// The request succeeded and returns no data.
     Done,
     Migration(MigrationStatus),
 }
 
-/// A reply with its header.
+/// A response with its header.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct Response {
@@ -426,7 +428,7 @@ pub struct Response {
     pub body: ResponseBody,
 }
 
-/// A member's own view of itself (etcd's StatusResponse).
+/// A member's own status (etcd's StatusResponse).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct StatusResponse {
@@ -439,6 +441,6 @@ pub struct StatusResponse {
     pub raft_applied_index: u64,
     pub errors: Vec<String>,
     pub is_learner: bool,
-    /// The version to which a downgrade is in progress.
+    /// The target version of the downgrade in progress.
     pub downgrade: Option<String>,
 }

@@ -1,21 +1,21 @@
-//! On whose behalf something is asked or done, from the connection into the log.
+//! The identity behind a request, which travels from the connection into the log.
 //!
-//! Who a client is was established before a [`Caller`] is made; what it may do is judged where a request
-//! is handled, and again where its command is applied, because permissions may have changed in between.
+//! A client is authenticated before its [`Caller`] is created. Authorization happens when the request is
+//! handled, and again when its command is applied, because permissions may change in between.
 
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-/// The one who asks. Cloning it allocates nothing.
+/// The originator of a request. Cloning does not allocate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Caller {
-    /// A member on behalf of the cluster, for example because a lease expired. No permission is needed.
+    /// A member acting for the cluster, for example to revoke an expired lease. It needs no permissions.
     Internal,
     /// A client without credentials.
     #[default]
     Anonymous,
-    /// A client with the credentials of a user.
+    /// An authenticated client.
     User(Arc<User>),
 }
 
@@ -24,17 +24,17 @@ pub enum Caller {
 pub struct User {
     /// The user's name.
     pub name: String,
-    /// The revision of the authentication store at which the credentials were verified.
+    /// The auth revision at which the credentials were verified.
     pub auth_revision: u64,
 }
 
 impl Caller {
-    /// A user whose credentials were verified at that revision of the authentication store.
+    /// Creates the caller for a user whose credentials were verified at `auth_revision`.
     pub fn user(name: &str, auth_revision: u64) -> Self {
         Self::User(Arc::new(User { name: name.to_owned(), auth_revision }))
     }
 
-    /// The same caller, whose identity outlasts changes of the password, as that of an open watcher does.
+    /// Returns the same caller with an identity that survives password changes, as an open watcher needs.
     #[must_use]
     pub fn without_expiry(&self) -> Self {
         match self {

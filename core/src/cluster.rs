@@ -1,12 +1,14 @@
-//! Membership as replicated state: who is in the cluster, who may never return, which version rules.
+//! Membership as replicated state: the members, the removed member ids and the cluster version.
 //!
-//! [`Cluster::validate`] judges a change before it is proposed, with the rules that depend on
-//! configuration; [`Cluster::apply`] makes it, on every member alike, and returns the rows to store.
-//! Whether peers answer and whether a learner has caught up is the node's business, not known here.
+//! [`Cluster::validate`] checks a change before it is proposed, including the rules that depend on
+//! configuration. [`Cluster::apply`] applies the change deterministically and returns the rows to store. The
+//! node, not this module, checks whether peers are reachable and whether a learner has caught up.
 //!
-//! Invariants: this is the one source of truth for members (etcd #19557); `apply` and `publish` are
-//! pure functions of the state and the change; only a promotion turns a learner into a voter (etcd
-//! PR21736); a removed id never returns; at least one voter remains.
+//! Invariants:
+//! - This is the only source of truth for membership (etcd #19557).
+//! - `apply` and `publish` are pure functions of the state and the change.
+//! - Only a promotion turns a learner into a voter (etcd PR21736).
+//! - A removed id is never reused, and at least one voter always remains.
 
 mod bootstrap;
 pub mod replace;
@@ -28,13 +30,13 @@ use crate::url::parse_urls;
 
 pub use bootstrap::{BootstrapError, parse_initial_cluster};
 
-/// The row of [`Table::Meta`] that holds the cluster's version, as text.
+/// The key in [`Table::Meta`] of the cluster version string.
 pub const VERSION_KEY: &[u8] = b"cluster_version";
 
 const FORMAT: u8 = 1;
 
-/// The id of a member, as etcd computes it (`computeMemberId`): a hash of its peer URLs, with the cluster's token
-/// at bootstrap, or with an empty token and the current time when it is added to a running cluster.
+/// Computes a member id as etcd's `computeMemberId` does, by hashing the peer URLs. At bootstrap the hash
+/// includes the cluster token. For a member added later it includes an empty token and the current time.
 pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<u64>) -> MemberId {
     let mut sorted: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
     sorted.sort_unstable();
@@ -47,7 +49,7 @@ pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<u64>) -
     first_eight(&hash.finalize())
 }
 
-/// The id of a cluster: a hash of the ids of its first members.
+/// Computes a cluster id by hashing the ids of the initial members.
 pub fn cluster_id(ids: impl Iterator<Item = MemberId>) -> ClusterId {
     let sorted: BTreeSet<MemberId> = ids.collect();
     let mut hash = Sha1::new();
@@ -69,48 +71,48 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The cluster's id, fixed at bootstrap.
+    /// Returns the cluster id, which is fixed at bootstrap.
     pub fn id(&self) -> ClusterId {
         self.id
     }
 
-    /// All members, in order of id.
+    /// Returns all members, sorted by id.
     pub fn members(&self) -> impl ExactSizeIterator<Item = &Member> {
         self.members.values()
     }
 
-    /// One member.
+    /// Returns the member with this id.
     pub fn member(&self, id: MemberId) -> Option<&Member> {
         self.members.get(&id)
     }
 
-    /// The members that vote.
+    /// Returns the voting members.
     pub fn voters(&self) -> impl Iterator<Item = &Member> {
         self.members.values().filter(|member| !member.is_learner)
     }
 
-    /// The members that only listen.
+    /// Returns the learners.
     pub fn learners(&self) -> impl Iterator<Item = &Member> {
         self.members.values().filter(|member| member.is_learner)
     }
 
-    /// Whether the id belonged to a member that was removed.
+    /// Returns whether the id belongs to a removed member.
     pub fn is_removed(&self, id: MemberId) -> bool {
         self.removed.contains(&id)
     }
 
-    /// The removed ids, ascending.
+    /// Returns the ids of removed members, in ascending order.
     pub fn removed(&self) -> impl Iterator<Item = MemberId> {
         self.removed.iter().copied()
     }
 
-    /// The cluster's version, once the first leader has set it.
+    /// Returns the cluster version, once the first leader has set it.
     pub fn version(&self) -> Option<&str> {
         self.version.as_deref()
     }
 
-    /// Judges a change before it is proposed. `strict` is `--strict-reconfig-check`: the change must
-    /// leave a quorum of members that have started. The checks come in etcd's order.
+    /// Checks a change before it is proposed, in etcd's order of checks. With `strict`
+    /// (`--strict-reconfig-check`), the change must leave a quorum of started members.
     ///
     /// # Errors
     /// The error for the client.
@@ -140,7 +142,7 @@ impl Cluster {
             }
             MemberChange::Promote(id) => {
                 self.check(change)?;
-                // A learner that never started has nothing to vote with (etcd PR15096, PR20051).
+                // A learner that has never started cannot vote (etcd PR15096, PR20051).
                 if !self.members.get(id).is_some_and(is_started) {
                     return Err(Error::LearnerNotReady);
                 }
@@ -152,12 +154,12 @@ impl Cluster {
         }
     }
 
-    /// Makes a committed change; returns the rows to store, in ascending order. An error changes
-    /// nothing, and every member comes to the same one. The limit of learners is not looked at: it is
-    /// configuration, which members need not share.
+    /// Applies a committed change and returns the rows to store, in ascending order. A failed change has no
+    /// effect, and fails in the same way on every member. The learner limit is not checked here, because it
+    /// is configuration and may differ between members.
     ///
     /// # Errors
-    /// The error for the client that asked.
+    /// The error for the client.
     pub fn apply(&mut self, change: &MemberChange) -> Result<Vec<RowChange>, Error> {
         self.check(change)?;
         match change {
@@ -182,7 +184,8 @@ impl Cluster {
         }
     }
 
-    /// Records what a member says of itself at each of its starts. A member that is gone says it in vain: no rows.
+    /// Records the name and client URLs that a member publishes at every start. Returns no rows if the member
+    /// was removed.
     pub fn publish(&mut self, id: MemberId, name: &str, client_urls: &[String]) -> Vec<RowChange> {
         self.edit(id, |member| {
             name.clone_into(&mut member.name);
@@ -191,24 +194,24 @@ impl Cluster {
         .unwrap_or_default()
     }
 
-    /// Records the cluster's version.
+    /// Records the cluster version and returns the row to store.
     pub fn set_version(&mut self, version: &str) -> Vec<RowChange> {
         self.version = Some(version.to_owned());
         vec![version_row(version)]
     }
 
-    /// Every row of this state, in ascending order: what a new member's empty store is filled with.
+    /// Returns every row of this state in ascending order, for initializing a new member's store.
     pub fn rows(&self) -> Vec<RowChange> {
         let members = self.members.keys().flat_map(|&id| self.member_row(id));
         let removed = self.removed.iter().map(|&id| (Table::Removed, id_key(id), Some(Bytes::new())));
         members.chain(removed).chain(self.version.as_deref().map(version_row)).collect()
     }
 
-    /// Rebuilds the state from stored rows of [`Table::Members`], [`Table::Removed`] and
-    /// [`Table::Meta`]; rows that belong to others are passed over.
+    /// Rebuilds the state from the rows of [`Table::Members`], [`Table::Removed`] and [`Table::Meta`].
+    /// Unrelated rows are ignored.
     ///
     /// # Errors
-    /// A row that this version cannot read.
+    /// This version cannot read one of the rows.
     pub fn load(
         id: ClusterId,
         rows: impl IntoIterator<Item = (Table, Bytes, Bytes)>,
@@ -238,7 +241,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// The rules that hold on every member, whatever its configuration.
+    /// Checks the rules that apply on every member, regardless of its configuration.
     fn check(&self, change: &MemberChange) -> Result<(), Error> {
         match change {
             MemberChange::Add(member) => {
@@ -256,7 +259,7 @@ impl Cluster {
             }
             MemberChange::Remove(id) => {
                 let member = self.members.get(id).ok_or(Error::MemberNotFound)?;
-                // Raft cannot run without voters, so not even a lax configuration may ask for it.
+                // Raft needs at least one voter, even if strict checks are off.
                 if !member.is_learner && self.voters().count() == 1 {
                     return Err(Error::MemberNotEnoughStarted);
                 }
@@ -275,7 +278,7 @@ impl Cluster {
         }
     }
 
-    /// No other member may have one of these URLs.
+    /// Checks that no other member has any of these URLs.
     fn check_unique(&self, id: MemberId, peer_urls: &[String]) -> Result<(), Error> {
         let urls = check_urls(peer_urls)?;
         let taken = self
@@ -288,7 +291,7 @@ impl Cluster {
 
     fn may_add_voter(&self) -> bool {
         let (started, voters) = self.count_voters(None);
-        // From one member to two always works: that is how a cluster is grown back after a disaster.
+        // Growing from one member to two is always allowed, because disaster recovery depends on it.
         (started == 1 && voters == 1) || started > voters.div_ceil(2)
     }
 
@@ -303,7 +306,7 @@ impl Cluster {
         started + 1 > voters.div_ceil(2)
     }
 
-    /// How many voters have started, and how many there are, leaving one out.
+    /// Returns the number of started voters and of all voters, excluding `without`.
     fn count_voters(&self, without: Option<MemberId>) -> (usize, usize) {
         let voters = || self.voters().filter(|member| Some(member.id) != without);
         (voters().filter(|member| is_started(member)).count(), voters().count())
@@ -323,7 +326,7 @@ impl Cluster {
     }
 }
 
-/// The value of a row of [`Table::Members`]: a format byte, then bincode.
+/// Encodes a value of [`Table::Members`]: a format byte followed by bincode.
 pub fn encode_member(member: &Member) -> Bytes {
     let mut out = vec![FORMAT];
     bincode::serde::encode_into_std_write(member, &mut out, bincode::config::standard())
@@ -331,10 +334,10 @@ pub fn encode_member(member: &Member) -> Bytes {
     out.into()
 }
 
-/// The inverse of [`encode_member`].
+/// Decodes the output of [`encode_member`].
 ///
 /// # Errors
-/// An unknown format, or bytes that are not a whole member.
+/// The format is unknown, or the bytes are not exactly one member.
 pub fn decode_member(bytes: &[u8]) -> Result<Member, String> {
     let (&format, body) = bytes.split_first().ok_or("an empty member row")?;
     if format != FORMAT {
@@ -348,7 +351,7 @@ pub(crate) fn check_urls(peer_urls: &[String]) -> Result<Vec<String>, Error> {
     parse_urls(peer_urls).map_err(|_| Error::MemberBadUrls)
 }
 
-/// A member that has started has published its name.
+/// A member counts as started once it has published its name.
 fn is_started(member: &Member) -> bool {
     !member.name.is_empty()
 }

@@ -1,12 +1,15 @@
-//! What a Raft log entry carries: one replicated command, encoded with bincode behind a format byte.
+//! The payload of a Raft log entry: one replicated command, encoded as a format byte followed by bincode.
 //!
-//! | Format | Carries | Written |
+//! | Format | Contents | Used for |
 //! |---|---|---|
-//! | 1 | [`CommandId`], [`Op`] | for all that commit `2c6059b` can apply |
-//! | 2 | [`CommandId`], [`Caller`], [`Op`] | for commands of a [`Feature`], which needs every member's support, and for callers that the id does not tell, which only authentication brings |
+//! | 1 | [`CommandId`], [`Op`] | every command that release 0.1.0 can apply |
+//! | 2 | [`CommandId`], [`Caller`], [`Op`] | commands of a [`Feature`], and callers that the id does not imply |
 //!
-//! Invariant: applying a command is a pure function of the command and the replicated state, so
-//! nothing here depends on a member's clock, configuration or identity.
+//! Format 2 appears only once every member supports it: a feature needs that support, and only authentication
+//! introduces such callers.
+//!
+//! Invariant: applying a command is a pure function of the command and the replicated state. Nothing here
+//! depends on a member's clock, configuration or identity.
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -18,47 +21,47 @@ use crate::caller::Caller;
 use crate::feature::Feature;
 use crate::types::{LeaseId, MemberId};
 
-/// Entries without a caller.
+/// The format without a caller.
 const FORMAT_BASE: u8 = 1;
-/// Entries with their caller.
+/// The format with a caller.
 const FORMAT_CALLER: u8 = 2;
-/// The number of [`Op::LeaseRevoke`] in its encoding.
+/// The encoded variant number of [`Op::LeaseRevoke`].
 const LEASE_REVOKE: u8 = 5;
-/// What a command without long texts usually takes.
+/// The typical encoded size of a command, excluding keys and values.
 const ENCODED_BYTES: usize = 96;
-/// The same for a compare or an operation of a transaction.
+/// The typical encoded size of a compare or a transaction operation, excluding keys and values.
 const STEP_BYTES: usize = 20;
 
-/// Names a proposal for the member that made it: unique over members and over restarts.
+/// Identifies a proposal uniquely across members and restarts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct CommandId {
-    /// The member that the client spoke to.
+    /// The member that received the client's request.
     pub origin: MemberId,
-    /// That member's start: a number that no earlier start used.
+    /// The origin's boot number, which differs for every start.
     pub boot: u64,
-    /// Counts up within a start.
+    /// Increases within one boot.
     pub seq: u64,
 }
 
 impl CommandId {
-    /// Sequence numbers at or above this are a member's own and belong to no client.
+    /// Sequence numbers from this value on belong to the member's own commands, not to clients.
     pub const INTERNAL: u64 = 1 << 63;
 
-    /// Of a command that was an entry of etcd's log before a takeover.
+    /// The id of every command that a takeover translated from etcd's log.
     pub const ETCD: Self = Self { origin: 0, boot: 0, seq: 1 };
 
-    /// Who the caller of an entry of format 1 is, which does not name any.
+    /// Returns the caller implied by this id, for format 1 entries.
     pub(crate) fn caller(self) -> Caller {
         if self.seq >= Self::INTERNAL || self.origin == 0 { Caller::Internal } else { Caller::Anonymous }
     }
 }
 
-/// A change of membership; it travels in a Raft configuration-change entry.
+/// A membership change. Except for `Update`, it is stored in a Raft configuration change entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberChange {
     /// Adds a voter or a learner.
     Add(Member),
-    /// Removes a member for good: its id never returns.
+    /// Removes a member permanently. Its id cannot be reused.
     Remove(MemberId),
     /// Replaces a member's peer URLs and nothing else.
     Update(MemberId, Vec<String>),
@@ -66,7 +69,8 @@ pub enum MemberChange {
     Promote(MemberId),
 }
 
-/// The kinds of command. Logs hold their numbers: new ones go to the end, and need a [`Feature`].
+/// The operation of a command. Logs store the variant numbers, so a new variant goes at the end and needs a
+/// [`Feature`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum Op {
@@ -83,7 +87,7 @@ pub enum Op {
     LeaseRevoke {
         id: LeaseId,
     },
-    /// Remaining seconds of leases, so that a new leader does not start them over.
+    /// Records the remaining seconds of leases, so that a new leader does not restart their full TTLs.
     LeaseCheckpoint(Vec<(LeaseId, i64)>),
     Alarm {
         action: AlarmAction,
@@ -91,15 +95,16 @@ pub enum Op {
         alarm: AlarmKind,
     },
     Member(MemberChange),
-    /// A member's name and client URLs, published at each of its starts.
+    /// Publishes a member's name and client URLs, at every start.
     Publish {
         member: MemberId,
         name: String,
         client_urls: Vec<String>,
     },
-    /// The cluster's version, set once by the first leader.
+    /// Sets the cluster version, which the first leader does once. Also carries downgrade commands; see
+    /// [`crate::state::downgrade_command`].
     ClusterVersion(String),
-    /// Puts a feature into use; the first command of a feature does so too.
+    /// Enables a feature. The first command that belongs to a feature also enables it.
     EnableFeature(Feature),
     Auth(AuthOp),
     V2(V2Op),
@@ -107,7 +112,7 @@ pub enum Op {
 }
 
 impl Op {
-    /// The feature that the command belongs to; `None` for those that commit `2c6059b` can apply.
+    /// Returns the feature that the operation belongs to, or `None` if release 0.1.0 can apply it.
     pub fn feature(&self) -> Option<Feature> {
         match self {
             Self::EnableFeature(feature) => Some(*feature),
@@ -125,25 +130,25 @@ impl Op {
     }
 }
 
-/// A command with its origin.
+/// An operation with its origin.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Command {
-    /// Who waits for it.
+    /// Identifies the request that waits for the result.
     pub id: CommandId,
-    /// On whose behalf it was proposed.
+    /// The caller that the command is authorized for.
     pub caller: Caller,
-    /// What to do.
+    /// The operation.
     pub op: Op,
 }
 
 impl Command {
-    /// The features that the command needs; none if commit `2c6059b` can apply it.
+    /// Returns the features that the command requires. There are none if release 0.1.0 can apply it.
     pub fn features(&self) -> impl Iterator<Item = Feature> + use<> {
         let by_caller = matches!(self.caller, Caller::User(_)).then_some(Feature::Auth);
         by_caller.into_iter().chain(self.op.feature())
     }
 
-    /// The bytes of a log entry, in the oldest format that can carry it.
+    /// Encodes the command in the oldest format that can represent it.
     pub fn encode(&self) -> Vec<u8> {
         let values = match &self.op {
             Op::Put(put) => put.key.len() + put.value.len(),
@@ -161,10 +166,10 @@ impl Command {
         }
     }
 
-    /// The inverse of [`Command::encode`].
+    /// Decodes the output of [`Command::encode`].
     ///
     /// # Errors
-    /// An unknown format, or bytes that are not a whole command.
+    /// The format is unknown, or the bytes are not exactly one command.
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
         let (&format, body) = bytes.split_first().ok_or("an empty command")?;
         match format {
@@ -177,8 +182,8 @@ impl Command {
         }
     }
 
-    /// The lease that an encoded command revokes, if it is of that kind. Other kinds cost a look at their
-    /// first bytes.
+    /// Returns the lease that an encoded command revokes, if it is a revocation. For other commands, only the
+    /// first bytes are decoded.
     pub fn revoked_lease(bytes: &[u8]) -> Option<LeaseId> {
         let (&format, body) = bytes.split_first()?;
         let head = if format == FORMAT_BASE {
@@ -199,7 +204,8 @@ impl Command {
 #[cfg(test)]
 mod tests;
 
-/// `values` is the length of the command's texts, as far as that is known: growing the buffer costs as much as filling it.
+/// `values` estimates the size of the keys and values. Preallocating matters, because growing the buffer
+/// costs as much as filling it.
 fn encode(format: u8, body: &impl Serialize, values: usize) -> Vec<u8> {
     let mut out = Vec::with_capacity(values + ENCODED_BYTES);
     out.push(format);

@@ -14,12 +14,12 @@ use bincode::error::DecodeError;
 use bincode::serde::Compat;
 use serde::de::{Deserialize, DeserializeOwned, Deserializer, Error as _};
 
-/// Nested transactions in one message; far above what a request may have.
+/// The maximum nesting of transactions in one message, far above the limit for requests.
 const DEPTH_MAX: u32 = 1024;
 /// bincode counts an integer by its width in memory, even if it is encoded in one byte.
 const INTEGER_BYTES_MAX: usize = size_of::<u128>();
 
-/// The value at the start of `bytes`, and its encoded length.
+/// Decodes the value at the start of `bytes` and returns it with its encoded length.
 pub(crate) fn from_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), DecodeError> {
     let config = bincode::config::standard().with_limit::<{ usize::MAX }>();
     let mut decoder = DecoderImpl::new(Remaining(bytes), config, ());
@@ -29,9 +29,9 @@ pub(crate) fn from_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize)
     Ok((value, bytes.len() - decoder.reader().0.len()))
 }
 
-/// For `deserialize_with` on the field that makes a type recursive.
+/// Limits the recursion depth. Use it with `deserialize_with` on the field that makes a type recursive.
 pub(crate) fn nested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(input: D) -> Result<T, D::Error> {
-    // Derived implementations pass no state down. The value is 0 between messages.
+    // Derived implementations cannot pass state down. The depth is 0 between messages.
     thread_local!(static DEPTH: Cell<u32> = const { Cell::new(0) });
     let depth = DEPTH.get();
     if depth == DEPTH_MAX {
@@ -43,7 +43,7 @@ pub(crate) fn nested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(input: D) -
     value
 }
 
-/// bincode's own slice reader does not expose its position.
+/// A slice reader that, unlike bincode's, exposes its position.
 struct Remaining<'a>(&'a [u8]);
 
 impl Reader for Remaining<'_> {

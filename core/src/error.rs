@@ -1,11 +1,11 @@
-//! Every error that a client can see, with etcd's exact text and gRPC code (`api/v3rpc/rpctypes/error.go`).
+//! The errors that clients see, with etcd's exact messages and gRPC codes (`api/v3rpc/rpctypes/error.go`).
 //!
-//! Clients match on the text, so the strings are API. [`Fatal`] is the other kind of failure: the
-//! environment let the member down and the process must stop.
+//! Clients match on the messages, so they are part of the API. [`Fatal`] is the other kind of failure: a
+//! problem in the environment, such as the disk, that stops the process.
 
 use serde::{Deserialize, Serialize};
 
-/// gRPC status codes that etcd's errors use, by their wire numbers.
+/// The gRPC status codes that etcd's errors use, with their wire numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum Code {
@@ -36,16 +36,16 @@ macro_rules! errors {
         pub enum Error {
             $(#[error($text)] $name,)*
             $($(#[$doc])* #[error($new_text)] $new,)*
-            /// What the cluster's members cannot do yet, in a sentence.
+            /// The cluster's members do not support the request yet, for the given reason.
             #[error("etcdserver: not capable: {0}")]
             NotSupported(String),
-            /// An error with no entry in etcd's table: its text goes to the client as it is.
+            /// An error that etcd's table does not list. Its message goes to the client unchanged.
             #[error("{0}")]
             Other(String),
         }
 
         impl Error {
-            /// The gRPC code that goes with the text.
+            /// Returns the error's gRPC code.
             pub fn code(&self) -> Code {
                 match self {
                     $(Self::$name => Code::$code,)*
@@ -56,7 +56,7 @@ macro_rules! errors {
             }
         }
 
-        /// An error as members send it to each other. Commit `2c6059b` knows these kinds by their numbers.
+        /// The wire form of an error between members. Release 0.1.0 identifies these variants by number.
         #[derive(Clone, Serialize, Deserialize)]
         enum Sent {
             $($name,)*
@@ -87,7 +87,7 @@ macro_rules! errors {
 }
 
 errors! {
-    // The order of these is part of the members' protocol.
+    // The order of these errors is part of the peer protocol.
     released {
         EmptyKey = InvalidArgument, "etcdserver: key is not provided";
         KeyNotFound = InvalidArgument, "etcdserver: key not found";
@@ -130,7 +130,7 @@ errors! {
         BadLeaderTransferee = FailedPrecondition, "etcdserver: bad leader transferee";
         ClusterIdMismatch = FailedPrecondition, "etcdserver: cluster ID mismatch";
     }
-    // New errors go here: members send them by their text, which must differ from all others.
+    // Add new errors here. Members send them as their message, which must be unique.
     by_text {
         DowngradeWithoutVersion = FailedPrecondition, "etcdserver: cluster version not found during downgrade";
         DowngradeVersionFormat = InvalidArgument, "etcdserver: wrong downgrade target version format";
@@ -153,7 +153,7 @@ errors! {
         InvalidAuthToken = Unauthenticated, "etcdserver: invalid auth token";
         InvalidAuthManagement = InvalidArgument, "etcdserver: invalid auth management";
         AuthOldRevision = InvalidArgument, "etcdserver: revision of auth store is old";
-        /// The cluster serves no clients yet. They try again by themselves.
+        /// The cluster does not serve clients yet. Clients retry on this code.
         Migrating = Unavailable, "etcdserver: the cluster is the target of a migration and not open yet";
         NoMigration = FailedPrecondition, "etcdserver: the cluster is not the target of a migration, or is open already";
         MigrationIntoKeys = FailedPrecondition, "etcdserver: the cluster has been used: a migration needs an empty one";
@@ -165,14 +165,14 @@ errors! {
 }
 
 impl Error {
-    /// The error as Go's gRPC prints it: etcd gives it as the reason why it cancels a watcher.
+    /// Formats the error as Go's gRPC does. etcd uses this form as the reason for canceling a watcher.
     pub fn as_status(&self) -> String {
         format!("rpc error: code = {:?} desc = {self}", self.code())
     }
 }
 
-/// The environment failed in a way that the member must not survive: the process stops with this
-/// text, which says what is wrong, where, and what to do. Never shown to a client.
+/// An unrecoverable failure of the environment. The process stops with this message, which says what is
+/// wrong, where, and what to do. Clients never see it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Fatal(pub String);

@@ -1,34 +1,34 @@
-//! What this version can do and commit `2c6059b` cannot: the parts of the product whose first use changes what
-//! is written to disk or sent to other members.
+//! Features added after release 0.1.0 whose first use changes the data on disk or the messages between
+//! members.
 //!
-//! Invariant: nothing of a feature is written or sent before its first use, and that needs the support of
-//! every member.
+//! Invariant: a feature's data is neither written nor sent before its first use, which requires the support
+//! of every member.
 
 use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-/// A feature. The numbers are part of the log's format: new ones go to the end.
+/// A feature. The variant numbers are part of the log format, so new variants go at the end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum Feature {
-    /// Users, roles and permissions; log entries that carry their caller.
+    /// Users, roles and permissions, and log entries that include their caller.
     Auth,
     /// The store of etcd's v2 API.
     V2,
     /// Live migration into the cluster.
     Migration,
-    /// The history has the marker of an etcd that was restored with `--bump-revision`.
+    /// The history contains the marker that etcd writes in a restore with `--bump-revision`.
     RevisionBump,
     /// Numbered attempts, held leases and v2 indexes in the switch of a live migration.
     MigrationSwitch,
 }
 
 impl Feature {
-    /// All that this version supports.
+    /// All features that this version supports.
     pub const ALL: [Self; 5] =
         [Self::Auth, Self::V2, Self::Migration, Self::RevisionBump, Self::MigrationSwitch];
 
-    /// The name under which members announce it and databases record its use.
+    /// Returns the name that members announce and that the database records.
     pub fn name(self) -> &'static str {
         match self {
             Self::Auth => "auth",
@@ -39,17 +39,17 @@ impl Feature {
         }
     }
 
-    /// The feature of that name, if this version knows it.
+    /// Returns the feature with this name, if this version knows it.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|feature| feature.name() == name)
     }
 
-    /// A member's announcement: the names, separated by commas.
+    /// Formats a member's announcement, a comma-separated list of feature names.
     pub fn announce(features: &BTreeSet<Self>) -> String {
         features.iter().map(|feature| feature.name()).collect::<Vec<_>>().join(",")
     }
 
-    /// The features of an announcement that this version knows.
+    /// Parses an announcement, ignoring unknown features.
     pub fn announced(text: &str) -> BTreeSet<Self> {
         text.split(',').filter_map(|name| Self::from_name(name.trim())).collect()
     }

@@ -1,24 +1,25 @@
-//! Planted bugs: mistakes that etcd, Raft implementations or file systems' users have really made, each
-//! a switch at the line where the mistake would be. They prove that the simulator finds what it is for.
+//! Injected ("planted") bugs, which prove that the simulator finds real mistakes. Each bug is a mistake of a
+//! kind that etcd, a Raft implementation or a file system user has made, behind a switch at the line where it
+//! would occur.
 //!
-//! Without the feature `planted`, which nothing but the simulator's own run of them turns on,
-//! [`on`] is a constant false and the switches are compiled away.
+//! Only the simulator's injected-bug run enables the `planted` feature. Without the feature, [`on`] is a
+//! constant false and the switches are compiled away.
 //!
-//! **Invariant:** at most one bug is on in a thread, and none unless [`plant`] was called there.
+//! **Invariant:** at most one bug is enabled per thread, and none unless `plant` was called on that thread.
 
 macro_rules! bugs {
     ($($name:ident: $what:literal;)*) => {
-        /// A mistake that can be planted.
+        /// A bug that can be injected.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Bug {
             $(#[doc = $what] $name,)*
         }
 
         impl Bug {
-            /// All of them, in the order of the documentation's table.
+            /// All bugs, in the order in which the simulator reports them.
             pub const ALL: &[Bug] = &[$(Bug::$name,)*];
 
-            /// What is wrong, in a sentence.
+            /// Returns a one-sentence description of the bug.
             pub fn what(self) -> &'static str {
                 match self {
                     $(Bug::$name => $what,)*
@@ -124,25 +125,25 @@ thread_local! {
     static PLANTED: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
 }
 
-/// Plants a bug in this thread, or takes it away.
+/// Enables a bug on this thread, or disables it with `None`.
 #[cfg(feature = "planted")]
 pub fn plant(bug: Option<Bug>) {
     PLANTED.set(bug);
 }
 
-/// Whether a bug is planted.
+/// Returns whether the bug is enabled on this thread.
 #[cfg(feature = "planted")]
 pub fn on(bug: Bug) -> bool {
     PLANTED.get() == Some(bug)
 }
 
-/// Whether a bug is planted: never, in a build that is not for that.
+/// Always returns false, because the `planted` feature is off.
 #[cfg(not(feature = "planted"))]
 pub const fn on(_: Bug) -> bool {
     false
 }
 
-/// Runs something as if no bug were planted.
+/// Runs a closure with the injected bug disabled.
 pub fn without<T>(run: impl FnOnce() -> T) -> T {
     #[cfg(feature = "planted")]
     let planted = PLANTED.take();

@@ -1,17 +1,17 @@
-//! The core's only source of randomness: a small generator that is a pure function of its seed
-//! (SplitMix64, Steele et al., OOPSLA 2014).
+//! The core's only source of randomness: a small deterministic generator (SplitMix64, Steele et al., OOPSLA
+//! 2014).
 
 /// A deterministic generator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rng(u64);
 
 impl Rng {
-    /// A generator whose sequence depends on `seed` alone.
+    /// Creates a generator whose sequence depends only on `seed`.
     pub fn new(seed: u64) -> Self {
         Self(seed)
     }
 
-    /// A generator for a named purpose, independent of the others that share `seed`.
+    /// Creates a generator for the purpose that `parts` identify, independent of others with the same `seed`.
     pub fn derive(seed: u64, parts: &[u64]) -> Self {
         let mut rng = Self(seed);
         for part in parts {
@@ -20,7 +20,7 @@ impl Rng {
         rng
     }
 
-    /// The next 64 bits.
+    /// Returns the next 64 bits.
     pub fn next_u64(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.0;
@@ -29,12 +29,12 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A number in `0..bound`; 0 when `bound` is 0.
+    /// Returns a number in `0..bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: u64) -> u64 {
         if bound == 0 { 0 } else { ((u128::from(self.next_u64()) * u128::from(bound)) >> 64) as u64 }
     }
 
-    /// True with probability `numerator / denominator`.
+    /// Returns true with probability `numerator / denominator`.
     pub fn chance(&mut self, numerator: u64, denominator: u64) -> bool {
         self.below(denominator) < numerator
     }

@@ -1,6 +1,6 @@
-//! Time as the core knows it: nanoseconds on a monotonic clock that the driver passes in.
+//! Time in the core: nanoseconds on a monotonic clock that the driver passes in.
 //!
-//! Invariant: nothing in the core reads a clock, and no replicated state holds a `Time`.
+//! Invariant: the core never reads a clock, and replicated state never contains a `Time`.
 
 use std::ops::{Add, Sub};
 use std::time::Duration;
@@ -12,14 +12,14 @@ use serde::{Deserialize, Serialize};
 pub struct Time(pub u64);
 
 impl Time {
-    /// The time that has passed since `earlier`; zero if `earlier` is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     pub fn since(self, earlier: Time) -> Duration {
         Duration::from_nanos(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// The Gregorian date of a day number since 1970-01-01. Years are counted from March here, so that the leap day is
-/// the last day of a year.
+/// Converts days since 1970-01-01 to a Gregorian (year, month, day). The algorithm counts years from March,
+/// which makes the leap day the last day of a year.
 pub fn civil(days: u64) -> (u64, u64, u64) {
     let days = days + 719_468;
     let (era, day_of_era) = (days / 146_097, days % 146_097);
@@ -31,7 +31,8 @@ pub fn civil(days: u64) -> (u64, u64, u64) {
     (era * 400 + year_of_era + u64::from(month <= 2), month, day)
 }
 
-/// The inverse of [`civil`]: the day number of a date; `None` before 1970 or for a month or a day that is none.
+/// Converts a date to days since 1970-01-01, the inverse of [`civil`]. Returns `None` for an invalid date or
+/// a date before 1970.
 pub fn days_since_1970(year: u64, month: u64, day: u64) -> Option<u64> {
     if !(1970..10_000).contains(&year) || !(1..=12).contains(&month) {
         return None;

@@ -1,7 +1,6 @@
-//! The vocabulary that every other module shares: identifiers, revisions, key ranges, key-value
-//! pairs and events.
+//! The basic types that all modules share: identifiers, revisions, key ranges, key-value pairs and events.
 //!
-//! Invariant: these are plain data. They know nothing of storage, consensus or the wire.
+//! Invariant: these types are plain data and do not depend on storage, consensus or the wire format.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -31,12 +30,13 @@ impl Revision {
     /// The length of [`Revision::to_bytes`].
     pub const ENCODED_LEN: usize = 16;
 
-    /// A revision from its parts.
+    /// Creates a revision from its parts.
     pub const fn new(main: i64, sub: i64) -> Self {
         Self { main, sub }
     }
 
-    /// Big-endian bytes, so that byte order is revision order (revisions are never negative).
+    /// Encodes the revision as big-endian bytes, which sort in revision order because revisions are never
+    /// negative.
     #[inline]
     pub fn to_bytes(self) -> [u8; Self::ENCODED_LEN] {
         let mut out = [0; Self::ENCODED_LEN];
@@ -45,7 +45,7 @@ impl Revision {
         out
     }
 
-    /// The inverse of [`Revision::to_bytes`]; `None` when the length is wrong.
+    /// Decodes the output of [`Revision::to_bytes`]. Returns `None` if the length is wrong.
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         let main = i64::from_be_bytes(bytes.get(..8)?.try_into().ok()?);
         let sub = i64::from_be_bytes(bytes.get(8..16)?.try_into().ok()?);
@@ -53,7 +53,7 @@ impl Revision {
     }
 }
 
-/// A set of keys as etcd's API names it with `key` and `range_end`.
+/// A set of keys, which etcd's API describes with `key` and `range_end`.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum KeyRange {
     /// Exactly one key (`range_end` empty).
@@ -65,7 +65,7 @@ pub enum KeyRange {
 }
 
 impl KeyRange {
-    /// Reads `key` and `range_end` by etcd's conventions (`api/etcdserverpb/rpc.proto`, `RangeRequest`).
+    /// Interprets `key` and `range_end` by etcd's conventions (`api/etcdserverpb/rpc.proto`, `RangeRequest`).
     pub fn new(key: Bytes, range_end: Bytes) -> Self {
         if range_end.is_empty() {
             Self::Single(key)
@@ -76,14 +76,14 @@ impl KeyRange {
         }
     }
 
-    /// The first key that may be in the range.
+    /// Returns the range's start key.
     pub fn start(&self) -> &Bytes {
         match self {
             Self::Single(key) | Self::HalfOpen(key, _) | Self::From(key) => key,
         }
     }
 
-    /// Whether `key` is in the range.
+    /// Returns whether `key` is in the range.
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {
             Self::Single(only) => only.as_ref() == key,
@@ -92,7 +92,7 @@ impl KeyRange {
         }
     }
 
-    /// Whether no key can be in the range.
+    /// Returns whether the range can contain no key.
     pub fn is_empty(&self) -> bool {
         matches!(self, Self::HalfOpen(start, end) if end <= start)
     }
@@ -116,21 +116,22 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
 pub struct KeyValue {
     /// The key.
     pub key: Bytes,
-    /// Main revision of the creation since the last deletion.
+    /// The main revision at which the key was last created.
     pub create_revision: i64,
-    /// Main revision of the latest change.
+    /// The main revision of the latest change.
     pub mod_revision: i64,
-    /// Number of changes since the creation, from 1; 0 in the event of a deletion.
+    /// The number of puts since the key was created, from 1; 0 in a delete event.
     pub version: i64,
-    /// The value, opaque.
+    /// The opaque value.
     pub value: Bytes,
     /// The attached lease, or 0.
     pub lease: LeaseId,
 }
 
 impl KeyValue {
-    /// Whether this is the row with which `etcdutl snapshot restore --bump-revision` marks the new revision. As in
-    /// etcd, it is stored as a version of the empty key: no request can name that key, but HashKV covers it.
+    /// Returns whether this is the row with which `etcdutl snapshot restore --bump-revision` marks the new
+    /// revision. As in etcd, the marker is stored as a version of the empty key. No request can address that
+    /// key, but HashKV covers it.
     pub fn is_bump_marker(&self) -> bool {
         *self == Self { mod_revision: self.mod_revision, ..Self::default() }
     }
@@ -155,23 +156,23 @@ impl<'a> From<&'a KeyValue> for KeyValueRef<'a> {
     }
 }
 
-/// What happened to a key.
+/// The kind of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EventKind {
     /// The key was written.
     Put,
-    /// The key was deleted, by request or by the end of its lease.
+    /// The key was deleted, by a request or because its lease was revoked.
     Delete,
 }
 
 /// One change as a watcher sees it. For a deletion `kv` has only the key and `mod_revision`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// What happened.
+    /// The kind of change.
     pub kind: EventKind,
     /// The key after the change.
     pub kv: KeyValue,
-    /// The key before the change, if the watcher asked for it and it is not compacted.
+    /// The key before the change, if the watcher requested it and it is not compacted.
     pub prev_kv: Option<KeyValue>,
 }
 

@@ -1,35 +1,35 @@
-//! The URLs of members and listeners: Go's grammar as far as etcd's flags and requests reach it, with etcd's error
-//! texts. It never resolves a name.
+//! Member and listener URLs. The parser implements the part of Go's URL grammar that etcd's flags and
+//! requests use, with etcd's error messages. It never resolves host names.
 //!
-//! Invariant: the text form of a [`Url`] is the canonical one, whose hash gives the member's id. So two members that
-//! were given the same URL derive the same id from it, and it is the one that etcd derives.
+//! Invariant: a [`Url`] prints in the canonical form that is hashed into the member id. Members that are
+//! given the same URL therefore derive the same id, which is also the id that etcd derives.
 
 use core::net::IpAddr;
 use std::fmt;
 
 use crate::go::quote;
 
-/// Why a list of URLs was refused; the texts are those that etcd and etcdctl print.
+/// An invalid URL or URL list. The messages are those of etcd and etcdctl.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {
     /// The list was empty.
     #[error("no valid URLs given")]
     Empty,
-    /// Not a URL at all.
+    /// The string is not a URL.
     #[error("parse {}: {reason}", quote(url))]
     Parse {
-        /// What was given, without its fragment.
+        /// The input, without its fragment.
         url: String,
-        /// What is wrong with it.
+        /// The syntax error.
         reason: String,
     },
-    /// A scheme that etcd does not speak.
+    /// etcd does not support the scheme.
     #[error("URL scheme must be http, https, unix, or unixs: {0}")]
     Scheme(String),
-    /// A host without a port, or neither.
+    /// The host or the port is missing.
     #[error("URL address does not have the form \"host:port\": {0}")]
     HostPort(String),
-    /// Something after the port.
+    /// The URL has a path.
     #[error("URL must not contain a path: {0}")]
     Path(String),
 }
@@ -39,23 +39,24 @@ pub enum UrlError {
 pub struct Url {
     /// `http`, `https`, `unix` or `unixs`, in lower case.
     pub scheme: String,
-    /// What stands before an `@`. Nobody uses it, but it is part of what the id is made of.
+    /// The user info before `@`. It is unused, but affects the member id.
     pub user: Option<String>,
     /// Host name or address; an IPv6 address has no brackets here.
     pub host: String,
-    /// The port's text; digits or empty.
+    /// The port: digits, or empty.
     pub port: String,
     /// The path; only a `unix` URL can have one.
     pub path: String,
-    /// The query with its `?` and the fragment with its `#`, which are as useless as the user.
+    /// The query with its `?` and the fragment with its `#`. Like the user info, they affect only the member
+    /// id.
     pub tail: String,
 }
 
 impl Url {
-    /// Reads one URL.
+    /// Parses one URL.
     ///
     /// # Errors
-    /// Why etcd would refuse it.
+    /// etcd would reject the URL.
     pub fn parse(text: &str) -> Result<Self, UrlError> {
         let text = text.trim();
         let (url, fragment) = text.split_once('#').unwrap_or((text, ""));
@@ -94,33 +95,33 @@ impl Url {
         if !is_unix && !path.is_empty() {
             return Err(UrlError::Path(text.to_owned()));
         }
-        // Go drops a fragment mark with nothing behind it when it prints the URL again.
+        // Go drops an empty fragment when it prints the URL.
         let tail = if fragment.is_empty() { query.to_owned() } else { format!("{query}#{fragment}") };
         let (user, host) = (user.map(str::to_owned), host.to_owned());
         Ok(Self { scheme, user, host, port: port.to_owned(), path: path.to_owned(), tail })
     }
 
-    /// Whether traffic on this URL is encrypted.
+    /// Returns whether the scheme uses TLS.
     pub fn is_tls(&self) -> bool {
         matches!(self.scheme.as_str(), "https" | "unixs")
     }
 
-    /// Whether this names a unix socket.
+    /// Returns whether the URL names a unix socket.
     pub fn is_unix(&self) -> bool {
         matches!(self.scheme.as_str(), "unix" | "unixs")
     }
 
-    /// The port's number, when it is one.
+    /// Returns the port number, if it is valid.
     pub fn port_number(&self) -> Option<u16> {
         self.port.parse().ok()
     }
 
-    /// The host as an address, when it is one.
+    /// Returns the host if it is an IP address.
     pub fn ip(&self) -> Option<IpAddr> {
         self.host.parse().ok()
     }
 
-    /// `host:port`, with brackets round an IPv6 address.
+    /// Returns `host:port`, with brackets around an IPv6 address.
     pub fn host_port(&self) -> String {
         if self.is_unix() && self.port.is_empty() {
             self.host.clone()
@@ -142,11 +143,11 @@ impl fmt::Display for Url {
     }
 }
 
-/// Validates the peer URLs of a member and brings them into their canonical text and order. Duplicates stay, as in
-/// etcd; a unix socket needs the form `host:port` too.
+/// Validates a member's peer URLs and returns them canonicalized and sorted. As in etcd, duplicates are kept,
+/// and a unix socket also needs the form `host:port`.
 ///
 /// # Errors
-/// The first URL that is not acceptable, or an empty list.
+/// The list is empty or contains an invalid URL.
 pub fn parse_urls<S: AsRef<str>>(urls: &[S]) -> Result<Vec<String>, UrlError> {
     if urls.is_empty() {
         return Err(UrlError::Empty);
@@ -166,7 +167,7 @@ pub fn parse_urls<S: AsRef<str>>(urls: &[S]) -> Result<Vec<String>, UrlError> {
     Ok(out)
 }
 
-/// Splits off the scheme, in lower case; empty when there is none.
+/// Splits off the scheme and lower-cases it. The scheme is empty if the URL has none.
 fn split_scheme(url: &str) -> Result<(String, &str), &'static str> {
     for (at, byte) in url.bytes().enumerate() {
         match byte {
@@ -180,7 +181,7 @@ fn split_scheme(url: &str) -> Result<(String, &str), &'static str> {
     Ok((String::new(), url))
 }
 
-/// What Go's parser refuses in a host with its port.
+/// Validates a host and port as Go's parser does.
 fn check_host(address: &str) -> Result<(), String> {
     let port = if address.starts_with('[') {
         let close = address.rfind(']').ok_or("missing ']' in host")?;
@@ -197,7 +198,7 @@ fn check_host(address: &str) -> Result<(), String> {
     if let Some(c) = address.chars().find(bad) {
         return Err(format!("invalid character {} in host name", quote(&c.to_string())));
     }
-    // A host name may hold no escapes of ASCII; only an IPv6 zone may hold a percent sign.
+    // A host name must not contain percent escapes. Only an IPv6 zone may contain a percent sign.
     if let Some(at) = address.find('%')
         && !(address.starts_with('[') && address[at..].starts_with("%25"))
     {
@@ -207,7 +208,7 @@ fn check_host(address: &str) -> Result<(), String> {
     Ok(())
 }
 
-/// Go's `net.SplitHostPort`: either part may be empty, the colon may not.
+/// Splits an address like Go's `net.SplitHostPort`. Either part may be empty, but the colon is required.
 fn split_host_port(address: &str) -> Option<(&str, &str)> {
     let (host, port) = address.rsplit_once(':')?;
     match host.strip_prefix('[') {

@@ -1,10 +1,9 @@
-//! How much a thread has done: rows looked at, bytes copied, entries of queues worked off.
+//! A per-thread counter of work done, such as rows visited, bytes copied and queue entries processed.
 //!
-//! The node ends its slices by this count, and the simulator lets an iteration of the event loop take time
-//! in proportion to it. Unlike a clock it is the same in every run.
+//! The node ends a slice of work based on this counter, and the simulator charges each event loop iteration
+//! time in proportion to it. Unlike a clock, the counter is the same in every run.
 //!
-//! **Invariant:** whatever a client's request or the data that it stored can multiply is counted where it is
-//! visited.
+//! **Invariant:** all work that grows with a client's request or stored data is counted where it happens.
 
 use std::cell::Cell;
 
@@ -24,7 +23,7 @@ pub(crate) fn row(bytes: usize) {
     add(2 + bytes / 128);
 }
 
-/// Units that the calling thread has done since its start.
+/// Returns the units of work that the calling thread has done.
 pub fn done() -> u64 {
     DONE.get()
 }

@@ -1,10 +1,10 @@
-//! Authentication's requests, responses and replicated commands.
+//! The requests, responses and replicated commands of the auth API.
 
 use serde::{Deserialize, Serialize};
 
 pub use crate::auth::command::{AuthOp, Permission, PermissionKind, Secret};
 
-/// What a client asks of authentication.
+/// A request to the auth API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum AuthRequest {
@@ -18,18 +18,18 @@ pub enum AuthRequest {
         role: String,
     },
     RoleList,
-    /// What a password is compared with; for members only, never for a client.
+    /// Fetches a user's password hash. Only members may send this request, never clients.
     Credentials {
         user: String,
     },
 }
 
-/// What it is answered.
+/// The response to an [`AuthRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum AuthResponse {
     Changed,
-    /// The answer to [`AuthOp::IssueToken`].
+    /// The response to [`AuthOp::IssueToken`].
     Token(Secret),
     Status {
         enabled: bool,
@@ -43,7 +43,7 @@ pub enum AuthResponse {
         permissions: Vec<Permission>,
     },
     Roles(Vec<String>),
-    /// Without a hash the user has no password.
+    /// `hash` is `None` if the user has no password.
     Credentials {
         hash: Option<Secret>,
         revision: u64,

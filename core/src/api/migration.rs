@@ -1,9 +1,10 @@
-//! Live migration: what fills an empty cluster from a running one, as requests and as replicated commands.
+//! The requests and replicated commands of a live migration, which fills an empty cluster (the target) from a
+//! running cluster (the source).
 //!
-//! The source is any cluster with etcd's history of changes. Its changes keep their revisions, so a client that moves
-//! to the target goes on where it was.
+//! The source can be any cluster that keeps an etcd revision history. Changes keep their revisions, so a
+//! client that moves to the target can resume from its last revision.
 //!
-//! Invariant: a command that comes twice changes nothing the second time, because its answer may have been lost.
+//! Invariant: every command is idempotent, because a lost response causes a retry.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,16 +17,17 @@ use crate::v2::{CopiedNode, UnixNanos};
 /// One change of a key at the source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceChange {
-    /// Its place among the changes of its revision, from 0.
+    /// The change's position within its revision, from 0.
     pub sub: i64,
-    /// Whether it deleted the key.
+    /// Whether the change deleted the key.
     pub deleted: bool,
-    /// The key after it, with its revisions, version and lease; of a deletion only the key and `mod_revision` count.
+    /// The key after the change, with its revisions, version and lease. For a deletion, only `key` and
+    /// `mod_revision` matter.
     pub kv: KeyValue,
 }
 
 impl SourceChange {
-    /// When it was made.
+    /// Returns the revision of the change.
     pub fn revision(&self) -> Revision {
         Revision::new(self.kv.mod_revision, self.sub)
     }
@@ -34,60 +36,60 @@ impl SourceChange {
 /// The users and roles of the source.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SourceAuth {
-    /// Whether requests need permissions.
+    /// Whether authentication is enabled.
     pub enabled: bool,
-    /// Counts the changes of users and roles.
+    /// The auth revision.
     pub revision: u64,
-    /// By name, with the hashes of their passwords.
+    /// The users by name, with their password hashes.
     pub users: Vec<(String, User)>,
-    /// By name.
+    /// The roles by name.
     pub roles: Vec<(String, Role)>,
 }
 
-/// A step of a migration, as the target's log carries it. Only `cairnctl` of commit `878263f` sends `Leases`, `V2`
-/// and `Open`; they are refused after the first [`SwitchOp::Start`].
+/// A migration step, as stored in the target's log. Only `cairnctl` 0.1.1 sends `Leases`, `V2` and `Open`;
+/// they are rejected after the first [`SwitchOp::Start`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MigrationOp {
-    /// Makes an empty cluster the target: from now on it serves no clients.
+    /// Makes an empty cluster a migration target, which stops it from serving clients.
     Begin {
-        /// The source.
+        /// The source's cluster id.
         source: ClusterId,
     },
-    /// Removes what was copied, up to so many rows, for a copy that begins anew.
+    /// Removes a batch of copied rows, so that the copy can start over.
     Clear {
-        /// How many.
+        /// The maximum number of rows to remove.
         rows_max: u32,
     },
-    /// Takes over changes, in the order of their revisions.
+    /// Copies changes, in revision order.
     Copy {
-        /// The last change before these that the target has; zeroes if there is none.
+        /// The last change that the target must already have; zero if there is none.
         after: Revision,
-        /// The changes.
+        /// The changes to copy.
         changes: Vec<SourceChange>,
-        /// The target has everything up to this revision now.
+        /// The revision up to which the target is complete after this command.
         revision: i64,
         /// The source's compact revision; below 1 if nothing was compacted.
         compacted: i64,
     },
-    /// Takes over leases with their TTLs in seconds. Their time begins when the target opens.
+    /// Copies leases with their TTLs in seconds. The TTLs start when the target opens.
     Leases {
-        /// Whether these replace those that came before.
+        /// Whether this batch replaces all leases copied earlier.
         first: bool,
-        /// The leases.
+        /// The lease ids with their TTLs.
         leases: Vec<(LeaseId, i64)>,
     },
-    /// Takes over keys of the v2 API.
+    /// Copies v2 keys.
     V2 {
-        /// Whether these replace those that came before.
+        /// Whether this batch replaces all v2 keys copied earlier.
         first: bool,
-        /// What makes them.
+        /// The commands that create the keys.
         ops: Vec<V2Op>,
     },
-    /// Ends the migration: the target serves clients.
+    /// Ends the migration, so that the target serves clients.
     Open {
         /// The revision at which both sides were compared.
         revision: i64,
-        /// The source's users and roles; none if it never had any, and the target keeps its own.
+        /// The source's users and roles. `None` if the source never had any; the target then keeps its own.
         auth: Option<SourceAuth>,
     },
     /// A step of the switch.
@@ -98,8 +100,8 @@ pub enum MigrationOp {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum SwitchOp {
-    /// Starts the attempt after `previous` for the command with this token. It voids all earlier attempts and removes
-    /// their leases and v2 nodes.
+    /// Starts the attempt that follows `previous`, owned by the command with this token. Invalidates all
+    /// earlier attempts and removes their leases and v2 nodes.
     Start { previous: Attempt, token: u64 },
     /// Adds held leases, with their TTLs in seconds.
     Leases { attempt: Attempt, leases: Vec<(LeaseId, i64)> },
@@ -107,7 +109,7 @@ pub enum SwitchOp {
     V2 { attempt: Attempt, index: u64, nodes: Vec<CopiedNode>, now: UnixNanos },
     /// Opens the target, with the fields of [`MigrationOp::Open`].
     Open { attempt: Attempt, revision: i64, auth: Option<SourceAuth> },
-    /// Voids the attempt, unless the target is open.
+    /// Invalidates the attempt, unless the target is already open.
     Abort { attempt: Attempt },
     /// Lets these held leases expire.
     Release { leases: Vec<LeaseId> },
@@ -116,7 +118,7 @@ pub enum SwitchOp {
 }
 
 impl MigrationOp {
-    /// The keys and values that it holds.
+    /// Returns the total size of the command's keys and values.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Copy { changes, .. } => {
@@ -132,7 +134,7 @@ impl MigrationOp {
         }
     }
 
-    /// The bytes that it may add to the database; 0 for what a full one takes too.
+    /// Returns the bytes that the command may add to the database, or 0 if the quota does not apply to it.
     pub fn space_needed(&self) -> u64 {
         const ROW_BYTES: usize = 100;
         match self {
@@ -144,27 +146,27 @@ impl MigrationOp {
     }
 }
 
-/// What is asked about a migration.
+/// A request to the migration API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MigrationRequest {
-    /// How far it is.
+    /// Reads the progress.
     Status,
-    /// The next step.
+    /// Performs the next step.
     Change(MigrationOp),
 }
 
-/// How far a cluster is as the target of a migration.
+/// A cluster's progress as a migration target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MigrationStatus {
-    /// The source; 0 if the cluster never was a target.
+    /// The source's cluster id; 0 if the cluster was never a target.
     pub source: ClusterId,
-    /// Whether the migration is over.
+    /// Whether the migration has finished.
     pub open: bool,
     /// The last change that was copied.
     pub last: Revision,
     /// Everything up to this revision was copied.
     pub revision: i64,
-    /// Whether there are no keys, nor a history of any.
+    /// Whether the store has no keys and no history.
     pub is_empty: bool,
     /// The latest attempt to switch.
     pub attempt: Attempt,

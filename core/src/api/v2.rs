@@ -4,42 +4,42 @@ use serde::{Deserialize, Serialize};
 
 use crate::v2::{Command, Event, Path, Stats, UnixNanos, V2Error, Watch};
 
-/// What a client asks of the v2 store.
+/// A request to the v2 store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum V2Request {
     /// Changes the tree.
     Change(V2Op),
     /// Reads a key or a directory.
     Get {
-        /// Which.
+        /// The key or directory to read.
         path: Path,
-        /// Whether a directory comes with all its levels.
+        /// Whether to list a directory recursively.
         recursive: bool,
-        /// Whether the answer must be as new as the request.
+        /// Whether the read must be linearizable.
         quorum: bool,
-        /// The time, for TTLs.
+        /// The current time, for computing TTLs.
         now: UnixNanos,
     },
-    /// Looks in the history for the first event that concerns a watch; an index of 0 means the next change.
+    /// Searches the history for the first event that matches a watch. An index of 0 means the next change.
     Find(Watch),
-    /// The same, and waits for the event. After a while the answer is that there was none.
+    /// Like `Find`, but waits for the event. After a timeout the result is [`V2Result::Nothing`].
     Wait(Watch),
-    /// Counts.
+    /// Reads the operation counters.
     Stats,
 }
 
-/// What it is answered.
+/// The response to a [`V2Request`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct V2Response {
-    /// The answer itself.
+    /// The result of the request.
     pub result: V2Result,
     /// The index of the v2 store's last change.
     pub index: u64,
-    /// The index up to which this member knows the log to be committed.
+    /// This member's commit index.
     pub raft_index: u64,
 }
 
-/// The answer to a request for the v2 store.
+/// The result of a [`V2Request`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum V2Result {
@@ -49,16 +49,16 @@ pub enum V2Result {
     Error(V2Error),
     Stats {
         changes: Stats,
-        /// Long polls that wait at this member.
+        /// The number of long polls waiting at this member.
         watchers: u64,
     },
 }
 
-/// A change of the v2 store, as the log carries it.
+/// A change to the v2 store, as stored in the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct V2Op {
-    /// What to do.
+    /// The change.
     pub command: Command,
-    /// The time at which it is done, on every member.
+    /// The time at which every member considers the change to happen.
     pub now: UnixNanos,
 }

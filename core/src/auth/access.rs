@@ -1,9 +1,9 @@
-//! What a caller may do with keys.
+//! Permission checks for key access.
 //!
-//! A request is first turned into the list of what it needs ([`Need`]): every range that it reads,
-//! compares, returns or writes, in nested transactions too (etcd CVE-2026-33343, CVE-2026-44283), and every
-//! lease that it attaches keys to. Each need is then judged by itself, on the range that the server would
-//! really touch (etcd GHSA-xg4h-6gfc-h4m8).
+//! A request is first turned into a list of [`Need`]s: every range that it reads, compares, returns or
+//! writes, including in nested transactions (etcd CVE-2026-33343, CVE-2026-44283), and every lease that it
+//! attaches keys to. Each need is then checked separately, against the range that the server would really
+//! touch (etcd GHSA-xg4h-6gfc-h4m8).
 
 use super::command::Permission;
 use super::keys::KeySet;
@@ -13,45 +13,45 @@ use crate::error::{Error, Fatal};
 use crate::planted::{self, Bug};
 use crate::types::{KeyRange, LeaseId};
 
-/// Who asks: a user's name, and the auth revision at which the user's identity was proven.
+/// A caller's identity: the user name and the auth revision at which the user authenticated.
 pub type Identity<'a> = (&'a str, u64);
 
-/// What a request needs beside keys.
+/// The privilege that a request requires in addition to key permissions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Privilege {
-    /// Nothing: anybody may ask.
+    /// Any caller is allowed.
     Public,
-    /// To be somebody.
+    /// The caller must be authenticated.
     Authenticated,
-    /// The role `root`.
+    /// The caller must have the `root` role.
     Root,
-    /// To be a member of the cluster.
+    /// The caller must be a cluster member.
     Member,
 }
 
-/// One thing that a request does with keys.
+/// One key access that a request needs permission for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// Keys whose existence, metadata or values the caller learns.
+    /// The caller learns the existence, metadata or values of these keys.
     Read(KeyRange),
-    /// Keys that change.
+    /// The request changes these keys.
     Write(KeyRange),
-    /// All keys that are attached to a lease are to be readable.
+    /// All keys attached to the lease must be readable.
     ReadAttached(LeaseId),
-    /// All keys that are attached to a lease are to be writable, because their fate depends on it.
+    /// All keys attached to the lease must be writable, because the request affects their lifetime.
     WriteAttached(LeaseId),
 }
 
-/// Knows which keys are attached to which lease.
+/// Looks up the keys that are attached to a lease.
 pub trait Attached {
-    /// Whether a key of `range` is attached to the lease.
+    /// Returns whether any key in `range` is attached to the lease.
     ///
     /// # Errors
-    /// The backend cannot be read; the process must stop.
+    /// The backend could not be read; the process must stop.
     fn any(&self, lease: LeaseId, range: &KeyRange) -> Result<bool, Fatal>;
 }
 
-/// What the roles of a user allow together.
+/// The combined permissions of a user's roles.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Grants {
     read: KeySet,
@@ -69,28 +69,29 @@ impl Grants {
     }
 }
 
-/// What a known caller may do with keys.
+/// An authenticated caller's key permissions.
 #[derive(Clone, Copy, Debug)]
 pub struct Access<'a>(Option<&'a Grants>);
 
 impl Access<'_> {
-    /// Whether nothing is forbidden, so that a request need not be looked at.
+    /// Returns whether the caller has full access, so that requests need no checking.
     pub fn is_full(&self) -> bool {
         self.0.is_none()
     }
 
-    /// Whether every key of the range may be read.
+    /// Returns whether the caller may read every key in the range.
     pub fn reads(&self, range: &KeyRange) -> bool {
         self.0.is_none_or(|grants| grants.read.covers(range))
     }
 
-    /// Judges one need.
+    /// Checks one need.
     ///
     /// # Errors
-    /// The attached keys cannot be read; the process must stop.
+    /// The attached keys could not be read; the process must stop.
     pub fn allows(&self, need: &Need, attached: &dyn Attached) -> Result<bool, Fatal> {
         let Some(grants) = self.0 else { return Ok(true) };
-        // A lease may have a million keys, so what is looked for is a key where the permissions have a gap.
+        // A lease may have a million keys, so search the gaps between the permissions instead of checking
+        // each key.
         let (lease, set) = match need {
             Need::Read(range) => return Ok(grants.read.covers(range)),
             Need::Write(range) => return Ok(grants.write.covers(range)),
@@ -105,7 +106,7 @@ impl Access<'_> {
         Ok(true)
     }
 
-    /// Judges all needs of a request.
+    /// Checks all needs of a request.
     ///
     /// # Errors
     /// As [`Access::allows`].
@@ -120,10 +121,10 @@ impl Access<'_> {
 }
 
 impl Auth {
-    /// What the caller may do with keys.
+    /// Returns the caller's key permissions.
     ///
     /// # Errors
-    /// The caller is nobody, unknown, or proved its identity before its password changed.
+    /// The caller is anonymous, is not a user, or authenticated before the last password change.
     pub fn access(&self, caller: Option<Identity<'_>>) -> Result<Access<'_>, Error> {
         if !self.enabled {
             return Ok(Access(None));
@@ -136,10 +137,10 @@ impl Auth {
         self.grants.get(name).map(|grants| Access(Some(grants))).ok_or(Error::PermissionDenied)
     }
 
-    /// Whether the caller may manage the cluster: only who has the role `root`.
+    /// Checks that the caller has the `root` role, which cluster administration requires.
     ///
     /// # Errors
-    /// Why not.
+    /// The error for the client.
     pub fn check_root(&self, caller: Option<Identity<'_>>) -> Result<(), Error> {
         if !self.enabled {
             return Ok(());
@@ -148,29 +149,30 @@ impl Auth {
         if user.roles.contains(ROOT) { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
-    /// Whether the caller is somebody, which is enough to look at the cluster. As in etcd, the holder of
-    /// a valid certificate is, even without an entry among the users.
+    /// Checks that the caller is authenticated, which is enough to read the cluster's status. As in etcd, a
+    /// valid client certificate suffices even if no user of that name exists.
     ///
     /// # Errors
-    /// Why not.
+    /// The error for the client.
     pub fn check_authenticated(&self, caller: Option<Identity<'_>>) -> Result<(), Error> {
         if self.enabled { self.verified_user(caller).map(drop) } else { Ok(()) }
     }
 
-    /// Whether the caller may see a user's roles: its own, or all for `root`.
+    /// Checks that the caller may view a user's roles. Users may view their own, and `root` may view all.
     ///
     /// # Errors
-    /// Why not.
+    /// The error for the client.
     pub fn check_may_view_user(&self, caller: Option<Identity<'_>>, name: &str) -> Result<(), Error> {
         let own =
             self.enabled && self.verified_user(caller)?.is_some() && self.require_identity(caller)?.0 == name;
         if own { Ok(()) } else { self.check_root(caller) }
     }
 
-    /// Whether the caller may see a role's permissions: those of its own roles, or all for `root`.
+    /// Checks that the caller may view a role's permissions. Users may view their own roles, and `root` may
+    /// view all.
     ///
     /// # Errors
-    /// Why not.
+    /// The error for the client.
     pub fn check_may_view_role(&self, caller: Option<Identity<'_>>, role: &str) -> Result<(), Error> {
         let own = self.enabled && self.verified_user(caller)?.is_some_and(|user| user.roles.contains(role));
         if own { Ok(()) } else { self.check_root(caller) }
@@ -180,7 +182,7 @@ impl Auth {
         caller.filter(|(name, _)| !name.is_empty()).ok_or(Error::UserEmpty)
     }
 
-    /// The caller's user, if there is one; an error if its identity is no longer proven.
+    /// Returns the caller's user, if it exists. Fails if the caller's credentials are outdated.
     fn verified_user(&self, caller: Option<Identity<'_>>) -> Result<Option<&User>, Error> {
         let (name, revision) = self.require_identity(caller)?;
         let user = self.users.get(name);
@@ -189,25 +191,25 @@ impl Auth {
     }
 }
 
-/// What a range needs.
+/// Adds the needs of a range request.
 pub fn range_needs(range: &RangeRequest, needs: &mut Vec<Need>) {
     needs.push(Need::Read(range.range()));
 }
 
-/// What a put needs.
+/// Adds the needs of a put.
 pub fn put_needs(put: &PutRequest, needs: &mut Vec<Need>) {
     let key = KeyRange::Single(put.key.clone());
     if put.prev_kv && !planted::on(Bug::AuthPrevKv) {
         needs.push(Need::Read(key.clone()));
     }
     needs.push(Need::Write(key));
-    // Whoever attaches a key could not revoke the lease if it has keys of others.
+    // Attaching a key requires the same permission as revoking the lease: write access to all its keys.
     if put.lease != 0 && !planted::on(Bug::AuthLeaseOfPut) {
         needs.push(Need::WriteAttached(put.lease));
     }
 }
 
-/// What a deletion needs.
+/// Adds the needs of a deletion.
 pub fn delete_needs(delete: &DeleteRangeRequest, needs: &mut Vec<Need>) {
     if delete.prev_kv && !planted::on(Bug::AuthPrevKv) {
         needs.push(Need::Read(delete.range()));
@@ -215,7 +217,7 @@ pub fn delete_needs(delete: &DeleteRangeRequest, needs: &mut Vec<Need>) {
     needs.push(Need::Write(delete.range()));
 }
 
-/// What a transaction needs: all of it, whichever branch would run.
+/// Adds the needs of a transaction, for both branches.
 pub fn txn_needs(txn: &TxnRequest, needs: &mut Vec<Need>) {
     let compared =
         |compare: &Compare| Need::Read(KeyRange::new(compare.key.clone(), compare.range_end.clone()));

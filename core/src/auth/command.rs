@@ -1,6 +1,6 @@
-//! The changes of users, roles and permissions, as a log entry carries them.
+//! Changes to users, roles and permissions, as stored in log entries.
 //!
-//! Invariant: no command holds a password, and none shows a hash or a token when it is printed.
+//! Invariant: no command contains a password, and debug output never shows a hash or a token.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::types::KeyRange;
 
-/// A password's bcrypt hash, or a token: whoever has it may become its user, so it is never printed.
+/// A bcrypt password hash or a token. It could be used to impersonate a user, so it is never printed.
 #[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Secret(pub String);
 
@@ -18,7 +18,7 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// What a permission allows.
+/// The access that a permission grants.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum PermissionKind {
@@ -29,18 +29,18 @@ pub enum PermissionKind {
 }
 
 impl PermissionKind {
-    /// Whether it allows reading.
+    /// Returns whether this kind allows reading.
     pub fn reads(self) -> bool {
         self != Self::Write
     }
 
-    /// Whether it allows writing.
+    /// Returns whether this kind allows writing.
     pub fn writes(self) -> bool {
         self != Self::Read
     }
 }
 
-/// What a role may do with a key or a range.
+/// A role's access to a key or a range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct Permission {
@@ -48,13 +48,13 @@ pub struct Permission {
     pub range: KeyRange,
 }
 
-/// A change of the users and roles.
+/// A change to the users and roles.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum AuthOp {
     Enable,
     Disable,
-    /// Without a hash the user has no password and is known by a certificate only.
+    /// A user without a password hash can authenticate only with a certificate.
     UserAdd {
         name: String,
         password: Option<Secret>,
@@ -88,8 +88,8 @@ pub enum AuthOp {
         role: String,
         range: KeyRange,
     },
-    /// Makes a simple token that every member accepts: `prefix`, a dot and the entry's index. The password was
-    /// compared at the auth revision `checked`.
+    /// Issues a simple token that every member accepts: `prefix`, a dot and the log entry's index. The
+    /// password was verified at auth revision `checked`.
     IssueToken {
         user: String,
         prefix: Secret,

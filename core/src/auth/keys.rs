@@ -1,7 +1,7 @@
-//! A set of keys as sorted intervals: what the permissions of a user's roles cover together.
+//! A set of keys stored as sorted intervals, used for the union of a user's permissions.
 //!
-//! Invariant: the intervals are disjoint, not adjacent, and in ascending order, so that a range is
-//! covered exactly when one interval covers it.
+//! Invariant: the intervals are disjoint, non-adjacent and ascending, so a range is covered exactly when a
+//! single interval covers it.
 
 use bytes::Bytes;
 
@@ -10,7 +10,7 @@ use crate::types::KeyRange;
 /// The smallest key that a client can write.
 const FIRST_KEY: &[u8] = &[0];
 
-/// The keys from `start` up to, and not including, `end`; without `end`, all from `start`.
+/// The keys in `start..end`, or all keys from `start` if `end` is `None`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Interval {
     start: Bytes,
@@ -18,8 +18,8 @@ struct Interval {
 }
 
 impl Interval {
-    /// The keys that a request or a permission names. An empty range names no key; it is judged as its
-    /// first key, because a request for it still shows that the server would have answered.
+    /// Converts the range of a request or a permission. An empty range is treated as its first key, because
+    /// even an empty response reveals that the server accepted the request.
     fn of(range: &KeyRange) -> Self {
         let start = range.start().clone();
         let start = if start.is_empty() { Bytes::from_static(FIRST_KEY) } else { start };
@@ -33,7 +33,7 @@ impl Interval {
         }
     }
 
-    /// Whether this interval ends before `start`, with at least one possible key between them.
+    /// Returns whether this interval ends before `start`, with at least one possible key in between.
     fn ends_before(&self, start: &Bytes) -> bool {
         self.end.as_ref().is_some_and(|end| end < start)
     }
@@ -48,14 +48,14 @@ impl Interval {
     }
 }
 
-/// See the module.
+/// A union of key ranges.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeySet {
     intervals: Vec<Interval>,
 }
 
 impl KeySet {
-    /// The union of `ranges`.
+    /// Returns the union of `ranges`.
     pub fn union<'a>(ranges: impl IntoIterator<Item = &'a KeyRange>) -> Self {
         let mut parts: Vec<Interval> = ranges.into_iter().map(Interval::of).collect();
         parts.sort_unstable_by(|a, b| a.start.cmp(&b.start));
@@ -74,14 +74,14 @@ impl KeySet {
         Self { intervals }
     }
 
-    /// Whether every key of `range` is in the set.
+    /// Returns whether every key in `range` is in the set.
     pub fn covers(&self, range: &KeyRange) -> bool {
         let wanted = Interval::of(range);
         let after = self.intervals.partition_point(|interval| interval.start <= wanted.start);
         after.checked_sub(1).is_some_and(|position| self.intervals[position].covers(&wanted))
     }
 
-    /// The keys that are not in the set, as ranges in ascending order.
+    /// Returns the complement of the set, as ascending ranges.
     pub fn gaps(&self) -> impl Iterator<Item = KeyRange> {
         let ends = self.intervals.iter().map(|interval| interval.end.clone());
         let starts = self.intervals.iter().map(|interval| Some(interval.start.clone()));

@@ -1,13 +1,14 @@
 //! Users, roles and permissions as replicated state.
 //!
-//! [`Auth::apply`] makes a change, on every member alike, and returns the rows to store. Passwords are
-//! hashed before a change is proposed and compared before a token is, so nothing here is slow or secret
-//! but the hashes. [`access`] judges what a caller may do with keys; [`keys`] knows which keys a set of
-//! permissions covers.
+//! [`Auth::apply`] applies a change deterministically and returns the rows to store. The server hashes a
+//! password before it proposes a change, and verifies a password before it proposes a token, so nothing here
+//! is slow and the only secrets are hashes. [`access`] checks a caller's key permissions, and [`keys`]
+//! computes the keys that a set of permissions covers.
 //!
-//! Invariants: a verdict depends on the state, the caller and the request alone, so members agree on it,
-//! also after a restart (etcd PR14409) or a snapshot (etcd #14571); the user `root` with the role `root`
-//! exists while authentication is on.
+//! Invariants:
+//! - An authorization decision depends only on the state, the caller and the request. All members therefore
+//!   agree on it, even after a restart (etcd PR14409) or a snapshot (etcd #14571).
+//! - While authentication is enabled, the user `root` exists and has the role `root`.
 
 pub mod access;
 pub mod command;
@@ -28,36 +29,36 @@ use access::Grants;
 use command::{AuthOp, Permission, Secret};
 pub use rows::AuthRow;
 
-/// The name of the user and of the role that may do everything.
+/// The name of the administrator user and role.
 pub const ROOT: &str = "root";
 
 /// A user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
-    /// `None`: only a certificate proves who this is.
+    /// The password hash; `None` if the user can authenticate only with a certificate.
     pub password: Option<Secret>,
-    /// The names of the roles.
+    /// The names of the user's roles.
     pub roles: BTreeSet<String>,
-    /// The auth revision at which the user or the password was made. Who proved to be the user at an
-    /// earlier revision did so with something that is no longer valid.
+    /// The auth revision at which the user was created or the password last changed. Credentials verified at
+    /// an earlier revision are no longer valid.
     pub since: u64,
 }
 
 /// A role.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Role {
-    /// By key; no range twice.
+    /// Sorted by key, with no duplicate ranges.
     pub permissions: Vec<Permission>,
 }
 
-/// The users and roles of a cluster, and whether they matter.
+/// A cluster's users and roles, and whether authentication is enabled.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Auth {
     enabled: bool,
     revision: u64,
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
-    /// What each user's roles allow together; derived from the other fields.
+    /// Each user's combined permissions; derived from the other fields.
     grants: BTreeMap<String, Grants>,
 }
 
@@ -69,44 +70,44 @@ impl Default for Auth {
 }
 
 impl Auth {
-    /// Whether requests need permissions.
+    /// Returns whether authentication is enabled.
     pub fn is_enabled(&self) -> bool {
         self.enabled
     }
 
-    /// Counts the changes, from 1.
+    /// Returns the auth revision, which starts at 1 and counts changes.
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// A user.
+    /// Returns the user with this name.
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name)
     }
 
-    /// All users, in order of name.
+    /// Returns all users, sorted by name.
     pub fn users(&self) -> impl Iterator<Item = (&String, &User)> {
         self.users.iter()
     }
 
-    /// All roles, in order of name.
+    /// Returns all roles, sorted by name.
     pub fn roles(&self) -> impl Iterator<Item = (&String, &Role)> {
         self.roles.iter()
     }
 
-    /// What was granted to a role. The role `root` allows everything without it.
+    /// Returns the permissions granted to a role. The `root` role has full access regardless.
     ///
     /// # Errors
-    /// There is no such role.
+    /// The role does not exist.
     pub fn permissions(&self, role: &str) -> Result<Vec<Permission>, Error> {
         self.roles.get(role).map(|role| role.permissions.clone()).ok_or(Error::RoleNotFound)
     }
 
-    /// Makes a committed change; returns the rows to store. An error changes nothing, and every member
-    /// comes to the same one.
+    /// Applies a committed change and returns the rows to store. A failed change has no effect, and fails in
+    /// the same way on every member.
     ///
     /// # Errors
-    /// The error for the client that asked, in etcd's order of checks.
+    /// The error for the client, in etcd's order of checks.
     pub fn apply(&mut self, op: &AuthOp) -> Result<Vec<AuthRow>, Error> {
         match op {
             AuthOp::Enable => self.enable(),
@@ -124,13 +125,14 @@ impl Auth {
         }
     }
 
-    /// Ends what every user has proved so far, as each change does in etcd; returns the rows to store.
+    /// Invalidates all credentials verified so far, as every auth change does in etcd. Returns the rows to
+    /// store.
     pub fn revoke_tokens(&mut self) -> Vec<AuthRow> {
         self.users.values_mut().for_each(|user| user.since = self.revision);
         self.users.keys().map(|name| self.user_row(name)).collect()
     }
 
-    /// Whether the password that was compared at the revision `checked` is still the user's.
+    /// Checks that the password verified at revision `checked` is still the user's password.
     fn check_password_current(&self, user: &str, checked: u64) -> Result<Vec<AuthRow>, Error> {
         if !self.enabled {
             return Err(Error::AuthNotEnabled);
@@ -183,7 +185,7 @@ impl Auth {
 
     fn change_password(&mut self, name: &str, password: &Secret) -> Result<Vec<AuthRow>, Error> {
         let user = self.users.get_mut(name).ok_or(Error::UserNotFound)?;
-        // A user without a password stays one, as in etcd.
+        // As in etcd, a user without a password does not gain one.
         if let Some(current) = &mut user.password {
             current.clone_from(password);
         }
@@ -261,7 +263,7 @@ impl Auth {
         Ok(self.changed_role(role))
     }
 
-    /// Counts a change of these users and returns their rows.
+    /// Advances the revision after these users changed, and returns the rows to store.
     fn changed<'a>(&mut self, users: impl IntoIterator<Item = &'a str>) -> Vec<AuthRow> {
         self.revision += 1;
         let mut rows = vec![self.status_row()];
@@ -272,7 +274,7 @@ impl Auth {
         rows
     }
 
-    /// Counts a change of a role and returns its row.
+    /// Advances the revision after a role changed, and returns the rows to store.
     fn changed_role(&mut self, role: &str) -> Vec<AuthRow> {
         self.revision += 1;
         let holders = self.users.iter().filter(|(_, user)| user.roles.contains(role));

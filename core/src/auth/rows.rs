@@ -1,6 +1,6 @@
-//! The stored form: one row for the state of authentication, one for each user and each role.
+//! The stored form of the auth state: one status row, and one row per user and per role.
 //!
-//! Invariant: a value begins with a format byte; what an earlier release wrote stays readable.
+//! Invariant: each value starts with a format byte, and rows written by earlier releases stay readable.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use super::{Auth, Role, User};
 
 const FORMAT: u8 = 1;
-/// The first byte of a key tells what the rest names. The status has nothing after it.
+/// The first byte of a key is the row's kind. The name follows, except in the status row.
 const STATUS: u8 = b's';
 const USER: u8 = b'u';
 const ROLE: u8 = b'r';
 
-/// A row to store, or to delete without a value.
+/// A row to store, or to delete if the value is `None`.
 pub type AuthRow = (Bytes, Option<Bytes>);
 
 #[derive(Serialize, Deserialize)]
@@ -26,7 +26,7 @@ impl Auth {
     /// Rebuilds the state from its rows.
     ///
     /// # Errors
-    /// A row that this version cannot read.
+    /// This version cannot read one of the rows.
     pub fn load(rows: impl IntoIterator<Item = (Bytes, Bytes)>) -> Result<Self, String> {
         let mut auth = Self::default();
         for (key, value) in rows {
@@ -47,7 +47,7 @@ impl Auth {
         Ok(auth)
     }
 
-    /// A state that was built up elsewhere, such as an etcd database.
+    /// Builds the state from imported data, such as an etcd database.
     pub fn restored(
         enabled: bool,
         revision: u64,
@@ -61,7 +61,7 @@ impl Auth {
         auth
     }
 
-    /// Every row of the state.
+    /// Returns every row of the state.
     pub fn rows(&self) -> Vec<AuthRow> {
         let users = self.users.keys().map(|name| self.user_row(name));
         let roles = self.roles.keys().map(|name| self.role_row(name));

@@ -1,23 +1,24 @@
-//! Copies of many short byte strings that live and go together, as the values of an answer.
+//! An arena for many small byte strings that share a lifetime, such as the values of one response.
 //!
-//! An allocation for each would cost more than the copy, and its release on another thread as much again.
-//! They are slices of shared blocks instead.
+//! A separate allocation would cost more than the copy itself, and freeing it on another thread would cost as
+//! much again. The copies are therefore slices of shared blocks.
 //!
-//! **Invariant:** a copy keeps its block alive, so what outlives the answer is copied by itself.
+//! **Invariant:** a copy keeps its whole block alive, so data that outlives the response must not come from
+//! the arena.
 
 use bytes::{Bytes, BytesMut};
 
-/// The first block; each is twice the one before, so that a short answer takes little.
+/// The size of the first block. Block sizes double, so a small response uses little memory.
 const BLOCK_MIN: usize = 256;
-/// The largest size that the allocator hands out without a lock.
+/// The largest size that the allocator serves without a lock.
 const BLOCK_MAX: usize = 32 << 10;
-/// What is longer has memory of its own.
+/// Larger strings get their own allocation.
 const SMALL_MAX: usize = BLOCK_MAX / 8;
 
-/// See the module.
+/// Copies byte strings into shared blocks.
 #[derive(Debug, Default)]
 pub(crate) struct CopyArena {
-    /// What is left of the last block.
+    /// The unused part of the last block.
     free: BytesMut,
     block_bytes: usize,
 }

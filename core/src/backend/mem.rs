@@ -1,7 +1,7 @@
-//! A backend that lives in memory, for tests and for simulations that do not exercise the engine.
+//! An in-memory backend, for tests and for simulations that do not exercise the storage engine.
 //!
-//! **Invariant:** it keeps the contract of [`Backend`] to the letter: a batch is visible wholly or not
-//! at all, and a view never changes. It survives nothing but the loss of its handle's owner.
+//! **Invariant:** it follows the [`Backend`] contract exactly: a batch becomes visible atomically, and a view
+//! never changes. The data lives as long as any clone of the backend.
 
 use std::ops::Bound;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -19,14 +19,14 @@ struct State {
     bytes: u64,
 }
 
-/// The backend; clones share one state.
+/// The in-memory backend. Clones share the same state.
 #[derive(Clone, Debug, Default)]
 pub struct MemBackend {
     state: Arc<RwLock<Arc<State>>>,
 }
 
 impl MemBackend {
-    /// An empty backend.
+    /// Creates an empty backend.
     pub fn new() -> Self {
         Self::default()
     }

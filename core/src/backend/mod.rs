@@ -1,11 +1,11 @@
-//! Committed state: ordered byte tables behind one small synchronous trait.
+//! Durable state: ordered tables of bytes behind a small synchronous trait.
 //!
-//! A [`Backend`] holds what has been flushed; [`View`]s of it are immutable snapshots. The store's
-//! overlay lies above and holds what has been applied but not flushed yet. Every commit is atomic and
-//! carries the applied index with the data that it covers (etcd #13766), so a crash between commits
-//! only means that the write-ahead log is replayed from there.
+//! A [`Backend`] holds the flushed state, and a [`View`] is an immutable snapshot of it. The store's
+//! [`overlay`] sits on top and holds changes that are applied but not yet flushed. Every commit is atomic and
+//! includes the applied index that its data corresponds to (etcd #13766). After a crash, the write-ahead log
+//! is simply replayed from that index.
 //!
-//! Invariant: nothing above this module knows which engine is below it.
+//! Invariant: code above this module does not depend on the storage engine in use.
 
 use std::fmt::Debug;
 use std::ops::{Bound, ControlFlow};
@@ -21,36 +21,36 @@ pub mod overlay;
 pub(crate) mod small_bytes;
 pub mod tree;
 
-/// The tables, by what their rows are. Keys order as bytes.
+/// The tables of the database. Keys are ordered bytewise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum Table {
-    /// Revision (16 bytes, [`crate::types::Revision::to_bytes`]) to the change made there.
+    /// Maps a revision (16 bytes, [`crate::types::Revision::to_bytes`]) to the change at that revision.
     History = 0,
-    /// User key to its latest revision and metadata, without the value.
+    /// Maps a user key to its latest revision and metadata, without the value.
     Index = 1,
-    /// Lease id (8 bytes big-endian) followed by a user key that is attached to it; empty values.
+    /// Keys are a lease id (8 bytes big-endian) followed by an attached user key; values are empty.
     LeaseKeys = 2,
-    /// Lease id (8 bytes big-endian) to the lease.
+    /// Maps a lease id (8 bytes big-endian) to the lease.
     Leases = 3,
-    /// Member id (8 bytes big-endian) to the member.
+    /// Maps a member id (8 bytes big-endian) to the member.
     Members = 4,
-    /// Member ids (8 bytes big-endian) that were removed and may never return; empty values.
+    /// Keys are the ids (8 bytes big-endian) of removed members, which can never rejoin; values are empty.
     Removed = 5,
     /// Active alarms.
     Alarms = 6,
     /// Named single values: applied index, term, configuration, revisions, versions.
     Meta = 7,
-    /// Names of the features that the cluster uses; empty values.
+    /// Keys are the names of the features that the cluster uses; values are empty.
     Features = 8,
-    /// Authentication.
+    /// Users, roles and the auth status.
     Auth = 9,
     /// The v2 store.
     V2 = 10,
 }
 
 impl Table {
-    /// Every table, in the order of its number.
+    /// All tables, in numeric order.
     pub const ALL: [Table; 11] = [
         Table::History,
         Table::Index,
@@ -65,55 +65,55 @@ impl Table {
         Table::V2,
     ];
 
-    /// Whether commit `2c6059b` lacks the table. It would drop its rows without a word.
+    /// Returns whether release 0.1.0 lacks this table. That release would silently drop the table's rows.
     pub fn requires_new_format(self) -> bool {
         self > Table::Meta
     }
 
-    /// Whether each row that is added comes after all rows that were there before.
+    /// Returns whether new rows always sort after all existing rows.
     fn is_append_only(self) -> bool {
         self == Table::History
     }
 }
 
-/// A change of one row; `None` deletes it.
+/// A change to one row; `None` deletes the row.
 pub type RowChange = (Table, Bytes, Option<Bytes>);
 
-/// Changes that are committed together or not at all.
+/// Changes that are committed atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Batch {
-    /// At most one change a (table, key); in ascending order of both.
+    /// Sorted by table and key, with at most one change per row.
     pub changes: Vec<RowChange>,
 }
 
-/// Bytes on disk.
+/// The size of the database in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Size {
     /// The size of the file.
     pub total: u64,
-    /// The part of it that holds data.
+    /// The part of the file that holds data.
     pub in_use: u64,
 }
 
-/// A row, or why it cannot be read.
+/// A key and its value, or a read error.
 pub type Row = Result<(Bytes, Bytes), Fatal>;
 
-/// What is shown rows, key and value, until it breaks.
+/// A callback that receives each key and value of a scan until it breaks.
 pub type Visit<'a> = dyn FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, Fatal> + 'a;
 
-/// An immutable snapshot of the committed state. Cheap to clone through its `Arc`; holding one never
-/// blocks a commit.
+/// An immutable snapshot of the committed state. Cloning its `Arc` is cheap, and holding a view never blocks
+/// a commit.
 pub trait View: Send + Sync + Debug {
-    /// One row's value.
+    /// Returns the value of one row.
     ///
     /// # Errors
-    /// The engine could not read it; the process must stop.
+    /// The engine could not read the row; the process must stop.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fatal>;
 
-    /// Rows in ascending order of key.
+    /// Returns the rows of a range in ascending key order.
     ///
     /// # Errors
-    /// As [`View::get`], at once or at any row.
+    /// As [`View::get`], either immediately or at any row.
     fn range<'a>(
         &'a self,
         table: Table,
@@ -121,10 +121,11 @@ pub trait View: Send + Sync + Debug {
         end: Bound<&[u8]>,
     ) -> Result<Box<dyn Iterator<Item = Row> + 'a>, Fatal>;
 
-    /// Shows `visit` the rows of [`View::range`] where they lie, for readers of many that keep few.
+    /// Passes the rows of [`View::range`] to `visit` without copying them. Use this to read many rows and
+    /// keep few.
     ///
     /// # Errors
-    /// As [`View::range`], and what `visit` returns.
+    /// As [`View::range`], or the error that `visit` returns.
     fn scan(
         &self,
         table: Table,
@@ -141,14 +142,13 @@ pub trait View: Send + Sync + Debug {
         Ok(())
     }
 
-    /// A place in long work over these rows where other threads may go first; see
-    /// [`tree::TreeOptions::pause`].
+    /// A yield point for lengthy work on this view; see [`tree::TreeOptions::pause`].
     fn pause(&self) {}
 }
 
-/// A storage engine: atomic batches in, snapshots out.
+/// A storage engine, which commits atomic batches and provides snapshots.
 pub trait Backend: Send + Sync + Debug {
-    /// A snapshot of the last commit.
+    /// Returns a snapshot of the last commit.
     ///
     /// # Errors
     /// The engine could not read its root.
@@ -157,9 +157,9 @@ pub trait Backend: Send + Sync + Debug {
     /// Makes the batch durable, atomically.
     ///
     /// # Errors
-    /// The engine could not write; nothing of the batch may be assumed.
+    /// The engine could not write. The batch may or may not be durable.
     fn commit(&self, batch: &Batch) -> Result<(), Fatal>;
 
-    /// What the state takes on disk.
+    /// Returns the size on disk.
     fn size(&self) -> Size;
 }

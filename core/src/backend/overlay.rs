@@ -1,17 +1,18 @@
-//! The overlay: what has been applied but not committed to the backend yet.
+//! The overlay: changes that are applied but not yet committed to the backend.
 //!
-//! Writes go to an *active* layer in memory. A flush freezes it, hands its rows to the backend as one
-//! batch and keeps answering from the frozen layer until the commit is known; below both lies a
-//! snapshot of the backend. A layer is a persistent map, so a view of all three costs three
-//! reference counts, and a view never sees a later write.
+//! Writes go to an *active* layer in memory. A flush freezes that layer and hands its rows to the backend as
+//! one batch. Reads keep using the *frozen* layer until the commit is reported, and fall through to a
+//! snapshot of the backend. Each layer is a persistent map, so taking a view costs a few reference counts,
+//! and a view never sees later writes.
 //!
-//! The layer that was flushed last is kept as a cache for single rows unless it is large, until the next
-//! flush; and for scans of a table that grows at its end, if they begin where that layer does or later. Only a
-//! compaction deletes rows behind the overlay's back, and those nobody may ask for: the cache can answer with
-//! one until the compaction is reported, ranges cannot.
+//! The last flushed layer is kept as a cache (*recent*) until the next flush, unless it is large. The cache
+//! serves point reads, and scans of an append-only table that start within or after the layer. Only
+//! compaction deletes rows without going through the overlay, and clients can no longer request those rows.
+//! Until the compaction is reported, the cache may still return them, but [`OverlayView::range`] does not use
+//! the cache.
 //!
-//! **Invariant:** what a read returns depends on the writes alone, never on whether or when they were
-//! flushed. The overlay knows nothing of revisions or of what its rows mean.
+//! **Invariant:** the result of a read depends only on the writes, never on whether or when they were
+//! flushed. The overlay knows nothing about revisions or the meaning of its rows.
 
 use std::fmt;
 use std::iter::Peekable;
@@ -29,21 +30,21 @@ use super::{Backend, Batch, Row, Table, View, Visit};
 use crate::error::Fatal;
 use crate::planted::{self, Bug};
 
-/// Bytes up to which a flushed layer is worth its memory as a cache.
+/// The largest flushed layer that is kept as a cache, in bytes.
 const RECENT_BYTES_MAX: usize = 16 << 20;
 /// A layer with more rows is freed by another thread.
 const FREED_ROWS_MAX: usize = 100_000;
 
-/// One table's changes; `None` hides a row of the layers below.
+/// One table's changes. `None` hides the row in lower layers.
 type Changes = OrdMap<SmallBytes, Option<SmallBytes>>;
 type Layer = [Changes; Table::ALL.len()];
 
-/// An immutable view of the two layers over a snapshot of the backend.
+/// An immutable view of the overlay's layers on top of a backend snapshot.
 #[derive(Clone)]
 pub struct OverlayView {
     active: Arc<Layer>,
     frozen: Option<Arc<Layer>>,
-    /// The layer flushed last: the base has its rows too, but reading them there is dearer.
+    /// The last flushed layer. `base` has these rows too, but is slower to read.
     recent: Option<Arc<Layer>>,
     base: Arc<dyn View>,
 }
@@ -59,7 +60,7 @@ impl fmt::Debug for OverlayView {
     }
 }
 
-/// Whether no key lies between the bounds; the engines below panic when asked for such a range.
+/// Returns whether the range is empty. The underlying maps panic on an inverted range.
 pub(crate) fn no_keys_between(start: Bound<&[u8]>, end: Bound<&[u8]>) -> bool {
     match (start, end) {
         (Bound::Unbounded, _) | (_, Bound::Unbounded) => false,
@@ -71,7 +72,7 @@ pub(crate) fn no_keys_between(start: Bound<&[u8]>, end: Bound<&[u8]>) -> bool {
 }
 
 impl OverlayView {
-    /// One row's value.
+    /// Returns the value of one row.
     ///
     /// # Errors
     /// As [`View::get`].
@@ -82,7 +83,7 @@ impl OverlayView {
         }
     }
 
-    /// Decodes one row's value; a row in memory is not copied for it.
+    /// Decodes the value of one row, without copying the row if it is in memory.
     pub(crate) fn decode<T>(
         &self,
         table: Table,
@@ -95,13 +96,13 @@ impl OverlayView {
         }
     }
 
-    /// The newest change of a row in any layer.
+    /// Returns the newest change to a row in any layer.
     fn change(&self, table: Table, key: &[u8]) -> Option<&Option<SmallBytes>> {
         let layers = [Some(&self.active), self.frozen.as_ref(), self.recent.as_ref()];
         layers.into_iter().flatten().find_map(|layer| layer[table as usize].get(key))
     }
 
-    /// Rows in ascending order of key.
+    /// Returns the rows of a range in ascending key order.
     ///
     /// # Errors
     /// As [`View::range`].
@@ -118,8 +119,8 @@ impl OverlayView {
         Ok(Rows { changes: self.changes(table, start, end), base })
     }
 
-    /// Shows `visit` the rows of [`OverlayView::range`] where they lie, and perhaps, as
-    /// [`OverlayView::get`] would find them, rows that a compaction is removing.
+    /// Passes the rows of [`OverlayView::range`] to `visit` without copying them. Like [`OverlayView::get`],
+    /// it may also find rows that a running compaction is removing.
     ///
     /// # Errors
     /// As [`View::scan`].
@@ -166,7 +167,7 @@ impl OverlayView {
         Ok(())
     }
 
-    /// The recent layer, if no other row that was flushed lies at or after `start`.
+    /// Returns the recent layer if it contains every flushed row at or after `start`.
     fn recent_from(&self, table: Table, start: Bound<&[u8]>) -> Option<&Changes> {
         let recent = self.recent.as_deref().filter(|_| table.is_append_only())?;
         let (Bound::Included(start) | Bound::Excluded(start)) = start else { return None };
@@ -174,7 +175,7 @@ impl OverlayView {
         changes.get_min().filter(|(first, _)| **first <= *start).map(|_| changes)
     }
 
-    /// The changes of both layers; there is a key between the bounds.
+    /// Returns the changes of the active and frozen layers. The range must not be empty.
     fn changes<'a>(&'a self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Merged<'a> {
         let changes = |layer: &'a Layer| {
             let changes = &layer[table as usize];
@@ -215,14 +216,14 @@ impl View for OverlayView {
 
 type LayerRows<'a> = Peekable<RangedIter<'a, SmallBytes, Option<SmallBytes>, DefaultSharedPtr>>;
 
-/// The changes of a range, merged from the two layers; the upper one decides.
+/// The changes in a range, merged from both layers. The active layer takes precedence.
 #[derive(Default)]
 struct Merged<'a> {
     active: Option<LayerRows<'a>>,
     frozen: Option<LayerRows<'a>>,
 }
 
-/// The key at the head of a layer; an exhausted layer is dropped, so that later calls are cheap.
+/// Returns a layer's next key. An exhausted layer is dropped to make later calls cheap.
 fn head<'a>(layer: &mut Option<LayerRows<'a>>) -> Option<&'a [u8]> {
     let key = layer.as_mut()?.peek().map(|&(key, _)| &**key);
     if key.is_none() {
@@ -232,7 +233,7 @@ fn head<'a>(layer: &mut Option<LayerRows<'a>>) -> Option<&'a [u8]> {
 }
 
 impl<'a> Merged<'a> {
-    /// The next change's key.
+    /// Returns the key of the next change.
     #[inline]
     fn key(&mut self) -> Option<&'a [u8]> {
         match (head(&mut self.active), head(&mut self.frozen)) {
@@ -241,7 +242,7 @@ impl<'a> Merged<'a> {
         }
     }
 
-    /// The next change.
+    /// Consumes and returns the next change.
     fn next(&mut self) -> Option<(&'a SmallBytes, &'a Option<SmallBytes>)> {
         let key = self.key()?;
         let mut change = None;
@@ -254,7 +255,7 @@ impl<'a> Merged<'a> {
         change
     }
 
-    /// Shows the next change's row, unless that was deleted.
+    /// Consumes the next change and visits its row, unless the change is a deletion.
     fn visit_next(
         &mut self,
         visit: &mut impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, Fatal>,
@@ -266,7 +267,7 @@ impl<'a> Merged<'a> {
     }
 }
 
-/// The rows of a range, merged from the changes and what lies below them; a change decides.
+/// The rows of a range, merged from the overlay's changes and the backend. Changes take precedence.
 pub struct Rows<'a> {
     changes: Merged<'a>,
     base: Option<Peekable<Box<dyn Iterator<Item = Row> + 'a>>>,
@@ -293,28 +294,28 @@ impl Iterator for Rows<'_> {
     }
 }
 
-/// How much waits to be flushed.
+/// The amount of unflushed data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pending {
-    /// Rows of the active layer.
+    /// The number of rows in the active layer.
     pub entries: usize,
-    /// Their keys and values.
+    /// The total size of their keys and values.
     pub bytes: usize,
-    /// Whether a frozen layer is on its way to the backend.
+    /// Whether a frozen layer is being written to the backend.
     pub flushing: bool,
 }
 
-/// A frozen layer on its way to the backend. To gather its rows and to free those of the layer before
-/// takes milliseconds, which belong to whoever writes them and not to whoever runs the node.
+/// A frozen layer to be written to the backend. Collecting its rows and freeing the previous layer take
+/// milliseconds, so the storage thread does both instead of the node's thread.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Flush {
     frozen: Arc<Layer>,
-    /// The layer flushed before: nobody may need it any more, and then it is freed with this.
+    /// The previously flushed layer, which is freed together with this flush unless a view still uses it.
     retired: Option<Arc<Layer>>,
 }
 
 impl Flush {
-    /// The rows.
+    /// Collects the rows into a batch.
     pub fn into_batch(self) -> Batch {
         let mut changes = Vec::with_capacity(self.rows());
         let mut arena = CopyArena::default();
@@ -333,13 +334,13 @@ impl Flush {
         Batch { changes }
     }
 
-    /// How many they are.
+    /// Returns the number of rows.
     pub fn rows(&self) -> usize {
         self.frozen.iter().map(OrdMap::len).sum()
     }
 }
 
-/// Rows that were flushed and are so many that they had better be dropped by another thread.
+/// A flushed layer that is large enough to be dropped on another thread.
 #[derive(Debug)]
 pub struct RetiredRows {
     _layer: Arc<Layer>,
@@ -355,16 +356,16 @@ pub struct Overlay {
 }
 
 impl Overlay {
-    /// An empty overlay over the backend's last commit.
+    /// Creates an empty overlay on top of the backend's last commit.
     ///
     /// # Errors
-    /// The backend has no readable view.
+    /// The backend could not open a view.
     pub fn new(backend: &dyn Backend) -> Result<Self, Fatal> {
         let view = OverlayView { active: Arc::default(), frozen: None, recent: None, base: backend.view()? };
         Ok(Self { view, entries: 0, bytes: 0, frozen_bytes: 0 })
     }
 
-    /// The present state; clone it to keep it.
+    /// Returns the current state. Clone the view to keep it.
     pub fn view(&self) -> &OverlayView {
         &self.view
     }
@@ -374,7 +375,7 @@ impl Overlay {
         self.insert(table, SmallBytes::share(&key), value.map(SmallBytes::Shared));
     }
 
-    /// The same for callers that have not allocated their short bytes.
+    /// Like [`Overlay::set`], for callers that have built the small strings without allocating.
     pub(crate) fn insert(&mut self, table: Table, key: SmallBytes, value: Option<SmallBytes>) {
         let length = |value: &Option<SmallBytes>| value.as_deref().map_or(0, <[u8]>::len);
         let (key_len, value_len) = (key.len(), length(&value));
@@ -387,13 +388,13 @@ impl Overlay {
         }
     }
 
-    /// What waits to be flushed.
+    /// Returns the amount of unflushed data.
     pub fn pending(&self) -> Pending {
         Pending { entries: self.entries, bytes: self.bytes, flushing: self.view.frozen.is_some() }
     }
 
-    /// Freezes the active layer, for the backend to write; `None` while an earlier flush is under way or
-    /// when there is nothing to write.
+    /// Freezes the active layer for the backend to write. Returns `None` if a flush is in progress or there
+    /// is nothing to write.
     pub fn take_flush(&mut self) -> Option<Flush> {
         if self.view.frozen.is_some() || self.entries == 0 {
             return None;
@@ -405,17 +406,18 @@ impl Overlay {
         Some(Flush { frozen, retired: self.view.recent.take() })
     }
 
-    /// Takes over the active layer of a clone. Nothing was written here or frozen since it was made.
+    /// Takes over the active layer of a clone. This overlay must not have been written or frozen since the
+    /// clone was made.
     pub(crate) fn adopt(&mut self, clone: Self) {
         self.view.active = clone.view.active;
         (self.entries, self.bytes) = (clone.entries, clone.bytes);
     }
 
-    /// The backend has committed the frozen layer: reads go to its new snapshot instead. Returns the layer if
-    /// it takes long to free.
+    /// Records that the backend has committed the frozen layer, and switches reads to the new snapshot.
+    /// Returns the layer if it is expensive to free.
     ///
     /// # Errors
-    /// The backend has no readable view.
+    /// The backend could not open a view.
     pub fn flushed(&mut self, backend: &dyn Backend) -> Result<Option<RetiredRows>, Fatal> {
         assert!(self.view.frozen.is_some(), "a flush was reported but never started");
         self.view.base = backend.view()?;
@@ -430,10 +432,10 @@ impl Overlay {
         Ok(None)
     }
 
-    /// Reads go to the backend's last commit from now on (after a compaction or defragmentation).
+    /// Switches reads to the backend's last commit, after a compaction or defragmentation.
     ///
     /// # Errors
-    /// The backend has no readable view.
+    /// The backend could not open a view.
     pub fn refresh(&mut self, backend: &dyn Backend) -> Result<(), Fatal> {
         self.view.base = backend.view()?;
         self.view.recent = None;
@@ -459,7 +461,7 @@ mod tests {
             let (key, value) = (key(step), Bytes::from(format!("{step}")));
             overlay.set(Table::History, key.clone(), Some(value.clone()));
             model.push((key, value));
-            // From no layer to all three.
+            // Cover every combination of layers, from none to all three.
             match step {
                 9 | 29 | 49 => {
                     backend.commit(&overlay.take_flush().unwrap().into_batch()).unwrap();

@@ -1,9 +1,9 @@
-//! Keys and values of the overlay: short ones are stored inline, long ones are shared.
+//! The overlay's keys and values: small strings are stored inline, and large strings are shared.
 //!
-//! Every revision, nearly every index row and many keys are short. Inline they need no allocation and no reference
-//! count, and a search compares them without following a pointer.
+//! Every revision, nearly every index row and many keys are small. Storing them inline avoids an allocation
+//! and a reference count, and lets a search compare them without following a pointer.
 //!
-//! **Invariant:** equality and order depend on the bytes alone, not on how they are stored.
+//! **Invariant:** equality and order depend only on the bytes, not on the representation.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -11,7 +11,7 @@ use std::ops::Deref;
 
 use bytes::Bytes;
 
-/// The most that fits, with its length, into the space of the shared variant.
+/// The largest inline string that, with its length, fits in the space of the shared variant.
 const INLINE_BYTES_MAX: usize = 38;
 
 /// An immutable byte string.
@@ -27,12 +27,12 @@ impl SmallBytes {
         Self::inline(bytes).unwrap_or_else(|| Self::Shared(Bytes::copy_from_slice(bytes)))
     }
 
-    /// Copies short bytes and shares long ones.
+    /// Copies a small string, or shares a large string.
     pub(crate) fn share(bytes: &Bytes) -> Self {
         Self::inline(bytes).unwrap_or_else(|| Self::Shared(bytes.clone()))
     }
 
-    /// The same bytes; inline ones are copied.
+    /// Converts to [`Bytes`], copying an inline string.
     pub(crate) fn to_bytes(&self) -> Bytes {
         match self {
             Self::Inline { .. } => Bytes::copy_from_slice(self),
@@ -81,7 +81,8 @@ impl PartialOrd for SmallBytes {
 }
 
 impl Ord for SmallBytes {
-    /// Two revisions always differ within 16 bytes, which compare as one number, without a call of `memcmp`.
+    /// Two revisions always differ in their first 16 bytes, which can be compared as one integer without
+    /// calling `memcmp`.
     #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         match (self.first_chunk(), other.first_chunk()) {

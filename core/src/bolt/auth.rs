@@ -1,4 +1,4 @@
-//! Users and roles as etcd stores them: the buckets `auth`, `authUsers` and `authRoles`, whose keys are names.
+//! Users and roles in etcd's storage format: the buckets `auth`, `authUsers` and `authRoles`, keyed by name.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +9,10 @@ use crate::auth::command::{Permission, PermissionKind, Secret};
 use crate::auth::{Role, User};
 use crate::types::KeyRange;
 
-/// Key in bucket `auth`: one byte, 1 if authentication is on.
+/// A key in the `auth` bucket. Its value is one byte: 1 if authentication is enabled.
 pub const ENABLED: &[u8] = b"authEnabled";
 
-/// Value in bucket `authUsers`.
+/// Encodes a value of the `authUsers` bucket.
 pub fn encode_user(name: &str, user: &User) -> Vec<u8> {
     let mut out = Vec::new();
     put_bytes(&mut out, 1, name.as_bytes());
@@ -26,7 +26,7 @@ pub fn encode_user(name: &str, user: &User) -> Vec<u8> {
     out
 }
 
-/// Value in bucket `authRoles`.
+/// Encodes a value of the `authRoles` bucket.
 pub fn encode_role(name: &str, role: &Role) -> Vec<u8> {
     let mut out = Vec::new();
     put_bytes(&mut out, 1, name.as_bytes());
@@ -45,18 +45,18 @@ pub fn encode_role(name: &str, role: &Role) -> Vec<u8> {
     out
 }
 
-/// The inverse of [`encode_user`]: the name and the user. etcd does not store since when a user has its password, so
-/// the caller says it.
+/// Decodes the output of [`encode_user`] into the name and the user. etcd does not store the revision of the
+/// last password change, so the caller supplies it as `since`.
 ///
 /// # Errors
-/// The bytes are no such message.
+/// The bytes are not a valid user message.
 pub fn decode_user(bytes: &[u8], since: u64) -> Result<(String, User), String> {
     let (mut name, mut password, mut roles, mut no_password) = (Vec::new(), Vec::new(), Vec::new(), false);
     fields(bytes, |field, value| match (field, value) {
         (1, Field::Bytes(text)) => name = text.to_vec(),
         (2, Field::Bytes(text)) => password = text.to_vec(),
         (3, Field::Bytes(text)) => roles.push(text.to_vec()),
-        // Options: their one field is the first.
+        // The options message has a single field, `no_password`.
         (4, Field::Bytes(options)) => no_password = matches!(options, [0x08, 1, ..]),
         _ => {}
     })?;
@@ -65,10 +65,10 @@ pub fn decode_user(bytes: &[u8], since: u64) -> Result<(String, User), String> {
     Ok((text(name)?, User { password, roles, since }))
 }
 
-/// The inverse of [`encode_role`]: the name and the role.
+/// Decodes the output of [`encode_role`] into the name and the role.
 ///
 /// # Errors
-/// The bytes are no such message.
+/// The bytes are not a valid role message.
 pub fn decode_role(bytes: &[u8]) -> Result<(String, Role), String> {
     let (mut name, mut rows) = (Vec::new(), Vec::new());
     fields(bytes, |field, value| match (field, value) {

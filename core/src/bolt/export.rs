@@ -1,7 +1,7 @@
-//! A view of the store as the buckets of an etcd 3.4 database, for snapshots, backups and offline exports.
+//! Presents a store view as the buckets of an etcd 3.4 database, for snapshots, backups and offline exports.
 //!
-//! Rows that the compact revision hides but physical compaction has not removed yet are exported too:
-//! the file says which compaction is scheduled and which is finished, and etcd finishes it at start.
+//! The export includes rows that are logically compacted but not yet physically removed. The file records
+//! both the scheduled and the finished compaction, so etcd completes the compaction at startup.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -20,7 +20,7 @@ use crate::mvcc::{META_COMPACTED, StoreView};
 use crate::state::{applied_position, decode_alarms};
 use crate::types::{KeyValueRef, MemberId, Revision};
 
-/// A view as etcd's rows. What is small is decoded once; the keys and leases are read at each pass.
+/// A store view as etcd rows. Small buckets are decoded once; keys and leases are read again on each pass.
 pub struct Snapshot {
     view: StoreView,
     small: BTreeMap<&'static str, BTreeMap<Vec<u8>, Vec<u8>>>,
@@ -30,7 +30,7 @@ pub struct Snapshot {
 }
 
 impl Snapshot {
-    /// All data of a view.
+    /// Prepares the export of all data in a view.
     ///
     /// # Errors
     /// A row cannot be read.
@@ -41,8 +41,9 @@ impl Snapshot {
         };
         let position = applied_position(&view)?;
         put("meta", rows::CONSISTENT_INDEX, &position.index.to_be_bytes());
-        // As 3.4 writes it: without a term, because it counts every row that it finds, and with its own cluster version,
-        // because an etcd that is older than that version refuses to start. Later ones raise it.
+        // Write what etcd 3.4 writes. There is no term, because 3.4 counts every row that it finds. The
+        // cluster version is 3.4, because etcd refuses to start with a version newer than its own; later
+        // releases raise it.
         put("cluster", rows::CLUSTER_VERSION, b"3.4.0");
         let compaction = |to| rows::revision_key(Revision::new(to, 0), false);
         if view.compact_revision() > 0 {
@@ -106,7 +107,7 @@ impl Snapshot {
         Ok(header.withheld)
     }
 
-    /// The names of the buckets, ascending.
+    /// Returns the bucket names in ascending order.
     pub fn buckets(&self) -> Vec<&'static str> {
         let mut names: Vec<_> = BUCKETS.into_iter().chain(self.v2.map(|_| v2::BUCKET)).collect();
         names.sort_unstable();
@@ -122,7 +123,7 @@ fn source(fatal: Fatal) -> WriteError {
     WriteError::Source(fatal.0)
 }
 
-/// Hands `each` the rows of a store's history as etcd has them: the key of bucket `key`, and the change.
+/// Calls `each` for every history row, with its key in etcd's `key` bucket and the change.
 fn for_each_change(
     view: &StoreView,
     mut each: impl FnMut(&[u8], KeyValueRef<'_>) -> Result<(), WriteError>,

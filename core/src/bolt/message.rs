@@ -1,15 +1,15 @@
-//! Protobuf messages field by field, for the few small ones that etcd keeps in its files.
+//! Field-by-field protobuf encoding, for the few small messages in etcd's files.
 //!
-//! As in proto3, a field that is zero is left out, and an unknown field is passed over.
+//! As in proto3, zero fields are omitted and unknown fields are skipped.
 //!
-//! Invariant: no input makes a reader panic.
+//! Invariant: decoding never panics, whatever the input.
 
 const WIRE_VARINT: u64 = 0;
 const WIRE_FIXED64: u64 = 1;
 const WIRE_BYTES: u64 = 2;
 const WIRE_FIXED32: u64 = 5;
 
-/// Appends a number without a field's tag.
+/// Appends a varint without a field tag.
 #[inline]
 pub fn put_varint(out: &mut Vec<u8>, mut n: u64) {
     while n >= 0x80 {
@@ -19,7 +19,7 @@ pub fn put_varint(out: &mut Vec<u8>, mut n: u64) {
     out.push(n.to_le_bytes()[0]);
 }
 
-/// Appends a number, unless it is 0.
+/// Appends an integer field, unless it is 0.
 pub fn put_int(out: &mut Vec<u8>, field: u64, n: i64) {
     if n != 0 {
         put_varint(out, field << 3 | WIRE_VARINT);
@@ -27,7 +27,7 @@ pub fn put_int(out: &mut Vec<u8>, field: u64, n: i64) {
     }
 }
 
-/// Appends bytes, a text or a message, unless it is empty.
+/// Appends a bytes, string or message field, unless it is empty.
 pub fn put_bytes(out: &mut Vec<u8>, field: u64, bytes: &[u8]) {
     if !bytes.is_empty() {
         put_varint(out, field << 3 | WIRE_BYTES);
@@ -36,21 +36,21 @@ pub fn put_bytes(out: &mut Vec<u8>, field: u64, bytes: &[u8]) {
     }
 }
 
-/// A field's value, as far as these messages need it.
+/// A decoded field value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Field<'a> {
-    /// A number, a truth value or the number of an enumeration.
+    /// An integer, a boolean or an enum number.
     Int(i64),
-    /// Bytes, a text or a message.
+    /// Bytes, a string or a message.
     Bytes(&'a [u8]),
-    /// A number of fixed length.
+    /// A fixed-width number, which these messages do not use.
     Other,
 }
 
-/// Hands the number and value of every field to `each`.
+/// Calls `each` with the number and value of every field.
 ///
 /// # Errors
-/// The bytes are no protobuf message.
+/// The bytes are not a valid protobuf message.
 pub fn fields<'a>(mut bytes: &'a [u8], mut each: impl FnMut(u64, Field<'a>)) -> Result<(), String> {
     while !bytes.is_empty() {
         let tag = take_varint(&mut bytes)?;

@@ -1,17 +1,16 @@
-//! etcd's snapshot file: a bbolt database, read and written as bytes.
+//! A codec for etcd's snapshot file, which is a bbolt database.
 //!
-//! `etcdctl snapshot save` receives exactly such a file from a member, and `snapshot restore` and
-//! `snapshot status` expect one, so this format is API although Cairn stores nothing in it. It is a
-//! pure codec: [`write`] turns sorted rows into pages, [`read`] turns pages into sorted rows, [`rows`]
-//! knows what etcd 3.4 keeps in which bucket.
+//! `etcdctl snapshot save` receives such a file from a member, and `snapshot restore` and `snapshot status`
+//! expect one. The format is therefore part of the API, although Cairn does not use it for its own storage.
+//! [`write`](mod@write) turns sorted rows into pages, [`read`] turns pages into sorted rows, and [`rows`]
+//! encodes the contents of etcd 3.4's buckets.
 //!
-//! The file: pages of equal size, all integers little-endian. A page starts with its id (8 bytes), flags
-//! (2), count of elements (2) and the number of pages that follow it as its overflow (4). Pages 0 and 1
-//! are the meta pages; the one with the higher transaction id and a right checksum names the root
-//! bucket's page. A bucket is a B+ tree of branch and leaf pages; the root bucket's values are the
-//! headers of the named buckets.
+//! The file consists of equally sized pages, with all integers little-endian. A page starts with its id (8
+//! bytes), flags (2), element count (2) and the number of overflow pages that follow (4). Pages 0 and 1 are
+//! meta pages; the valid meta page with the higher transaction id points to the root bucket. A bucket is a B+
+//! tree of branch and leaf pages. The root bucket's values are the headers of the named buckets.
 //!
-//! Invariant: neither direction ever holds more than one page of each level of a tree.
+//! Invariant: reading and writing hold at most one page per tree level in memory.
 
 pub mod auth;
 pub mod export;
@@ -24,16 +23,16 @@ pub mod write;
 #[cfg(test)]
 mod tests;
 
-/// The size of the pages that [`write`] makes.
+/// The page size of written files.
 pub const PAGE_SIZE: usize = 4096;
 
-/// The bytes before a page's elements.
+/// The size of a page header.
 const PAGE_HEADER: usize = 16;
-/// The bytes of one element of a branch or leaf page, without its key and value.
+/// The size of a branch or leaf element, excluding its key and value.
 const ELEMENT: usize = 16;
-/// The bytes of a bucket's header: the root page (0 when the bucket is inline) and a sequence.
+/// The size of a bucket header: the root page (0 for an inline bucket) and a sequence number.
 const BUCKET_HEADER: usize = 16;
-/// The bytes of a meta page's body that its checksum covers, and with the checksum.
+/// The size of a meta page's body without its checksum. `META` includes the checksum.
 const META_SUMMED: usize = 56;
 const META: usize = META_SUMMED + 8;
 
@@ -41,19 +40,19 @@ const FLAG_BRANCH: u16 = 0x01;
 const FLAG_LEAF: u16 = 0x02;
 const FLAG_META: u16 = 0x04;
 const FLAG_FREELIST: u16 = 0x10;
-/// A leaf element's flag: its value is a bucket's header.
+/// Marks a leaf element whose value is a bucket header.
 const FLAG_BUCKET: u32 = 0x01;
 
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
 
-/// Whether a file of this length carries the SHA-256 that `etcdctl snapshot save` puts behind the
-/// database: 32 bytes more than whole pages.
+/// Returns whether a file of this length ends with the 32-byte SHA-256 that `etcdctl snapshot save` appends
+/// to the database.
 pub fn has_checksum(len: u64) -> bool {
     len % 512 == 32
 }
 
-/// FNV-1a with 64 bits, the checksum of meta pages.
+/// Computes 64-bit FNV-1a, the checksum of meta pages.
 fn fnv1a(bytes: &[u8]) -> u64 {
     bytes
         .iter()

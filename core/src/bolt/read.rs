@@ -1,10 +1,10 @@
-//! Reads a bbolt file page by page: any bucket of the root, in ascending order of key.
+//! Reads the buckets of a bbolt file page by page, in ascending key order.
 //!
-//! The bytes come from a file that someone handed to us, so nothing in them is believed: every page's
-//! id, kind and element bounds, the order of keys and the depth of trees are checked, and an error names
-//! the page.
+//! The file is untrusted input. The reader checks every page's id, type and element bounds, the key order and
+//! the tree depth, and its errors name the page.
 //!
-//! Invariant: no input makes this panic, loop, or hold more than one page of each level.
+//! Invariant: no input causes a panic or an endless loop, or makes the reader hold more than one page per
+//! level.
 
 use bytes::Bytes;
 
@@ -13,39 +13,40 @@ use super::{
     PAGE_HEADER, VERSION, fnv1a,
 };
 
-/// More levels than any file that fits a disk can have.
+/// Deeper than any tree that fits on a disk.
 const DEPTH_MAX: usize = 32;
-/// The page sizes to look for the second meta page at, when the first one is damaged.
+/// The supported page sizes, as powers of two. If the first meta page is damaged, each size is tried to find
+/// the second.
 const PAGE_SIZES: std::ops::RangeInclusive<u32> = 9..=24;
 
-/// Why a file could not be read.
+/// An error while reading a bbolt file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// The bytes could not be had; the text is the source's.
+    /// The underlying file failed with this message.
     #[error("reading the database file: {0}")]
     Source(String),
-    /// Neither meta page can be trusted.
+    /// Neither meta page is valid.
     #[error("not a database file: {0}")]
     Meta(String),
-    /// A page contradicts the format.
+    /// A page violates the format.
     #[error("the database file is corrupt at page {page}: {reason}")]
     Page {
         /// The page's id.
         page: u64,
-        /// What is wrong with it.
+        /// The violation.
         reason: String,
     },
 }
 
 /// Random access to the bytes of a file.
 pub trait ReadAt {
-    /// Fills `out` with the bytes at `offset`; they lie within [`ReadAt::size`].
+    /// Fills `out` with the bytes at `offset`. The range is within [`ReadAt::size`].
     ///
     /// # Errors
-    /// They could not be read; the text says why.
+    /// The read failed, with this message.
     fn read_at(&self, offset: u64, out: &mut [u8]) -> Result<(), String>;
 
-    /// The length of the file, with or without a checksum behind the database.
+    /// Returns the file's length, including any trailing checksum.
     fn size(&self) -> u64;
 }
 
@@ -62,7 +63,7 @@ impl ReadAt for [u8] {
     }
 }
 
-/// An open file.
+/// An open bbolt file.
 #[derive(Debug)]
 pub struct Reader<'a, F: ReadAt + ?Sized> {
     file: &'a F,
@@ -73,10 +74,10 @@ pub struct Reader<'a, F: ReadAt + ?Sized> {
 }
 
 impl<'a, F: ReadAt + ?Sized> Reader<'a, F> {
-    /// Finds the meta page to believe.
+    /// Opens a file at its newest valid meta page.
     ///
     /// # Errors
-    /// There is none, or the file is shorter than it says.
+    /// There is no valid meta page, or the file is truncated.
     pub fn open(file: &'a F) -> Result<Self, ReadError> {
         let first = Meta::read(file, 0);
         let second = match &first {
@@ -106,15 +107,15 @@ impl<'a, F: ReadAt + ?Sized> Reader<'a, F> {
         })
     }
 
-    /// The id of the last transaction that wrote to the file.
+    /// Returns the id of the last transaction that wrote to the file.
     pub(super) fn transaction(&self) -> u64 {
         self.transaction
     }
 
-    /// The largest key of a bucket. Reads one page of each level.
+    /// Returns the largest key of a bucket, reading one page per level.
     ///
     /// # Errors
-    /// A corrupt page.
+    /// A page is corrupt.
     pub fn last_key(&self, bucket: &str) -> Result<Option<Bytes>, ReadError> {
         let root = self.bucket(bucket)?.and_then(|mut rows| rows.0.stack.pop());
         let Some((mut page, _)) = root else { return Ok(None) };
@@ -129,24 +130,24 @@ impl<'a, F: ReadAt + ?Sized> Reader<'a, F> {
         Err(ReadError::Page { page: page.id, reason: "the tree is too deep".to_owned() })
     }
 
-    /// The size of the database itself, without a checksum behind it.
+    /// Returns the size of the database, excluding any trailing checksum.
     pub fn database_size(&self) -> u64 {
         self.pages * self.page_size
     }
 
-    /// The names of the buckets.
+    /// Returns the bucket names.
     ///
     /// # Errors
-    /// A corrupt page.
+    /// A page is corrupt.
     pub fn buckets(&self) -> Result<Vec<Bytes>, ReadError> {
         let rows = self.cursor(self.page(self.root)?).with_buckets();
         rows.map(|row| row.map(|row| row.key)).collect()
     }
 
-    /// The rows of a bucket; `None` when there is no such bucket.
+    /// Returns the rows of a bucket, or `None` if the bucket does not exist.
     ///
     /// # Errors
-    /// A corrupt page on the way to it. Later ones come from the iterator, which then ends.
+    /// A page on the path to the bucket is corrupt. Later errors come from the iterator, which then ends.
     pub fn bucket(&self, name: &str) -> Result<Option<BucketRows<'_, 'a, F>>, ReadError> {
         let mut directory = self.cursor(self.page(self.root)?).with_buckets();
         let Some(row) = directory.find(|row| row.as_ref().map_or(true, |row| row.key == name.as_bytes()))
@@ -159,7 +160,7 @@ impl<'a, F: ReadAt + ?Sized> Reader<'a, F> {
             return Err(broken("an entry of the root bucket is not a bucket"));
         }
         let page = match u64_at(&row.value, 0) {
-            // An inline bucket: its only page lies in the value, with id 0.
+            // Root page 0 marks an inline bucket, whose only page is stored in the value.
             0 => Page::parse(row.page, row.value.slice(BUCKET_HEADER..))?,
             root => self.page(root)?,
         };
@@ -193,7 +194,7 @@ impl<'a, F: ReadAt + ?Sized> Reader<'a, F> {
     }
 }
 
-/// What a meta page says.
+/// The fields of a meta page.
 struct Meta {
     page_size: u64,
     root: u64,
@@ -231,7 +232,7 @@ impl Meta {
     }
 }
 
-/// A branch or leaf page; its header is checked, its elements are not yet.
+/// A branch or leaf page. Its header is validated, but its elements are validated only on access.
 #[derive(Debug)]
 struct Page {
     id: u64,
@@ -261,7 +262,7 @@ impl Page {
         Ok(Self { id, leaf, count, bytes })
     }
 
-    /// The element's key, its value (empty in a branch), and its flags or child.
+    /// Returns an element's key, its value (empty in a branch), and its flags or child page.
     fn element(&self, index: usize) -> Result<(Bytes, Bytes, u64), ReadError> {
         let at = PAGE_HEADER + index * ELEMENT;
         let word = |n: usize| u32_at(&self.bytes, at + 4 * n) as usize;
@@ -284,7 +285,7 @@ impl Page {
     }
 }
 
-/// The rows of a bucket, ascending. Ends after the first error.
+/// An iterator over a bucket's rows in ascending order. It ends after the first error.
 #[derive(Debug)]
 pub struct BucketRows<'r, 'a, F: ReadAt + ?Sized>(Cursor<'r, 'a, F>);
 
@@ -296,7 +297,7 @@ impl<F: ReadAt + ?Sized> Iterator for BucketRows<'_, '_, F> {
     }
 }
 
-/// One leaf element and the page that it is on.
+/// A leaf element and the id of its page.
 struct LeafRow {
     page: u64,
     flags: u32,
@@ -304,13 +305,14 @@ struct LeafRow {
     value: Bytes,
 }
 
-/// Walks a tree in order: the path of pages from the root, each with the next element to visit.
+/// An in-order tree traversal. `stack` is the path from the root, with the next element to visit on each
+/// page.
 #[derive(Debug)]
 struct Cursor<'r, 'a, F: ReadAt + ?Sized> {
     reader: &'r Reader<'a, F>,
     stack: Vec<(Page, usize)>,
     last: Option<Bytes>,
-    /// Whether nested buckets are expected: in the root they are all there is, elsewhere an error.
+    /// Whether nested buckets are allowed. The root contains only buckets; elsewhere they are an error.
     buckets: bool,
     done: bool,
 }
@@ -337,7 +339,7 @@ impl<F: ReadAt + ?Sized> Cursor<'_, '_, F> {
                     return fail("the tree is too deep");
                 }
                 let child = self.reader.page(tag)?;
-                // Keys that must ascend bound the walk, so a page without keys must not be on it.
+                // Strictly ascending keys guarantee that the traversal ends, so every page must have a key.
                 if child.count == 0 {
                     return fail("a child without rows");
                 }

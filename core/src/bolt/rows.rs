@@ -1,9 +1,9 @@
-//! What etcd 3.4 keeps in which bucket: the encodings of keys and values, both ways.
+//! The encodings of the keys and values in etcd 3.4's buckets.
 //!
-//! Values are protobuf messages (mvccpb.KeyValue, leasepb.Lease, etcdserverpb.AlarmMember), written by
-//! hand (`message`) because there are three small ones, and JSON for members.
+//! Members are stored as JSON. The other values are three small protobuf messages (mvccpb.KeyValue,
+//! leasepb.Lease, etcdserverpb.AlarmMember), which [`super::message`] encodes by hand.
 //!
-//! Invariant: `decode(encode(x)) == x`; no input makes a decoder panic.
+//! Invariant: `decode(encode(x)) == x`, and decoding never panics.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use super::message::{Field, fields, put_bytes, put_int};
 use crate::api::{AlarmKind, Member};
 use crate::types::{KeyValue, KeyValueRef, LeaseId, MemberId, Revision};
 
-/// Every bucket of an etcd 3.4 database, ascending. All of them must exist, even if empty.
+/// The buckets of an etcd 3.4 database, in ascending order. All of them must exist, even if empty.
 pub const BUCKETS: [&str; 10] = [
     "alarm",
     "auth",
@@ -26,32 +26,32 @@ pub const BUCKETS: [&str; 10] = [
     "meta",
 ];
 
-/// Key in bucket `cluster`: the version as text, such as `3.4.0`.
+/// Key in bucket `cluster`: the version string, such as `3.4.0`.
 pub const CLUSTER_VERSION: &[u8] = b"clusterVersion";
 /// Key in bucket `meta`: the applied index, 8 bytes big-endian.
 pub const CONSISTENT_INDEX: &[u8] = b"consistent_index";
 /// Key in bucket `meta`: the term of the applied index, 8 bytes big-endian (3.5 and later).
 pub const TERM: &[u8] = b"term";
-/// Key in bucket `meta`: the compaction that was last begun, a 17-byte revision.
+/// Key in bucket `meta`: the last scheduled compaction, a 17-byte revision.
 pub const SCHEDULED_COMPACT: &[u8] = b"scheduledCompactRev";
-/// Key in bucket `meta`: the compaction that was last finished, a 17-byte revision.
+/// Key in bucket `meta`: the last finished compaction, a 17-byte revision.
 pub const FINISHED_COMPACT: &[u8] = b"finishedCompactRev";
-/// Key in bucket `meta`: the version of the file's contents as text, such as `3.6.0` (3.6 and later).
+/// Key in bucket `meta`: the storage version string, such as `3.6.0` (3.6 and later).
 pub const STORAGE_VERSION: &[u8] = b"storageVersion";
-/// Key in bucket `auth`: the auth revision, 8 bytes big-endian; 1 when auth was never touched.
+/// Key in bucket `auth`: the auth revision, 8 bytes big-endian; 1 if auth was never used.
 pub const AUTH_REVISION: &[u8] = b"authRevision";
 /// The value of every row of bucket `members_removed`.
 pub const REMOVED: &[u8] = b"removed";
 
-/// Key in bucket `key`: main and sub revision, big-endian, with `_` between them, and a `t` behind a
-/// deletion.
+/// Encodes a key of the `key` bucket: the big-endian main and sub revisions separated by `_`, followed by `t`
+/// for a tombstone.
 pub fn revision_key(revision: Revision, tombstone: bool) -> Vec<u8> {
     let mut key = Vec::with_capacity(18);
     put_revision_key(&mut key, revision, tombstone);
     key
 }
 
-/// Appends what [`revision_key`] makes.
+/// Appends the output of [`revision_key`].
 pub fn put_revision_key(key: &mut Vec<u8>, revision: Revision, tombstone: bool) {
     key.extend_from_slice(&revision.main.to_be_bytes());
     key.push(b'_');
@@ -61,7 +61,7 @@ pub fn put_revision_key(key: &mut Vec<u8>, revision: Revision, tombstone: bool) 
     }
 }
 
-/// The inverse of [`revision_key`]; `None` when the bytes are no such key.
+/// Decodes the output of [`revision_key`]. Returns `None` if the key is malformed.
 pub fn parse_revision_key(key: &[u8]) -> Option<(Revision, bool)> {
     let (revision, mark) = key.split_at_checked(17)?;
     let tombstone = match mark {
@@ -74,14 +74,14 @@ pub fn parse_revision_key(key: &[u8]) -> Option<(Revision, bool)> {
     (revision[8] == b'_').then_some((Revision::new(main, sub), tombstone))
 }
 
-/// Value in bucket `key`. A deletion's value has the key alone: every other field zero.
+/// Encodes a value of the `key` bucket. In a tombstone, every field except the key is zero.
 pub fn encode_key_value(kv: &KeyValue) -> Vec<u8> {
     let mut out = Vec::with_capacity(kv.key.len() + kv.value.len() + 40);
     put_key_value(&mut out, kv.into());
     out
 }
 
-/// Appends what [`encode_key_value`] makes.
+/// Appends the output of [`encode_key_value`].
 pub fn put_key_value(out: &mut Vec<u8>, kv: KeyValueRef<'_>) {
     put_bytes(out, 1, kv.key);
     put_int(out, 2, kv.create_revision);
@@ -91,7 +91,7 @@ pub fn put_key_value(out: &mut Vec<u8>, kv: KeyValueRef<'_>) {
     put_int(out, 6, kv.lease);
 }
 
-/// The length of what [`encode_key_value`] makes.
+/// Returns the length of the output of [`encode_key_value`].
 pub fn key_value_len(kv: KeyValueRef<'_>) -> usize {
     let number = |number: i64| if number == 0 { 0 } else { 1 + varint_len(number as u64) };
     let bytes =
@@ -104,10 +104,10 @@ fn varint_len(number: u64) -> usize {
     (64 - (number | 1).leading_zeros() as usize).div_ceil(7)
 }
 
-/// The inverse of [`encode_key_value`]; key and value share the buffer.
+/// Decodes the output of [`encode_key_value`]. The key and value share the input buffer.
 ///
 /// # Errors
-/// The bytes are no protobuf message.
+/// The bytes are not a valid protobuf message.
 pub fn decode_key_value(bytes: &Bytes) -> Result<KeyValue, String> {
     let mut kv = KeyValue::default();
     fields(bytes, |field, value| match (field, value) {
@@ -131,12 +131,12 @@ pub struct LeaseRow {
     pub remaining: i64,
 }
 
-/// Key in bucket `lease`.
+/// Encodes a key of the `lease` bucket.
 pub fn lease_key(id: LeaseId) -> [u8; 8] {
     id.to_be_bytes()
 }
 
-/// Value in bucket `lease`.
+/// Encodes a value of the `lease` bucket.
 pub fn encode_lease(lease: LeaseRow) -> Vec<u8> {
     let mut out = Vec::new();
     put_int(&mut out, 1, lease.id);
@@ -145,10 +145,10 @@ pub fn encode_lease(lease: LeaseRow) -> Vec<u8> {
     out
 }
 
-/// The inverse of [`encode_lease`].
+/// Decodes the output of [`encode_lease`].
 ///
 /// # Errors
-/// The bytes are no protobuf message.
+/// The bytes are not a valid protobuf message.
 pub fn decode_lease(bytes: &[u8]) -> Result<LeaseRow, String> {
     let mut lease = LeaseRow::default();
     fields(bytes, |field, value| match (field, value) {
@@ -160,7 +160,7 @@ pub fn decode_lease(bytes: &[u8]) -> Result<LeaseRow, String> {
     Ok(lease)
 }
 
-/// Key in bucket `alarm`; its value is empty.
+/// Encodes a key of the `alarm` bucket, whose values are empty.
 pub fn alarm_key(member: MemberId, alarm: AlarmKind) -> Vec<u8> {
     let mut out = Vec::new();
     put_int(&mut out, 1, member.cast_signed());
@@ -168,10 +168,10 @@ pub fn alarm_key(member: MemberId, alarm: AlarmKind) -> Vec<u8> {
     out
 }
 
-/// The inverse of [`alarm_key`].
+/// Decodes the output of [`alarm_key`].
 ///
 /// # Errors
-/// The bytes are no protobuf message, or the alarm is none of the two.
+/// The bytes are not a valid protobuf message, or the alarm type is unknown.
 pub fn parse_alarm_key(key: &[u8]) -> Result<(MemberId, AlarmKind), String> {
     let (mut member, mut alarm) = (0, 0);
     fields(key, |field, value| match (field, value) {
@@ -186,18 +186,18 @@ pub fn parse_alarm_key(key: &[u8]) -> Result<(MemberId, AlarmKind), String> {
     }
 }
 
-/// Key in buckets `members` and `members_removed`: lower-case hexadecimal without leading zeros. Their
-/// order is therefore not the order of ids.
+/// Encodes a key of the `members` and `members_removed` buckets: lower-case hexadecimal without leading
+/// zeros. Key order therefore differs from id order.
 pub fn member_key(id: MemberId) -> String {
     format!("{id:x}")
 }
 
-/// The inverse of [`member_key`].
+/// Decodes the output of [`member_key`].
 pub fn parse_member_key(key: &[u8]) -> Option<MemberId> {
     MemberId::from_str_radix(std::str::from_utf8(key).ok()?, 16).ok()
 }
 
-/// A member's JSON, with etcd's names and order of fields.
+/// A member as JSON, with etcd's field names and field order.
 #[derive(Serialize, Deserialize)]
 struct MemberJson {
     id: MemberId,
@@ -211,7 +211,7 @@ struct MemberJson {
     client_urls: Vec<String>,
 }
 
-/// Value in bucket `members`.
+/// Encodes a value of the `members` bucket.
 pub fn encode_member(member: &Member) -> Vec<u8> {
     let json = MemberJson {
         id: member.id,
@@ -223,10 +223,10 @@ pub fn encode_member(member: &Member) -> Vec<u8> {
     serde_json::to_vec(&json).expect("strings and numbers always encode")
 }
 
-/// The inverse of [`encode_member`].
+/// Decodes the output of [`encode_member`].
 ///
 /// # Errors
-/// The bytes are no such JSON.
+/// The bytes are not a valid member JSON.
 pub fn decode_member(bytes: &[u8]) -> Result<Member, String> {
     let json: MemberJson = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
     Ok(Member {

@@ -36,7 +36,7 @@ pub struct Header {
 }
 
 impl Header {
-    /// The header of a file; `None` if the bucket is missing or outdated.
+    /// Reads a file's header. Returns `None` if the bucket is missing or outdated.
     ///
     /// # Errors
     /// A page is damaged, or the bucket has a newer format.
@@ -66,10 +66,10 @@ impl Header {
     }
 }
 
-/// The key and the value of the v2 table in a row after the header.
+/// Decodes a row after the header into a key and a value of the v2 table.
 ///
 /// # Errors
-/// The bytes are not such a message.
+/// The bytes are not a valid protobuf message.
 pub fn decode_row(row: &Bytes) -> Result<(Bytes, Bytes), String> {
     let (mut key, mut value) = (Bytes::new(), Bytes::new());
     fields(row, |field, content| match (field, content) {

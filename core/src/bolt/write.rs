@@ -1,12 +1,14 @@
-//! Writes a bbolt file from sorted rows, front to back, in bounded memory.
+//! Writes a bbolt file sequentially from sorted rows, in bounded memory.
 //!
-//! The meta pages come first but name the root and the number of pages, so the rows are gone through
-//! twice: [`Plan::new`] lays out the pages without keeping them, [`Plan::write`] lays them out again
-//! and emits them. A page is emitted when it is full, children before parents, so the ids of a branch's
-//! children are known when it is emitted and ids run in file order.
+//! The meta pages come first but contain the root and the page count, so writing takes two passes over the
+//! rows. [`Plan::new`] computes the layout and discards the pages; [`Plan::write`] computes it again and
+//! emits them. A page is emitted when it is full, children before parents. A branch therefore knows its
+//! children's ids when it is emitted, and page ids follow file order.
 //!
-//! Invariants: both passes come to the same layout or the second fails; every page is reachable (bbolt's
-//! own check insists); a branch page has at least two children (bbolt's rebalancing insists).
+//! Invariants:
+//! - The second pass fails unless it produces the same layout as the first.
+//! - Every page is reachable, as bbolt's consistency check requires.
+//! - A branch page has at least two children, as bbolt's rebalancing requires.
 
 use super::{
     BUCKET_HEADER, ELEMENT, FLAG_BRANCH, FLAG_BUCKET, FLAG_FREELIST, FLAG_LEAF, FLAG_META, MAGIC, META,
@@ -17,19 +19,19 @@ use super::{
 const KEY_BYTES_MAX: usize = 32_768;
 const VALUE_BYTES_MAX: usize = (1 << 31) - 2;
 
-/// The first page after the two meta pages and the empty freelist.
+/// The empty freelist follows the two meta pages, and the data follows the freelist.
 const FREELIST_PAGE: u64 = 2;
 const FIRST_PAGE: u64 = 3;
-/// The transaction id of every file that is written here.
+/// The transaction id of every written file.
 pub(super) const TRANSACTION: u64 = 2;
 
-/// Why a file could not be written.
+/// An error while writing a bbolt file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// The rows could not be read; the text is the source's.
+    /// The row source failed with this message.
     #[error("reading the rows: {0}")]
     Source(String),
-    /// The bytes were not taken; the text is the sink's.
+    /// The sink failed with this message.
     #[error("writing the file: {0}")]
     Sink(String),
     /// Rows, or buckets, are not in strictly ascending order.
@@ -37,7 +39,7 @@ pub enum WriteError {
     Order {
         /// The bucket; empty for the list of buckets itself.
         bucket: String,
-        /// The key that came too late.
+        /// The key that is out of order.
         key: Vec<u8>,
     },
     /// A key or a value that bbolt cannot hold.
@@ -50,27 +52,28 @@ pub enum WriteError {
         /// The length of the value.
         value: usize,
     },
-    /// The source gave other rows the second time.
+    /// The source returned different rows in the second pass.
     #[error("the rows changed between the two passes")]
     Changed,
 }
 
-/// Takes one row; an error must be handed on at once.
+/// Receives one row. The caller must propagate an error immediately.
 pub type EachRow<'a> = dyn FnMut(&[u8], &[u8]) -> Result<(), WriteError> + 'a;
-/// Takes a row's key and the length of its value.
+/// Receives a row's key and the length of its value.
 pub type EachLength<'a> = dyn FnMut(&[u8], usize) -> Result<(), WriteError> + 'a;
-/// Takes the next bytes of the file.
+/// Receives the next bytes of the file.
 pub type Sink<'a> = dyn FnMut(&[u8]) -> Result<(), WriteError> + 'a;
 
-/// Where the rows of a file come from: typically an immutable view of the store.
+/// The source of a file's rows, typically an immutable store view.
 pub trait Rows {
-    /// Hands every row of the bucket to `each`, keys strictly ascending; the same rows at every call.
+    /// Calls `each` for every row of the bucket, in strictly ascending key order. Every call must yield the
+    /// same rows.
     ///
     /// # Errors
-    /// What `each` returned, or [`WriteError::Source`].
+    /// The error that `each` returned, or [`WriteError::Source`].
     fn for_each(&self, bucket: &str, each: &mut EachRow<'_>) -> Result<(), WriteError>;
 
-    /// The same with the lengths of the values, which the first pass is content with.
+    /// Like [`Rows::for_each`], but passes only value lengths, which is all that the first pass needs.
     ///
     /// # Errors
     /// As [`Rows::for_each`].
@@ -79,7 +82,7 @@ pub trait Rows {
     }
 }
 
-/// The layout of a file that can be written.
+/// The computed layout of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan {
     root: u64,
@@ -87,23 +90,23 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// The first pass: lays out the buckets, whose names must ascend.
+    /// Runs the first pass, which lays out the buckets. `buckets` must be sorted.
     ///
     /// # Errors
-    /// The source failed or its rows cannot make a file.
+    /// The source failed, or its rows are unsorted or too large.
     pub fn new(buckets: &[&str], rows: &dyn Rows) -> Result<Self, WriteError> {
         Layout { next: FIRST_PAGE, sink: None }.build(buckets, rows)
     }
 
-    /// The size of the file in bytes.
+    /// Returns the size of the file in bytes.
     pub fn size(&self) -> u64 {
         self.pages * PAGE_SIZE as u64
     }
 
-    /// The second pass: emits the file in order, in pieces of whole pages.
+    /// Runs the second pass, which emits the file sequentially in whole pages.
     ///
     /// # Errors
-    /// The source or the sink failed, or the rows differ from those of the first pass.
+    /// The source or the sink failed, or the rows differ from the first pass.
     pub fn write(&self, buckets: &[&str], rows: &dyn Rows, sink: &mut Sink<'_>) -> Result<(), WriteError> {
         sink(&self.meta_page(0, TRANSACTION))?;
         sink(&self.meta_page(1, TRANSACTION - 1))?;
@@ -112,7 +115,8 @@ impl Plan {
         if written == *self { Ok(()) } else { Err(WriteError::Changed) }
     }
 
-    /// bbolt believes the meta page with the higher transaction id and writes the other one next.
+    /// Encodes a meta page. bbolt uses the meta page with the higher transaction id and overwrites the other
+    /// next.
     fn meta_page(&self, id: u64, transaction: u64) -> Vec<u8> {
         let mut page = page_header(id, FLAG_META, 0, PAGE_SIZE);
         let mut meta = Vec::with_capacity(META);
@@ -129,7 +133,7 @@ impl Plan {
     }
 }
 
-/// One pass: gives out page ids and, with a sink, emits the pages.
+/// One pass over the rows. It assigns page ids and, if it has a sink, emits the pages.
 struct Layout<'a, 'b> {
     next: u64,
     sink: Option<&'a mut Sink<'b>>,
@@ -167,7 +171,7 @@ impl Layout<'_, '_> {
     }
 }
 
-/// The right edge of a bucket's tree: the page of each level that is being filled, leaf first.
+/// The right edge of a bucket's tree: the page being filled at each level, leaf first.
 struct Tree<'a> {
     bucket: &'a str,
     levels: Vec<Node>,
@@ -224,7 +228,7 @@ impl<'a> Tree<'a> {
         }
         let branch = &mut self.levels[level];
         if branch.elements.len() >= 3 && branch.size() + ELEMENT + key.len() > PAGE_SIZE {
-            // The last child moves over to the next page, so that no page ends up with only one.
+            // Move the last child to the next page, so that no page ends up with a single child.
             let mut full = std::mem::take(branch);
             let (carried_key, carried) = full.pop();
             branch.push(&carried_key, &[], carried);
@@ -235,7 +239,7 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
-    /// Emits what is left; returns the id of the root page.
+    /// Emits the remaining pages and returns the root page's id.
     fn finish(mut self, layout: &mut Layout<'_, '_>) -> Result<u64, WriteError> {
         let mut level = 0;
         loop {
@@ -251,7 +255,7 @@ impl<'a> Tree<'a> {
     }
 }
 
-/// What is known of a row's value.
+/// A row's value, or only its length in the first pass.
 #[derive(Clone, Copy)]
 enum Value<'a> {
     Bytes(&'a [u8]),
@@ -267,12 +271,12 @@ impl Value<'_> {
     }
 }
 
-/// A page in the making: keys and values back to back in `data`.
+/// A page under construction. `data` holds the keys and values back to back.
 #[derive(Default)]
 struct Node {
     elements: Vec<Element>,
     data: Vec<u8>,
-    /// What belongs to the page but is only counted.
+    /// The size of rows that belong to the page but are only counted, not stored.
     counted_bytes: usize,
 }
 
@@ -295,7 +299,7 @@ impl Node {
         self.counted_bytes = 0;
     }
 
-    /// Counts a row of a page that is not emitted; only the first key is asked for later.
+    /// Counts a row in the first pass. Only the page's first key is needed later.
     fn count(&mut self, key: &[u8], value: usize) {
         if self.elements.is_empty() {
             self.push(key, &[], 0);
@@ -311,7 +315,7 @@ impl Node {
         self.data.extend_from_slice(value);
     }
 
-    /// Takes the last element of a branch out again.
+    /// Removes and returns the last element of a branch.
     fn pop(&mut self) -> (Vec<u8>, u64) {
         let element = self.elements.pop().expect("only a full branch is popped");
         (self.data.split_off(self.data.len() - element.key), element.tag)
@@ -328,7 +332,7 @@ impl Node {
         let mut data = PAGE_HEADER + self.elements.len() * ELEMENT;
         let small = |n: usize| u32::try_from(n).expect("rows are limited to what bbolt holds").to_le_bytes();
         for element in &self.elements {
-            // A position counts from its own element.
+            // An element's position is relative to the element itself.
             let words = if flag == FLAG_LEAF {
                 let tag = u32::try_from(element.tag).expect("flags have 32 bits").to_le_bytes();
                 [tag, small(data - at), small(element.key), small(element.value)]
@@ -345,7 +349,7 @@ impl Node {
     }
 }
 
-/// Zeroes with a page's header in front.
+/// Returns a zeroed page with its header filled in.
 fn page_header(id: u64, flag: u16, count: u16, size: usize) -> Vec<u8> {
     let overflow = u32::try_from(size / PAGE_SIZE - 1).expect("a page holds at most one large row");
     let mut page = vec![0; size];

@@ -1,7 +1,7 @@
-//! How a member without data comes to know its cluster: from `--initial-cluster`, alone
-//! or compared with the members of a running cluster.
+//! The initial membership of a member without data. It comes from `--initial-cluster`, which a joining member
+//! also checks against the running cluster.
 //!
-//! Host names are compared through a function of the caller's, because resolving them is IO.
+//! The caller supplies the function that compares URLs, because resolving host names is IO.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use super::{Cluster, cluster_id, member_id};
 use crate::api::Member;
 use crate::url::{UrlError, parse_urls};
 
-/// Why a member cannot start, in etcd's words; for the operator, not for clients.
+/// The reason why a member cannot start, in etcd's wording. Only operators see these errors.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[allow(missing_docs)]
 pub enum BootstrapError {
@@ -29,11 +29,11 @@ pub enum BootstrapError {
     Url(#[from] UrlError),
 }
 
-/// Reads `name=url,name=url`. A name that occurs again adds a URL to that member; empty items are
-/// skipped. The result is in order of name.
+/// Parses `name=url,name=url` into members sorted by name. A repeated name adds a URL to that member, and
+/// empty items are skipped.
 ///
 /// # Errors
-/// The first member (in order of name) with a URL that is not acceptable.
+/// A URL is invalid. The first such member by name is reported.
 pub fn parse_initial_cluster(text: &str) -> Result<Vec<(String, Vec<String>)>, UrlError> {
     let mut members: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for item in text.split(',').filter(|item| !item.is_empty()) {
@@ -44,11 +44,11 @@ pub fn parse_initial_cluster(text: &str) -> Result<Vec<(String, Vec<String>)>, U
 }
 
 impl Cluster {
-    /// A new cluster: every listed member is a voter and has not published itself yet, save for its
-    /// name, which the configuration gives.
+    /// Creates a new cluster in which every listed member is a voter. Members have their configured names but
+    /// no client URLs yet.
     ///
     /// # Errors
-    /// No members, a URL that two members claim or that is not acceptable.
+    /// The list is empty, or a URL is invalid or belongs to two members.
     pub fn from_initial(token: &str, initial: &[(String, Vec<String>)]) -> Result<Self, BootstrapError> {
         if initial.is_empty() {
             return Err(BootstrapError::Unset);
@@ -70,8 +70,8 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// What a joining member starts with: its own initial cluster, under the ids, names and roles of
-    /// the running cluster's members, which `same` matches by their peer URLs.
+    /// Returns the initial state of a joining member: its configured cluster with the ids, names and roles of
+    /// the `existing` members. `same` matches members by their peer URLs.
     ///
     /// # Errors
     /// The two lists do not describe the same members.
@@ -108,7 +108,7 @@ impl Cluster {
     }
 }
 
-/// The initial cluster as a flag would say it.
+/// Formats the initial cluster in flag syntax.
 fn describe(initial: &[(String, Vec<String>)]) -> String {
     let mut pairs: Vec<String> =
         initial.iter().flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}"))).collect();

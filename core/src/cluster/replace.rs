@@ -1,12 +1,12 @@
-//! The order in which one member takes the place of another, without ever endangering the quorum.
+//! The steps that replace one member with another without endangering the quorum.
 //!
-//! The next step follows from the list of members alone, so an interrupted replacement is resumed by starting it
-//! again. The new member is known by its peer URLs.
+//! The next step depends only on the member list, so an interrupted replacement resumes when it is started
+//! again. The new member is identified by its peer URLs.
 
 use crate::api::Member;
 use crate::types::MemberId;
 
-/// What is to be done next.
+/// The next step of a replacement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
     /// Add the new member as a learner.
@@ -15,13 +15,14 @@ pub enum Step {
     Promote(MemberId),
     /// Remove the old member.
     Remove,
-    /// Nothing: the old member is gone and the new one votes.
+    /// The old member is gone and the new member votes.
     Done,
 }
 
-/// The next step towards `old` being replaced by a member at `peer_urls`.
+/// Returns the next step in replacing `old` with a member at `peer_urls`.
 ///
-/// `refused` says that the old member is away and the cluster therefore takes no learner: then the old one goes first.
+/// `refused` means that the cluster rejected the learner because the old member is down. In that case the old
+/// member is removed first.
 pub fn next_step(members: &[Member], old: MemberId, peer_urls: &[String], refused: bool) -> Step {
     let is_new =
         |member: &&Member| member.id != old && member.peer_urls.iter().any(|url| peer_urls.contains(url));

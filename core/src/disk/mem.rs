@@ -1,9 +1,9 @@
-//! A [`Disk`] in memory that forgets what was not synced.
+//! An in-memory [`Disk`] that loses unsynced data in a simulated crash.
 //!
-//! Reads see every write at once, as through a kernel's cache. [`MemDisk::crash`] keeps, of what was
-//! not synced, any subset of the sectors, of the changes of length and of the changes of names. A
-//! sector is old or new, never a mixture. A sync that fails leaves the cache as it is, forgets that
-//! it differs from the disk and succeeds the next time, as ext4, XFS and Btrfs do (ATC'20).
+//! Reads see every write immediately, as through the page cache. [`MemDisk::crash`] keeps a random subset of
+//! the unsynced sectors, length changes and directory changes. Each sector is either old or new, never a
+//! mixture. A failed sync keeps the cached data but marks it clean, so the next sync succeeds without writing
+//! it, as on ext4, XFS and Btrfs (ATC'20).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use super::{Disk, DiskFile, SECTOR};
 use crate::rng::Rng;
 
-/// A directory in memory; clones are the same directory.
+/// An in-memory directory. Clones refer to the same directory.
 #[derive(Clone, Debug, Default)]
 pub struct MemDisk(Arc<Mutex<State>>);
 
@@ -31,11 +31,11 @@ struct State {
     renames: Vec<NameChange>,
     files: BTreeMap<u64, Data>,
     next_id: u64,
-    /// How many changes still succeed; `None` for all.
+    /// The number of changes that still succeed; `None` for no limit.
     changes_left: Option<u64>,
     syncs_to_fail: u64,
     syncs: u64,
-    /// Whether no file can grow.
+    /// Whether the disk is full, so that writes cannot extend a file.
     full: bool,
 }
 
@@ -79,7 +79,7 @@ impl NameChange {
 }
 
 impl State {
-    /// Every change passes here: the power may have gone.
+    /// Counts a change, and fails once the simulated power failure has happened.
     fn change(&mut self) -> io::Result<()> {
         match &mut self.changes_left {
             Some(0) => Err(io::Error::other("simulated power failure")),
@@ -136,7 +136,7 @@ impl Data {
     }
 
     fn crash(&mut self, rng: &mut Rng) {
-        // Either anything goes, or the crash came near the start or the end of the write-back.
+        // The crash comes at the start, the middle or the end of the write-back.
         let kept_of_eight = [0, 1, 4, 7, 8][rng.below(5) as usize];
         for sector in std::mem::take(&mut self.dirty) {
             if rng.chance(kept_of_eight, 8) {
@@ -151,7 +151,7 @@ impl Data {
 }
 
 impl MemDisk {
-    /// An empty directory.
+    /// Creates an empty directory.
     pub fn new() -> Self {
         Self::default()
     }
@@ -160,7 +160,7 @@ impl MemDisk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Loses what was not synced, as `rng` decides, and lets every operation succeed again.
+    /// Drops a random part of the unsynced data, and lets every operation succeed again.
     pub fn crash(&self, rng: &mut Rng) {
         let mut state = self.state();
         let mut names = std::mem::take(&mut state.names_durable);
@@ -180,34 +180,34 @@ impl MemDisk {
         state.syncs_to_fail = 0;
     }
 
-    /// Lets `changes` more writes, syncs and changes of names succeed and every later one fail, until
-    /// the next [`MemDisk::crash`].
+    /// Lets `changes` more writes, syncs and directory changes succeed. All later changes fail until the next
+    /// [`MemDisk::crash`].
     pub fn stop_after(&self, changes: u64) {
         self.state().changes_left = Some(changes);
     }
 
-    /// Makes the next `syncs` syncs of files fail.
+    /// Makes the next `syncs` file syncs fail.
     pub fn fail_syncs(&self, syncs: u64) {
         self.state().syncs_to_fail = syncs;
     }
 
-    /// Takes or gives back the space that files would grow into.
+    /// Sets whether the disk is full.
     pub fn set_full(&self, full: bool) {
         self.state().full = full;
     }
 
-    /// How many syncs of files succeeded so far.
+    /// Returns the number of successful file syncs.
     pub fn syncs(&self) -> u64 {
         self.state().syncs
     }
 
-    /// A file's bytes as a read sees them.
+    /// Returns a file's contents, including unsynced writes.
     pub fn bytes(&self, name: &str) -> Option<Vec<u8>> {
         let state = self.state();
         state.names.get(name).and_then(|id| state.files.get(id)).map(|data| data.cached.clone())
     }
 
-    /// Changes a file at rest: `change` is applied to the cache and to the disk.
+    /// Corrupts a file by applying `change` to both its cached and its durable contents.
     pub fn damage(&self, name: &str, change: impl Fn(&mut Vec<u8>)) {
         let mut state = self.state();
         if let Some(id) = state.names.get(name).copied() {
@@ -217,7 +217,7 @@ impl MemDisk {
         }
     }
 
-    /// A copy that shares nothing with this one.
+    /// Returns an independent copy of the directory.
     pub fn duplicate(&self) -> Self {
         let state = self.state();
         Self(Arc::new(Mutex::new(State {
@@ -300,7 +300,7 @@ impl DiskFile for MemFile {
             return Err(io::ErrorKind::StorageFull.into());
         }
         let allowed = state.change();
-        // The write that the power fails in has reached the cache: the crash tears it.
+        // The write during which the power fails still reaches the cache, so the crash can tear it.
         state.data(self.id).write(offset, buf);
         allowed
     }

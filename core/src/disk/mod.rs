@@ -1,12 +1,14 @@
-//! Files as the write-ahead log and the storage engine see them: a [`Disk`] is one directory of plain
-//! names, a [`DiskFile`] one open file.
+//! The file abstraction of the write-ahead log and the storage engine. A [`Disk`] is one flat directory, and
+//! a [`DiskFile`] is one open file.
 //!
-//! This is their only way out. The server implements it over `std::fs`, the simulator over a disk with
-//! faults, tests over [`MemDisk`]; neither learns which one is below it.
+//! Both components do all their IO through these traits. The server implements them with `std::fs`, the
+//! simulator with a fault-injecting disk, and tests use [`MemDisk`].
 //!
-//! What they rely on, and nothing more: data is durable once [`DiskFile::sync_data`] returned, names are
-//! durable once [`Disk::sync_dir`] returned, a rename happens wholly or not at all, and a sector of
-//! [`SECTOR`] bytes that is rewritten with the same bytes never changes.
+//! The components rely on these guarantees only:
+//! - Data is durable once [`DiskFile::sync_data`] has returned.
+//! - File names are durable once [`Disk::sync_dir`] has returned.
+//! - A rename is atomic.
+//! - Rewriting a sector of [`SECTOR`] bytes with the same contents never changes it.
 
 mod mem;
 
@@ -15,7 +17,7 @@ use std::io;
 
 pub use self::mem::{MemDisk, MemFile};
 
-/// The unit in which a disk is assumed to write: batches of the log never share one.
+/// The assumed unit of atomic disk writes. Two log batches never share a sector.
 pub const SECTOR: u64 = 512;
 
 /// One directory.
@@ -23,47 +25,47 @@ pub trait Disk: Send + Debug {
     /// A file of this directory.
     type File: DiskFile;
 
-    /// The names of every file, in any order.
+    /// Returns the names of all files, in any order.
     ///
     /// # Errors
     /// The directory cannot be read.
     fn list(&self) -> io::Result<Vec<String>>;
 
-    /// Opens an existing file to read and write it.
+    /// Opens an existing file for reading and writing.
     ///
     /// # Errors
-    /// It does not exist or cannot be opened.
+    /// The file does not exist or cannot be opened.
     fn open(&self, name: &str) -> io::Result<Self::File>;
 
-    /// Opens a new file, or an existing one after emptying it.
+    /// Creates a file, or truncates an existing file.
     ///
     /// # Errors
-    /// It cannot be created.
+    /// The file cannot be created.
     fn create(&self, name: &str) -> io::Result<Self::File>;
 
-    /// Gives a file another name; a file that had that name is gone.
+    /// Renames a file, replacing any file named `to`.
     ///
     /// # Errors
-    /// There is no `from`, or the directory cannot be written.
+    /// `from` does not exist, or the directory cannot be written.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
 
     /// Removes a file.
     ///
     /// # Errors
-    /// There is none of that name, or the directory cannot be written.
+    /// The file does not exist, or the directory cannot be written.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Makes every name that was created, changed or removed before durable.
+    /// Makes all earlier creations, renames and removals durable.
     ///
     /// # Errors
-    /// Nothing is known about which of them are durable.
+    /// Any of those changes may or may not be durable.
     fn sync_dir(&self) -> io::Result<()>;
 }
 
 /// One open file.
 #[allow(clippy::len_without_is_empty, reason = "no caller needs is_empty")]
 pub trait DiskFile: Send + Sync + Debug {
-    /// The file's length in bytes.
+    /// Returns the file's length in bytes.
     ///
     /// # Errors
     /// The file cannot be read.
@@ -75,26 +77,25 @@ pub trait DiskFile: Send + Sync + Debug {
     /// The bytes cannot be read.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize>;
 
-    /// Writes all of `buf` at `offset`; what lies between the end and `offset` becomes zeros.
+    /// Writes all of `buf` at `offset`. A gap after the old end of the file is filled with zeros.
     ///
     /// # Errors
-    /// Any part of it may have been written.
+    /// The write failed, possibly after writing part of `buf`.
     fn write_all_at(&self, offset: u64, buf: &[u8]) -> io::Result<()>;
 
-    /// Cuts the file, or extends it with zeros.
+    /// Truncates the file, or extends it with zeros.
     ///
     /// # Errors
     /// The file cannot be changed.
     fn set_len(&self, len: u64) -> io::Result<()>;
 
-    /// Makes every byte that was written before durable, and the length that is needed to read it.
+    /// Makes all earlier writes durable, including the file length needed to read them.
     ///
     /// # Errors
-    /// Nothing is known about what is durable, now or after another call that succeeds (fsync,
-    /// ATC'20): the caller must stop.
+    /// The durable state is unknown, even if a later sync succeeds (ATC'20). The caller must stop.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Whether another process has announced that it is reading the file.
+    /// Returns whether another process has announced that it is reading the file.
     fn has_external_reader(&self) -> bool {
         false
     }

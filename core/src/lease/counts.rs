@@ -1,11 +1,11 @@
-//! What happened to leases since the start of the process, for metrics.
+//! Lease counters for metrics.
 
 use super::Lease;
 
-/// Buckets of TTLs: up to 1, 2, 4, ... 2^23 seconds, and above.
+/// The number of TTL histogram buckets: up to 1, 2, 4, ... 2^23 seconds, and above.
 pub const TTL_BUCKETS: usize = 25;
 
-/// Numbers of this start; a restart or an installed snapshot brings leases without counting them.
+/// Counters since the process started. Leases loaded at startup or from a snapshot are not counted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LeaseCounts {
     /// Leases granted.
@@ -14,9 +14,9 @@ pub struct LeaseCounts {
     pub revoked: u64,
     /// Renewals on this member.
     pub renewed: u64,
-    /// The sum of the TTLs of the granted leases.
+    /// The sum of the granted TTLs.
     pub ttl_seconds: u64,
-    /// How many of these TTLs fell into each bucket.
+    /// The histogram of the granted TTLs.
     pub ttl_buckets: [u64; TTL_BUCKETS],
 }
 

@@ -1,17 +1,18 @@
-//! Leases: which exist, and when the leader must propose to revoke them.
+//! Leases and their expiry.
 //!
 //! The replicated part is a set of [`Lease`]s that only applied commands change (`grant`, `revoke`,
-//! `checkpoint`). The leader's part is when each expires; it exists between `promote` and `demote`,
-//! never leaves the member and never deletes anything: it only names leases whose revocation is to be
-//! proposed (etcd #15247: a deposed leader neither revokes nor renews).
+//! `checkpoint`). Expiry times are local to the leader and exist only between `promote` and `demote`. The
+//! [`Lessor`] never deletes an expired lease itself; it only reports the lease, so that the leader proposes
+//! its revocation. A deposed leader neither revokes nor renews (etcd #15247).
 //!
-//! Invariant: without a renewal, the remaining time of a lease never grows, across leaders too as far
-//! as checkpoints were applied (etcd PR13508); a lease that has expired never renews.
+//! Invariant: without a renewal, a lease's remaining time never grows. This also holds across leader changes,
+//! up to the last applied checkpoint (etcd PR13508). An expired lease cannot be renewed.
 //!
-//! After an outage, a lease that is about to expire stays renewable for a grace period. The grace is neither reported
-//! nor checkpointed, and a lease whose last second is checkpointed gets none, so repeated outages do not add up.
+//! After an outage, a lease that is about to expire stays renewable for a grace period. The grace is neither
+//! reported nor checkpointed, and a lease whose last second is checkpointed gets none, so repeated outages do
+//! not add up.
 //!
-//! Leases that are renewed as usual have no checkpoints, which would make each renewal an entry of the log.
+//! Regularly renewed leases are never checkpointed, because each renewal would then need a log entry.
 
 mod counts;
 #[cfg(test)]
@@ -31,34 +32,34 @@ use crate::work;
 
 pub use counts::{LeaseCounts, TTL_BUCKETS};
 
-/// The longest TTL that a client may ask for, in seconds.
+/// The maximum TTL that a client may request, in seconds.
 pub const TTL_MAX: i64 = 9_000_000_000;
 
 const FORMAT: u8 = 1;
 const SECOND: Duration = Duration::from_secs(1);
 /// Seconds for which a lease stays renewable after an outage, unless its TTL is shorter.
 pub(crate) const GRACE: i64 = 10;
-/// Checkpoints are due at multiples of so many nanoseconds.
+/// Checkpoint times are rounded up to a multiple of this many nanoseconds.
 const CHECKPOINT_GRID: u64 = 100_000_000;
 
 /// The replicated part of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// The lease's id; any number but 0, negative ones too.
+    /// The lease id: any non-zero number, including negative numbers.
     pub id: LeaseId,
     /// The granted TTL in seconds.
     pub ttl: i64,
-    /// The last checkpoint's remaining seconds; 0 if there is none since the last renewal.
+    /// The remaining seconds at the last checkpoint; 0 if there was none since the last renewal.
     pub remaining_ttl: i64,
 }
 
 impl Lease {
-    /// The key of the lease's row in [`Table::Leases`].
+    /// Returns the key of the lease's row in [`Table::Leases`].
     pub fn key(id: LeaseId) -> [u8; 8] {
         id.to_be_bytes()
     }
 
-    /// The value of the lease's row.
+    /// Encodes the value of the lease's row.
     pub fn encode(&self) -> Vec<u8> {
         let mut out = vec![FORMAT];
         out.extend_from_slice(&self.ttl.to_be_bytes());
@@ -66,20 +67,20 @@ impl Lease {
         out
     }
 
-    /// The row to store.
+    /// Returns the change that stores the lease's row.
     pub fn row(&self) -> RowChange {
         (Table::Leases, Bytes::copy_from_slice(&Self::key(self.id)), Some(self.encode().into()))
     }
 
-    /// The change that removes a lease's row.
+    /// Returns the change that deletes a lease's row.
     pub fn row_deletion(id: LeaseId) -> RowChange {
         (Table::Leases, Bytes::copy_from_slice(&Self::key(id)), None)
     }
 
-    /// The inverse of [`Lease::key`] and [`Lease::encode`].
+    /// Decodes a row written with [`Lease::key`] and [`Lease::encode`].
     ///
     /// # Errors
-    /// The row is not one that they wrote.
+    /// The row is malformed or has an unknown format.
     pub fn decode(key: &[u8], value: &[u8]) -> Result<Self, Fatal> {
         let number = |bytes: Option<&[u8]>| Some(i64::from_be_bytes(bytes?.try_into().ok()?));
         let lease = || {
@@ -98,28 +99,28 @@ impl Lease {
         }
     }
 
-    /// Seconds that the lease has left for a leader that knows nothing but the replicated part.
+    /// Returns the remaining seconds that a new leader starts from.
     pub fn left(&self) -> i64 {
         if self.remaining_ttl > 0 { self.remaining_ttl } else { self.ttl }
     }
 }
 
-/// The limits of a lessor; the defaults are etcd's numbers.
+/// The limits of a [`Lessor`]. The defaults follow etcd.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LessorOptions {
-    /// Leases that one call of [`Lessor::due`] names.
+    /// The maximum number of leases that one call of [`Lessor::due`] returns.
     pub due_max: usize,
-    /// Leases that [`Lessor::due`] names within any second.
+    /// The maximum number of leases that [`Lessor::due`] returns per second.
     pub due_per_second_max: usize,
-    /// When a lease is named again if its revocation was not applied.
+    /// The delay before a lease is reported again if its revocation was not applied.
     pub revoke_retry: Duration,
-    /// A lease that nobody renews is checkpointed so often during its TTL,
+    /// The number of checkpoints during the TTL of a lease that is not renewed.
     pub checkpoints_per_ttl: u32,
-    /// and at least this often.
+    /// The maximum interval between checkpoints of such a lease.
     pub checkpoint_interval: Duration,
-    /// Leases that one call of [`Lessor::checkpoints_due`] names.
+    /// The maximum number of leases that one call of [`Lessor::checkpoints_due`] returns.
     pub checkpoints_max: usize,
-    /// Leases whose clocks one call starts when this member has become leader.
+    /// The maximum number of lease clocks that one call starts after this member became leader.
     pub started_max: usize,
 }
 
@@ -137,58 +138,59 @@ impl Default for LessorOptions {
     }
 }
 
-/// What a renewal did.
+/// The result of a renewal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewal {
-    /// The TTL that the lease has again, in seconds.
+    /// The lease's restored TTL, in seconds.
     pub ttl: i64,
-    /// A checkpoint is in force or on its way that a later leader would count from: a checkpoint of 0
-    /// must be proposed, and applied before the client is answered.
+    /// A checkpoint is applied or in flight, and a later leader would count from it. The caller must propose
+    /// a checkpoint of 0 and apply it before responding to the client.
     pub reset_checkpoint: bool,
 }
 
 #[derive(Debug)]
 struct Entry {
     lease: Lease,
-    /// The leadership in which the clock of the lease was started. All below is of meaning in it only.
+    /// The leadership in which the lease's clock was started. The fields below are valid only in that
+    /// leadership.
     started_in: u64,
-    /// When it expires.
+    /// The expiry time.
     expiry: Time,
-    /// When it stops being renewable: the expiry, or the end of a grace period.
+    /// The time at which the lease stops being renewable: its expiry, or the end of a grace period.
     deadline: Time,
-    /// Whether this leader has neither granted nor renewed it.
+    /// Whether this leader has neither granted nor renewed the lease.
     inherited: bool,
-    /// When `due` looks at it: the deadline, later the retry.
+    /// The time at which `due` reports the lease: first the deadline, then each retry.
     due_at: Time,
     checkpoint_at: Option<Time>,
-    /// The log index of the last checkpoint that was handed out.
+    /// The log index of the last checkpoint that was proposed.
     checkpoint_index: Index,
 }
 
-/// All leases of the cluster, and on the leader their expiry.
+/// The cluster's leases and, on the leader, their expiry times.
 #[derive(Debug)]
 pub struct Lessor {
     min_ttl: i64,
     options: LessorOptions,
     primary: bool,
-    /// Counts the times that this member became or ceased to be leader.
+    /// Increases whenever this member gains or loses leadership.
     leadership: u64,
     promoted_at: Time,
     /// Whether this leadership ended an outage.
     after_outage: bool,
-    /// The first lease whose clock may not have been started since then.
+    /// The first lease whose clock may not have been started since the promotion.
     to_start: Option<LeaseId>,
     leases: BTreeMap<LeaseId, Entry>,
     due: BTreeSet<(Time, LeaseId)>,
     checkpoints: BTreeSet<(Time, LeaseId)>,
-    /// How many leases `due` named when, within the last second.
+    /// The time and size of each result of `due` in the last second, for rate limiting.
     reported: VecDeque<(Time, usize)>,
     counts: LeaseCounts,
 }
 
 impl Lessor {
-    /// A lessor without leases, not primary. etcd's minimum TTL is the election timeout times 1.5,
-    /// rounded up to a second.
+    /// Creates an empty lessor that is not primary. etcd's minimum TTL is 1.5 election timeouts, rounded up
+    /// to a second.
     pub fn new(min_ttl_seconds: i64, options: LessorOptions) -> Self {
         Self {
             min_ttl: min_ttl_seconds,
@@ -206,10 +208,10 @@ impl Lessor {
         }
     }
 
-    /// Replaces all leases by the rows of a restart or a snapshot; the lessor is not primary after.
+    /// Replaces all leases with the stored rows, after a restart or a snapshot, and demotes the lessor.
     ///
     /// # Errors
-    /// A row cannot be read.
+    /// A row cannot be decoded.
     pub fn load(&mut self, rows: impl IntoIterator<Item = (Bytes, Bytes)>) -> Result<(), Fatal> {
         self.demote();
         self.leases.clear();
@@ -223,7 +225,7 @@ impl Lessor {
         Ok(())
     }
 
-    /// An id for a grant that names none: positive and not in use.
+    /// Returns an unused positive id, for a grant that does not specify one.
     pub fn choose_id(&self, first: u64) -> LeaseId {
         let mut id = i64::try_from(first >> 1).expect("63 bits are a positive number").max(1);
         while self.leases.contains_key(&id) {
@@ -232,8 +234,8 @@ impl Lessor {
         id
     }
 
-    /// The TTL that a request for `ttl` seconds gets on this member. Proposing this one keeps the
-    /// result of `grant` the same on members that are configured differently.
+    /// Returns the TTL that this member grants for a request of `ttl` seconds. Proposing this value makes
+    /// `grant` return the same result on members with different configurations.
     pub fn granted_ttl(&self, ttl: i64) -> i64 {
         ttl.max(self.min_ttl)
     }
@@ -261,15 +263,16 @@ impl Lessor {
         Ok(lease)
     }
 
-    /// Takes over a lease of another cluster. Its time does not begin before the next [`Lessor::promote`].
+    /// Adds a lease copied from another cluster. Its clock does not start before the next
+    /// [`Lessor::promote`].
     pub fn insert(&mut self, lease: Lease) {
         self.leases.insert(lease.id, Entry::new(lease));
     }
 
-    /// Applies a revocation; the caller deletes the keys.
+    /// Applies a revocation. The caller deletes the keys.
     ///
     /// # Errors
-    /// There is no such lease.
+    /// The lease does not exist.
     pub fn revoke(&mut self, id: LeaseId) -> Result<(), Error> {
         self.unschedule(id);
         self.leases.remove(&id).ok_or(Error::LeaseNotFound)?;
@@ -277,8 +280,8 @@ impl Lessor {
         Ok(())
     }
 
-    /// Applies a checkpoint (0 clears it) and returns the lease for its row; `None` if there is no such
-    /// lease. The leader's own expiry does not change: it knows better.
+    /// Applies a checkpoint (0 clears it) and returns the lease to store, or `None` if it does not exist. The
+    /// leader keeps its own expiry time, which is more precise.
     pub fn checkpoint(&mut self, id: LeaseId, remaining: i64) -> Option<Lease> {
         self.start(id);
         let entry = self.leases.get_mut(&id)?;
@@ -287,24 +290,24 @@ impl Lessor {
         Some(entry.lease)
     }
 
-    /// Whether the lease exists.
+    /// Returns whether the lease exists.
     pub fn contains(&self, id: LeaseId) -> bool {
         self.leases.contains_key(&id)
     }
 
-    /// The lease's replicated part.
+    /// Returns the lease's replicated part.
     pub fn lease(&self, id: LeaseId) -> Option<Lease> {
         self.leases.get(&id).map(|entry| entry.lease)
     }
 
-    /// Whether this member decides about expiry.
+    /// Returns whether this member is responsible for expiry.
     pub fn is_primary(&self) -> bool {
         self.primary
     }
 
-    /// This member became leader: every lease has its checkpointed rest, or its full TTL again, from now
-    /// on. Of many leases, `due` starts the clocks in slices. That they expire at the same moment then is its
-    /// business as well: it spreads them.
+    /// Makes this member primary. From `now`, every lease has its checkpointed remainder, or else its full
+    /// TTL. If there are many leases, `due` starts their clocks in batches. Its rate limit also spreads out
+    /// leases that expire at the same moment.
     pub fn promote(&mut self, now: Time, after_outage: bool) {
         self.demote();
         self.after_outage = after_outage;
@@ -312,7 +315,7 @@ impl Lessor {
         self.start_some();
     }
 
-    /// This member is leader no more.
+    /// Ends this member's responsibility for expiry.
     pub fn demote(&mut self) {
         self.primary = false;
         self.leadership += 1;
@@ -322,9 +325,11 @@ impl Lessor {
         self.reported.clear();
     }
 
-    /// Renews a lease. `None` if it is unknown or had expired at `requested` (even if it is not revoked yet), or if
-    /// this member is not primary. The caller has confirmed its leadership first, has applied the log up to
-    /// `applied`, and has not called [`Lessor::due`] with a time after `requested`.
+    /// Renews a lease. Returns `None` if the lease is unknown, if it had expired at `requested` (even if it
+    /// is not revoked yet), or if this member is not primary.
+    ///
+    /// The caller must have confirmed its leadership and applied the log up to `applied`. It must not have
+    /// called [`Lessor::due`] with a time after `requested`.
     pub fn renew(&mut self, id: LeaseId, requested: Time, now: Time, applied: Index) -> Option<Renewal> {
         let lease = self.extend(id, requested, now)?;
         let reset_checkpoint = lease.remaining_ttl > 0 || self.leases.get(&id)?.checkpoint_index > applied;
@@ -346,14 +351,14 @@ impl Lessor {
         entry.expiry = now + seconds(lease.ttl);
         (entry.deadline, entry.due_at, entry.inherited) = (entry.expiry, entry.expiry, false);
         self.due.insert((entry.due_at, id));
-        // Clients renew after a third of the TTL. A checkpoint before that would only be taken back, which
-        // costs an entry of the log for each renewal.
+        // Clients renew after a third of the TTL. An earlier checkpoint would only have to be reset, at the
+        // cost of one log entry per renewal.
         let half = Duration::from_secs(lease.ttl.unsigned_abs() / 2);
         self.checkpoint_after(id, half.max(self.checkpoint_step(lease.ttl)), now);
         Some(lease)
     }
 
-    /// Granted and remaining seconds. Only the primary's answer moves with time.
+    /// Returns the granted and the remaining seconds. The remainder counts down only on the primary.
     pub fn time_to_live(&self, id: LeaseId, now: Time) -> Option<(i64, i64)> {
         let entry = self.leases.get(&id)?;
         let left =
@@ -361,22 +366,22 @@ impl Lessor {
         Some((entry.lease.ttl, left))
     }
 
-    /// What happened to leases since the start.
+    /// Returns the counters for metrics.
     pub fn counts(&self) -> LeaseCounts {
         self.counts
     }
 
-    /// Goes on counting where another lessor has come to.
+    /// Continues from the counters of the lessor that this one replaces.
     pub fn inherit_counts(&mut self, counts: LeaseCounts) {
         self.counts = counts;
     }
 
-    /// How many leases there are.
+    /// Returns the number of leases.
     pub fn count(&self) -> usize {
         self.leases.len()
     }
 
-    /// All leases: on the primary those that expire first come first, elsewhere by id.
+    /// Returns all lease ids, sorted by expiry on the primary and by id elsewhere.
     pub fn leases(&self) -> Vec<LeaseId> {
         work::add(self.leases.len());
         if !self.primary {
@@ -388,8 +393,8 @@ impl Lessor {
         leases.into_iter().map(|(_, id)| id).collect()
     }
 
-    /// Expired leases whose revocation is to be proposed now, in order of expiry. Each is named again
-    /// after a while if it still exists.
+    /// Returns the expired leases whose revocation should be proposed now, in order of expiry. A lease that
+    /// still exists after `revoke_retry` is returned again.
     pub fn due(&mut self, now: Time) -> Vec<LeaseId> {
         self.start_some();
         let budget = self.options.due_max.min(self.rate_left(now));
@@ -410,7 +415,7 @@ impl Lessor {
         ids
     }
 
-    /// Leases with their remaining seconds, to be proposed as a checkpoint now, in the log entry `index`.
+    /// Returns the leases, with their remaining seconds, to propose as a checkpoint in log entry `index`.
     pub fn checkpoints_due(&mut self, now: Time, index: Index) -> Vec<(LeaseId, i64)> {
         let mut out = Vec::new();
         while out.len() < self.options.checkpoints_max
@@ -422,7 +427,8 @@ impl Lessor {
             entry.checkpoint_at = None;
             let left = entry.expiry.since(now);
             if entry.deadline > now {
-                // Rounded up: a later leader must not revoke what this one promised.
+                // Round up, so that a later leader does not revoke the lease earlier than this leader
+                // promised.
                 let left = whole_seconds(left + SECOND - Duration::from_nanos(1)).max(1);
                 entry.checkpoint_index = index;
                 out.push((id, left));
@@ -432,7 +438,7 @@ impl Lessor {
         out
     }
 
-    /// When `due` or `checkpoints_due` has something to say.
+    /// Returns the next time at which `due` or `checkpoints_due` has work.
     pub fn next_deadline(&self) -> Option<Time> {
         if self.to_start.is_some() {
             return Some(Time(0));
@@ -447,7 +453,7 @@ impl Lessor {
         due.into_iter().chain(checkpoint).min()
     }
 
-    /// Checks what must hold between calls.
+    /// Asserts the invariants that hold between calls.
     pub fn invariants(&self) {
         let mut started = 0;
         let mut checkpoints = 0;
@@ -487,12 +493,12 @@ impl Lessor {
         self.primary && entry.started_in == self.leadership
     }
 
-    /// When a lease expires by the clock of this leader, started or not.
+    /// Returns a lease's expiry time on this leader, whether or not its clock has started.
     fn expiry(&self, entry: &Entry) -> Time {
         if self.has_started(entry) { entry.expiry } else { self.promoted_at + seconds(entry.lease.left()) }
     }
 
-    /// Starts the clock of a lease that `start_some` has not come to.
+    /// Starts the clock of a lease that `start_some` has not reached yet.
     fn start(&mut self, id: LeaseId) {
         if self.to_start.is_some()
             && let Some(entry) = self.leases.get(&id)
@@ -503,7 +509,7 @@ impl Lessor {
         }
     }
 
-    /// Starts the clocks of the next leases after a promotion.
+    /// Starts the next batch of lease clocks after a promotion.
     fn start_some(&mut self) {
         let Some(from) = self.to_start else { return };
         let mut ids: Vec<LeaseId> =
@@ -515,7 +521,7 @@ impl Lessor {
         self.to_start = rest;
     }
 
-    /// Starts the clock of a lease for this leadership; it expires after `seconds`.
+    /// Starts a lease's clock for this leadership, to expire after `seconds`.
     fn start_clock(&mut self, id: LeaseId, seconds: i64, now: Time, inherited: bool) {
         work::add(10);
         let entry = self.leases.get_mut(&id).expect("only existing leases have a clock");
@@ -533,14 +539,15 @@ impl Lessor {
         let entry = self.leases.get(&id).expect("only existing leases have a clock");
         let mut step = self.checkpoint_step(entry.lease.ttl);
         if entry.inherited {
-            // The steps double from the shortest one, so that a short leadership counts against the lease too.
+            // Start with the shortest interval and double it, so that even a short leadership counts against
+            // the lease.
             step = step.min(now.since(self.promoted_at).max(self.checkpoint_step(0)));
         }
         self.checkpoint_after(id, step, now);
     }
 
-    /// The time between two checkpoints of a lease. Of very many leases each has fewer, so that all together
-    /// write no more than `checkpoints_max` rows a second.
+    /// Returns the interval between two checkpoints of a lease. With very many leases the interval grows, so
+    /// that checkpoints write at most `checkpoints_max` rows per second.
     fn checkpoint_step(&self, ttl: i64) -> Duration {
         let share = ttl.unsigned_abs() / u64::from(self.options.checkpoints_per_ttl.max(1));
         let load_step = self.leases.len() / self.options.checkpoints_max.max(1);
@@ -548,8 +555,8 @@ impl Lessor {
         step.min(self.options.checkpoint_interval.max(Duration::from_secs(load_step as u64)))
     }
 
-    /// Checkpoints a lease about `wait` from now, when whole seconds are left, because checkpoints count those.
-    /// Leases that are due at almost the same time share an entry of the log.
+    /// Schedules a checkpoint about `wait` from now, at a moment when a whole number of seconds remains,
+    /// because checkpoints store seconds. Leases that are due at almost the same time share a log entry.
     fn checkpoint_after(&mut self, id: LeaseId, wait: Duration, now: Time) {
         let entry = self.leases.get_mut(&id).expect("only existing leases have a clock");
         if let Some(at) = entry.checkpoint_at.take() {

@@ -1,17 +1,17 @@
-//! Nodes that were read lately.
+//! A cache of recently read nodes.
 //!
-//! Each block belongs to one of many small sets, which have a lock each and forget what was used least.
-//! Branches stay longer than leaves: each read passes by some of them, and they are a hundredth of a tree. A
-//! leaf is taken in when it is read for the second time within a while, so that reads all over a large tree,
-//! and a scan of it, leave what is used often where it is.
+//! Each block maps to one of many small sets. A set has its own lock and evicts its least frequently used
+//! entry. Branches stay longer than leaves, because every read passes through some of them and they make up
+//! only a hundredth of a tree. A leaf is admitted only on its second recent read, so random reads and scans
+//! of a large tree do not evict hot entries.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::node::{BLOCK, Node};
 
-/// Blocks that a set may hold.
+/// The capacity of a set, in blocks.
 const SET_BLOCKS: usize = 16;
-/// How often a node may have been used to be taken for one that is used more.
+/// The cap on a node's use count.
 const LEAF_USES_MAX: u8 = 3;
 const BRANCH_USES_MAX: u8 = 15;
 
@@ -26,9 +26,9 @@ struct Set {
     /// The block of each entry.
     blocks: [u32; SET_BLOCKS],
     entries: Vec<Entry>,
-    /// How many blocks the entries take.
+    /// The number of blocks that the entries occupy.
     size: usize,
-    /// Leaves that were read and not taken in, the next to be forgotten at `oldest`.
+    /// A ring of leaves that were read but not admitted. `oldest` is the next slot to overwrite.
     seen: [u32; SET_BLOCKS],
     oldest: usize,
 }
@@ -53,7 +53,7 @@ impl Set {
         self.size -= gone.node.blocks();
     }
 
-    /// Forgets the entry that was used least; all others have been used less by as much.
+    /// Evicts the least used entry, and ages the others by subtracting its use count.
     fn evict_one(&mut self) {
         let least = self.entries.iter().enumerate().min_by_key(|(_, entry)| entry.uses);
         if let Some((at, uses)) = least.map(|(at, entry)| (at, entry.uses)) {
@@ -62,7 +62,7 @@ impl Set {
         }
     }
 
-    /// Whether the leaf was seen lately; it is from now on.
+    /// Returns whether the leaf was read recently, and records this read.
     fn has_seen(&mut self, block: u32) -> bool {
         if self.seen.contains(&block) {
             return true;
@@ -78,14 +78,14 @@ impl Cache {
         Self { sets: (0..bytes / (SET_BLOCKS * BLOCK)).map(|_| Mutex::default()).collect() }
     }
 
-    /// The block's set; none without a cache.
+    /// Locks the block's set. Returns `None` if the cache is disabled.
     fn set(&self, block: u32) -> Option<MutexGuard<'_, Set>> {
         let spread = u64::from(block.wrapping_mul(0x9e37_79b1));
         let set = self.sets.get(((spread * self.sets.len() as u64) >> 32) as usize)?;
         Some(set.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Shows the node in this block, if it is here.
+    /// Calls `inspect` with the cached node of this block. On a miss, returns `inspect` unused.
     pub(super) fn with<T>(
         &self,
         block: u32,
@@ -98,7 +98,7 @@ impl Cache {
         Ok(inspect(&entry.node))
     }
 
-    /// Takes a node in that was read, if it seems to be worth it.
+    /// Admits a node that was just read, if it seems worth caching.
     pub(super) fn insert(&self, block: u32, node: &Node) {
         let Some(mut set) = self.set(block) else { return };
         let size = node.blocks();
@@ -115,7 +115,7 @@ impl Cache {
         set.entries.push(Entry { uses, node: node.clone() });
     }
 
-    /// The block is about to hold something else.
+    /// Drops the entry for a block that is about to be reused.
     pub(super) fn remove(&self, block: u32) {
         let Some(mut set) = self.set(block) else { return };
         if let Some(at) = set.find(block) {

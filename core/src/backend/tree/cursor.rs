@@ -1,4 +1,4 @@
-//! Reading a tree: one row, or the leaves from a key on.
+//! Tree reads: point lookups and leaf-by-leaf scans.
 
 use std::io;
 use std::ops::Bound;
@@ -7,7 +7,7 @@ use super::node::Node;
 use super::pages::{Pages, check_level, invalid};
 use super::read_ahead::ReadAhead;
 
-/// Shows the leaf in which a key is, if it is anywhere.
+/// Calls `inspect` with the leaf that would contain `key`.
 pub(super) fn with_leaf<T>(
     pages: &Pages,
     root: &Node,
@@ -25,12 +25,12 @@ pub(super) fn with_leaf<T>(
     pages.with(at, |node| check_level(at, node.level(), 0).map(|()| inspect(node)))?
 }
 
-/// A place in a tree.
+/// A position in a tree.
 pub(super) struct Cursor<'a> {
     pages: &'a Pages,
-    /// The branches above the next leaf, each with the child to go to next.
+    /// The branches above the next leaf, each with the index of the next child to visit.
     above: Vec<(Node, usize)>,
-    /// The leaf that is next, and its first row that is.
+    /// The leaf where the scan starts, with the index of its first row in the range.
     next: Option<(Node, usize)>,
     /// The last leaf that the scan moved to. Leaves must ascend, or shared subtrees could make a scan endless.
     previous: Option<Node>,
@@ -38,7 +38,7 @@ pub(super) struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    /// Before the first row that is not below `start`.
+    /// Creates a cursor positioned before the first row in the range that begins at `start`.
     pub(super) fn new(pages: &'a Pages, root: Option<&Node>, start: Bound<&[u8]>) -> io::Result<Self> {
         let mut cursor =
             Self { pages, above: Vec::new(), next: None, previous: None, ahead: ReadAhead::default() };
@@ -60,7 +60,7 @@ impl<'a> Cursor<'a> {
         Ok(cursor)
     }
 
-    /// The next leaf, and its first row that belongs to the range.
+    /// Returns the next leaf and the index of its first row in the range.
     pub(super) fn leaf(&mut self) -> io::Result<Option<(Node, usize)>> {
         if let Some((leaf, at)) = self.next.take()
             && at < leaf.len()

@@ -1,4 +1,4 @@
-//! One open file: its last commit, and how the next one becomes it.
+//! An open database file and its commit protocol.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,32 +14,34 @@ use super::{TreeOptions, lock};
 use crate::backend::{Batch, Size};
 use crate::disk::DiskFile;
 
-/// The last commit, and the earlier ones that are still read.
+/// The last commit, and the earlier commits that views still read.
 #[derive(Debug)]
 pub(super) struct Committed {
     pub(super) head: Head,
-    /// The blocks that it needs.
+    /// The blocks that the last commit references.
     needs: Arc<Space>,
-    /// The views of a commit, by its number: how many there are, and what they need.
+    /// For each commit number with open views: the number of views and the blocks that they reference.
     views: BTreeMap<u64, (usize, Arc<Space>)>,
 }
 
-/// What only commits need.
+/// The state that only commits use.
 #[derive(Debug)]
 struct Writer {
     space: Space,
-    /// What a commit has given up, with its number, and some view of an earlier one may need.
+    /// Extents released by a commit, with that commit's number. A view of an earlier commit may still need
+    /// them.
     freed: Vec<(u64, Extent)>,
-    /// The blocks that were in use when another process began to read the file. They are not reused until it is done.
+    /// The blocks that were in use when another process started reading the file. They are not reused until
+    /// it finishes.
     external: Option<Space>,
-    /// Whether both heads of the file lead to this state or to what came from it. A newer head that could not
-    /// be read when the file was opened must not come back once its blocks are written over.
+    /// Whether both heads point to this state or a successor. A newer head that was unreadable at open must
+    /// be overwritten before its blocks are reused, in case it becomes readable again.
     sealed: bool,
-    /// Set while a head is being written. If that fails nobody can know which commit the file holds.
+    /// Set while a head is being written. If that write fails, it is unknown which commit the file holds.
     in_doubt: bool,
 }
 
-/// An open file.
+/// An open database file.
 #[derive(Debug)]
 pub(super) struct Database {
     pub(super) pages: Pages,
@@ -48,19 +50,19 @@ pub(super) struct Database {
     writer: Mutex<Writer>,
     blocks: AtomicU64,
     blocks_in_use: AtomicU64,
-    /// What was wrong with one of the heads when the file was opened.
+    /// The error of a head that was damaged when the file was opened.
     pub(super) damaged_head: Option<String>,
 }
 
 impl Database {
     pub(super) fn open(file: Box<dyn DiskFile>, options: TreeOptions) -> io::Result<Self> {
         let len = file.len()?;
-        // Not by what is read: a read that goes wrong must not make a database a new one.
+        // Decide by length, not by content: a bad read must not turn an existing database into an empty one.
         if len == 0 {
             file.set_len(u64::from(HEADS) * BLOCK as u64)?;
             let head = Head { number: 1, blocks: HEADS, ..Head::default() };
             let database = Self::new(Pages::new(file, options.cache_bytes), options, head, None)?;
-            // The other head follows before anything is committed.
+            // The second head is written before the first commit.
             database.write_head(&mut lock(&database.writer), &head)?;
             return Ok(database);
         }
@@ -73,12 +75,14 @@ impl Database {
         let pages = Pages::new(file, options.cache_bytes);
         let intact = damaged_head.is_none();
         let database = Self::new(pages, options, head, damaged_head)?;
-        // The process before this one may have ended between its write and its sync, and a kernel that
-        // failed to write a sector may call it clean (ATC'20). Whoever sees this commit acts on it.
+        // The previous process may have died between its write and its sync, and after a failed write the
+        // kernel may mark the sector clean (ATC'20). Callers will act on this commit, so make it durable
+        // first.
         database.write_head(&mut lock(&database.writer), &head)?;
         if intact {
-            // A commit that was interrupted may have written over what the older head leads to. A head that
-            // cannot be read stays until something is committed: it may be the newer one, and come back.
+            // An interrupted commit may have overwritten blocks that the older head references. An unreadable
+            // head is left alone until the next commit, because it may be the newer head and become readable
+            // again.
             database.seal()?;
         }
         Ok(database)
@@ -138,7 +142,7 @@ impl Database {
         Size { total: bytes(&self.blocks), in_use: bytes(&self.blocks_in_use) }
     }
 
-    /// The last commit, whose blocks are kept until [`Database::release`].
+    /// Returns the last commit and protects its blocks until [`Database::release`].
     pub(super) fn pin(&self) -> Head {
         let mut committed = lock(&self.committed);
         let Committed { head, needs, views } = &mut *committed;
@@ -168,7 +172,7 @@ impl Database {
         Ok(())
     }
 
-    /// Makes the last commit the one before the last as well.
+    /// Writes the last commit to the other head as well.
     pub(super) fn seal(&self) -> io::Result<()> {
         self.write_second_head(&mut lock(&self.writer))
     }
@@ -195,9 +199,9 @@ impl Database {
         if batch.changes.iter().any(|(table, ..)| table.requires_new_format())
             && !lock(&self.committed).head.all_tables
         {
-            // A version that lacks these tables must find no head that it can read, whichever one is lost.
+            // A release that lacks these tables must not find a readable head, even if either head is lost.
             lock(&self.committed).head.all_tables = true;
-            // This commit replaces the other one.
+            // This writes one head in the new format, and the commit below replaces the other.
             self.write_second_head(&mut writer)?;
         }
         let (last, views) = {
@@ -220,8 +224,8 @@ impl Database {
         let (head, released, needs) = match self.write(space, last, batch, freed) {
             Ok(written) => written,
             Err(error) => {
-                // Nothing that is in use was touched. If there was no room for the file to grow there may be
-                // some within it.
+                // No block in use was touched. If the file could not grow, there may still be free blocks
+                // inside it.
                 *space = before;
                 space.reset_cursor();
                 return Err(error);
@@ -236,7 +240,7 @@ impl Database {
         Ok(())
     }
 
-    /// Writes all of a commit but its head. Also returns what it has given up, and what it needs.
+    /// Writes a commit except for its head. Returns the head, the released extents and the referenced blocks.
     fn write(
         &self,
         space: &mut Space,

@@ -1,9 +1,8 @@
-//! Writing: the sorted changes of a commit go through each tree once.
+//! Tree writes: a commit applies its sorted changes to each tree in a single pass.
 //!
-//! Nothing is overwritten. A node with changes below it is written elsewhere, once however many changes
-//! there are, and its old blocks are free as soon as the commit is durable and no view needs them. Nodes
-//! that are written again side by side share their rows anew, and take the next one in if they have become
-//! few.
+//! Nothing is overwritten in place. A node with changes below it is written to new blocks, once per commit.
+//! Its old blocks become free when the commit is durable and no view needs them. Adjacent rewritten nodes
+//! form a *run* whose rows are redistributed, and an underfull run absorbs its next sibling.
 
 use std::io;
 use std::ops::Range;
@@ -15,14 +14,14 @@ use super::pages::{Pages, check_level, invalid};
 use super::space::{Extent, Space};
 use crate::backend::Table;
 
-/// A row of one table, or its deletion.
+/// A new row, or a deletion if the value is `None`.
 pub(super) type Change = (Table, Bytes, Option<Bytes>);
 
-/// How much is written at once, if it lies together.
+/// Contiguous blocks are buffered up to this size before they are written.
 const WRITE_BYTES: usize = 64 << 10;
-/// Below it, nodes take the next one in.
+/// A run smaller than this absorbs its next sibling.
 const SMALL_BYTES: usize = BLOCK / 3;
-/// How much is held of nodes that are written again side by side.
+/// A run is written out when it reaches this size.
 const RUN_BYTES_MAX: usize = 1 << 20;
 
 /// A commit that is being written.
@@ -30,35 +29,35 @@ pub(super) struct Edit<'a> {
     pages: &'a Pages,
     space: &'a mut Space,
     pause: fn(),
-    /// What the last commit has and this one has not.
+    /// The extents that the last commit references and this commit does not.
     pub(super) freed: Vec<Extent>,
-    /// Blocks that are on their way into the file, from this one on.
+    /// Contiguous blocks waiting to be written, starting at block `out_first`.
     out: Vec<u8>,
     out_first: u32,
 }
 
-/// Rows that lie side by side in a leaf to be written.
+/// Consecutive rows of a leaf that is about to be written.
 #[derive(Clone)]
 enum Piece {
-    /// Of one of the run's old leaves.
+    /// Rows from one of the run's old leaves.
     Old { leaf: usize, rows: Range<usize> },
-    /// One of the changes.
+    /// The change with this index.
     New(usize),
 }
 
-/// What takes the place of some nodes that lie side by side.
+/// The new contents of a sequence of adjacent nodes.
 struct Run<'c> {
-    /// The least key that can be in it.
+    /// The lower bound of the run's keys.
     from: Bytes,
-    /// All changes of the table.
+    /// All of the table's changes.
     changes: &'c [Change],
     old: Vec<Node>,
-    /// Of leaves: their rows, and how many there are.
+    /// For leaves: the rows, and their count in `rows`.
     pieces: Vec<Piece>,
     rows: usize,
-    /// Of branches: their children.
+    /// For branches: the children.
     children: Vec<Child>,
-    /// Of rows or children.
+    /// The total size of the rows or children.
     bytes: usize,
 }
 
@@ -83,7 +82,7 @@ impl<'c> Run<'c> {
         !self.is_empty() && self.bytes < SMALL_BYTES
     }
 
-    /// Adds rows of the next old leaf.
+    /// Adds unchanged rows from the old leaf that is being merged.
     fn keep(&mut self, leaf: &Node, rows: Range<usize>) {
         if !rows.is_empty() {
             self.rows += rows.len();
@@ -92,7 +91,7 @@ impl<'c> Run<'c> {
         }
     }
 
-    /// Adds the rows of a leaf with some of the changes.
+    /// Adds the rows of a leaf, merged with the given changes.
     fn merge(&mut self, leaf: Option<Node>, changes: Range<usize>) {
         let (mut next, before) = (0, self.pieces.len());
         for number in changes {
@@ -116,7 +115,7 @@ impl<'c> Run<'c> {
         }
     }
 
-    /// What each row takes in a leaf, its slot not counted.
+    /// Returns the size of each row in a leaf, excluding its slot.
     fn lens(&self) -> Vec<usize> {
         let mut lens = Vec::with_capacity(self.rows);
         for piece in &self.pieces {
@@ -134,7 +133,7 @@ impl<'c> Run<'c> {
         lens
     }
 
-    /// The next `rows` of the run's rows; `next` are those that were not taken yet.
+    /// Takes `rows` rows from `next`, the run's remaining pieces in reverse order.
     fn take(next: &mut Vec<Piece>, mut rows: usize) -> Vec<Piece> {
         let mut taken = Vec::new();
         while rows > 0 {
@@ -174,7 +173,7 @@ impl<'a> Edit<'a> {
         Self { pages, space, pause, freed: Vec::new(), out: Vec::new(), out_first: 0 }
     }
 
-    /// Applies a table's changes, which ascend by key, to its tree; returns the new root.
+    /// Applies a table's changes, sorted by key, to its tree and returns the new root.
     pub(super) fn update(
         &mut self,
         root: Option<Pointer>,
@@ -190,7 +189,7 @@ impl<'a> Edit<'a> {
                 level = self.add(&mut run, from, None, 0..changes.len(), dense)?;
             }
         }
-        // A branch with one child is of no use at the top.
+        // A root with a single child is replaced by that child.
         if let [only] = &run.children[..] {
             return Ok(Some(only.at));
         }
@@ -204,7 +203,8 @@ impl<'a> Edit<'a> {
         Ok(nodes.pop().map(|root| root.at))
     }
 
-    /// Adds what becomes of a node to the run; returns the node's level, which is `expected` below the root.
+    /// Adds a node's updated contents to the run and returns the node's level. `expected` is `None` only for
+    /// the root.
     fn add(
         &mut self,
         run: &mut Run<'_>,
@@ -231,7 +231,7 @@ impl<'a> Edit<'a> {
         Ok(level)
     }
 
-    /// What a branch's children become.
+    /// Applies changes to a branch's children and returns the new children.
     fn update_children(
         &mut self,
         branch: &Node,
@@ -275,14 +275,14 @@ impl<'a> Edit<'a> {
             }
         }
         self.finish(&mut run, level, dense, &mut nodes)?;
-        // Keys below those that were deleted are looked for here all the same.
+        // The first child keeps the branch's lower bound, even if its first keys were deleted.
         if let Some(first) = nodes.first_mut() {
             first.from = from;
         }
         Ok(nodes)
     }
 
-    /// Writes the run as nodes of this level, and empties it.
+    /// Writes the run as nodes of this level and resets it.
     fn finish(
         &mut self,
         run: &mut Run<'_>,
@@ -368,7 +368,7 @@ impl<'a> Edit<'a> {
         Ok(Pointer { block, blocks, sum })
     }
 
-    /// Blocks of zeros to write into; they go into the file with those around them.
+    /// Allocates blocks and returns a zeroed buffer for them. Contiguous blocks are written together.
     pub(super) fn allocate(&mut self, blocks: u32) -> io::Result<(u32, &mut [u8])> {
         let first = match self.space.allocate(blocks) {
             Some(first) => first,
@@ -390,8 +390,8 @@ impl<'a> Edit<'a> {
         Ok((first, &mut self.out[start..]))
     }
 
-    /// Writes the map of what this commit needs, and returns it too: all that is in use but for `waiting`, which
-    /// only views of earlier commits need.
+    /// Writes and returns the bitmap of the blocks that this commit references. It excludes `waiting`, the
+    /// extents that only views of earlier commits need.
     pub(super) fn write_map<'e>(
         &'e mut self,
         waiting: impl Iterator<Item = &'e Extent>,
@@ -411,7 +411,7 @@ impl<'a> Edit<'a> {
         Ok((Pointer { block, blocks, sum: crc32fast::hash(map) }, needs))
     }
 
-    /// Hands all that was written to the file.
+    /// Writes the buffered blocks to the file.
     pub(super) fn write_out(&mut self) -> io::Result<()> {
         if !self.out.is_empty() {
             self.pages.file.write_all_at(u64::from(self.out_first) * BLOCK as u64, &self.out)?;

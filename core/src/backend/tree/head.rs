@@ -1,9 +1,9 @@
-//! The file's head: where the trees of the last commit begin.
+//! The file's head (superblock), which points to the roots of a commit.
 //!
-//! There are two, in the first and in the second block, and commits write them in turn. So the one before the
-//! last stays whole until the last one is durable, whatever becomes of it. Each has two copies in its block, in
-//! sectors of their own. If both are lost that is as good as a commit that never came: the log has what was in
-//! it, or the start says that it has not.
+//! Blocks 0 and 1 each hold a head, and commits alternate between them. The previous head therefore stays
+//! intact until the new head is durable. Each block stores two copies of its head in separate sectors. Losing
+//! both copies is equivalent to a commit that never happened: either the log still has its entries, or
+//! startup reports that they are missing.
 
 use std::io;
 
@@ -12,16 +12,17 @@ use super::pages::read_exact;
 use crate::backend::Table;
 use crate::disk::{DiskFile, SECTOR};
 
-/// What a file of ours begins with.
+/// The first bytes of a database file.
 const MAGIC: [u8; 8] = *b"CAIRN-DB";
-/// The layout of a file without rows in tables that are new ([`Table::requires_new_format`]): commit `2c6059b` reads it.
+/// The format of a file with no rows in newer tables ([`Table::requires_new_format`]). Release 0.1.0 can read
+/// it.
 const FORMAT_BASE: u32 = 2;
-/// The same layout for all tables.
+/// The same layout, with all tables allowed.
 const FORMAT_ALL_TABLES: u32 = 3;
-/// Blocks that the two of them take.
+/// The number of blocks that the heads occupy.
 pub(super) const HEADS: u32 = 2;
 const LEN: usize = SECTOR as usize;
-/// Where the copies begin in the block.
+/// The offsets of the two copies within the block.
 const COPIES: [usize; 2] = [0, BLOCK / 2];
 const NUMBER: usize = 12;
 const BLOCKS: usize = 20;
@@ -29,26 +30,26 @@ const MAP: usize = 24;
 const ROOTS: usize = MAP + Pointer::LEN;
 const SUM: usize = LEN - 4;
 
-/// A commit.
+/// The description of one commit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Head {
-    /// Commits are numbered.
+    /// The commit's sequence number.
     pub(super) number: u64,
-    /// The file's length.
+    /// The file's length in blocks.
     pub(super) blocks: u32,
-    /// Whether there may be rows in new tables; true for good, once it is.
+    /// Whether newer tables may have rows. Once set, it stays set.
     pub(super) all_tables: bool,
-    /// The bits of [`super::space::Space`].
+    /// The location of the [`super::space::Space`] bitmap.
     pub(super) map: Option<Pointer>,
     pub(super) roots: [Option<Pointer>; Table::ALL.len()],
 }
 
 fn pointer(bytes: &[u8], at: usize) -> Option<Pointer> {
-    // No node is where the heads are.
+    // Nodes never occupy the head blocks, so such a pointer means "none".
     Some(Pointer::from_bytes(&bytes[at..at + Pointer::LEN])).filter(|pointer| pointer.block >= HEADS)
 }
 
-/// Whether a file has this engine's format, even if the file is damaged.
+/// Returns whether a file has this engine's format, even if the file is damaged.
 pub fn is_database(file: &dyn DiskFile) -> bool {
     COPIES.into_iter().flat_map(|copy| [copy, BLOCK + copy]).any(|offset| {
         let mut magic = [0; MAGIC.len()];
@@ -57,8 +58,8 @@ pub fn is_database(file: &dyn DiskFile) -> bool {
 }
 
 impl Head {
-    /// The last commit of a file, and what is wrong with the other head if that is lost. It may have been the
-    /// newer one.
+    /// Returns the newest readable head, and the other head's error if it is unreadable. The unreadable head
+    /// may have been the newer of the two.
     pub(super) fn find(file: &dyn DiskFile) -> io::Result<(Self, Option<String>)> {
         match [Self::read_slot(file, 0), Self::read_slot(file, BLOCK)] {
             [Ok(first), Ok(second)] => Ok((if first.number > second.number { first } else { second }, None)),
@@ -67,7 +68,7 @@ impl Head {
         }
     }
 
-    /// The newer copy of the head in the block at `start`: a crash may have come between them.
+    /// Returns the newer copy of the head in the block at `start`. The copies can differ after a crash.
     fn read_slot(file: &dyn DiskFile, start: usize) -> io::Result<Self> {
         let [first, second] = COPIES.map(|copy| {
             let (offset, mut sector) = ((start + copy) as u64, [0; LEN]);
@@ -87,7 +88,7 @@ impl Head {
         }
     }
 
-    /// Where its block begins.
+    /// Returns the file offset of this head's block.
     pub(super) fn offset(&self) -> u64 {
         self.number % u64::from(HEADS) * BLOCK as u64
     }
@@ -115,7 +116,7 @@ impl Head {
         bytes
     }
 
-    /// The head in the sector at `offset`, or what is wrong with it.
+    /// Decodes the sector that was read at `offset`, or describes what is wrong with it.
     fn from_bytes(bytes: &[u8; LEN], offset: u64) -> Result<Self, String> {
         if bytes[..8] != MAGIC {
             return Err(format!(

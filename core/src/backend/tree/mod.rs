@@ -1,13 +1,15 @@
-//! The storage engine: a copy-on-write B+ tree for each table, in one file that the driver opens.
+//! The storage engine: one copy-on-write B+ tree per table, all in a single file that the driver opens.
 //!
-//! It is made for what the store does: one writer commits large sorted batches, and everybody else reads
-//! views of a commit. A commit goes through each tree once ([`edit`]), writes the new nodes where nothing
-//! lies that anybody needs ([`space`]), syncs them, and then makes them the state by writing one block
-//! ([`head`]). It opens no file and starts no thread: whoever calls [`Backend::commit`] waits for the disk.
+//! It is designed for the store's workload: one writer commits large sorted batches, and all readers use
+//! views. A commit traverses each tree once (`edit`), writes the new nodes to unreferenced blocks (`space`),
+//! syncs them, and then publishes them by writing a single block (`head`). The engine opens no files and
+//! starts no threads; the caller of [`Backend::commit`] waits for the disk.
 //!
-//! **Invariant:** a batch is there wholly or not at all, whatever is lost with the power. Every node that is
-//! read was checked against a sum that lies elsewhere, so damage is an error that names its place, never data.
-//! Blocks are not used again while the last durable commit or a view needs them.
+//! **Invariants:**
+//! - A batch is atomic, even across a power failure.
+//! - Every node is verified against a checksum that is stored outside it, so damage yields an error with the
+//!   file offset and never wrong data.
+//! - Blocks are not reused while the last durable commit or a view references them.
 
 use std::fmt::Display;
 use std::ops::Bound;
@@ -36,7 +38,7 @@ mod view;
 
 pub use self::head::is_database;
 
-/// How much [`TreeBackend::copy_to`] writes in one commit.
+/// The batch size of [`TreeBackend::copy_to`], in bytes.
 const COPY_BYTES: usize = 8 << 20;
 
 fn fatal(doing: &str, error: &dyn Display) -> Fatal {
@@ -51,15 +53,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// How to run the engine.
+/// The engine's settings.
 #[derive(Clone, Copy, Debug)]
 pub struct TreeOptions {
-    /// Memory for nodes that were read.
+    /// The size of the node cache.
     pub cache_bytes: usize,
-    /// Whether a commit waits for the disk. Without, the loss of power may destroy the database.
+    /// Whether commits sync the file. Without syncs, a power failure may destroy the database.
     pub fsync: bool,
-    /// Called for every node that is read in a range or written: where a thread that has much to do lets
-    /// others go first.
+    /// Called for every node that is scanned or written, so that a busy thread can yield to others.
     pub pause: fn(),
 }
 
@@ -69,25 +70,25 @@ impl Default for TreeOptions {
     }
 }
 
-/// The engine. Commits come from one thread at a time; views may be taken and read by any.
+/// The storage engine. Only one thread commits at a time; any thread may take and read views.
 #[derive(Debug)]
 pub struct TreeBackend {
     database: RwLock<Arc<Database>>,
-    /// What was there before the last commit, where a bug is planted that wants it.
+    /// The state before the last commit. Only an injected bug uses it.
     before: Mutex<Option<Arc<dyn View>>>,
 }
 
 impl TreeBackend {
-    /// Opens the database in `file`, or makes one if the file is empty.
+    /// Opens the database in `file`, or initializes a database if the file is empty.
     ///
     /// # Errors
-    /// The file cannot be read or written, or holds something that is no sound database.
+    /// The file cannot be read or written, or is not a valid database.
     pub fn open(file: impl DiskFile + 'static, options: TreeOptions) -> Result<Self, Fatal> {
         let database = Database::open(Box::new(file), options).map_err(|error| fatal("opening", &error))?;
         Ok(Self { database: RwLock::new(Arc::new(database)), before: Mutex::default() })
     }
 
-    /// A database in memory, for tests and benches.
+    /// Creates a database in memory, for tests and benchmarks.
     ///
     /// # Errors
     /// As [`TreeBackend::open`].
@@ -100,24 +101,25 @@ impl TreeBackend {
         self.database.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What is wrong with one of the file's two heads, if it was damaged when the file was opened. It may have
-    /// been the last one: then this is the state of one commit before.
+    /// Returns the error of a head that was damaged when the file was opened. If that head was the newer of
+    /// the two, the database is one commit behind.
     pub fn damaged_head(&self) -> Option<String> {
         self.database().damaged_head.clone()
     }
 
-    /// How the engine is run.
+    /// Returns the engine's settings.
     pub fn options(&self) -> TreeOptions {
         self.database().options
     }
 
-    /// Copies the last commit into an empty file, without the holes that deletions have left. The
-    /// copy is taken from one view: a batch that is committed meanwhile is missing from it, so the
-    /// caller holds commits back until it has called [`TreeBackend::replace`]. The copy is run by
-    /// `options`: without syncs, it is for the caller to make it durable.
+    /// Copies the last commit into an empty file, leaving out free space.
+    ///
+    /// The copy is taken from a single view and misses later commits, so the caller must hold commits back
+    /// until it has called [`TreeBackend::replace`]. The copy uses `options`; if they disable syncs, the
+    /// caller must make the file durable.
     ///
     /// # Errors
-    /// Either file failed. This backend is as good as before.
+    /// Reading or writing failed. This backend is unaffected.
     pub fn copy_to(&self, file: impl DiskFile + 'static, options: TreeOptions) -> Result<TreeBackend, Fatal> {
         let before = lock(&self.before).take();
         let source = before.map_or_else(|| self.view(), Ok)?;
@@ -140,16 +142,16 @@ impl TreeBackend {
         Ok(copy)
     }
 
-    /// Makes the last commit the one before the last as well. A state that took several commits to write is
-    /// whole only in the last one, and that one's head may be damaged or lost.
+    /// Writes the last commit to both heads. A state that was built in several commits is complete only in
+    /// the last commit, so it must survive the loss of either head.
     ///
     /// # Errors
-    /// The file failed.
+    /// Writing the file failed.
     pub fn seal(&self) -> Result<(), Fatal> {
         self.database().seal().map_err(|error| fatal("completing a copy", &error))
     }
 
-    /// Goes on with `copy`'s database. Views of the old one stay good.
+    /// Switches to `copy`'s database. Views of the old database stay valid.
     pub fn replace(&self, copy: TreeBackend) {
         *self.database.write().unwrap_or_else(PoisonError::into_inner) = copy.database();
     }
@@ -160,8 +162,8 @@ impl Backend for TreeBackend {
         Ok(Arc::new(TreeView::new(self.database()).map_err(|error| fatal("opening a view", &error))?))
     }
 
-    /// A batch that failed for want of space may be tried again, unless even a head found none: some file systems
-    /// need space to write over what is there.
+    /// A batch that failed for lack of space may be retried, unless writing the head failed too. Some file
+    /// systems need free space even to overwrite data.
     fn commit(&self, batch: &Batch) -> Result<(), Fatal> {
         if batch.changes.is_empty() {
             return Ok(());

@@ -1,43 +1,43 @@
-//! The bytes of a node, and how a run of rows or children is cut into nodes.
+//! The encoding of a node, and the rules for splitting rows or children into nodes.
 //!
 //! ```text
-//! node    level 1 (0 for a leaf; 80 is added in a wide node, which is one of more than 64 KiB), prefix 1,
-//!         items 2, length 4 | slots | items | the rest of the last block
-//! slot    where the item begins: 2 bytes, or 4 in a wide node; of a branch also its head 4
-//! row     key length 2 (ffff: 4 more follow), key, value
-//! child   block 4, blocks 4, checksum 4, the least key that can be below it
+//! node    level 1 (0 for a leaf; 0x80 is set in a wide node, which is larger than 64 KiB), prefix 1,
+//!         items 2, length 4 | slots | items | padding to the end of the last block
+//! slot    item offset 2 (4 in a wide node); in a branch also the key's head 4
+//! row     key length 2 (0xffff: 4 more bytes follow), key, value
+//! child   block 4, blocks 4, checksum 4, lower bound of the child's keys
 //! ```
 //!
-//! The keys of a branch's children but for the first begin with the same `prefix` bytes, and the four that
-//! follow are a child's head: most searches look at nothing else, which is a few lines of the processor's cache.
+//! The keys of all children of a branch except the first share their first `prefix` bytes. The next four
+//! bytes are the key's *head*. Most searches compare only heads, which touches just a few CPU cache lines.
 //!
-//! A node is one block of 4 KiB unless its rows do not fit into blocks well: then it is several that lie
-//! together, and a row that is larger than two blocks has a leaf to itself, so that those before it can
-//! change without it. Its checksum stands in its parent.
+//! A node is one 4 KiB block, or several contiguous blocks if its rows would otherwise pack badly. A row
+//! larger than two blocks gets its own leaf, so that its neighbours can change without rewriting it. A node's
+//! checksum is stored in its parent.
 //!
-//! **Invariant:** items ascend by key, and a child's key is neither above the least key below it nor below
-//! the greatest one before it.
+//! **Invariant:** items are sorted by key. A child's key lies between the greatest key of the preceding
+//! subtree and the least key of its own subtree.
 
 use std::cmp::Ordering;
 use std::ops::Range;
 
 use bytes::{Bytes, BytesMut};
 
-/// The unit of the file: nothing is written or given back in smaller pieces.
+/// The file's unit of writing and allocation.
 pub(super) const BLOCK: usize = 4096;
 const HEADER: usize = 8;
 const SLOT: usize = 2;
 const WIDE_SLOT: usize = 4;
-/// What a child has in its slot beside the place.
+/// The size of the key head in a branch's slot.
 pub(super) const HEAD: usize = 4;
 /// Set in the first byte of a wide node.
 const WIDE: u8 = 0x80;
-/// What stands in place of a key's length that needs more than two bytes.
+/// Replaces a key length that does not fit in two bytes.
 const LARGE_KEY: u16 = u16::MAX;
-/// A row above it is alone in its leaf.
+/// A row larger than this gets its own leaf.
 const LARGE: usize = 2 * BLOCK;
 
-/// Where a node is, and the checksum of what must be there.
+/// A node's location and expected checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Pointer {
     pub(super) block: u32,
@@ -61,16 +61,16 @@ impl Pointer {
     }
 }
 
-/// A node as its parent knows it.
+/// A branch's reference to a child node.
 #[derive(Clone, Debug)]
 pub(super) struct Child {
-    /// No key below it is less.
+    /// The lower bound of the child's keys.
     pub(super) from: Bytes,
     pub(super) at: Pointer,
 }
 
 impl Child {
-    /// What it takes in its parent, its slot not counted.
+    /// Returns the size of this item in its parent, excluding its slot.
     pub(super) fn len(&self) -> usize {
         Pointer::LEN + self.from.len()
     }
@@ -82,7 +82,7 @@ pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(number)
 }
 
-/// The first bytes of a key as a number that orders as they do.
+/// Returns the first bytes of a key as an integer with the same order.
 fn head(key: &[u8]) -> u32 {
     let mut head = [0; HEAD];
     let len = key.len().min(HEAD);
@@ -94,7 +94,7 @@ fn u16_at(bytes: &[u8], at: usize) -> u16 {
     u16::from_le_bytes([bytes[at], bytes[at + 1]])
 }
 
-/// What a row takes in a leaf, its slot not counted.
+/// Returns the size of a row in a leaf, excluding its slot.
 pub(super) fn row_len(key: &[u8], value: &[u8]) -> usize {
     let head = if key.len() < usize::from(LARGE_KEY) { 2 } else { 6 };
     head + key.len() + value.len()
@@ -107,10 +107,10 @@ fn row(item: &[u8]) -> (&[u8], &[u8]) {
     }
 }
 
-/// Why blocks are not the expected node.
+/// The reason why blocks do not hold the expected node.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Damage {
-    /// They have this checksum instead.
+    /// The blocks have this checksum instead.
     Checksum(u32),
     /// The checksum matches, but an offset or a length is out of bounds.
     Layout,
@@ -121,7 +121,7 @@ pub(super) enum Damage {
 pub(super) struct Node(Bytes);
 
 impl Node {
-    /// The node in these blocks, of which there is at least one.
+    /// Verifies and wraps the node in `blocks`, which must contain at least one block.
     pub(super) fn check(blocks: Bytes, sum: u32) -> Result<Self, Damage> {
         let len = u32_at(&blocks, 4) as usize;
         let used = blocks.get(..len).filter(|used| used.len() > HEADER);
@@ -132,7 +132,8 @@ impl Node {
         Some(Self(blocks)).filter(Self::is_in_bounds).ok_or(Damage::Layout)
     }
 
-    /// Whether the accessors can slice every item. Keys are not compared: every uncached read would pay for that.
+    /// Returns whether the accessors can slice every item. Keys are not compared, because every uncached read
+    /// would pay for that.
     fn is_in_bounds(&self) -> bool {
         let (count, is_leaf) = (self.len(), self.level() == 0);
         let used = &self.0[..self.start(count)];
@@ -158,17 +159,17 @@ impl Node {
         is_leaf || count == 1 || usize::from(used[1]) <= self.key(1).len()
     }
 
-    /// Its memory, if nobody else has it.
+    /// Returns the node's buffer for reuse, unless it is shared.
     pub(super) fn into_blocks(self) -> Option<BytesMut> {
         self.0.try_into_mut().ok()
     }
 
-    /// 0 for a leaf, and one more than its children's for others.
+    /// Returns the height above the leaves, which have level 0.
     pub(super) fn level(&self) -> u8 {
         self.0[0] & !WIDE
     }
 
-    /// How many rows or children it has: never 0.
+    /// Returns the number of rows or children, which is never 0.
     pub(super) fn len(&self) -> usize {
         usize::from(u16_at(&self.0, 2))
     }
@@ -189,22 +190,22 @@ impl Node {
         }
     }
 
-    /// The bytes of an item.
+    /// Returns the bytes of an item.
     pub(super) fn item(&self, at: usize) -> &[u8] {
         &self.0[self.start(at)..self.start(at + 1)]
     }
 
-    /// The bytes of some items that lie side by side.
+    /// Returns the bytes of consecutive items.
     pub(super) fn items(&self, items: Range<usize>) -> &[u8] {
         &self.0[self.start(items.start)..self.start(items.end)]
     }
 
-    /// A leaf's row: key and value.
+    /// Returns the key and value of a leaf's row.
     pub(super) fn row(&self, at: usize) -> (&[u8], &[u8]) {
         row(self.item(at))
     }
 
-    /// A piece of this node that shares its memory.
+    /// Converts a slice of this node into [`Bytes`] that share the node's memory.
     pub(super) fn share(&self, piece: &[u8]) -> Bytes {
         self.0.slice_ref(piece)
     }
@@ -214,7 +215,7 @@ impl Node {
         if self.level() == 0 { row(item).0 } else { &item[Pointer::LEN..] }
     }
 
-    /// Where a branch's child is.
+    /// Returns the pointer to a branch's child.
     pub(super) fn pointer(&self, at: usize) -> Pointer {
         Pointer::from_bytes(self.item(at))
     }
@@ -223,7 +224,7 @@ impl Node {
         Child { from: self.share(self.key(at)), at: self.pointer(at) }
     }
 
-    /// The first item from `from` on whose key is not less, and whether it is equal.
+    /// Returns the first item at or after `from` whose key is at least `key`, and whether the keys are equal.
     pub(super) fn search(&self, from: usize, key: &[u8]) -> (usize, bool) {
         let (mut low, mut high) = (from, self.len());
         while low < high {
@@ -237,7 +238,7 @@ impl Node {
         (low, false)
     }
 
-    /// The child below which a key is, if it is anywhere.
+    /// Returns the index of the child that would contain `key`.
     pub(super) fn child_of(&self, key: &[u8]) -> usize {
         let children = self.len();
         if children == 1 {
@@ -254,7 +255,7 @@ impl Node {
             let slot = &slots[child * slot_len..][..slot_len];
             u32_at(slot, slot_len - HEAD)
         };
-        // The first child from `low` on whose key is greater.
+        // Find the first child with a greater key.
         let (mut low, mut high) = (1, children);
         while low < high {
             let middle = low.midpoint(high);
@@ -268,26 +269,26 @@ impl Node {
     }
 }
 
-/// How long a slot is in a node with this first byte.
+/// Returns the slot size of a node with this first byte.
 fn slot_len(first: u8) -> usize {
     let offset = if first & WIDE == 0 { SLOT } else { WIDE_SLOT };
     if first & !WIDE == 0 { offset } else { offset + HEAD }
 }
 
-/// The length of a node whose items have so many bytes, and its first byte.
+/// Returns the length and the first byte of a node whose items total `bytes`.
 fn node_len(level: u8, items: usize, bytes: usize) -> (usize, u8) {
     let len = |first| HEADER + items * slot_len(first) + bytes;
     let first = if len(level) <= usize::from(u16::MAX) { level } else { level | WIDE };
     (len(first), first)
 }
 
-/// How many blocks it takes.
+/// Returns the number of blocks that such a node occupies.
 pub(super) fn node_blocks(level: u8, items: usize, bytes: usize) -> u32 {
     let (len, _) = node_len(level, items, bytes);
     u32::try_from(len.div_ceil(BLOCK)).expect("the request size is limited")
 }
 
-/// A node that is being written: `items` have to follow, as many and as long as was said.
+/// Writes a node. The caller must add exactly the announced number and size of items.
 pub(super) struct Encoder<'a> {
     node: &'a mut [u8],
     slot: usize,
@@ -295,7 +296,7 @@ pub(super) struct Encoder<'a> {
 }
 
 impl<'a> Encoder<'a> {
-    /// Begins a node in blocks of zeros.
+    /// Starts a node in zeroed blocks.
     pub(super) fn new(node: &'a mut [u8], level: u8, items: usize, bytes: usize) -> Self {
         let (len, first) = node_len(level, items, bytes);
         node[0] = first;
@@ -311,7 +312,7 @@ impl<'a> Encoder<'a> {
         self.at += bytes.len();
     }
 
-    /// The next item begins there.
+    /// Fills the next slot with the item offset `at`.
     fn begin(&mut self, at: usize) {
         let at = (at as u32).to_le_bytes();
         let width = if self.node[0] & WIDE == 0 { SLOT } else { WIDE_SLOT };
@@ -319,7 +320,7 @@ impl<'a> Encoder<'a> {
         self.slot += slot_len(self.node[0]);
     }
 
-    /// Some rows of another leaf.
+    /// Copies rows from another leaf.
     pub(super) fn rows(&mut self, leaf: &Node, rows: Range<usize>) {
         let (from, to) = (leaf.start(rows.start), self.at);
         self.put(leaf.items(rows.clone()));
@@ -327,7 +328,7 @@ impl<'a> Encoder<'a> {
             let old = &leaf.0[HEADER + rows.start * SLOT..HEADER + rows.end * SLOT];
             let new = &mut self.node[self.slot..self.slot + old.len()];
             for (new, old) in new.as_chunks_mut::<SLOT>().0.iter_mut().zip(old.as_chunks::<SLOT>().0) {
-                // Both places are below 64 KiB, and so is their sum without what goes beyond.
+                // Both offsets are below 64 KiB, so wrapping arithmetic gives the right result.
                 let offset = u16::from_le_bytes(*old).wrapping_sub(from as u16).wrapping_add(to as u16);
                 *new = offset.to_le_bytes();
             }
@@ -350,7 +351,7 @@ impl<'a> Encoder<'a> {
         self.put(value);
     }
 
-    /// All items of a branch.
+    /// Writes all items of a branch.
     pub(super) fn children(&mut self, children: &[Child]) {
         let prefix = match children {
             [_, second, .., last] => common(&second.from, &last.from).min(usize::from(u8::MAX)),
@@ -368,24 +369,24 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    /// The node's checksum, once all items are there.
+    /// Returns the checksum of the finished node.
     pub(super) fn sum(self) -> u32 {
         debug_assert_eq!(u32_at(self.node, 4) as usize, self.at, "the items have the announced length");
         crc32fast::hash(&self.node[..self.at])
     }
 }
 
-/// Which items share a node.
+/// The rules for splitting items into nodes.
 pub(super) struct Split {
-    /// Nodes are filled to the last byte, because nothing will be added between their rows.
+    /// Fill nodes completely, because no rows will be inserted between existing rows.
     pub(super) dense: bool,
-    /// How many items a node has at least, the last one excepted: a tree whose branches have one child each
-    /// would never end.
+    /// The minimum number of items in every node but the last. With one child per branch, the tree would grow
+    /// without end.
     pub(super) items_min: usize,
 }
 
 impl Split {
-    /// Divides items of these lengths into nodes.
+    /// Splits items of these sizes into nodes and returns each node's item range.
     pub(super) fn apply(&self, lens: impl Iterator<Item = usize> + Clone) -> Vec<Range<usize>> {
         let room = BLOCK - HEADER;
         let (mut count, mut total) = (0, 0);
@@ -393,7 +394,7 @@ impl Split {
         let target = if self.dense || total <= room {
             room
         } else {
-            // Nodes of one size, with a tenth of it left for what will be added.
+            // Aim for nodes of equal size, each with a tenth left free for later inserts.
             total.div_ceil(total.div_ceil(room / 10 * 9))
         };
         let mut nodes = Vec::with_capacity(total / target + 1);
@@ -406,7 +407,7 @@ impl Split {
             } else if size + len <= blocks * BLOCK {
                 blocks == 1 && size - HEADER + len / 2 > target
             } else {
-                // Another block is taken where more than a quarter of the last ones would be empty.
+                // Extend the node by a block if more than a quarter of it would otherwise stay empty.
                 size * 4 >= blocks * BLOCK * 3
             };
             if full && at >= first + self.items_min {
@@ -422,12 +423,12 @@ impl Split {
     }
 }
 
-/// How many bytes two keys begin with alike.
+/// Returns the length of the common prefix of two keys.
 fn common(left: &[u8], right: &[u8]) -> usize {
     left.iter().zip(right).take_while(|(left, right)| left == right).count()
 }
 
-/// The shortest key above `last` and not above `next`.
+/// Returns the shortest key that is greater than `last` and at most `next`.
 pub(super) fn separator<'a>(last: &[u8], next: &'a [u8]) -> &'a [u8] {
     &next[..next.len().min(common(last, next) + 1)]
 }
@@ -445,7 +446,7 @@ mod tests {
         assert_eq!(split(true, &[]), []);
         assert_eq!(split(true, &[1000; 9]), [0..4, 4..8, 8..9]);
         assert_eq!(split(false, &[1000; 5]), [0..3, 3..5], "halves");
-        // Rows of half a block and a little more, three in two blocks.
+        // Rows slightly larger than half a block are packed three to two blocks.
         assert_eq!(split(true, &[2100; 6]), [0..3, 3..6]);
         assert_eq!(split(false, &[10, 10, 9000, 10, 10]), [0..2, 2..3, 3..5], "a large row is alone");
         let branches = Split { dense: false, items_min: 2 };

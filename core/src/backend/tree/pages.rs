@@ -1,8 +1,8 @@
-//! The file below the trees: nodes are read from it, checked and cached.
+//! Reads nodes from the file, verifies them and caches them.
 //!
-//! **Invariant:** what is read is what was written there last, or an error that names the offset: the
-//! checksum of a node stands in its parent and that of a root in the head, so that a write that was lost or
-//! went elsewhere is noticed as well as a bit that changed.
+//! **Invariant:** a read returns the data that was last written there, or an error with the file offset. A
+//! node's checksum is stored in its parent, and a root's checksum in the head. This detects lost and
+//! misdirected writes as well as flipped bits.
 
 use std::io;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -14,9 +14,9 @@ use super::head::HEADS;
 use super::node::{BLOCK, Damage, Node, Pointer};
 use crate::disk::DiskFile;
 
-/// Buffers of one block that are kept for the next reads.
+/// The number of single-block buffers that are kept for reuse.
 const SPARE_MAX: usize = 4;
-/// A larger node is compared with the file's length before memory is allocated for it.
+/// The size of a larger node is checked against the file's length before memory is allocated for it.
 const UNCHECKED_BLOCKS_MAX: u32 = 1024;
 
 #[derive(Debug)]
@@ -26,7 +26,7 @@ pub(super) struct Pages {
     spare: Mutex<Vec<BytesMut>>,
 }
 
-/// Reads as much as there is room for.
+/// Fills `out` from the file.
 pub(super) fn read_exact(file: &dyn DiskFile, offset: u64, out: &mut [u8]) -> io::Result<()> {
     let mut at = 0;
     while at < out.len() {
@@ -66,7 +66,7 @@ impl Pages {
         Self { file, cache: Cache::new(cache_bytes), spare: Mutex::default() }
     }
 
-    /// The bytes that a pointer names, unchecked.
+    /// Reads the blocks that a pointer refers to, without verifying them.
     pub(super) fn blocks(&self, at: Pointer) -> io::Result<BytesMut> {
         let too_large =
             at.blocks > UNCHECKED_BLOCKS_MAX && u64::from(at.blocks) * BLOCK as u64 > self.file.len()?;
@@ -90,7 +90,7 @@ impl Pages {
         })
     }
 
-    /// Shows the node at `at`.
+    /// Calls `inspect` with the node at `at`.
     pub(super) fn with<T>(&self, at: Pointer, inspect: impl FnOnce(&Node) -> T) -> io::Result<T> {
         let inspect = match self.cache.with(at.block, inspect) {
             Ok(seen) => return Ok(seen),
@@ -114,7 +114,7 @@ impl Pages {
         self.with(at, Node::clone)
     }
 
-    /// The same for a node that is about to be replaced: it is not worth a place in the cache.
+    /// Returns a node that is about to be replaced, without adding it to the cache.
     pub(super) fn read_for_update(&self, at: Pointer) -> io::Result<Node> {
         self.cache.with(at.block, Node::clone).or_else(|_| self.read(at))
     }

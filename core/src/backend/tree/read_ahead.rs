@@ -1,9 +1,10 @@
-//! Long scans read adjacent leaves with one system call.
+//! Read-ahead for large scans, which read adjacent leaves with one system call.
 //!
-//! A commit writes the leaves of the history one after the other, so a scan finds most of them side by side in the file.
+//! A commit writes the history's leaves sequentially, so a scan finds most of them next to each other in the
+//! file.
 //!
-//! **Invariant:** only blocks of the scanned commit are buffered, and they do not change while its view lives. Each
-//! node is checked when it is taken out of the buffer.
+//! **Invariant:** only blocks of the scanned commit are buffered, and they do not change while its view
+//! exists. Each node is verified when it is taken from the buffer.
 
 use std::io;
 
@@ -12,20 +13,20 @@ use bytes::Bytes;
 use super::node::{BLOCK, Node, Pointer};
 use super::pages::{Pages, read_exact};
 
-/// The most blocks that one call reads.
+/// The maximum number of blocks per read.
 const BLOCKS_MAX: u32 = 16;
 
-/// The buffer of one cursor.
+/// The read-ahead buffer of one cursor.
 #[derive(Default)]
 pub(super) struct ReadAhead {
     first: u32,
     blocks: Vec<u8>,
-    /// Nodes that were not in the cache. It reads no more blocks than that at once, so short scans waste little.
+    /// The number of cache misses so far. It limits the read-ahead in blocks, so short scans waste little.
     missed: u32,
 }
 
 impl ReadAhead {
-    /// A child of `branch`, whose next children are likely to be read next.
+    /// Returns a child of `branch`, expecting that the following children will be read next.
     pub(super) fn child(&mut self, pages: &Pages, branch: &Node, child: usize) -> io::Result<Node> {
         let at = branch.pointer(child);
         if let Ok(node) = pages.cache.with(at.block, Node::clone) {
@@ -40,7 +41,7 @@ impl ReadAhead {
                 pages.cache.insert(at.block, &node);
                 Ok(node)
             }
-            // A read of this node alone reports a failure with its exact offset.
+            // Reading the node separately reports a failure with its exact offset.
             _ => pages.node(at),
         }
     }
@@ -50,7 +51,7 @@ impl ReadAhead {
         self.blocks.get(start..start + at.blocks as usize * BLOCK).filter(|blocks| !blocks.is_empty())
     }
 
-    /// Reads the child together with those that follow it in the file, if any do.
+    /// Reads the child together with any siblings that directly follow it in the file.
     fn fill(&mut self, pages: &Pages, branch: &Node, child: usize) {
         let first = branch.pointer(child);
         let mut blocks = first.blocks;

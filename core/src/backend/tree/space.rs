@@ -1,27 +1,26 @@
-//! Which blocks of the file are in use: a bit for each, in memory and, with each commit, in the file.
+//! The block allocator: a bitmap of used blocks, kept in memory and written with each commit.
 //!
-//! Blocks are given out in the order of the file, from where the last search ended, so that what is written
-//! together mostly lies together.
+//! Allocation is next-fit in file order, so blocks that are written together are mostly contiguous.
 
 use super::node::BLOCK;
 
 const WORD: u32 = u64::BITS;
 
-/// Blocks that lie together: the first, and how many.
+/// A contiguous range of blocks: the first block and the count.
 pub(super) type Extent = (u32, u32);
 
-/// The blocks of a file.
+/// The allocation state of a file's blocks.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Space {
     used: Vec<u64>,
     blocks: u32,
     used_blocks: u32,
-    /// Where the next search begins.
+    /// The block where the next search starts.
     cursor: u32,
 }
 
 impl Space {
-    /// What [`Space::to_bytes`] has written for a file of so many blocks.
+    /// Decodes the output of [`Space::to_bytes`] for a file of `blocks` blocks.
     pub(super) fn from_bytes(bytes: &[u8], blocks: u32) -> Self {
         let (words, _) = bytes.as_chunks::<8>();
         let used: Vec<u64> = words.iter().map(|word| u64::from_le_bytes(*word)).collect();
@@ -31,7 +30,7 @@ impl Space {
         space
     }
 
-    /// The bits.
+    /// Writes the bitmap to `out`.
     pub(super) fn to_bytes(&self, out: &mut [u8]) {
         for (out, word) in out.as_chunks_mut::<8>().0.iter_mut().zip(&self.used) {
             *out = word.to_le_bytes();
@@ -46,22 +45,22 @@ impl Space {
         first.checked_add(count).is_some_and(|end| (first..end).all(|block| self.is_used(block)))
     }
 
-    /// Whether a block past the end of the file is marked as used.
+    /// Returns whether a block past the end of the file is marked as used.
     pub(super) fn exceeds_file(&self) -> bool {
         self.used.get((self.blocks / WORD) as usize).is_some_and(|word| word >> (self.blocks % WORD) != 0)
     }
 
-    /// The next search begins with the first block.
+    /// Makes the next search start at the first block.
     pub(super) fn reset_cursor(&mut self) {
         self.cursor = 0;
     }
 
-    /// How many blocks the bits of a file take that may still grow a little.
+    /// Returns the number of blocks that the bitmap needs, with some room for the file to grow.
     pub(super) fn map_blocks(&self) -> u32 {
         (self.blocks + self.growth(0)).div_ceil(8 * BLOCK as u32) + 1
     }
 
-    /// The length of the file.
+    /// Returns the file's length in blocks.
     pub(super) fn blocks(&self) -> u32 {
         self.blocks
     }
@@ -70,19 +69,19 @@ impl Space {
         self.used_blocks
     }
 
-    /// How many blocks to add to a file in which `count` together are missing.
+    /// Returns the number of blocks to grow the file by when `count` contiguous blocks are needed.
     pub(super) fn growth(&self, count: u32) -> u32 {
         count.max((self.blocks / 16).clamp(16, 4096))
     }
 
-    /// The file is so long now.
+    /// Records the file's new length.
     pub(super) fn grow(&mut self, blocks: u32) {
         self.cursor = self.blocks;
         self.blocks = blocks;
         self.used.resize(blocks.div_ceil(WORD) as usize, 0);
     }
 
-    /// `count` blocks that lie together; `None` if the file has to grow for them.
+    /// Allocates `count` contiguous blocks. Returns `None` if the file must grow first.
     pub(super) fn allocate(&mut self, count: u32) -> Option<u32> {
         for _ in 0..2 {
             if let Some(first) = self.find(count) {
@@ -106,7 +105,7 @@ impl Space {
         }
     }
 
-    /// The first block from `from` on that is in use, or that is not.
+    /// Returns the first block at or after `from` whose bit equals `used`.
     fn next(&self, from: u32, used: bool) -> Option<u32> {
         let mut at = from;
         while at < self.blocks {
@@ -129,7 +128,7 @@ impl Space {
         self.used_blocks = if used { self.used_blocks + count } else { self.used_blocks - count };
     }
 
-    /// Gives blocks back.
+    /// Frees an extent.
     pub(super) fn free(&mut self, extent: Extent) {
         self.mark(extent, false);
     }

@@ -1,4 +1,4 @@
-//! Views: one commit, for as long as somebody reads it.
+//! Read-only views of one commit.
 
 use std::fmt::{self, Display};
 use std::io;
@@ -15,7 +15,7 @@ use crate::backend::overlay::no_keys_between;
 use crate::backend::{Row, Table, View, Visit};
 use crate::error::Fatal;
 
-/// A commit. Its blocks stay what they are until it is dropped.
+/// A view of one commit. Its blocks are not reused until the view is dropped.
 pub(super) struct TreeView {
     number: u64,
     roots: [Option<Node>; Table::ALL.len()],
@@ -34,12 +34,12 @@ impl fmt::Debug for TreeView {
     }
 }
 
-/// The failure to read at or after a key.
+/// Builds the error for a failed read at or after `key`.
 fn unreadable(table: Table, location: &str, key: &[u8], error: &dyn Display) -> Fatal {
     fatal(&format!("reading table {table:?}, {location} {}", key.escape_ascii()), error)
 }
 
-/// Where a range begins.
+/// Returns the start key of a range.
 fn key_of(start: Bound<&[u8]>) -> &[u8] {
     match start {
         Bound::Included(key) | Bound::Excluded(key) => key,
@@ -47,7 +47,7 @@ fn key_of(start: Bound<&[u8]>) -> &[u8] {
     }
 }
 
-/// How many of a leaf's rows are not beyond the end of a range.
+/// Returns the number of rows in the leaf up to the end of the range.
 fn rows_until(leaf: &Node, end: Bound<&[u8]>) -> usize {
     let (key, with) = match end {
         Bound::Unbounded => return leaf.len(),
@@ -58,13 +58,14 @@ fn rows_until(leaf: &Node, end: Bound<&[u8]>) -> usize {
     at + usize::from(equal && with)
 }
 
-/// A copy, so that a row that is kept does not keep its neighbours; unless it is most of them.
+/// Copies a value so that it does not keep the whole leaf alive. A value of half a block or more is shared
+/// instead.
 fn keep(leaf: &Node, value: &[u8]) -> Bytes {
     if value.len() >= BLOCK / 2 { leaf.share(value) } else { Bytes::copy_from_slice(value) }
 }
 
 impl TreeView {
-    /// The last commit.
+    /// Opens a view of the last commit.
     pub(super) fn new(database: Arc<Database>) -> io::Result<Self> {
         let head = database.pin();
         let mut view = Self { number: head.number, roots: Default::default(), database };
@@ -80,18 +81,18 @@ impl TreeView {
     }
 }
 
-/// The rows of a range.
+/// An iterator over the rows of a range.
 struct Rows<'a> {
     table: Table,
     cursor: Cursor<'a>,
     end: Bound<Bytes>,
-    /// The leaf of the next row, with its number and that of the first that is beyond the end.
+    /// The current leaf, the index of the next row, and the index of the first row past the range.
     leaf: Option<(Node, usize, usize)>,
     pause: fn(),
 }
 
 impl Rows<'_> {
-    /// Goes to the next leaf, unless the range ends before it.
+    /// Advances to the next leaf, if there is one.
     fn next_leaf(&mut self) -> Result<(), Fatal> {
         (self.pause)();
         let next = self.cursor.leaf();

@@ -1,8 +1,8 @@
-//! What a key browser asks of a view, and no range answers well: the keys below a prefix in groups, and the
-//! changes of one key.
+//! Queries for the key browser that a range request cannot serve well: the keys under a prefix in groups, and
+//! the history of one key.
 //!
-//! Both come in pages, and a page looks at a bounded number of rows, whatever the store holds. Permissions are the
-//! caller's to check. Nothing that a compaction has hidden is shown.
+//! Both are paginated, and each page visits a bounded number of rows, whatever the store's size. The caller
+//! must check permissions. Compacted revisions are never returned.
 
 use std::ops::ControlFlow;
 
@@ -12,46 +12,46 @@ use super::view::{RowBudget, StoreView};
 use crate::error::Fatal;
 use crate::types::{KeyRange, LeaseId, Revision};
 
-/// Which groups to list.
+/// A request for a page of groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupsRequest {
-    /// The keys that begin with this.
+    /// The prefix of the keys to list.
     pub prefix: Bytes,
-    /// Where the rest of a key is cut. Empty: each key stands alone.
+    /// The delimiter that ends a group's name. If it is empty, every key is listed separately.
     pub delimiter: Bytes,
-    /// Where to go on: the first key that counts.
+    /// The first key of this page.
     pub from: Bytes,
-    /// How many groups to return at most.
+    /// The maximum number of groups to return.
     pub groups_max: usize,
-    /// How many keys to look at, at most.
+    /// The maximum number of keys to visit.
     pub rows_max: usize,
 }
 
-/// A key, or all keys that are equal up to the next delimiter.
+/// A single key, or all keys that share a prefix up to the next delimiter.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
-    /// The key, or what the keys have in common, with the delimiter.
+    /// The key, or the shared prefix including the delimiter.
     pub name: Bytes,
-    /// The revision of a key's last change; nothing for a group.
+    /// The revision of a single key's last change; `None` for a group.
     pub modified: Option<i64>,
-    /// How many keys there are.
+    /// The number of keys.
     pub keys: u64,
-    /// The length of all keys and their values.
+    /// The total size of the keys and their values.
     pub bytes: u64,
-    /// Whether all keys of the group were looked at.
+    /// Whether all keys of the group were counted.
     pub complete: bool,
 }
 
 /// A page of groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Groups {
-    /// In the order of their keys.
+    /// The groups in key order.
     pub groups: Vec<Group>,
-    /// Where the next page begins, if there is one.
+    /// The first key of the next page, if there is one.
     pub next: Option<Bytes>,
 }
 
-/// What became of a key at a revision.
+/// One change in a key's history.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyChange {
     /// The revision.
@@ -60,14 +60,14 @@ pub struct KeyChange {
     pub version: i64,
     /// The value's length; 0 for a deletion.
     pub bytes: u64,
-    /// The lease that the key had.
+    /// The key's lease at that revision.
     pub lease: LeaseId,
     /// Whether the key was deleted.
     pub deleted: bool,
 }
 
-/// Where the first group of `key` ends. A delimiter that opens the rest belongs to the name after it, so that
-/// `/a/b` is in `/a/`.
+/// Returns the end of the group name in `key`. A delimiter directly after the prefix belongs to the name that
+/// follows it, so `/a/b` is in the group `/a/`.
 fn group_end(key: &[u8], prefix: usize, delimiter: &[u8]) -> Option<usize> {
     if delimiter.is_empty() {
         return None;
@@ -77,7 +77,7 @@ fn group_end(key: &[u8], prefix: usize, delimiter: &[u8]) -> Option<usize> {
     Some(prefix + 1 + at + delimiter.len())
 }
 
-/// The first key after all those that begin with `prefix`; nothing if they are the last ones.
+/// Returns the first key after all keys with `prefix`, or `None` if there is no such key.
 fn after_prefix(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
     let mut end = prefix[..=last].to_vec();
@@ -86,7 +86,7 @@ fn after_prefix(prefix: &[u8]) -> Option<Bytes> {
 }
 
 impl StoreView {
-    /// The groups of the keys that exist below a prefix.
+    /// Returns a page of groups of the live keys under a prefix.
     ///
     /// # Errors
     /// The backend failed or a row is corrupt.
@@ -131,7 +131,8 @@ impl StoreView {
         Ok(found)
     }
 
-    /// A key's changes, the latest first, from the one at `from` on, and where the next ones are.
+    /// Returns a page of a key's changes, newest first and starting at `from`, and the start of the next
+    /// page.
     ///
     /// # Errors
     /// The backend failed or a row is corrupt.
@@ -143,7 +144,7 @@ impl StoreView {
     ) -> Result<(Vec<KeyChange>, Option<Revision>), Fatal> {
         let Some(row) = self.index(key)? else { return Ok((Vec::new(), None)) };
         let mut next = match from {
-            // Only one that old can still be read.
+            // At or below the compact revision, only the key's newest change is readable.
             Some(from) if from.main <= self.compact_revision() => {
                 let oldest = self.change_at(row, self.compact_revision(), &mut RowBudget::new(None))?;
                 oldest.map(|version| version.at).filter(|at| *at == from)
@@ -156,7 +157,7 @@ impl StoreView {
             if changes.len() >= changes_max {
                 return Ok((changes, next));
             }
-            // A row that is gone was compacted, and `from` is the client's word.
+            // A missing row was compacted. `from` comes from the client and may point to another key.
             let Some(record) = self.record(revision)?.filter(|record| record.key == key) else { break };
             let hidden = revision.main < self.compact_revision();
             if hidden && record.meta.tombstone {
@@ -169,7 +170,7 @@ impl StoreView {
                 lease: record.meta.lease,
                 deleted: record.meta.tombstone,
             });
-            // What held at the compact revision is the oldest that can be read.
+            // The version at the compact revision is the oldest readable version.
             next = record.meta.prev.filter(|_| revision.main > self.compact_revision());
         }
         Ok((changes, None))
@@ -203,7 +204,7 @@ mod tests {
         store.delete_range(&DeleteRangeRequest { key, ..DeleteRangeRequest::default() }).unwrap();
     }
 
-    /// The groups of all pages as `name keys bytes`, a `?` behind those that were not finished.
+    /// Formats the groups of all pages as `name keys bytes`, with a `?` after incomplete groups.
     fn groups(store: &Store, prefix: &str, delimiter: &str, groups_max: usize, rows_max: usize) -> String {
         let mut request = GroupsRequest {
             prefix: Bytes::copy_from_slice(prefix.as_bytes()),
@@ -250,7 +251,7 @@ mod tests {
         assert_eq!(after_prefix(b""), None);
     }
 
-    /// As `revision.version`, with a `-` before a deletion.
+    /// Formats a key's changes as `revision.version`, with a `-` before a deletion.
     fn changes(store: &Store, key: &str, changes_max: usize) -> String {
         let (mut text, mut from) = (Vec::new(), None);
         loop {

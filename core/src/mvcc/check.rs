@@ -1,8 +1,8 @@
-//! What a request must satisfy before it is proposed, whatever the state: keys given, options that go
-//! together, a transaction's size and that no branch writes a key twice.
+//! Stateless validation of requests before they are proposed: required keys, compatible options, transaction
+//! size, and duplicate writes within a branch.
 //!
-//! These rules look at the request alone, so they are checked once, by the member that the client
-//! spoke to. What depends on the state (leases, missing keys, revisions) is checked at apply.
+//! These rules depend only on the request, so only the member that received it checks them. Rules that depend
+//! on the state (leases, missing keys, revisions) are checked when the command is applied.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,25 +12,25 @@ use crate::api::{DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnReq
 use crate::error::Error;
 use crate::types::KeyRange;
 
-/// What the quota charges for a key beside its bytes.
+/// The bytes that the quota charges per put, in addition to the key and value.
 const PUT_OVERHEAD: usize = 256;
 
 fn check_key(key: &Bytes) -> Result<(), Error> {
     if key.is_empty() { Err(Error::EmptyKey) } else { Ok(()) }
 }
 
-/// Checks a range.
+/// Validates a range request.
 ///
 /// # Errors
-/// etcd's, for the client.
+/// etcd's error for the client.
 pub fn check_range(request: &RangeRequest) -> Result<(), Error> {
     check_key(&request.key)
 }
 
-/// Checks a put.
+/// Validates a put.
 ///
 /// # Errors
-/// etcd's, for the client.
+/// etcd's error for the client.
 pub fn check_put(request: &PutRequest) -> Result<(), Error> {
     check_key(&request.key)?;
     if request.ignore_value && !request.value.is_empty() {
@@ -42,19 +42,19 @@ pub fn check_put(request: &PutRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Checks a deletion.
+/// Validates a deletion.
 ///
 /// # Errors
-/// etcd's, for the client.
+/// etcd's error for the client.
 pub fn check_delete_range(request: &DeleteRangeRequest) -> Result<(), Error> {
     check_key(&request.key)
 }
 
-/// Checks a transaction with everything in it. `max_txn_ops` bounds each list of the outermost one;
-/// what a list leaves of it bounds those nested in it.
+/// Validates a transaction and all its operations. `max_txn_ops` limits each list of the outermost
+/// transaction. A nested transaction's limit is its parent's limit minus the parent's longest list.
 ///
 /// # Errors
-/// etcd's, for the client.
+/// etcd's error for the client.
 pub fn check_txn(request: &TxnRequest, max_txn_ops: usize) -> Result<(), Error> {
     check_operations(request, max_txn_ops)?;
     check_duplicates(&request.success)?;
@@ -77,12 +77,12 @@ fn check_operations(request: &TxnRequest, budget: usize) -> Result<(), Error> {
 /// The end of a range, and whether the range includes it.
 type End<'a> = (&'a [u8], bool);
 
-/// What a branch writes. A nested transaction can have 100,000 operations and is checked on the event loop, so every
-/// step iterates over the smaller of two sets and searches the larger one.
+/// The keys that a branch writes. A nested transaction can have 100,000 operations and is checked on the
+/// event loop, so every step iterates over the smaller of two sets and searches the larger.
 #[derive(Default)]
 struct Writes<'a> {
     puts: BTreeSet<&'a [u8]>,
-    /// Disjoint ranges by their start.
+    /// Disjoint deleted ranges, keyed by their start.
     deletes: BTreeMap<&'a [u8], End<'a>>,
 }
 
@@ -105,7 +105,7 @@ impl<'a> Writes<'a> {
         self.deletes.insert(start, end);
     }
 
-    /// The start of the deleted range that contains `key`.
+    /// Returns the start of the deleted range that contains `key`.
     fn delete_of(&self, key: &'a [u8]) -> Option<&'a [u8]> {
         let (start, end) = self.deletes.range(..=key).next_back()?;
         ((key, false) < *end).then_some(start)
@@ -131,9 +131,10 @@ impl<'a> Writes<'a> {
     }
 }
 
-/// Finds a key that a branch puts twice, or puts and deletes. As in etcd, a nested transaction's puts
-/// are held against the deletions of its parent and of its *earlier* siblings, and a deletion without
-/// an upper bound overlaps no put (3.4.23 accepts both, and applies them in order).
+/// Rejects a branch that puts a key twice, or both puts and deletes it. As in etcd, a nested transaction's
+/// puts are checked against the deletions of its parent and of its *earlier* siblings only, and a deletion
+/// without an upper bound conflicts with no put. etcd 3.4.23 accepts both cases and applies the operations in
+/// order.
 fn check_duplicates(ops: &[RequestOp]) -> Result<Writes<'_>, Error> {
     let mut writes = Writes::default();
     for op in ops {
@@ -165,23 +166,25 @@ fn check_duplicates(ops: &[RequestOp]) -> Result<Writes<'_>, Error> {
     Ok(writes)
 }
 
-/// Whether a transaction only reads: ranges and nothing else, not even a nested transaction.
+/// Returns whether a transaction contains only range operations. A nested transaction counts as a write.
 pub fn is_read_only(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(|op| matches!(op, RequestOp::Range(_)))
 }
 
-/// Whether a read-only transaction may be answered without the leader: all its ranges say so.
+/// Returns whether all ranges of a read-only transaction are serializable, so that it does not need the
+/// leader.
 pub fn is_serializable(request: &TxnRequest) -> bool {
     let serializable = |op: &RequestOp| matches!(op, RequestOp::Range(range) if range.serializable);
     request.success.iter().chain(&request.failure).all(serializable)
 }
 
-/// What a put may add to the database, for the quota.
+/// Returns the bytes that the quota charges for a put.
 pub fn put_cost(request: &PutRequest) -> usize {
     PUT_OVERHEAD + request.key.len() + request.value.len()
 }
 
-/// What a transaction may add to the database: the dearer branch's puts, nested ones included.
+/// Returns the bytes that the quota charges for a transaction: the puts of the more expensive branch,
+/// including nested puts.
 pub fn txn_cost(request: &TxnRequest) -> usize {
     let branch = |ops: &[RequestOp]| -> usize {
         let cost = |op: &RequestOp| match op {

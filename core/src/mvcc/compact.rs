@@ -1,13 +1,13 @@
-//! The physical side of a compaction: removing the rows that can no longer be asked for.
+//! Physical compaction, which removes the rows that can no longer be read.
 //!
-//! One pass over the history since the last compaction, in bounded batches. Every change in it says
-//! which change it superseded, so that one is deleted; a tombstone goes with its index row. Changes
-//! *at* the compact revision all stay, tombstones too, because a watcher may start there (etcd
-//! #18089, #19179); the next compaction, which starts at that revision, collects them.
+//! It makes one pass, in bounded batches, over the history since the previous compaction. Each change points
+//! to the change that it superseded, which is deleted. A tombstone is deleted together with its index row.
+//! All changes *at* the compact revision stay, including tombstones, because a watcher may start there (etcd
+//! #18089, #19179). The next compaction starts at that revision and collects them.
 //!
-//! **Invariant:** whatever is removed is invisible at and above the compact revision; the newest
-//! version of a live key is never removed. Every step can be repeated, so a restart begins the pass
-//! anew; what lies in the overlay above is not looked at and not needed.
+//! **Invariant:** removed rows are invisible at and above the compact revision, and the newest version of a
+//! live key is never removed. Every step is idempotent, so a restart simply repeats the pass. Compaction does
+//! not need the overlay and never reads it.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -24,34 +24,36 @@ use crate::types::Revision;
 /// A physical compaction that is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Compaction {
-    /// The compact revision that was removed up to before, 0 if none.
+    /// The revision of the previous physical compaction; 0 if there was none.
     pub from: i64,
-    /// The compact revision to remove up to.
+    /// The revision to compact up to.
     pub to: i64,
 }
 
 impl Compaction {
-    /// Where the first batch begins.
+    /// Returns the cursor for the first batch.
     pub fn start(&self) -> Revision {
         Revision::new(self.from, 0)
     }
 }
 
-/// How many changes a batch of a compaction should look at, if it may be more than `rows_max`. Each commit
-/// writes the map of all blocks of the file, a bit for each: in a large file that would be most of what a small
-/// batch writes.
+/// Returns the number of changes per compaction batch, which is at least `rows_max`. Every commit rewrites
+/// the file's block bitmap, which would dominate a small batch in a large file.
 pub fn compact_rows(rows_max: usize, file_bytes: u64) -> usize {
     const BLOCKS_BYTES: u64 = 8 * 4096;
     const ROW_BYTES: u64 = 100;
     rows_max.max(usize::try_from(file_bytes / BLOCKS_BYTES / ROW_BYTES).unwrap_or(usize::MAX))
 }
 
-/// One batch of the compaction to `to`: looks at up to `rows_max` changes from `cursor` on. Returns
-/// what to commit, and where the next batch begins unless this was the last. `view` is the backend's
-/// last commit, and no other commit may come between.
+/// Computes one batch of the compaction to `to`, visiting up to `rows_max` changes from `cursor`. Returns the
+/// batch to commit, and the next cursor unless this was the last batch. `view` must be the backend's last
+/// commit, and the batch must be the next commit.
 ///
 /// # Errors
-/// The backend failed, a row is corrupt, or `to` is not flushed.
+/// The backend failed or a row is corrupt.
+///
+/// # Panics
+/// The compact revision `to` is not flushed.
 pub fn compact_batch(
     view: &dyn View,
     cursor: Revision,

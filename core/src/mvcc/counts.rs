@@ -1,7 +1,7 @@
-//! What a store was asked to do, for metrics. The numbers are of this start of the process; none of
-//! them is replicated or kept, except that of the live keys.
+//! Store operation counters for metrics. They count from the start of the process and are neither replicated
+//! nor stored, except for the number of live keys.
 //!
-//! Reads happen on many threads over views, so theirs are atomics that all views of a store share.
+//! Reads run on many threads, so all views of a store share atomic read counters.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -9,21 +9,21 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 /// Operations since the store was opened.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StoreCounts {
-    /// Keys that are alive.
+    /// The number of live keys.
     pub keys: i64,
-    /// Puts, also those within transactions.
+    /// Puts, including those in transactions.
     pub puts: u64,
-    /// Bytes of their keys and values.
+    /// The total size of the puts' keys and values.
     pub put_bytes: u64,
-    /// Deletions, whatever they found.
+    /// Deletions, whether or not they matched a key.
     pub deletes: u64,
-    /// Ranges, also those within transactions.
+    /// Ranges, including those in transactions.
     pub ranges: u64,
-    /// Transactions of more than one operation.
+    /// Transactions with more than one operation.
     pub txns: u64,
 }
 
-/// The part that readers count.
+/// The counters that readers update.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReadCounts(Arc<[AtomicU64; 2]>);
 
@@ -32,7 +32,7 @@ impl ReadCounts {
         self.0[0].fetch_add(1, Relaxed);
     }
 
-    /// A transaction of so many operations; one alone is not counted.
+    /// Counts a transaction, unless it has at most one operation.
     pub(super) fn txn(&self, operations: usize) {
         self.0[1].fetch_add(u64::from(operations > 1), Relaxed);
     }

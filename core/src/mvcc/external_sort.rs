@@ -1,9 +1,10 @@
-//! Sorts more rows than memory holds: sorted runs in a scratch file, merged as they are read.
+//! An external merge sort for more rows than fit in memory.
 //!
-//! An import needs its rows by key and has them by revision. Rows gather in a buffer of [`RUN_BYTES`]; a full one is
-//! sorted and written behind the runs before it. What fits into one buffer never touches the file.
+//! An import receives rows in revision order and needs them in key order. Rows collect in a buffer of
+//! [`RUN_BYTES`]. A full buffer is sorted and appended to a scratch file as a run, and the runs are merged as
+//! they are read. Input that fits in one buffer never touches the file.
 //!
-//! **Invariant:** memory holds one buffer, and [`READ_BYTES`] for each run while they are merged.
+//! **Invariant:** memory holds one buffer, plus [`READ_BYTES`] per run during the merge.
 
 use std::cell::Cell;
 use std::cmp::Reverse;
@@ -15,14 +16,14 @@ use bytes::{Buf as _, Bytes};
 use crate::disk::DiskFile;
 use crate::error::Fatal;
 
-/// Rows that are sorted at once.
+/// The size of the sort buffer.
 const RUN_BYTES: usize = 8 << 20;
-/// How much of a run is read at once.
+/// The read size for a run.
 const READ_BYTES: u64 = 64 << 10;
-/// The lengths of key and payload before each row.
+/// The size of a row's header, which holds the key and payload lengths.
 const HEAD: usize = 8;
 
-/// The file that runs are written to. Nothing in it outlives the process.
+/// The temporary file that holds the runs.
 #[derive(Debug)]
 pub(super) struct Scratch {
     file: Box<dyn DiskFile>,
@@ -39,20 +40,20 @@ fn failed(error: &io::Error) -> Fatal {
     Fatal(format!("cannot sort the rows of an import on the disk: {error}"))
 }
 
-/// A key with what belongs to it. Rows order by key, then by payload.
+/// A key and its payload. Rows sort by key, then by payload.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SortedRow {
     pub(super) key: Bytes,
     pub(super) payload: Bytes,
 }
 
-/// Takes rows in any order.
+/// Collects rows in any order.
 #[derive(Debug)]
 pub(super) struct Sorter<'a> {
     scratch: &'a Scratch,
     run_bytes: usize,
     rows: Vec<u8>,
-    /// Where each row begins in `rows`.
+    /// The offset of each row in `rows`.
     offsets: Vec<usize>,
     runs: Vec<Run<'a>>,
 }
@@ -75,7 +76,7 @@ impl<'a> Sorter<'a> {
         Ok(())
     }
 
-    /// The rows that wait, in order.
+    /// Takes the buffered rows and returns them sorted.
     fn take_sorted(&mut self) -> Vec<u8> {
         let rows = std::mem::take(&mut self.rows);
         let mut offsets = std::mem::take(&mut self.offsets);
@@ -102,7 +103,7 @@ impl<'a> Sorter<'a> {
         Ok(())
     }
 
-    /// All rows in order.
+    /// Returns a merge of all rows in sorted order.
     pub(super) fn finish(mut self) -> Result<Merge<'a>, Fatal> {
         let rest = Bytes::from(self.take_sorted());
         let mut runs = self.runs;
@@ -120,7 +121,7 @@ fn lengths(row: &[u8]) -> (usize, usize) {
     (length(0), length(4))
 }
 
-/// A sorted part: what was read of it, and where the rest lies.
+/// A sorted run: the bytes already read, and the file range that remains.
 #[derive(Debug)]
 struct Run<'a> {
     scratch: &'a Scratch,
@@ -142,7 +143,7 @@ impl Run<'_> {
         Ok(Some(SortedRow { key, payload }))
     }
 
-    /// Reads on until the chunk has so many bytes, or the run ends.
+    /// Reads until `chunk` has at least `bytes` bytes or the run ends.
     fn fill(&mut self, bytes: usize) -> Result<(), Fatal> {
         if self.chunk.len() >= bytes || self.next == self.end {
             return Ok(());
@@ -165,7 +166,7 @@ impl Run<'_> {
     }
 }
 
-/// The rows of all runs in order.
+/// Yields the rows of all runs in sorted order.
 #[derive(Debug)]
 pub(super) struct Merge<'a> {
     runs: Vec<Run<'a>>,
@@ -173,7 +174,7 @@ pub(super) struct Merge<'a> {
 }
 
 impl Merge<'_> {
-    /// The row that comes next.
+    /// Returns the next row without consuming it.
     pub(super) fn peek(&self) -> Option<&SortedRow> {
         self.heads.peek().map(|Reverse((row, _))| row)
     }

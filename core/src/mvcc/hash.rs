@@ -1,8 +1,8 @@
-//! etcd's HashKV: a checksum over the history, byte for byte what etcd computes over its own rows, so
-//! that the two can be compared after a migration (etcd's `server/storage/mvcc/hash.go`).
+//! etcd's HashKV, a checksum of the history. It equals the value that etcd computes over its own rows
+//! (`server/storage/mvcc/hash.go`), so the two can be compared after a migration.
 //!
-//! **Invariant:** the hash depends on the logical state alone. Rows that a compaction has yet to
-//! remove are left out by looking at what the key was at the compact revision.
+//! **Invariant:** the hash depends only on the logical state. Rows that await physical compaction are
+//! excluded by checking each key's state at the compact revision.
 
 use std::ops::{Bound, ControlFlow, RangeInclusive};
 
@@ -15,45 +15,45 @@ use crate::bolt::rows::{put_key_value, put_revision_key};
 use crate::error::{Error, Fatal};
 use crate::types::{KeyRange, KeyValueRef, Revision};
 
-/// How hashes are computed. Members compare theirs only with those of the same method, so a change of a hash's
-/// value for the same history needs another number.
+/// The version of the hash algorithm. Members compare only hashes of the same version, so increment it
+/// whenever the same history would produce a different hash.
 pub const HASH_METHOD: u8 = 2;
 
-/// A hash with what it covers.
+/// A hash and the revisions that it covers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HashKv {
     /// CRC-32C of the rows.
     pub hash: u32,
     /// The compact revision; -1 if there was no compaction.
     pub compact_revision: i64,
-    /// The revision up to which rows are covered.
+    /// The last revision that the hash covers.
     pub hash_revision: i64,
 }
 
-/// The checksum of the rows that a compaction may remove. Together with the older rows that the compaction keeps, it
-/// gives the hash that the compact revision had before.
+/// The checksum of the rows that a compaction may remove. Combined with the older rows that the compaction
+/// keeps, it yields the hash of the compact revision from before the compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CompactedHash {
     /// The revision of the compaction.
     pub revision: i64,
-    /// The compact revision before it.
+    /// The previous compact revision.
     previous: i64,
     rows: Checksum,
 }
 
-/// CRC-32C of consecutive rows, with the length that is needed to append it to another one.
+/// The CRC-32C of consecutive rows, with the length needed to combine it with another CRC.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Checksum {
     crc: u32,
     bytes: usize,
 }
 
-/// etcd hashes the name of its bucket, and then the rows.
+/// Combines checksums as etcd hashes its data: the bucket name first, then the rows.
 fn hash_of(parts: &[Checksum]) -> u32 {
     parts.iter().fold(crc32c::crc32c(b"key"), |crc, part| crc32c::crc32c_combine(crc, part.crc, part.bytes))
 }
 
-/// A row as etcd stores it: its key of 17 bytes (18 for a tombstone) and the protobuf of its value.
+/// Encodes a row as etcd stores it: a 17-byte key (18 for a tombstone) and the protobuf value.
 fn etcd_row(out: &mut Vec<u8>, revision: Revision, record: &RecordRef<'_>) {
     let tombstone = record.meta.tombstone;
     let kv = if tombstone {
@@ -67,15 +67,15 @@ fn etcd_row(out: &mut Vec<u8>, revision: Revision, record: &RecordRef<'_>) {
 }
 
 impl StoreView {
-    /// The hash of the history up to `revision` (0 for now).
+    /// Returns the hash of the history up to `revision` (0 for the current revision).
     ///
-    /// Of the rows at or below the compact revision etcd covers those that are still a key's live
-    /// version at the hash's revision; but if no key at all is live there, those that were live at the compact
-    /// revision. It never covers a deletion there, because not all of its releases keep the one that was made at
-    /// the compact revision itself.
+    /// At or below the compact revision, etcd covers only the rows that are still a key's live version at the
+    /// hash revision. If no key at all is live at the hash revision, it covers the rows that were live at the
+    /// compact revision instead. It never covers a tombstone there, because not all etcd releases keep a
+    /// tombstone at the compact revision itself.
     ///
     /// # Errors
-    /// The outer error is the environment's, the inner one the client's.
+    /// The outer error is a storage failure. The inner error goes to the client.
     pub fn hash_kv(&self, revision: i64) -> Result<Result<HashKv, Error>, Fatal> {
         if let Err(error) = self.check_revision(revision) {
             return Ok(Err(error));
@@ -83,7 +83,7 @@ impl StoreView {
         let hash_revision = if revision == 0 { self.revision() } else { revision };
         let compact_revision = self.compact_revision();
         if hash_revision < 0 {
-            // Before all history: etcd hashes nothing.
+            // For a revision before all history, etcd hashes no rows.
             return Ok(Ok(HashKv { hash: hash_of(&[]), compact_revision, hash_revision }));
         }
         let live_at = if self.any_live(hash_revision)? { hash_revision } else { compact_revision };
@@ -91,8 +91,8 @@ impl StoreView {
         Ok(Ok(HashKv { hash: hash_of(&[rows]), compact_revision, hash_revision }))
     }
 
-    /// Hashes what the last compaction may remove, in a view that was taken before it removed anything. The cost is
-    /// proportional to the changes since `previous`, the compact revision before it.
+    /// Hashes the rows that the last compaction may remove. The view must predate the physical removal. The
+    /// cost is proportional to the changes since `previous`, the preceding compact revision.
     ///
     /// # Errors
     /// The backend failed or a row is corrupt.
@@ -103,7 +103,7 @@ impl StoreView {
         Ok(CompactedHash { revision, previous, rows: self.checksum(first..=revision, previous, previous)? })
     }
 
-    /// What [`StoreView::hash_kv`] of the compact revision was before the compaction.
+    /// Returns the result that [`StoreView::hash_kv`] had for the compact revision before the compaction.
     ///
     /// # Errors
     /// The backend failed or a row is corrupt.
@@ -123,7 +123,8 @@ impl StoreView {
         Ok(found)
     }
 
-    /// The checksum of the rows in `revisions`. A row up to `compacted` counts only if it is live at `live_at`.
+    /// Returns the checksum of the rows in `revisions`. A row up to `compacted` counts only if it is live at
+    /// `live_at`.
     fn checksum(
         &self,
         revisions: RangeInclusive<i64>,
@@ -149,7 +150,7 @@ impl StoreView {
         Ok(sum)
     }
 
-    /// Whether the change `at` is the live version of its key at `revision`.
+    /// Returns whether the change `at` is the live version of its key at `revision`.
     fn is_live(&self, key: &[u8], at: Revision, revision: i64) -> Result<bool, Fatal> {
         let Some(row) = self.index(key)? else { return Ok(false) };
         Ok(self.version_at(row, revision, &mut RowBudget::new(None))?.is_some_and(|version| version.at == at))

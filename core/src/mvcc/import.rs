@@ -1,11 +1,12 @@
-//! Builds a store out of the changes of another one, such as an etcd snapshot file.
+//! Builds a store from the changes of another store, such as an etcd snapshot file.
 //!
-//! The changes keep their revisions, create revisions, versions and leases. Whatever a compaction has removed in the
-//! source is missing here too. They come in the order of their revisions, and twice: the store wants for each change
-//! the key's previous one, and for each key the last, so the first pass sorts all changes by key. Every table is then
-//! written once, from its first row to its last, which is several times faster than to update rows in between.
+//! Changes keep their revisions, create revisions, versions and leases. Rows that the source has compacted
+//! are missing here too. The caller supplies the changes in revision order, twice. The store needs each
+//! change's predecessor and each key's latest change, so the first pass sorts all changes by key. Every table
+//! is then written once, sequentially, which is several times faster than random updates.
 //!
-//! **Invariant:** memory holds a few buffers, however large the source is; what does not fit is in the scratch file.
+//! **Invariant:** memory use is limited to a few buffers, whatever the source's size. The rest goes to the
+//! scratch file.
 
 use bytes::Bytes;
 
@@ -18,10 +19,10 @@ use crate::error::Fatal;
 use crate::feature::Feature;
 use crate::types::{KeyValue, Revision};
 
-/// How much waits for a commit.
+/// The size at which a batch is committed.
 const BATCH_BYTES: usize = 4 << 20;
 
-/// Rows on their way into the backend, in ascending order.
+/// Commits rows to the backend in batches. Rows must be added in ascending order.
 #[derive(Debug)]
 struct Writer<'a> {
     backend: &'a dyn Backend,
@@ -42,7 +43,7 @@ impl Writer<'_> {
     }
 }
 
-/// The space that an import sorts in, and the backend that it fills, which has no keys yet.
+/// An import into a backend that has no keys yet.
 #[derive(Debug)]
 pub struct Import<'a> {
     backend: &'a dyn Backend,
@@ -50,15 +51,15 @@ pub struct Import<'a> {
 }
 
 impl<'a> Import<'a> {
-    /// `scratch` is an empty file that nobody needs afterwards.
+    /// Creates an import. `scratch` is an empty temporary file for sorting.
     pub fn new(backend: &'a dyn Backend, scratch: impl DiskFile + 'static) -> Self {
         Self { backend, scratch: Scratch::new(scratch) }
     }
 
-    /// Checks a change that follows the one at `last`, without importing it.
+    /// Validates a change that follows the change at `last`, without importing it.
     ///
     /// # Errors
-    /// The source contradicts itself.
+    /// The change is out of order or inconsistent.
     pub fn check(last: Revision, at: Revision, tombstone: bool, kv: &KeyValue) -> Result<(), Fatal> {
         let valid =
             if kv.key.is_empty() { !tombstone && kv.is_bump_marker() } else { tombstone || kv.version > 0 };
@@ -68,14 +69,14 @@ impl<'a> Import<'a> {
         Ok(())
     }
 
-    /// Begins the first pass.
+    /// Starts the first pass.
     pub fn keys(&self) -> KeyPass<'_> {
         let last = Revision::new(0, 0);
         KeyPass { backend: self.backend, scratch: &self.scratch, changes: Sorter::new(&self.scratch), last }
     }
 }
 
-/// The first pass: which key changed when.
+/// The first pass, which records when each key changed.
 #[derive(Debug)]
 pub struct KeyPass<'a> {
     backend: &'a dyn Backend,
@@ -85,17 +86,17 @@ pub struct KeyPass<'a> {
 }
 
 impl<'a> KeyPass<'a> {
-    /// Takes the next change; of a deletion only the key counts.
+    /// Adds the next change. For a deletion, only the key matters.
     ///
     /// # Errors
-    /// The source contradicts itself, or the scratch file cannot be written.
+    /// The change is invalid, or the scratch file cannot be written.
     pub fn change(&mut self, at: Revision, tombstone: bool, kv: &KeyValue) -> Result<(), Fatal> {
         Import::check(self.last, at, tombstone, kv)?;
         self.last = at;
         self.changes.push(&kv.key, &ChangeSummary::new(at, tombstone, kv).encode())
     }
 
-    /// Writes the index of keys and begins the second pass.
+    /// Writes the key index and starts the second pass.
     ///
     /// # Errors
     /// The scratch file or the backend failed.
@@ -108,7 +109,8 @@ impl<'a> KeyPass<'a> {
         let mut latest: Option<IndexRow> = None;
         while let Some(SortedRow { key, payload }) = changes.next()? {
             let summary = ChangeSummary::decode(&payload);
-            // What a deletion deleted may be compacted away in the source; then any earlier revision stands for it.
+            // The source may have compacted a tombstone's predecessor. Any earlier revision can stand in for
+            // it.
             let prev = latest.map(|row| row.latest).or(summary.tombstone.then(|| Revision::new(1, 0)));
             if let Some(prev) = prev {
                 before.push(&summary.at.to_bytes(), &prev.to_bytes())?;
@@ -144,7 +146,7 @@ impl<'a> KeyPass<'a> {
     }
 }
 
-/// What the first pass keeps of a change.
+/// The metadata of a change that the first pass keeps.
 struct ChangeSummary {
     at: Revision,
     tombstone: bool,
@@ -197,7 +199,7 @@ impl ChangeSummary {
     }
 }
 
-/// The second pass: the changes with their values.
+/// The second pass, which writes the changes with their values.
 #[derive(Debug)]
 pub struct HistoryPass<'a> {
     writer: Writer<'a>,
@@ -208,15 +210,15 @@ pub struct HistoryPass<'a> {
 }
 
 impl HistoryPass<'_> {
-    /// The number of live keys.
+    /// Returns the number of live keys.
     pub fn live_keys(&self) -> i64 {
         self.keys
     }
 
-    /// Takes the next change again.
+    /// Adds the next change again.
     ///
     /// # Errors
-    /// It is not the one of the first pass, or the backend cannot be written.
+    /// The change does not match the first pass, or the backend cannot be written.
     pub fn change(&mut self, at: Revision, tombstone: bool, kv: &KeyValue) -> Result<(), Fatal> {
         if at <= self.written || at > self.last {
             return Err(Fatal("the source has changed while it was read".to_owned()));
@@ -234,11 +236,11 @@ impl HistoryPass<'_> {
         self.writer.add(Table::History, key, Record::encode(&kv.key, value, &meta))
     }
 
-    /// Ends the import at a revision, not below that of the last change. Revisions up to `compacted` cannot be asked
-    /// for; -1 stands for none.
+    /// Finishes the import at `revision`, which must be at least the last change's revision. `compacted`
+    /// becomes the compact revision; -1 means none.
     ///
     /// # Errors
-    /// The revisions make no sense, changes are missing, or the backend cannot be written.
+    /// The revisions are inconsistent, changes are missing, or the backend cannot be written.
     pub fn finish(mut self, revision: i64, compacted: i64) -> Result<(), Fatal> {
         if self.written != self.last {
             return Err(Fatal("the source has changed while it was read".to_owned()));
@@ -252,7 +254,7 @@ impl HistoryPass<'_> {
         let mut changes: Vec<_> = [
             (META_REVISION, revision),
             (META_COMPACT_REVISION, compacted),
-            // Rows that the source has not removed yet are removed after the start.
+            // Rows that the source has not physically removed yet are removed after the member starts.
             (META_COMPACTED, -1),
             (META_KEYS, self.keys),
         ]

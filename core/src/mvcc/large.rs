@@ -1,5 +1,5 @@
-//! Which commands visit so many rows that they are no work for the event loop. The answer costs no more than
-//! a look at as many rows as it may do.
+//! Detects commands that visit too many rows to run on the event loop. The check itself stops at the row
+//! limit, so its cost is bounded.
 
 use std::ops::ControlFlow;
 
@@ -8,7 +8,7 @@ use crate::api::{CompareTarget, DeleteRangeRequest, RangeRequest, RequestOp, Txn
 use crate::error::Fatal;
 use crate::types::KeyRange;
 
-/// Whether a transaction does anything that may take more than a few rows.
+/// Returns whether a transaction has any operation that may visit more than a few rows.
 pub fn has_ranges(txn: &TxnRequest) -> bool {
     let is_range = |op: &RequestOp| match op {
         RequestOp::Range(range) => !range.range_end.is_empty() || range.revision > 0,
@@ -21,7 +21,7 @@ pub fn has_ranges(txn: &TxnRequest) -> bool {
 }
 
 impl StoreView {
-    /// Whether a deletion visits more than `rows_max` rows.
+    /// Returns whether a deletion visits more than `rows_max` rows.
     ///
     /// # Errors
     /// The backend failed or a row is corrupt.
@@ -31,7 +31,7 @@ impl StoreView {
         Ok(budget.is_exceeded())
     }
 
-    /// Whether a transaction visits more than `rows_max` rows, whichever way it goes.
+    /// Returns whether a transaction visits more than `rows_max` rows, counting both branches.
     ///
     /// # Errors
     /// The backend failed or a row is corrupt.
@@ -67,7 +67,7 @@ impl StoreView {
         self.charge_keys(&range.range(), revision, !range.keys_only && !range.count_only, budget)
     }
 
-    /// Visits a range as far as `budget` allow.
+    /// Charges the rows of a range to `budget`, stopping when it is exceeded.
     fn charge_keys(
         &self,
         range: &KeyRange,

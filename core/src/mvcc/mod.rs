@@ -1,14 +1,20 @@
-//! The multi-version store: every key at every revision since the last compaction.
+//! The multi-version store, which holds every revision of every key since the last compaction.
 //!
-//! A request enters through [`Store`], the only writer, or is answered by a [`StoreView`], an
-//! immutable moment of it. `record` has the bytes of the rows, `txn` transactions, `check` the rules
-//! that a request must pass before it is proposed, `long` which commands visit very many rows, `select` which rows answer
-//! a range and how the values of many are read, `slices` answers that are too long to keep, `browse` what a key browser
-//! asks, `compact` the physical removal of old revisions, `import` and `sorted` how a store is made of another one's
-//! changes, and `hash` etcd's HashKV.
+//! Writes go through [`Store`], the only writer. Reads use a [`StoreView`], an immutable snapshot.
 //!
-//! **Invariant:** the state after a command is a pure function of the command and the state before.
-//! When rows were flushed or physically compacted can never be seen in an answer.
+//! - `record`: the row encodings.
+//! - `check`: request validation before a proposal.
+//! - `txn`: transactions.
+//! - `large`: detection of commands that visit very many rows.
+//! - `select`: row selection and value reads for a range.
+//! - `slices`: responses too large to hold in memory.
+//! - `browse`, `scan`: queries for the key browser, and scans of the whole store.
+//! - `compact`: physical removal of old revisions.
+//! - `import`, `external_sort`: building a store from another store's changes.
+//! - `hash`: etcd's HashKV.
+//!
+//! **Invariant:** the state after a command is a pure function of the command and the previous state. No
+//! response reveals when rows were flushed or physically compacted.
 
 mod browse;
 mod check;

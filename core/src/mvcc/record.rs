@@ -1,9 +1,9 @@
-//! The bytes of the store's rows.
+//! The encoding of the store's rows.
 //!
-//! A *history* row is one change: what became of a key at a revision. An *index* row is where a key
-//! stands now: its latest revision with the same metadata and the length of its value. Both open with a
-//! format byte and a byte of flags; numbers are LEB128, and what is zero most of the time is left out.
-//! Decoding slices the row, so a value is never copied.
+//! A *history* row records one change to a key at a revision. An *index* row records a key's current state:
+//! its latest revision, the same metadata, and the value's length. Both start with a format byte and a flags
+//! byte. Numbers are LEB128, and fields that are usually zero are omitted. Decoding slices the row, so values
+//! are never copied.
 //!
 //! **Invariant:** decoding returns exactly what was encoded, or a [`Fatal`] that names the row.
 
@@ -14,28 +14,28 @@ use crate::backend::small_bytes::SmallBytes;
 use crate::error::Fatal;
 use crate::types::{KeyValue, KeyValueRef, LeaseId, Revision};
 
-/// Of a history row.
+/// The format of a history row.
 const FORMAT: u8 = 1;
-/// Of an index row. No release has written another one.
+/// The format of an index row. No release has written a different format.
 const INDEX_FORMAT: u8 = 2;
 const TOMBSTONE: u8 = 1;
 const PREV: u8 = 2;
 const LEASE: u8 = 4;
 const FLAGS: u8 = TOMBSTONE | PREV | LEASE;
 
-/// What a row says about a key beside its value. A tombstone's numbers are zero.
+/// A key's metadata in a row. All numbers are zero in a tombstone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Meta {
     pub(super) create_revision: i64,
     pub(super) version: i64,
     pub(super) lease: LeaseId,
     pub(super) tombstone: bool,
-    /// The key's previous change, a deletion included. The row there may be compacted.
+    /// The key's previous change, which may be a deletion. That row may have been compacted.
     pub(super) prev: Option<Revision>,
 }
 
 impl Meta {
-    /// The key's previous *live* version: none on a creation, even after an earlier deletion.
+    /// Returns the key's previous *live* version. A creation has none, even after an earlier deletion.
     pub(super) fn prev_live(&self) -> Option<Revision> {
         if self.tombstone || self.version > 1 { self.prev } else { None }
     }
@@ -49,7 +49,7 @@ pub(super) struct Record {
     pub(super) meta: Meta,
 }
 
-/// A history row where it lies.
+/// A history row that borrows its key and value.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RecordRef<'a> {
     pub(super) key: &'a [u8],
@@ -66,14 +66,14 @@ pub(super) struct IndexRow {
     pub(super) value_len: u32,
 }
 
-/// Lengths of values, and places in an answer: requests, and the memory for answers, are far smaller.
+/// Narrows a value length or a row position. Request and memory limits keep both far below 2^32.
 pub(super) fn to_u32(number: usize) -> u32 {
     u32::try_from(number).expect("row counts and value lengths fit in 32 bits")
 }
 
 /// The fields of a row without its key and value, encoded on the stack.
 struct Fields {
-    /// Format, flags, a lease and up to seven numbers.
+    /// Room for the format, the flags, a lease and up to seven numbers.
     bytes: [u8; 2 + 8 + 7 * NUMBER_BYTES_MAX],
     len: usize,
 }
@@ -123,10 +123,10 @@ impl Fields {
     }
 }
 
-/// Seven bits in each byte.
+/// The maximum length of a LEB128 number, at seven bits per byte.
 const NUMBER_BYTES_MAX: usize = 10;
 
-/// What is left of a row to decode.
+/// The undecoded remainder of a row.
 struct Cursor<'a>(&'a [u8]);
 
 impl<'a> Cursor<'a> {
@@ -140,7 +140,7 @@ impl<'a> Cursor<'a> {
         self.take(1).map(|bytes| bytes[0])
     }
 
-    /// A long range decodes a dozen numbers for each key, and most of them are short.
+    /// Has a fast path for one and two bytes, because a large range decodes many short numbers per key.
     #[inline(always)]
     fn number(&mut self) -> Option<i64> {
         let (number, rest) = match *self.0 {
@@ -169,7 +169,7 @@ impl<'a> Cursor<'a> {
         Some(Revision::new(self.number()?, self.number()?))
     }
 
-    /// What follows the format byte.
+    /// Decodes the metadata that follows the format byte.
     #[inline(always)]
     fn meta(&mut self) -> Option<Meta> {
         let flags = self.byte()?;
@@ -192,7 +192,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// The report of a row that does not decode.
+/// Builds the error for a corrupt row.
 pub(super) fn corrupt(table: Table, key: &[u8], what: &str) -> Fatal {
     Fatal(format!(
         "the state database is corrupt: table {table:?}, key {}: {what}; restore the member from a snapshot, \
@@ -202,20 +202,20 @@ pub(super) fn corrupt(table: Table, key: &[u8], what: &str) -> Fatal {
 }
 
 impl Record {
-    /// A history row's bytes, which end with the key and the value.
+    /// Encodes a history row. The result ends with the key and the value.
     pub(super) fn encode(key: &[u8], value: &[u8], meta: &Meta) -> Bytes {
         let mut fields = Fields::new(FORMAT, meta);
         fields.number(key.len() as i64);
         [fields.as_slice(), key, value].concat().into()
     }
 
-    /// The history row at `revision`.
+    /// Decodes the history row at `revision`.
     pub(super) fn decode(revision: &[u8], row: &Bytes) -> Result<Self, Fatal> {
         let RecordRef { key, value, meta } = RecordRef::decode(revision, row)?;
         Ok(Self { key: row.slice_ref(key), value: row.slice_ref(value), meta })
     }
 
-    /// The change as a client sees it: of a deletion, the key and its revision.
+    /// Converts to the form that clients see. A deletion has only the key and its revision.
     pub(super) fn into_key_value(self, mod_revision: i64) -> KeyValue {
         KeyValue {
             key: self.key,
@@ -229,7 +229,7 @@ impl Record {
 }
 
 impl<'a> RecordRef<'a> {
-    /// The key after the change. Every field of a bump marker is empty.
+    /// Returns the key after the change. Every field of a bump marker is empty.
     pub(super) fn key_value(&self, mod_revision: i64) -> KeyValueRef<'a> {
         let Self { key, value, meta: Meta { create_revision, version, lease, .. } } = *self;
         if key.is_empty() {
@@ -238,7 +238,7 @@ impl<'a> RecordRef<'a> {
         KeyValueRef { key, create_revision, mod_revision, version, value, lease }
     }
 
-    /// The history row at `revision`.
+    /// Decodes the history row at `revision`.
     #[inline]
     pub(super) fn decode(revision: &[u8], row: &'a [u8]) -> Result<Self, Fatal> {
         let decode = || {
@@ -262,7 +262,7 @@ impl<'a> RecordRef<'a> {
 }
 
 impl IndexRow {
-    /// An index row's bytes.
+    /// Encodes an index row.
     pub(super) fn encode(&self) -> SmallBytes {
         let mut fields = Fields::new(INDEX_FORMAT, &self.meta);
         fields.revision(self.latest);
@@ -270,7 +270,7 @@ impl IndexRow {
         SmallBytes::copy(fields.as_slice())
     }
 
-    /// The index row of `key`.
+    /// Decodes the index row of `key`.
     #[inline]
     pub(super) fn decode(key: &[u8], row: &[u8]) -> Result<Self, Fatal> {
         let decode = || {
@@ -332,7 +332,7 @@ mod tests {
         assert!(Record::decode(b"r", &Bytes::from_static(b"\x01\x08")).is_err());
     }
 
-    /// Stored rows outlive versions of the program: these bytes may only change with [`FORMAT`].
+    /// Stored rows outlive releases, so these bytes may change only together with [`FORMAT`].
     #[test]
     fn the_format_is_pinned() {
         let meta = Meta {

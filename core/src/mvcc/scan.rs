@@ -1,4 +1,4 @@
-//! Questions about the store as a whole.
+//! Operations on the whole store: history scans, a checksum of all rows, and the compaction status.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -8,7 +8,7 @@ use crate::backend::Table;
 use crate::error::Fatal;
 use crate::types::{KeyValueRef, Revision};
 
-/// One stored change of the history: the key after it, or only the key if it was a deletion.
+/// One stored change: the key after a put, or only the key for a deletion.
 #[cfg(test)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HistoryRow {
@@ -18,16 +18,16 @@ pub(crate) struct HistoryRow {
 }
 
 impl Store {
-    /// Whether physical compaction has not caught up with the compact revision.
+    /// Returns whether physical compaction is behind the compact revision.
     pub fn compaction_pending(&self) -> bool {
         self.compact_revision > self.compacted
     }
 }
 
 impl StoreView {
-    /// Shows `visit` every change that is still stored, in order, until it breaks: its revision, whether it is a
-    /// deletion, and the key after it. That includes changes which the compact revision hides and physical compaction
-    /// has not removed yet.
+    /// Calls `visit` for every stored change in order, until it breaks. The arguments are the revision,
+    /// whether the change is a deletion, and the key after the change. This includes changes that are
+    /// compacted but not yet physically removed.
     ///
     /// # Errors
     /// The backend failed or a row is corrupt.
@@ -43,7 +43,7 @@ impl StoreView {
         })
     }
 
-    /// A copy of all that [`StoreView::scan_history`] shows.
+    /// Returns a copy of all changes that [`StoreView::scan_history`] visits.
     #[cfg(test)]
     pub(crate) fn history(&self) -> Vec<HistoryRow> {
         let mut rows = Vec::new();
@@ -58,7 +58,7 @@ impl StoreView {
         rows
     }
 
-    /// A checksum of every row: equal views have equal ones.
+    /// Returns a checksum of every row. Equal views have equal checksums.
     ///
     /// # Errors
     /// The backend could not be read.

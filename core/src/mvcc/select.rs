@@ -1,13 +1,13 @@
-//! Which rows answer a range, and the values of many of them.
+//! Selects the rows of a range response and reads their values.
 //!
-//! A range first selects its rows by the index, which tells all of a row but its value. So a long answer
-//! can be measured and begun before the values are read.
+//! A range first selects its rows from the index, which has every field except the value. A large response
+//! can therefore be measured and started before its values are read.
 //!
-//! Keys that were written one after another lie one after another in the history. So the values of a long
-//! answer are read in the order of their revisions: a step to the next row costs a fraction of a lookup,
-//! which is made only where the next one is not near.
+//! Keys that were written consecutively are adjacent in the history, so the values of a large response are
+//! read in revision order. Stepping to the next row costs a fraction of a lookup, and a lookup is needed only
+//! when the next value is far away.
 //!
-//! **Invariant:** a value has the length that its row tells, or the read ends in a [`Fatal`].
+//! **Invariant:** a value has the length that its index row records, or the read fails with a [`Fatal`].
 
 use std::cmp::Ordering;
 use std::ops::{Bound, ControlFlow, Range};
@@ -22,14 +22,14 @@ use crate::backend::{Table, View};
 use crate::error::{Error, Fatal};
 use crate::types::{KeyRange, KeyValue, LeaseId, Revision};
 
-/// Fewer values are looked up one by one.
+/// With fewer rows than this, values are looked up individually.
 const WALK_MIN: usize = 8;
-/// How many rows to step over rather than to look up the next one.
+/// The maximum number of rows to step over instead of doing a lookup.
 const STEPS_MAX: usize = 4;
-/// Comparisons between two pauses of a sort.
+/// The number of comparisons between two yield points in a sort.
 const PAUSE_COMPARES: usize = 1024;
 
-/// The rows of an answer, whose values may not have been read yet.
+/// The rows of a range response, whose values may not have been read yet.
 #[derive(Debug)]
 pub struct Selected<'a> {
     view: &'a StoreView,
@@ -42,38 +42,38 @@ pub struct Selected<'a> {
 /// The keys and values that rows refer to.
 #[derive(Debug, Default)]
 pub(super) struct RowBytes {
-    /// The key of a request for one key.
+    /// The key of a single-key request.
     single: Option<Bytes>,
-    /// The keys of other requests, one behind the other.
+    /// The concatenated keys of any other request.
     keys: Vec<u8>,
-    /// The values that were read.
+    /// The values read so far.
     values: Vec<Bytes>,
 }
 
-/// What the index tells of a row.
+/// A selected row without its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SelectedRow<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// The revision of the key's creation.
+    /// The revision at which the key was created.
     pub create_revision: i64,
-    /// The revision of its value.
+    /// The revision of the key's last change.
     pub mod_revision: i64,
-    /// Changes since its creation.
+    /// The number of puts since the key was created.
     pub version: i64,
-    /// The lease that it is attached to, or 0.
+    /// The attached lease, or 0.
     pub lease: LeaseId,
-    /// The length of its value.
+    /// The length of the value.
     pub value_len: usize,
 }
 
-/// A row, as small as it can be: there may be many.
+/// A selected row, kept compact because there may be millions.
 #[derive(Debug)]
 pub(super) struct Row {
     key_start: usize,
     key_len: u32,
     value_len: u32,
-    /// The place of its value among those that were read.
+    /// The value's position in [`RowBytes::values`], once it is read.
     value: Option<u32>,
     at: Revision,
     create_revision: i64,
@@ -83,13 +83,13 @@ pub(super) struct Row {
 
 /// A value that was read.
 enum Value<'a> {
-    /// In memory of its own.
+    /// The value has its own buffer.
     Owned(Bytes),
-    /// Where it lies.
+    /// The value is borrowed from a scan.
     Borrowed(&'a [u8]),
 }
 
-/// The place of a row in the answer, by where its value is.
+/// A value to read: its revision and the position of its row in the response.
 type Wanted = (Revision, usize);
 
 impl RowBytes {
@@ -144,7 +144,7 @@ impl Row {
         Err(corrupt(Table::History, &self.at.to_bytes(), &what))
     }
 
-    /// Looks the value up.
+    /// Looks up the row's value.
     fn read(&self, view: &StoreView) -> Result<Bytes, Fatal> {
         let value = view.value(self.at)?;
         self.check(&value)?;
@@ -152,25 +152,25 @@ impl Row {
     }
 }
 
-/// Whether the values of these rows are more than a read of `rows_max` rows may copy.
+/// Returns whether these rows' values exceed the byte budget of a read of `rows_max` rows.
 fn are_large(rows: &[Row], rows_max: Option<usize>) -> bool {
     let Some(rows_max) = rows_max.filter(|_| rows.len() > 1) else { return false };
     rows.iter().map(|row| row.value_len as usize).sum::<usize>()
         > rows_max.saturating_mul(RowBudget::ROW_BYTES)
 }
 
-/// Whether the next value is likely to be a few rows behind this one.
+/// Returns whether the next value is probably only a few rows after `at`.
 #[inline]
 fn near(at: Revision, next: &[Wanted]) -> bool {
     next.first().is_some_and(|(next, _)| next.main - at.main <= STEPS_MAX as i64)
 }
 
 impl StoreView {
-    /// Selects the rows that answer a range request; `None` when more than `rows_max` rows would have to be
-    /// looked at, or when their values are as long as those of more rows.
+    /// Selects the rows for a range request. Returns `None` if that would visit more than `rows_max` rows, or
+    /// if the values exceed the equivalent byte budget.
     ///
     /// # Errors
-    /// The outer error is the environment's, the inner one the client's.
+    /// The outer error is a storage failure. The inner error goes to the client.
     pub fn select(
         &self,
         request: &RangeRequest,
@@ -189,8 +189,8 @@ impl StoreView {
             request.min_create_revision,
             request.max_create_revision,
         ] != [0; 4];
-        // etcd fetches one row more than the limit unless an *order* or a filter is given; a target
-        // without an order then sorts what the limit has left (seen with 3.4.23).
+        // etcd fetches one row more than the limit unless an *order* or a filter is given. With a sort target
+        // but no order, it sorts only the fetched rows (observed with 3.4.23).
         let fetched_max = if request.sort_order != SortOrder::None || filtered {
             usize::MAX
         } else {
@@ -235,7 +235,7 @@ impl StoreView {
 }
 
 impl<'a> Selected<'a> {
-    /// These rows, as they are.
+    /// Wraps rows that are already selected and ordered.
     pub(super) fn new(view: &'a StoreView, rows: Vec<Row>, bytes: RowBytes, keys_only: bool) -> Self {
         let mut selected = Self { view, rows, bytes, more: false, count: 0 };
         if keys_only {
@@ -244,7 +244,7 @@ impl<'a> Selected<'a> {
         selected
     }
 
-    /// The same rows as the answer to a range with `count` keys, of which a limit has left out `more`.
+    /// Sets the response's `more` flag and total key `count`.
     pub(super) fn of(self, more: bool, count: i64) -> Self {
         Self { more, count, ..self }
     }
@@ -258,30 +258,30 @@ impl Selected<'_> {
         }
     }
 
-    /// How many rows there are.
+    /// Returns the number of rows.
     pub fn len(&self) -> usize {
         self.rows.len()
     }
 
-    /// Whether there is none.
+    /// Returns whether there are no rows.
     pub fn is_empty(&self) -> bool {
         self.rows.is_empty()
     }
 
-    /// Whether the limit has left out others.
+    /// Returns whether the limit excluded further rows.
     pub fn more(&self) -> bool {
         self.more
     }
 
-    /// The keys in the range, returned or not.
+    /// Returns the number of keys in the range, including those not returned.
     pub fn count(&self) -> i64 {
         self.count
     }
 
-    /// A row, with the length of its value.
+    /// Returns a row without its value.
     ///
     /// # Panics
-    /// There are not so many rows.
+    /// `position` is out of bounds.
     #[inline]
     pub fn row(&self, position: usize) -> SelectedRow<'_> {
         let row = &self.rows[position];
@@ -295,7 +295,7 @@ impl Selected<'_> {
         }
     }
 
-    /// Shows `take` each row's place and value, in any order, until it breaks.
+    /// Calls `take` with each row's position and value, in any order, until it breaks.
     ///
     /// # Errors
     /// The backend failed or a row is corrupt.
@@ -313,7 +313,7 @@ impl Selected<'_> {
         })
     }
 
-    /// The answer with all values.
+    /// Builds the response, reading all values.
     ///
     /// # Errors
     /// The backend failed or a row is corrupt.
@@ -364,7 +364,7 @@ impl Selected<'_> {
         Ok(())
     }
 
-    /// Reads the values that are not there yet.
+    /// Reads all missing values.
     fn fetch_values(&mut self) -> Result<(), Fatal> {
         let Self { view, rows, bytes, .. } = self;
         let (mut arena, mut read) = (CopyArena::default(), Vec::new());
@@ -383,7 +383,7 @@ impl Selected<'_> {
     }
 }
 
-/// Reads the values that `rows` lack, in the order of their revisions.
+/// Reads the missing values of `rows` in revision order.
 fn read_values(
     view: &StoreView,
     rows: &[Row],
@@ -418,8 +418,8 @@ fn read_values(
     Ok(())
 }
 
-/// Hands over the first value, and those after it that are reached by a few steps each, until `take`
-/// breaks. Returns the others.
+/// Scans the history from the first wanted value, and passes values to `take` as long as each is a few steps
+/// from the last and `take` does not break. Returns the values that remain.
 fn walk<'a>(
     view: &StoreView,
     wanted: &'a [Wanted],

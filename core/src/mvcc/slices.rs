@@ -1,10 +1,10 @@
-//! Answers that are too long to be kept: measured by one pass over the index, and read a slice at a time.
+//! Range responses that are too large to hold in memory. One pass over the index measures the response, which
+//! is then read slice by slice.
 //!
-//! The passes go over one view at one revision, so they see the same rows. This serves ranges in the order of
-//! their keys only: any other order needs all rows at once.
+//! All passes use the same view and revision, so they see the same rows. This works only for ranges in key
+//! order, because any other order needs all rows at once.
 //!
-//! **Invariant:** the slices of a measured answer, from the first key to the last, have as many rows and bytes
-//! as were measured.
+//! **Invariant:** the slices of a measured response together have exactly the measured rows and bytes.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -18,20 +18,20 @@ use crate::backend::Table;
 use crate::error::{Error, Fatal};
 use crate::types::{KeyRange, Revision};
 
-/// Later changes that are looked at to find out whether two views agree.
+/// The maximum number of changes that [`StoreView::agrees_with`] examines.
 const CHANGES_MAX: usize = 10_000;
 
-/// What a read may return.
+/// The result of a read with a size limit.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Bounded<T> {
-    /// The whole answer.
+    /// The complete response.
     Complete(T),
-    /// It has more bytes than were allowed, namely so many.
+    /// The response has this many bytes, which exceeds the limit.
     TooLarge(usize),
 }
 
 impl<T> Bounded<T> {
-    /// The same with another answer.
+    /// Maps the response.
     pub fn map<U>(self, map: impl FnOnce(T) -> U) -> Bounded<U> {
         match self {
             Self::Complete(response) => Bounded::Complete(map(response)),
@@ -40,39 +40,39 @@ impl<T> Bounded<T> {
     }
 }
 
-/// The bytes that the ranges of an answer may have together.
+/// The byte limit that all ranges of one response share.
 #[derive(Debug)]
 pub(super) struct ByteBudget {
     pub(super) used: usize,
     pub(super) bytes_max: usize,
 }
 
-/// The rows of an answer, or how many there are.
+/// The rows of a response, or only its size.
 #[derive(Debug)]
 pub enum Planned<'a> {
-    /// All rows, and what is known of them if they can be read in slices as well.
+    /// All rows, with their measurements if the range could also be read in slices.
     Selected(Selected<'a>, Option<Measured>),
-    /// There are too many to keep.
+    /// The rows are too large to hold in memory.
     Measured(Measured),
 }
 
-/// An answer whose rows are read later, by [`StoreView::slice`].
+/// The size of a response whose rows are read later with [`StoreView::slice`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Measured {
-    /// Its rows.
+    /// The number of rows.
     pub rows: usize,
-    /// The sum of what each row takes.
+    /// The total size of the rows.
     pub bytes: usize,
-    /// Whether the limit has left out others.
+    /// Whether the limit excluded further rows.
     pub more: bool,
-    /// The keys in the range, returned or not.
+    /// The number of keys in the range, including those not returned.
     pub count: i64,
-    /// The revision that the answer is read at.
+    /// The revision to read the slices at.
     pub revision: i64,
 }
 
 impl RangeRequest {
-    /// Whether the answer is a part of the range, in the order of its keys.
+    /// Returns whether the response is a contiguous part of the range in ascending key order.
     fn is_key_ordered(&self) -> bool {
         let filters = [
             self.min_mod_revision,
@@ -87,11 +87,11 @@ impl RangeRequest {
 }
 
 impl StoreView {
-    /// Selects the rows that answer a range, as [`StoreView::select`], or measures them if they take more than
-    /// `bytes_max` and can be read in slices. `row_bytes` tells what a row takes.
+    /// Selects the rows for a range like [`StoreView::select`]. If they exceed `bytes_max` and can be read in
+    /// slices, it only measures them. `row_bytes` computes the size of a row.
     ///
     /// # Errors
-    /// The outer error is the environment's, the inner one the client's.
+    /// The outer error is a storage failure. The inner error goes to the client.
     pub fn plan_range(
         &self,
         request: &RangeRequest,
@@ -136,8 +136,8 @@ impl StoreView {
         }))
     }
 
-    /// Selects up to `rows_max` rows of a measured answer, from the key `start` on: one at least, if there is
-    /// one, and no more after `bytes_max` of keys and values.
+    /// Selects up to `rows_max` rows of a measured response, starting at key `start`. It stops once the keys
+    /// and values reach `bytes_max`, but returns at least one row if any remain.
     ///
     /// # Errors
     /// The backend failed or a row is corrupt.
@@ -162,7 +162,8 @@ impl StoreView {
 }
 
 impl StoreView {
-    /// Whether both views have the same answer to a range, as far as a look at the changes between them tells.
+    /// Returns true if both views certainly give the same response to a range, judging by the changes between
+    /// them.
     ///
     /// # Errors
     /// The backend failed or a row is corrupt.
@@ -172,7 +173,7 @@ impl StoreView {
             return Ok(older.revision >= request.revision && newer.compact_revision <= request.revision);
         }
         if older.revision < newer.compact_revision {
-            // Changes between them may be gone.
+            // The changes between the views may have been compacted.
             return Ok(false);
         }
         let (range, start) = (request.range(), Revision::new(older.revision + 1, 0).to_bytes());
@@ -185,10 +186,10 @@ impl StoreView {
         Ok(agree)
     }
 
-    /// Answers a range if its keys and values have no more than `bytes_max`; otherwise only their bytes are counted.
+    /// Reads a range if its keys and values fit in `bytes_max`. Otherwise it returns only their size.
     ///
     /// # Errors
-    /// The outer error is the environment's, the inner one the client's.
+    /// The outer error is a storage failure. The inner error goes to the client.
     pub fn range_within(
         &self,
         request: &RangeRequest,
@@ -201,7 +202,7 @@ impl StoreView {
             .map(|complete| if fits { Bounded::Complete(complete) } else { Bounded::TooLarge(budget.used) }))
     }
 
-    /// Answers a range if there is room for its keys and values. If not, the answer is empty.
+    /// Reads a range and charges it to `budget`. If the budget is exceeded, the response is empty.
     ///
     /// # Errors
     /// As [`StoreView::range_within`].

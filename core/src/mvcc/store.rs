@@ -1,12 +1,12 @@
-//! The store's writer: applies puts, deletions and the end of leases, keeps the index and the leases'
-//! keys in step with the history, and decides what is flushed.
+//! The store's writer. It applies puts, deletions and lease revocations, keeps the index and the lease
+//! attachments consistent with the history, and prepares flushes.
 //!
-//! It holds no keys of its own: everything is rows in the overlay over the backend. It knows leases by
-//! their number only; whether one exists is the caller's answer. It never commits: the driver takes a
-//! batch and reports it back.
+//! All data lives in rows of the overlay and the backend. The store knows leases only by id, and the caller
+//! decides whether a lease exists. The store never commits: the driver takes a batch and reports when it is
+//! durable.
 //!
-//! **Invariant:** a request either fails and changes nothing, or makes all its changes at one main
-//! revision, the one after [`Store::revision`].
+//! **Invariant:** a request either fails without any change, or makes all its changes at one main revision,
+//! the successor of [`Store::revision`].
 
 mod copied;
 
@@ -28,34 +28,34 @@ use crate::planted::{self, Bug};
 use crate::types::{EventKind, KeyRange, KeyValue, LeaseId, Revision};
 use crate::work;
 
-/// [`Table::Meta`]'s row for the revision of the last write: 8 bytes big-endian, as the other two.
+/// The [`Table::Meta`] key of the current revision. This value and those below are 8 bytes big-endian.
 pub const META_REVISION: &[u8] = b"revision";
-/// The row for the last compaction's revision.
+/// The key of the compact revision.
 pub const META_COMPACT_REVISION: &[u8] = b"compact_revision";
-/// The row for the number of live keys.
+/// The key of the number of live keys.
 pub(super) const META_KEYS: &[u8] = b"keys";
-/// The row for the last compaction that has removed all its rows.
+/// The key of the revision of the last finished physical compaction.
 pub const META_COMPACTED: &[u8] = b"compacted";
 
 /// One change to one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
-    /// When.
+    /// The revision of the change.
     pub revision: Revision,
-    /// What.
+    /// Whether the change is a put or a deletion.
     pub kind: EventKind,
-    /// The key after the change; of a deletion only the key and the revision.
+    /// The key after the change. A deletion has only the key and the revision.
     pub kv: KeyValue,
-    /// The previous live version of the key; `None` on a creation.
+    /// The key's previous live version; `None` for a creation.
     pub prev: Option<Revision>,
 }
 
-/// What a request did.
+/// The result of applying a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// The reply.
+    /// The response for the client.
     pub result: Result<ResponseBody, Error>,
-    /// What was changed, all at one main revision; empty when the revision did not move.
+    /// The changes, all at one main revision; empty if the revision did not advance.
     pub changes: Vec<Change>,
 }
 
@@ -72,7 +72,8 @@ pub struct Store {
     overlay: Overlay,
     revision: i64,
     pub(super) compact_revision: i64,
-    /// (revision, compact revision) as the backend has them, and as the flush under way will.
+    /// The (revision, compact revision) in the backend. `flushing` has the same pair for the flush in
+    /// progress.
     flushed: (i64, i64),
     flushing: Option<(i64, i64)>,
     pub(super) compacted: i64,
@@ -87,7 +88,7 @@ fn number(key: &[u8], row: &[u8]) -> Result<i64, Fatal> {
     Ok(i64::from_be_bytes(bytes))
 }
 
-/// A number in [`Table::Meta`].
+/// Reads a number from [`Table::Meta`].
 pub(super) fn meta_number(view: &dyn View, key: &[u8]) -> Result<Option<i64>, Fatal> {
     view.get(Table::Meta, key)?.map(|row| number(key, &row)).transpose()
 }
@@ -103,7 +104,7 @@ pub(super) fn lease_key(lease: LeaseId, key: &[u8]) -> Bytes {
     out.freeze()
 }
 
-/// The changes of one request as they are made.
+/// The changes that one request has made so far.
 pub(super) struct WriteSet {
     main: i64,
     pub(super) changes: Vec<Change>,
@@ -116,10 +117,11 @@ impl WriteSet {
 }
 
 impl Store {
-    /// The store in `backend`, or an empty one at revision 1. Reads a few rows, however many there are.
+    /// Opens the store in `backend`, or an empty store at revision 1. Reads only a few rows, whatever the
+    /// store's size.
     ///
     /// # Errors
-    /// The backend cannot be read, or its revisions do not make sense.
+    /// The backend cannot be read, or its revisions are inconsistent.
     pub fn open(backend: Arc<dyn Backend>) -> Result<Self, Fatal> {
         let overlay = Overlay::new(&*backend)?;
         let read = |key, empty| Ok(meta_number(overlay.view(), key)?.unwrap_or(empty));
@@ -148,22 +150,22 @@ impl Store {
         })
     }
 
-    /// The revision of the last write; 1 when there was none.
+    /// Returns the revision of the last write, or 1 if there was none.
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// The revision of the last compaction that has removed all its rows; -1 when there was none.
+    /// Returns the revision of the last finished physical compaction, or -1 if there was none.
     pub fn compacted_revision(&self) -> i64 {
         self.compacted
     }
 
-    /// The last compaction's revision; -1 when there was none.
+    /// Returns the compact revision, or -1 if there was no compaction.
     pub fn compact_revision(&self) -> i64 {
         self.compact_revision
     }
 
-    /// The store as it is now, for as long as it is needed.
+    /// Returns an immutable snapshot of the current state.
     pub fn view(&self) -> StoreView {
         StoreView {
             rows: self.overlay.view().clone(),
@@ -174,25 +176,25 @@ impl Store {
         }
     }
 
-    /// A store that goes on from this one, for another thread to write to. Nothing may be written to or flushed
-    /// from this one before it has adopted the branch.
+    /// Returns a copy of the store for another thread to write to. This store must not be written or flushed
+    /// until it has adopted the branch.
     pub fn branch(&self) -> Self {
         self.clone()
     }
 
-    /// Takes over what was written to a branch, all at once.
+    /// Atomically takes over the writes made to a branch.
     pub fn adopt(&mut self, branch: Self) {
         self.overlay.adopt(branch.overlay);
         (self.revision, self.keys, self.writes) = (branch.revision, branch.keys, branch.writes);
     }
 
-    /// What was done since the store was opened.
+    /// Returns the operation counters.
     pub fn counts(&self) -> StoreCounts {
         let (ranges, txns) = (self.reads.ranges(), self.reads.txns());
         StoreCounts { keys: self.keys, ranges, txns, ..self.writes }
     }
 
-    /// Goes on counting where the store that this one replaces has come to.
+    /// Continues from the counters of the store that this one replaces.
     pub fn inherit_counts(&mut self, replaced: &Store) {
         (self.writes, self.reads) = (replaced.writes, replaced.reads.clone());
     }
@@ -201,7 +203,7 @@ impl Store {
         WriteSet { main: self.revision + 1, changes: Vec::new() }
     }
 
-    /// Ends a request: the revision moves if anything was changed.
+    /// Finishes a request, advancing the revision if anything changed.
     pub(super) fn finish(&mut self, writing: WriteSet, body: ResponseBody) -> Outcome {
         if !writing.changes.is_empty() {
             self.revision = writing.main;
@@ -212,7 +214,7 @@ impl Store {
     /// Applies a put.
     ///
     /// # Errors
-    /// The backend failed or a row is corrupt; the client's errors are in the outcome.
+    /// The backend failed or a row is corrupt. Errors for the client are in the outcome.
     pub fn put(
         &mut self,
         request: &PutRequest,
@@ -231,12 +233,12 @@ impl Store {
         Ok(self.finish(writing, ResponseBody::Put(response)))
     }
 
-    /// Where a key stands, without the cost of a view.
+    /// Returns a key's index row, without the cost of creating a view.
     pub(super) fn index(&self, key: &[u8]) -> Result<Option<IndexRow>, Fatal> {
         self.overlay.view().decode(Table::Index, key, |row| IndexRow::decode(key, row))
     }
 
-    /// Writes a checked put over the key's present index row.
+    /// Writes a validated put. `row` is the key's current index row.
     pub(super) fn write_put(
         &mut self,
         request: &PutRequest,
@@ -263,7 +265,7 @@ impl Store {
         };
         let meta =
             Meta { create_revision, version, lease, tombstone: false, prev: row.map(|row| row.latest) };
-        // The change shares the row's memory, so the request's can be freed.
+        // The change shares the row's memory, so that the request's buffer can be freed.
         let mut key = self.write(&request.key, value, at, meta);
         let value = key.split_off(request.key.len());
         self.keys += i64::from(live.is_none());
@@ -302,7 +304,7 @@ impl Store {
         }
     }
 
-    /// A live key's present version.
+    /// Returns a live key's current version.
     fn current(&self, key: Bytes, row: IndexRow) -> Result<KeyValue, Fatal> {
         Ok(KeyValue {
             key,
@@ -365,8 +367,8 @@ impl Store {
         writing.changes.push(Change { revision: at, kind: EventKind::Delete, kv, prev: Some(row.latest) });
     }
 
-    /// Deletes the keys attached to a lease, in ascending order, at one revision. The lease itself is
-    /// the caller's.
+    /// Deletes the keys attached to a lease, in ascending order and at one revision. The caller removes the
+    /// lease itself.
     ///
     /// # Errors
     /// As [`Store::put`].
@@ -387,10 +389,10 @@ impl Store {
         Ok(self.finish(writing, ResponseBody::LeaseRevoke))
     }
 
-    /// Compacts logically: what is older than `revision` can no longer be asked for. The rows go later.
+    /// Compacts logically: revisions before `revision` can no longer be read. The rows are removed later.
     ///
     /// # Errors
-    /// The inner error is the client's.
+    /// The inner error goes to the client.
     pub fn compact(&mut self, revision: i64) -> Result<Result<(), Error>, Fatal> {
         if revision <= self.compact_revision {
             return Ok(Err(Error::Compacted));
@@ -402,12 +404,12 @@ impl Store {
         Ok(Ok(()))
     }
 
-    /// The tables as they are now.
+    /// Returns the current contents of all tables.
     pub fn tables(&self) -> &OverlayView {
         self.overlay.view()
     }
 
-    /// Writes a row of other replicated state, committed together with the store's own.
+    /// Writes a row of other replicated state, to be committed together with the store's own rows.
     pub fn set(&mut self, table: Table, key: Bytes, value: Option<Bytes>) {
         self.overlay.set(table, key, value);
     }
@@ -428,12 +430,13 @@ impl Store {
         self.overlay.view().range(table, Bound::Unbounded, Bound::Unbounded)?.collect()
     }
 
-    /// What waits to be flushed.
+    /// Returns the amount of unflushed data.
     pub fn pending(&self) -> Pending {
         self.overlay.pending()
     }
 
-    /// Freezes what was written since the last flush, with the store's revisions, for the backend. `None` while a flush is under way or when there is nothing to write.
+    /// Freezes the writes since the last flush, together with the store's revisions, for the backend. Returns
+    /// `None` if a flush is in progress or there is nothing to write.
     pub fn take_flush(&mut self) -> Option<Flush> {
         let now = (self.revision, self.compact_revision);
         if self.flushing.is_some() || (self.overlay.pending().entries == 0 && now == self.flushed) {
@@ -448,41 +451,43 @@ impl Store {
         self.overlay.take_flush()
     }
 
-    /// The rows of the last [`Store::take_flush`] are durable. Returns those of them that take long to free.
+    /// Records that the last [`Store::take_flush`] is durable. Returns its rows if they are expensive to
+    /// free.
     ///
     /// # Errors
-    /// The backend has no readable view.
+    /// The backend could not open a view.
     pub fn flushed(&mut self) -> Result<Option<RetiredRows>, Fatal> {
         self.flushed = self.flushing.take().expect("a flush is reported once, after it was taken");
         self.overlay.flushed(&*self.backend)
     }
 
-    /// The rows that a compaction may remove now: its revision is flushed, and with it every row up to
-    /// it, so that a restart can never bring back a revision that has lost its rows.
+    /// Returns the physical compaction that may run now. Its revision must be flushed, with every row up to
+    /// it, so that a restart can never expose a revision whose rows are gone.
     pub fn compaction_due(&self) -> Option<Compaction> {
         let to = if planted::on(Bug::CompactBeforeFlush) { self.compact_revision } else { self.flushed.1 };
         (!self.compacting && to > self.compacted).then(|| Compaction { from: self.compacted.max(0), to })
     }
 
-    /// A physical compaction runs; [`Store::compaction_due`] is silent until it is reported.
+    /// Records that a physical compaction is running. [`Store::compaction_due`] returns `None` until it
+    /// finishes.
     pub fn compaction_started(&mut self) {
         self.compacting = true;
     }
 
-    /// The physical compaction up to `to` is durable.
+    /// Records that the physical compaction up to `to` is durable.
     ///
     /// # Errors
-    /// The backend has no readable view.
+    /// The backend could not open a view.
     pub fn compacted(&mut self, to: i64) -> Result<(), Fatal> {
         assert!(self.compacted < to && to <= self.flushed.1, "compacted to {to}, have {self:?}");
         (self.compacted, self.compacting) = (to, false);
         self.refresh()
     }
 
-    /// Reads go to the backend's last commit from now on, as after a defragmentation.
+    /// Switches reads to the backend's last commit, for example after a defragmentation.
     ///
     /// # Errors
-    /// The backend has no readable view.
+    /// The backend could not open a view.
     pub fn refresh(&mut self) -> Result<(), Fatal> {
         self.overlay.refresh(&*self.backend)
     }

@@ -1,10 +1,10 @@
-//! Transactions: compares, the branch they choose, and its operations in order.
+//! Transactions: evaluating the compares and running the chosen branch.
 //!
-//! All compares, also those of nested transactions, are decided on the state before the transaction.
-//! The chosen branches make a [`Plan`]; the plan is checked as a whole, and only then executed.
+//! All compares, including those of nested transactions, are evaluated on the state before the transaction.
+//! The chosen branches form a [`Plan`], which is validated as a whole before it is executed.
 //!
-//! **Invariant:** nothing is written before every operation of the plan is known to succeed (etcd
-//! PR18799), and reads are executed on every member alike (etcd #18667).
+//! **Invariant:** nothing is written until every operation of the plan is known to succeed (etcd PR18799),
+//! and every member executes the reads (etcd #18667).
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -42,7 +42,7 @@ impl Plan<'_> {
     }
 }
 
-/// The answer to a range that was checked with its plan.
+/// Unwraps the result of a range that was validated with its plan.
 fn checked(result: Result<RangeResponse, Error>) -> RangeResponse {
     result.unwrap_or_else(|error| unreachable!("the range was checked with its plan: {error}"))
 }
@@ -64,8 +64,8 @@ fn compare_key(compare: &Compare, kv: &KeyValue) -> bool {
 }
 
 impl StoreView {
-    /// Whether every key of the compare's range satisfies it. A range without keys counts as one
-    /// missing key, whose numbers are 0 and whose value compares as false, whatever the relation.
+    /// Returns whether every key in the compare's range satisfies it. An empty range counts as one missing
+    /// key, whose numbers are 0 and whose value fails every comparison.
     fn evaluate(&self, compare: &Compare) -> Result<bool, Fatal> {
         let by_value = matches!(compare.target, CompareTarget::Value(_));
         let range = KeyRange::new(compare.key.clone(), compare.range_end.clone());
@@ -108,8 +108,8 @@ impl StoreView {
         Ok(Plan { succeeded, steps })
     }
 
-    /// Checks the puts in order. `deleted` gathers the deletions that come before: a put that keeps
-    /// the value or lease of a key finds none to keep after one of these.
+    /// Validates the puts in order. `deleted` collects the preceding deletions, because `ignore_value` and
+    /// `ignore_lease` fail on a key that the transaction has just deleted.
     fn check_puts(
         &self,
         plan: &Plan<'_>,
@@ -147,7 +147,8 @@ impl StoreView {
 
     fn check_ranges(&self, plan: &Plan<'_>) -> Result<(), Error> {
         plan.steps.iter().try_for_each(|step| match step {
-            // Alone, a negative revision means now; in a transaction etcd takes it as it is.
+            // In a standalone range a negative revision means "now", but in a transaction etcd takes it
+            // literally.
             Step::Range(range) if range.revision < self.compact_revision.min(0) => Err(Error::Compacted),
             Step::Range(range) => self.check_revision(range.revision),
             Step::Txn(plan) => self.check_ranges(plan),
@@ -163,10 +164,10 @@ impl StoreView {
         }
     }
 
-    /// Answers a transaction that [`super::is_read_only`].
+    /// Runs a transaction for which [`super::is_read_only`] holds.
     ///
     /// # Errors
-    /// The outer error is the environment's, the inner one the client's.
+    /// The outer error is a storage failure. The inner error goes to the client.
     pub fn txn(&self, request: &TxnRequest) -> Result<Result<TxnResponse, Error>, Fatal> {
         Ok(self.txn_within(request, usize::MAX)?.map(|result| match result {
             Bounded::Complete(response) => response,
@@ -174,7 +175,8 @@ impl StoreView {
         }))
     }
 
-    /// The same if its keys and values have no more than `bytes_max`; otherwise only their bytes are counted.
+    /// Like [`StoreView::txn`] if the keys and values fit in `bytes_max`. Otherwise it returns only their
+    /// size.
     ///
     /// # Errors
     /// As [`StoreView::txn`].
@@ -214,7 +216,7 @@ impl Store {
     /// Applies a transaction.
     ///
     /// # Errors
-    /// The backend failed or a row is corrupt; the client's errors are in the outcome.
+    /// The backend failed or a row is corrupt. Errors for the client are in the outcome.
     pub fn txn(
         &mut self,
         request: &TxnRequest,
@@ -236,7 +238,7 @@ impl Store {
             }
             return Ok(Outcome::failed(error));
         }
-        // The view goes before the writes: while it lives, each would copy what it shares.
+        // Drop the view before writing. While it exists, each write would copy the map nodes that it shares.
         drop(before);
         self.reads.txn(plan.operations());
         let mut writing = self.writing();
@@ -266,7 +268,7 @@ impl Store {
     }
 }
 
-/// The revision after the transaction is known only when its last operation is done.
+/// Sets the revision of a response and its nested responses, which is known only after the last operation.
 fn set_revision(response: &mut TxnResponse, revision: i64) {
     response.revision = revision;
     for response in &mut response.responses {

@@ -1,11 +1,11 @@
-//! Reading the store at one moment: ranges, history, leases' keys and all rows.
+//! Reads from a snapshot of the store: ranges, history, lease attachments and raw rows.
 //!
-//! A [`StoreView`] is immutable, cheap to clone and may be read on any thread for any time. A read of
-//! the present uses the index row alone and fetches a value only for a row that is returned; a read
-//! at an old revision starts at the index row and walks the pointers to previous revisions back.
+//! A [`StoreView`] is immutable and cheap to clone, and any thread may keep it indefinitely. A read at the
+//! current revision uses only the index, and fetches values just for the returned rows. A read at an older
+//! revision starts at the index row and follows the pointers to previous changes.
 //!
-//! **Invariant:** a pointer may lead nowhere only where a compaction removed a tombstone; every other
-//! missing row is corruption and reported as [`Fatal`].
+//! **Invariant:** a pointer may dangle only where a compaction removed a tombstone. Any other missing row is
+//! corruption and is reported as [`Fatal`].
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -24,7 +24,7 @@ use crate::planted::{self, Bug};
 use crate::types::{EventKind, KeyRange, KeyValue, LeaseId, Revision};
 use crate::work;
 
-/// An immutable view of the store at one moment.
+/// An immutable snapshot of the store.
 #[derive(Clone, Debug)]
 pub struct StoreView {
     pub(super) rows: OverlayView,
@@ -34,31 +34,31 @@ pub struct StoreView {
     pub(super) counts: ReadCounts,
 }
 
-/// A range's answer, unless it took too long.
+/// The result of a range read with a row limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RangeOutcome {
-    /// The whole answer.
+    /// The complete response.
     Done(RangeResponse),
-    /// The bound on visited rows was reached first: ask again elsewhere, without a bound.
+    /// The read exceeded the limit. Repeat it on another thread without a limit.
     TooLarge,
 }
 
-/// Changes, and where to go on if there are more.
+/// A page of changes, and the start of the next page if there is one.
 pub type Changes = (Vec<Change>, Option<Revision>);
 
-/// How much of the history to read at once.
+/// The limits of one history read.
 #[derive(Clone, Copy, Debug)]
 pub struct HistoryLimits {
-    /// About so many changes,
+    /// The approximate number of changes.
     pub rows: usize,
-    /// or so many bytes of their keys and values.
+    /// The approximate size of their keys and values.
     pub bytes: usize,
-    /// No revision with more changes than this.
+    /// The maximum number of changes in a single revision.
     pub revision_rows: usize,
 }
 
-/// What a read may still look at before it is moved to another thread: rows, of which one of many bytes
-/// counts as several.
+/// The number of rows that a read may still visit before it must move to another thread. A large row counts
+/// as several.
 #[derive(Debug)]
 pub(super) struct RowBudget {
     left: usize,
@@ -66,24 +66,24 @@ pub(super) struct RowBudget {
 }
 
 impl RowBudget {
-    /// As many bytes as count as a row.
+    /// The number of bytes that count as one row.
     pub(super) const ROW_BYTES: usize = 4096;
 
     pub(super) fn new(rows_max: Option<usize>) -> Self {
         Self { left: rows_max.unwrap_or(usize::MAX), exceeded: false }
     }
 
-    /// Whether there was more to look at.
+    /// Returns whether the read went over the budget.
     pub(super) fn is_exceeded(&self) -> bool {
         self.exceeded
     }
 
-    /// Bytes of values that may still be looked at.
+    /// Returns the remaining budget in value bytes.
     pub(super) fn bytes_left(&self) -> usize {
         self.left.saturating_mul(Self::ROW_BYTES)
     }
 
-    /// Looks at a row; false if that is too much.
+    /// Charges one row of `bytes` bytes. Returns false if the budget is exceeded.
     pub(super) fn row(&mut self, bytes: usize) -> bool {
         let cost = 1 + bytes / Self::ROW_BYTES;
         self.exceeded |= cost > self.left;
@@ -92,10 +92,10 @@ impl RowBudget {
     }
 }
 
-/// A row of the whole store.
+/// A raw row of any table.
 pub type StoreRow = Result<(Table, Bytes, Bytes), Fatal>;
 
-/// A key's version as the index tells it; the value only if the way there passed by it.
+/// A version of a key. `value` is set only if the lookup happened to read it.
 #[derive(Debug)]
 pub(super) struct Version {
     pub(super) at: Revision,
@@ -120,22 +120,22 @@ impl Attached for StoreView {
 }
 
 impl StoreView {
-    /// The revision of the last write.
+    /// Returns the revision of the last write.
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
-    /// The last compaction's revision; -1 if there was none.
+    /// Returns the compact revision, or -1 if there was no compaction.
     pub fn compact_revision(&self) -> i64 {
         self.compact_revision
     }
 
-    /// The tables of this moment.
+    /// Returns the contents of all tables in this snapshot.
     pub fn tables(&self) -> &OverlayView {
         &self.rows
     }
 
-    /// Whether a read may be pinned at `revision`; 0 or less means now.
+    /// Checks that `revision` is readable. 0 or less means the current revision.
     pub(super) fn check_revision(&self, revision: i64) -> Result<(), Error> {
         if revision > self.revision {
             Err(Error::FutureRevision)
@@ -146,7 +146,7 @@ impl StoreView {
         }
     }
 
-    /// Where a key stands now, deleted or not.
+    /// Returns a key's index row, which may be a tombstone.
     pub(super) fn index(&self, key: &[u8]) -> Result<Option<IndexRow>, Fatal> {
         self.rows.decode(Table::Index, key, |row| IndexRow::decode(key, row))
     }
@@ -158,7 +158,7 @@ impl StoreView {
         row.map(|row| Record::decode(&key, &row)).transpose()
     }
 
-    /// The value of a version that the index or a live record points to.
+    /// Returns the value of a version that the index or a live record points to.
     pub(super) fn value(&self, revision: Revision) -> Result<Bytes, Fatal> {
         match self.record(revision)? {
             Some(record) if !record.meta.tombstone => Ok(record.value),
@@ -166,7 +166,7 @@ impl StoreView {
         }
     }
 
-    /// The key's live version at `revision`, which is not below the compact revision.
+    /// Returns the key's live version at `revision`, which must not be below the compact revision.
     pub(super) fn version_at(
         &self,
         row: IndexRow,
@@ -176,7 +176,8 @@ impl StoreView {
         Ok(self.change_at(row, revision, budget)?.filter(|version| !version.meta.tombstone))
     }
 
-    /// The key's last change up to `revision`, a deletion included. `None` also if `budget` were used up.
+    /// Returns the key's last change up to `revision`, which may be a deletion. Also returns `None` if
+    /// `budget` is exceeded.
     pub(super) fn change_at(
         &self,
         row: IndexRow,
@@ -209,9 +210,9 @@ impl StoreView {
         Ok(Some(version))
     }
 
-    /// Calls `visit` for every key of the range that is live at `revision`, in ascending order, until
-    /// it breaks or `rows_max` rows were looked at, those of the history that lead back to `revision`
-    /// included. Returns whether the range was finished.
+    /// Calls `visit` in ascending order for every key in the range that is live at `revision`, until it
+    /// breaks. Returns false if more than `rows_max` rows were needed, counting the history rows that lead
+    /// back to `revision`.
     pub(super) fn visit(
         &self,
         range: &KeyRange,
@@ -224,7 +225,7 @@ impl StoreView {
         Ok(!budget.exceeded)
     }
 
-    /// The same, as far as `budget` allow.
+    /// Like [`StoreView::visit`], but charges the rows to `budget`.
     pub(super) fn visit_within(
         &self,
         range: &KeyRange,
@@ -250,7 +251,7 @@ impl StoreView {
             }
             work::add(1);
             let row = IndexRow::decode(key, row)?;
-            // Nearly every row of a long read of the present, which must not pay for the walk.
+            // Fast path: nearly every row of a large read at the current revision needs no history walk.
             if row.latest.main <= revision && !row.meta.tombstone {
                 let IndexRow { latest: at, meta, value_len } = row;
                 return visit(key, Version { at, meta, value: None, value_len });
@@ -262,10 +263,10 @@ impl StoreView {
         })
     }
 
-    /// Answers a range request. `rows_max` bounds the rows that may be looked at.
+    /// Runs a range request, visiting at most `rows_max` rows.
     ///
     /// # Errors
-    /// The outer error is the environment's, the inner one the client's.
+    /// The outer error is a storage failure. The inner error goes to the client.
     pub fn range(
         &self,
         request: &RangeRequest,
@@ -278,15 +279,15 @@ impl StoreView {
         })
     }
 
-    /// The changes from `from` on, whole main revisions only, as many as the limits allow and at least those
-    /// of one revision. `None` if that one alone is too long. The caller sees to it that `from` is not below
-    /// the compact revision.
+    /// Returns the changes from `from` on, in whole main revisions: as many as the limits allow, and at least
+    /// one revision. Returns `None` if that first revision exceeds `limits.revision_rows`. `from` must not be
+    /// below the compact revision.
     ///
     /// # Errors
     /// The backend failed or a row is corrupt.
     pub fn changes(&self, from: Revision, limits: HistoryLimits) -> Result<Option<Changes>, Fatal> {
         let (mut changes, mut bytes): (Vec<Change>, _) = (Vec::new(), 0);
-        // Where the last revision begins.
+        // The index in `changes` where the last revision starts.
         let mut revision_start = 0;
         let bytes_max = if planted::on(Bug::WatchReadsRowsOnly) { usize::MAX } else { limits.bytes };
         let start = from.to_bytes();
@@ -301,7 +302,7 @@ impl StoreView {
                 revision_start = changes.len();
             }
             if changes.len() - revision_start >= limits.revision_rows {
-                // What comes before it can be had without it.
+                // Return the earlier revisions without the oversized revision.
                 changes.truncate(revision_start);
                 return Ok((revision_start > 0).then_some((changes, Some(Revision::new(revision.main, 0)))));
             }
@@ -318,8 +319,8 @@ impl StoreView {
         Ok(Some((changes, None)))
     }
 
-    /// The version that was put at `revision`; `None` if nothing was, or if it is gone. A row that is
-    /// compacted but not yet removed is still found: see [`StoreView::prev_kv`].
+    /// Returns the version that was put at `revision`, or `None` if there was no put or its row is gone. It
+    /// still finds a row that is compacted but not yet removed; see [`StoreView::prev_kv`].
     ///
     /// # Errors
     /// The backend failed or the row is corrupt.
@@ -328,9 +329,8 @@ impl StoreView {
         Ok(record.map(|record| record.into_key_value(revision.main)))
     }
 
-    /// What a watcher is told of the key before `change`: nothing on a creation, and nothing once the
-    /// revision before the change is compacted, whether or not the row is still there (as etcd, which
-    /// reads at that revision).
+    /// Returns the `prev_kv` of a watch event. It is `None` for a creation. It is also `None` once the
+    /// preceding revision is compacted, even if the row still exists, because etcd reads at that revision.
     ///
     /// # Errors
     /// As [`StoreView::at`].
@@ -338,7 +338,7 @@ impl StoreView {
         if change.revision.main <= self.compact_revision {
             return Ok(None);
         }
-        // A transaction may change a key twice; what counts is the key before the transaction.
+        // A transaction may change a key twice. `prev_kv` is the version from before the transaction.
         let mut prev = change.prev;
         while let Some(at) = prev.filter(|at| at.main == change.revision.main) {
             prev = self.record(at)?.and_then(|record| record.meta.prev);
@@ -349,7 +349,7 @@ impl StoreView {
         }
     }
 
-    /// The keys attached to a lease, in ascending order, if there are no more than `keys_max`.
+    /// Returns the keys attached to a lease in ascending order, or `None` if there are more than `keys_max`.
     ///
     /// # Errors
     /// The backend failed.
@@ -370,7 +370,7 @@ impl StoreView {
         Ok(Some(keys))
     }
 
-    /// Whether a key of `range` is attached to the lease.
+    /// Returns whether any key in `range` is attached to the lease.
     ///
     /// # Errors
     /// The backend failed.
@@ -383,8 +383,8 @@ impl StoreView {
         Ok(key.strip_prefix(&prefix).is_some_and(|key| range.contains(key)))
     }
 
-    /// All rows after `after` (or from the first), in order of table and key, as a member snapshot
-    /// carries them: the revisions in [`Table::Meta`] are this view's own, flushed or not.
+    /// Returns all rows after `after` (or from the start), sorted by table and key, as a member snapshot
+    /// contains them. The revisions in [`Table::Meta`] are this view's, even if they are not flushed.
     pub fn rows(&self, after: Option<(Table, Bytes)>) -> impl Iterator<Item = StoreRow> + '_ {
         let (first, mut start) = match after {
             Some((table, key)) => (table, Bound::Excluded(key)),
@@ -428,7 +428,7 @@ impl StoreView {
     }
 }
 
-/// The report of an index row without its put.
+/// Builds the error for an index row whose put is missing.
 pub(super) fn missing_put(revision: Revision) -> Fatal {
     corrupt(Table::History, &revision.to_bytes(), "the index points to a revision that is not a put")
 }

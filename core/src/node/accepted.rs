@@ -1,9 +1,9 @@
-//! Which proposals a leader has accepted from its peers in its term, so that a copy of a message never
-//! becomes a second entry.
+//! Deduplication of the proposals that a leader has accepted from peers in its term, so that a duplicated
+//! message never becomes a second entry.
 //!
-//! It remembers the last ids of each start of a member. Ids go up, so of those up to the highest one that it
-//! has forgotten it can say nothing: they count neither as new nor as never accepted, whatever has been
-//! withdrawn since.
+//! The leader remembers the most recent ids for each boot of each member. Ids increase, so an id up to the
+//! highest forgotten id has an unknown status. Such an id counts neither as new nor as never accepted, even
+//! if other ids were withdrawn since.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,21 +11,22 @@ use crate::command::CommandId;
 use crate::planted::{self, Bug};
 use crate::types::MemberId;
 
-/// Accepted command ids, by who counts them: a member's start, for its clients and for itself.
+/// Accepted command ids, per id sequence. Each boot of a member has one sequence for clients and one for
+/// internal commands.
 #[derive(Debug, Default)]
 pub(super) struct Accepted(BTreeMap<(MemberId, u64, bool), Ids>);
 
 #[derive(Debug, Default)]
 struct Ids {
     known: BTreeSet<u64>,
-    /// Nothing is known of this one and those below.
+    /// The status of this id and all lower ids is unknown.
     forgotten: u64,
     max: usize,
 }
 
 impl Accepted {
-    /// Remembers an id, and as many others of its origin as `max` allows; false when it was seen before, or
-    /// is too old to tell.
+    /// Records an id, keeping at most `max` ids of its sequence. Returns false if the id is a duplicate or
+    /// too old to tell.
     pub(super) fn add(&mut self, id: CommandId, max: usize) -> bool {
         let ids = self.0.entry(counter(id)).or_default();
         ids.max = max;
@@ -39,14 +40,14 @@ impl Accepted {
         new
     }
 
-    /// The id was not appended after all: it may come again.
+    /// Removes an id that was not appended after all, so that it can be proposed again.
     pub(super) fn withdraw(&mut self, id: CommandId) {
         if let Some(ids) = self.0.get_mut(&counter(id)) {
             ids.known.remove(&id.seq);
         }
     }
 
-    /// Whether the id was certainly never accepted.
+    /// Returns whether the id was certainly never accepted.
     pub(super) fn never_accepted(&self, id: CommandId) -> bool {
         self.0.get(&counter(id)).is_none_or(|ids| !ids.is_forgotten(id.seq) && !ids.known.contains(&id.seq))
     }
@@ -94,7 +95,7 @@ mod tests {
     fn internal_proposals_do_not_evict_client_ids() {
         let mut accepted = Accepted::default();
         assert!((0..10).all(|seq| accepted.add(id(CommandId::INTERNAL + 1 + seq), 4)));
-        // Messages of two lanes arrive in any order.
+        // Messages on different connections can arrive in any order.
         assert!([3, 2, 4, 1].iter().all(|seq| accepted.add(id(*seq), 4)));
     }
 }

@@ -1,7 +1,7 @@
-//! Committed entries change the replicated state, and this member does what follows from that for itself: it
-//! notifies watchers, answers the client that asked, tells peers and operators, and leaves if it was removed.
+//! Applies committed entries to the replicated state and handles the local consequences: notifying watchers,
+//! responding to the client, informing peers and operators, and leaving after a removal.
 //!
-//! The state changes in [`crate::state`] only. Nothing here decides about a result.
+//! Only [`crate::state`] changes the state. Nothing in this module influences a command's result.
 
 use super::request::Wait;
 use super::{Node, NodeEvent, Role, apply_counts};
@@ -14,20 +14,20 @@ use crate::time::Time;
 use crate::wal::{LogEntry, LogStart};
 use crate::work;
 
-/// What this member remembers of a command until it is applied.
+/// The data about a command that this member needs once the command is applied.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Origin {
     id: CommandId,
-    /// The place of the command among those that are counted.
+    /// The command's index in [`apply_counts::APPLIED_OPS`], if it is counted.
     counter_index: Option<usize>,
 }
 
 impl Node {
-    /// Applies an entry, or lets another thread do so.
+    /// Applies an entry, or hands it to another thread if it is large.
     pub(super) fn apply_entry(&mut self, entry: &LogEntry) -> Result<(), Fatal> {
         let at = LogStart { index: entry.index, term: entry.term };
-        // A leader's first entry is empty, and so is one that the `raft` crate put in place of a change of
-        // configuration that it refused.
+        // Empty entries are a leader's first entry, or the `raft` crate's replacement for a configuration
+        // change that it refused.
         work::add(20 + entry.data.len() / 512);
         if entry.data.is_empty() {
             self.state.apply_empty(at);
@@ -51,7 +51,7 @@ impl Node {
         }
     }
 
-    /// What injected bugs change about a command.
+    /// Modifies a command as the injected bugs require.
     fn inject_bugs(&self, op: &mut Op) {
         match op {
             Op::Txn(txn) if planted::on(Bug::FollowersSkipTxnReads) && self.role != Role::Leader => {
@@ -63,7 +63,7 @@ impl Node {
         }
     }
 
-    /// Does what follows from a command that was applied.
+    /// Handles the local consequences of an applied command.
     pub(super) fn handle_applied(&mut self, origin: Origin, applied: Applied) -> Result<(), Fatal> {
         let Applied { mut result, changes, events, effects } = applied;
         if let Some(counter_index) = origin.counter_index {
@@ -100,7 +100,7 @@ impl Node {
             }),
             Effect::Membership(change) => self.handle_membership_change(change)?,
             Effect::Published { member, name, client_urls } => {
-                // A start may find the attributes of the one before it in its log.
+                // After a restart, the log may contain outdated attributes from the previous run.
                 let is_own = member == self.config.member_id
                     && name == self.config.name
                     && client_urls == self.config.client_urls;
@@ -127,19 +127,19 @@ impl Node {
         Ok(())
     }
 
-    /// Answers the client whose command this was, if it spoke to this member in this run of it.
+    /// Responds to the command's client, if the request was made to this run of this member.
     fn finish_applied(&mut self, id: CommandId, result: Result<ResponseBody, Error>) {
         if id.origin != self.config.member_id || id.boot != self.config.boot {
             return;
         }
         self.routing.forget_applied(id.seq);
-        // A leader that was elected meanwhile counts from the remainder that the renewal replaces.
+        // If another leader was elected meanwhile, it counts from the remainder that this renewal resets.
         let still_leader = self.is_leader() && self.state.applied().term == self.term;
         let Some(pending) = self.requests.get_mut(id.seq) else { return };
         let result = match (&pending.request, result) {
             (Request::Compact { revision, physical: true }, Ok(_)) => {
                 pending.wait = Wait::Compaction(*revision);
-                // That takes as long as its size demands, and etcd waits for it without a limit too.
+                // The duration depends on the amount of data, and etcd also waits without a timeout.
                 return self.requests.postpone(id.seq, Time(u64::MAX));
             }
             (Request::LeaseKeepAlive { .. }, Ok(_)) if !still_leader => Err(Error::LeaderChanged),

@@ -1,8 +1,8 @@
-//! How many commands of each kind this member has applied, for metrics.
+//! Counters of applied commands by kind, for metrics.
 
 use crate::command::Op;
 
-/// etcd's names of the commands that are counted. A change of membership is none of them.
+/// etcd's names for the counted commands. Membership changes are not counted.
 pub const APPLIED_OPS: [&str; 10] = [
     "Put",
     "DeleteRange",
@@ -16,10 +16,10 @@ pub const APPLIED_OPS: [&str; 10] = [
     "ClusterMemberAttrSet",
 ];
 
-/// Commands applied since the start, by [`APPLIED_OPS`]: those that failed, those that did not.
+/// The number of commands applied since startup as `[failed, succeeded]`, indexed like [`APPLIED_OPS`].
 pub type AppliedOps = [[u64; 2]; APPLIED_OPS.len()];
 
-/// The place of a command in [`APPLIED_OPS`].
+/// Returns a command's index in [`APPLIED_OPS`].
 pub(super) fn counter_index(op: &Op) -> Option<usize> {
     Some(match op {
         Op::Put(_) => 0,

@@ -1,9 +1,10 @@
-//! Committed entries on their way to `apply`, in slices: what one drain does not come to waits for the next.
+//! The queue of committed entries, which are applied in bounded slices. Entries that do not fit in one drain
+//! wait for the next.
 //!
-//! A command that visits many rows runs on another thread ([`LargeCommand`]). Until it is back no other entry is
-//! applied and nothing is flushed.
+//! A command that visits many rows ([`LargeCommand`]) runs on another thread. Until it finishes, no other
+//! entry is applied and nothing is flushed.
 //!
-//! Invariant: entries are applied in the order of the log, each exactly once.
+//! Invariant: entries are applied in log order, each exactly once.
 
 use std::collections::VecDeque;
 
@@ -16,30 +17,30 @@ use crate::state::{LargeCommand, LargeCommandDone};
 use crate::wal::{EntryKind, LogEntry};
 use crate::work;
 
-/// What is committed and not applied.
+/// The entries that are committed but not applied.
 #[derive(Debug, Default)]
 pub(super) struct ApplyQueue {
     waiting: VecDeque<LogEntry>,
     waiting_bytes: usize,
-    /// The command that runs on another thread, by the number of its branch.
+    /// The command running on another thread, with its branch number.
     offloaded: Option<(u64, Origin)>,
     branches: u64,
-    /// The count of work at which the slice ends.
+    /// The value of the work counter at which the current slice ends.
     slice_end: u64,
 }
 
 impl ApplyQueue {
-    /// Whether a command runs on another thread: the store must not be flushed.
+    /// Returns whether a command is running on another thread, in which case the store must not be flushed.
     pub(super) fn is_offloaded(&self) -> bool {
         self.offloaded.is_some()
     }
 
-    /// What the entries that wait hold.
+    /// Returns the total size of the queued entries.
     pub(super) fn bytes(&self) -> usize {
         self.waiting_bytes
     }
 
-    /// A snapshot takes the place of all that waits.
+    /// Discards the queue, because a snapshot supersedes it.
     pub(super) fn clear(&mut self) {
         self.waiting.clear();
         self.waiting_bytes = 0;
@@ -70,15 +71,16 @@ impl Node {
             }
         }
         let stopped = self.apply_queue.offloaded.is_none() && !self.apply_queue.waiting.is_empty();
-        // A flush or an append that ends goes on with what waits for the disk.
+        // Entries that wait for the disk resume when the flush or append completes.
         self.unfinished |= stopped && self.may_apply_next();
         if self.state.applied().index > before {
             self.record_applied();
         }
     }
 
-    /// A change of the members waits until its commit is durable. An operator who sees a removal takes that member away;
-    /// if this one then forgot the commit in a crash, it could need the removed member's vote.
+    /// Returns whether the next entry may be applied. A membership change waits until its commit is durable:
+    /// an operator who sees a removal shuts that member down, and if this member then lost the commit in a
+    /// crash, it could need the removed member's vote.
     fn may_apply_next(&self) -> bool {
         let changes =
             || self.apply_queue.waiting.front().is_some_and(|entry| entry.kind != EntryKind::Normal);
@@ -92,7 +94,7 @@ impl Node {
         self.consensus.applied(last);
     }
 
-    /// Lets another thread apply a command.
+    /// Starts applying a command on another thread.
     pub(super) fn offload_apply(&mut self, origin: Origin, command: Box<LargeCommand>) {
         self.apply_queue.branches += 1;
         let number = self.apply_queue.branches;
@@ -100,9 +102,9 @@ impl Node {
         self.start_job(Work::Apply { number, command });
     }
 
-    /// A command that another thread has applied becomes visible.
+    /// Makes the result of an offloaded command visible.
     pub(super) fn finish_offloaded(&mut self, number: u64, done: LargeCommandDone) -> Result<(), Fatal> {
-        // If a snapshot was installed meanwhile, that has the command's effect.
+        // A snapshot that was installed meanwhile already contains the command's effect.
         let Some((_, origin)) = self.apply_queue.offloaded.take_if(|(offloaded, _)| *offloaded == number)
         else {
             return Ok(());

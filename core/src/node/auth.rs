@@ -1,4 +1,4 @@
-//! Requests for authentication on their way through the member.
+//! The node's handling of auth API requests.
 
 use super::request::{Pending, Wait};
 use super::{Node, Output};
@@ -9,10 +9,10 @@ use crate::planted::{self, Bug};
 use crate::state::AuthUpdate;
 
 impl Node {
-    /// A request for authentication, whose `pending` is ready to wait for its command.
+    /// Handles an auth request. `pending` is initialized to wait for a command.
     pub(super) fn handle_auth(&mut self, id: u64, pending: Pending, request: &AuthRequest) {
         match request {
-            // To turn off what was never used needs no entry, which would end the way back to older versions.
+            // Disabling auth that was never used needs no log entry. An entry would prevent downgrades.
             AuthRequest::Change(AuthOp::Disable) if !self.feature_enabled(Feature::Auth) => {
                 self.read(id, Pending { wait: Wait::Read, ..pending });
             }
@@ -21,7 +21,7 @@ impl Node {
         }
     }
 
-    /// Answers a question about users and roles.
+    /// Serves a read-only auth request.
     pub(super) fn read_auth(&self, request: &AuthRequest) -> Result<ResponseBody, Error> {
         let auth = self.state.auth();
         let response = match request {
@@ -50,7 +50,7 @@ impl Node {
         Ok(ResponseBody::Auth(response))
     }
 
-    /// Publishes what changed, and ends the watchers that the new state no longer allows.
+    /// Reports an auth change to the driver, and cancels the watchers that are no longer permitted.
     pub(super) fn publish_auth(&mut self, update: AuthUpdate) {
         let enabled = matches!(update, AuthUpdate::State { enabled: true, .. });
         self.emit(Output::Auth(update));

@@ -1,4 +1,4 @@
-//! What a node is told once, at its start.
+//! A node's static configuration.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use crate::state::StateOptions;
 use crate::types::{ClusterId, MemberId};
 use crate::watch::WatchOptions;
 
-/// When old revisions are compacted without being asked, as by etcd's `--auto-compaction-mode`.
+/// The automatic compaction policy (etcd's `--auto-compaction-mode`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
     /// Keep about this much time of history.
@@ -18,88 +18,91 @@ pub enum AutoCompaction {
     Revision(i64),
 }
 
-/// A node's settings. Every queue that a peer or a client can fill has its bound here.
+/// A node's settings, including the limit of every queue that a peer or a client can fill.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// This member.
+    /// This member's id.
     pub member_id: MemberId,
-    /// Its cluster.
+    /// The cluster's id.
     pub cluster_id: ClusterId,
-    /// The name that it publishes.
+    /// The name that this member publishes.
     pub name: String,
-    /// The client URLs that it publishes.
+    /// The client URLs that this member publishes.
     pub client_urls: Vec<String>,
-    /// A number that no earlier start of this member used: the top of every command id.
+    /// A number that differs for every start of this member. It is part of every command id.
     pub boot: u64,
     /// The seed of all randomness.
     pub seed: u64,
-    /// The time of one tick: the heartbeat interval.
+    /// The heartbeat interval, which is also the length of a tick.
     pub heartbeat: Duration,
-    /// Ticks without a leader before a campaign; the actual number is drawn between this and twice it.
+    /// The election timeout in ticks. The effective timeout is randomized between this value and twice this
+    /// value.
     pub election_ticks: usize,
-    /// Count as if most of the first election timeout had passed already.
+    /// Whether to start with most of the first election timeout already elapsed.
     pub initial_election_tick_advance: bool,
-    /// Ask before campaigning (Raft thesis 9.6).
+    /// Whether to run a pre-vote before each election (Raft thesis 9.6).
     pub pre_vote: bool,
-    /// Applied entries that gather beyond `catchup_entries` before they are dropped from memory.
+    /// The number of applied entries that accumulate beyond `catchup_entries` before they are dropped from
+    /// memory.
     pub snapshot_count: u64,
-    /// Applied entries that stay in memory for slow followers.
+    /// The number of applied entries that stay in memory for slow followers.
     pub catchup_entries: u64,
-    /// Bytes of log entries that may stay in memory, whatever the two numbers above say.
+    /// The maximum size of the log in memory. It overrides the two entry counts above.
     pub log_bytes_max: usize,
-    /// The same for entries that no member is known to lack.
+    /// The same limit for entries that no member is known to lack.
     pub log_shared_bytes_max: usize,
-    /// Backend bytes above which writes are refused; `None` for no limit.
+    /// The backend size above which writes are rejected; `None` for no limit.
     pub quota_bytes: Option<u64>,
-    /// Operations in one transaction.
+    /// The maximum number of operations in a transaction.
     pub txn_ops_max: usize,
-    /// Bytes of one request.
+    /// The maximum size of a request.
     pub request_bytes_max: usize,
-    /// Requests that wait for an answer.
+    /// The maximum number of pending requests.
     pub requests_max: usize,
-    /// Bytes of their keys and values; one request always has a place.
+    /// The maximum total size of the pending requests' keys and values. A single request is always admitted.
     pub requests_bytes_max: usize,
-    /// Accepted proposals that a leader remembers for each follower, to know copies of them.
+    /// The number of accepted proposals that a leader remembers per follower, to detect duplicates.
     pub proposals_remembered: usize,
-    /// Refuse membership changes that would endanger the quorum.
+    /// Whether to reject membership changes that would endanger the quorum.
     pub strict_reconfig: bool,
-    /// How long a peer must have been connected to count as there (etcd's `HealthInterval`).
+    /// How long a peer must have been connected to count as healthy (etcd's `HealthInterval`).
     pub health_interval: Duration,
-    /// Learners in the cluster.
+    /// The maximum number of learners.
     pub learners_max: usize,
-    /// Automatic compaction.
+    /// The automatic compaction policy, if any.
     pub auto_compaction: Option<AutoCompaction>,
-    /// Rows that a read may look at on the node's own thread before it is moved to another; 4 KiB of values
-    /// count as a row.
+    /// The number of rows that a read may visit on the node's thread before it moves to another thread. 4 KiB
+    /// of values count as one row.
     pub inline_rows_max: usize,
-    /// Rows that a command may look at where it is applied, counted in the same way; what visits more is
-    /// applied on another thread.
+    /// The number of rows, counted in the same way, that a command may visit on the node's thread. Larger
+    /// commands are applied on another thread.
     pub apply_rows_max: usize,
-    /// Work after which the node applies no more entries before it takes inputs again, in the units of
+    /// The work after which the node stops applying entries to take inputs again, in the units of
     /// [`crate::work`].
     pub slice_work_max: u64,
-    /// Limits of watch streams, but for the two that have settings of their own.
+    /// The limits of watch streams. The progress interval and the fragment size are derived from other
+    /// settings.
     pub watch: WatchOptions,
-    /// Limits of the leases' upkeep.
+    /// The limits of lease expiry and checkpointing.
     pub lessor: LessorOptions,
-    /// Overlay entries that start a flush.
+    /// The number of overlay rows that triggers a flush.
     pub flush_entries_max: usize,
-    /// Overlay bytes that start a flush.
+    /// The overlay size that triggers a flush.
     pub flush_bytes_max: usize,
-    /// Bytes of changes that may wait to be flushed; past it nothing more is applied.
+    /// The maximum size of unflushed changes. Above it, the node stops applying entries.
     pub unflushed_bytes_max: usize,
-    /// The longest that applied changes stay unflushed.
+    /// The maximum time that applied changes stay unflushed.
     pub flush_age_max: Duration,
-    /// How often a watcher that asked for it hears of progress.
+    /// The interval of progress notifications, for watchers that request them.
     pub watch_progress_interval: Duration,
-    /// The version that the first leader gives to the cluster.
+    /// The cluster version that the first leader sets.
     pub cluster_version: String,
-    /// The features that this member supports. Fewer than all stand for an older version, in tests.
+    /// The features that this member supports. Tests use a subset to imitate an older release.
     pub features: BTreeSet<Feature>,
 }
 
 impl Config {
-    /// etcd's defaults for a member.
+    /// Returns a configuration with etcd's defaults.
     pub fn new(member_id: MemberId, cluster_id: ClusterId, boot: u64, seed: u64) -> Self {
         Self {
             member_id,
@@ -141,9 +144,9 @@ impl Config {
         }
     }
 
-    /// What the replicated state is told of it.
+    /// Returns the settings that the replicated state needs.
     pub(super) fn state_options(&self) -> StateOptions {
-        // A lease lives at least one and a half election timeouts, in whole seconds.
+        // The minimum TTL is 1.5 election timeouts, rounded up to whole seconds.
         let lease_ttl_min = (self.election_timeout().as_millis() * 3).div_ceil(2000);
         StateOptions {
             cluster_id: self.cluster_id,
@@ -155,12 +158,12 @@ impl Config {
         }
     }
 
-    /// The election timeout.
+    /// Returns the election timeout.
     pub fn election_timeout(&self) -> Duration {
         self.heartbeat * u32::try_from(self.election_ticks).unwrap_or(u32::MAX)
     }
 
-    /// How long a request may wait: 5 s and two election timeouts, as in etcd's `ReqTimeout`.
+    /// Returns the request timeout: 5 s plus two election timeouts, like etcd's `ReqTimeout`.
     pub fn request_timeout(&self) -> Duration {
         Duration::from_secs(5) + 2 * self.election_timeout()
     }

@@ -1,14 +1,14 @@
-//! Raft: the one owner of the `raft` crate's node, which nothing else may call.
+//! The wrapper around the `raft` crate's node. No other module calls that node.
 //!
-//! It takes time, messages and proposals, and hands out [`Ready`]; both sides use our own types. It decides
-//! nothing of its own: who campaigns, answers or applies is the node's business.
+//! [`Consensus`] takes ticks, messages and proposals and produces [`Ready`], all in Cairn's own types. It has
+//! no policy of its own: the [`Node`](super::Node) decides when to campaign, respond and apply.
 //!
-//! The crate draws its election timeout from the operating system, anew whenever the role or the term may
-//! change. [`Consensus::change`] therefore replaces it by a function of the seed, the member, the term and the
-//! role, and every call that may change them goes through it.
+//! The crate draws a new election timeout from the operating system's randomness whenever the role or the
+//! term may change. Every call that can cause such a change therefore goes through [`Consensus::change`],
+//! which replaces the timeout with a function of the seed, the member id, the term and the role.
 //!
-//! **Invariant:** between two calls the election timeout is the value of that function, so that the same inputs
-//! always have the same outputs.
+//! **Invariant:** between calls, the election timeout equals that function's value, so the same inputs always
+//! produce the same outputs.
 
 use std::collections::BTreeMap;
 use std::iter::Map;
@@ -30,46 +30,46 @@ use crate::state::Voters;
 use crate::types::{Index, MemberId, Term};
 use crate::wal::{Append, EntryKind, HardState, LogEntry, LogStart};
 
-/// An append to a peer grows no further by joining when its entries hold this many bytes.
+/// Appends to a peer are no longer merged once their entries reach this size.
 const JOIN_BYTES_MAX: usize = 1 << 20;
 
 /// Committed entries, in order.
 pub(super) type Committed = Map<IntoIter<Entry>, fn(Entry) -> LogEntry>;
 
-/// What Raft asks for at one moment, to be done in the order of the fields.
+/// One batch of Raft's work, to be done in field order.
 pub(super) struct Ready {
-    /// Messages that promise nothing which is not durable.
+    /// Messages that can be sent immediately, because they promise nothing that is not yet durable.
     pub(super) messages: Vec<RaftMessage>,
-    /// Rounds of reads during which this member was certainly the leader, with the index that they wait for.
+    /// Read rounds whose leadership check succeeded, with the index that each must wait for.
     pub(super) reads: Vec<(ReadContext, Index)>,
-    /// What is to be written to the log. If it begins with a start of the log, a snapshot takes the place of
-    /// the state.
+    /// The data to write to the log. If it has a `log_start`, a snapshot replaces the state.
     pub(super) append: Append,
-    /// To be passed to [`Consensus::persisted`] when the append is durable.
+    /// The number to pass to [`Consensus::persisted`] when the append is durable.
     pub(super) number: u64,
-    /// Messages that may leave only then.
+    /// Messages that may be sent only after the append is durable.
     pub(super) held: Vec<RaftMessage>,
-    /// What is to be applied.
+    /// The entries to apply.
     pub(super) committed: Committed,
-    /// Whether it changes the members.
+    /// Whether `committed` contains a configuration change.
     pub(super) changes: bool,
 }
 
-/// A member of a Raft group.
+/// One member's Raft state machine.
 pub(super) struct Consensus {
     raw: RawNode<RaftLog>,
     seed: u64,
 }
 
 impl Consensus {
-    /// Raft from a log, of which everything up to `applied` is applied.
+    /// Starts Raft from a log that is applied up to `applied`.
     pub(super) fn new(config: &Config, log: RaftLog, applied: Index) -> Result<Self, Fatal> {
         let raft_config = raft::Config {
             id: config.member_id,
             election_tick: config.election_ticks,
             heartbeat_tick: 1,
             applied,
-            // Entry by entry, old ones reach a quorum before the one of the leader's own term.
+            // With one entry per message, old entries reach a quorum before the entry of the leader's own
+            // term.
             max_size_per_msg: if planted::on(Bug::CommitOldTerm) { 1 } else { 1 << 20 },
             max_inflight_msgs: 256,
             check_quorum: true,
@@ -78,7 +78,7 @@ impl Consensus {
             max_committed_size_per_ready: 16 << 20,
             ..raft::Config::default()
         };
-        // The crate wants a logger; what matters is told by the node's events instead.
+        // The crate requires a logger. The node's events report everything that matters.
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&raft_config, log, &logger)
             .map_err(|error| Fatal(format!("the Raft state cannot be loaded: {error}")))?;
@@ -87,7 +87,8 @@ impl Consensus {
         Ok(consensus)
     }
 
-    /// Does what may change the role or the term.
+    /// Runs an operation that may change the role or the term, then restores the deterministic election
+    /// timeout.
     fn change<T>(&mut self, change: impl FnOnce(&mut RawNode<RaftLog>) -> T) -> T {
         let result = change(&mut self.raw);
         self.set_election_timeout();
@@ -106,12 +107,12 @@ impl Consensus {
         self.raw.raft.term
     }
 
-    /// The role of this moment. A learner is a follower here.
+    /// Returns the current role. A learner is reported as a follower.
     pub(super) fn role(&self) -> Role {
         raft_types::role(self.raw.raft.state)
     }
 
-    /// The leader, or 0.
+    /// Returns the leader's id, or 0 if there is none.
     pub(super) fn leader(&self) -> MemberId {
         self.raw.raft.leader_id
     }
@@ -120,49 +121,50 @@ impl Consensus {
         self.raw.raft.raft_log.committed
     }
 
-    /// The last entry, which may not be durable.
+    /// Returns the index of the last entry, which may not be durable yet.
     pub(super) fn last(&self) -> Index {
         self.raw.raft.raft_log.last_index()
     }
 
-    /// The last durable entry.
+    /// Returns the index of the last durable entry.
     pub(super) fn last_persisted(&self) -> Index {
         self.raw.raft.raft_log.persisted
     }
 
-    /// The entries in memory.
+    /// Returns the in-memory log.
     pub(super) fn log(&self) -> &RaftLog {
         self.raw.store()
     }
 
-    /// Whether the entry at an index is of that term.
+    /// Returns whether the entry at `index` has this term.
     pub(super) fn has_entry(&self, index: Index, term: Term) -> bool {
         self.raw.raft.raft_log.term(index) == Ok(term)
     }
 
-    /// How far a member's log is known to agree with this leader's.
+    /// Returns the index up to which a member's log is known to match this leader's log.
     pub(super) fn matched(&self, member: MemberId) -> Index {
         self.raw.raft.prs().get(member).map_or(0, |progress| progress.matched)
     }
 
-    /// The last entry that every member is known to have, as far as this leader knows.
+    /// Returns the last index that this leader knows every member to have.
     pub(super) fn matched_by_all(&self) -> Index {
         self.raw.raft.prs().iter().map(|(_, progress)| progress.matched).min().unwrap_or(0)
     }
 
-    /// Whether there is one voter only: this member, or the one that it learns from.
+    /// Returns whether the cluster has exactly one voter, which need not be this member.
     pub(super) fn has_one_voter(&self) -> bool {
         self.raw.raft.prs().conf().voters().ids().len() == 1
     }
 
-    /// Whether this member is the only voter.
+    /// Returns whether this member is the only voter.
     pub(super) fn is_only_voter(&self) -> bool {
         let voters = self.raw.raft.prs().conf().voters().ids();
         voters.len() == 1 && voters.contains(self.raw.raft.id)
     }
 
-    /// Whether this member would lead as soon as it campaigned, and its log is not durable yet: the crate
-    /// wants it to be. Other candidates ask for votes, which waits for the disk anyway.
+    /// Returns whether this member must not campaign yet. The only voter wins immediately, and the crate
+    /// requires a new leader's log to be durable. Other candidates request votes, which waits for the disk
+    /// anyway.
     pub(super) fn waits_for_disk(&self) -> bool {
         let raft = &self.raw.raft;
         let behind = raft.raft_log.persisted < raft.raft_log.last_index();
@@ -172,39 +174,40 @@ impl Consensus {
             && !planted::on(Bug::LeadsBeforeDisk)
     }
 
-    /// Whether an entry of the present term is committed: a leader knows only then what is.
+    /// Returns whether an entry of the current term is committed. Only then does a leader know the true
+    /// commit index.
     pub(super) fn has_committed_in_term(&self) -> bool {
         self.raw.raft.commit_to_current_term()
     }
 
-    /// Whether an entry of the present term is applied, and with it all that earlier leaders decided.
+    /// Returns whether an entry of the current term is applied, and therefore all entries of earlier leaders.
     pub(super) fn has_applied_in_term(&self) -> bool {
         self.raw.raft.apply_to_current_term()
     }
 
-    /// Whether a change of the voters is in the log and not applied: there is never more than one.
+    /// Returns whether the log has an unapplied configuration change. There is never more than one.
     pub(super) fn has_pending_change(&self) -> bool {
         self.raw.raft.has_pending_conf()
     }
 
-    /// Whether this leader is handing over to another member.
+    /// Returns whether this leader is transferring its leadership.
     pub(super) fn is_resigning(&self) -> bool {
         self.raw.raft.lead_transferee.is_some()
     }
 
-    /// Whether this follower has not heard from a leader for an election timeout.
+    /// Returns whether this follower has not heard from a leader for an election timeout.
     pub(super) fn leader_timed_out(&self) -> bool {
         self.raw.raft.election_elapsed >= self.raw.raft.election_timeout()
     }
 
-    /// Whether this candidate has been answered by so many voters that it cannot win any more, or has given up
-    /// for that reason.
+    /// Returns whether this candidate has so many responses that it can no longer win, or has already given
+    /// up.
     pub(super) fn lost_election(&self, voters: usize) -> bool {
         let raft = &self.raw.raft;
         let (granted, refused, _) = raft.prs().tally_votes();
         match raft.state {
             StateRole::Candidate => granted + refused + 1 >= voters,
-            // So many refused that the crate gave up.
+            // The crate gave up after too many rejections.
             StateRole::Follower => raft.leader_id == 0 && raft.vote == raft.id,
             StateRole::PreCandidate | StateRole::Leader => false,
         }
@@ -219,23 +222,23 @@ impl Consensus {
         self.change(|raw| raw.tick());
     }
 
-    /// Asks for votes. The crate refuses while a change of the voters waits to be applied.
+    /// Starts an election. The crate refuses while a configuration change is unapplied.
     pub(super) fn campaign(&mut self) {
         let _ = self.change(RawNode::campaign);
     }
 
-    /// Follows nobody, in the same term.
+    /// Becomes a follower without a leader, in the same term.
     pub(super) fn step_down(&mut self) {
         self.change(|raw| raw.raft.become_follower(raw.raft.term, 0));
     }
 
-    /// Counts the leader as lost, so that others get this member's pre-vote.
+    /// Treats the leader as timed out, so that this member grants pre-votes to others.
     pub(super) fn give_up_leader(&mut self) {
         let raft = &mut self.raw.raft;
         raft.election_elapsed = raft.election_elapsed.max(raft.election_timeout());
     }
 
-    /// Counts as if most of the election timeout had passed.
+    /// Advances the election timer to just before the timeout.
     pub(super) fn shorten_first_timeout(&mut self) {
         let raft = &mut self.raw.raft;
         raft.election_elapsed = raft.election_timeout().saturating_sub(1);
@@ -255,19 +258,19 @@ impl Consensus {
         self.change(|raw| raw.transfer_leader(to));
     }
 
-    /// Has this leader confirmed by a quorum; the answer comes with [`Ready::reads`].
+    /// Asks a quorum to confirm this member's leadership. The result arrives in [`Ready::reads`].
     pub(super) fn read_index(&mut self, context: ReadContext) {
         self.change(|raw| raw.read_index(context.to_bytes()));
     }
 
-    /// The read index of a leader that is the only voter: no other member has to confirm it.
+    /// Returns the read index if this leader is the only voter and so needs no confirmation.
     pub(super) fn own_read_index(&self) -> Option<Index> {
         let raft = &self.raw.raft;
         let leads_alone = raft.state == StateRole::Leader && raft.prs().is_singleton() && raft.promotable();
         (leads_alone && self.has_committed_in_term()).then(|| self.committed())
     }
 
-    /// Takes a message of a peer. Whatever is stale or comes from an unknown member is dropped.
+    /// Handles a peer's message. Stale messages and messages from unknown members are dropped.
     pub(super) fn step(&mut self, message: RaftMessage) {
         if let Some(last) = message.hinted_commit()
             && self.raw.raft.state != StateRole::Leader
@@ -281,7 +284,7 @@ impl Consensus {
         self.inject_early_commit();
     }
 
-    /// What a leader commits too early when that is planted.
+    /// Commits too early if one of the corresponding bugs is injected.
     fn inject_early_commit(&mut self) {
         let raft = &mut self.raw.raft;
         let index = if planted::on(Bug::CommitOldTerm) {
@@ -296,7 +299,7 @@ impl Consensus {
         }
     }
 
-    /// Whether a snapshot was accepted that [`Consensus::ready`] has not handed out.
+    /// Returns whether Raft has accepted a snapshot that [`Consensus::ready`] has not returned yet.
     pub(super) fn has_snapshot(&self) -> bool {
         self.raw.snap().is_some_and(|snapshot| !snapshot.is_empty())
     }
@@ -314,14 +317,15 @@ impl Consensus {
         self.raw.has_ready()
     }
 
-    /// What Raft asks for next. The entries are in the log in memory already.
+    /// Returns Raft's next batch of work. Its entries are already in the in-memory log.
     ///
-    /// A leader's messages leave at once, in parallel with its own append (Raft thesis 10.2.1). Those of all
-    /// others acknowledge or ask on the strength of what is being appended.
+    /// A leader's messages are sent immediately, in parallel with its own append (Raft thesis 10.2.1). The
+    /// messages of other roles are acknowledgements or vote requests that depend on the append, so they are
+    /// held.
     pub(super) fn ready(&mut self) -> Ready {
         let mut ready = self.raw.ready();
-        // A single voter leads as soon as it campaigns, before its new term is durable. If a learner heard of
-        // entries of that term and the term were lost, the next start would use it again for other entries.
+        // A single voter becomes leader before its new term is durable. If a learner received entries of that
+        // term and a crash lost the term, the next start would reuse the term for different entries.
         let messages = if self.has_one_voter() { Vec::new() } else { join_appends(ready.take_messages()) };
         let mut held = ready.take_messages();
         held.append(&mut ready.take_persisted_messages());
@@ -360,8 +364,9 @@ impl Consensus {
         }
     }
 
-    /// The hard state if it must be durable. A commit index alone is not worth a sync: it rides on the next append,
-    /// and a restart takes the larger of it and the applied index.
+    /// Returns the hard state if it must be persisted. A new commit index alone is not worth a sync: it is
+    /// written with the next append, and a restart uses the larger of the stored commit index and the applied
+    /// index.
     fn changed_hard_state(&self, ready: &raft::Ready, entries: &[LogEntry]) -> Option<HardState> {
         let must_sync = ready.must_sync() && !(planted::on(Bug::TermNotPersisted) && entries.is_empty());
         let mut hard_state = must_sync.then(|| self.hard_state())?;
@@ -371,18 +376,19 @@ impl Consensus {
         Some(hard_state)
     }
 
-    /// Everything up to the [`Ready`] of this number is durable.
+    /// Records that everything up to the [`Ready`] with this number is durable.
     pub(super) fn persisted(&mut self, number: u64) {
         self.raw.on_persist_ready(number);
     }
 
-    /// Everything up to this entry is applied.
+    /// Records that everything up to this entry is applied.
     pub(super) fn applied(&mut self, last: LogStart) {
         self.raw.mut_store().applied(last);
         self.raw.advance_apply_to(last.index);
     }
 
-    /// Applies a committed change of the voters; `None` if it does not concern Raft.
+    /// Applies a committed membership change and returns the new configuration, or `None` if the change does
+    /// not affect Raft.
     pub(super) fn apply_change(&mut self, change: &MemberChange) -> Result<Option<Voters>, Fatal> {
         let Some(change) = raft_types::conf_change(change) else { return Ok(None) };
         let conf_state = self
@@ -393,27 +399,28 @@ impl Consensus {
         Ok(Some(voters))
     }
 
-    /// Forgets applied entries that nobody is expected to ask for; whether there were any.
+    /// Drops old applied entries from memory and returns whether there were any.
     pub(super) fn compact(&mut self, keep: &Retention) -> bool {
         self.raw.mut_store().compact(keep)
     }
 
-    /// Becomes a candidate without asking for pre-votes.
+    /// Becomes a candidate without a pre-vote.
     #[cfg(test)]
     pub(super) fn campaign_at_once(&mut self) {
         self.change(|raw| raw.raft.campaign(raft::CAMPAIGN_ELECTION));
     }
 }
 
-/// Joins an append to the one before it for the same peer if it continues it exactly. The crate can
-/// do so itself (`batch_append`), but it adds entries to an empty message without looking at the
-/// index that the message stands at: after an acknowledgement in between, the follower gets a gap.
+/// Merges each append into the previous append for the same peer, if it continues that append exactly.
+///
+/// The crate has its own batching (`batch_append`), but it adds entries to an empty message without checking
+/// the message's index. If an acknowledgement arrives in between, the follower sees a gap.
 fn join_appends(messages: Vec<Message>) -> Vec<RaftMessage> {
     let mut out: Vec<RaftMessage> = Vec::with_capacity(messages.len());
     let mut last: BTreeMap<MemberId, usize> = BTreeMap::new();
     for message in messages.into_iter().map(RaftMessage::from_raft) {
         if !message.is_append() {
-            // Nothing overtakes another kind of message.
+            // An append must not overtake a message of another kind.
             last.remove(&message.to);
             out.push(message);
             continue;

@@ -1,25 +1,26 @@
-//! A follower whose leader's process has ended does not wait for the election timeout.
+//! Fast failover: when the leader's process exits, followers start an election without waiting for the
+//! election timeout.
 //!
-//! The transport tells that every connection with the leader broke and that it refuses new ones. The
-//! follower then gives up the leader's lease, so that it grants others their pre-vote, and asks for
-//! pre-votes itself when its turn comes. The turns follow from the term and the members alone, in
-//! another order each term, and are half a heartbeat apart: that is longer than a message travels, so
-//! no two ask at the same time and split the votes. Where two did all the same, because one could not
-//! reach the other in its own turn, they take turns again in the term that they have split.
+//! The transport reports that all connections to the leader broke and that new connections are refused. The
+//! follower then gives up the leader's lease, so that it grants pre-votes, and starts its own pre-vote when
+//! its turn comes. The order of turns depends only on the term and the members, and differs in each term.
+//! Turns are half a heartbeat apart, which exceeds the message delay, so two followers do not campaign
+//! together and split the vote. If a vote is split anyway, because one follower could not reach the other
+//! during its turn, they take turns again in the new term.
 //!
-//! Invariant: a leader that lives is not disturbed by a follower that was told wrongly. A pre-vote
-//! (Raft thesis 9.6) changes no term, and members that have heard from the leader within the election
-//! timeout refuse it; the leader's next heartbeat makes this member follow again.
+//! Invariant: a false report does not disturb a live leader. A pre-vote (Raft thesis 9.6) changes no term,
+//! and members that have heard from the leader within the election timeout reject it. The leader's next
+//! heartbeat makes this member a follower again.
 
 use super::{Node, Role};
 use crate::rng::Rng;
 use crate::time::Time;
 use crate::types::{MemberId, Term};
 
-/// How often a member asks before it leaves the election to the timeout.
+/// The number of campaigns before the member falls back to the election timeout.
 const ATTEMPTS_MAX: u32 = 4;
 
-/// A leader that is gone, while its followers find another.
+/// A failover in progress, after `leader` was lost.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Failover {
     leader: MemberId,
@@ -44,14 +45,14 @@ impl Node {
         }
         self.consensus.give_up_leader();
         let term = self.consensus.term();
-        // The others are told at about the same time; what is left of the step is for those who are
-        // told a little later.
+        // The other followers notice the loss at about the same time. This short delay covers those that
+        // notice it slightly later.
         let first = self.config.heartbeat / 10;
         let at = self.now + first + self.config.heartbeat / 2 * self.turn(peer, term);
         self.failover = Some(Failover { leader: peer, term, at, attempts: 0 });
     }
 
-    /// This member's place among the voters that are left.
+    /// Returns this member's position in the campaign order of the remaining voters.
     fn turn(&self, leader: MemberId, term: Term) -> u32 {
         let order = |id: MemberId| Rng::derive(self.config.cluster_id, &[term, id]).next_u64();
         let own = order(self.config.member_id);
@@ -63,10 +64,11 @@ impl Node {
         self.check_split_vote();
         let Some(failover) = self.failover else { return };
         let (role, term, leader) = (self.consensus.role(), self.consensus.term(), self.consensus.leader());
-        // The leader's silence is what the election timeout counts: it starts over when it speaks.
+        // The election timer measures the leader's silence, and restarts when a message from the leader
+        // arrives.
         let silent = leader == 0 || leader == failover.leader && self.consensus.leader_timed_out();
         if role == Role::Candidate && term == failover.term + 1 {
-            // Its votes are on their way.
+            // The vote responses are still in flight.
             return;
         }
         if term != failover.term || !silent || role == Role::Leader || failover.attempts == ATTEMPTS_MAX {
@@ -79,11 +81,12 @@ impl Node {
         let others = u32::try_from(self.voters().len().saturating_sub(1)).unwrap_or(u32::MAX);
         let at = self.now + self.config.heartbeat / 2 * others.max(1);
         self.failover = Some(Failover { at, attempts: failover.attempts + 1, ..failover });
-        // Refused while a change of the membership waits to be applied: the next attempt is due then.
+        // Raft refuses while a membership change is unapplied. The next attempt then retries.
         self.consensus.campaign();
     }
 
-    /// Asks again in this member's turn, when all who are left have voted and nobody can win.
+    /// Schedules a new attempt for this member's turn, if all remaining voters have voted and no candidate
+    /// can win.
     fn check_split_vote(&mut self) {
         let Some(failover) = self.failover else { return };
         let term = self.consensus.term();

@@ -1,8 +1,9 @@
-//! The first use of a feature that older versions lack, and etcd's downgrade job, which forbids it.
+//! The node's checks before the first use of a [`Feature`], and its handling of downgrade requests. A
+//! downgrade in progress forbids any first use.
 //!
-//! A command of a feature is proposed only if the feature is in use already, or if every member has
-//! announced that it supports it. The first such command that is applied puts the feature into use for good:
-//! from then on a version without it can neither read the log nor open the database.
+//! A feature's command is proposed only if the feature is already in use, or if every member has announced
+//! support for it. Applying the first such command enables the feature permanently. From then on, a release
+//! without the feature can neither read the log nor open the database.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,17 +17,17 @@ use crate::planted::{self, Bug};
 use crate::state::parse_version;
 use crate::types::MemberId;
 
-/// How long the first use of a feature waits for announcements: members that start together connect to each
-/// other while the first clients come.
+/// How long the first use of a feature waits for announcements. Members that start together may still be
+/// connecting when the first clients arrive.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Node {
-    /// Whether the cluster uses a feature.
+    /// Returns whether the cluster uses a feature.
     pub fn feature_enabled(&self, feature: Feature) -> bool {
         self.state.uses(feature)
     }
 
-    /// Whether a command of the feature may be proposed; if not, why.
+    /// Checks that a command of this feature may be proposed.
     pub(super) fn check_feature(&self, feature: Feature) -> Result<(), Error> {
         if self.feature_enabled(feature) || planted::on(Bug::FeatureUnsupported) {
             return Ok(());
@@ -64,7 +65,7 @@ impl Node {
         )))
     }
 
-    /// Lets a request wait for the members that have not announced the feature.
+    /// Makes a request wait for the members that have not announced the feature.
     pub(super) fn await_feature(&mut self, id: u64, pending: Pending, feature: Feature, missing: Error) {
         if self.state.downgrade().is_some() {
             return self.reply(id, Err(missing));
@@ -74,7 +75,8 @@ impl Node {
         self.requests.insert(id, Pending { wait, deadline, ..pending });
     }
 
-    /// A peer says what it supports, each time that it connects.
+    /// Handles the features that a peer announces on every connection, and resumes the requests that waited
+    /// for them.
     pub(super) fn handle_announced(&mut self, peer: MemberId, features: BTreeSet<Feature>) {
         self.announced.insert(peer, features);
         for id in self.requests.waiting(|wait| matches!(wait, Wait::Feature { .. })) {
@@ -99,7 +101,7 @@ impl Node {
         target: &str,
     ) {
         let malformed = (action != DowngradeAction::Cancel).then(|| parse_version(target).err()).flatten();
-        // A cluster without a version would take the command for its first one.
+        // A cluster without a version would mistake the command for its initial version.
         let versioned = self.state.cluster().version().is_some();
         match malformed.or((!versioned).then_some(Error::DowngradeWithoutVersion)) {
             Some(error) => self.reply(id, Err(error)),

@@ -1,15 +1,15 @@
-//! `--force-new-cluster`: a member of a cluster that is lost for good becomes a cluster of its own.
+//! `--force-new-cluster`: turns a member of a permanently lost cluster into a single-member cluster.
 //!
-//! Runs before the start, on what the log and the backend hold. It says what must be appended to the
-//! log and made durable; everything else then happens as entries are applied. Nothing is taken away
-//! from the data, and doing it twice changes nothing.
+//! This runs before the node starts, on the recovered log and the backend. It returns the entries to append
+//! and make durable, and the membership changes when those entries are applied. It removes no applied data
+//! and is idempotent.
 //!
-//! Entries that are not known to be committed are kept, unlike etcd's, which forgets them. Here the
-//! commit index becomes durable with the append after it, so that the last entries before a crash may
-//! be acknowledged ones. A leader that is elected with this log commits them just the same.
+//! Unlike etcd, it keeps entries that are not known to be committed. Cairn persists the commit index only
+//! with the next append, so the last entries before a crash may have been acknowledged. A leader elected with
+//! this log would commit them too.
 //!
-//! Invariant: the entries that are added have a term of their own, as if this member alone had elected
-//! itself, so that no other member can hold others under the same index and term.
+//! Invariant: the added entries have a new term, as if this member had elected itself, so no other member can
+//! have different entries with the same index and term.
 
 use std::sync::Arc;
 
@@ -22,11 +22,11 @@ use crate::state::Replicated;
 use crate::types::MemberId;
 use crate::wal::{Append, EntryKind, HardState, LogEntry, Metadata};
 
-/// Changes `recovered` so that the member that starts from it is alone, and returns what must be
-/// durable in its log before it starts.
+/// Rewrites `recovered` so that the member starts as the only member. Returns the append that must be durable
+/// before the start.
 ///
 /// # Errors
-/// The backend cannot be read or does not belong to the log, or this member is none of its cluster.
+/// The backend cannot be read or does not match the log, or this member is not part of the stored cluster.
 pub fn force_new_cluster(
     ids: Metadata,
     recovered: &mut Recovered,
@@ -50,7 +50,7 @@ pub fn force_new_cluster(
 
     let mut changes = Vec::new();
     if own.is_learner {
-        // Before the voters go: a cluster without one cannot decide anything.
+        // Promote before removing the voters, because a cluster without a voter cannot commit.
         changes.push(MemberChange::Promote(own.id));
     }
     changes.extend(cluster.members().filter(|m| m.id != own.id).map(|m| MemberChange::Remove(m.id)));
@@ -75,8 +75,8 @@ pub fn force_new_cluster(
     Ok(append)
 }
 
-/// How many entries stay: all, or those before one that removes this member and may not have been
-/// decided. `cluster`, which is as of `applied`, is brought to the end of them.
+/// Returns the number of entries to keep: all of them, or those before a possibly uncommitted removal of this
+/// member. Advances `cluster` from index `applied` to the last kept entry.
 fn entries_to_keep(log: &Recovered, applied: u64, cluster: &mut Cluster, own: MemberId) -> usize {
     let HardState { commit, .. } = log.hard_state;
     for (position, entry) in log.entries.iter().enumerate() {
@@ -87,14 +87,14 @@ fn entries_to_keep(log: &Recovered, applied: u64, cluster: &mut Cluster, own: Me
         if entry.index > commit && change == MemberChange::Remove(own) {
             return position;
         }
-        // What is refused now was, or will be, refused when it is applied.
+        // A change that fails here also fails when it is applied.
         let _ = cluster.apply(&change);
     }
     log.entries.len()
 }
 
 fn entry(term: u64, index: u64, change: MemberChange) -> LogEntry {
-    // Nobody waits for it, so it has nobody's id.
+    // No client waits for this command, so it has the zero id.
     let command = Command { id: CommandId::default(), caller: Caller::Internal, op: Op::Member(change) };
     LogEntry { term, index, kind: EntryKind::ConfChange, data: command.encode().into() }
 }

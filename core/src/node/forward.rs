@@ -1,7 +1,7 @@
-//! Requests that only the leader can answer, passed on by a follower and answered there.
+//! Forwards requests that only the leader can serve from a follower to the leader.
 //!
-//! All of them may safely be asked twice, so a change of leader simply asks the new one, and a leader that
-//! has not answered for a while is asked again: the message or its answer may be lost.
+//! All such requests are safe to repeat. After a leader change they are sent to the new leader, and without a
+//! response they are resent periodically, because the message or its response may be lost.
 
 use std::time::Duration;
 
@@ -14,11 +14,11 @@ use crate::command::CommandId;
 use crate::error::Error;
 use crate::types::MemberId;
 
-/// A leader that has not answered is asked again after about this time.
+/// The approximate interval at which a forwarded request is resent.
 const RETRY: Duration = Duration::from_millis(500);
 
 impl Node {
-    /// Sends a request to the leader, or keeps it until there is one.
+    /// Sends a request to the leader, or holds it until there is a leader.
     pub(super) fn forward(&mut self, id: u64, pending: Pending) {
         let (caller, request) = (pending.caller.clone(), pending.request.clone());
         self.requests.insert(id, Pending { wait: Wait::Forwarded, leader: self.leader, ..pending });
@@ -26,7 +26,7 @@ impl Node {
         self.send_forward(id, caller, request);
     }
 
-    /// With each tick, asks again what a leader has not answered in time.
+    /// Resends the forwarded requests whose response is overdue. Runs once per tick.
     pub(super) fn retry_forwarded(&mut self) {
         while let Some((_, id)) = self.forward_retries.pop_front_if(|(due, _)| *due <= self.now) {
             let Some(pending) = self.requests.get(id).filter(|pending| pending.wait == Wait::Forwarded)
@@ -39,7 +39,7 @@ impl Node {
         }
     }
 
-    /// Tells the leader that this member's disk is full. Nobody waits for an answer.
+    /// Reports this member's full disk to the leader. No response is expected.
     pub(super) fn report_full_disk(&mut self) {
         let (member_id, alarm) = (self.config.member_id, Some(AlarmKind::NoSpace));
         let request = Request::Alarm(AlarmRequest { action: AlarmAction::Activate, member_id, alarm });
@@ -50,14 +50,15 @@ impl Node {
     fn send_forward(&mut self, id: u64, caller: Caller, request: Request) {
         let id = self.command_id(id);
         let message = match caller {
-            // There are users only where every member understands this.
+            // Authenticated callers exist only in clusters where every member understands this message.
             Caller::User(_) => PeerMessage::ForwardAs { id, caller, request },
             Caller::Anonymous | Caller::Internal => PeerMessage::Forward { id, request },
         };
         self.send(self.leader, &message);
     }
 
-    /// After a change of leader: asks the new one, or answers here if that is this member.
+    /// After a leader change, sends the forwarded requests to the new leader, or serves them here if this
+    /// member leads.
     pub(super) fn forward_again(&mut self) {
         if self.leader == 0 {
             return;
@@ -84,7 +85,7 @@ impl Node {
         }
     }
 
-    /// On the leader: a follower's request becomes one of this member's, whose reply goes back.
+    /// Handles a follower's request on the leader, as a local request whose reply is sent back.
     pub(super) fn handle_forward(
         &mut self,
         from: MemberId,
@@ -110,7 +111,7 @@ impl Node {
         self.handle_request(id, caller, request, None);
     }
 
-    /// The reply to a follower's request goes to the follower.
+    /// Sends the reply to a forwarded request back to the follower.
     pub(super) fn reply_forwarded(&mut self, id: u64, result: Result<Response, Error>) {
         assert!(id >= CommandId::INTERNAL, "clients' ids are below the node's own");
         let Some(origin) = self.forwarded.remove(&id) else { return };
@@ -121,7 +122,7 @@ impl Node {
     pub(super) fn handle_forward_reply(&mut self, id: CommandId, result: Result<ResponseBody, Error>) {
         let ours = id.origin == self.config.member_id && id.boot == self.config.boot;
         if ours && self.requests.get(id.seq).is_some_and(|pending| pending.wait == Wait::Forwarded) {
-            // The leader lost its place between the request and the answer: the next one is asked.
+            // The leader lost its leadership meanwhile. The request is resent to the next leader.
             if result == Err(Error::LeaderChanged) || result == Err(Error::NotLeader) {
                 return;
             }

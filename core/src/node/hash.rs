@@ -1,7 +1,8 @@
-//! When `HashKV` runs, and what a member remembers for it.
+//! Scheduling of `HashKV` requests, and the cached hash of the last compaction.
 //!
-//! A client that names the revision of the last compaction gets the hash from before that compaction, as from etcd.
-//! A job therefore hashes the rows that each compaction may remove. Like etcd, a member keeps the result in memory only.
+//! As in etcd, a request for the last compaction's revision returns the hash from before that compaction. A
+//! job therefore hashes the rows that each compaction may remove. Like etcd, a member keeps the result only
+//! in memory.
 
 use super::Node;
 use super::job::Work;
@@ -10,10 +11,10 @@ use crate::api::Request;
 use crate::caller::Caller;
 use crate::mvcc::CompactedHash;
 
-/// The hash of the last compaction. One job runs at a time, however often clients compact.
+/// The hash of the last compaction. Only one job runs at a time, however often clients compact.
 #[derive(Debug, Default)]
 pub(super) struct Hashing {
-    /// The revision whose hash is awaited.
+    /// The compact revision whose hash is being computed.
     wanted: Option<i64>,
     running: bool,
     queued: Option<Work>,
@@ -21,13 +22,13 @@ pub(super) struct Hashing {
 }
 
 impl Hashing {
-    /// Drops what is known or awaited, because the store has lost more rows or was replaced.
+    /// Discards the cached and the pending hash, because the store was compacted again or replaced.
     pub(super) fn forget(&mut self) {
         *self = Self { running: self.running, ..Self::default() };
     }
 
-    /// The remembered hash, if it answers the request. Members that check each other for corruption never get it: they
-    /// compare what is stored, whether or not they were restarted.
+    /// Returns the cached hash if it matches the request. Corruption checks between members never use the
+    /// cache: they compare the stored rows, so that a restart makes no difference.
     pub(super) fn cached_for(&self, caller: &Caller, request: &Request) -> Option<CompactedHash> {
         self.last.filter(|last| {
             *caller != Caller::Internal && *request == Request::HashKv { revision: last.revision }
@@ -36,10 +37,11 @@ impl Hashing {
 }
 
 impl Node {
-    /// Starts to hash the rows of a compaction that has just been applied.
+    /// Starts hashing the rows of a compaction that was just applied.
     pub(super) fn hash_compacted(&mut self, previous: i64, revision: i64) {
         self.hashing.forget();
-        // In a request, 0 means the current revision. The target of a migration may never have had the compacted rows.
+        // In a request, 0 means the current revision. A migration target may never have had the compacted
+        // rows.
         if revision > 0 && !self.state.is_migrating() {
             self.hashing.wanted = Some(revision);
             self.hashing.queued = Some(Work::Hash { previous, view: self.state.store().view() });
@@ -65,8 +67,8 @@ impl Node {
         self.run_waiting_hashes();
     }
 
-    /// Runs the requests for hashes once the last compaction is hashed and carried out, so that what is stored is
-    /// exactly what the compact revision keeps.
+    /// Runs the waiting hash requests once the last compaction is hashed and physically complete. The stored
+    /// rows are then exactly those that the compact revision keeps.
     pub(super) fn run_waiting_hashes(&mut self) {
         if !self.requests.has_waiting_hashes()
             || self.state.store().compaction_pending()

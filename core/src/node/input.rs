@@ -1,4 +1,4 @@
-//! Everything that can happen to a node.
+//! The events that a driver passes to a node.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,61 +12,61 @@ use crate::caller::Caller;
 use crate::feature::Feature;
 use crate::types::MemberId;
 
-/// One thing that happened. A driver hands them over in the order in which it learned of them.
+/// An event for a node. A driver passes events in the order in which it observed them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Input {
-    /// The time that [`super::Node::next_wakeup`] named has come. Spurious ones are harmless.
+    /// The time from [`super::Node::next_wakeup`] has come. Spurious wakeups are harmless.
     Wakeup,
-    /// A client's request; answered by exactly one [`super::Output::Reply`] or
-    /// [`super::Output::StartRead`] with this id.
+    /// A client request. It results in exactly one [`super::Output::Reply`] or [`super::Output::StartRead`]
+    /// with this id.
     Request {
-        /// Larger than every id before it, below 2^63.
+        /// Greater than every earlier request id, and below 2^63.
         id: u64,
-        /// On whose behalf.
+        /// The client's identity.
         caller: Caller,
-        /// What to do.
+        /// The request.
         request: Request,
-        /// How long the client waits, if less than the node's own limit.
+        /// The client's timeout. It applies only if it is shorter than the node's own.
         timeout: Option<Duration>,
     },
-    /// A watch stream opened.
+    /// A client opened a watch stream.
     WatchOpen {
-        /// Never used before.
+        /// A stream id that was never used before.
         stream: u64,
     },
-    /// A client adds a watcher.
+    /// A client creates a watcher.
     WatchCreate {
         /// The stream.
         stream: u64,
-        /// On whose behalf.
+        /// The client's identity.
         caller: Caller,
-        /// The watcher.
+        /// The watcher to create.
         request: WatchCreateRequest,
     },
-    /// A client asked for a watcher with invalid credentials.
+    /// A client requested a watcher with invalid credentials.
     WatchRefuse {
         /// The stream.
         stream: u64,
-        /// The reason for the client.
+        /// The error to send to the client.
         error: crate::error::Error,
     },
-    /// A client removes a watcher.
+    /// A client cancels a watcher.
     WatchCancel {
         /// The stream.
         stream: u64,
         /// The watcher.
         watch_id: i64,
     },
-    /// A client asks how far a stream has come.
+    /// A client requests a progress notification.
     WatchProgress {
         /// The stream.
         stream: u64,
     },
-    /// The transport took that many responses of a stream.
+    /// The transport has sent some of a stream's responses.
     WatchCredit {
         /// The stream.
         stream: u64,
-        /// How many.
+        /// The number of responses sent.
         responses: u32,
     },
     /// A watch stream closed.
@@ -74,9 +74,9 @@ pub enum Input {
         /// The stream.
         stream: u64,
     },
-    /// Bytes of a peer, from [`super::Output::Send`] there.
+    /// A message that a peer emitted as [`super::Output::Send`].
     Peer {
-        /// The sender, as the transport authenticated it.
+        /// The sender, as authenticated by the transport.
         from: MemberId,
         /// The message.
         message: Bytes,
@@ -86,11 +86,11 @@ pub enum Input {
         /// The peer.
         peer: MemberId,
     },
-    /// A peer opened a connection and said which features it supports; none if it is of commit `2c6059b`.
+    /// A peer connected and announced its features. Release 0.1.0 announces none.
     PeerAnnounced {
         /// The peer.
         peer: MemberId,
-        /// All that it supports and this version knows.
+        /// The announced features that this version knows.
         features: BTreeSet<Feature>,
     },
     /// The connection to a peer is down, or a message to it was dropped.
@@ -98,65 +98,66 @@ pub enum Input {
         /// The peer.
         peer: MemberId,
     },
-    /// Every connection with a peer broke, in both directions, and it refuses new ones: its process
-    /// has most likely ended.
+    /// All connections to and from a peer broke, and it refuses new connections. Its process has most likely
+    /// exited.
     PeerLost {
         /// The peer.
         peer: MemberId,
     },
-    /// A peer refuses this member because it was removed. That is committed, but the log need not tell:
-    /// whoever leads may have removed this member before it had replicated the change to it.
+    /// A peer rejected this member because it was removed. The removal is committed but may never reach this
+    /// member's log, because the leader can apply it before replicating it here.
     Removed,
-    /// Every append and repair up to this one is durable.
+    /// Every append and repair up to `seq` is durable.
     Appended {
         /// From [`super::Output::Append`] or [`super::Output::Repair`].
         seq: u64,
     },
     /// The flush in flight is committed.
     Flushed {
-        /// The backend's size after it.
+        /// The backend's new size.
         size: Size,
     },
-    /// Physical compaction up to a revision is committed.
+    /// A physical compaction is committed.
     Compacted {
         /// From [`super::Output::Compact`].
         to: i64,
-        /// The backend's size after it.
+        /// The backend's new size.
         size: Size,
     },
-    /// The disk is full, and nothing is lost. A driver that tries again says so again.
+    /// A write failed because the disk is full, and no data was lost. The driver repeats this input on every
+    /// failed retry.
     StorageFull,
-    /// A defragmentation ended.
+    /// A defragmentation finished.
     Defragmented {
-        /// Why it failed, if it did.
+        /// The error message if it failed.
         result: Result<(), String>,
-        /// The backend's size after it.
+        /// The backend's new size.
         size: Size,
     },
-    /// A snapshot that was sent to a peer arrived there, or did not.
+    /// A snapshot transfer to a peer finished.
     SnapshotSent {
         /// The peer.
         to: MemberId,
-        /// Whether the peer has it.
+        /// Whether the peer received the snapshot.
         ok: bool,
     },
-    /// A peer's snapshot is complete and verified on disk, beside the current state.
+    /// A peer's snapshot is stored and verified on disk, next to the current state.
     SnapshotReceived {
         /// The sender.
         from: MemberId,
-        /// The header that came with it.
+        /// The header from the sender's [`super::Output::SendSnapshot`].
         header: Bytes,
     },
     /// The received snapshot has replaced the backend's state.
     SnapshotInstalled {
-        /// The backend's size after it.
+        /// The backend's new size.
         size: Size,
     },
-    /// A job has ended.
+    /// A job finished.
     JobDone {
-        /// What it returned.
+        /// The job's result.
         done: JobDone,
     },
-    /// The process is about to stop: give leadership away if possible.
+    /// The process is about to stop, so transfer the leadership if possible.
     Resign,
 }

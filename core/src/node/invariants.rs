@@ -1,12 +1,12 @@
-//! What must hold after every drain. A violation is a bug and stops the process.
+//! The invariants that hold after every drain. A violation is a bug and stops the process.
 
 use super::Node;
 
 impl Node {
-    /// Checks the watermarks; cheap enough to run always.
+    /// Checks the order of the log and store positions. This is cheap enough to run in production.
     ///
     /// # Panics
-    /// When an invariant does not hold.
+    /// An invariant is violated.
     pub fn invariants(&self) {
         if self.failed {
             return;

@@ -1,11 +1,11 @@
-//! Long work that runs on another thread, so that the event loop stays free for heartbeats and votes: a
-//! command that visits many rows, a revision with many changes that watchers wait for, a read for another
-//! member, the hash of compacted history, memory that takes long to free.
+//! Expensive work that runs on another thread, to keep the event loop free for heartbeats and votes. Jobs
+//! apply large commands, read large revisions for watchers, serve large forwarded reads, hash compacted
+//! history and free large structures.
 //!
-//! A job has everything that it needs and changes nothing of the node. What it has found comes back as
+//! A job owns all its inputs and never touches the node. Its result returns as
 //! [`Input::JobDone`](super::Input::JobDone).
 //!
-//! Invariant: its result depends on what it was made of, never on how long it took.
+//! Invariant: a job's result depends only on its inputs, never on its timing.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,27 +18,27 @@ use crate::mvcc::{CompactedHash, StoreView};
 use crate::state::{LargeCommand, LargeCommandDone};
 use crate::watch::{Window, WindowTask};
 
-/// Work for any thread; see the module.
+/// A self-contained piece of work that any thread can run.
 #[derive(Debug)]
 pub struct Job(Work);
 
 #[derive(Debug)]
 pub(super) enum Work {
-    /// A command that visits many rows.
+    /// Applies a command that visits many rows.
     Apply { number: u64, command: Box<LargeCommand> },
-    /// History for watchers that catch up.
+    /// Reads history for watchers that are catching up.
     History { task: Box<WindowTask>, view: StoreView },
-    /// A long read for another member.
+    /// Runs a large read that another member forwarded.
     Read { id: u64, task: Box<ReadTask> },
-    /// The history between the compact revision `previous` and that of the view.
+    /// Hashes the history between the compact revision `previous` and the view's compact revision.
     Hash { previous: i64, view: StoreView },
-    /// Rows that were flushed.
+    /// Frees flushed rows.
     FreeRows { rows: RetiredRows },
-    /// History that no watcher needs any more.
+    /// Frees history that no watcher needs any more.
     FreeHistory { windows: Vec<Window> },
 }
 
-/// What a job has found.
+/// The result of a [`Job`].
 #[derive(Clone, Debug)]
 pub struct JobDone(Arc<Mutex<Option<Done>>>);
 
@@ -65,15 +65,15 @@ impl JobDone {
 }
 
 impl Job {
-    /// Whether the job should give way to other threads, because no write or watcher waits for it.
+    /// Returns whether the job may run at low priority, because no write or watcher waits for it.
     pub fn is_background(&self) -> bool {
         matches!(self.0, Work::Hash { .. })
     }
 
-    /// Runs the job to its end. What it returns is to be handed to the node.
+    /// Runs the job. The driver must pass the result, if any, to the node.
     ///
     /// # Errors
-    /// The backend cannot be read; the process must stop.
+    /// The backend could not be read; the process must stop.
     pub fn run(self) -> Result<Option<JobDone>, Fatal> {
         let done = match self.0 {
             Work::Apply { number, command } => Done::Applied { number, done: Box::new(command.run()?) },
@@ -93,7 +93,7 @@ impl Job {
     }
 }
 
-/// Jobs that wait for the driver to take them.
+/// The jobs that the driver has not taken yet.
 #[derive(Debug, Default)]
 pub(super) struct Jobs {
     last: u64,
@@ -101,7 +101,7 @@ pub(super) struct Jobs {
 }
 
 impl Node {
-    /// Takes the job that [`Output::StartJob`] named. Each can be taken once.
+    /// Takes the job announced by [`Output::StartJob`]. Each job can be taken once.
     pub fn take_job(&mut self, id: u64) -> Option<Job> {
         self.jobs.waiting.remove(&id)
     }

@@ -1,4 +1,5 @@
-//! Membership: changes to it, the peers that follow from it, and this member's own attributes.
+//! Membership on the node: proposing changes, tracking peers, publishing this member's attributes and
+//! transferring leadership.
 
 use std::collections::btree_map::Entry;
 use std::time::Duration;
@@ -15,12 +16,12 @@ use crate::planted::{self, Bug};
 use crate::time::Time;
 use crate::types::MemberId;
 
-/// Attributes that are not in the replicated state are proposed again after this time.
+/// The interval at which unpublished attributes are proposed again.
 const PUBLISH_RETRY: Duration = Duration::from_millis(500);
-/// How long a removed member waits at most until the only voter that is left knows of it.
+/// The maximum time that a removed member waits for the last remaining voter to learn of the removal.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Whether this member's name and client URLs have been published.
+/// The progress of publishing this member's name and client URLs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Publish {
     pub(super) done: bool,
@@ -34,7 +35,7 @@ impl Node {
 
     pub(super) fn change_membership(&mut self, id: u64, pending: Pending) {
         if matches!(pending.request, Request::MemberPromote { .. }) && !self.is_leader() {
-            // Only the leader knows how far a learner has come.
+            // Only the leader knows a learner's progress.
             return self.forward(id, pending);
         }
         let change = match self.checked_change(&pending.request) {
@@ -45,7 +46,7 @@ impl Node {
         let command = self.command(id, pending.caller.clone(), Op::Member(change));
         self.requests.insert(id, pending);
         if hand_over && self.is_leader() {
-            // A removed leader would keep leading: the next one shall remove this one.
+            // Transfer the leadership first, so that the next leader removes this member.
             self.resign();
         }
         let kind = match &command.op {
@@ -64,7 +65,7 @@ impl Node {
             }
             Request::MemberRemove { id } => MemberChange::Remove(id),
             Request::MemberUpdate { id, peer_urls } => {
-                // Kept in the order that was given, as etcd does here (but not when adding).
+                // The URLs keep their given order, as in etcd. Adding a member sorts them.
                 cluster::check_urls(&peer_urls)?;
                 MemberChange::Update(id, peer_urls)
             }
@@ -76,7 +77,8 @@ impl Node {
         Ok(change)
     }
 
-    /// Judges an encoded change again when its turn comes: others have been made since it was asked for.
+    /// Revalidates an encoded change just before it is appended, because other changes may have been applied
+    /// since the request.
     pub(super) fn recheck_change(&self, command: &[u8]) -> Result<(), Error> {
         match Command::decode(command).map(|command| command.op) {
             Ok(Op::Member(change)) => {
@@ -86,7 +88,7 @@ impl Node {
         }
     }
 
-    /// The part of the strict checks that needs to know who is alive.
+    /// Runs the checks that depend on the peers' health and progress.
     fn check_health(&self, change: &MemberChange) -> Result<(), Error> {
         if let MemberChange::Promote(id) = change {
             let learner = self.consensus.matched(*id);
@@ -100,8 +102,9 @@ impl Node {
         Ok(())
     }
 
-    /// etcd's rules: nobody is added, not even a learner, while a voter is away, and a voter that is there is
-    /// not removed if fewer than a quorum would be left. One that is away may always be removed.
+    /// Applies etcd's health rules. No member, not even a learner, may be added while a voter is down. A
+    /// connected voter may not be removed if fewer than a quorum of healthy voters would remain. A
+    /// disconnected voter may always be removed.
     fn endangers_quorum(&self, change: &MemberChange) -> bool {
         let own = self.config.member_id;
         let healthy = |id: &&MemberId| {
@@ -123,14 +126,14 @@ impl Node {
         }
     }
 
-    /// A change of the membership is applied: Raft, the peers and the operator learn of it.
+    /// Propagates an applied membership change to Raft, the peer transport and the event log.
     pub(super) fn handle_membership_change(&mut self, change: MemberChange) -> Result<(), Fatal> {
         if let Some(voters) = self.consensus.apply_change(&change)? {
             self.state.set_voters(voters);
             let still_leader = planted::on(Bug::RemovedLeaderLeads);
             if self.is_leader() && !self.voters().contains(&self.config.member_id) && !still_leader {
-                // The `raft` crate would go on leading, and fail to find itself among those whose progress
-                // decides what is committed.
+                // The `raft` crate would keep leading, and then fail to find its own progress when it
+                // computes the commit index.
                 self.consensus.step_down();
             }
         }
@@ -151,7 +154,7 @@ impl Node {
         Ok(())
     }
 
-    /// Tells the driver which peers there are and where.
+    /// Sends the driver the changes to the set of peers and their URLs.
     pub(super) fn update_peers(&mut self) {
         let own = self.config.member_id;
         let members = self.state.members();
@@ -172,8 +175,8 @@ impl Node {
         }
     }
 
-    /// The transport, or a message that arrived, says that the peer is there. This member may not know
-    /// yet that it is one: a member that joins is connected before it has heard of the membership.
+    /// Records that a peer is reachable, as shown by the transport or by an incoming message. The peer may
+    /// not be a known member yet, because a joining member connects before it has received the membership.
     pub(super) fn handle_peer_connected(&mut self, peer: MemberId) {
         if let Entry::Vacant(entry) = self.connected.entry(peer) {
             entry.insert(self.now);
@@ -181,8 +184,9 @@ impl Node {
         }
     }
 
-    /// A peer says that this member was removed. Nobody replicates to it any more, so its clients that
-    /// asked for this would wait in vain: etcd's leader, which removes itself, answers them too.
+    /// Handles a peer's report that this member was removed. Replication to this member has stopped, so the
+    /// clients that requested the removal would time out. They get a success instead, as from an etcd leader
+    /// that removes itself.
     pub(super) fn handle_removed(&mut self) {
         if self.removed {
             return self.finish_leaving();
@@ -197,8 +201,9 @@ impl Node {
         }
     }
 
-    /// This member has applied its own removal. Of two voters, the one that is left cannot lead without this
-    /// one's vote until it knows that the removal is committed: unless it leads, and said so, it may not know.
+    /// Stops this member after it has applied its own removal. If only one voter remains, that voter needs
+    /// this member's vote until it learns that the removal is committed. Unless it is already the leader,
+    /// this member stays until then.
     pub(super) fn leave(&mut self) {
         if self.removed {
             return;
@@ -211,7 +216,8 @@ impl Node {
         }
     }
 
-    /// Whether another member leads: it knows that all is committed which this one applies in its term.
+    /// Returns whether another member is the leader. That leader knows that every entry this member applies
+    /// in its term is committed.
     fn has_other_leader(&self) -> bool {
         ![0, self.config.member_id].contains(&self.consensus.leader())
     }
@@ -222,8 +228,9 @@ impl Node {
         }
     }
 
-    /// With each tick, the leader of two voters that has removed itself says again what is committed, until
-    /// the other one refuses it, or leads and has committed too.
+    /// Runs once per tick on a leader that removed itself from a two-voter cluster. It repeats the commit
+    /// index until the other voter rejects this member as removed, or has become leader and committed an
+    /// entry.
     pub(super) fn drive_leaving(&mut self) {
         let Some(until) = self.leaving else { return };
         let term = self.consensus.term();
@@ -239,8 +246,9 @@ impl Node {
         }
     }
 
-    /// With each tick, a learner that does not follow the only voter tells it what is committed. That voter may not know
-    /// that it is the only one, and the removed leader stops as soon as the learner refuses it.
+    /// Runs once per tick. A learner that does not follow the only voter sends it the commit index. That
+    /// voter may not know that it is the only voter, and the removed leader stops as soon as the learner
+    /// rejects it.
     pub(super) fn notify_last_voter(&mut self) {
         let own = self.config.member_id;
         if let [voter] = self.voters()[..]
@@ -263,7 +271,8 @@ impl Node {
         member == self.config.member_id || self.connected.contains_key(&member)
     }
 
-    /// Proposes this member's attributes until they are applied, and the cluster's version once.
+    /// Proposes this member's attributes until they are applied. The leader then proposes the cluster version
+    /// if there is none.
     pub(super) fn publish_attributes(&mut self) {
         if self.leader == 0 || self.publish.due > self.now {
             return;
@@ -284,7 +293,7 @@ impl Node {
         }
     }
 
-    /// Starts a transfer for a client; answered when the target leads.
+    /// Starts a leadership transfer for a client, which gets its response when the target leads.
     pub(super) fn move_leader(&mut self, id: u64, target: MemberId, pending: Pending) {
         if !self.is_leader() {
             return self.reply(id, Err(Error::NotLeader));
@@ -305,8 +314,8 @@ impl Node {
         }
     }
 
-    /// Gives leadership to the voter that is furthest, if this member leads; to one whose disk is full only
-    /// when there is no other.
+    /// If this member leads, transfers the leadership to the most up-to-date connected voter. A voter with a
+    /// full disk is chosen only if there is no other.
     pub(super) fn resign(&mut self) {
         if !self.is_leader() {
             return;

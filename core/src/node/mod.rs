@@ -1,27 +1,26 @@
-//! The member as a state machine: inputs in, outputs out, with time and randomness passed in.
+//! A member as a state machine, with time and randomness passed in.
 //!
-//! [`Node::handle`] takes one input and never fails, waits or does IO. [`Node::poll`] hands out what
-//! is to be done; a driver feeds all the inputs that it has, then drains `poll` to `None`: that drain
-//! is one group commit. The parts:
+//! [`Node::handle`] takes one input and never fails, blocks or does IO. [`Node::poll`] returns the actions to
+//! perform. A driver feeds all available inputs and then polls until `None`. This is called a *drain*, and
+//! each drain is one group commit.
 //!
-//! - `consensus`: the only owner of the `raft` crate's node; `raft_types`, `raft_log`: what it needs;
-//! - `ready`: what Raft asks for, turned into appends, messages and applies;
-//! - `propose`, `read`, `renewal`, `member`, `forward`: the ways of a request through the member;
-//! - `apply`: what follows for this member from a command that changed the replicated state
-//!   ([`crate::state`]); `applying`: entries that wait for it;
-//! - `job`: long work that runs on another thread;
-//! - `auth`, `v2`: the requests of these areas;
-//! - `features`: the first use of what older versions lack, and the way back to them;
-//! - `repair`: log entries that rotted are fetched from peers before Raft starts;
-//! - `failover`: an early election when the leader's process has ended;
-//! - `stall`: a leader that cannot apply entries resigns;
-//! - `space`: full disks, and what is applied no faster than it is flushed;
-//! - `timers`: ticks, deadlines, lease expiry, flushes, automatic compaction;
-//! - `snapshot`: a follower's catch-up by bulk transfer;
-//! - `offline`: the state in a member's files, for tools;
-//! - `force`: the last member of a lost cluster becomes one of its own, before the start.
+//! - `consensus`, `raft_types`, `raft_log`: the wrapper around the `raft` crate.
+//! - `ready`: turns Raft's work into appends, messages and applies.
+//! - `request`, `propose`, `read`, `renewal`, `member`, `forward`: the paths of requests.
+//! - `apply_queue`, `apply`: apply committed entries to [`crate::state`] and handle the local consequences.
+//! - `job`: expensive work on other threads.
+//! - `auth`, `v2`, `hash`: requests of these APIs.
+//! - `features`: the first use of features that older releases lack, and downgrades.
+//! - `repair`: fetches damaged log entries from peers before Raft starts.
+//! - `failover`: an early election when the leader's process has exited.
+//! - `stall`: a leader that cannot apply entries resigns.
+//! - `space`: full disks, and backpressure from slow flushes.
+//! - `timers`: ticks, deadlines, lease expiry, flushes and automatic compaction.
+//! - `snapshot`: catches a follower up with a snapshot.
+//! - `offline`: computes the state from a member's files, for tools.
+//! - `force`: `--force-new-cluster`.
 //!
-//! **Invariant:** an emitted output is safe to perform at once. Messages that promise something wait
+//! **Invariant:** an emitted output is safe to perform immediately. A message that makes a promise is held
 //! here until the append that backs the promise is durable.
 //!
 //! **Invariant:** `compacted <= flushed <= applied <= min(committed, persisted) <= last`.
@@ -99,16 +98,16 @@ use raft_log::RaftLog;
 use raft_types::RaftMessage;
 use request::Requests;
 
-/// What a driver found in the write-ahead log.
+/// The contents of the write-ahead log at startup.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// Where the log begins.
+    /// The entry that the log starts after.
     pub log_start: LogStart,
     /// The newest term, vote and commit index.
     pub hard_state: HardState,
     /// The entries after `log_start`.
     pub entries: Vec<LogEntry>,
-    /// Those of them whose bytes are gone.
+    /// The entries whose data is damaged.
     pub damaged: Vec<Damaged>,
 }
 
@@ -119,29 +118,29 @@ impl From<wal::Recovered> for Recovered {
     }
 }
 
-/// A member. See the module's documentation for the manner of use.
+/// One member of a cluster, driven through [`Node::handle`] and [`Node::poll`].
 pub struct Node {
     config: Config,
     now: Time,
     consensus: Consensus,
-    /// What all members agree on. Everything else is this member's own.
+    /// The state that all members agree on. All other fields are local to this member.
     state: Replicated,
     watch: WatchHub,
     outputs: VecDeque<Output>,
     dirty: bool,
-    /// Work is left that was stopped at the end of its slice. It waits for the next drain, so that inputs are
-    /// taken and messages leave in between.
+    /// A slice ended with work left over. That work waits for the next drain, so that inputs and messages are
+    /// processed in between.
     unfinished: bool,
     failed: bool,
     removed: bool,
-    /// When this member stops at the latest, if the only voter that is left may not know that it was removed.
+    /// The latest time at which this removed member stops, while the last voter may not know of the removal.
     leaving: Option<Time>,
 
-    /// Raft's role, leader and term as last seen, to notice changes.
+    /// Raft's role, leader and term as last observed, for detecting changes.
     role: Role,
     leader: MemberId,
     term: Term,
-    /// The last other leader, and when it was lost.
+    /// The last leader other than this member, and the time at which it was lost.
     lost_leader: Option<(MemberId, Time)>,
 
     apply_queue: apply_queue::ApplyQueue,
@@ -155,29 +154,28 @@ pub struct Node {
     append: ready::Appends,
     timers: timers::Timers,
     snapshots: snapshot::Snapshots,
-    /// When each member last said that its disk was full; a follower knows of itself alone.
+    /// The time at which each member last reported a full disk. A follower tracks only itself.
     full_disks: BTreeMap<MemberId, Time>,
-    /// The features that each peer last announced in this run of the process. A peer that is down may still have
-    /// some.
+    /// The features that each peer last announced in this run. The entry remains while a peer is down.
     announced: BTreeMap<MemberId, BTreeSet<Feature>>,
-    /// Where the other members listen, as the driver was told.
+    /// The peer URLs that the driver was last given.
     peers: BTreeMap<MemberId, Vec<String>>,
-    /// Since when the connections to peers have been up.
+    /// The time since which each peer has been connected.
     connected: BTreeMap<MemberId, Time>,
     size: Size,
     flush: timers::FlushState,
     publish: member::Publish,
-    /// Requests of followers that this leader answers, by the id that they have here.
+    /// Maps the local id of each forwarded request that this leader serves to the follower's id.
     forwarded: BTreeMap<u64, CommandId>,
-    /// This member's requests that the leader was asked to answer, and when it is asked again.
+    /// This member's forwarded requests, with the time of their next retry.
     forward_retries: VecDeque<(Time, u64)>,
     failover: Option<failover::Failover>,
     repair: Option<repair::Repair>,
-    /// Lease ids chosen since the start.
+    /// The number of lease ids generated since startup.
     lease_ids: u64,
     applied_ops: AppliedOps,
     v2: v2::V2,
-    /// Raft's appends that were sent and received.
+    /// The number of Raft append messages sent and received.
     appends: (u64, u64),
 }
 
@@ -188,10 +186,10 @@ impl std::fmt::Debug for Node {
 }
 
 impl Node {
-    /// A member that continues from its log and its backend.
+    /// Starts a member from its recovered log and its backend.
     ///
     /// # Errors
-    /// The backend cannot be read, or the log and the backend do not belong together.
+    /// The backend cannot be read, or the log and the backend do not match.
     pub fn start(
         config: Config,
         recovered: Recovered,
@@ -278,7 +276,7 @@ impl Node {
         Ok(node)
     }
 
-    /// Takes one input. Total: whatever is wrong becomes a reply, an event or [`Output::Fatal`].
+    /// Handles one input. This never fails: any problem becomes a reply, an event or [`Output::Fatal`].
     pub fn handle(&mut self, now: Time, input: Input) {
         self.now = self.now.max(now);
         if self.failed {
@@ -320,7 +318,7 @@ impl Node {
         }
     }
 
-    /// The next output; `None` when everything has been handed out.
+    /// Returns the next output, or `None` when the drain is complete.
     pub fn poll(&mut self) -> Option<Output> {
         if self.dirty && !self.failed {
             self.dirty = false;
@@ -333,12 +331,12 @@ impl Node {
         output
     }
 
-    /// Takes a view that an output or a reply named. Each can be taken once.
+    /// Takes the view that an output or a reply refers to. Each view can be taken once.
     pub fn take_view(&mut self, view: u64) -> Option<StoreView> {
         self.snapshots.views.remove(&view)
     }
 
-    /// Takes the read that [`Output::StartRead`] named. Each can be taken once.
+    /// Takes the read announced by [`Output::StartRead`]. Each read can be taken once.
     pub fn take_read(&mut self, id: u64) -> Option<ReadTask> {
         self.reads.tasks.remove(&id)
     }
@@ -362,7 +360,7 @@ impl Node {
         self.invariants();
     }
 
-    /// A member that has failed says nothing after that: what it was in the middle of may be half done.
+    /// Queues an output. A failed member emits nothing more, because its state may be half updated.
     fn emit(&mut self, output: Output) {
         if !self.failed {
             self.outputs.push_back(output);
@@ -373,7 +371,7 @@ impl Node {
         self.emit(Output::Event(event));
     }
 
-    /// Stops the member: nothing that is emitted after this may be a promise.
+    /// Stops the member, replacing all queued outputs with the fatal error.
     fn fail(&mut self, fatal: Fatal) {
         if !self.failed {
             self.failed = true;
@@ -397,7 +395,7 @@ impl Node {
             return;
         }
         let Some(message) = PeerMessage::decode(bytes) else { return };
-        // After a queue overflowed, nobody else says that the peer is well again.
+        // After a send queue overflowed, only an incoming message shows that the peer is healthy again.
         self.handle_peer_connected(from);
         match message {
             PeerMessage::Raft(message) => self.step(from, message),
@@ -417,26 +415,26 @@ impl Node {
             PeerMessage::RepairReply { term, responses } => self.handle_repair_reply(from, term, responses),
             PeerMessage::RepairOffer { applied } => self.handle_repair_offer(from, applied),
             PeerMessage::RepairState { index } => self.handle_repair_state(from, index),
-            // Comes with its rows, never alone.
+            // Valid only as the header of a snapshot transfer.
             PeerMessage::RepairSnapshot { .. } => {}
             PeerMessage::ForwardAs { id, caller, request } => self.handle_forward(from, id, caller, request),
         }
     }
 
-    /// Whether the caller may create this watcher.
+    /// Checks that the caller may create this watcher.
     ///
     /// # Errors
-    /// The refusal that [`Input::WatchCreate`] would send.
+    /// The error that [`Input::WatchCreate`] would send.
     pub fn permits_watcher(
         &self,
         caller: &Caller,
         request: &WatchCreateRequest,
     ) -> Result<(), crate::error::Error> {
-        // No key means all keys, which is also how the permission's check reads it.
+        // An empty key means the first key, in the permission check as well.
         self.state.permits_watch(caller, &KeyRange::new(request.key.clone(), request.range_end.clone()))
     }
 
-    /// Ends the stream of a client that sends requests and reads no responses.
+    /// Closes the stream of a client that keeps sending requests without reading the responses.
     fn close_unread_stream(&mut self, stream: u64) {
         self.watch.close(stream);
         self.emit(Output::CloseWatch { stream });
@@ -457,7 +455,7 @@ impl Node {
     }
 
     fn step(&mut self, from: MemberId, message: RaftMessage) {
-        // An address may have changed hands: the message may be for another member, or of another one.
+        // An address may have been reassigned, so the message may be from or for a different member.
         if message.from != from || message.to != self.config.member_id || message.is_snapshot() {
             return;
         }
@@ -476,8 +474,9 @@ impl Node {
         }
         let term = self.consensus.term();
         if message.is_vote_request() && message.term < term {
-            // Raft, figure 2. The crate is silent, and without pre-votes the candidate would go up term by term
-            // while this member, which needs its vote, does the same.
+            // Reject the stale request as in Raft's figure 2. The crate would ignore it, and without
+            // pre-votes the candidate would then raise its term one by one while this member, which needs its
+            // vote, does the same.
             return self.send_messages(vec![RaftMessage::vote_refusal(self.config.member_id, from, term)]);
         }
         self.consensus.step(message);

@@ -1,7 +1,7 @@
-//! A member's state computed from its log and its backend without starting a node, for offline tools.
+//! Computes a member's state from its log and its backend without starting a node, for offline tools.
 //!
-//! Entries above the durable commit index are applied too, as `--force-new-cluster` does: that index lags, so the
-//! last entries before a crash may have been acknowledged. Nothing is written to the backend.
+//! Entries above the durable commit index are applied too, as with `--force-new-cluster`. That index lags, so
+//! the last entries before a crash may have been acknowledged. Nothing is written to the backend.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::state::{Replicated, Step};
 use crate::time::Time;
 use crate::wal::{LogEntry, LogStart, Metadata};
 
-/// The part of a log that follows a backend's applied position.
+/// Returns the part of a log that follows a backend's applied position.
 ///
 /// # Errors
 /// Entries after that position are missing or damaged.
@@ -28,7 +28,7 @@ pub fn unapplied_log(recovered: Recovered, applied: LogStart) -> Result<Recovere
     Ok(log)
 }
 
-/// The state after the entries of [`unapplied_log`].
+/// Applies the entries from [`unapplied_log`] and returns the resulting state.
 ///
 /// # Errors
 /// The backend cannot be read, or this version does not support an entry.

@@ -1,4 +1,4 @@
-//! Everything that a node asks of its driver. Each is safe to perform as soon as it is emitted.
+//! The actions that a node requests from its driver. Each is safe to perform as soon as it is emitted.
 
 use bytes::Bytes;
 
@@ -9,120 +9,121 @@ use crate::error::{Error, Fatal};
 use crate::types::{Index, MemberId, Term};
 use crate::wal::{Append, Damaged, LogEntry};
 
-/// One thing to do.
+/// An action for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Write to the log and make it durable, in order; answer with [`super::Input::Appended`].
+    /// Write to the log and make it durable, in order. Complete with [`super::Input::Appended`].
     Append {
-        /// Counts up.
+        /// An increasing sequence number.
         seq: u64,
-        /// What to write.
+        /// The data to write.
         append: Append,
     },
-    /// Write these entries again, each in the place where it was damaged, and make them durable, in
-    /// order with the appends; answer with [`super::Input::Appended`].
+    /// Rewrite damaged entries in place and make them durable, in order with the appends. Complete with
+    /// [`super::Input::Appended`].
     Repair {
-        /// Counts up together with those of appends.
+        /// A number from the same sequence as appends.
         seq: u64,
-        /// The entries.
+        /// Each damaged location with its replacement.
         entries: Vec<(Damaged, LogEntry)>,
     },
-    /// Send to a peer; may be lost.
+    /// Send a message to a peer. The message may be lost.
     Send {
         /// The peer.
         to: MemberId,
         /// The message.
         message: Bytes,
     },
-    /// Send a snapshot: the rows of a view, announced by the header. Answer with
+    /// Send the header and then the rows of a view as a snapshot. Complete with
     /// [`super::Input::SnapshotSent`].
     SendSnapshot {
         /// The peer.
         to: MemberId,
-        /// To be taken with [`super::Node::take_view`].
+        /// The id to pass to [`super::Node::take_view`].
         view: u64,
-        /// Opaque; the peer's driver passes it on.
+        /// Opaque bytes that the peer's driver passes to its node.
         header: Bytes,
     },
-    /// Answer a client.
+    /// Reply to a client.
     Reply {
-        /// The request.
+        /// The request id.
         id: u64,
-        /// The answer.
+        /// The response.
         result: Result<Response, Error>,
     },
-    /// Answer a client by running a read on another thread: take it with
-    /// [`super::Node::take_read`], run it, reply.
+    /// Take a read with [`super::Node::take_read`], run it on another thread, and send its result to the
+    /// client.
     StartRead {
-        /// The request, and the name of the read.
+        /// The request id, which also identifies the read.
         id: u64,
     },
-    /// Run a job on another thread: take it with [`super::Node::take_job`], and answer with what it returns in
+    /// Take a job with [`super::Node::take_job`] and run it on another thread. Pass its result in
     /// [`super::Input::JobDone`].
     StartJob {
-        /// The name of the job.
+        /// The job id.
         id: u64,
     },
-    /// Messages of a watch stream.
+    /// Send responses on a watch stream.
     Watch {
         /// The stream.
         stream: u64,
-        /// The messages.
+        /// The responses.
         batch: WatchBatch,
     },
-    /// End a watch stream whose client asks but does not read.
+    /// Close a watch stream whose client sends requests but does not read.
     CloseWatch {
         /// The stream.
         stream: u64,
     },
-    /// Commit rows to the backend; answer with [`super::Input::Flushed`]. Never two at a time, but
-    /// between the batches of a compaction if need be. One that comes during a defragmentation is urgent: the
-    /// defragmentation had better be given up.
+    /// Commit rows to the backend. Complete with [`super::Input::Flushed`].
+    ///
+    /// Only one flush is in flight at a time, but it may run between the batches of a compaction. A flush
+    /// during a defragmentation is urgent, and the driver should abort the defragmentation.
     Flush {
-        /// What to commit.
+        /// The rows to commit.
         flush: Flush,
     },
-    /// Compact the backend physically, in bounded batches; answer with [`super::Input::Compacted`].
+    /// Compact the backend physically, in bounded batches. Complete with [`super::Input::Compacted`].
     Compact {
-        /// Where to begin.
+        /// The revision to start at.
         from: i64,
-        /// The revision.
+        /// The revision to compact up to.
         to: i64,
     },
-    /// Rewrite the backend's file without its holes, while everything else goes on; answer with
+    /// Rewrite the backend's file without its free space, while the node keeps running. Complete with
     /// [`super::Input::Defragmented`].
     Defragment,
-    /// Replace the backend's state by the received snapshot, atomically; answer with
+    /// Atomically replace the backend's state with the received snapshot. Complete with
     /// [`super::Input::SnapshotInstalled`].
     InstallSnapshot,
-    /// The received snapshot is not needed.
+    /// Delete the received snapshot, which is not needed.
     DiscardSnapshot,
-    /// Log entries up to this one will not be asked for by a restart.
+    /// Release the log up to `index`. A restart will not need those entries.
     ReleaseLog {
-        /// The last such entry.
+        /// The last entry to release.
         index: Index,
     },
-    /// A peer and where it listens; replaces what was known of it.
+    /// Add a peer, or update its URLs.
     SetPeer {
         /// The peer.
         id: MemberId,
         /// Its peer URLs.
         urls: Vec<String>,
     },
-    /// A peer is no longer a member.
+    /// Remove a peer that is no longer a member.
     RemovePeer {
         /// The peer.
         id: MemberId,
     },
-    /// Users, tokens or permissions changed. It comes before the answer to who changed them.
+    /// Users, tokens or permissions changed. This precedes the reply to the request that changed them.
     Auth(AuthUpdate),
-    /// Something that an operator wants to read in the log, or a metric counts.
+    /// An event to log or to count in a metric.
     Event(NodeEvent),
-    /// The process must stop at once, with this message.
+    /// Stop the process immediately, with this message.
     Fatal(Fatal),
 }
 
-/// What a node tells an operator.
+/// An event for the server's log and metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum NodeEvent {
@@ -156,11 +157,11 @@ pub enum NodeEvent {
     ClusterVersionSet {
         version: String,
     },
-    /// A downgrade was enabled: this member's data stays readable for older versions.
+    /// A downgrade was enabled, and this member's data stays readable by older releases.
     DowngradeReady {
         target: String,
     },
-    /// The cluster uses a feature for the first time: older versions cannot be started any more.
+    /// The cluster used a feature for the first time. Older releases can no longer open the data.
     FeatureEnabled {
         feature: crate::feature::Feature,
     },
@@ -179,7 +180,7 @@ pub enum NodeEvent {
     MemberPromoted {
         id: MemberId,
     },
-    /// This member was removed: it must stop for good.
+    /// This member was removed and must stop permanently.
     RemovedSelf,
     AlarmRaised {
         member_id: MemberId,
@@ -205,16 +206,16 @@ pub enum NodeEvent {
     LogCompacted {
         index: Index,
     },
-    /// An entry of the log is damaged: other members are asked for it before this one takes part.
+    /// A log entry is damaged. This member fetches it from its peers before it takes part in Raft.
     LogEntryDamaged(Damaged),
-    /// No member that answers has it.
+    /// No reachable member has the damaged entry.
     LogEntryUnavailable(Damaged),
-    /// It was never committed: a quorum of others lacks it.
+    /// A damaged entry was discarded. A quorum of other members lacks it, so it was never committed.
     LogEntryDiscarded {
         index: Index,
         term: Term,
     },
-    /// The log is whole again.
+    /// The log is intact again.
     LogRepaired {
         entries: usize,
         bytes: usize,
@@ -225,11 +226,11 @@ pub enum NodeEvent {
     LeaseExpired {
         id: i64,
     },
-    /// The cluster is the target of a migration: it serves no clients.
+    /// The cluster became a migration target and stops serving clients.
     MigrationStarted {
         source: crate::types::ClusterId,
     },
-    /// It serves clients, at the source's revision.
+    /// The migration finished, and the cluster serves clients at the source's revision.
     MigrationEnded {
         revision: i64,
     },

@@ -1,8 +1,8 @@
-//! What members say to each other, and its encoding: bincode behind a version byte.
+//! The messages between members, encoded as a version byte followed by bincode.
 //!
-//! Reads and proposals are routed by messages of ours, because the `raft` crate's forwarding duplicates
-//! proposals and its read index can return stale reads when a request is duplicated (etcd #20418): a leader
-//! makes a new context for every attempt.
+//! Cairn routes reads and proposals with its own messages. The `raft` crate's forwarding duplicates
+//! proposals, and its read index can return stale data when a request is duplicated (etcd #20418). Here the
+//! leader creates a new context for every attempt.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -17,7 +17,7 @@ use crate::wal::{EntryId, LogEntry};
 
 const FORMAT: u8 = 1;
 
-/// Names one attempt at a read index; never reused (etcd #20418).
+/// Identifies one read index attempt. It is never reused (etcd #20418).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct ReadContext {
     pub(super) member: MemberId,
@@ -40,61 +40,61 @@ impl ReadContext {
     }
 }
 
-/// Why a proposal was not appended.
+/// The reason why a proposal was not appended.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Refusal {
-    /// The leader cannot now. A copy of the message may still be appended while it leads.
+    /// The leader cannot append right now. It may still append a duplicate of the message while it leads.
     NotNow,
-    /// It does not lead that term any more: the command has certainly not happened in it.
+    /// The member no longer leads that term, and has certainly not appended the command in it.
     NotLeader,
-    /// The command is not allowed, and this leader appends no copy of it.
+    /// The command is invalid, and this leader will not append any duplicate of it.
     Invalid(Error),
 }
 
-/// One message between members. New kinds go to the end; commit `2c6059b` drops those that it does not know.
+/// A message between members. New variants go at the end; release 0.1.0 drops unknown variants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum PeerMessage {
-    /// Raft's own.
+    /// A Raft message.
     Raft(RaftMessage),
-    /// A follower asks the leader of `term` to propose a command. A leader of another term refuses,
-    /// so that one command is never appended under two leaders.
+    /// A follower asks the leader of `term` to propose a command. A leader of any other term refuses, so that
+    /// a command is never appended under two leaders.
     Propose { term: Term, id: CommandId, kind: ProposalKind, data: Bytes },
-    /// The leader of `term` did not append it.
+    /// The leader of `term` did not append the proposal.
     ProposeRefused { term: Term, id: CommandId, refusal: Refusal },
-    /// A follower asks for a commit index that is certain to cover every write acknowledged so far.
+    /// A follower requests a commit index that covers every write acknowledged so far.
     ReadIndex { context: ReadContext },
-    /// The answer to the attempt with that context.
+    /// The response to the `ReadIndex` with this context.
     ReadIndexReply { context: ReadContext, index: Index },
-    /// A follower passes on a request that only the leader can answer (lease renewal and time to
-    /// live, promotion).
+    /// A follower forwards a request that only the leader can serve: a lease renewal, a time-to-live query or
+    /// a learner promotion.
     Forward { id: CommandId, request: Request },
-    /// Its answer.
+    /// The response to a forwarded request.
     ForwardReply { id: CommandId, result: Result<ResponseBody, Error> },
-    /// A member whose log rotted asks for these entries.
+    /// A member with a damaged log requests these entries.
     RepairRequest { entries: Vec<EntryId> },
-    /// What the sender, whose durable term this is, has of them.
+    /// The sender's responses for the requested entries, with its durable term.
     RepairReply { term: Term, responses: Vec<RepairResponse> },
-    /// The sender cannot give an entry that it was asked for, and has applied what is up to this index.
+    /// The sender cannot supply a requested entry, but offers its state, which is applied up to this index.
     RepairOffer { applied: Index },
-    /// Nobody could give the entry at this index: a member that has offered its state is asked for it.
+    /// No member could supply the entry at this index, so the sender requests the offered state.
     RepairState { index: Index },
-    /// Announces the state that was asked for; the rows travel apart from it.
+    /// The header of the requested state. The rows are transferred separately.
     RepairSnapshot { index: Index, term: Term },
-    /// [`PeerMessage::Forward`] on behalf of a user.
+    /// [`PeerMessage::Forward`] on behalf of an authenticated user.
     ForwardAs { id: CommandId, caller: Caller, request: Request },
 }
 
-/// What a member has in the place of an entry that another one asks for. It says nothing of an entry
-/// that it has compacted, or whose bytes it has lost as well.
+/// A member's response for one requested entry. There is no response for an entry that the member has
+/// compacted or that is damaged in its log too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum RepairResponse {
     /// The entry.
     Have(LogEntry),
-    /// None at this index, or one of another term.
+    /// The member has no entry at this index, or an entry of a different term.
     Absent(Index),
 }
 
-/// Which kind of log entry a proposal becomes.
+/// The kind of log entry that a proposal becomes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum ProposalKind {
     Normal,
@@ -109,7 +109,7 @@ impl PeerMessage {
         out.into()
     }
 
-    /// `None` when the bytes are not a whole message of this format.
+    /// Decodes a message. Returns `None` unless the bytes are exactly one message of this format.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let (&format, body) = bytes.split_first()?;
         if format != FORMAT {

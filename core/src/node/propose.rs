@@ -1,12 +1,17 @@
-//! The way of a command into the log: proposed here when this member leads, else routed to the
-//! leader under its term.
+//! Routes commands into the log: a leader appends them, and a follower sends them to the leader of its
+//! current term.
 //!
-//! The refusal of a leader that has lost its term is definite, and the command goes to the next one. A
-//! leader that still leads may append a copy of the message that it refused, so only that one is asked
-//! again. Silence tells nothing: after a loss of leadership nobody knows. It ends when this member applies
-//! an entry of a later term: terms never go down along the log (Raft 5.4), so what was proposed under an
-//! earlier term and is not applied by then never will be, and it is proposed again. A snapshot hides what
-//! was applied: what it may have hidden is left to its deadline. No command is ever in the log twice.
+//! A proposal is retried only when that cannot duplicate it:
+//! - A refusal from a member that no longer leads the term is definite, so the command goes to the next
+//!   leader.
+//! - A current leader may still append a duplicate of a message that it refused, so the command is resent to
+//!   that leader only.
+//! - After a leader change without a response, the outcome is unknown until this member applies an entry of a
+//!   later term. Terms never decrease along the log (Raft 5.4), so a command from an earlier term that is not
+//!   applied by then never will be. It is then proposed again.
+//! - A snapshot hides which commands were applied. A command that it may contain is left to time out.
+//!
+//! Invariant: no command is ever in the log twice.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -32,41 +37,41 @@ struct Proposal {
     data: Bytes,
 }
 
-/// Proposals on their way.
+/// The proposals in flight.
 #[derive(Debug, Default)]
 pub(super) struct Routing {
-    /// This member's own that wait for a leader, by the number of the request: nobody has appended them.
+    /// This member's proposals that wait for a leader, by request id. None of them has been appended.
     waiting: BTreeMap<u64, Proposal>,
-    /// Those that were refused for good by the member that this one takes for the leader. They wait for the
-    /// next tick or the next leader: asked at once, it would refuse them as fast as messages travel.
+    /// Proposals that the presumed leader definitely refused. They wait for the next tick or the next leader,
+    /// because an immediate retry would be refused again in a tight loop.
     refused: BTreeMap<u64, Proposal>,
-    /// Those that were sent to the leader, in case it refuses.
+    /// Proposals sent to the leader, kept in case it refuses them.
     sent: BTreeMap<u64, Proposal>,
-    /// Those whose leader was lost, or could not append them, with its term: nobody knows yet what
-    /// becomes of them.
+    /// Proposals with an unknown outcome, because their leader was lost or could not append them, with that
+    /// leader's term.
     unknown: BTreeMap<u64, (Term, Proposal)>,
-    /// Those that may have been applied in what a snapshot replaced: nobody will ever know.
+    /// Proposals that an installed snapshot may contain. Their outcome will never be known.
     hidden: BTreeSet<u64>,
-    /// On a leader: membership changes that wait for the one in progress.
+    /// On a leader: membership changes queued behind the change in progress.
     member_queue: VecDeque<Proposal>,
-    /// The last term that this member has led since it started, and what it accepted in it. Kept after it
-    /// has stepped down, to tell what it never accepted.
+    /// The last term that this member has led since startup. `accepted` holds the proposals of that term, and
+    /// is kept after stepping down to prove which proposals were never accepted.
     led: Term,
     accepted: Accepted,
-    /// The leases that entries of that term revoke, each with the last such entry.
+    /// The leases that entries of that term revoke, each with the index of the last such entry.
     revocations: BTreeMap<LeaseId, Index>,
     next_internal: u64,
 }
 
 impl Routing {
-    /// The request is over: its proposal, if it has not left yet, must not leave any more. Whoever takes a
-    /// change out of `member_queue` looks whether it is still wanted.
+    /// Forgets a finished request, so that its proposal is not sent any more. `member_queue` is filtered when
+    /// a change is dequeued instead.
     pub(super) fn forget(&mut self, id: CommandId) {
         self.forget_applied(id.seq);
         self.hidden.remove(&id.seq);
     }
 
-    /// The command is applied: it will not have to be sent again.
+    /// Forgets an applied command, which will not need to be resent.
     pub(super) fn forget_applied(&mut self, id: u64) {
         self.sent.remove(&id);
         self.unknown.remove(&id);
@@ -81,23 +86,24 @@ impl Routing {
         self.waiting.insert(proposal.id.seq, proposal);
     }
 
-    /// Whether nobody has appended the request's proposal.
+    /// Returns whether the request's proposal has certainly not been appended.
     fn waits(&self, id: u64) -> bool {
         self.waiting.contains_key(&id) || self.refused.contains_key(&id)
     }
 
-    /// An entry of `term` was applied: nothing that was proposed earlier can be any more.
+    /// Requeues the unknown proposals of terms before `term`. Once an entry of `term` is applied, they can no
+    /// longer commit.
     pub(super) fn applied_term(&mut self, term: Term) {
         let lost = self.unknown.extract_if(.., |_, (proposed, _)| *proposed < term);
         self.waiting.extend(lost.map(|(id, (_, proposal))| (id, proposal)));
     }
 
-    /// Whether the log of this leader has an entry that revokes the lease and is not applied.
+    /// Returns whether this leader's log has an unapplied entry that revokes the lease.
     pub(super) fn is_being_revoked(&self, lease: LeaseId, applied: Index) -> bool {
         self.revocations.get(&lease).is_some_and(|index| *index > applied)
     }
 
-    /// An entry that revokes the lease is applied.
+    /// Records that an entry revoking the lease was applied.
     pub(super) fn forget_revocation(&mut self, lease: LeaseId, applied: Index) {
         if !self.is_being_revoked(lease, applied) {
             self.revocations.remove(&lease);
@@ -109,15 +115,15 @@ impl Routing {
         CommandId::INTERNAL + self.next_internal
     }
 
-    /// Whether this member leads, or led, that term and is certain never to have accepted the id in
-    /// it. Of terms that an earlier run of the process may have led, nothing is certain.
+    /// Returns whether this member leads or led `term` and certainly never accepted the id in it. Nothing is
+    /// certain about terms that an earlier run of the process may have led.
     fn never_accepted(&self, term: Term, id: CommandId) -> bool {
         term == self.led && self.accepted.never_accepted(id)
     }
 }
 
 impl Node {
-    /// Whether this member has led that term since it started.
+    /// Returns whether `term` is the last term that this member has led since startup.
     pub(super) fn led(&self, term: Term) -> bool {
         self.routing.led == term
     }
@@ -128,12 +134,13 @@ impl Node {
 
     pub(super) fn command(&self, seq: u64, caller: Caller, op: Op) -> Command {
         let id = self.command_id(seq);
-        // Without authentication nobody asks who it was, and older members can read the entry.
+        // Without authentication the caller does not matter, and omitting it keeps the entry readable by
+        // older releases.
         let caller = if self.state.auth().is_enabled() { caller } else { id.caller() };
         Command { id, caller, op }
     }
 
-    /// Proposes something of the node's own. It may be lost: whoever calls this tries again later.
+    /// Proposes an internal command. It may be lost, so the caller must retry later.
     pub(super) fn propose_internal(&mut self, op: Op) {
         let seq = self.routing.next_internal();
         let command = self.command(seq, Caller::Internal, op);
@@ -151,7 +158,7 @@ impl Node {
         }
     }
 
-    /// Hands a proposal to the log or to the leader; false when there is nobody to take it.
+    /// Appends a proposal or sends it to the leader. Returns false if neither is possible.
     fn route(&mut self, proposal: &Proposal) -> bool {
         if self.role == Role::Leader {
             return self.propose_here(proposal).is_ok();
@@ -208,8 +215,7 @@ impl Node {
         result
     }
 
-    /// Gives waiting proposals to a leader that has appeared, and the next membership change to the
-    /// log.
+    /// Routes the waiting proposals once there is a leader, and appends the next queued membership change.
     pub(super) fn route_waiting(&mut self) {
         if self.leader == 0 {
             return;
@@ -235,7 +241,8 @@ impl Node {
         }
     }
 
-    /// Whether somebody still waits for a queued change of the membership. A peer's is the peer's to judge.
+    /// Returns whether a queued membership change still has a waiting request. A peer's change is always
+    /// kept, because only that peer knows.
     fn is_wanted(&self, proposal: &Proposal) -> bool {
         proposal.id.origin != self.config.member_id || self.requests.get(proposal.id.seq).is_some()
     }
@@ -252,7 +259,7 @@ impl Node {
             return;
         }
         if !self.is_leader() || term != self.term {
-            // This refusal is definite, so it must not answer the copy of a message that was accepted.
+            // This refusal is definite, so it must not be sent for a duplicate of an accepted message.
             if self.routing.never_accepted(term, id) || planted::on(Bug::RefuseAccepted) {
                 self.send(from, &PeerMessage::ProposeRefused { term, id, refusal: Refusal::NotLeader });
             }
@@ -269,7 +276,8 @@ impl Node {
         }
     }
 
-    /// What the leader of `term` has not appended: its own waits, a peer's is the peer's to repeat.
+    /// Handles a proposal that the leader of `term` did not append. A local proposal is requeued, and a peer
+    /// gets a refusal so that it retries.
     fn return_proposal(&mut self, proposal: Proposal, term: Term, refusal: Refusal) {
         let id = proposal.id;
         if id.origin == self.config.member_id {
@@ -280,7 +288,7 @@ impl Node {
         }
     }
 
-    /// The membership has changed since the change was asked for, and does not allow it any more.
+    /// Rejects a membership change that other changes have made invalid since it was requested.
     fn refuse_change(&mut self, id: CommandId, error: Error) {
         if id.origin == self.config.member_id {
             self.finish(id.seq, Err(error));
@@ -291,7 +299,8 @@ impl Node {
     }
 
     pub(super) fn handle_propose_refused(&mut self, term: Term, id: CommandId, refusal: Refusal) {
-        // A late copy of a refusal must not answer for the leader that has been asked since.
+        // Ignore a delayed refusal from an earlier term, because the proposal may have gone to a new leader
+        // since.
         if id != self.command_id(id.seq) || term != self.term {
             return;
         }
@@ -314,8 +323,9 @@ impl Node {
         }
     }
 
-    /// With each tick, asks a leader again that could not append, or that was lost and is back in its term:
-    /// it drops what it has accepted. At once, every copy of its refusal would become another question.
+    /// Runs once per tick. Resends proposals to a leader that could not append them, or that was lost and has
+    /// returned in the same term. The leader drops any that it already accepted. Retrying immediately would
+    /// turn every duplicate of a refusal into another proposal.
     pub(super) fn retry_proposals(&mut self) {
         self.routing.waiting.append(&mut self.routing.refused);
         if self.leader == 0 || self.leader == self.config.member_id {
@@ -329,7 +339,7 @@ impl Node {
         }
     }
 
-    /// A new leader, a new term, or none: what was under way in `term` is unknown now.
+    /// Handles a change of leader or term. The outcome of the proposals in flight in `term` is now unknown.
     pub(super) fn leader_changed(&mut self, led_before: bool, term: Term) {
         let mut in_flight: Vec<Proposal> = std::mem::take(&mut self.routing.sent).into_values().collect();
         if led_before {
@@ -364,8 +374,9 @@ impl Node {
         self.publish.due = self.now;
     }
 
-    /// The writes that this member proposed itself while it led. The log cannot tell, because a later
-    /// leader may have replaced its end. Changes of the membership are left to their deadlines.
+    /// Returns the pending writes that this member appended itself while it led. They are rebuilt from the
+    /// requests, because a later leader may have replaced the end of the log. Membership changes are left to
+    /// time out.
     fn proposed_here(&self) -> Vec<Proposal> {
         let proposal = |(id, caller, op)| {
             let command = self.command(id, caller, op);
@@ -375,7 +386,7 @@ impl Node {
         self.requests.writes().filter(|(id, ..)| in_flight(id)).map(proposal).collect()
     }
 
-    /// A snapshot, whose last entry is of `term`, took the place of entries that would have been applied.
+    /// Handles a snapshot that skipped over log entries, the last of which has `term`.
     pub(super) fn handle_skipped_entries(&mut self, term: Term) {
         if planted::on(Bug::ProposeHidden) {
             return;

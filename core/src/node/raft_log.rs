@@ -1,11 +1,11 @@
-//! The recent part of the Raft log, in memory, as the `raft` crate's storage.
+//! The recent part of the Raft log, kept in memory as the `raft` crate's storage.
 //!
-//! Owns the entries after `start` and what the crate asks of a storage: hard state at start,
-//! configuration, and the position of a snapshot that could be sent now. Durability is not its
-//! business: the node emits appends, the write-ahead log keeps them.
+//! It holds the entries after `start` and the other data that the crate reads from its storage: the initial
+//! hard state, the configuration, and the position of the snapshot that could be sent now. It is not
+//! responsible for durability; the node emits appends to the write-ahead log for that.
 //!
-//! Invariant: entries are contiguous from `start.index + 1`, and never above them is anything unknown
-//! to the write-ahead log's in-order appends.
+//! Invariant: the entries are contiguous from `start.index + 1`, and the write-ahead log receives all of them
+//! in order.
 
 use std::collections::VecDeque;
 
@@ -17,22 +17,22 @@ use crate::state::Voters;
 use crate::types::Index;
 use crate::wal::{HardState, LogEntry, LogStart};
 
-/// How much of what is applied stays in memory. Entries are dropped in batches.
+/// How much of the applied log stays in memory. Entries are dropped in batches.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Retention {
-    /// The number of entries that stay.
+    /// The number of entries to keep.
     pub(super) entries: u64,
-    /// The number of further entries that gather before a batch is dropped.
+    /// The number of additional entries that accumulate before a batch is dropped.
     pub(super) slack: u64,
-    /// The most bytes that stay, whatever the numbers say.
+    /// The maximum size of the log, which overrides the entry counts.
     pub(super) bytes: usize,
-    /// The most bytes that stay of entries that every member has.
+    /// The maximum size of the log while its oldest entry is on every member.
     pub(super) replicated_bytes: usize,
-    /// The last entry that every member is known to have.
+    /// The last index that every member is known to have.
     pub(super) replicated_index: Index,
 }
 
-/// The log and its surroundings.
+/// The in-memory log, with the Raft state that the crate reads from its storage.
 #[derive(Debug)]
 pub(super) struct RaftLog {
     start: LogStart,
@@ -73,7 +73,7 @@ impl RaftLog {
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// Voids everything: the log now begins after `start`, which a snapshot covers.
+    /// Discards all entries. The log now starts after `start`, which a snapshot covers.
     pub(super) fn reset(&mut self, start: LogStart, voters: Voters) {
         self.entries.clear();
         self.bytes = 0;
@@ -82,7 +82,7 @@ impl RaftLog {
         self.voters = voters;
     }
 
-    /// Notes what a snapshot taken now would cover.
+    /// Records the applied position, which a snapshot taken now would cover.
     pub(super) fn applied(&mut self, last: LogStart) {
         self.applied = last;
     }
@@ -95,8 +95,7 @@ impl RaftLog {
         &self.voters
     }
 
-    /// Forgets applied entries that nobody is expected to ask for, in batches. Returns whether anything
-    /// was dropped.
+    /// Drops old applied entries in batches, and returns whether any were dropped.
     pub(super) fn compact(&mut self, keep: &Retention) -> bool {
         let held = |log: &Self| log.applied.index.saturating_sub(log.start.index);
         let over = |log: &Self, share: usize| {
@@ -125,7 +124,7 @@ impl RaftLog {
         self.start.index + self.entries.len() as u64
     }
 
-    /// The entry at an index, if it is in memory.
+    /// Returns the entry at an index, if it is in memory.
     pub(super) fn entry(&self, index: Index) -> Option<&LogEntry> {
         self.at(index)
     }

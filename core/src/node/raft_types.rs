@@ -1,9 +1,9 @@
-//! The types of the `raft` crate and ours, each converted into the other: log entries, messages, voters and
-//! changes of them.
+//! Conversions between the `raft` crate's types and Cairn's: log entries, messages, configurations and
+//! configuration changes.
 //!
-//! Members send each other [`RaftMessage`], a mirror of the crate's message, so that no byte of a peer ever
-//! reaches a protobuf parser. A change of the membership is stored as its command only; the crate's form of it
-//! is derived from that.
+//! Members exchange [`RaftMessage`], a mirror of the crate's message, so that bytes from a peer never reach a
+//! protobuf parser. A membership change is stored only as its command, from which the crate's form is
+//! derived.
 
 use bytes::Bytes;
 use protobuf::Message as _;
@@ -20,7 +20,7 @@ use crate::state::Voters;
 use crate::types::{Index, MemberId, Term};
 use crate::wal::{EntryKind, LogEntry, LogStart};
 
-/// The crate's form of an entry.
+/// Converts an entry to the crate's form.
 pub(super) fn to_raft(entry: &LogEntry) -> Entry {
     let mut out = Entry::default();
     out.term = entry.term;
@@ -37,7 +37,7 @@ pub(super) fn to_raft(entry: &LogEntry) -> Entry {
     out
 }
 
-/// Our form of an entry.
+/// Converts an entry from the crate's form.
 pub(super) fn from_raft(entry: Entry) -> LogEntry {
     let (kind, data) = match entry.get_entry_type() {
         EntryType::EntryNormal => (EntryKind::Normal, entry.data),
@@ -46,14 +46,14 @@ pub(super) fn from_raft(entry: Entry) -> LogEntry {
     LogEntry { term: entry.term, index: entry.index, kind, data }
 }
 
-/// The crate's form of a change of the membership; `None` if it does not concern Raft.
+/// Converts a membership change to the crate's form. Returns `None` if it does not affect Raft.
 pub(super) fn conf_change(change: &MemberChange) -> Option<ConfChangeV2> {
     let (kind, node_id) = match change {
         MemberChange::Add(member) if member.is_learner => (ConfChangeType::AddLearnerNode, member.id),
         MemberChange::Add(member) => (ConfChangeType::AddNode, member.id),
         MemberChange::Remove(id) => (ConfChangeType::RemoveNode, *id),
         MemberChange::Promote(id) => (ConfChangeType::AddNode, *id),
-        // Addresses are no business of Raft's configuration.
+        // Raft's configuration does not include addresses.
         MemberChange::Update(..) => return None,
     };
     let mut single = ConfChangeSingle::default();
@@ -69,12 +69,12 @@ fn conf_change_of(command: &[u8]) -> Option<ConfChangeV2> {
     conf_change(&change)
 }
 
-/// Whether an encoded command changes Raft's configuration.
+/// Returns whether an encoded command changes Raft's configuration.
 pub(super) fn is_conf_change(command: &[u8]) -> bool {
     conf_change_of(command).is_some()
 }
 
-/// Our form of a role. The crate does not tell learners from followers.
+/// Converts a role from the crate's form, which does not distinguish learners from followers.
 pub(super) fn role(role: StateRole) -> Role {
     match role {
         StateRole::Follower => Role::Follower,
@@ -95,7 +95,7 @@ pub(super) fn to_conf_state(voters: &Voters) -> ConfState {
     out
 }
 
-/// The snapshot that a message announces; the rows travel apart from it.
+/// The snapshot that a message announces. The rows are transferred separately.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SnapshotPosition {
     pub(super) index: Index,
@@ -103,7 +103,7 @@ pub(super) struct SnapshotPosition {
     pub(super) voters: Voters,
 }
 
-/// A mirror of the crate's message. Its fields are part of the format of peers' messages.
+/// A mirror of the crate's message. Its fields are part of the peer protocol.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct RaftMessage {
     kind: i32,
@@ -152,8 +152,8 @@ impl RaftMessage {
         }
     }
 
-    /// The crate's message; `None` for a kind that no peer may send: proposals and read requests are
-    /// never forwarded by the crate here, and local kinds never travel.
+    /// Converts to the crate's message. Returns `None` for kinds that no peer may send: Cairn does not use
+    /// the crate's forwarding of proposals and reads, and local kinds are never transmitted.
     pub(super) fn into_raft(self) -> Option<Message> {
         let kind = self.known_kind()?;
         let mut out = Message::default();
@@ -181,25 +181,26 @@ impl RaftMessage {
         Some(out)
     }
 
-    /// The refusal of a vote.
+    /// Builds a vote rejection.
     pub(super) fn vote_refusal(from: MemberId, to: MemberId, term: Term) -> Self {
         let kind = MessageType::MsgRequestVoteResponse as i32;
         Self { kind, from, to, term, reject: true, ..Self::default() }
     }
 
-    /// Says that everything up to `last` is committed, without claiming to lead. It has the form of a refused vote, which
-    /// has fields for a commit and is harmless to older versions: the term of `last` has had its leader.
+    /// Builds a message that reports `last` as committed, without claiming leadership. It is encoded as a
+    /// vote rejection, which has commit fields and is harmless to older releases, because the term of `last`
+    /// already had a leader.
     pub(super) fn commit_hint(from: MemberId, to: MemberId, last: LogStart) -> Self {
         Self { commit: last.index, commit_term: last.term, ..Self::vote_refusal(from, to, last.term) }
     }
 
-    /// The entry that a [`RaftMessage::commit_hint`] names.
+    /// Returns the committed entry if this is a [`RaftMessage::commit_hint`].
     pub(super) fn hinted_commit(&self) -> Option<LogStart> {
         let refuses = self.reject && self.kind == MessageType::MsgRequestVoteResponse as i32;
         (refuses && self.commit_term == self.term).then_some(LogStart { index: self.commit, term: self.term })
     }
 
-    /// An append without entries: it says that everything up to `last` is committed.
+    /// Builds an append without entries that reports `last` as committed.
     pub(super) fn commit_notice(from: MemberId, to: MemberId, term: Term, last: LogStart) -> Self {
         let LogStart { index, term: log_term } = last;
         Self {
@@ -218,7 +219,7 @@ impl RaftMessage {
         KINDS.into_iter().find(|kind| *kind as i32 == self.kind)
     }
 
-    /// Whether this announces a snapshot.
+    /// Returns whether this message announces a snapshot.
     pub(super) fn is_snapshot(&self) -> bool {
         self.kind == MessageType::MsgSnapshot as i32
     }
@@ -235,34 +236,34 @@ impl RaftMessage {
         self.kind == MessageType::MsgRequestVoteResponse as i32
     }
 
-    /// Whether the leader asks this member to campaign at once.
+    /// Returns whether the leader asks the receiver to campaign immediately.
     pub(super) fn is_transfer(&self) -> bool {
         self.kind == MessageType::MsgTimeoutNow as i32
     }
 
-    /// Whether the receiver may become a candidate or the leader because of it.
+    /// Returns whether this message may make the receiver a candidate or the leader.
     pub(super) fn may_elect(&self) -> bool {
         self.is_transfer()
             || self.is_vote_response()
             || self.kind == MessageType::MsgRequestPreVoteResponse as i32
     }
 
-    /// Where the log ends after this append: the index and the term of the last entry.
+    /// Returns the index and term at which the log ends after this append.
     pub(super) fn end(&self) -> (Index, Term) {
         self.entries.last().map_or((self.index, self.log_term), |entry| (entry.index, entry.term))
     }
 
-    /// Where the log has to end before this append.
+    /// Returns the index and term of the entry that precedes this append.
     pub(super) fn start(&self) -> (Index, Term) {
         (self.index, self.log_term)
     }
 
-    /// The bytes that its entries carry.
+    /// Returns the total size of the entries' data.
     pub(super) fn entry_bytes(&self) -> usize {
         self.entries.iter().map(|entry| entry.data.len()).sum()
     }
 
-    /// Takes over the entries of the append that continues this one.
+    /// Merges the append that continues this one.
     pub(super) fn join(&mut self, next: Self) {
         self.entries.extend(next.entries);
         self.commit = self.commit.max(next.commit);

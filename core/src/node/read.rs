@@ -1,10 +1,10 @@
-//! Linearizable reads: the ReadIndex protocol (Raft thesis 6.4) with contexts of our own.
+//! Linearizable reads with the ReadIndex protocol (Raft thesis 6.4), using Cairn's own contexts.
 //!
-//! Reads that arrive while a round is under way share the next one. The leader mints a context that
-//! is never used again for each attempt; a follower asks the leader by a message of ours, never
-//! through the crate (etcd #20418). A read runs once the index that its round confirmed is applied;
-//! one that needs many rows runs on another thread over an immutable view. A leader that is the only
-//! voter is its own quorum, and needs no round while it has applied all that is committed.
+//! Reads that arrive during a round share the next round. The leader creates a unique context for each
+//! attempt, and a follower asks the leader with Cairn's own message instead of through the crate (etcd
+//! #20418). A read runs once its round's index is applied. A read of many rows runs on another thread, on an
+//! immutable view. A leader that is the only voter is its own quorum, and needs no round while it has applied
+//! every committed entry.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,9 +24,9 @@ use crate::planted::{self, Bug};
 use crate::time::Time;
 use crate::types::{Index, MemberId};
 
-/// An unanswered attempt is repeated, with a new context, after this time.
+/// An attempt without a response is repeated after this time, with a new context.
 const RETRY: Duration = Duration::from_millis(500);
-/// Attempts of followers that one leader keeps waiting.
+/// The maximum number of follower requests that a leader queues.
 const REMOTE_MAX: usize = 1024;
 
 #[derive(Debug)]
@@ -37,7 +37,7 @@ struct Round {
     started: Time,
 }
 
-/// Reads by how far they have come.
+/// The pending reads, by stage.
 #[derive(Debug, Default)]
 pub(super) struct Reads {
     attempt: u64,
@@ -56,22 +56,22 @@ impl Reads {
 
 const UNBOUNDED: &str = "a range without a bound on rows always finishes";
 
-/// A read to be run on any thread: everything it needs, and nothing that changes.
+/// A self-contained read of an immutable view, which any thread can run.
 #[derive(Clone, Debug)]
 pub struct ReadTask {
     header: Header,
-    /// The index up to which the log was known to be committed.
+    /// The commit index when the read started.
     committed: Index,
     request: Request,
     view: StoreView,
-    /// Of the lease that was asked for: the granted and the remaining seconds.
+    /// For a time-to-live request: the lease's granted and remaining seconds.
     ttl: (i64, i64),
-    /// Set if the hash from before the last compaction was asked for.
+    /// Set if the request is for the hash from before the last compaction.
     compacted: Option<CompactedHash>,
 }
 
 impl ReadTask {
-    /// If this is a range, its request and what it reads.
+    /// Returns the request and the view if this is a range read.
     pub fn as_range(&self) -> Option<(&RangeRequest, &StoreView)> {
         match &self.request {
             Request::Range(range) => Some((range, &self.view)),
@@ -79,16 +79,16 @@ impl ReadTask {
         }
     }
 
-    /// The answer's header.
+    /// Returns the response header.
     pub fn header(&self) -> Header {
         self.header
     }
 
-    /// Runs the read if the keys and values of its answer have no more than `bytes_max`. Otherwise it tells how many
-    /// they have; only ranges and transactions can have too many.
+    /// Runs the read if the response's keys and values fit in `bytes_max`. Otherwise it returns only their
+    /// size. Only ranges and transactions can exceed the limit.
     ///
     /// # Errors
-    /// The backend cannot be read; the process must stop.
+    /// The backend could not be read; the process must stop.
     pub fn run_within(&self, bytes_max: usize) -> Result<Result<Bounded<Response>, Error>, Fatal> {
         let result = match &self.request {
             Request::Range(range) => {
@@ -100,10 +100,10 @@ impl ReadTask {
         Ok(result.map(|result| result.map(|body| Response { header: self.header, body })))
     }
 
-    /// Runs the read to its end.
+    /// Runs the read.
     ///
     /// # Errors
-    /// The backend cannot be read; the process must stop.
+    /// The backend could not be read; the process must stop.
     pub fn run(&self) -> Result<Result<Response, Error>, Fatal> {
         let body = match &self.request {
             Request::Range(range) => self.view.range(range, None)?.map(|ranged| match ranged {
@@ -136,12 +136,12 @@ impl ReadTask {
 }
 
 impl Node {
-    /// Queues a request that needs a read index, or runs it if that index is known and applied.
+    /// Queues a request that needs a read index, or runs it if that index is already known and applied.
     pub(super) fn read(&mut self, id: u64, pending: Pending) {
         if matches!(pending.request, Request::LeaseKeepAlive { .. }) {
             self.hold_expiry(id);
         }
-        // A lease is renewed by a read: the lessor must have taken over before the first one runs.
+        // Renewals run as reads, so the lessor must be primary before the first read runs.
         if self.consensus.own_read_index() == Some(self.state.applied().index)
             && self.state.lessor().is_primary()
         {
@@ -149,13 +149,13 @@ impl Node {
         }
         self.requests.insert(id, pending);
         if self.reads.local.len() > 2 * self.requests.len() + 1024 {
-            // Nobody leads, and the time of most of them is over.
+            // Without a leader the queue keeps growing, and most of its reads have timed out.
             self.reads.local.retain(|id| self.requests.get(*id).is_some());
         }
         self.reads.local.push(id);
     }
 
-    /// Starts a round if reads wait and none is under way.
+    /// Starts a round if reads are waiting and no round is in progress.
     pub(super) fn start_read_round(&mut self) {
         let reads = &mut self.reads;
         if reads.round.is_some() || (reads.local.is_empty() && reads.remote.is_empty()) {
@@ -163,7 +163,7 @@ impl Node {
         }
         let leads = self.role == Role::Leader;
         if !leads {
-            // They asked a member that does not lead; they will ask again.
+            // The followers asked a member that does not lead, and will retry.
             reads.remote.clear();
         }
         if reads.local.is_empty() && reads.remote.is_empty() || self.leader == 0 {
@@ -193,7 +193,7 @@ impl Node {
         }
     }
 
-    /// The round's index is certain to cover every write that was acknowledged before it began.
+    /// Completes a round. `index` covers every write that was acknowledged before the round started.
     pub(super) fn confirm_round(&mut self, context: ReadContext, index: Index) {
         let Some(round) = self.reads.round.take_if(|round| round.context == context) else { return };
         for (from, context) in round.remote {
@@ -216,7 +216,7 @@ impl Node {
         }
     }
 
-    /// Gives up the round under way; its reads go into the next one.
+    /// Abandons the current round and moves its reads to the next round.
     pub(super) fn restart_reads(&mut self) {
         if let Some(round) = self.reads.round.take() {
             self.reads.local.splice(0..0, round.local);
@@ -245,10 +245,11 @@ impl Node {
         }
     }
 
-    /// Runs a read now: here if it is small, else on another thread.
+    /// Runs a read now: inline if it is small, and otherwise on another thread.
     pub(super) fn run_read(&mut self, id: u64, caller: &Caller, request: Request) {
         if matches!(request, Request::Auth(AuthRequest::Change(_))) && self.feature_enabled(Feature::Auth) {
-            // Authentication was off and never used when this came (`handle_auth`); that has changed.
+            // `handle_auth` treated this change as a read because auth had never been used, which is no
+            // longer true.
             return self.handle_request(id, caller.clone(), request, None);
         }
         match self.state.permits_request(caller, &request) {
@@ -285,14 +286,14 @@ impl Node {
 
     fn start_task(&mut self, id: u64, task: ReadTask) {
         if id >= CommandId::INTERNAL {
-            // The answer goes to another member, which no driver knows of.
+            // The response goes to another member, so the driver has no client to reply to.
             return self.start_job(job::Work::Read { id, task: Box::new(task) });
         }
         self.reads.tasks.insert(id, task);
         self.emit(Output::StartRead { id });
     }
 
-    /// `None`: it needs another thread.
+    /// Runs a read inline. Returns `None` if it needs another thread.
     fn try_read(&mut self, request: &Request) -> Result<Option<Result<ResponseBody, Error>>, Fatal> {
         let rows_max = Some(self.config.inline_rows_max);
         Ok(Some(match request {
@@ -323,7 +324,7 @@ impl Node {
         }))
     }
 
-    /// `None`: it needs another thread.
+    /// Serves a time-to-live request inline. Returns `None` if it needs another thread.
     fn lease_time_to_live(
         &self,
         lease: i64,

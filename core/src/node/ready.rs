@@ -1,8 +1,7 @@
-//! What Raft asks for: appends and messages go out, committed entries are applied.
+//! Processes Raft's work: emits appends and messages, and applies committed entries.
 //!
-//! Messages that acknowledge or ask on the strength of what is being appended are held until that append is
-//! durable. An append names every piece of work that it covers; work without anything to persist rides on the
-//! append before it.
+//! Acknowledgements and vote requests that depend on an append are held until that append is durable. Each
+//! batch of Raft's work is tied to an append. A batch with nothing to persist waits for the preceding append.
 
 use std::collections::VecDeque;
 
@@ -13,23 +12,23 @@ use super::{Node, NodeEvent, Output, Role};
 use crate::planted::{self, Bug};
 use crate::wal::Append;
 
-/// What waits for durability.
+/// The work that waits for appends to become durable.
 #[derive(Debug, Default)]
 pub(super) struct Appends {
-    /// The last append that was emitted.
+    /// The sequence number of the last emitted append.
     pub(super) emitted: u64,
-    /// The last append that is durable.
+    /// The sequence number of the last durable append.
     pub(super) durable: u64,
-    /// Numbers of Raft's work with the append that each waits for, in order.
+    /// Raft's ready numbers with the append that each waits for, in order.
     waiting: VecDeque<(u64, u64)>,
     /// Messages with the append that they wait for, in order.
     held: VecDeque<(u64, Vec<RaftMessage>)>,
-    /// The last append that made the commit of a change of the members durable.
+    /// The append that persists the commit of the last membership change.
     change: u64,
 }
 
 impl Appends {
-    /// Whether a restart would know that the last change of the members is committed.
+    /// Returns whether a restart would know that the last membership change is committed.
     pub(super) fn is_change_durable(&self) -> bool {
         self.change <= self.durable
     }
@@ -70,17 +69,19 @@ impl Node {
         }
     }
 
-    /// Makes the commit index of a change of the membership durable although nothing else is to be written. A start
-    /// goes by the members that are applied: one that had forgotten the removal of its last peer would wait for that
-    /// one's vote for ever. This is due before the change is applied: a long command may come first, and a removed
-    /// member does not wait for that.
+    /// Persists the commit index of a membership change, even if nothing else needs to be written.
+    ///
+    /// A restart uses the applied membership, so a member that forgot the removal of its last peer would wait
+    /// for that peer's vote forever. This must happen before the change is applied, because a large command
+    /// may come first and a removed member does not wait for it.
     fn persist_commit(&mut self) {
         let hard_state = Some(self.consensus.hard_state());
         self.write_log(Append { hard_state, ..Append::default() });
     }
 
-    /// Sends messages, but not before it is durable that the last change of the members is committed. A removed member
-    /// ends when it hears of that; if its last peer then forgot it, it would wait for that member's vote for ever.
+    /// Sends messages once the commit of the last membership change is durable. A removed member stops when
+    /// it learns of the commit. If its last peer then lost the commit, that peer would wait for its vote
+    /// forever.
     pub(super) fn send_after_change(&mut self, messages: Vec<RaftMessage>) {
         if self.append.is_change_durable() {
             self.send_messages(messages);
@@ -89,7 +90,7 @@ impl Node {
         }
     }
 
-    /// Has the driver write to the log.
+    /// Emits an append to the log.
     pub(super) fn write_log(&mut self, append: Append) {
         self.append.emitted += 1;
         self.emit(Output::Append { seq: self.append.emitted, append });
@@ -115,7 +116,7 @@ impl Node {
         self.finish_repair();
     }
 
-    /// Acknowledges to Raft, and to peers, whatever the durable appends cover.
+    /// Reports the durable appends to Raft, and sends the messages that waited for them.
     fn settle_appends(&mut self) {
         let durable = self.append.durable;
         let mut number = None;
@@ -146,7 +147,7 @@ impl Node {
         }
     }
 
-    /// Compares Raft's role, term and leader with what was last seen, and acts on the difference.
+    /// Compares Raft's role, term and leader with the last observed values, and handles any change.
     pub(super) fn check_role_change(&mut self) {
         let raft = &self.consensus;
         let (role, term, leader) = (raft.role(), raft.term(), raft.leader());

@@ -24,13 +24,13 @@ use crate::types::LeaseId;
 pub(super) struct Renewals(VecDeque<(Time, u64)>);
 
 impl Node {
-    /// The time up to which leases expire and are checkpointed. It never decreases, and the request timeout bounds
-    /// its lag.
+    /// Returns the time up to which leases expire and are checkpointed. It never decreases, and the request
+    /// timeout bounds its lag.
     pub(super) fn expiry_time(&self) -> Time {
         self.renewals.0.front().map_or(self.now, |(arrived, _)| *arrived)
     }
 
-    /// The lessor's next deadline, unless a waiting renewal holds it off.
+    /// Returns the lessor's next deadline, unless a waiting renewal holds it off.
     pub(super) fn next_lease_deadline(&self) -> Option<Time> {
         let deadline = self.state.lessor().next_deadline()?;
         (self.renewals.0.is_empty() || deadline <= self.expiry_time()).then_some(deadline)
@@ -47,8 +47,8 @@ impl Node {
         while self.renewals.0.pop_front_if(|(_, id)| self.requests.get(*id).is_none()).is_some() {}
     }
 
-    /// Renews a lease now that leadership is confirmed. If an earlier remainder is on record, the
-    /// answer waits until that is replaced: the next leader would count from it.
+    /// Renews a lease after leadership was confirmed. If a checkpoint is on record, the response waits until
+    /// the checkpoint is reset, because the next leader would count from it.
     pub(super) fn renew_lease(&mut self, id: u64, lease: i64) {
         // A read of an earlier term can run before the lessor has taken over in this one.
         if !self.is_leader() || !self.state.lessor().is_primary() {
@@ -71,8 +71,8 @@ impl Node {
         self.unfinished = true;
     }
 
-    /// The response to a renewal whose checkpoint reset is applied. Clients count the TTL from the response, so the
-    /// TTL restarts here.
+    /// Builds the response to a renewal whose checkpoint reset is applied. Clients count the TTL from the
+    /// response, so the TTL restarts here.
     pub(super) fn complete_renewal(&mut self, id: LeaseId) -> ResponseBody {
         let lease = self.state.extend_lease(id, self.expiry_time(), self.now);
         ResponseBody::LeaseKeepAlive { id, ttl: lease.map_or(0, |lease| lease.ttl) }

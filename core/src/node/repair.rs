@@ -1,23 +1,24 @@
-//! Log entries whose bytes rotted, fetched again from other members (CTRL, FAST'18, section 3.4).
+//! Repairs damaged log entries by fetching them from other members (CTRL, FAST'18, section 3.4).
 //!
-//! The log still knows which entries they were, so any member's copy with the same term, index and
-//! checksum is the one that is missing. Until every entry is whole and durable again this member takes
-//! no part in Raft: it neither votes nor campaigns, acknowledges nothing and confirms no read, as if it
-//! had not started yet. It does answer the same question of others, from what is whole.
+//! The log still knows each damaged entry's term, index and checksum, so any matching copy is the missing
+//! entry. Until every entry is intact and durable again, this member takes no part in Raft: it does not vote,
+//! campaign, acknowledge entries or confirm reads. It does serve other members' repair requests from its
+//! intact entries.
 //!
-//! An entry that nobody has may never have been committed. It is left out only when a quorum of the
-//! other voters lacks it and each of them is in a later term than this member has ever been in: no
-//! leader that counted on this member's copy can complete a quorum without them any more. The log forgets it
-//! durably before Raft starts: at the next start that quorum may not be there to say so again.
+//! An entry that no member has may never have been committed. It is discarded only if a quorum of the other
+//! voters lacks it, and each of them is in a later term than this member has ever seen. No leader that
+//! counted on this member's copy can then complete a quorum. The log is truncated durably before Raft starts,
+//! because that quorum may be unavailable at the next start.
 //!
-//! An entry that the others have applied and forgotten nobody can give, nor one in whose place they have
-//! applied another. When nobody gave anything else either, one that has applied that much sends its state in
-//! its place. Then this member is where a start would be that found this backend and this log (`recover_log`): what the state covers is needless, and what
-//! follows it in the log stays if the log agrees with the state about the term there. If it does not, the
-//! log has another entry in the place of a committed one, and nothing after that can ever be committed.
+//! Peers cannot supply an entry that they have applied and dropped, or in whose place they have applied a
+//! different entry. If no peer supplies anything else either, a peer that has applied that far sends its
+//! state instead. This member then continues as if it had started with that backend and its own log
+//! (`recover_log`). Entries that the state covers are no longer needed. Later entries stay if the log agrees
+//! with the state on the term at that index. Otherwise the log conflicts with a committed entry, and nothing
+//! after that point can ever commit.
 //!
-//! Invariant: the entries that Raft starts from are the ones that this member acknowledged, or are
-//! known not to be committed. In doubt it waits, and says for what.
+//! Invariant: Raft starts with every entry that this member acknowledged, except entries known to be
+//! uncommitted. When in doubt, the member waits and logs what it is waiting for.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -33,35 +34,36 @@ use crate::time::Time;
 use crate::types::{Index, MemberId, Term};
 use crate::wal::{Append, Damaged, EntryId, LogEntry, LogStart};
 
-/// Entries asked for at a time.
+/// The maximum number of entries per request.
 const REQUEST_ENTRIES_MAX: usize = 256;
-/// Bytes of entries in one answer, about.
+/// The approximate maximum size of the entries in one reply.
 const REPLY_BYTES_MAX: usize = 1 << 20;
-/// How often an operator is reminded of an entry that nobody has.
+/// The interval at which an unavailable entry is reported to the operator.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// How long a member that has offered its state may be silent until another one is asked for it.
+/// How long an offer of state stays valid without being repeated. After that, another member's offer is
+/// accepted.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A log that is not whole yet.
+/// The state of a repair in progress.
 #[derive(Debug)]
 pub(super) struct Repair {
     recovered: Recovered,
     missing: BTreeMap<Index, Damaged>,
-    /// Voters in a later term that lack an entry.
+    /// For each missing index, the voters in a later term that lack the entry.
     absent: BTreeMap<Index, BTreeSet<MemberId>>,
-    /// The log's file still has what was left out.
+    /// Whether the log file still contains discarded entries.
     truncation_due: bool,
     entries: usize,
     bytes: usize,
-    /// When the next member is asked if nothing is heard.
+    /// The time at which the next peer is asked if no reply arrives.
     due: Time,
-    /// The member that was asked last.
+    /// The peer that was asked last.
     last_peer: MemberId,
-    /// Answers in a row that brought nothing.
+    /// The number of consecutive replies that brought no progress.
     empty_replies: usize,
-    /// Who can send its state instead, and when it last said so.
+    /// The peer that offered its state, and the time of its last offer.
     offer: Option<(MemberId, Time)>,
-    /// When an operator is told again.
+    /// The time of the next report to the operator.
     next_report: Time,
 }
 
@@ -90,12 +92,13 @@ impl Repair {
         self.recovered = recovered;
     }
 
-    /// The first entry that is missing, if the state at `applied` stands for it.
+    /// Returns the first missing index if a state applied up to `applied` covers it.
     fn covered(&self, applied: Index) -> Option<Index> {
         self.missing.keys().next().copied().filter(|first| *first <= applied)
     }
 
-    /// Whether the state at `position` helps, and agrees with what is known to be committed.
+    /// Returns whether the state at `position` covers a missing entry and agrees with the entries known to be
+    /// committed.
     pub(super) fn wants(&self, position: LogStart) -> bool {
         let LogStart { index, term } = position;
         let hard_state = self.recovered.hard_state;
@@ -107,7 +110,8 @@ impl Repair {
         self.recovered.entries.get(usize::try_from(position).ok()?).map(|entry| entry.term)
     }
 
-    /// The log that Raft has until the repair is done: nothing but what the backend holds.
+    /// Returns the log that Raft uses during the repair. It is empty and starts at the backend's applied
+    /// position.
     pub(super) fn interim_log(&self, applied: LogStart, voters: Voters) -> RaftLog {
         let mut hard_state = self.recovered.hard_state;
         hard_state.commit = applied.index;
@@ -119,7 +123,7 @@ impl Repair {
         self.recovered.entries.get_mut(usize::try_from(position).ok()?)
     }
 
-    /// Leaves out an entry that was never committed, and what follows it.
+    /// Discards an uncommitted entry and all entries after it.
     fn discard_from(&mut self, index: Index) {
         assert!(index > self.recovered.hard_state.commit, "committed entries stay");
         self.recovered.entries.retain(|entry| entry.index < index);
@@ -127,8 +131,8 @@ impl Repair {
         self.truncation_due = true;
     }
 
-    /// What makes the log's file forget what was left out: the last entry that stays, which replaces itself
-    /// and all that follows it.
+    /// Returns the append that removes the discarded entries from the log file. It rewrites the last kept
+    /// entry, which truncates everything after it.
     fn take_truncation(&mut self) -> Option<Append> {
         std::mem::take(&mut self.truncation_due).then(|| {
             let last = self.recovered.entries.last().cloned();
@@ -137,7 +141,7 @@ impl Repair {
         })
     }
 
-    /// What this member can say of an entry while its own log is not whole.
+    /// Returns the response for a requested entry while this member's own log is under repair.
     fn response(&self, id: EntryId) -> Option<RepairResponse> {
         let Recovered { log_start, entries, .. } = &self.recovered;
         let position = usize::try_from(id.index.checked_sub(log_start.index + 1)?).ok()?;
@@ -155,7 +159,7 @@ impl Node {
         self.repair.as_ref().filter(|repair| !repair.missing.is_empty()).map(|repair| repair.due)
     }
 
-    /// Whether entries of its log are missing, so that it takes no part in Raft yet.
+    /// Returns whether the log has damaged entries, in which case this member takes no part in Raft yet.
     pub fn is_repairing(&self) -> bool {
         self.repair.is_some()
     }
@@ -166,15 +170,15 @@ impl Node {
         events.into_iter().for_each(|event| self.event(event));
     }
 
-    /// Somebody more can be asked.
+    /// Makes the next repair request due immediately, because another peer has connected.
     pub(super) fn retry_repair_now(&mut self) {
         if let Some(repair) = &mut self.repair {
             repair.due = self.now;
         }
     }
 
-    /// Asks the next member that can be reached, when it is time. If none can, it may be that nobody has
-    /// tried: then any may be asked.
+    /// Sends a repair request to the next connected peer when it is due. If no peer is connected, the
+    /// transport may not have dialed yet, so all peers are candidates.
     pub(super) fn drive_repair(&mut self) {
         let now = self.now;
         let all = || self.peers.keys().copied();
@@ -233,14 +237,14 @@ impl Node {
         }
     }
 
-    /// What this member has in an entry's place; `None` when that is not to be said for certain.
+    /// Returns the response for a requested entry, or `None` if this member cannot be certain.
     fn repair_response(&self, id: EntryId) -> Option<RepairResponse> {
         let log = self.consensus.log();
         if id.index < log.first() {
             return None;
         }
         if !self.consensus.has_entry(id.index, id.term) {
-            // The term that goes with the answer is a promise only when it is durable.
+            // The term in the reply is a promise only once it is durable.
             return (self.append.durable == self.append.emitted).then_some(RepairResponse::Absent(id.index));
         }
         log.entry(id.index).map(|entry| RepairResponse::Have(entry.clone()))
@@ -289,7 +293,7 @@ impl Node {
         if repair.empty_replies < peers {
             repair.due = self.now;
         } else if let (Some((offers, _)), Some(&index)) = (offer, repair.missing.keys().next()) {
-            // While it is on its way, to ask again changes nothing.
+            // Repeating the request during the transfer has no effect.
             self.send(offers, &PeerMessage::RepairState { index });
         } else if repair.next_report <= self.now {
             repair.next_report = self.now + REPORT_INTERVAL;
@@ -306,7 +310,8 @@ impl Node {
         self.finish_repair();
     }
 
-    /// The backend is that of another member now: goes on as a start from it and the log would.
+    /// Continues the repair after a peer's state has replaced the backend, as a restart with that backend
+    /// would.
     pub(super) fn resume_repair_after_snapshot(&mut self) -> Result<(), Fatal> {
         let Some(mut repair) = self.repair.take() else { return Ok(()) };
         let applied = self.state.applied();
@@ -325,7 +330,7 @@ impl Node {
         Ok(())
     }
 
-    /// Starts Raft when every entry is whole and durable, and nothing else is in the log.
+    /// Starts Raft once every entry is intact and durable, and the discarded entries are gone from the log.
     pub(super) fn finish_repair(&mut self) {
         let complete = self.repair.as_mut().filter(|repair| repair.missing.is_empty());
         if let Some(append) = complete.and_then(Repair::take_truncation) {

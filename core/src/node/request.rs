@@ -1,7 +1,7 @@
-//! Requests that wait for an answer, and the first step of each.
+//! The table of pending requests, and the dispatch of new requests.
 //!
-//! Invariant: every request that was accepted is answered exactly once: by its result, or by its
-//! deadline. A timeout never means that a write did not happen.
+//! Invariant: every accepted request gets exactly one reply: its result, or a timeout at its deadline. A
+//! timeout does not mean that a write did not happen.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,55 +22,56 @@ use crate::state::downgrade_command;
 use crate::time::Time;
 use crate::types::MemberId;
 
-/// Entries that may be committed and not applied; past it this member refuses writes, as etcd's do
+/// The maximum number of committed but unapplied entries. Above it, this member rejects writes, as etcd does
 /// (`maxGapBetweenApplyAndCommitIndex`).
 const BEHIND_MAX: u64 = 5000;
-/// By how much a command of a migration may be longer than the largest request, as gRPC's messages may.
+/// How far a migration command may exceed the request size limit. gRPC messages have the same allowance.
 const MIGRATION_BYTES: usize = 512 << 10;
 
-/// What a request waits for.
+/// The event that a request waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Wait {
-    /// Its command is to be applied here.
+    /// This member applies the request's command.
     Apply,
-    /// A read index, then the applied index.
+    /// A read index is confirmed and applied.
     Read,
-    /// The leader's answer.
+    /// The leader responds to the forwarded request.
     Forwarded,
-    /// Physical compaction up to a revision.
+    /// Physical compaction reaches this revision.
     Compaction(i64),
-    /// Physical compaction to be at rest, for a hash.
+    /// No physical compaction is pending, so that a hash can be computed.
     CompactionIdle,
-    /// The end of a defragmentation.
+    /// The defragmentation finishes.
     Defragment,
-    /// Another leader.
+    /// This member id becomes the leader.
     Transfer(u64),
-    /// A change of the v2 store.
+    /// The v2 store has a matching event.
     V2Event,
-    /// Every member's support of a feature that is not in use yet, before the command may be proposed.
+    /// Every member announces support for a feature that is not in use yet, so that the command can be
+    /// proposed.
     Feature { feature: Feature, deadline: Time },
 }
 
-/// One request.
+/// A pending request.
 #[derive(Clone, Debug)]
 pub(super) struct Pending {
     pub(super) caller: Caller,
     pub(super) request: Request,
     pub(super) wait: Wait,
     pub(super) deadline: Time,
-    /// The leader whose failure may be the cause of a timeout.
+    /// The leader when the request was routed. It determines which timeout error the client gets.
     pub(super) leader: u64,
 }
 
-/// All requests, by id and by deadline.
+/// All pending requests, by id and by deadline.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     /// Boxed, because the map shifts its entries whenever the oldest one is removed.
     pending: BTreeMap<u64, Box<Pending>>,
     deadlines: BTreeSet<(Time, u64)>,
-    /// How many wait for [`Wait::CompactionIdle`]: looked at after each apply.
+    /// The number of requests in [`Wait::CompactionIdle`], which is checked after every apply.
     waiting_hashes: usize,
-    /// The keys and values that they hold.
+    /// The total size of the requests' keys and values.
     bytes: usize,
 }
 
@@ -103,12 +104,12 @@ impl Requests {
         self.pending.len()
     }
 
-    /// Whether a hash waits for physical compaction.
+    /// Returns whether a hash request waits for physical compaction.
     pub(super) fn has_waiting_hashes(&self) -> bool {
         self.waiting_hashes > 0
     }
 
-    /// Gives a request another deadline.
+    /// Changes a request's deadline.
     pub(super) fn postpone(&mut self, id: u64, deadline: Time) {
         let Some(pending) = self.pending.get_mut(&id) else { return };
         self.deadlines.remove(&(pending.deadline, id));
@@ -124,18 +125,18 @@ impl Requests {
         self.deadlines.first().filter(|(time, _)| *time <= now).map(|(_, id)| *id)
     }
 
-    /// The ids that wait for something that `matches`.
+    /// Returns the ids of the requests whose [`Wait`] satisfies `matches`.
     pub(super) fn waiting(&self, matches: impl Fn(&Wait) -> bool) -> Vec<u64> {
         self.pending.iter().filter(|(_, pending)| matches(&pending.wait)).map(|(id, _)| *id).collect()
     }
 
-    /// The writes that wait to be applied, changes of the membership apart.
+    /// Returns the writes that wait to be applied, except for membership changes.
     pub(super) fn writes(&self) -> impl Iterator<Item = (u64, Caller, Op)> {
         let waiting = self.pending.iter().filter(|(_, pending)| pending.wait == Wait::Apply);
         waiting.filter_map(|(id, pending)| Some((*id, pending.caller.clone(), op_of(&pending.request)?)))
     }
 
-    /// The ids of requests that are equal to this one.
+    /// Returns the ids of the pending requests that equal `request`.
     pub(super) fn matching(&self, request: &Request) -> Vec<u64> {
         self.pending.iter().filter(|(_, pending)| pending.request == *request).map(|(id, _)| *id).collect()
     }
@@ -161,7 +162,7 @@ impl Node {
         if let Some(refusal) = self.state.refuses_request(&caller, &request) {
             return self.reply(id, Err(refusal));
         }
-        // A command puts its feature into use even if it is refused when it is applied.
+        // A command enables its feature even if it is rejected when applied, so authorize it first.
         let may_enable =
             matches!(request, Request::EnableFeature(_) | Request::Migrate(MigrationRequest::Change(_)));
         if is_authorized_on_arrival(&request) || may_enable && !self.state.is_migrating() {
@@ -200,7 +201,7 @@ impl Node {
             | Request::Alarm(AlarmRequest { alarm: Some(_), .. }) => {
                 self.write(id, Pending { caller, request, wait: Wait::Apply, deadline, leader });
             }
-            // To raise or clear no alarm in particular does nothing.
+            // Raising or clearing an alarm without a type does nothing.
             Request::Alarm(_) => self.respond(id, ResponseBody::Alarm { alarms: Vec::new() }),
             Request::MemberAdd { .. }
             | Request::MemberRemove { .. }
@@ -232,7 +233,7 @@ impl Node {
             }
             Request::Defragment => {
                 let first = self.requests.waiting(|wait| *wait == Wait::Defragment).is_empty();
-                // A file may take as long as its size demands: only the client's own limit counts.
+                // The duration depends on the file's size, so only the client's timeout applies.
                 let deadline = timeout.map_or(Time(u64::MAX), |timeout| self.now + timeout);
                 self.requests.insert(id, Pending { deadline, ..pending(Wait::Defragment) });
                 if first {
@@ -256,7 +257,7 @@ impl Node {
         }
     }
 
-    /// What can be said of a request before anything else is known.
+    /// Runs the stateless validation of a request.
     fn check_request(&self, request: &Request) -> Result<(), Error> {
         let ops_max = self.config.txn_ops_max;
         match request {
@@ -269,7 +270,7 @@ impl Node {
         }
     }
 
-    /// A write: refused for want of space or because the member is far behind, else proposed.
+    /// Proposes a write, unless there is no space or this member is too far behind.
     pub(super) fn write(&mut self, id: u64, mut pending: Pending) {
         let committed = self.consensus.committed();
         if self.has_full_disk(self.config.member_id) && !self.may_apply() {
@@ -293,7 +294,7 @@ impl Node {
             if *lease == 0 {
                 *lease = self.next_lease_id();
             }
-            // Decided here once, because members may differ in their least TTL.
+            // The proposer fixes the TTL, because members may have different minimum TTLs.
             *ttl = self.state.lessor().granted_ttl(*ttl);
         }
         let Some(op) = op_of(&pending.request) else {
@@ -311,7 +312,7 @@ impl Node {
         }
         let command = self.command(id, pending.caller.clone(), op);
         let data = command.encode();
-        // A change that the source took as a request is a little longer here.
+        // A change that was within the source's request limit is slightly larger as a migration command.
         let more = if matches!(pending.request, Request::Migrate(_)) { MIGRATION_BYTES } else { 0 };
         if data.len() > self.config.request_bytes_max + more {
             return self.reply(id, Err(Error::RequestTooLarge));
@@ -320,8 +321,8 @@ impl Node {
         self.propose(command.id, ProposalKind::Normal, data.into());
     }
 
-    /// An id that is not in use. As etcd's, ids of one member go up over its starts, so that the keys of
-    /// lock recipes, which end in them, list in the order of the sessions.
+    /// Returns an unused lease id. As in etcd, a member's ids increase across restarts, so that lock keys,
+    /// which end in the lease id, sort in session order.
     fn next_lease_id(&mut self) -> i64 {
         self.lease_ids += 1;
         let start = (self.config.boot / 1_000_000) & 0xff_ffff_ffff;
@@ -329,7 +330,7 @@ impl Node {
         self.state.lessor().choose_id(first << 1)
     }
 
-    /// Whether `cost` more bytes fit under the quota, counting what is not flushed yet.
+    /// Returns whether `cost` more bytes fit in the quota, counting unflushed changes.
     fn has_space(&self, cost: u64) -> bool {
         let used = self.size.in_use + self.state.store().pending().bytes as u64;
         self.config.quota_bytes.is_none_or(|quota| used + cost <= quota)
@@ -351,12 +352,12 @@ impl Node {
         }
     }
 
-    /// Answers a request that is not, or no longer, in the table.
+    /// Replies to a request that is not, or no longer, in the table.
     pub(super) fn reply(&mut self, id: u64, result: Result<Response, Error>) {
         self.emit_reply(id, result);
     }
 
-    /// The same with the header of this moment. As etcd's, the replies about members carry no revision.
+    /// Replies with `body` and the current header. As in etcd, membership responses carry no revision.
     pub(super) fn respond(&mut self, id: u64, body: ResponseBody) {
         let mut header = self.header();
         if matches!(body, ResponseBody::MemberAdd { .. } | ResponseBody::Members { .. }) {
@@ -365,7 +366,7 @@ impl Node {
         self.reply(id, Ok(Response { header, body }));
     }
 
-    /// Answers a waiting request, if it still waits.
+    /// Removes a request from the table and replies, unless it has already finished.
     pub(super) fn finish(&mut self, id: u64, result: Result<ResponseBody, Error>) {
         if self.requests.remove(id).is_some() {
             match result {
@@ -375,7 +376,7 @@ impl Node {
         }
     }
 
-    /// Ends the requests whose time is over.
+    /// Fails the requests whose deadline has passed.
     pub(super) fn expire_requests(&mut self) {
         if planted::on(Bug::RequestsWaitForever) {
             return;
@@ -406,7 +407,7 @@ impl Node {
     }
 }
 
-/// The bytes that a request may add, if it is one that the quota governs (etcd's `server/storage/quota.go`).
+/// Returns the bytes that a request may add, if the quota applies to it (etcd's `server/storage/quota.go`).
 fn space_needed(request: &Request) -> Option<u64> {
     match request {
         Request::Put(put) => Some(mvcc::put_cost(put) as u64),
@@ -421,8 +422,8 @@ fn space_needed(request: &Request) -> Option<u64> {
     }
 }
 
-/// Whether a request is judged by this member's own state when it arrives: because it is answered from that
-/// state, or because it has effects before it is applied. Other reads are judged when they run, and all writes
+/// Returns whether a request is authorized against the local state when it arrives, because it is served from
+/// that state or has effects before it is applied. Other reads are authorized when they run, and all writes
 /// when they are applied.
 fn is_authorized_on_arrival(request: &Request) -> bool {
     matches!(

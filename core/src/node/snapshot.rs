@@ -1,9 +1,10 @@
-//! Where the backend stands in the log, and catching up a member that the log cannot reach any more.
+//! Reconciles the backend with the log at startup, and catches up a member that is too far behind for the
+//! log.
 //!
-//! A snapshot is the rows of an immutable view, sent driver to driver; Raft's message about it is only
-//! the header. The receiver builds a second backend beside its own, and swaps them in one atomic step
-//! when Raft has accepted the header. Only then is the log told where it begins: a crash in between
-//! finds a backend that is ahead of the log, which recovery understands.
+//! A snapshot consists of the rows of an immutable view, which the drivers transfer directly. Raft's snapshot
+//! message is only the header. The receiver builds a second backend next to its own, and swaps them
+//! atomically once Raft has accepted the header. The log's new start is written only after the swap. A crash
+//! in between leaves a backend that is ahead of the log, which recovery handles.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,8 +19,8 @@ use crate::planted::{self, Bug};
 use crate::types::{Index, MemberId, Term};
 use crate::wal::{Append, LogEntry, LogStart};
 
-/// Joins the recovered log and the backend's position: what to start from, and what the write-ahead
-/// log must be told first.
+/// Reconciles the recovered log with the backend's applied position. Returns the log to start from, and an
+/// append that must be written first, if any.
 pub(super) fn recover_log(
     recovered: Recovered,
     applied: LogStart,
@@ -40,7 +41,7 @@ pub(super) fn recover_log(
     };
     let installed = term_at_applied != Some(applied.term);
     if installed {
-        // A snapshot was installed and the process ended before the log heard of it.
+        // A snapshot was installed, and the process stopped before the log recorded it.
         entries.clear();
         damaged.clear();
         log_start = applied;
@@ -59,7 +60,8 @@ pub(super) fn recover_log(
             hard_state.commit
         )));
     }
-    // The backend has what these did: the log begins after them. Their bytes go with their segment.
+    // The backend already contains the effect of these damaged entries, so start the log after them. Their
+    // bytes are removed with their segment.
     let covered = damaged.partition_point(|damaged| damaged.id.index <= applied.index);
     if let Some(damaged) = damaged.drain(..covered).next_back() {
         log_start = LogStart { index: damaged.id.index, term: damaged.id.term };
@@ -76,8 +78,9 @@ pub(super) fn recover_log(
     Ok((Recovered { log_start, hard_state, entries, damaged }, first))
 }
 
-/// How many entries at the start of a log came from etcd and are applied. They must not be sent to other members:
-/// the takeover of commit `878263f` copied entries that a snapshot had superseded, and restored data is in no entry.
+/// Returns the number of applied entries at the start of a log that came from etcd. They must not be sent to
+/// other members: a takeover by release 0.1.1 copied entries that a snapshot had superseded, and restored
+/// data is not in any entry.
 fn applied_from_etcd(entries: &[LogEntry], applied: Index) -> usize {
     let is_translated =
         |entry: &LogEntry| Command::decode(&entry.data).is_ok_and(|command| command.id == CommandId::ETCD);
@@ -88,22 +91,22 @@ fn applied_from_etcd(entries: &[LogEntry], applied: Index) -> usize {
     if entries[..count].iter().all(|entry| entry.data.is_empty()) { 0 } else { count }
 }
 
-/// Transfers in both directions.
+/// The snapshot transfers in both directions.
 #[derive(Debug, Default)]
 pub(super) struct Snapshots {
     next_view: u64,
     pub(super) views: BTreeMap<u64, StoreView>,
-    /// Set while the driver swaps backends: nothing is appended or applied meanwhile.
+    /// Set while the driver swaps backends. Nothing is appended or applied meanwhile.
     pub(super) installing: Option<Installing>,
-    /// Raft hears of the applied index when its work of this number is durable.
+    /// The ready number that must be durable before Raft is given the new applied index.
     persisting: Option<u64>,
-    /// Members that are being sent the state for their repair.
+    /// The members that are receiving this member's state for a repair.
     repairing: BTreeSet<MemberId>,
 }
 
 impl Snapshots {
-    /// A snapshot has been accepted, and Raft has not heard that it is durable: Raft must not
-    /// campaign until then.
+    /// Returns whether a snapshot was accepted but not yet reported to Raft as durable. Raft must not
+    /// campaign meanwhile.
     pub(super) fn replacing(&self) -> bool {
         self.installing.is_some() || self.persisting.is_some()
     }
@@ -112,7 +115,7 @@ impl Snapshots {
 #[derive(Debug)]
 pub(super) struct Installing {
     index: u64,
-    /// What Raft waits for, if it was Raft that accepted the snapshot and not a repair.
+    /// Raft's pending work, unless the snapshot is for a repair.
     ready: Option<Accepted>,
 }
 
@@ -124,7 +127,7 @@ struct Accepted {
 }
 
 impl Node {
-    /// Pins the current state for a driver to read at leisure.
+    /// Pins a view of the current state for the driver to read, and returns its id.
     pub(super) fn pin_view(&mut self) -> u64 {
         self.snapshots.next_view += 1;
         let view = self.snapshots.next_view;
@@ -132,8 +135,8 @@ impl Node {
         view
     }
 
-    /// Raft wants a snapshot sent. What is sent is the state of this moment, which covers what Raft
-    /// asked for.
+    /// Sends the snapshot that Raft requested. It contains the current state, which is at least as new as
+    /// Raft's request.
     pub(super) fn send_snapshot(&mut self, mut message: RaftMessage) {
         let to = message.to;
         let LogStart { index, term } = self.state.applied();
@@ -148,7 +151,7 @@ impl Node {
         self.emit(Output::SendSnapshot { to, view, header: header.encode() });
     }
 
-    /// A member whose log is damaged wants the state in place of an entry, one transfer at a time.
+    /// Sends the state to a member that cannot repair an entry, with one transfer at a time per member.
     pub(super) fn handle_repair_state(&mut self, from: MemberId, index: Index) {
         let applied = self.state.applied();
         if applied.index < index || self.snapshots.installing.is_some() {
@@ -182,7 +185,7 @@ impl Node {
         }
     }
 
-    /// Takes a state in place of entries that the log misses, if it still misses them.
+    /// Accepts a peer's state in place of missing entries, if they are still missing.
     fn install_state(&mut self, index: Index, term: Term) -> bool {
         let wanted = self.repair.as_ref().is_some_and(|repair| repair.wants(LogStart { index, term }));
         if wanted {
@@ -192,7 +195,7 @@ impl Node {
         wanted
     }
 
-    /// Whether Raft wants the snapshot that `message` announces.
+    /// Passes a snapshot message to Raft and returns whether Raft accepts the snapshot.
     fn step_snapshot(&mut self, from: MemberId, message: RaftMessage) -> bool {
         if message.from != from || message.to != self.config.member_id || !message.is_snapshot() {
             return false;
@@ -201,8 +204,8 @@ impl Node {
         self.consensus.has_snapshot()
     }
 
-    /// Raft has accepted the snapshot: the driver swaps the backend, everything else waits. The append, which
-    /// says where the log begins, is written after that.
+    /// Has the driver swap the backend after Raft accepted a snapshot, while all other work waits. The append
+    /// with the log's new start is written afterwards.
     pub(super) fn install_snapshot(&mut self, number: u64, append: Append, held: Vec<RaftMessage>) {
         let Some(start) = append.log_start else { return };
         self.apply_queue.clear();
@@ -251,7 +254,7 @@ impl Node {
         Ok(())
     }
 
-    /// Appends up to this Ready are durable.
+    /// Handles the appends up to this ready number becoming durable.
     pub(super) fn snapshots_persisted(&mut self, number: u64) {
         if self.snapshots.persisting.take_if(|waiting| *waiting <= number).is_some() {
             self.consensus.applied(self.state.applied());

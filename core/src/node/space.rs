@@ -1,13 +1,13 @@
-//! Disks that are full, and changes that wait for a slow one.
+//! Full disks, and backpressure when flushes are slow.
 //!
-//! What is applied and not flushed is in memory. Past a bound this member stops applying, whatever holds the
-//! flushes up: a full disk, a defragmentation, a disk that is slower than the clients. It goes on voting and
-//! acknowledging entries, whose bytes the log has, until those that wait are too many as well; then it is
-//! silent, and to the others as good as gone. A flush that succeeds ends both.
+//! Applied but unflushed changes are held in memory. Above a limit, this member stops applying entries,
+//! whether the cause is a full disk, a defragmentation or a disk that is slower than the clients. It keeps
+//! voting and acknowledging entries, which the log stores, until the apply queue is full too. It then stops
+//! processing Raft's work and appears dead to its peers. A successful flush ends both states.
 //!
-//! A full disk is that member's own trouble as long as a quorum has space: a leader gives its place away, and
-//! a follower tells the leader. Only when no quorum is left with space does the leader raise NOSPACE, which
-//! refuses writes everywhere until an operator disarms it.
+//! A full disk affects only that member as long as a quorum has space: a leader transfers its leadership, and
+//! a follower reports to the leader. Only when no quorum has space does the leader raise NOSPACE, which
+//! rejects writes on all members until an operator disarms it.
 
 use std::time::Duration;
 
@@ -15,9 +15,9 @@ use super::Node;
 use crate::planted::{self, Bug};
 use crate::types::MemberId;
 
-/// A disk counts as full for this long after the last word of it; drivers try again, and say so, each second.
+/// A disk counts as full for this long after its last report. Drivers retry and report once per second.
 const FULL_DISK_TIMEOUT: Duration = Duration::from_secs(3);
-/// What a row takes in memory beside its key and its value, about.
+/// The approximate memory overhead of a row, in addition to its key and value.
 const ROW_BYTES: usize = 200;
 
 impl Node {
@@ -25,7 +25,7 @@ impl Node {
         self.record_full_disk(self.config.member_id);
     }
 
-    /// A member's disk is full: this one's, or that of a follower which says so.
+    /// Records that this member's disk or a follower's disk is full.
     pub(super) fn record_full_disk(&mut self, member: MemberId) {
         self.full_disks.insert(member, self.now);
         if planted::on(Bug::FullDiskStopsAll) {
@@ -51,13 +51,13 @@ impl Node {
         self.full_disks.get(&member).is_some_and(|at| self.now.since(*at) < FULL_DISK_TIMEOUT)
     }
 
-    /// Whether little enough waits to be flushed.
+    /// Returns whether the unflushed changes are below the limit.
     pub(super) fn may_apply(&self) -> bool {
         let pending = self.state.store().pending();
         pending.bytes + pending.entries * ROW_BYTES < self.config.unflushed_bytes_max
     }
 
-    /// Whether so much is committed and waits that this member must not take more.
+    /// Returns whether the apply queue is full, so that this member must not accept more entries.
     pub(super) fn is_backlogged(&self) -> bool {
         self.apply_queue.bytes() >= self.config.log_bytes_max
     }

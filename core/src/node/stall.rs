@@ -7,7 +7,8 @@ use super::{Node, NodeEvent};
 use crate::planted::{self, Bug};
 use crate::types::Index;
 
-/// How long the applied index has lagged without moving. It counts ticks, so a pause of the process is no stall.
+/// How long the applied index has lagged without advancing. It counts ticks, so a pause of the process is not
+/// a stall.
 #[derive(Debug, Default)]
 pub(super) struct Stall {
     applied: Index,
@@ -18,7 +19,7 @@ impl Node {
     /// Runs once per tick.
     pub(super) fn resign_if_stalled(&mut self) {
         let (applied, committed) = (self.state.applied().index, self.consensus.committed());
-        // `space` decides who leads while disks are full.
+        // The `space` module decides who leads while disks are full.
         let can_resign = self.is_leader()
             && !self.consensus.has_one_voter()
             && !self.consensus.is_resigning()
@@ -26,8 +27,8 @@ impl Node {
             && !planted::on(Bug::StalledLeaderRevokes);
         let stalled = can_resign && applied < committed && applied == self.stall.applied;
         self.stall = Stall { applied, ticks: if stalled { self.stall.ticks + 1 } else { 0 } };
-        // A quorum has written what this member's log lacks, so the fault is local. A long command or a backlog of
-        // flushes usually delays all members, and gets more time.
+        // If a quorum has written entries that this member's log lacks, the fault is local. A large command
+        // or a flush backlog usually delays all members, and gets more time.
         let log = applied == self.consensus.last_persisted();
         let limit = if log { self.config.election_timeout() } else { self.config.request_timeout() };
         if self.config.heartbeat * self.stall.ticks >= limit {

@@ -1,4 +1,4 @@
-//! What a node tells about itself, as plain data.
+//! A node's status as plain data.
 
 use super::{AppliedOps, Node};
 use crate::api::{AlarmKind, AlarmMember, Member, StatusResponse};
@@ -21,16 +21,16 @@ pub enum Role {
     Learner,
 }
 
-/// When a node wants to be woken, and for what.
+/// The time and reason of a node's next wakeup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wakeup {
-    /// The time; it may have passed already.
+    /// The time, which may already have passed.
     pub at: Time,
-    /// The timer.
+    /// The timer that is due.
     pub reason: WakeupReason,
 }
 
-/// The timers.
+/// The node's timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub enum WakeupReason {
@@ -47,7 +47,7 @@ pub enum WakeupReason {
     V2Expiry,
 }
 
-/// A moment in the life of a node, for metrics, tools and checkers.
+/// A snapshot of a node's state, for metrics, tools and checkers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct Status {
@@ -76,7 +76,7 @@ pub struct Status {
     pub leases: usize,
     pub lease_counts: LeaseCounts,
     pub store_counts: StoreCounts,
-    /// Changes of the v2 store.
+    /// The v2 store's operation counters.
     pub v2_changes: v2::Stats,
     pub published: bool,
     pub removed: bool,
@@ -88,16 +88,16 @@ pub struct Status {
     pub alarms: Vec<AlarmMember>,
     /// The features that the cluster uses.
     pub features: Vec<Feature>,
-    /// Counts the changes of users and roles.
+    /// The auth revision.
     pub auth_revision: u64,
     pub members: Vec<Member>,
     pub removed_members: Vec<MemberId>,
-    /// Raft's appends since the start.
+    /// The number of Raft append messages since startup.
     pub appends_sent: u64,
     pub appends_received: u64,
 }
 
-/// How far a node has come: the part of its status that costs nothing to tell.
+/// The part of a node's status that is cheap to compute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
 pub struct Progress {
@@ -105,14 +105,14 @@ pub struct Progress {
     pub term: Term,
     pub committed: Index,
     pub applied: Index,
-    /// Whether no other member votes.
+    /// Whether the cluster has a single voter.
     pub alone: bool,
-    /// Whether it is giving its leadership to another member.
+    /// Whether this member is transferring its leadership.
     pub resigning: bool,
 }
 
 impl Node {
-    /// How far it has come.
+    /// Returns the role and the log positions.
     pub fn progress(&self) -> Progress {
         Progress {
             role: self.public_role(),
@@ -124,7 +124,7 @@ impl Node {
         }
     }
 
-    /// This moment.
+    /// Returns the full status.
     pub fn status(&self) -> Status {
         let watch = self.watch.stats();
         Status {
@@ -168,20 +168,20 @@ impl Node {
         }
     }
 
-    /// The quota as etcd shows it.
+    /// Returns the quota as etcd reports it, with -1 for no limit.
     fn quota(&self) -> i64 {
         self.config.quota_bytes.map_or(-1, |bytes| i64::try_from(bytes).unwrap_or(i64::MAX))
     }
 
-    /// The leader as clients see it. One that was lost is named for an election timeout, as by etcd's
-    /// members, which do not notice earlier: mostly the next one is there within milliseconds, and a client
-    /// that requires a leader would give up its watch.
+    /// Returns the leader as clients see it. A lost leader is still reported for one election timeout, as by
+    /// etcd's members, which do not notice the loss sooner. The next leader is usually elected within
+    /// milliseconds, and a client that requires a leader would otherwise abandon its watch.
     fn leader_for_clients(&self) -> MemberId {
         let lost = self.lost_leader.filter(|(_, at)| self.now.since(*at) < self.config.election_timeout());
         if self.leader == 0 { lost.map_or(0, |(leader, _)| leader) } else { self.leader }
     }
 
-    /// How many commands were applied since the start.
+    /// Returns the number of commands applied since startup.
     pub fn applied_ops(&self) -> &AppliedOps {
         &self.applied_ops
     }

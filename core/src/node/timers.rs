@@ -1,7 +1,7 @@
-//! Everything that happens because time passes, and the upkeep of storage.
+//! Timer-driven work and storage maintenance.
 //!
-//! Owns the ticks, and asks each part for its own deadline. Spurious wakeups are harmless: every
-//! deadline is compared with the time that came with the input.
+//! This module owns the ticks and collects each component's next deadline. Spurious wakeups are harmless,
+//! because every deadline is compared with the time of the input.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,15 +18,15 @@ use crate::types::Index;
 
 const REVISION_COMPACTION_INTERVAL: Duration = Duration::from_secs(300);
 const HOUR: Duration = Duration::from_secs(3600);
-/// Unflushed changes are written when nothing new has come for this long.
+/// Unflushed changes are flushed after this long without a new write.
 const IDLE: Duration = Duration::from_millis(500);
-/// As much as so many flushes hold may gather in memory during a defragmentation.
+/// During a defragmentation, this many flushes' worth of changes may accumulate in memory.
 const FLUSHES_MAX: usize = 8;
 
 #[derive(Debug)]
 pub(super) struct Timers {
     next_tick: Time,
-    /// Whether this leader has taken over the leases.
+    /// Whether this leader has started the lease clocks.
     leases_promoted: bool,
     /// When the last Raft message from a leader arrived.
     pub(super) leader_contact: Option<Time>,
@@ -38,12 +38,12 @@ struct Compactor {
     mode: AutoCompaction,
     next_sample: Time,
     next_compaction: Time,
-    /// Revisions, oldest first, one a sample.
+    /// Sampled revisions, oldest first.
     samples: VecDeque<i64>,
 }
 
-/// The storage thread's work: one piece at a time, but for flushes, which a compaction lets in between
-/// its batches. What is written meanwhile would gather in memory otherwise.
+/// The state of the storage thread's work. Tasks run one at a time, except that flushes may run between the
+/// batches of a compaction, because new writes would otherwise accumulate in memory.
 #[derive(Debug, Default)]
 pub(super) struct FlushState {
     in_flight: bool,
@@ -54,10 +54,10 @@ pub(super) struct FlushState {
     /// The applied index that the flush in flight covers.
     covers: u64,
     flushed: u64,
-    /// What the flush before the last one covered. The engine has two heads, and each commit replaces the
-    /// older one: if the newer one is lost, the other has at least this.
+    /// The applied index of the second-to-last flush. The engine has two heads, and each commit replaces the
+    /// older head. If the newer head is lost, the other still covers this index.
     flushed_before: u64,
-    /// The index that is to be flushed without delay, because the process is stopping.
+    /// The index that must be flushed without delay, because the process is stopping.
     final_index: u64,
     oldest: Option<Time>,
     newest: Time,
@@ -65,8 +65,7 @@ pub(super) struct FlushState {
 }
 
 impl FlushState {
-    /// Whether a flush may start. What is written during a defragmentation waits for its end, but not without
-    /// a bound.
+    /// Returns whether a flush may start. During a defragmentation, only urgent flushes do.
     fn can_start_flush(&self, urgent: bool) -> bool {
         !self.in_flight && (urgent || !self.defragmenting)
     }
@@ -104,14 +103,14 @@ impl Timers {
         Self { next_tick: now + config.heartbeat, leases_promoted: false, leader_contact: None, compaction }
     }
 
-    /// The clocks of all leases begin anew as soon as this member leads, or at once if it does.
+    /// Restarts all lease clocks as soon as this member leads, or immediately if it already does.
     pub(super) fn restart_lease_clocks(&mut self) {
         self.leases_promoted = false;
     }
 }
 
 impl Compactor {
-    /// The revision to compact to now, if any.
+    /// Returns the revision to compact to now, if any.
     fn due(&mut self, now: Time, revision: i64) -> Option<i64> {
         match self.mode {
             AutoCompaction::Revision(keep) => {
@@ -150,13 +149,14 @@ impl Compactor {
 }
 
 impl Node {
-    /// When the node wants to be woken if nothing else happens.
+    /// Returns the time at which the node needs an [`Input::Wakeup`](super::Input::Wakeup) if no other input
+    /// arrives.
     pub fn next_wakeup(&self) -> Option<Wakeup> {
         if self.failed {
             return None;
         }
         if self.dirty {
-            // A slice of work ended without an output that would have brought the driver back.
+            // A slice ended with work left, and no output will cause the driver to call again.
             return Some(Wakeup { at: self.now, reason: WakeupReason::Watch });
         }
         let may_flush = self.flush.can_start_flush(false)
@@ -197,9 +197,10 @@ impl Node {
         self.compact_automatically();
     }
 
-    /// Ticks once, however late. After a pause of this process, a virtual machine or the whole host, the messages that
-    /// others sent meanwhile still wait: the time that was missed says nothing about whether they are silent. With
-    /// ticks for it, a leader would give up and followers would elect another as soon as they go on.
+    /// Ticks at most once, however late the wakeup is. After a pause of the process, the virtual machine or
+    /// the host, the peers' messages are still queued, so the missed time does not show that the peers are
+    /// silent. Catching up on ticks would make a leader step down, and followers campaign, as soon as they
+    /// resume.
     fn tick(&mut self) {
         let due = self.timers.next_tick <= self.now;
         if due {
@@ -207,8 +208,8 @@ impl Node {
             if self.timers.next_tick <= self.now {
                 self.timers.next_tick = self.now + self.config.heartbeat;
             }
-            // A campaign looks through the committed entries that are not applied: while a snapshot
-            // takes their place, the crate would ask for entries that no longer exist.
+            // A campaign scans the committed but unapplied entries. While a snapshot replaces them, the crate
+            // would request entries that no longer exist.
             if !self.snapshots.replacing() && self.repair.is_none() && !self.consensus.waits_for_disk() {
                 self.consensus.tick();
             }
@@ -228,7 +229,7 @@ impl Node {
             return;
         }
         if !self.timers.leases_promoted && self.is_leader() {
-            // Only once everything that earlier leaders decided is applied.
+            // Wait until all entries of earlier leaders are applied.
             if !self.consensus.has_applied_in_term() {
                 return;
             }
@@ -237,10 +238,9 @@ impl Node {
             let after_outage = self.timers.leader_contact.is_none_or(|at| self.now.since(at) >= timeout);
             self.state.promote_leases(self.now, after_outage);
         }
-        // What expired is the lease of this id that is applied here. When a revocation of it is in the
-        // log already, a new lease of the same id may be too, and would be revoked in its place. What
-        // follows in the log begins with this proposal, so what is not in the log now cannot come
-        // before it.
+        // The expired lease is the applied lease with this id. If the log already has a revocation of it, the
+        // log may also have a new grant of the same id, which this proposal would revoke by mistake. This
+        // proposal is appended next, so no entry that is not yet in the log can precede it.
         for id in self.state.expired_leases(self.expiry_time()) {
             if self.routing.is_being_revoked(id, self.state.applied().index) {
                 continue;
@@ -266,12 +266,12 @@ impl Node {
         }
     }
 
-    /// What follows from newly applied entries.
+    /// Runs the work that depends on newly applied entries.
     pub(super) fn after_apply(&mut self) {
         if self.failed {
             return;
         }
-        // A lease is renewed by a read: the lessor must have taken over before the first one runs.
+        // Renewals run as reads, so the lessor must be primary before the first read runs.
         self.drive_leases();
         self.run_confirmed_reads();
         self.release_expiry();
@@ -289,8 +289,8 @@ impl Node {
         }
     }
 
-    /// The last entry that no member lacks, as far as this one knows. A follower's entries are for the
-    /// case that it leads next: others then lack as much as it keeps of what it thinks they have.
+    /// Returns the last index that no member is known to lack. A follower keeps entries only in case it
+    /// becomes the leader, and assumes that its peers have everything that it has applied.
     fn replicated_index(&self) -> Index {
         if !self.is_leader() {
             return self.state.applied().index;
@@ -329,7 +329,7 @@ impl Node {
         self.dirty = true;
     }
 
-    /// Whether the flush of [`Node::begin_final_flush`] is not durable yet.
+    /// Returns whether the flush started by [`Node::begin_final_flush`] is not durable yet.
     pub fn is_final_flush_pending(&self) -> bool {
         self.flush.flushed < self.flush.final_index
     }
@@ -340,7 +340,7 @@ impl Node {
             return;
         }
         let pending = self.state.store().pending();
-        // A view that was pinned wrote its position, which alone is worth no flush.
+        // Pinning a view writes the applied position, which alone does not justify a flush.
         if pending.entries == 0 || self.state.applied().index <= self.flush.flushed {
             self.flush.oldest = None;
             self.flush.entries_seen = 0;
@@ -402,7 +402,7 @@ impl Node {
     pub(super) fn handle_flushed(&mut self, size: Size) {
         self.size = size;
         if self.snapshots.installing.is_some() {
-            // The backend may be another already; the store that goes with it is about to be opened.
+            // The backend may already have been replaced, and the store is about to be reopened.
             return;
         }
         self.flush.in_flight = false;
@@ -435,7 +435,7 @@ impl Node {
         self.finish_compaction_requests();
     }
 
-    /// Answers who waits for a physical compaction that is over.
+    /// Replies to the requests whose physical compaction has finished.
     pub(super) fn finish_compaction_requests(&mut self) {
         let to = self.state.store().compacted_revision();
         for id in self.requests.waiting(|wait| matches!(wait, Wait::Compaction(at) if *at <= to)) {

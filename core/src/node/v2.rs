@@ -1,10 +1,10 @@
-//! The v2 store on its way through the member: reads, long polls, and the expiry of keys.
+//! The node's handling of the v2 API: reads, long polls and key expiry.
 //!
-//! The leader proposes to remove what has expired. It goes by the clock that its driver tells it
-//! ([`Node::set_wall_clock`]); all members remove what the command's time says.
+//! The leader proposes the removal of expired keys, based on the wall clock that its driver supplies
+//! ([`Node::set_wall_clock`]). All members remove keys according to the time in the command.
 //!
-//! **Invariant:** a long poll is answered by the first event at or after its index, whether that came before it
-//! or after it, or is told to ask again.
+//! **Invariant:** a long poll returns the first matching event at or after its index, whether the event
+//! happened before or after the poll arrived. Otherwise it times out and is repeated.
 
 use std::time::Duration;
 
@@ -19,22 +19,23 @@ use crate::time::Time;
 use crate::types::Index;
 use crate::v2::{self, Action, Command, Event, Found, UnixNanos, Waiters, Watch};
 
-/// How long a poll waits until it has to ask again: so long one is kept whose client has gone.
+/// The time after which a long poll must be repeated. This limits how long the poll of a disconnected client
+/// is kept.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Nodes that expire within this time are removed together.
 const EXPIRY_BATCH: Duration = Duration::from_millis(100);
-/// When an expiry is proposed again that was not applied.
+/// The delay before an expiry that was not applied is proposed again.
 const EXPIRY_RETRY: Duration = Duration::from_secs(3);
-/// Nodes that one command removes.
+/// The maximum number of nodes that one command removes.
 const EXPIRED_MAX: u32 = 1000;
 
-/// Those who wait for the store, and its clock.
+/// The pending long polls and the wall clock.
 #[derive(Debug, Default)]
 pub(super) struct V2 {
     waiters: Waiters,
-    /// The time of day at a moment.
+    /// A monotonic time and the corresponding wall-clock time.
     clock: Option<(Time, UnixNanos)>,
-    /// No expiry is proposed before.
+    /// The earliest time for the next expiry proposal.
     not_before: Time,
 }
 
@@ -50,18 +51,18 @@ fn nanos(duration: Duration) -> i64 {
 }
 
 impl Node {
-    /// The driver's clock shows this time of day. The driver tells it at wakeups, so that the node follows when
-    /// the clock is set.
+    /// Sets the wall-clock time. The driver calls this at wakeups, so that the node follows clock
+    /// adjustments.
     pub fn set_wall_clock(&mut self, now: Time, unix: UnixNanos) {
         self.v2.clock = Some((now, unix));
     }
 
-    /// The time of day of this moment, if it is known.
+    /// Returns the current wall-clock time, if it is known.
     pub(super) fn unix_now(&self) -> Option<UnixNanos> {
         self.v2.unix(self.now)
     }
 
-    /// After a snapshot the store is another one: whoever waits must look again.
+    /// Searches the history again for every long poll, after a snapshot has replaced the store.
     pub(super) fn recheck_v2_waiters(&mut self) -> Result<(), Fatal> {
         for (id, watch) in self.v2.waiters.take_all() {
             match self.find_v2(&watch)? {
@@ -72,7 +73,7 @@ impl Node {
         Ok(())
     }
 
-    /// A request for the v2 store, whose `pending` is ready to wait for its command.
+    /// Handles a v2 request. `pending` is initialized to wait for a command.
     pub(super) fn handle_v2(&mut self, id: u64, pending: Pending, request: &V2Request) {
         match request {
             V2Request::Change(_) => self.write(id, pending),
@@ -123,7 +124,7 @@ impl Node {
         }
     }
 
-    /// A poll has waited long enough.
+    /// Ends a long poll that has timed out.
     pub(super) fn end_v2_wait(&mut self, id: u64) {
         self.v2.waiters.remove(id);
         self.respond_v2(id, V2Result::Nothing);
@@ -144,7 +145,7 @@ impl Node {
         self.finish(id, Ok(body));
     }
 
-    /// Reads a key at once; `None` for a directory, whose listing may take another thread.
+    /// Reads a key inline. Returns `None` for a directory, whose listing runs on another thread.
     pub(super) fn try_get_v2(&self, request: &V2Request) -> Result<Option<ResponseBody>, Fatal> {
         let V2Request::Get { path, now, .. } = request else {
             unreachable!("{request:?} does not read keys")
@@ -158,7 +159,8 @@ impl Node {
         }))
     }
 
-    /// After a change: answers the polls that its events concern, and completes the answer to who asked for it.
+    /// Completes the long polls that match an applied change's events, and fills in the commit index of the
+    /// change's response.
     pub(super) fn handle_v2_applied(&mut self, events: &[Event], response: &mut V2Response) {
         let last = match &response.result {
             V2Result::Event(event) => Some(&**event),
@@ -176,12 +178,13 @@ impl Node {
         response.raft_index = self.consensus.committed();
     }
 
-    /// When the leader is to propose the next expiry.
+    /// Returns the time at which the leader should propose the next expiry.
     pub(super) fn next_v2_expiry(&self) -> Option<Time> {
         let may = self.is_leader() && !self.state.is_migrating();
         let at = self.state.v2().next_expiry().filter(|_| may)?;
         let (then, unix) = self.v2.clock?;
-        // Counted from the time of day: each wakeup sets the clock anew, and must not put the expiry off.
+        // Compute this from the wall clock, so that resetting the clock at each wakeup does not postpone the
+        // expiry.
         let left = at.saturating_add(nanos(EXPIRY_BATCH)).saturating_sub(unix);
         let left = Duration::from_nanos(u64::try_from(left).unwrap_or(0));
         Some((then + left).max(self.v2.not_before))

@@ -1,7 +1,8 @@
-//! Changes that another cluster has made, taken over at their own revisions.
+//! Writes changes copied from another cluster at their original revisions.
 //!
-//! They may be the rest of a compacted history: then the change before one is missing, and what cannot be known is
-//! written as an import does it (`mvcc/import.rs`). The revision moves only when all changes of it are there.
+//! The changes may be what remains of a compacted history, so a change's predecessor can be missing. Unknown
+//! fields are then filled in as in an import (`mvcc/import.rs`). The store's revision advances only when all
+//! changes of that revision have arrived.
 
 use std::ops::Bound;
 
@@ -15,7 +16,7 @@ use crate::mvcc::record::Meta;
 use crate::types::Revision;
 
 impl Store {
-    /// Writes changes, each later than all that are there.
+    /// Writes changes, which must be newer than all existing changes.
     ///
     /// # Errors
     /// The backend failed or a row is corrupt.
@@ -26,7 +27,8 @@ impl Store {
             let live = row.filter(|row| !row.meta.tombstone);
             let prev = row.map(|row| row.latest);
             let (meta, value): (_, &[u8]) = if change.deleted {
-                // What it deleted may be compacted away; then any earlier revision stands for it.
+                // The tombstone's predecessor may have been compacted. Any earlier revision can stand in for
+                // it.
                 let prev = prev.or(Some(Revision::new(1, 0)));
                 (Meta { tombstone: true, prev, ..Meta::default() }, &[])
             } else {
@@ -50,12 +52,12 @@ impl Store {
         Ok(())
     }
 
-    /// All changes up to a revision are there. It never goes back.
+    /// Records that all changes up to `revision` have arrived. The revision never decreases.
     pub fn advance_to(&mut self, revision: i64) {
         self.revision = self.revision.max(revision);
     }
 
-    /// Removes up to `rows_max` rows of keys and their history, whatever their revisions.
+    /// Removes up to `rows_max` rows of keys and history, regardless of their revisions.
     ///
     /// # Errors
     /// The backend failed.
@@ -74,7 +76,7 @@ impl Store {
         Ok(())
     }
 
-    /// Whether there are no keys, nor a history of any.
+    /// Returns whether the store has no keys and no history.
     ///
     /// # Errors
     /// The backend failed.

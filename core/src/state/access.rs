@@ -1,11 +1,12 @@
-//! Who may do what.
+//! Authorization of commands, requests and watchers.
 //!
-//! A write is judged when its command is applied, a read when it runs: both at a place in the log, so that a
-//! permission counts exactly until the entry that revokes it. Watchers are judged when they are made and again
-//! after each change. What concerns one member alone is judged by what that one has applied.
+//! A write is authorized when its command is applied, and a read when it runs. Both happen at a position in
+//! the log, so a permission is valid exactly until the entry that revokes it. Watchers are authorized when
+//! they are created and again after each auth change. Requests that concern only one member are authorized
+//! against that member's applied state.
 //!
-//! Invariant: [`Replicated::permits_op`] and [`Replicated::permits_request`] name every command and every request;
-//! a new one does not compile before somebody has decided about it.
+//! Invariant: [`Replicated::permits_op`] and [`Replicated::permits_request`] match every command and request
+//! explicitly, so a new variant does not compile until it has a rule.
 
 use bytes::Bytes;
 
@@ -20,24 +21,24 @@ use crate::types::KeyRange;
 
 type Verdict = Result<(), Error>;
 
-/// What changed for those who tell users apart before their requests reach the member.
+/// An auth change that the server needs for authenticating requests before they reach the node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthUpdate {
-    /// Whether authentication is on, and the revision of users and roles.
+    /// The current auth status.
     State {
-        /// Whether requests need permissions.
+        /// Whether authentication is enabled.
         enabled: bool,
-        /// Counts the changes.
+        /// The auth revision.
         revision: u64,
     },
-    /// A simple token is valid from now on.
+    /// A simple token was issued.
     Token {
-        /// Whose it is.
+        /// The token's user.
         user: String,
         /// The token.
         token: Secret,
     },
-    /// The tokens of a user are no longer valid.
+    /// A user's tokens are no longer valid.
     Revoked {
         /// The user.
         user: String,
@@ -45,15 +46,15 @@ pub enum AuthUpdate {
 }
 
 impl Replicated {
-    /// The present state of authentication, for those who tell users apart.
+    /// Returns the current auth status as an update for the server.
     pub fn auth_state(&self) -> AuthUpdate {
         AuthUpdate::State { enabled: self.auth.is_enabled(), revision: self.auth.revision() }
     }
 
-    /// Whether the caller may watch a range.
+    /// Checks that the caller may watch a range.
     ///
     /// # Errors
-    /// Why not.
+    /// The error for the client.
     pub fn permits_watch(&self, caller: &Caller, range: &KeyRange) -> Result<(), Error> {
         if self.is_migrating() {
             return Err(Error::Migrating);
@@ -66,7 +67,7 @@ impl Replicated {
         if self.auth.access(identity(caller))?.reads(range) { Ok(()) } else { Err(Error::PermissionDenied) }
     }
 
-    /// Whether a committed command may be applied on the caller's behalf.
+    /// Checks that the caller may have a committed command applied.
     pub(crate) fn permits_op(&self, caller: &Caller, op: &Op) -> Result<Verdict, Fatal> {
         if !self.auth.is_enabled() || *caller == Caller::Internal {
             return Ok(Ok(()));
@@ -91,9 +92,9 @@ impl Replicated {
             }
             Op::LeaseGrant { .. } => Privilege::Authenticated,
             Op::Auth(AuthOp::IssueToken { .. }) => Privilege::Member,
-            // Members propose these by themselves, and no client can ask for them.
+            // Members propose these commands themselves, and clients cannot request them.
             Op::LeaseCheckpoint(_) | Op::Publish { .. } => Privilege::Public,
-            // The version is set by a member; what a client asks for is a downgrade.
+            // Members set the cluster version themselves. From a client, this command is a downgrade.
             Op::ClusterVersion(_)
             | Op::Compact { .. }
             | Op::Alarm { .. }
@@ -101,17 +102,17 @@ impl Replicated {
             | Op::EnableFeature(_)
             | Op::Migrate(_)
             | Op::Auth(_) => Privilege::Root,
-            // The v2 store has users of its own.
+            // The v2 store has its own users.
             Op::V2(_) => Privilege::Public,
         };
         self.authorize(caller, privilege, &needs)
     }
 
-    /// Whether a request may be answered from this member's state. Those that become commands are judged when
-    /// they are applied.
+    /// Checks that a request may be served from this member's state. Requests that become commands are
+    /// authorized when they are applied.
     ///
     /// # Errors
-    /// The backend cannot be read; the process must stop. Inside, why the caller may not.
+    /// The outer error is a storage failure. The inner error goes to the client.
     pub fn permits_request(&self, caller: &Caller, request: &Request) -> Result<Result<(), Error>, Fatal> {
         if let Some(refusal) = self.refuses_request(caller, request) {
             return Ok(Err(refusal));
@@ -139,8 +140,8 @@ impl Replicated {
                 Privilege::Authenticated
             }
             Request::LeaseLeases => {
-                // To look at the keys of very many leases would hold up everybody else: those are listed for who
-                // may read everything.
+                // Checking the keys of very many leases would block the event loop, so listing that many
+                // requires read access to all keys.
                 if self.lessor.count() > self.options.leases_checked_max {
                     needs.push(Need::Read(KeyRange::From(Bytes::from_static(&[0]))));
                 } else {
@@ -174,7 +175,7 @@ impl Replicated {
         self.authorize(caller, privilege, &needs)
     }
 
-    /// Whether the caller may know this of the users and roles.
+    /// Checks that the caller may make this auth API request.
     fn permits_auth_request(&self, caller: &Caller, request: &AuthRequest) -> Verdict {
         let user = identity(caller);
         match request {

@@ -1,4 +1,4 @@
-//! Alarms, and the commands that they refuse.
+//! Alarms, and the commands that they reject.
 
 use std::collections::BTreeSet;
 
@@ -23,7 +23,7 @@ impl Alarms {
         self.0.iter().copied()
     }
 
-    /// Raises or clears an alarm; the row to store if that changes anything.
+    /// Raises or clears an alarm. Returns the row to store if anything changed.
     pub(super) fn apply(&mut self, action: AlarmAction, alarm: AlarmMember) -> Option<RowChange> {
         let value = match action {
             AlarmAction::Activate => self.0.insert(alarm).then_some(Some(Bytes::new())),
@@ -33,7 +33,7 @@ impl Alarms {
         value.map(|value| (Table::Alarms, alarm_key(alarm), value))
     }
 
-    /// Why a command is refused while an alarm is active, as by etcd's `applierV3Capped` and
+    /// Returns the error if an active alarm rejects the command, like etcd's `applierV3Capped` and
     /// `applierV3Corrupt`.
     pub(super) fn refuse(&self, op: &Op) -> Option<Error> {
         if self.0.is_empty() {
@@ -59,7 +59,7 @@ impl Alarms {
     }
 }
 
-/// The key of an active alarm's row in [`Table::Alarms`], whose value is empty.
+/// Returns the key of an active alarm's row in [`Table::Alarms`]. The row's value is empty.
 pub fn alarm_key(alarm: AlarmMember) -> Bytes {
     let mut key = alarm.member_id.to_be_bytes().to_vec();
     key.push(match alarm.alarm {
@@ -69,7 +69,7 @@ pub fn alarm_key(alarm: AlarmMember) -> Bytes {
     key.into()
 }
 
-/// The active alarms from the rows of [`Table::Alarms`].
+/// Decodes the active alarms from the rows of [`Table::Alarms`].
 ///
 /// # Errors
 /// A row is damaged.

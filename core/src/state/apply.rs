@@ -1,4 +1,4 @@
-//! From a command to what follows from it.
+//! Applies a command and describes its consequences.
 
 use super::{AuthUpdate, LargeCommand, Replicated};
 use crate::api::{
@@ -16,35 +16,35 @@ use crate::types::{ClusterId, LeaseId, MemberId};
 use crate::v2::Event;
 use crate::wal::LogStart;
 
-/// How far [`Replicated::apply`] has come with a command.
+/// The result of [`Replicated::apply`].
 #[derive(Debug)]
 pub enum Step {
-    /// It is applied.
+    /// The command is applied.
     Done(Applied),
-    /// It visits many rows: to be run on another thread. Nothing else may be applied or flushed before
-    /// [`Replicated::adopt`].
+    /// The command visits many rows and must run on another thread. Nothing else may be applied or flushed
+    /// before [`Replicated::adopt`].
     Large(Box<LargeCommand>),
 }
 
-/// What follows from a command.
+/// The consequences of an applied command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
-    /// The answer, the same on every member.
+    /// The response, which is the same on every member.
     pub result: Result<ResponseBody, Error>,
     /// The keys that changed, for watchers.
     pub changes: Changes,
-    /// Events of the v2 store. The last one is in `result` instead.
+    /// The v2 store's events, except for the last event, which is in `result`.
     pub events: Vec<Event>,
-    /// What else members may have to act on, in order.
+    /// Other changes that a member may have to act on, in order.
     pub effects: Vec<Effect>,
 }
 
 /// The changes of one command, all at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Changes {
-    /// All of them, perhaps none.
+    /// All changes, possibly none.
     Listed(Vec<Change>),
-    /// So many that they are to be read from the history.
+    /// The changes are too many to list, and must be read from the history.
     InHistory,
 }
 
@@ -54,33 +54,33 @@ impl Default for Changes {
     }
 }
 
-/// A change that concerns more than those who read the state.
+/// A state change that a member must act on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// The cluster uses a feature for the first time.
     FeatureEnabled(Feature),
-    /// Revisions before this one can no longer be asked for; their rows are to be removed.
+    /// Revisions before `revision` can no longer be read, and their rows should be removed.
     Compacted {
-        /// The compact revision before.
+        /// The previous compact revision.
         previous: i64,
-        /// The revision.
+        /// The new compact revision.
         revision: i64,
     },
-    /// The end of a lease was decided, whether or not it still existed.
+    /// A lease revocation was applied, whether or not the lease still existed.
     LeaseRevoked {
         /// The lease.
         id: LeaseId,
     },
     /// An alarm was raised or cleared.
     Alarm {
-        /// Which, and for which member.
+        /// The alarm and its member.
         alarm: AlarmMember,
-        /// Whether it is active now.
+        /// Whether the alarm is active now.
         active: bool,
     },
-    /// The membership changed. If that concerns Raft, [`Replicated::set_voters`] is to follow.
+    /// The membership changed. If the change affects Raft, the caller must call [`Replicated::set_voters`].
     Membership(MemberChange),
-    /// A member has said what it is called and where its clients find it.
+    /// A member published its name and client URLs.
     Published {
         /// The member.
         member: MemberId,
@@ -89,38 +89,38 @@ pub enum Effect {
         /// Its client URLs.
         client_urls: Vec<String>,
     },
-    /// The cluster has its first version.
+    /// The cluster version was set for the first time.
     ClusterVersionSet {
         /// The version.
         version: String,
     },
-    /// A downgrade is in progress.
+    /// A downgrade was enabled.
     DowngradeEnabled {
-        /// The version.
+        /// The target version.
         target: String,
     },
     /// Users, tokens or permissions changed.
     Auth(AuthUpdate),
-    /// The cluster is the target of a migration: it serves no clients.
+    /// The cluster became a migration target and stops serving clients.
     MigrationStarted {
-        /// The source.
+        /// The source's cluster id.
         source: ClusterId,
     },
-    /// The cluster has everything that the source had, and serves clients.
+    /// The cluster has all of the source's data and serves clients.
     MigrationEnded {
-        /// The revision of both.
+        /// The revision that both clusters are at.
         revision: i64,
     },
 }
 
 impl Replicated {
-    /// Applies the command of the next log entry. `now` matters to the clocks of leases only.
+    /// Applies the command of the next log entry. Only lease clocks use `now`.
     ///
     /// # Errors
     /// The backend cannot be read, or this version does not support the command. The process must stop.
     ///
     /// # Panics
-    /// The entry is not the next one.
+    /// The entry does not follow the last applied entry.
     pub fn apply(&mut self, at: LogStart, command: Command, now: Time) -> Result<Step, Fatal> {
         assert_eq!(at.index, self.applied.index + 1, "entries are applied in order");
         let mut effects = Vec::new();
@@ -153,10 +153,10 @@ impl Replicated {
         Ok(Step::Done(Applied { result, changes: Changes::Listed(changes), events, effects }))
     }
 
-    /// Passes an entry that has no command.
+    /// Advances past an entry without a command.
     ///
     /// # Panics
-    /// The entry is not the next one.
+    /// The entry does not follow the last applied entry.
     pub fn apply_empty(&mut self, at: LogStart) {
         assert_eq!(at.index, self.applied.index + 1, "entries are applied in order");
         self.applied = at;
@@ -214,7 +214,7 @@ impl Replicated {
                 Ok(ResponseBody::Members { members: Vec::new() })
             }
             Op::ClusterVersion(version) => self.apply_cluster_version(version, effects),
-            // That was done before.
+            // `apply` has already enabled the feature.
             Op::EnableFeature(_) => Ok(ResponseBody::Done),
             Op::Auth(op) => self.apply_auth(&op, effects),
             Op::V2(op) => Ok(self.apply_v2(&op, events)?),
@@ -284,7 +284,7 @@ impl Replicated {
             }
             Err(error) => V2Result::Error(error),
         };
-        // How far the log is committed is known to the member that answers.
+        // The responding member fills in its commit index.
         Ok(ResponseBody::V2(V2Response { result, index: self.v2.index(), raft_index: 0 }))
     }
 }

@@ -1,8 +1,8 @@
-//! Commands that visit so many rows that they are no work for an event loop. Another thread applies them to a
-//! branch of the store, which becomes visible at once.
+//! Commands that visit too many rows for the event loop. Another thread applies such a command to a branch of
+//! the store, which then becomes visible atomically.
 //!
-//! Until it is adopted no other command is applied and nothing is flushed, and every reader sees the state as it
-//! was before: so the command stays atomic for reads, flushes and snapshots.
+//! Until the branch is adopted, no other command is applied, nothing is flushed, and all readers see the
+//! previous state. The command is therefore atomic for reads, flushes and snapshots.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +16,7 @@ use crate::planted::{self, Bug};
 use crate::types::LeaseId;
 use crate::wal::LogStart;
 
-/// A command with all that it needs, for any thread.
+/// A self-contained command that any thread can apply.
 #[derive(Debug)]
 pub struct LargeCommand {
     at: LogStart,
@@ -26,7 +26,7 @@ pub struct LargeCommand {
     effects: Vec<Effect>,
 }
 
-/// A command that was applied to a branch, to be handed to [`Replicated::adopt`].
+/// A command that was applied to a branch. Pass it to [`Replicated::adopt`].
 #[derive(Debug)]
 pub struct LargeCommandDone {
     at: LogStart,
@@ -41,7 +41,7 @@ impl LargeCommand {
     /// Applies the command to its branch.
     ///
     /// # Errors
-    /// The backend cannot be read; the process must stop.
+    /// The backend could not be read; the process must stop.
     pub fn run(self) -> Result<LargeCommandDone, Fatal> {
         let Self { at, op, mut store, leases, effects } = self;
         let mut revoked = None;
@@ -60,7 +60,7 @@ impl LargeCommand {
 }
 
 impl Replicated {
-    /// Whether a command visits more rows than it may at once.
+    /// Returns whether a command visits more than `apply_rows_max` rows.
     pub(super) fn is_large(&self, op: &Op) -> Result<bool, Fatal> {
         let rows_max = self.options.apply_rows_max;
         match op {
@@ -86,10 +86,10 @@ impl Replicated {
         LargeCommand { at, op, store: self.store.branch(), leases, effects }
     }
 
-    /// A command that another thread has applied becomes visible, and counts as applied.
+    /// Makes the result of a large command visible and advances the applied index.
     ///
     /// # Panics
-    /// Another command was applied since.
+    /// Another command was applied in the meantime.
     pub fn adopt(&mut self, done: LargeCommandDone) -> Applied {
         let LargeCommandDone { at, store, revoked, result, changed, mut effects } = done;
         assert_eq!(at.index, self.applied.index + 1, "nothing else is applied meanwhile");
@@ -106,7 +106,7 @@ impl Replicated {
     }
 }
 
-/// The leases that a transaction may attach keys to.
+/// Collects the leases that a transaction may attach keys to.
 fn leases_of(txn: &TxnRequest, leases: &mut BTreeSet<LeaseId>) {
     for op in txn.success.iter().chain(&txn.failure) {
         match op {

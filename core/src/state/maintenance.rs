@@ -1,5 +1,5 @@
-//! What happens to the state between commands: rows go to the backend, old revisions are removed there, and a
-//! leader watches over the time of leases. No answer depends on it.
+//! Work on the state between commands: flushes, physical compaction and the leader's lease clocks. None of it
+//! affects a command's result.
 
 use super::Replicated;
 use crate::backend::overlay::{Flush, RetiredRows};
@@ -11,54 +11,54 @@ use crate::types::{Index, LeaseId};
 use crate::wal::LogStart;
 
 impl Replicated {
-    /// The state of this moment with its position, for a snapshot.
+    /// Returns a view of the current state that includes its applied position, for a snapshot.
     pub fn pin(&mut self) -> StoreView {
         self.write_position(self.applied);
         self.store.view()
     }
 
-    /// What was written since the last flush, for the backend, with the position that it stands for:
-    /// [`Replicated::applied`], unless a test wants to see a wrong one found. `None` while a flush is under way.
+    /// Freezes the writes since the last flush for the backend, together with `position`. That is
+    /// [`Replicated::applied`] unless a bug is injected. Returns `None` while a flush is in progress.
     pub fn take_flush(&mut self, position: LogStart) -> Option<Flush> {
         self.write_position(position);
         self.store.take_flush()
     }
 
-    /// The last flush is durable. Returns its rows if they take long to free.
+    /// Records that the last flush is durable. Returns its rows if they are expensive to free.
     ///
     /// # Errors
-    /// The backend has no readable view.
+    /// The backend could not open a view.
     pub fn flushed(&mut self) -> Result<Option<RetiredRows>, Fatal> {
         self.store.flushed()
     }
 
-    /// A physical compaction runs.
+    /// Records that a physical compaction is running.
     pub fn compaction_started(&mut self) {
         self.store.compaction_started();
     }
 
-    /// The physical compaction up to `to` is durable.
+    /// Records that the physical compaction up to `to` is durable.
     ///
     /// # Errors
-    /// The backend has no readable view.
+    /// The backend could not open a view.
     pub fn compacted(&mut self, to: i64) -> Result<(), Fatal> {
         self.store.compacted(to)
     }
 
-    /// The backend was rewritten: reads go to its last commit from now on.
+    /// Switches reads to the backend's last commit, after the backend was rewritten.
     ///
     /// # Errors
-    /// The backend has no readable view.
+    /// The backend could not open a view.
     pub fn refresh(&mut self) -> Result<(), Fatal> {
         self.store.refresh()
     }
 
-    /// This member leads: it watches over the time of all leases.
+    /// Starts all lease clocks, because this member became the leader.
     pub fn promote_leases(&mut self, now: Time, after_outage: bool) {
         self.lessor.promote(now, after_outage);
     }
 
-    /// This member leads no more.
+    /// Stops all lease clocks, because this member lost its leadership.
     pub fn demote_leases(&mut self) {
         self.lessor.demote();
     }
@@ -74,14 +74,15 @@ impl Replicated {
         self.lessor.extend(id, requested, now)
     }
 
-    /// The leases that have expired, for a leader to propose their end.
+    /// Returns the expired leases whose revocation the leader should propose.
     pub fn expired_leases(&mut self, now: Time) -> Vec<LeaseId> {
         let mut due = self.lessor.due(now);
         due.retain(|id| !self.extend_if_held(*id, now));
         due
     }
 
-    /// The remaining seconds of leases, for a leader to propose a checkpoint as the log entry `index`.
+    /// Returns the leases, with their remaining seconds, that the leader should checkpoint in log entry
+    /// `index`.
     pub fn lease_checkpoints(&mut self, now: Time, index: Index) -> Vec<(LeaseId, i64)> {
         let mut due = self.lessor.checkpoints_due(now, index);
         due.retain(|(id, _)| !self.switch.held.contains(id));

@@ -1,10 +1,10 @@
-//! The cluster as the target of a live migration: it takes over what a source has, and serves no clients before the
-//! end.
+//! The target's side of a live migration. The cluster receives the source's data and serves no clients until
+//! the migration ends.
 //!
-//! Its row says how far it has come, so a restart, a new leader and a snapshot go on from there. Leases wait without a
-//! clock until the target opens.
+//! The progress is stored in a row, so the migration continues after a restart, a leader change or a
+//! snapshot. Lease clocks do not run until the target opens.
 //!
-//! Invariant: while a migration is under way, only its own commands change what belongs to clients.
+//! Invariant: during a migration, only migration commands change client data.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -30,7 +30,7 @@ use crate::v2::V2Store;
 const META_MIGRATION: &[u8] = b"migration";
 const FORMAT: u8 = 1;
 
-/// How far the migration has come; it stays when that is over, so that the last command can be repeated.
+/// The migration's progress. It is kept after the end, so that the last command can be retried.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Migration {
     source: ClusterId,
@@ -52,15 +52,15 @@ impl Migration {
 }
 
 impl Replicated {
-    /// Whether the cluster is being filled and must not serve clients.
+    /// Returns whether the cluster is being filled and must not serve clients.
     pub fn is_migrating(&self) -> bool {
         self.migration.is_some_and(|migration| !migration.open)
     }
 
-    /// How far the cluster is as a target.
+    /// Returns the cluster's progress as a migration target.
     ///
     /// # Errors
-    /// The backend cannot be read.
+    /// The backend could not be read.
     pub fn migration_status(&self) -> Result<MigrationStatus, Fatal> {
         let is_empty = self.store.is_empty()?;
         Ok(self.migration.map_or(MigrationStatus { is_empty, ..Default::default() }, |migration| {
@@ -70,14 +70,15 @@ impl Replicated {
         }))
     }
 
-    /// Why a client's request is refused while a migration is under way. Members ask on behalf of nobody, for their
-    /// health for instance.
+    /// Returns the error if a migration in progress rejects a client's request. Internal requests, such as
+    /// health checks, are allowed.
     pub fn refuses_request(&self, caller: &Caller, request: &Request) -> Option<Error> {
         let refused = self.is_migrating() && *caller != Caller::Internal && is_for_data(request);
         refused.then_some(Error::Migrating)
     }
 
-    /// The same for a command that was proposed before the migration began.
+    /// Returns the error if a migration in progress rejects a command, which was proposed before the
+    /// migration started.
     pub(super) fn refuses_op(&self, op: &Op) -> Option<Error> {
         let for_data = match op {
             Op::Put(_)
@@ -99,11 +100,11 @@ impl Replicated {
         (for_data && self.is_migrating()).then_some(Error::Migrating)
     }
 
-    /// Why a step cannot be taken, as far as that is known before it is proposed: a refused command would put the
-    /// feature into use.
+    /// Returns the error for a migration step that is known to fail before it is proposed. Even a rejected
+    /// command would enable the feature.
     ///
     /// # Errors
-    /// The backend cannot be read.
+    /// The backend could not be read.
     pub fn refuses_migration(&self, op: &MigrationOp) -> Result<Option<Error>, Fatal> {
         let MigrationOp::Begin { source } = op else {
             return Ok(self.migration.is_none().then_some(Error::NoMigration));
@@ -249,7 +250,7 @@ impl Replicated {
             self.clear_v2()?;
         }
         for V2Op { command, now } in ops {
-            // A key whose time is over since it was read has no place here, and that is no error.
+            // A key may have expired since it was read. Skipping it is not an error.
             let _ = self.v2.apply(&mut self.store, command, *now)?;
         }
         Ok(Ok(()))
@@ -280,7 +281,8 @@ impl Replicated {
         Ok(Ok(()))
     }
 
-    /// Nothing that proved a user of this cluster proves the source's user of the same name.
+    /// Replaces the users and roles. Credentials verified for a user of this cluster are not valid for the
+    /// source's user of the same name.
     fn replace_auth(&mut self, auth: SourceAuth, effects: &mut Vec<Effect>) {
         let SourceAuth { enabled, revision, mut users, roles } = auth;
         let revision = revision.max(self.auth.revision() + 1);
@@ -296,7 +298,7 @@ impl Replicated {
     }
 }
 
-/// Whether a request is about what belongs to clients, and not about the cluster.
+/// Returns whether a request concerns client data, as opposed to cluster administration.
 fn is_for_data(request: &Request) -> bool {
     match request {
         Request::Range(_)
@@ -310,7 +312,7 @@ fn is_for_data(request: &Request) -> bool {
         | Request::LeaseTimeToLive { .. }
         | Request::LeaseLeases
         | Request::V2(_) => true,
-        // Whoever carries the migration out may have to log in.
+        // The migration tool may have to log in.
         Request::Auth(auth) => !matches!(
             auth,
             AuthRequest::Status

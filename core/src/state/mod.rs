@@ -1,27 +1,28 @@
-//! The replicated state: everything that all members must agree on, and nothing else.
+//! The replicated state: exactly the data that all members must agree on.
 //!
-//! [`Replicated`] owns the keys, leases, members, alarms, users, the v2 store, and the place in the log that they
-//! are the state of. [`Replicated::apply`] takes the next command and returns its [`Applied`]: the answer, the
-//! changed keys, and what a member may have to do because of it. It knows no Raft, no clients and no member of
-//! its own, so a test applies commands without any of them.
+//! [`Replicated`] owns the keys, leases, members, alarms, users, the v2 store and the applied log position.
+//! [`Replicated::apply`] takes the next command and returns an [`Applied`] with the response, the changed
+//! keys and the effects that a member must act on. It is independent of Raft, clients and the local member's
+//! identity, so tests can apply commands directly.
 //!
-//! - `apply`: from a command to what follows from it;
-//! - `long`: commands that visit many rows, applied by another thread to a branch of the store;
-//! - `access`: who may do what;
-//! - `migration`, `switch`: the cluster as the target of a live migration;
-//! - `alarms`, `version`: the parts that have no module of their own elsewhere;
-//! - `position`: the rows that say how far the state has come;
-//! - `translated`: commands that were entries of etcd's log;
-//! - `upkeep`: what changes how rows are kept, or when a leader proposes to change them, but no answer.
+//! - `apply`: applies a command.
+//! - `large`: commands that visit many rows, which another thread applies to a branch of the store.
+//! - `access`: authorization.
+//! - `migration`, `switch`: the target's side of a live migration.
+//! - `alarms`, `version`: alarms, features, the cluster version and downgrades.
+//! - `position`: the applied position and Raft's configuration.
+//! - `translated`: commands translated from etcd's log.
+//! - `maintenance`: flushes, physical compaction and lease clocks, none of which affect a command's result.
 //!
-//! A part that changes returns its rows, and `Replicated::write` stores them. Only the two stores write their own,
-//! because a command reads what it has written.
+//! Each component returns its changed rows, and `Replicated::write` stores them. Only the MVCC store and the
+//! v2 store write their own rows, because a command must read its own writes.
 //!
-//! **Invariant:** the state after a command is a pure function of the command and the state before, errors
-//! included, so that every member comes to the same one (etcd #18667). The one exception is time: a lease learns
-//! when its member heard of it, but its end is a command.
+//! **Invariant:** the state after a command, and any error, is a pure function of the command and the
+//! previous state, so all members agree (etcd #18667). The only exception is time: a lease's clock starts
+//! when its member applies the grant, but its revocation is a command.
 //!
-//! **Invariant:** nothing outside of this module can change the state but by a command. All fields are private.
+//! **Invariant:** code outside this module can change the state only through commands. All fields are
+//! private.
 
 mod access;
 mod alarms;
@@ -66,25 +67,25 @@ use alarms::Alarms;
 use migration::Migration;
 use switch::SwitchState;
 
-/// What a state is told once.
+/// The static settings of a [`Replicated`] state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StateOptions {
-    /// The cluster whose state it is.
+    /// The cluster's id.
     pub cluster_id: ClusterId,
     /// The features that this version supports.
     pub features: BTreeSet<Feature>,
-    /// The least TTL of a lease, in seconds.
+    /// The minimum TTL of a lease, in seconds.
     pub lease_ttl_min: i64,
-    /// Limits of the leases' upkeep.
+    /// The limits of lease expiry and checkpointing.
     pub lessor: LessorOptions,
-    /// Rows that a command may visit at once; 4 KiB of values count as a row. One that visits more is a
-    /// [`LargeCommand`].
+    /// The number of rows that a command may visit inline, with 4 KiB of values counting as one row. A
+    /// command that visits more is a [`LargeCommand`].
     pub apply_rows_max: usize,
-    /// Leases whose keys are looked at to answer who may know of them.
+    /// The maximum number of leases whose keys are checked to authorize a lease listing.
     pub leases_checked_max: usize,
 }
 
-/// The replicated state of one member. See the module's documentation.
+/// One member's copy of the replicated state.
 #[derive(Debug)]
 pub struct Replicated {
     options: StateOptions,
@@ -95,7 +96,7 @@ pub struct Replicated {
     alarms: Alarms,
     /// The features that the cluster uses.
     features: BTreeSet<Feature>,
-    /// The version to which a downgrade is in progress.
+    /// The target version of the downgrade in progress.
     downgrade: Option<String>,
     auth: Auth,
     v2: V2Store,
@@ -106,10 +107,11 @@ pub struct Replicated {
 }
 
 impl Replicated {
-    /// The state that a backend holds. It reads few rows, however many keys there are.
+    /// Loads the state from a backend. The number of rows read does not depend on the number of keys.
     ///
     /// # Errors
-    /// The backend cannot be read, a row is damaged, or the state uses a feature that this version does not support.
+    /// The backend cannot be read, a row is damaged, or the state uses a feature that this version does not
+    /// support.
     pub fn open(backend: Arc<dyn Backend>, options: StateOptions) -> Result<Self, Fatal> {
         let store = Store::open(backend.clone())?;
         let (applied, voters) = position::load(&store)?;
@@ -136,11 +138,11 @@ impl Replicated {
         })
     }
 
-    /// The backend holds the state of another member now, which has applied everything up to `index`: goes on
-    /// from that one. Returns whether users, roles or permissions are others.
+    /// Reloads the state after a snapshot at `index` has replaced the backend. Returns whether the users,
+    /// roles or permissions changed.
     ///
     /// # Errors
-    /// As [`Replicated::open`], or the backend has another state than was said.
+    /// As [`Replicated::open`], or the backend is not at `index`.
     pub fn reopen(&mut self, index: Index) -> Result<bool, Fatal> {
         let mut next = Self::open(self.backend.clone(), self.options.clone())?;
         if next.applied.index != index {
@@ -162,62 +164,62 @@ impl Replicated {
         Ok(auth_changed)
     }
 
-    /// The last entry of the log that is applied.
+    /// Returns the position of the last applied entry.
     pub fn applied(&self) -> LogStart {
         self.applied
     }
 
-    /// Raft's configuration after that entry.
+    /// Returns Raft's configuration at the applied position.
     pub fn voters(&self) -> &Voters {
         &self.voters
     }
 
-    /// Keys and their history.
+    /// Returns the keys and their history.
     pub fn store(&self) -> &Store {
         &self.store
     }
 
-    /// The leases.
+    /// Returns the leases.
     pub fn lessor(&self) -> &Lessor {
         &self.lessor
     }
 
-    /// The membership.
+    /// Returns the membership.
     pub fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
-    /// A copy of all members, in order of id.
+    /// Returns a copy of all members, sorted by id.
     pub fn members(&self) -> Vec<Member> {
         self.cluster.members().cloned().collect()
     }
 
-    /// The active alarms.
+    /// Returns the active alarms.
     pub fn alarms(&self) -> impl Iterator<Item = AlarmMember> {
         self.alarms.iter()
     }
 
-    /// Users and roles.
+    /// Returns the users and roles.
     pub fn auth(&self) -> &Auth {
         &self.auth
     }
 
-    /// The v2 store.
+    /// Returns the v2 store.
     pub fn v2(&self) -> &V2Store {
         &self.v2
     }
 
-    /// The features that the cluster uses.
+    /// Returns the features that the cluster uses.
     pub fn features(&self) -> impl Iterator<Item = Feature> {
         self.features.iter().copied()
     }
 
-    /// Whether the cluster uses a feature.
+    /// Returns whether the cluster uses a feature.
     pub fn uses(&self, feature: Feature) -> bool {
         self.features.contains(&feature)
     }
 
-    /// Stores the rows of a part that has changed.
+    /// Stores a component's changed rows.
     fn write(&mut self, rows: impl IntoIterator<Item = RowChange>) {
         for (table, key, value) in rows {
             self.store.set(table, key, value);

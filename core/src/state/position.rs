@@ -1,5 +1,5 @@
-//! How far the state has come in the log, and Raft's configuration there. These rows are committed together with
-//! the changes that they stand for.
+//! The applied log position and Raft's configuration at that position. These rows are committed together with
+//! the changes that they describe.
 
 use std::collections::BTreeSet;
 
@@ -17,12 +17,12 @@ use crate::wal::LogStart;
 const META_APPLIED: &[u8] = b"applied";
 const META_VOTERS: &[u8] = b"voters";
 
-/// Raft's configuration: who votes, and who only listens.
+/// Raft's configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Voters {
-    /// Those who vote.
+    /// The voting members.
     pub voters: Vec<MemberId>,
-    /// Those who do not.
+    /// The learners.
     pub learners: Vec<MemberId>,
 }
 
@@ -44,7 +44,7 @@ fn decode<T: for<'a> Deserialize<'a>>(name: &[u8], bytes: &[u8]) -> Result<T, Fa
     })
 }
 
-/// The position of a state; zeroes if nothing was ever applied.
+/// Loads the applied position and the configuration. They are zero and empty if nothing was ever applied.
 pub(super) fn load(store: &Store) -> Result<(LogStart, Voters), Fatal> {
     let applied = match store.get(Table::Meta, META_APPLIED)? {
         Some(row) => decode_applied(&row)?,
@@ -68,7 +68,7 @@ fn decode_applied(row: &[u8]) -> Result<LogStart, Fatal> {
     Ok(LogStart { index, term })
 }
 
-/// The index and term that a view's rows are the state of; zeroes if nothing was ever applied.
+/// Returns a view's applied index and term, which are zero if nothing was ever applied.
 ///
 /// # Errors
 /// The backend could not be read, or the row is damaged.
@@ -82,14 +82,14 @@ pub fn applied_position(view: &StoreView) -> Result<LogStart, Fatal> {
     Ok(LogStart::default())
 }
 
-/// The first contents of the backend of a member of a new cluster: the members that the operator
-/// listed, as if one log entry had added each. Every member derives the same.
+/// Returns the initial backend contents for a member of a new cluster. They contain the configured members,
+/// as if one log entry had added each. Every member derives the same batch.
 pub fn bootstrap_batch(cluster: &Cluster) -> (Batch, LogStart) {
     let start = LogStart { index: cluster.members().len() as u64, term: 1 };
     (cluster_batch(cluster, start), start)
 }
 
-/// The rows of a backend that has applied the log up to `start`, but for the data of clients.
+/// Returns the rows of a backend that has applied the log up to `start`, excluding client data.
 pub fn cluster_batch(cluster: &Cluster, start: LogStart) -> Batch {
     let voters = Voters {
         voters: cluster.voters().map(|member| member.id).collect(),
@@ -104,14 +104,14 @@ pub fn cluster_batch(cluster: &Cluster, start: LogStart) -> Batch {
 }
 
 impl Replicated {
-    /// Raft has applied a change of the voters that the last command brought. A restart begins with this
-    /// configuration, in Raft's own order.
+    /// Stores Raft's configuration after the last command changed it. A restart uses this configuration, in
+    /// Raft's own order.
     pub fn set_voters(&mut self, voters: Voters) {
         self.write([(Table::Meta, Bytes::from_static(META_VOTERS), Some(encode(&voters)))]);
         self.voters = voters;
     }
 
-    /// Writes the position that the rows stand for, and the downgrade in progress with it.
+    /// Writes the applied position, together with the downgrade in progress.
     pub(super) fn write_position(&mut self, position: LogStart) {
         let row = encode(&AppliedRow { index: position.index, term: position.term });
         self.write([(Table::Meta, Bytes::from_static(META_APPLIED), Some(row))]);

@@ -22,13 +22,13 @@ use crate::time::Time;
 use crate::types::LeaseId;
 
 const META_ATTEMPT: &[u8] = b"migration-attempt";
-/// Followed by the id of a held lease.
+/// The key prefix of a held lease's row. The lease id follows.
 const META_HELD: &[u8] = b"migration-held/";
 const FORMAT: u8 = 1;
-/// Leases that one [`SwitchOp::ReleaseAll`] releases. Part of the log's format.
+/// The number of leases that one [`SwitchOp::ReleaseAll`] releases. This is part of the log format.
 const RELEASED_MAX: usize = 10_000;
 
-/// See the module.
+/// The latest switch attempt and the held leases.
 #[derive(Debug, Default)]
 pub(super) struct SwitchState {
     pub(super) attempt: Attempt,
@@ -52,7 +52,7 @@ impl SwitchState {
 }
 
 impl Replicated {
-    /// The number of copied leases that must not expire yet.
+    /// Returns the number of copied leases that must not expire yet.
     pub fn held_leases(&self) -> usize {
         self.switch.held.len()
     }

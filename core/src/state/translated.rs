@@ -1,13 +1,13 @@
-//! Entries of etcd's log that a takeover has translated: what etcd does with them besides their command.
+//! Commands that a takeover translated from etcd's log, and the side effects that etcd gives them.
 //!
-//! They bear [`CommandId::ETCD`], for which no client waits. Members of a cluster take over at different places in the
-//! same log. Those that import the effect of an entry and those that apply it must come to the same state, so etcd's
-//! side effects on what Cairn keeps are repeated for these entries:
+//! These commands have the id [`CommandId::ETCD`], and no client waits for them. The members of a cluster
+//! take over at different positions in the same log, so some import an entry's effect while others apply the
+//! entry. Both must reach the same state, so etcd's side effects are reproduced for these entries:
 //!
-//! - each change of the membership counts in the index of the v2 store, whose tree holds etcd's members;
-//! - each change of users and roles ends all tokens.
+//! - Each membership change advances the v2 index, because etcd stores its members in the v2 tree.
+//! - Each change to users and roles invalidates all tokens.
 //!
-//! A version of etcd says nothing about this cluster's: the first leader sets that.
+//! etcd's cluster version is ignored. The first Cairn leader sets this cluster's version.
 //!
 //! [`CommandId::ETCD`]: crate::command::CommandId::ETCD
 
@@ -23,10 +23,10 @@ use crate::time::Time;
 use crate::v2::import::MemoryRows;
 use crate::v2::{Event, V2Store};
 
-/// How many changes of etcd's v2 store a command is that is not itself one of that store.
+/// Returns the amount by which etcd advances the v2 index for a command that is not a v2 command.
 fn v2_index_increment(cluster: &Cluster, op: &Op) -> u64 {
     match op {
-        // The member goes, and its id is noted.
+        // etcd deletes the member and records its id as removed.
         Op::Member(MemberChange::Remove(_)) => 2,
         Op::Member(_) | Op::ClusterVersion(_) => 1,
         Op::Publish { member, .. } => u64::from(cluster.member(*member).is_some()),
@@ -35,13 +35,13 @@ fn v2_index_increment(cluster: &Cluster, op: &Op) -> u64 {
 }
 
 impl Replicated {
-    /// Whether every etcd release applies a command that Cairn's own rules may refuse. A takeover does not import
-    /// entries on which the releases disagree.
+    /// Returns whether every etcd release applies a command that Cairn's own rules may reject. A takeover
+    /// does not import entries on which the releases disagree.
     pub(super) fn etcd_accepts(&self, op: &Op) -> Result<bool, Fatal> {
         Ok(match op {
             // Alarms do not cover the v2 store.
             Op::V2(_) => true,
-            // The caller is checked once per attached key.
+            // etcd checks the caller once per attached key, so any caller may revoke a lease without keys.
             Op::LeaseRevoke { id } => {
                 self.alarms.refuse(op).is_none() && self.store.view().lease_keys(*id, Some(0))?.is_some()
             }
@@ -61,7 +61,7 @@ impl Replicated {
         let done = || Outcome { result: Ok(ResponseBody::Done), changes: Vec::new() };
         let outcome = match op {
             Op::ClusterVersion(_) => done(),
-            // This start of the member has yet to say what its own name and URLs are.
+            // Emit no effect: this run of the member must still publish its own name and URLs.
             Op::Publish { member, name, client_urls } => {
                 let rows = self.cluster.publish(member, &name, &client_urls);
                 self.write(rows);
@@ -80,7 +80,8 @@ impl Replicated {
     }
 }
 
-/// The cluster and the v2 store as of a place in etcd's log: in its snapshot they are older than in its database.
+/// Replays etcd's log onto the membership and the v2 store. etcd's snapshot holds both at an older position
+/// than its database.
 #[derive(Debug)]
 pub struct Replay {
     /// The members.
@@ -89,7 +90,8 @@ pub struct Replay {
 }
 
 impl Replay {
-    /// Begins at a snapshot. Etcd 3.6 and later have no keys in the v2 store, and no use for its index.
+    /// Starts from a snapshot. `v2` is `None` for etcd 3.6 and later, which have no v2 keys and do not need
+    /// the v2 index.
     ///
     /// # Errors
     /// The rows are damaged.
@@ -98,7 +100,7 @@ impl Replay {
         Ok(Self { cluster, v2 })
     }
 
-    /// Applies the next command; those for other parts of the state do nothing.
+    /// Applies the next command. Commands for other parts of the state have no effect.
     ///
     /// # Errors
     /// The rows are damaged.
@@ -114,7 +116,7 @@ impl Replay {
         };
         if let Some((store, rows)) = &mut self.v2 {
             if let Op::V2(op) = op {
-                // What a client did wrong changes nothing but a count.
+                // A failed request changes only a counter.
                 let _ = store.apply(rows, &op.command, op.now)?;
             } else if done && counted > 0 {
                 store.advance_index(rows, counted);
@@ -123,7 +125,7 @@ impl Replay {
         Ok(())
     }
 
-    /// The rows of the v2 store.
+    /// Returns the rows of the v2 store.
     pub fn into_v2(self) -> Option<MemoryRows> {
         self.v2.map(|(_, rows)| rows)
     }

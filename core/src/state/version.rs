@@ -1,12 +1,11 @@
-//! What the cluster uses that older versions lack, its version, and etcd's downgrade job. While a job is in
-//! progress the cluster uses no further feature, so that an older version can take over the members' data one
-//! after the other.
+//! The features in use, the cluster version, and etcd's downgrade job. During a downgrade the cluster enables
+//! no new feature, so that an older release can take over the members' data one by one.
 //!
-//! Commit `2c6059b` has no command for the job. A change of it therefore travels as a cluster version, of which
-//! that version takes only the first and passes over the others.
+//! Release 0.1.0 has no downgrade command. A downgrade command is therefore encoded as a cluster version,
+//! because that release applies only the first cluster version and ignores the rest.
 //!
-//! Invariant: the row of a job names the applied index of the flush that it was part of. If another one is
-//! stored beside it, an older version has run since, and the job is over.
+//! Invariant: the downgrade row records the applied index of the flush that wrote it. If the stored applied
+//! index differs, an older release has run since, and the downgrade is over.
 
 use std::collections::BTreeSet;
 
@@ -21,11 +20,11 @@ use crate::mvcc::Store;
 use crate::types::Index;
 
 const META_DOWNGRADE: &[u8] = b"downgrade";
-/// How a change of the job begins where others carry a cluster version.
+/// The prefix that distinguishes a downgrade command from a cluster version.
 const CHANGE: &str = "downgrade to ";
 
-/// What [`crate::command::Op::ClusterVersion`] carries for a change of the downgrade job; `None` if nothing is to
-/// change.
+/// Returns the payload of [`crate::command::Op::ClusterVersion`] for a downgrade action, or `None` if the
+/// action changes nothing.
 pub fn downgrade_command(action: DowngradeAction, version: &str) -> Option<String> {
     match action {
         DowngradeAction::Validate => None,
@@ -34,10 +33,10 @@ pub fn downgrade_command(action: DowngradeAction, version: &str) -> Option<Strin
     }
 }
 
-/// The major and minor version that an operator means by `major.minor` or `major.minor.patch`.
+/// Parses `major.minor` or `major.minor.patch` into the major and minor version.
 ///
 /// # Errors
-/// It is none, in etcd's words.
+/// etcd's error for a malformed version.
 pub fn parse_version(text: &str) -> Result<(u64, u64), Error> {
     let number = |part: &str| {
         let digits = !part.is_empty() && part.bytes().all(|digit| digit.is_ascii_digit());
@@ -51,7 +50,7 @@ pub fn parse_version(text: &str) -> Result<(u64, u64), Error> {
     }
 }
 
-/// The features in use.
+/// Loads the features in use.
 pub(super) fn load_features(store: &Store) -> Result<BTreeSet<Feature>, Fatal> {
     let rows = store.scan(Table::Features)?;
     let features = rows.iter().map(|(key, _)| {
@@ -66,7 +65,7 @@ pub(super) fn load_features(store: &Store) -> Result<BTreeSet<Feature>, Fatal> {
     features.collect()
 }
 
-/// The target of the job in progress, if there is one.
+/// Loads the target version of the downgrade in progress, if any.
 pub(super) fn load_downgrade(store: &Store, applied: Index) -> Result<Option<String>, Fatal> {
     let Some(row) = store.get(Table::Meta, META_DOWNGRADE)? else { return Ok(None) };
     let (index, target) = row.split_at_checked(8).unwrap_or_default();
@@ -75,17 +74,17 @@ pub(super) fn load_downgrade(store: &Store, applied: Index) -> Result<Option<Str
 }
 
 impl Replicated {
-    /// The version that the cluster works as, which a downgrade lowers.
+    /// Returns the effective cluster version, which a downgrade lowers.
     pub fn cluster_version(&self) -> Option<&str> {
         self.downgrade.as_deref().or(self.cluster.version())
     }
 
-    /// The version to which a downgrade is in progress.
+    /// Returns the target version of the downgrade in progress.
     pub fn downgrade(&self) -> Option<&str> {
         self.downgrade.as_deref()
     }
 
-    /// Whether the cluster may go to a version; the version that it has.
+    /// Checks that the cluster may downgrade to `target`. The response contains the current version.
     ///
     /// # Errors
     /// The error for the operator.
@@ -109,7 +108,7 @@ impl Replicated {
         Ok(ResponseBody::Downgrade { version: format!("{}.{}", current.0, current.1) })
     }
 
-    /// A command of the feature is applied: it is in use from now on.
+    /// Enables a feature, because one of its commands is being applied.
     pub(super) fn use_feature(&mut self, feature: Feature, effects: &mut Vec<Effect>) -> Result<(), Fatal> {
         if !self.options.features.contains(&feature) {
             let name = feature.name();
@@ -126,7 +125,7 @@ impl Replicated {
         Ok(())
     }
 
-    /// A cluster version, or a change of the downgrade job.
+    /// Applies a cluster version or a downgrade command.
     pub(super) fn apply_cluster_version(
         &mut self,
         version: String,
@@ -159,7 +158,7 @@ impl Replicated {
         Ok(reply)
     }
 
-    /// Writes the job in progress beside the position of the flush that it is part of.
+    /// Writes the downgrade in progress, tagged with the applied index of the current flush.
     pub(super) fn write_downgrade(&mut self, applied: Index) {
         if let Some(target) = &self.downgrade {
             let row = [&applied.to_be_bytes()[..], target.as_bytes()].concat();

@@ -1,7 +1,8 @@
-//! The id of an attempt to switch.
+//! The id of a switch attempt.
 //!
-//! It is also the member id of the attempt's fence, the CORRUPT alarm that blocks writes at the source. So every
-//! attempt has its own fence, and the source's alarm list tells fences from real alarms and one target from another.
+//! It is also the member id of the attempt's *fence*, the CORRUPT alarm that blocks writes at the source.
+//! Every attempt therefore has its own fence, and the source's alarm list distinguishes fences from real
+//! alarms and one target from another.
 
 use serde::{Deserialize, Serialize};
 
@@ -17,7 +18,8 @@ impl Attempt {
     /// The value before a target's first attempt.
     pub const NONE: Self = Self(0);
 
-    /// The target's next attempt; `None` if the counter is exhausted. Only the first attempt uses `random`.
+    /// Returns the target's next attempt, or `None` if the counter is exhausted. Only the first attempt uses
+    /// `random`.
     pub fn next(self, random: u64) -> Option<Self> {
         if self == Self::NONE {
             let target = random % (1 << (PREFIX_SHIFT - COUNTER_BITS));
@@ -26,7 +28,7 @@ impl Attempt {
         Some(Self(self.0 + 1)).filter(|next| next.has_target_of(self))
     }
 
-    /// Whether this attempt is `last` or an earlier attempt of the same target.
+    /// Returns whether this attempt is `last` or an earlier attempt of the same target.
     pub(super) fn is_up_to(self, last: Self) -> bool {
         self.has_target_of(last) && self.0 <= last.0
     }
@@ -49,7 +51,7 @@ impl Attempt {
         }
     }
 
-    /// Whether a member id has the reserved prefix.
+    /// Returns whether the id has the prefix reserved for fences.
     pub fn is_fence(self) -> bool {
         self.0 >> PREFIX_SHIFT == PREFIX
     }

@@ -15,7 +15,7 @@ use crate::types::LeaseId;
 /// Seconds for which a TTL must stay 0, in addition to the grace period that the lease may have after an outage.
 const ZERO_SECONDS: i64 = 2;
 
-/// A `LeaseTimeToLive` response of the source's leader.
+/// A `LeaseTimeToLive` response from the source's leader.
 #[derive(Clone, Copy, Debug)]
 pub struct LeaseReading {
     /// The lease.
@@ -46,12 +46,12 @@ impl SourceLeases {
         Self(ids.into_iter().map(|id| (id, Seen::LiveUntil(Time(0)))).collect())
     }
 
-    /// Whether every lease has ended.
+    /// Returns whether every lease has ended.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The leases to read now.
+    /// Returns the leases to query now.
     pub fn due(&self, now: Time) -> Vec<LeaseId> {
         let due = self.0.iter().filter(|(_, seen)| !matches!(seen, Seen::LiveUntil(until) if *until > now));
         due.map(|(id, _)| *id).collect()
@@ -62,7 +62,8 @@ impl SourceLeases {
         let LeaseReading { id, ttl, granted_ttl, sent, received } = reading;
         let seconds = |count: i64| Duration::from_secs(count.clamp(0, u32::MAX.into()).unsigned_abs());
         let since = match self.0.remove(&id) {
-            // After a renewal the TTL stays above 0 for all but one of the granted seconds, so none fits in between.
+            // After a renewal, the TTL stays above 0 for all but one of the granted seconds. No renewal can
+            // therefore hide between two readings this close.
             Some(Seen::Zero { since, last_sent }) if received.since(last_sent) < seconds(granted_ttl - 1) => {
                 since
             }
@@ -84,7 +85,7 @@ impl SourceLeases {
 mod tests {
     use super::*;
 
-    /// The second at which a lease of 5 seconds counts as ended, given its TTL at some seconds.
+    /// Returns the second at which a 5-second lease counts as ended, given (second, TTL) readings.
     fn ends_at(readings: &[(u64, i64)]) -> Option<u64> {
         let mut leases = SourceLeases::new(vec![1]);
         let ended = readings.iter().find(|&&(second, ttl)| {

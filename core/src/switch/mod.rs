@@ -1,11 +1,12 @@
-//! The switch of a live migration, as a state machine without IO. `cairnctl migrate` and the simulator drive it.
+//! The switch (cutover) of a live migration, as a state machine without IO. `cairnctl migrate` and the
+//! simulator drive it.
 //!
-//! The target numbers the attempts, and only its latest attempt can open it. An attempt fences the source with its
-//! own alarm, copies what is left, checks the fence again and opens the target. The machine keeps nothing durable:
-//! after a crash, the next command starts a new attempt.
+//! The target numbers the attempts, and only its latest attempt can open it. An attempt fences the source
+//! with its own alarm, copies the remaining data, checks the fence again and opens the target. The state
+//! machine persists nothing: after a crash, the next command starts a new attempt.
 //!
-//! **Invariant:** a fence is lifted only if its attempt can never open the target: the target has committed an abort
-//! or a later attempt, or the attempt's owner gives up before it has sent `Open`.
+//! **Invariant:** a fence is lifted only if its attempt can never open the target. Either the target has
+//! committed an abort or a later attempt, or the attempt's owner gives up before it has sent `Open`.
 
 mod attempt;
 mod call;
@@ -26,10 +27,10 @@ pub use expiry::{LeaseReading, SourceLeases};
 pub const RETRY_TIMEOUT: Duration = Duration::from_secs(30);
 /// The pause that a driver makes after a transient failure.
 pub const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// What a lease or a v2 node counts for in a command, besides its path and value.
+/// The size that a lease or a v2 node adds to a command, in addition to its path and value.
 const ITEM_BYTES: usize = 50;
 
-/// What the driver does next.
+/// The driver's next step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Next {
     /// Make the call and pass its result to [`Switch::handle_result`].
@@ -75,7 +76,7 @@ pub struct Switch {
 }
 
 impl Switch {
-    /// A switch. `token` is a random number that identifies the command.
+    /// Creates a switch. `token` is a random number that identifies the command.
     pub fn new(token: u64, command_bytes_max: usize) -> Self {
         Self {
             phase: Phase::Status,
@@ -90,17 +91,17 @@ impl Switch {
         }
     }
 
-    /// The rollback of all attempts so far, unless the target is open.
+    /// Creates a rollback of all attempts so far. It has no effect if the target is open.
     pub fn abort() -> Self {
         Self { phase: Phase::FindAttempt, ..Self::new(0, 0) }
     }
 
-    /// The failure that stopped the switch.
+    /// Returns the failure that stopped the switch.
     pub fn error(&self) -> Option<&str> {
         self.error.as_deref()
     }
 
-    /// The next step. It stays the same until a result is handled.
+    /// Returns the next step, which stays the same until a result is handled.
     pub fn poll(&self) -> Next {
         let Self { attempt, token, revision, .. } = *self;
         Next::Call(match &self.phase {
@@ -223,7 +224,7 @@ impl Switch {
     }
 }
 
-/// At least one part. Only a part with a single item exceeds `bytes_max`.
+/// Splits `items` into at least one part. Only a part with a single item can exceed `bytes_max`.
 fn split<T>(items: Vec<T>, bytes_max: usize, bytes: fn(&T) -> usize) -> impl Iterator<Item = Vec<T>> {
     let (mut parts, mut part, mut used) = (Vec::new(), Vec::new(), 0);
     for item in items {

@@ -1,12 +1,12 @@
-//! The errors of the v2 API: etcd's numbers, texts and HTTP statuses. They are API, as those of
-//! [`crate::error::Error`] are for v3.
+//! The errors of the v2 API, with etcd's codes, messages and HTTP statuses. Like [`crate::error::Error`] for
+//! v3, they are part of the API.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 macro_rules! codes {
     ($($name:ident = $number:literal, $status:literal, $text:literal;)*) => {
-        /// What went wrong.
+        /// A v2 error code.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
         #[allow(missing_docs)]
         pub enum Code {
@@ -14,14 +14,14 @@ macro_rules! codes {
         }
 
         impl Code {
-            /// The text that belongs to the number.
+            /// Returns the code's message.
             pub fn message(self) -> &'static str {
                 match self {
                     $(Code::$name => $text,)*
                 }
             }
 
-            /// The HTTP status of the answer.
+            /// Returns the HTTP status of the response.
             pub fn status(self) -> u16 {
                 match self {
                     $(Code::$name => $status,)*
@@ -54,16 +54,16 @@ codes! {
 /// A failed request of the v2 API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct V2Error {
-    /// What went wrong.
+    /// The error code.
     pub code: Code,
-    /// With what: mostly a key. Not always UTF-8, for keys and values need not be.
+    /// The cause, usually a key. It need not be UTF-8, because keys and values need not be.
     pub cause: Bytes,
-    /// The store's index; 0 where the request was refused before it reached the store.
+    /// The store's index; 0 if the request was rejected before it reached the store.
     pub index: u64,
 }
 
 impl V2Error {
-    /// The refusal of a request that did not reach the store.
+    /// Creates the error for a request that did not reach the store.
     pub fn refusal(code: Code, cause: impl Into<Bytes>) -> Self {
         Self { code, cause: cause.into(), index: 0 }
     }

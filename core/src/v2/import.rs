@@ -1,7 +1,11 @@
-//! The v2 store of an etcd, from the JSON in its snapshot files (`member/snap/*.snap`).
+//! Imports etcd's v2 store from the JSON in its snapshot files (`member/snap/*.snap`).
 //!
-//! The tree has three parts: `/0` holds the cluster's members and version, `/1` the keys of users, `/2` the users and
-//! roles of the v2 API, which Cairn keeps in [`AUTH_DIRECTORY`]. The first is returned for the caller. Indices and the history of events stay as they were, so that clients may go on waiting where they are.
+//! etcd's tree has three parts:
+//! - `/0` holds the cluster's members and version. The members are returned to the caller.
+//! - `/1` holds the clients' keys.
+//! - `/2` holds the v2 API's users and roles, which Cairn keeps in [`AUTH_DIRECTORY`].
+//!
+//! Indexes and the event history are preserved, so clients can resume their watches.
 
 use std::collections::BTreeMap;
 use std::ops::{Bound, ControlFlow};
@@ -18,12 +22,12 @@ use crate::error::Fatal;
 use crate::time::days_since_1970;
 use crate::types::MemberId;
 
-/// The store's rows in memory, where etcd has them as well.
+/// The rows of a v2 store in memory, which is where etcd keeps the store too.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemoryRows(pub BTreeMap<Bytes, Bytes>);
 
 impl MemoryRows {
-    /// How many keys and directories there are.
+    /// Returns the number of keys and directories.
     pub fn nodes(&self) -> usize {
         self.0.keys().filter(|key| rows::is_node(key)).count()
     }
@@ -53,14 +57,14 @@ impl RowsMut for MemoryRows {
     }
 }
 
-/// What a snapshot says.
+/// The contents of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Imported {
     /// The members of the cluster.
     pub members: Vec<Member>,
-    /// The ids of those that were removed.
+    /// The ids of removed members.
     pub removed: Vec<MemberId>,
-    /// The keys of users with their history.
+    /// The v2 nodes and their history.
     pub rows: MemoryRows,
 }
 
@@ -146,10 +150,10 @@ struct ExternJson {
     created_index: u64,
 }
 
-/// Reads the JSON of a whole store.
+/// Parses the JSON of a whole store.
 ///
 /// # Errors
-/// The text is no such JSON.
+/// The JSON is not a valid store.
 pub fn read_store(json: &[u8]) -> Result<Imported, String> {
     let store: StoreJson = serde_json::from_slice(json).map_err(|error| error.to_string())?;
     let mut imported = Imported::default();
@@ -189,7 +193,7 @@ pub fn read_store(json: &[u8]) -> Result<Imported, String> {
     Ok(imported)
 }
 
-/// A store that has not seen a change, as a member of a new cluster begins.
+/// Returns an empty store at index 0, as a member of a new etcd cluster starts with.
 pub fn new_store() -> MemoryRows {
     let mut rows = MemoryRows::default();
     rows.set(rows::head_key(), Some(rows::encode(&Head { index: 0, stats: Stats::default() }, 0)));
@@ -227,10 +231,10 @@ fn read_cluster(part: &NodeJson, imported: &mut Imported) -> Result<(), String> 
     Ok(())
 }
 
-/// A member's name and client URLs, as it publishes them in the v2 store.
+/// Parses the name and client URLs that a member publishes in the v2 store.
 ///
 /// # Errors
-/// The text is no such JSON.
+/// The JSON is not valid attributes.
 pub fn read_attributes(json: &str) -> Result<(String, Vec<String>), String> {
     #[derive(Deserialize)]
     struct Attributes {
@@ -243,19 +247,19 @@ pub fn read_attributes(json: &str) -> Result<(String, Vec<String>), String> {
     Ok((read.name, read.client_urls.unwrap_or_default()))
 }
 
-/// Where the v2 API's users and roles are, in a directory that no client can name.
+/// The directory of the v2 API's users and roles. Clients cannot address it.
 pub const AUTH_DIRECTORY: &[u8] = b"/_\0auth";
 
-/// The place of a node of etcd's tree in this one; `None` for what belongs to the cluster.
+/// Translates a path in etcd's tree to Cairn's tree. Returns `None` for cluster metadata.
 ///
 /// # Errors
-/// It has too many levels.
+/// The path has too many levels.
 pub fn translate_path(path: &str) -> Result<Option<Path>, String> {
     let below = |part: &str| path.strip_prefix(part).filter(|rest| rest.is_empty() || rest.starts_with('/'));
     let translated = if let Some(key) = below("/1") {
         key.as_bytes().to_vec()
     } else if let Some(record) = below("/2") {
-        // The sign keeps a name like `..` from being anything but a name.
+        // The `=` prefix stops a name like `..` from being interpreted as a path component.
         let named = ["/users/", "/roles/"].into_iter().find_map(|kind| {
             let name = record.strip_prefix(kind).filter(|name| !name.is_empty())?;
             Some(format!("{kind}={name}"))
@@ -314,7 +318,7 @@ fn read_extern(node: ExternJson) -> Result<KeyNode, String> {
     })
 }
 
-/// A time as Go's JSON writes it, `2006-01-02T15:04:05.999999999+01:00`. The year 1 stands for none.
+/// Parses a time in Go's JSON format, `2006-01-02T15:04:05.999999999+01:00`. Year 1 means no time.
 fn unix_nanos(text: &str) -> Result<Option<UnixNanos>, String> {
     if text.starts_with("0001-") {
         return Ok(None);
@@ -346,7 +350,7 @@ mod tests {
     use super::*;
     use crate::v2::{V2Store, get};
 
-    /// What etcd 3.4.23 wrote, but for the order of fields and empty events.
+    /// Output of etcd 3.4.23, except for the field order and empty events.
     const JSON: &str = r#"{"Root":{"Path":"/","CreatedIndex":0,"ModifiedIndex":0,"ExpireTime":"0001-01-01T00:00:00Z","Value":"","Children":{
         "0":{"Path":"/0","CreatedIndex":0,"ModifiedIndex":0,"ExpireTime":"0001-01-01T00:00:00Z","Value":"","Children":{
             "members":{"Path":"/0/members","CreatedIndex":1,"ModifiedIndex":1,"ExpireTime":"0001-01-01T00:00:00Z","Value":"","Children":{

@@ -1,11 +1,12 @@
-//! etcd's v2 API as a deterministic state machine beside the MVCC store: a tree of directories and keys, with
-//! an index that counts changes and a history of the last 1,000 events.
+//! etcd's v2 store as a deterministic state machine next to the MVCC store. It is a tree of directories and
+//! keys, with an index that counts changes and a history of the last 1,000 events.
 //!
-//! [`V2Store::apply`] changes it; [`get`] reads it; [`Waiters`] holds the long polls of one member. All state is
-//! in the rows of one table ([`rows`]), so it is flushed with the applied index and travels in snapshots.
+//! [`V2Store::apply`] changes the store, [`get`] reads it, and [`Waiters`] holds one member's long polls. All
+//! state lives in the rows of one table (`rows`), so it is flushed with the applied index and included in
+//! snapshots.
 //!
-//! **Invariant:** a result depends on the rows and the command alone. The time comes with the command, so
-//! members with different clocks come to the same rows.
+//! **Invariant:** a result depends only on the rows and the command. The command carries the time, so members
+//! with different clocks produce the same rows.
 
 mod error;
 mod event;

@@ -1,9 +1,9 @@
-//! A naive v2 store: a map of all paths and a list of all events, written after etcd's observed behaviour
-//! without rows, marks or look-up tables. Tests and the simulator compare the real one with it; nothing else
-//! uses it.
+//! A naive reference model of the v2 store: a map of all paths and a list of all events. It follows etcd's
+//! observed behaviour and uses no rows or lookup tables. Only tests and the simulator use it, to check the
+//! real store.
 //!
-//! It remembers every state, so that an answer can be judged by the index that it names. Keys and values of
-//! those who use it are text.
+//! The model remembers every past state, so that a response can be checked against the index that it reports.
+//! Keys and values must be UTF-8.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ struct Entry {
     modified: u64,
 }
 
-/// The whole state, and those before it.
+/// The current state and all past states.
 #[derive(Debug)]
 pub struct Model {
     entries: BTreeMap<String, Entry>,
@@ -64,12 +64,12 @@ impl Default for Model {
 }
 
 impl Model {
-    /// The index of the last change.
+    /// Returns the index of the last change.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// Whether something is there that will expire.
+    /// Returns whether any node has a TTL.
     pub fn has_ttls(&self) -> bool {
         self.entries.values().any(|entry| entry.expires.is_some())
     }
@@ -131,10 +131,10 @@ impl Model {
         self.fail(Code::CompareFailed, &cause)
     }
 
-    /// Changes the state, as [`super::V2Store::apply`].
+    /// Applies a command, like [`super::V2Store::apply`].
     ///
     /// # Errors
-    /// The answer to the client.
+    /// The error for the client.
     pub fn apply(&mut self, command: &Command, now: i64) -> Result<Vec<Event>, V2Error> {
         let result = self.change(command, now);
         self.past.insert(self.index, self.entries.clone());
@@ -271,10 +271,10 @@ impl Model {
         self.push(action, node, Some(shown(key, old, now)), false)
     }
 
-    /// What a read sees at an index, as [`super::get`].
+    /// Reads the state at an index, like [`super::get`].
     ///
     /// # Errors
-    /// The answer to the client.
+    /// The error for the client.
     pub fn get_at(&self, index: u64, path: &Path, recursive: bool, now: i64) -> Result<Event, V2Error> {
         let entries = self.past.get(&index).cloned().unwrap_or_default();
         let then = Self { entries, index, ..Self::default() };
@@ -295,10 +295,10 @@ impl Model {
         node
     }
 
-    /// What a watch finds at an index, as [`super::V2Store::find`].
+    /// Searches the history as of an index, like [`super::V2Store::find`].
     ///
     /// # Errors
-    /// The answer to the client.
+    /// The error for the client.
     pub fn find_at(&self, index: u64, watch: &Watch) -> Result<Found, V2Error> {
         let first = (index.max(1000) - 1000) + 1;
         if watch.since < first {
@@ -311,7 +311,7 @@ impl Model {
     }
 }
 
-/// Whether an event concerns somebody who watches.
+/// Returns whether an event matches a watch.
 pub fn wants(watch: &Watch, event: &Event) -> bool {
     let (watched, key) = (text(&watch.path) + "/", text(&event.node.key) + "/");
     let below = key.strip_prefix(&watched);

@@ -1,15 +1,15 @@
-//! The rows that hold the v2 store, all in one table.
+//! The row layout of the v2 store, which uses a single table.
 //!
 //! | Key | Value |
 //! |---|---|
 //! | `e`, index | the event at that index |
-//! | `h` | [`Head`]: index and counts |
+//! | `h` | [`Head`]: the index and the counters |
 //! | `i` | after a live migration, the index up to which events are missing |
 //! | `n`, depth, path | [`StoredNode`]: a key or a directory |
-//! | `t`, expiry, path | nothing: nodes with a TTL, in the order in which they expire |
+//! | `t`, expiry, path | empty; lists the nodes with a TTL in expiry order |
 //!
-//! The depth before the path keeps the children of a directory side by side, however much lies below them,
-//! and all of a subtree in one range for each level. Numbers are big-endian; a value opens with a format byte.
+//! Putting the depth before the path keeps a directory's children adjacent, however large their subtrees are.
+//! A subtree occupies one key range per level. Numbers are big-endian, and values start with a format byte.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -27,33 +27,33 @@ const HEAD: u8 = b'h';
 pub(super) const COPIED_INDEX_KEY: &[u8] = b"i";
 const NODE: u8 = b'n';
 const EXPIRY: u8 = b't';
-/// The bytes before the path in the key of an expiry: the tag and the time.
+/// The length of the tag and the time before the path in an expiry key.
 const EXPIRY_PREFIX: usize = 9;
-/// What a row takes besides texts, mostly.
+/// The typical encoded size of a row, excluding keys and values.
 const ENCODED_BYTES: usize = 64;
 
-/// The table, to read.
+/// Read access to the v2 table.
 pub trait Rows {
-    /// One row's value.
+    /// Returns the value of one row.
     ///
     /// # Errors
     /// The backend failed.
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fatal>;
 
-    /// Shows rows in ascending order of key.
+    /// Visits the rows of a range in ascending key order.
     ///
     /// # Errors
-    /// As [`Rows::get`], and what `visit` returns.
+    /// As [`Rows::get`], or the error that `visit` returns.
     fn scan(&self, start: Bound<&[u8]>, end: Bound<&[u8]>, visit: &mut Visit<'_>) -> Result<(), Fatal>;
 }
 
-/// The table, to write. What was written is read back at once.
+/// Write access to the v2 table. Writes are visible to reads immediately.
 pub trait RowsMut: Rows {
     /// Writes a row, or deletes it.
     fn set(&mut self, key: Bytes, value: Option<Bytes>);
 }
 
-/// How often each kind of change was asked for since the cluster began.
+/// Operation counters since the cluster was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct Stats {
@@ -72,7 +72,7 @@ pub struct Stats {
     pub expire_count: u64,
 }
 
-/// The one row about the whole store.
+/// The store's metadata row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Head {
     /// The index of the last change.
@@ -81,7 +81,7 @@ pub(super) struct Head {
 }
 
 impl Default for Head {
-    /// The index of a new cluster of one: etcd has counted its own three changes of the membership by then.
+    /// Starts at index 3, like a new single-member etcd cluster after its three membership writes.
     fn default() -> Self {
         Self { index: 3, stats: Stats::default() }
     }
@@ -120,17 +120,17 @@ fn level_key(depth: usize, path: &[u8]) -> Bytes {
     [&[NODE, depth][..], path].concat().into()
 }
 
-/// Whether the row is that of a node.
+/// Returns whether this is the key of a node's row.
 pub(super) fn is_node(key: &[u8]) -> bool {
     key.first() == Some(&NODE)
 }
 
-/// The path in the key of a node's row.
+/// Returns the path in the key of a node's row.
 pub(super) fn node_path(key: &[u8]) -> Path {
     Path::stored(Bytes::copy_from_slice(&key[2..]))
 }
 
-/// The keys of all nodes `levels` below a directory.
+/// Returns the key range of all nodes exactly `levels` below a directory.
 pub(super) fn below(directory: &Path, levels: usize) -> (Bytes, Bytes) {
     let depth = directory.depth() + levels;
     // `0` is the byte after `/`.
@@ -138,12 +138,12 @@ pub(super) fn below(directory: &Path, levels: usize) -> (Bytes, Bytes) {
     (end(b"/"), end(b"0"))
 }
 
-/// The key of an expiry. A time before 1970 sorts as that year.
+/// Returns the key of an expiry row. Times before 1970 sort as 1970.
 pub(super) fn expiry_key(at: UnixNanos, path: &Path) -> Bytes {
     [&[EXPIRY][..], &at.max(0).to_be_bytes(), path.as_bytes()].concat().into()
 }
 
-/// The first node to expire.
+/// Returns the node that expires first.
 pub(super) fn first_expiry(rows: &dyn Rows) -> Result<Option<(UnixNanos, Path)>, Fatal> {
     let mut first = None;
     rows.scan(Bound::Included(&[EXPIRY]), Bound::Excluded(&[EXPIRY + 1]), &mut |key, _| {
@@ -155,7 +155,7 @@ pub(super) fn first_expiry(rows: &dyn Rows) -> Result<Option<(UnixNanos, Path)>,
     Ok(first)
 }
 
-/// Shows the events from an index on.
+/// Visits all stored events in index order.
 pub(super) fn scan_events<T: DeserializeOwned>(
     rows: &dyn Rows,
     mut visit: impl FnMut(T),
@@ -166,7 +166,8 @@ pub(super) fn scan_events<T: DeserializeOwned>(
     })
 }
 
-/// `payload_bytes` is the length of what the row holds of clients, because growing the buffer costs as much as filling it.
+/// `payload_bytes` is the size of the row's keys and values. Preallocating matters, because growing the
+/// buffer costs as much as filling it.
 pub(super) fn encode(row: &impl Serialize, payload_bytes: usize) -> Bytes {
     let mut out = Vec::with_capacity(payload_bytes + ENCODED_BYTES);
     out.push(FORMAT);

@@ -1,9 +1,10 @@
-//! Commands of the v2 API and what they do, and the history of events.
+//! The v2 store's commands and its event history.
 //!
-//! What stands here in memory is small and can be read again from the rows: the index, the counts, the next
-//! expiry, and for each event of the history what decides whom it concerns.
+//! The in-memory state is small and can be rebuilt from the rows: the index, the counters, the next expiry,
+//! and a summary of each event for matching watches.
 //!
-//! **Invariant:** each change has the next index and one event; the history holds the last [`HISTORY`] indices.
+//! **Invariant:** each change takes the next index and produces one event. The history covers the last
+//! [`HISTORY`] indexes.
 
 use std::collections::VecDeque;
 
@@ -16,45 +17,45 @@ use super::{Code, Path, V2Error, tree};
 use crate::error::Fatal;
 use crate::planted::{self, Bug};
 
-/// What a row takes beside its key and value, about.
+/// The approximate overhead of a row, in addition to its key and value.
 const ROW_BYTES: usize = 32;
-/// How many indices the history goes back.
+/// The number of indexes that the history covers.
 pub(super) const HISTORY: u64 = 1000;
 
-/// What a key must be like for a change; a part that is empty or 0 is no condition.
+/// The precondition of a conditional change. An empty value or an index of 0 is not checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Expected {
-    /// Its value.
+    /// The key's expected value.
     pub value: Bytes,
-    /// The index of its last change.
+    /// The expected index of the key's last change.
     pub index: u64,
 }
 
-/// A change of the tree. TTLs are in seconds from the time that comes with the command; none means for ever.
+/// A change to the tree. TTLs are in seconds from the command's time, and `None` means no expiry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum Command {
-    /// Writes a key whether or not it exists, or makes a directory. A refresh keeps the value of a key that must
-    /// exist, and watchers do not hear of it.
+    /// Writes a key whether or not it exists, or creates a directory. A refresh requires an existing key,
+    /// keeps its value and does not notify watchers.
     Set { path: Path, dir: bool, value: Bytes, ttl: Option<u64>, refresh: bool },
-    /// Makes a key or a directory that must not exist.
+    /// Creates a key or a directory, which must not exist.
     Create { path: Path, dir: bool, value: Bytes, ttl: Option<u64> },
-    /// Makes one below `path`, named by its index so that names are in order.
+    /// Creates a node under `path`, named after its index so that names sort in creation order.
     CreateInOrder { path: Path, dir: bool, value: Bytes, ttl: Option<u64> },
-    /// Writes a key that must exist, or the TTL of a directory.
+    /// Writes an existing key, or the TTL of a directory.
     Update { path: Path, value: Bytes, ttl: Option<u64>, refresh: bool },
-    /// Writes a key that is as expected.
+    /// Writes a key if it matches `expected`.
     CompareAndSwap { path: Path, expected: Expected, value: Bytes, ttl: Option<u64>, refresh: bool },
-    /// Removes a key or a directory; `dir` allows an empty one, `recursive` any.
+    /// Removes a key or a directory. `dir` allows an empty directory, and `recursive` allows any directory.
     Delete { path: Path, dir: bool, recursive: bool },
-    /// Removes a key that is as expected.
+    /// Removes a key if it matches `expected`.
     CompareAndDelete { path: Path, expected: Expected },
-    /// Removes the nodes whose time is over, the first ones if there are more than `max`.
+    /// Removes up to `max` expired nodes, earliest first.
     Expire { max: u32 },
 }
 
 impl Command {
-    /// The key or directory that it changes; the root for an expiry.
+    /// Returns the key or directory that the command changes, or the root for an expiry.
     pub fn path(&self) -> &Path {
         static ROOT: Path = Path::ROOT;
         match self {
@@ -69,7 +70,7 @@ impl Command {
         }
     }
 
-    /// The bytes of the path and the value that it writes; 0 if it writes none.
+    /// Returns the size of the path and value that the command writes, or 0 if it writes none.
     pub fn bytes(&self) -> usize {
         match self {
             Self::Set { path, value, .. }
@@ -81,44 +82,44 @@ impl Command {
         }
     }
 
-    /// The bytes that it may add to the database; 0 for what a full one takes too.
+    /// Returns the bytes that the command may add to the database, or 0 if the quota does not apply to it.
     pub fn space_needed(&self) -> u64 {
         match self.bytes() {
             0 => 0,
-            // Once as a node and once in the history.
+            // The data is stored twice: in the node and in the history.
             bytes => 2 * (bytes + ROW_BYTES) as u64,
         }
     }
 }
 
-/// A key or a directory of another cluster.
+/// A key or a directory copied from another cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CopiedNode {
-    /// Its path.
+    /// The node's path.
     pub path: Path,
     /// `None` for a directory.
     pub value: Option<Bytes>,
-    /// The remaining seconds, if it expires.
+    /// The remaining seconds, if the node expires.
     pub ttl: Option<u64>,
-    /// The index of its creation.
+    /// The index at which the node was created.
     pub created: u64,
-    /// The index of its last change.
+    /// The index of the node's last change.
     pub modified: u64,
 }
 
 impl CopiedNode {
-    /// The bytes of its path and value.
+    /// Returns the size of the path and the value.
     pub fn bytes(&self) -> usize {
         self.path.as_bytes().len() + self.value.as_ref().map_or(0, Bytes::len)
     }
 }
 
-/// Whom an event concerns.
+/// The parts of an event that decide which watches match it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct EventSummary {
     pub(super) index: u64,
     pub(super) key: Path,
-    /// It removed all that was below its key.
+    /// Whether the event removed a directory and its contents.
     pub(super) removes_directory: bool,
     pub(super) refresh: bool,
 }
@@ -134,19 +135,19 @@ impl EventSummary {
     }
 }
 
-/// A wish to hear of the first change at or after an index.
+/// A watch for the first change at or after an index.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Watch {
-    /// Of which key.
+    /// The watched key or directory.
     pub path: Path,
-    /// And of what is below it, but for hidden names.
+    /// Whether the watch includes descendants, except for hidden names.
     pub recursive: bool,
-    /// The index.
+    /// The first index of interest.
     pub since: u64,
 }
 
 impl Watch {
-    /// Whether the event concerns this watch. The end of a directory concerns everybody below it.
+    /// Returns whether the event matches this watch. Removing a directory matches every watch below it.
     pub(super) fn wants(&self, summary: &EventSummary) -> bool {
         let below =
             || self.recursive && summary.key.is_below(&self.path) && !summary.key.is_hidden_from(&self.path);
@@ -155,16 +156,16 @@ impl Watch {
     }
 }
 
-/// What the history has for a watch.
+/// The result of searching the history for a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Found {
-    /// The first event that concerns it.
+    /// The first matching event.
     Event(Box<Event>),
-    /// None yet.
+    /// No event matches yet.
     Nothing,
 }
 
-/// The v2 store: the part that is kept in memory.
+/// The in-memory part of the v2 store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct V2Store {
     head: Head,
@@ -174,18 +175,18 @@ pub struct V2Store {
     copied_index: u64,
 }
 
-/// The next change, until it is recorded.
+/// A change in progress, before it is recorded in the history.
 struct Change<'a> {
     rows: &'a mut dyn RowsMut,
     now: UnixNanos,
-    /// The index that it gets.
+    /// The index that the change will have.
     index: u64,
 }
 
 type Outcome = Result<Result<Event, V2Error>, Fatal>;
 
 impl V2Store {
-    /// The store that the rows hold; they may be none.
+    /// Loads the store from its rows, which may be empty.
     ///
     /// # Errors
     /// The backend failed, or a row is damaged.
@@ -200,26 +201,26 @@ impl V2Store {
         Ok(Self { head: tree::head(rows)?, next_expiry, history, copied_index })
     }
 
-    /// The index of the last change.
+    /// Returns the index of the last change.
     pub fn index(&self) -> u64 {
         self.head.index
     }
 
-    /// The counts of changes.
+    /// Returns the operation counters.
     pub fn stats(&self) -> Stats {
         self.head.stats
     }
 
-    /// When the next node expires.
+    /// Returns the time at which the next node expires.
     pub fn next_expiry(&self) -> Option<UnixNanos> {
         self.next_expiry
     }
 
-    /// Changes the tree at `now`. Returns the events that this made: one, or those of all nodes that expired.
+    /// Applies a command at time `now`. Returns its event, or one event per expired node.
     ///
     /// # Errors
-    /// The backend failed, or a row is damaged; inside, the answer to the client, and then nothing has changed
-    /// but a count.
+    /// The outer error is a storage failure. The inner error goes to the client; in that case only a counter
+    /// has changed.
     pub fn apply(
         &mut self,
         rows: &mut dyn RowsMut,
@@ -276,16 +277,18 @@ impl V2Store {
         Ok(valid)
     }
 
-    /// Counts changes that etcd's v2 store has besides those of users: its members are in the same tree.
+    /// Advances the index for changes that etcd counts although no client made them. etcd stores its members
+    /// in the same tree.
     pub fn advance_index(&mut self, rows: &mut dyn RowsMut, changes: u64) {
         self.head.index += changes;
         rows.set(rows::head_key(), Some(rows::encode(&self.head, 0)));
     }
 
-    /// Looks for the first event of the history that concerns a watch.
+    /// Searches the history for the first event that matches a watch.
     ///
     /// # Errors
-    /// The backend failed, or a row is damaged; inside, the answer to the client whose index is gone.
+    /// The outer error is a storage failure. The inner error tells the client that its index has left the
+    /// history.
     pub fn find(&self, rows: &dyn Rows, watch: &Watch) -> Result<Result<Found, V2Error>, Fatal> {
         let index = self.head.index;
         let first = index.saturating_sub(HISTORY).max(self.copied_index) + 1;
@@ -318,7 +321,7 @@ impl V2Store {
         Ok(events)
     }
 
-    /// Takes an event into the history, and its index as the last one.
+    /// Adds an event to the history and advances the index.
     fn record(&mut self, rows: &mut dyn RowsMut, event: &Event) {
         self.head.index = event.index();
         rows.set(rows::event_key(event.index()), Some(rows::encode(event, event.bytes())));
@@ -409,7 +412,7 @@ impl Change<'_> {
         tree::find(self.rows, path, self.index - 1)
     }
 
-    /// A node that this change creates.
+    /// Builds a node that this change creates.
     fn node(&self, dir: bool, value: &Bytes, ttl: Option<u64>) -> StoredNode {
         StoredNode {
             created: self.index,
@@ -445,7 +448,7 @@ impl Change<'_> {
         Ok(Ok(self.event(Action::Set, visible, Some(prev), refresh)))
     }
 
-    /// Makes a node where none is, and the directories above it.
+    /// Creates a node that does not exist yet, and any missing parent directories.
     fn create(&mut self, path: &Path, action: Action, node: StoredNode) -> Outcome {
         if path.is_root() {
             return self.root_is_read_only();
@@ -466,7 +469,7 @@ impl Change<'_> {
         Ok(Ok(self.event(action, tree::to_key_node(path, &node, self.now), None, false)))
     }
 
-    /// Changes a node that exists, unless `refuse` finds a reason against it.
+    /// Changes an existing node, unless `refuse` returns an error.
     fn update(
         &mut self,
         path: &Path,
@@ -500,14 +503,14 @@ impl Change<'_> {
         Ok(Ok(self.event(action, visible, Some(prev), refresh)))
     }
 
-    /// Removes a node with all that is below it, unless `refuse` finds a reason against it.
+    /// Removes a node and its descendants, unless `refuse` returns an error.
     fn remove(
         &mut self,
         path: &Path,
         action: Action,
         refuse: impl FnOnce(&Self, &StoredNode) -> Result<Option<V2Error>, Fatal>,
     ) -> Outcome {
-        // As in etcd, a comparison finds that the root is no key before anybody asks what it is.
+        // As in etcd, a compare-and-delete of the root fails with "Not a file" instead.
         if path.is_root() && action != Action::CompareAndDelete {
             return self.root_is_read_only();
         }
@@ -524,7 +527,7 @@ impl Change<'_> {
         Ok(Ok(self.event(action, visible, Some(prev), false)))
     }
 
-    /// Why a key is not as expected.
+    /// Returns the error if a key does not match `expected`.
     fn mismatch(&self, path: &Path, node: &StoredNode, expected: &Expected) -> Option<V2Error> {
         let Some(value) = &node.value else { return Some(self.error(Code::NotFile, path.bytes())) };
         let mut parts: Vec<Vec<u8>> = Vec::new();

@@ -1,6 +1,6 @@
-//! The tree of directories and keys over its rows: look-ups, listings, and changes of single nodes.
+//! The tree of directories and keys on top of its rows: lookups, listings and single-node changes.
 //!
-//! **Invariant:** a node's parent exists and is a directory; a node with an expiry has a row among the expiries.
+//! **Invariant:** a node's parent exists and is a directory, and a node with a TTL has an expiry row.
 
 use std::ops::{Bound, ControlFlow};
 
@@ -9,11 +9,11 @@ use super::rows::{self, Head, Rows, RowsMut, StoredNode};
 use super::{Code, Path, V2Error};
 use crate::error::Fatal;
 
-/// Reads a key, or a directory with its children; `recursive` includes all levels. Names that begin with `_` are
-/// hidden from listings.
+/// Reads a key, or a directory with its children. `recursive` includes all descendants. Listings omit names
+/// that start with `_`.
 ///
 /// # Errors
-/// The backend failed, or a row is damaged; inside, the answer to the client.
+/// The outer error is a storage failure. The inner error goes to the client.
 pub fn get(
     rows: &dyn Rows,
     path: &Path,
@@ -29,7 +29,7 @@ pub fn get(
     Ok(found)
 }
 
-/// The same for a key; `None` for a directory, whose listing may be long.
+/// Reads a key. Returns `None` for a directory, whose listing may be large.
 ///
 /// # Errors
 /// As [`get`].
@@ -42,10 +42,10 @@ pub fn get_key(
     Ok(Some(found).filter(|found| !found.as_ref().is_ok_and(|event| event.node.dir)))
 }
 
-/// The index of the last change.
+/// Returns the index of the last change.
 ///
 /// # Errors
-/// As [`get`].
+/// The backend failed, or a row is damaged.
 pub fn index(rows: &dyn Rows) -> Result<u64, Fatal> {
     Ok(head(rows)?.index)
 }
@@ -56,7 +56,7 @@ fn lookup(rows: &dyn Rows, path: &Path, now: UnixNanos) -> Result<Result<Event, 
             let node = to_key_node(path, &node, now);
             Ok(Event { action: Action::Get, node, prev_node: None, refresh: false })
         }
-        // Only an error tells the index here, which is another row to read.
+        // Only errors need the index, which costs another row read.
         Err(error) => Err(V2Error { index: index(rows)?, ..error }),
     })
 }
@@ -65,7 +65,7 @@ pub(super) fn head(rows: &dyn Rows) -> Result<Head, Fatal> {
     Ok(rows::read(rows, &rows::head_key())?.unwrap_or_default())
 }
 
-/// A node by its path, or why there is none: the first name on the way that is missing or no directory.
+/// Looks up a node. The error names the first path component that is missing or is not a directory.
 pub(super) fn find(rows: &dyn Rows, path: &Path, index: u64) -> Result<Result<StoredNode, V2Error>, Fatal> {
     if path.is_root() {
         return Ok(Ok(StoredNode::default()));
@@ -84,7 +84,7 @@ pub(super) fn find(rows: &dyn Rows, path: &Path, index: u64) -> Result<Result<St
     unreachable!("the last level is the path itself, which was not found")
 }
 
-/// A node as answers show it, without children.
+/// Converts a node to its form in a response, without children.
 pub(super) fn to_key_node(path: &Path, node: &StoredNode, now: UnixNanos) -> KeyNode {
     KeyNode {
         key: path.clone(),
@@ -126,7 +126,7 @@ pub(super) fn is_empty(rows: &dyn Rows, directory: &Path) -> Result<bool, Fatal>
     Ok(empty)
 }
 
-/// Writes a node in place of `before`.
+/// Writes a node, replacing `before`.
 pub(super) fn put(rows: &mut dyn RowsMut, path: &Path, before: Option<&StoredNode>, node: &StoredNode) {
     let old = before.and_then(|before| before.expires);
     if old != node.expires {
@@ -141,7 +141,7 @@ pub(super) fn put(rows: &mut dyn RowsMut, path: &Path, before: Option<&StoredNod
     rows.set(rows::node_key(path), Some(rows::encode(node, value_bytes)));
 }
 
-/// Removes a node and all that is below it.
+/// Removes a node and its descendants.
 pub(super) fn remove(rows: &mut dyn RowsMut, path: &Path, node: &StoredNode) -> Result<(), Fatal> {
     remove_one(rows, path, node);
     for level in 1.. {
@@ -154,7 +154,7 @@ pub(super) fn remove(rows: &mut dyn RowsMut, path: &Path, node: &StoredNode) -> 
         for (path, node) in &found {
             remove_one(rows, path, node);
         }
-        // What is deeper has a parent here.
+        // Any deeper node would have a parent directory at this level.
         if !found.iter().any(|(_, node)| node.is_dir()) {
             break;
         }

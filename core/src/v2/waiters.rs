@@ -1,7 +1,7 @@
-//! Long polls that wait for an event on this member, found by the paths that they name.
+//! The long polls that wait for an event on this member, indexed by path.
 //!
-//! Not replicated: a restart ends their connections. They are told only that something came; the event itself
-//! is in the history.
+//! They are not replicated, because a restart closes their connections. This module only finds the polls that
+//! an event matches; the node sends the responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -9,7 +9,7 @@ use std::ops::Bound;
 use super::store::EventSummary;
 use super::{Event, Path, Watch};
 
-/// Long polls that one member keeps.
+/// The maximum number of long polls per member.
 pub const WAITERS_MAX: usize = 10_000;
 
 /// The long polls of a member, by id.
@@ -20,17 +20,17 @@ pub struct Waiters {
 }
 
 impl Waiters {
-    /// How many wait.
+    /// Returns the number of waiting polls.
     pub fn len(&self) -> usize {
         self.watches.len()
     }
 
-    /// Whether nobody waits.
+    /// Returns whether no poll is waiting.
     pub fn is_empty(&self) -> bool {
         self.watches.is_empty()
     }
 
-    /// Lets a watch wait under a new id; false if there are too many already.
+    /// Adds a watch under a new id. Returns false if the limit is reached.
     pub fn add(&mut self, id: u64, watch: Watch) -> bool {
         if self.watches.len() >= WAITERS_MAX {
             return false;
@@ -40,20 +40,20 @@ impl Waiters {
         true
     }
 
-    /// Takes a watch out.
+    /// Removes a watch.
     pub fn remove(&mut self, id: u64) -> Option<Watch> {
         let watch = self.watches.remove(&id)?;
         self.by_path.remove(&(watch.path.clone(), id));
         Some(watch)
     }
 
-    /// Takes out all, in the order in which they came.
+    /// Removes and returns all watches, in arrival order.
     pub fn take_all(&mut self) -> impl Iterator<Item = (u64, Watch)> + use<> {
         self.by_path.clear();
         std::mem::take(&mut self.watches).into_iter()
     }
 
-    /// Takes out those whom an event concerns, in the order in which they came.
+    /// Removes the watches that match an event and returns their ids, in arrival order.
     pub fn notify(&mut self, event: &Event) -> Vec<u64> {
         if self.watches.is_empty() {
             return Vec::new();

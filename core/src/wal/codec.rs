@@ -1,25 +1,27 @@
-//! The bytes of a segment: its header and its batches. Pure functions, little-endian throughout.
+//! The encoding of a segment's header and batches. All functions are pure, and all integers are
+//! little-endian.
 //!
 //! ```text
 //! segment  header | header again | batch | batch | ... | zeros, or bytes of an older segment
-//!          each part starts on a sector (512 bytes) and is filled up to one
+//!          each part starts on a sector boundary (512 bytes) and is padded to the next
 //! header   magic 8, version 4, seq 8, cluster 8, member 8, term 8, vote 8, commit 8,
 //!          log start: index 8, term 8, previous segment: batches 8, chain 4, crc 4
 //! batch    head | entries | trailer
-//! head     magic 4, crc 4 (of what follows in the head), seq 8, number 8, chain 4, segment 4,
+//! head     magic 4, crc 4 (of the rest of the head), seq 8, number 8, chain 4, segment 4,
 //!          flags 4, count 4, length 8, log start: index 8, term 8, previous term 8,
 //!          term 8, vote 8, commit 8
-//! entry    term 8, index 8, length 8, kind 4, crc 4 (of the entry but for this field), data
+//! entry    term 8, index 8, length 8, kind 4, crc 4 (of the entry without this field), data
 //! trailer  count x (term 8, index 8, offset 8, crc 4), term 8, vote 8, commit 8, count 4, magic 4,
-//!          crc 4 (of the head and of the trailer up to here)
+//!          crc 4 (of the head and the rest of the trailer)
 //! ```
 //!
-//! A batch's `chain` is the crc of the batch before it (of the segment's header for the first), and
-//! `segment` is the crc of the segment's header, so bytes that a recycled file still holds are never
-//! taken for new ones. Lengths are acted upon only after the crc that covers them agreed, so no bound
-//! on the size of an entry is needed and none can make a log unreadable (etcd #14098). The trailer
-//! names each entry apart from the entry itself: damage to one still tells which it was (CTRL,
-//! FAST'18, section 3.3).
+//! A batch's `chain` is the CRC of the previous batch (of the segment header for the first batch), and
+//! `segment` is the CRC of the segment header. Stale bytes in a recycled file are therefore never mistaken
+//! for new batches.
+//!
+//! A length is used only after its CRC has been verified. Entries therefore need no size limit, and no entry
+//! can make a log unreadable (etcd #14098). The trailer repeats each entry's identity, so a damaged entry can
+//! still be identified (CTRL, FAST'18, section 3.3).
 
 use bytes::{Buf, BufMut, Bytes};
 
@@ -28,7 +30,7 @@ use crate::disk::SECTOR;
 
 /// The format that this build writes and the only one that it reads.
 pub(super) const VERSION: u32 = 1;
-/// Where a segment's first batch begins: after two copies of the header.
+/// The offset of a segment's first batch, after the two copies of the header.
 pub(super) const BATCHES_OFFSET: u64 = 2 * SECTOR;
 /// The length of a segment's header; the rest of its sector is zeros.
 const SEGMENT_HEADER_LEN: usize = 92;
@@ -52,7 +54,7 @@ pub(super) const fn sectors(len: u64) -> u64 {
     len.next_multiple_of(SECTOR)
 }
 
-/// What a segment says about itself, written once before it gets its name.
+/// A segment's header, which is written once, before the file gets its segment name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHeader {
     pub(super) seq: u64,
@@ -60,13 +62,13 @@ pub(super) struct SegmentHeader {
     pub(super) hard_state: HardState,
     /// The last entry before this segment.
     pub(super) log_start: LogStart,
-    /// How many batches the segment before has, the end marker not counted.
+    /// The number of batches in the previous segment, excluding the end marker.
     pub(super) previous_batches: u64,
-    /// The chain after the last of them.
+    /// The chain after the last of those batches.
     pub(super) previous_chain: u32,
 }
 
-/// Why a header was refused.
+/// The reason why a header was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HeaderDamage {
     Bytes,
@@ -74,7 +76,7 @@ pub(super) enum HeaderDamage {
 }
 
 impl SegmentHeader {
-    /// One sector, and the crc that seeds the segment's chain.
+    /// Returns the header as one sector, and the CRC that seeds the segment's chain.
     pub(super) fn encode(&self) -> (Vec<u8>, u32) {
         let mut out = Vec::with_capacity(SECTOR as usize);
         out.put_slice(SEGMENT_MAGIC);
@@ -94,7 +96,7 @@ impl SegmentHeader {
         (out, crc)
     }
 
-    /// The inverse of [`SegmentHeader::encode`].
+    /// Decodes the output of [`SegmentHeader::encode`].
     pub(super) fn decode(sector: &[u8]) -> Result<(Self, u32), HeaderDamage> {
         let mut bytes = sector.get(..SEGMENT_HEADER_LEN).ok_or(HeaderDamage::Bytes)?;
         let computed = crc32fast::hash(&bytes[..SEGMENT_HEADER_LEN - 4]);
@@ -122,15 +124,15 @@ impl SegmentHeader {
     }
 }
 
-/// Where a batch stands: what ties it to the bytes before it.
+/// The fields that tie a batch to its position in the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Link {
     pub(super) seq: u64,
-    /// The crc of the segment's header.
+    /// The CRC of the segment's header.
     pub(super) segment: u32,
-    /// The batch's place in the segment, from 0.
+    /// The batch's position in the segment, from 0.
     pub(super) number: u64,
-    /// The crc of the batch before.
+    /// The CRC of the previous batch.
     pub(super) chain: u32,
 }
 
@@ -140,16 +142,16 @@ pub(super) struct BatchHead {
     pub(super) link: Link,
     pub(super) flags: u32,
     pub(super) count: u32,
-    /// The whole batch without the filling to a sector.
+    /// The length of the whole batch, excluding padding.
     pub(super) len: u64,
     pub(super) log_start: LogStart,
-    /// The term of the entry before the first of this batch.
+    /// The term of the entry that precedes this batch's first entry.
     pub(super) previous_term: u64,
     pub(super) hard_state: HardState,
 }
 
 impl BatchHead {
-    /// The head at the start of `bytes`, when its crc agrees.
+    /// Decodes the head at the start of `bytes`, if its CRC matches.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut bytes = bytes.get(..HEAD_LEN)?;
         let (magic, crc) = (bytes.get_u32_le(), bytes.get_u32_le());
@@ -191,19 +193,19 @@ impl BatchHead {
         out.try_into().expect("the fields fill the head")
     }
 
-    /// Where the log begins anew, if the batch says so.
+    /// Returns the new start of the log, if the batch sets one.
     pub(super) fn new_log_start(&self) -> Option<LogStart> {
         (self.flags & FLAG_LOG_START != 0).then_some(self.log_start)
     }
 
-    /// Whether the batch says that its segment is full.
+    /// Returns whether the batch is the end marker of a full segment.
     pub(super) fn is_end(&self) -> bool {
         self.flags & FLAG_END != 0
     }
 }
 
-/// Whether `bytes`, which hold no head whose crc agrees, look like what is left of the head that
-/// `link` describes. Only for the report: stale bytes and zeros are the common case and no damage.
+/// Returns whether `bytes`, which hold no valid head, look like a damaged version of the head that `link`
+/// describes. Stale bytes and zeros are the common case and are not reported as damage.
 pub(super) fn resembles(bytes: &[u8], link: &Link) -> bool {
     let Some(mut bytes) = bytes.get(..HEAD_LEN) else { return false };
     let magic = bytes.get_u32_le() == BATCH_MAGIC;
@@ -215,7 +217,7 @@ pub(super) fn resembles(bytes: &[u8], link: &Link) -> bool {
     [magic, seq, number, chain, segment].into_iter().filter(|same| *same).count() >= 3
 }
 
-/// A batch as it was written.
+/// A decoded batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Batch {
     pub(super) append: Append,
@@ -223,23 +225,23 @@ pub(super) struct Batch {
     pub(super) chain: u32,
 }
 
-/// Why a batch was refused, and which entry it was when the trailer could still tell.
+/// The reason why a batch was rejected, and the damaged entry if the trailer identifies it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct BatchDamage {
     pub(super) what: &'static str,
     pub(super) entry: Option<EntryId>,
 }
 
-/// What [`encode_batch`] will write for the append.
+/// Returns the length of the append's batch, excluding padding.
 pub(super) fn batch_len(append: &Append) -> u64 {
     let data: usize = append.entries.iter().map(|entry| entry.data.len()).sum();
     (HEAD_LEN + append.entries.len() * (ENTRY_HEAD_LEN + ROW_LEN) + data + TRAILER_TAIL_LEN) as u64
 }
 
-/// Appends the batch to `out`, filled up to a whole sector; returns the chain after it.
+/// Appends the batch to `out`, padded to a whole sector, and returns the chain after it.
 ///
-/// `hard_state` is what holds once the batch is durable: every batch carries it twice, so the vote
-/// outlives the damage of any one sector.
+/// `hard_state` is the state once the batch is durable. Every batch stores it twice, so that the vote
+/// survives the loss of any one sector.
 pub(super) fn encode_batch(
     out: &mut Vec<u8>,
     link: &Link,
@@ -278,7 +280,7 @@ pub(super) fn encode_batch(
     chain
 }
 
-/// An entry with its head, and the checksum of both.
+/// Appends an entry with its head, and returns the checksum of both.
 pub(super) fn encode_entry(out: &mut Vec<u8>, entry: &LogEntry) -> u32 {
     let at = out.len();
     out.put_u64_le(entry.term);
@@ -291,11 +293,11 @@ pub(super) fn encode_entry(out: &mut Vec<u8>, entry: &LogEntry) -> u32 {
     crc
 }
 
-/// What a batch's trailer says of one entry.
+/// The trailer's record of one entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Row {
     pub(super) id: EntryId,
-    /// Where the entry is, from the start of the batch.
+    /// The entry's offset from the start of the batch.
     pub(super) offset: u64,
     pub(super) crc: u32,
 }
@@ -307,7 +309,7 @@ impl Row {
     }
 }
 
-/// The trailer that goes with an encoded head, and the chain after the batch.
+/// Returns the trailer for an encoded head, and the chain after the batch.
 pub(super) fn encode_trailer(head: &[u8], rows: &[Row], hard_state: &HardState) -> (Vec<u8>, u32) {
     let mut out = Vec::with_capacity(trailer_len(rows.len()));
     for row in rows {
@@ -324,8 +326,8 @@ pub(super) fn encode_trailer(head: &[u8], rows: &[Row], hard_state: &HardState) 
     (out, chain)
 }
 
-/// The rows and the hard state of a trailer of `count` entries that ends where `bytes` do, whether or
-/// not its checksum agrees; `None` when there is no room for it.
+/// Decodes the rows and the hard state of a trailer for `count` entries at the end of `bytes`, without
+/// verifying its checksum. Returns `None` if `bytes` is too short.
 pub(super) fn read_trailer(bytes: &[u8], count: usize) -> Option<(Vec<Row>, HardState)> {
     let start = bytes.len().checked_sub(trailer_len(count))?;
     let mut rest = &bytes[start..];
@@ -333,8 +335,8 @@ pub(super) fn read_trailer(bytes: &[u8], count: usize) -> Option<(Vec<Row>, Hard
     Some((rows, take_hard_state(&mut rest)))
 }
 
-/// The places at the end of `bytes`, which hold one batch and its filling, where the batch may end,
-/// each with the count of entries that stands there.
+/// Returns the possible end offsets of the single padded batch in `bytes`, each with the entry count stored
+/// there.
 pub(super) fn possible_ends(bytes: &[u8]) -> Vec<(usize, usize)> {
     let from = bytes.len().saturating_sub(SECTOR as usize) + 1;
     (from.max(HEAD_LEN + TRAILER_TAIL_LEN)..=bytes.len())
@@ -350,7 +352,7 @@ pub(super) const fn trailer_len(count: usize) -> usize {
     count * ROW_LEN + TRAILER_TAIL_LEN
 }
 
-/// The batch in `bytes`, which are exactly `head.len` long; `head` was decoded from them.
+/// Decodes a batch. `bytes` must be exactly `head.len` long, and `head` must have been decoded from it.
 pub(super) fn decode_batch(bytes: &Bytes, head: &BatchHead) -> Result<Batch, BatchDamage> {
     let damage = |what| BatchDamage { what, entry: None };
     let count = head.count as usize;
@@ -395,7 +397,7 @@ pub(super) fn decode_batch(bytes: &Bytes, head: &BatchHead) -> Result<Batch, Bat
     Ok(Batch { append: Append { log_start, entries, hard_state: Some(hard_state) }, chain })
 }
 
-/// The entry at `at`, where the next one starts, and its checksum, which agrees.
+/// Decodes and verifies the entry at `at`. Returns the entry, the next entry's offset and the checksum.
 pub(super) fn decode_entry(
     bytes: &Bytes,
     at: usize,

@@ -1,21 +1,21 @@
-//! Which entries the log covers, and the term of each: what an append must fit on to.
+//! The range of entries that the log covers and their terms, which each append must continue.
 //!
-//! Appending and replaying move it by the same rules, so a log that was written in order is read in
-//! order. Terms are kept as runs: their number is that of elections, not of entries.
+//! Appending and replaying update the extent by the same rules, so any log that was written in order can be
+//! replayed. Terms are run-length encoded, so memory grows with elections and not with entries.
 
 use super::{Append, LogStart};
 
-/// The log from after `start` up to and with `last`.
+/// The entries after `start`, up to and including `last`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Extent {
     pub(super) start: LogStart,
     pub(super) last: LogStart,
-    /// (first index, term), ascending.
+    /// (first index, term) of each run, in ascending order.
     runs: Vec<(u64, u64)>,
 }
 
 impl Extent {
-    /// A log that holds nothing after `start`.
+    /// Creates an empty log that starts after `start`.
     pub(super) fn empty(start: LogStart) -> Self {
         Self { start, last: start, runs: Vec::new() }
     }
@@ -28,7 +28,8 @@ impl Extent {
         (index <= self.last.index).then(|| self.runs[run].1)
     }
 
-    /// The term of the entry before the append's first; `None` when the log does not reach there.
+    /// Returns the term of the entry that precedes the append, or `None` if the log does not contain that
+    /// entry.
     pub(super) fn previous_term(&self, append: &Append) -> Option<u64> {
         let Some(first) = append.entries.first() else {
             return Some(append.log_start.map_or(self.last.term, |start| start.term));
@@ -40,8 +41,8 @@ impl Extent {
         }
     }
 
-    /// Takes the append in. `previous_term` is asked for only when it replaces the log from `start`
-    /// or before, which a replay sees whose first segments were released.
+    /// Applies an append. `previous_term` is used only if the append replaces entries at or before `start`,
+    /// which a replay can see after the first segments were released.
     pub(super) fn apply(&mut self, append: &Append, previous_term: u64) {
         if let Some(start) = append.log_start {
             *self = Self::empty(start);

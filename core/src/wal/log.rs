@@ -1,11 +1,11 @@
-//! The log that is written: appends, segment cuts, recycling.
+//! The write side of the log: appends, segment rotation and file recycling.
 //!
-//! A segment's bytes are filled with zeros once; from then on they are only overwritten, in this
-//! segment or in a later one that recycles the file, because a sync that changes no file metadata is
-//! much cheaper. A file gets a segment's name only when its header is durable, and the name is durable
-//! before the first batch is written, so a file under a segment's name always has a header.
+//! A segment file is filled with zeros once. After that it is only overwritten, including when a later
+//! segment recycles it, because a sync that changes no file metadata is much cheaper. A file gets its segment
+//! name only after its header is durable, and the name is durable before the first batch is written. A file
+//! with a segment name therefore always has a header.
 //!
-//! This module never reads what it wrote: that is `replay`'s, once, at the start.
+//! This module never reads the log. `replay` does that once, at startup.
 
 use std::collections::VecDeque;
 use std::io;
@@ -17,48 +17,48 @@ use super::{Append, AppendStats, Damaged, HardState, LogEntry, Metadata, Recover
 use crate::disk::{Disk, DiskFile, SECTOR};
 use crate::planted::{self, Bug};
 
-/// How many released files are kept for the segments to come.
+/// The number of released files that are kept for future segments.
 const SPARES_MAX: usize = 4;
-/// How many zeros are written ahead at a time.
+/// The number of zero bytes that are preallocated per step.
 const GROW_BYTES: u64 = 1 << 20;
-/// How many bytes an append leaves for the seal and the end marker.
+/// The space that an append leaves for the seal and the end marker.
 const RESERVED_BYTES: u64 = 2 * SECTOR;
 static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
 const SEGMENT_SUFFIX: &str = ".wal";
 const SPARE_SUFFIX: &str = ".spare";
 
-/// A segment that is full.
+/// A segment's name and the range of entries that it holds.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Segment {
     pub(super) name: String,
     pub(super) seq: u64,
-    /// The highest index of the entries in it that are still part of the log.
+    /// The highest index of this segment's entries that are still part of the log.
     pub(super) index_max: u64,
 }
 
 impl Segment {
-    /// Takes note that the segment holds the append, which `extent` has taken in.
+    /// Records that the segment holds the append. `extent` must already include the append.
     pub(super) fn record_append(&mut self, append: &Append, extent: &Extent) {
         let last = extent.last.index;
         self.index_max = if append.entries.is_empty() { self.index_max.min(last) } else { last };
     }
 }
 
-/// The segment that is written.
+/// The segment that is being written.
 #[derive(Debug)]
 pub(super) struct Active<F> {
     pub(super) file: F,
     pub(super) segment: Segment,
-    /// The file's length; bytes before it have been written once.
+    /// The file's length. All bytes before it have been written at least once.
     pub(super) len: u64,
-    /// Where the next batch goes.
+    /// The offset of the next batch.
     pub(super) offset: u64,
-    /// What the next batch is tied to.
+    /// The link of the next batch.
     pub(super) link: Link,
 }
 
-/// A file with no segment in it.
+/// A file that is waiting to become a segment.
 #[derive(Debug)]
 struct Spare<F> {
     name: String,
@@ -68,9 +68,9 @@ struct Spare<F> {
 
 /// The write-ahead log of one member.
 ///
-/// Call [`Wal::append`] for each group commit, [`Wal::seal`] when there has been nothing to append for
-/// a moment, [`Wal::prepare_next`] when there is time, [`Wal::release`] when entries are no longer
-/// needed. After an error of `append`, `seal` or `release` the log refuses everything.
+/// Call [`Wal::append`] for each group commit, [`Wal::seal`] after a short idle period, [`Wal::prepare_next`]
+/// when there is time, and [`Wal::release`] when entries are no longer needed. After `append`, `seal` or
+/// `release` fails, the log is *poisoned* and rejects every call.
 #[derive(Debug)]
 pub struct Wal<D: Disk> {
     disk: D,
@@ -78,19 +78,20 @@ pub struct Wal<D: Disk> {
     metadata: Metadata,
     hard_state: HardState,
     extent: Extent,
-    /// Oldest first.
+    /// The full segments, oldest first.
     full: VecDeque<Segment>,
     active: Active<D::File>,
     spares: Vec<Spare<D::File>>,
-    /// The number of the next spare's name, which no file of the directory has.
+    /// The unused number for the next spare's name.
     spare_number: u64,
-    /// The last batch needs no successor to be told from a torn one.
+    /// Whether the last batch needs no successor to be distinguished from a torn write.
     sealed: bool,
     poisoned: Option<String>,
     buf: Vec<u8>,
 }
 
-/// The name of a segment: its place in the sequence and the first index that it may hold, as etcd's.
+/// Returns a segment's file name, which, as in etcd, consists of its sequence number and the first index that
+/// it may hold.
 pub(super) fn segment_name(seq: u64, first_index: u64) -> String {
     format!("{seq:016x}-{first_index:016x}{SEGMENT_SUFFIX}")
 }
@@ -99,14 +100,14 @@ fn spare_name(number: u64) -> String {
     format!("{number:016x}{SPARE_SUFFIX}")
 }
 
-/// The inverse of [`segment_name`].
+/// Parses the output of [`segment_name`].
 pub(super) fn parse_segment_name(name: &str) -> Option<(u64, u64)> {
     let (seq, index) = name.strip_suffix(SEGMENT_SUFFIX)?.split_once('-')?;
     let parsed = (u64::from_str_radix(seq, 16).ok()?, u64::from_str_radix(index, 16).ok()?);
     (segment_name(parsed.0, parsed.1) == name).then_some(parsed)
 }
 
-/// The names of the directory that claim to be segments, in order.
+/// Returns the sorted names of the files with the segment suffix.
 pub(super) fn segment_names<D: Disk>(disk: &D) -> io::Result<Vec<String>> {
     let mut names = disk.list()?;
     names.retain(|name| name.ends_with(SEGMENT_SUFFIX));
@@ -114,7 +115,7 @@ pub(super) fn segment_names<D: Disk>(disk: &D) -> io::Result<Vec<String>> {
     Ok(names)
 }
 
-/// Lowers what full segments hold to what the append leaves of them.
+/// Lowers `index_max` of the full segments to exclude the entries that the append replaces.
 pub(super) fn void_replaced(full: &mut VecDeque<Segment>, append: &Append) {
     let kept = match (append.log_start, append.entries.first()) {
         (Some(start), _) => start.index,
@@ -127,10 +128,10 @@ pub(super) fn void_replaced(full: &mut VecDeque<Segment>, append: &Append) {
 }
 
 impl<D: Disk> Wal<D> {
-    /// Starts a log with its first append. Until this returned, the directory holds no log.
+    /// Creates a log with its first append, atomically.
     ///
     /// # Errors
-    /// [`WalError::Exists`], or the disk refused.
+    /// [`WalError::Exists`], or a disk error.
     ///
     /// # Panics
     /// As [`Wal::append`].
@@ -145,7 +146,7 @@ impl<D: Disk> Wal<D> {
             if name.ends_with(SEGMENT_SUFFIX) {
                 return Err(WalError::Exists { file: name });
             }
-            // A spare of an earlier log may hold batches that this one could take for its own.
+            // A spare file from an earlier log may contain batches that this log could mistake for its own.
             if name.ends_with(SPARE_SUFFIX) {
                 disk.remove(&name).map_err(WalError::io(&name, "remove"))?;
             }
@@ -175,18 +176,18 @@ impl<D: Disk> Wal<D> {
             poisoned: None,
             buf: Vec::new(),
         };
-        // The name comes last: the log exists with its first append or not at all.
+        // Rename last, so that the log either exists with its first append or does not exist.
         wal.write_append(first)?;
         wal.name_segment(&temporary, &segment_name(1, 1))?;
         wal.active.segment.name = segment_name(1, 1);
         Ok(wal)
     }
 
-    /// Opens a log, repairs what a crash left at its end, and returns what it holds.
+    /// Opens a log, repairs any torn write at its end, and returns its contents.
     ///
     /// # Errors
-    /// [`WalError::Missing`], [`WalError::Corrupt`] and what else [`WalError`] names. Nothing of the
-    /// log was changed, except that a copy of what another copy said may have been restored.
+    /// [`WalError::Missing`], [`WalError::Corrupt`] or another [`WalError`]. The log is unchanged, except
+    /// that a damaged header or trailer may have been restored from its redundant copy.
     pub fn open(disk: D, options: WalOptions) -> Result<(Self, Recovered), WalError> {
         let replayed = replay::replay(&disk, options.fsync)?;
         let mut wal = Self {
@@ -214,7 +215,7 @@ impl<D: Disk> Wal<D> {
         Ok((wal, replayed.recovered))
     }
 
-    /// Whether the directory holds a log.
+    /// Returns whether the directory contains a log.
     ///
     /// # Errors
     /// The directory cannot be read.
@@ -222,27 +223,27 @@ impl<D: Disk> Wal<D> {
         Ok(!segment_names(disk)?.is_empty())
     }
 
-    /// Makes one group commit durable: one write and one sync, and two more syncs and a rename when
-    /// the segment is full.
+    /// Makes one group commit durable. This takes one write and one sync, plus further syncs and a rename
+    /// when the segment is full.
     ///
     /// # Errors
-    /// The disk refused, now or before; nothing of the append may be assumed and the log is poisoned.
+    /// The disk failed, now or earlier. The append may or may not be durable, and the log is poisoned.
     ///
     /// # Panics
-    /// The entries are not contiguous, leave a gap after the log, or begin before it; the term or the
-    /// commit index would go back, or the vote of a term would change. All of them are bugs of the
-    /// caller that would make the log unreadable or break a promise.
+    /// The entries are not contiguous, leave a gap after the log, or start before it. The term or the commit
+    /// index would decrease, or a term's vote would change. Each of these is a caller bug that would make the
+    /// log unreadable or break a Raft promise.
     pub fn append(&mut self, append: &Append) -> Result<AppendStats, WalError> {
         self.guarded(|wal| wal.write_append(append))
     }
 
-    /// Writes entries again whose bytes were damaged, in their places, and makes them durable.
+    /// Rewrites damaged entries in place and makes them durable.
     ///
     /// # Errors
     /// As [`Wal::append`].
     ///
     /// # Panics
-    /// An entry is not the one that was damaged.
+    /// A replacement does not match the damaged entry.
     pub fn repair(&mut self, repairs: &[(Damaged, LogEntry)]) -> Result<AppendStats, WalError> {
         self.guarded(|wal| {
             let mut stats = AppendStats::default();
@@ -262,8 +263,8 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// Follows the last batch with an empty one, so that later damage to it is known to be damage
-    /// and not a torn write. Does nothing when that has been done.
+    /// Writes an empty batch after the last batch, so that later damage to that batch can be distinguished
+    /// from a torn write. Does nothing if the log is already sealed.
     ///
     /// # Errors
     /// As [`Wal::append`].
@@ -277,8 +278,8 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// Gives up segments in which every entry is at or below `index`, and keeps their files for
-    /// segments to come. The caller has made the state up to `index` durable elsewhere.
+    /// Releases the segments whose entries are all at or below `index`, and keeps their files for reuse. The
+    /// caller must have made the state up to `index` durable elsewhere.
     ///
     /// # Errors
     /// As [`Wal::append`].
@@ -293,7 +294,7 @@ impl<D: Disk> Wal<D> {
                 } else {
                     wal.disk.remove(&segment.name).map_err(WalError::io(&segment.name, "remove"))?;
                 }
-                // Names must go in order, or a crash could leave a gap in the sequence.
+                // Segments must disappear in order, or a crash could leave a gap in the sequence.
                 wal.sync_dir()?;
                 if keep {
                     wal.keep_spare(spare)?;
@@ -303,12 +304,12 @@ impl<D: Disk> Wal<D> {
         })
     }
 
-    /// Does one bounded step towards having this and the next segment's file at full size; true when
-    /// another step is needed. Without it a cut still works, and a file grows while it is written.
+    /// Performs one bounded step of preallocating the current and the next segment file. Returns true if
+    /// another step is needed. Preallocation is optional: without it, files grow as they are written.
     ///
     /// # Errors
-    /// The disk refused. If it is only full the log itself is unharmed and goes on, and the next step begins
-    /// where this one ended. So does the log if the file was the next segment's, which is forgotten.
+    /// The disk failed. If it is only full, the log stays usable and the next step resumes. The log also
+    /// stays usable if the next segment's file failed; that file is discarded.
     pub fn prepare_next(&mut self) -> Result<bool, WalError> {
         self.check_poison()?;
         if self.active.len < self.options.segment_bytes {
@@ -332,7 +333,7 @@ impl<D: Disk> Wal<D> {
                 return Err(WalError::io(&spare.name, "fill")(error));
             }
             let spare = self.spares.remove(0);
-            // It may fail as well; the next open finds the file and uses what there is of it.
+            // The removal may fail too. The next open then finds the file and reuses it.
             let _ = self.disk.remove(&spare.name);
             return Err(WalError::io(&spare.name, "fill")(error));
         }
@@ -340,7 +341,8 @@ impl<D: Disk> Wal<D> {
         Ok(end < segment_bytes)
     }
 
-    /// The segment of a new log begins short, and a disk that others fill must not stop its appends.
+    /// Preallocates the active segment. A new log's segment starts small, and appends must keep working when
+    /// other files fill the disk.
     fn fill_active(&mut self) -> Result<(), WalError> {
         let active = &mut self.active;
         let end = (active.len + GROW_BYTES).min(self.options.segment_bytes);
@@ -354,7 +356,7 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
-    /// Whose log it is.
+    /// Returns the ids of the log's cluster and member.
     pub fn metadata(&self) -> Metadata {
         self.metadata
     }
@@ -442,7 +444,7 @@ impl<D: Disk> Wal<D> {
         Ok(bytes)
     }
 
-    /// Goes over to a new segment.
+    /// Rotates to a new segment.
     fn cut(&mut self) -> Result<(), WalError> {
         let seq = self.active.segment.seq + 1;
         let spare = if self.spares.is_empty() {
@@ -466,7 +468,7 @@ impl<D: Disk> Wal<D> {
         }
         let name = segment_name(seq, self.extent.last.index + 1);
         self.name_segment(&spare.name, &name)?;
-        // Should the new segment's file ever be lost, the end marker tells that there was one.
+        // If the new segment's file is ever lost, the end marker shows that it existed.
         self.write_batch(&Append::default(), self.hard_state, self.extent.last.term, true)?;
         let full = std::mem::replace(&mut self.active, next);
         self.active.segment.name = name;
@@ -489,7 +491,7 @@ impl<D: Disk> Wal<D> {
         if fsync { self.disk.sync_dir().map_err(WalError::io(".", "sync")) } else { Ok(()) }
     }
 
-    /// Takes a file in as a spare, at most as long as a segment.
+    /// Keeps a file as a spare, truncated to the segment size, or removes it if there are enough spares.
     fn keep_spare(&mut self, name: String) -> Result<(), WalError> {
         if self.spares.len() >= SPARES_MAX {
             return self.disk.remove(&name).map_err(WalError::io(&name, "remove"));

@@ -1,17 +1,19 @@
-//! The write-ahead log: what Raft must not forget, made durable one group commit at a time.
+//! The write-ahead log, which makes Raft's entries and hard state durable one group commit at a time.
 //!
-//! [`Wal`] owns the segments of one directory behind [`Disk`]. An append is one batch and one sync;
-//! after a crash a batch is there wholly or not at all. Reading happens once, in [`Wal::open`].
+//! [`Wal`] owns the segment files of one directory, accessed through [`Disk`](crate::disk::Disk). An append
+//! is one batch and one sync, and is atomic across a crash. The log is read only once, in [`Wal::open`].
 //!
-//! Invariants: what a returned append held is there after every crash, and the hard state never goes
-//! back. A batch that was torn by a crash is cut; a batch that was durable and is damaged now is never
-//! cut but reported, because cutting it would break a promise that peers count on (CTRL, FAST'18). The
-//! two differ in that a batch is written only after the one before it was synced: damage before a
-//! later batch is rot. [`Wal::seal`] gives the last batch such a successor when the member is idle.
-//! Rot is mended as far as a second copy of what it hit is there; an entry whose bytes are gone but
-//! whose identity is known is reported, and written again with [`Wal::repair`].
-//! A failed write or sync is final: the kernel may have dropped the data and would report success the
-//! next time (ATC'20), so the log refuses everything after it.
+//! Invariants:
+//! - An append that has returned survives every crash, and the hard state never goes back.
+//! - A batch torn by a crash is truncated. A batch that was durable and is damaged now is reported and never
+//!   truncated, because peers rely on it (CTRL, FAST'18).
+//! - The two cases can be distinguished because a batch is written only after its predecessor was synced, so
+//!   damage that is followed by a later batch is corruption. [`Wal::seal`] gives the last batch such a
+//!   successor when the member is idle.
+//! - Corruption is repaired from a redundant copy where possible. An entry whose data is lost but whose
+//!   identity is known is reported, and can be rewritten with [`Wal::repair`].
+//! - A failed write or sync is final, and the log rejects every later call. The kernel may have dropped the
+//!   data and would report success the next time (ATC'20).
 
 mod codec;
 mod extent;
@@ -28,91 +30,91 @@ use serde::{Deserialize, Serialize};
 
 pub use self::log::Wal;
 
-/// What a member promised: Raft's persistent state but for the entries.
+/// Raft's persistent state, other than the entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HardState {
     /// The latest term that the member has seen.
     pub term: u64,
-    /// Whom it voted for in that term; 0 for nobody.
+    /// The candidate that the member voted for in that term; 0 for none.
     pub vote: u64,
-    /// The last index that it knows to be committed.
+    /// The highest index that the member knows to be committed.
     pub commit: u64,
 }
 
-/// What an entry's data is.
+/// The kind of an entry's data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[repr(u32)]
 pub enum EntryKind {
     /// A command, or nothing (a new leader's first entry).
     #[default]
     Normal = 0,
-    /// A change of the membership.
+    /// A membership change.
     ConfChange = 1,
 }
 
 /// One entry of the Raft log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LogEntry {
-    /// The term of the leader that created it.
+    /// The term of the leader that created the entry.
     pub term: u64,
-    /// Its place in the log, from 1.
+    /// The entry's position in the log, from 1.
     pub index: u64,
-    /// What `data` is.
+    /// The kind of `data`.
     pub kind: EntryKind,
-    /// The log does not look into it.
+    /// The payload, which is opaque to the log.
     pub data: Bytes,
 }
 
 impl LogEntry {
-    /// About what the entry takes in memory and on the wire, in bytes.
+    /// Returns the entry's approximate size in memory and on the wire, in bytes.
     pub fn size(&self) -> usize {
         self.data.len() + 32
     }
 }
 
-/// Whose log this is; fixed for its life and written into every segment.
+/// The owner of a log. It never changes and is written into every segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
-    /// The cluster.
+    /// The cluster id.
     pub cluster_id: u64,
-    /// The member.
+    /// The member id.
     pub member_id: u64,
 }
 
-/// The entry that the log begins after; (0, 0) for a log that holds everything.
+/// A log position, typically the entry that the log starts after. (0, 0) is the start of a complete log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct LogStart {
-    /// Its index.
+    /// The entry's index.
     pub index: u64,
-    /// Its term.
+    /// The entry's term.
     pub term: u64,
 }
 
-/// One group commit: durable wholly or not at all.
+/// One group commit, which becomes durable atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Append {
-    /// The log now begins after this entry (bootstrap, a snapshot was installed). Every entry that was
-    /// appended before is void, those above the index too. Takes effect before `entries`.
+    /// Restarts the log after this entry, at bootstrap or after a snapshot was installed. All earlier appends
+    /// are discarded, even entries above the index. This takes effect before `entries`.
     pub log_start: Option<LogStart>,
-    /// Contiguous. A first index at or below the last one of the log replaces the log from there on.
+    /// Contiguous entries. If the first index is already in the log, the log is replaced from that index on.
     pub entries: Vec<LogEntry>,
-    /// The new hard state; `None` leaves it as it is.
+    /// The new hard state; `None` leaves it unchanged.
     pub hard_state: Option<HardState>,
 }
 
-/// What an append took.
+/// The cost of an append.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct AppendStats {
-    /// Bytes written, the filling to a sector included.
+    /// The bytes written, including padding.
     pub bytes: u64,
 }
 
-/// How a log writes. The same log may be opened with other options each time.
+/// A log's settings, which may differ each time it is opened.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalOptions {
-    /// Where a segment ends. A single append that is larger still gets a segment of its own.
+    /// The segment size. A single append that is larger gets a segment of its own.
     pub segment_bytes: u64,
-    /// False trades the promises for speed (etcd's `--unsafe-no-fsync`).
+    /// Whether to sync. False trades durability for speed (etcd's `--unsafe-no-fsync`).
     pub fsync: bool,
 }
 
@@ -122,59 +124,59 @@ impl Default for WalOptions {
     }
 }
 
-/// What [`Wal::open`] found at the end of the log.
+/// The state in which [`Wal::open`] found the end of the log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum TailReport {
-    /// The log ends after a whole batch.
+    /// The log ends with a complete batch.
     #[default]
     Clean,
-    /// A batch whose append never returned was there in part, and was cut off.
+    /// The log ended with a partial batch from an append that never returned. It was truncated.
     Torn {
         /// The last segment.
         file: String,
-        /// Where the batch began.
+        /// The batch's offset.
         offset: u64,
-        /// What was wrong with it.
+        /// The defect of the batch.
         what: &'static str,
     },
 }
 
-/// What a log held when it was opened.
+/// The contents of a log when it was opened.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
-    /// Whose log it is; the caller compares it with its own identity.
+    /// The log's owner, which the caller compares with its own identity.
     pub metadata: Metadata,
-    /// The entry before the first of `entries`. The caller must check that it has applied and flushed
-    /// that index: if not, segments are missing at the front.
+    /// The entry before the first of `entries`. The caller must check that it has applied and flushed that
+    /// index; otherwise the oldest segments are missing.
     pub log_start: LogStart,
-    /// The last one that was appended.
+    /// The latest hard state.
     pub hard_state: HardState,
-    /// Contiguous, from `log_start.index + 1`.
+    /// Contiguous entries from `log_start.index + 1`.
     pub entries: Vec<LogEntry>,
-    /// How the log ended.
+    /// The state of the log's end.
     pub tail: TailReport,
-    /// The entries whose bytes are gone, in order; those of `entries` have their term and index and no
-    /// data. To be written again with [`Wal::repair`].
+    /// The entries whose data is lost, in order. In `entries` they have their term and index but no data.
+    /// Rewrite them with [`Wal::repair`].
     pub damaged: Vec<Damaged>,
 }
 
-/// An entry that was durable and whose bytes are damaged now, with what is still known of it.
+/// The identity and location of an entry that was durable and is damaged now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damaged {
-    /// Which entry.
+    /// The entry's term and index.
     pub id: EntryId,
-    /// How long its data is.
+    /// The length of the entry's data.
     pub data_len: u64,
-    /// The checksum that its bytes must meet.
+    /// The checksum that a replacement must match.
     pub crc: u32,
-    /// The segment that it is in.
+    /// The segment that contains the entry.
     pub file: String,
-    /// Where in it.
+    /// The entry's offset in the segment.
     pub offset: u64,
 }
 
 impl Damaged {
-    /// What is known of `entry` once its bytes, which began there, are gone.
+    /// Returns the record that `entry` would have if it were damaged at this location.
     pub fn of(entry: &LogEntry, file: &str, offset: u64) -> Self {
         Self {
             id: EntryId { term: entry.term, index: entry.index },
@@ -185,12 +187,12 @@ impl Damaged {
         }
     }
 
-    /// Whether `entry` is the one that was there, to the last bit of its checksum.
+    /// Returns whether `entry` is the lost entry, by comparing its identity, length and checksum.
     pub fn is(&self, entry: &LogEntry) -> bool {
         Self::of(entry, &self.file, self.offset) == *self
     }
 
-    /// The same as an error, for a member that nobody can help.
+    /// Converts to an error, for a member that has no peers to repair from.
     pub fn error(&self) -> WalError {
         WalError::corrupt(&self.file, self.offset, "an entry does not agree with its checksum", Some(self.id))
     }
@@ -205,22 +207,23 @@ pub struct EntryId {
     pub index: u64,
 }
 
-/// Why the log cannot be used. Each of them ends the process: nothing can be promised without a log.
+/// The reason why the log cannot be used. A member cannot run without its log, so these errors stop the
+/// process.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WalError {
-    /// The disk refused.
+    /// A disk operation failed.
     #[error("write-ahead log: cannot {op} {file}: {text}; check the disk and its free space, then restart")]
     Io {
         /// The file, or `.` for the directory.
         file: String,
-        /// What was tried.
+        /// The operation.
         op: &'static str,
-        /// The kind of the error, [`io::ErrorKind::StorageFull`] above all.
+        /// The kind of error, notably [`io::ErrorKind::StorageFull`].
         kind: io::ErrorKind,
-        /// The error in the system's words.
+        /// The operating system's message.
         text: String,
     },
-    /// Something that was durable is damaged or gone.
+    /// Data that was durable is damaged or missing.
     #[error(
         "write-ahead log: {file} is damaged at offset {offset}: {what}{}; remove this member and add it \
          again with an empty data directory; its peers hold the data (a cluster of one member must be \
@@ -230,14 +233,14 @@ pub enum WalError {
     Corrupt {
         /// The segment.
         file: String,
-        /// Where in it.
+        /// The offset in the segment.
         offset: u64,
-        /// What was found.
+        /// A description of the damage.
         what: String,
-        /// The first entry that is lost, when it is still known.
+        /// The first lost entry, if it can still be identified.
         entry: Option<EntryId>,
     },
-    /// A segment was written by another version.
+    /// A segment has an unsupported format version.
     #[error(
         "write-ahead log: {file} has format version {found}, this build reads version 1 only; run the version of Cairn that wrote it"
     )]
@@ -247,16 +250,16 @@ pub enum WalError {
         /// Its format version.
         found: u32,
     },
-    /// [`Wal::create`] found segments.
+    /// [`Wal::create`] found existing segments.
     #[error("write-ahead log: {file} exists already; open it, or start with an empty data directory")]
     Exists {
-        /// One of them.
+        /// One of the segments.
         file: String,
     },
     /// [`Wal::open`] found no segment.
     #[error("write-ahead log: the directory holds no segment; check the path of the data directory")]
     Missing,
-    /// Segments of two logs are in one directory.
+    /// The directory contains segments of two different logs.
     #[error(
         "write-ahead log: {file} belongs to member {:x} of cluster {:x}, the segments before it to member {:x} \
          of cluster {:x}; move the files that were copied here away",
@@ -265,15 +268,15 @@ pub enum WalError {
     MetadataMismatch {
         /// The first segment that differs.
         file: String,
-        /// Whose the segments before it are.
+        /// The owner of the preceding segments.
         expected: Metadata,
-        /// Whose this one is.
+        /// The owner of this segment.
         found: Metadata,
     },
-    /// An earlier failure left it unknown what is durable.
+    /// After an earlier failure, it is unknown which data is durable.
     #[error("write-ahead log: refused after an earlier failure ({cause}); restart the member")]
     Poisoned {
-        /// That failure.
+        /// The earlier failure.
         cause: String,
     },
 }

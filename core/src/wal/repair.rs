@@ -1,12 +1,12 @@
-//! What can still be told of a batch that was durable and is damaged now (CTRL, FAST'18).
+//! Reconstructs as much as possible of a batch that was durable and is damaged now (CTRL, FAST'18).
 //!
-//! A batch says everything but its data twice: the head and the trailer both hold the hard state, and
-//! each entry's identity stands before the entry and in the trailer. Whatever one copy lost is taken
-//! from the other. The batch after it holds the checksum of this one's head and trailer, so a copy
-//! that was put together from pieces is known to be the one that was written, or is refused.
+//! A batch stores everything except its data twice. The head and the trailer both hold the hard state, and
+//! each entry's identity is stored before the entry and in the trailer. A lost field is taken from the other
+//! copy. The next batch holds the checksum of this batch's head and trailer, so a reconstruction is either
+//! verified or rejected.
 //!
-//! Never guesses: an entry whose bytes are gone becomes a [`Hole`], with a checksum that only the same
-//! bytes can meet. Without that checksum there is no hole and no mending.
+//! The repair never guesses. An entry whose data is lost becomes a [`Hole`], with a checksum that only the
+//! original data matches. Without that checksum, the batch is not repaired.
 
 use bytes::Bytes;
 
@@ -16,44 +16,45 @@ use super::codec::{
 use super::extent::Extent;
 use super::{Append, EntryId, HardState, LogEntry};
 
-/// An entry whose identity is known and whose bytes are gone.
+/// An entry whose identity is known but whose data is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Hole {
     pub(super) id: EntryId,
-    /// Where the entry is, from the start of the batch.
+    /// The entry's offset from the start of the batch.
     pub(super) offset: u64,
-    /// How long its data is.
+    /// The length of the entry's data.
     pub(super) data_len: u64,
     pub(super) crc: u32,
 }
 
-/// A batch with both copies of what it says of itself; the entries of its holes have no data.
+/// A batch with its head and trailer restored. The entries of its holes have no data.
 #[derive(Clone, Debug)]
 pub(super) struct Repaired {
     pub(super) head: BatchHead,
     pub(super) batch: Batch,
     pub(super) holes: Vec<Hole>,
-    /// The bytes of the head and of the trailer as they were written.
+    /// The head and the trailer as they were originally written.
     pub(super) head_bytes: [u8; HEAD_LEN],
     pub(super) trailer_bytes: Vec<u8>,
 }
 
-/// Puts the batch at the start of `bytes` together again. `bytes` reach to the next batch; `next` is
-/// the chain that the next batch holds, if it can be read. `extent` is the log before this batch.
+/// Reconstructs the batch at the start of `bytes`, which extend to the next batch. `next` is the chain stored
+/// in the next batch, if it is readable. `extent` describes the log before this batch.
 pub(super) fn repair(bytes: &Bytes, link: &Link, next: Option<u32>, extent: &Extent) -> Option<Repaired> {
     if let Some(head) = BatchHead::decode(bytes).filter(|head| head.link == *link) {
         let end = usize::try_from(head.len).ok().filter(|end| *end <= bytes.len())?;
         let batch = bytes.slice(..end);
         let (stored, _) = codec::read_trailer(&batch, head.count as usize)?;
         let rows = rows(&batch, &stored);
-        // The trailer as it stands, or with the identities that stand before the entries.
+        // Try the stored trailer, and then a trailer rebuilt from the entries' own identities.
         return [&stored, &rows].into_iter().find_map(|rows| {
             let (_, chain) = encode_trailer(&head.encode(), rows, &head.hard_state);
             let own = chain.to_le_bytes() == batch[end - 4..];
             (next == Some(chain) || next.is_none() && own).then(|| assemble(&batch, head, rows))?
         });
     }
-    // Only an ordinary batch can be told from its end: the others say more in the head than anywhere.
+    // The head is lost. Only a batch without flags can be rebuilt from its trailer, because the flags and the
+    // log start have no second copy.
     let next = next?;
     codec::possible_ends(bytes).into_iter().find_map(|(end, count)| {
         let batch = bytes.slice(..end);
@@ -73,7 +74,7 @@ pub(super) fn repair(bytes: &Bytes, link: &Link, next: Option<u32>, extent: &Ext
     })
 }
 
-/// The rows of a trailer, taken from the entries themselves where those are whole.
+/// Rebuilds a trailer's rows, using the entries themselves where they are intact.
 fn rows(batch: &Bytes, stored: &[Row]) -> Vec<Row> {
     let end = batch.len() - trailer_len(stored.len());
     let mut at = HEAD_LEN;
@@ -87,7 +88,7 @@ fn rows(batch: &Bytes, stored: &[Row]) -> Vec<Row> {
             }
             Err(_) => {
                 rows.push(*row);
-                // The next one's place is in the trailer only.
+                // Only the trailer has the next entry's offset.
                 at = stored.get(rows.len()).map_or(end, |next| next.offset as usize);
             }
         }
@@ -100,7 +101,7 @@ fn previous_term(first: Option<EntryId>, extent: &Extent) -> Option<u64> {
     extent.previous_term(&Append { entries: entry.into_iter().collect(), ..Append::default() })
 }
 
-/// The batch by rows that are known to be right.
+/// Builds the batch from trailer rows that are known to be correct.
 fn assemble(bytes: &Bytes, head: BatchHead, rows: &[Row]) -> Option<Repaired> {
     let end = bytes.len() - trailer_len(rows.len());
     // A matching checksum does not show that the rows describe a valid batch.

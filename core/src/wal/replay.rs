@@ -1,14 +1,14 @@
-//! Reading a log back, once, when it is opened.
+//! Reads the log once, when it is opened.
 //!
-//! Every segment but the last is vouched for by the header of the next, which counts its batches and
-//! holds the chain after them: whatever does not verify there is rot. In the last segment the first
-//! batch that does not verify is the end. If a batch of the same segment stands after it, that one
-//! was written after this one's sync had returned, so this one is rot too; if none does, it is a torn
-//! write and is cut. Nothing but the entries is kept in memory beyond one batch.
+//! Every segment except the last is validated by the next segment's header, which records its batch count and
+//! final chain. Anything that fails verification there is corruption. In the last segment, the first batch
+//! that fails verification marks the end. If a later batch of the same segment follows, it was written after
+//! the failed batch was synced, so this is corruption too. Otherwise it is a torn write and is truncated.
+//! Apart from the entries, only one batch is held in memory.
 //!
-//! What a crashed process had written may be in the kernel's cache and not on the disk, and after a
-//! failed sync the cache calls such data clean (ATC'20). So the last batch, the only one that may be
-//! in that state, is written again with the same bytes and synced before anybody acts on it.
+//! A crashed process's writes may be in the page cache but not on disk, and after a failed sync the cache
+//! marks such data clean (ATC'20). Only the last batch can be in that state, so it is rewritten with the same
+//! bytes and synced before the member acts on it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -27,12 +27,12 @@ use super::{Append, Damaged, EntryId, HardState, Recovered, TailReport, WalError
 use crate::disk::{Disk, DiskFile, SECTOR};
 use crate::planted::{self, Bug};
 
-/// How much of a segment is looked through at a time.
+/// The read size when scanning a segment.
 const SCAN_BYTES: usize = 64 << 10;
-/// No log reaches this index or segment number. Refusing larger ones keeps arithmetic on them from overflowing.
+/// No log reaches this index or segment number. Rejecting larger values prevents arithmetic overflow.
 const NUMBER_MAX: u64 = 1 << 63;
 
-/// A log that was read back and repaired.
+/// A log that was read and repaired.
 #[derive(Debug)]
 pub(super) struct Replayed<F> {
     pub(super) recovered: Recovered,
@@ -42,7 +42,7 @@ pub(super) struct Replayed<F> {
     pub(super) sealed: bool,
 }
 
-/// A segment's file and what its header says.
+/// A segment's file and header.
 struct Opened<F> {
     name: String,
     file: F,
@@ -51,16 +51,16 @@ struct Opened<F> {
     crc: u32,
 }
 
-/// What stands where a batch may begin.
+/// The contents of an offset where a batch may start.
 enum Found {
     Batch {
         raw: Bytes,
         head: BatchHead,
         batch: Batch,
     },
-    /// Zeros, or what an older segment left.
+    /// Zeros, or stale bytes from an older segment.
     Nothing,
-    /// Something of this segment; `len` when the batch's head is whole.
+    /// A damaged batch of this segment. `len` is set if its head is intact.
     Damaged {
         what: &'static str,
         entry: Option<EntryId>,
@@ -68,16 +68,16 @@ enum Found {
     },
 }
 
-/// Whether a member that promised `before` may promise `after`.
+/// Returns whether the hard state `after` may follow `before` without breaking a Raft promise.
 pub(super) fn may_follow(before: &HardState, after: &HardState) -> bool {
     let vote_kept = after.term > before.term || before.vote == 0 || before.vote == after.vote;
     after.term >= before.term && after.commit >= before.commit && vote_kept
 }
 
-/// Reads the log of the directory and repairs its end.
+/// Reads the log in the directory and repairs its end.
 pub(super) fn replay<D: Disk>(disk: &D, fsync: bool) -> Result<Replayed<D::File>, WalError> {
     if fsync {
-        // A name that was seen must not be gone after the next crash.
+        // Make the file names durable, so that a segment read now cannot disappear in the next crash.
         disk.sync_dir().map_err(WalError::io(".", "sync"))?;
     }
     let names = segment_names(disk).map_err(WalError::io(".", "list"))?;
@@ -112,12 +112,12 @@ struct State {
     recovered: Recovered,
     extent: Extent,
     full: VecDeque<Segment>,
-    /// By index; only of entries that are part of the log.
+    /// The damaged entries that are still part of the log, by index.
     holes: BTreeMap<u64, Damaged>,
 }
 
 impl State {
-    /// Reads a segment that another one follows.
+    /// Reads a segment that is followed by another.
     fn read_full<F: DiskFile>(
         &mut self,
         opened: &Opened<F>,
@@ -162,7 +162,7 @@ impl State {
         Ok(())
     }
 
-    /// Reads the last segment, and cuts what a crash left at its end.
+    /// Reads the last segment and truncates a torn write at its end.
     fn read_last<F: DiskFile>(mut self, opened: Opened<F>, fsync: bool) -> Result<Replayed<F>, WalError> {
         let mut segment = opened.segment();
         let (mut offset, mut link) = (BATCHES_OFFSET, opened.link());
@@ -204,7 +204,7 @@ impl State {
             (offset, link) = self
                 .repair(&opened, offset, &link, None, &mut segment, fsync)?
                 .ok_or_else(|| WalError::corrupt(&opened.name, offset, what, entry))?;
-            // The batch that told it apart from a torn one follows it.
+            // The repaired batch is not the last: the batch that proved it durable follows it.
             last_batch = None;
         };
 
@@ -216,8 +216,8 @@ impl State {
             let cut = (offset + len.map_or(SECTOR, sectors)).min(opened.len);
             self.recovered.tail = TailReport::Torn { file: opened.name.clone(), offset, what };
             if last_batch.is_none() && link.number > 0 {
-                // Only the torn batch shows that the mended batch before it was durable. An empty batch replaces it,
-                // or the next start would cut the mended batch too.
+                // Only the torn batch proves that the repaired batch before it was durable. Replace it with
+                // an empty batch, or the next start would truncate the repaired batch too.
                 let (mut seal, state, term) = (Vec::new(), self.recovered.hard_state, self.extent.last.term);
                 let chain = codec::encode_batch(&mut seal, &link, &Append::default(), &state, term, false);
                 opened.file.write_all_at(offset, &seal).map_err(io("write"))?;
@@ -234,8 +234,8 @@ impl State {
         Ok(Replayed { recovered: self.recovered, extent: self.extent, full: self.full, active, sealed })
     }
 
-    /// Takes in a batch that was durable and is damaged, and restores what it says of itself; where
-    /// the next one is. `chain` is what follows it when nothing in the segment does.
+    /// Applies a batch that was durable and is damaged, and restores its head and trailer on disk. Returns
+    /// the next batch's offset and link. `chain` is the expected chain if no batch follows in this segment.
     fn repair<F: DiskFile>(
         &mut self,
         opened: &Opened<F>,
@@ -278,7 +278,7 @@ impl State {
         Ok(Some((offset + sectors(head.len), link.after(&batch))))
     }
 
-    /// Takes a batch in as [`super::Wal::append`] did.
+    /// Applies a batch by the same rules as [`super::Wal::append`].
     fn apply(
         &mut self,
         file: &str,
@@ -296,7 +296,7 @@ impl State {
         if append.entries.last().map_or(head.log_start.index, |entry| entry.index) > NUMBER_MAX {
             return Err(corrupt("an index is out of range"));
         }
-        // With the first segments released, entries may be replaced that this log never saw.
+        // After the first segments were released, a batch may replace entries that this replay never saw.
         let first = append.entries.first().map_or(u64::MAX, |entry| entry.index);
         let replaces_all = append.log_start.is_none() && first <= self.extent.start.index;
         if first == 0 || !replaces_all && self.extent.previous_term(append) != Some(head.previous_term) {
@@ -366,8 +366,8 @@ impl<F: DiskFile> Opened<F> {
         }
     }
 
-    /// A batch of this segment at or after `from` that was written after the one of `link`: its
-    /// offset and number.
+    /// Returns the offset and number of the first batch of this segment, at or after `from`, that was written
+    /// after `link`'s batch.
     fn later_batch(&self, from: u64, link: &Link) -> Result<Option<(u64, u64)>, WalError> {
         let mut offset = from;
         while offset < self.len {
@@ -390,7 +390,7 @@ impl<F: DiskFile> Opened<F> {
         Ok(None)
     }
 
-    /// The batch that comes next after the one of `link`: its offset and the chain before it.
+    /// Returns the offset and stored chain of the batch that directly follows `link`'s batch.
     fn batch_after(&self, from: u64, link: &Link) -> Result<Option<(u64, u32)>, WalError> {
         let mut offset = from;
         while let Some((at, number)) = self.later_batch(offset, link)? {
@@ -408,7 +408,7 @@ impl<F: DiskFile> Opened<F> {
     }
 }
 
-/// Up to `len` bytes; fewer only at the end of the file.
+/// Reads `len` bytes, or fewer at the end of the file.
 fn read_up_to<F: DiskFile>(file: &F, offset: u64, len: usize) -> io::Result<Vec<u8>> {
     let mut bytes = vec![0; len];
     let mut filled = 0;
@@ -424,7 +424,7 @@ fn read_up_to<F: DiskFile>(file: &F, offset: u64, len: usize) -> io::Result<Vec<
     Ok(bytes)
 }
 
-/// Opens a segment by its header, and restores a copy of the header from the other one.
+/// Opens a segment and restores a damaged copy of its header from the other copy.
 fn open_segment<D: Disk>(disk: &D, name: String, fsync: bool) -> Result<Opened<D::File>, WalError> {
     let io = |op| WalError::io(&name, op);
     let Some((seq, first_index)) = parse_segment_name(&name) else {

@@ -1,10 +1,10 @@
-//! A window of history that unsynced watchers read together.
+//! A window of history that unsynced watchers share.
 //!
-//! The changes are read once and indexed by key, so a watcher finds its own in O(log n + hits). What the
-//! watchers of a group are sent from one position is built once and shared by all of them. The hub keeps the
-//! window between its slices, so that a stream which had no room does not read the same rows again.
+//! The changes are read once and indexed by key, so a watcher finds its events in O(log n + hits). The events
+//! for one group and position are built once and shared by the group's watchers. The hub keeps the window
+//! between slices, so that a stream without credit does not cause the same rows to be read again.
 //!
-//! Invariant: a window holds whole main revisions, and a batch taken from it does too.
+//! Invariant: a window, and every batch taken from it, contains whole main revisions.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -19,7 +19,7 @@ use crate::planted::{self, Bug};
 use crate::types::{Event, KeyRange, KeyValue, Revision};
 use crate::work;
 
-/// Turns changes into events and remembers the `prev_kv`s that it fetched.
+/// Converts changes to events, caching the `prev_kv`s that it fetched.
 #[derive(Debug, Default)]
 pub(super) struct Events {
     prev: BTreeMap<u32, Option<KeyValue>>,
@@ -52,14 +52,14 @@ impl Events {
     }
 }
 
-/// What the watchers of a group are sent from one position on.
+/// The events for the watchers of one group, from one position on.
 #[derive(Debug)]
 pub(super) struct Batch {
     /// All events in one part.
     pub(super) whole: [Part; 1],
-    /// The same in fragments, once somebody has asked for them.
+    /// The same events split into fragments, built on first use.
     fragments: Option<Vec<Part>>,
-    /// Where the watchers are afterwards.
+    /// The watchers' position after this batch.
     pub(super) next: i64,
 }
 
@@ -73,25 +73,25 @@ impl Batch {
     }
 }
 
-/// See the module.
+/// A range of revisions read from the history, indexed by key.
 #[derive(Debug)]
 pub struct Window {
     changes: Vec<Change>,
-    /// The main revisions that the window covers.
+    /// The first and last main revision that the window covers.
     from: i64,
     to: i64,
-    /// The compact revision when it was read.
+    /// The compact revision when the window was read.
     compact_revision: i64,
     by_key: BTreeMap<Bytes, Vec<u32>>,
     events: Events,
-    /// By group and position.
+    /// The built batches, by group and position.
     batches: BTreeMap<(u64, i64), Batch>,
-    /// Events in the batches.
+    /// The number of events in the batches.
     batched: usize,
 }
 
 impl Window {
-    /// Reads one window of the history from a main revision on; `None` if that revision is too long.
+    /// Reads a window starting at main revision `from`. Returns `None` if that revision has too many changes.
     pub(super) fn read(
         from: i64,
         options: &WatchOptions,
@@ -129,32 +129,32 @@ impl Window {
         }))
     }
 
-    /// Whether the window has one revision of so many changes that it is no work for the event loop.
+    /// Returns whether the window contains a revision that is too large to process on the event loop.
     pub(super) fn is_large(&self, options: &WatchOptions) -> bool {
         self.changes.len() > options.catch_up_rows_max + options.revision_rows_max
     }
 
-    /// Whether what a group is sent from `next` on has been built.
+    /// Returns whether the batch for a group at position `next` is already built.
     pub(super) fn has_batch(&self, group: u64, next: i64, fragment: bool) -> bool {
         self.batches.get(&(group, next)).is_some_and(|batch| !fragment || batch.fragments.is_some())
     }
 
-    /// Whether the window shows what a new one from `from` on would begin with.
+    /// Returns whether the window is still valid and contains revision `from`.
     pub(super) fn covers(&self, from: i64, store: &dyn HistoryReader) -> bool {
         (self.from..=self.to).contains(&from) && self.compact_revision == store.compact_revision()
     }
 
-    /// The first main revision that the window covers.
+    /// Returns the first main revision that the window covers.
     pub(super) fn from(&self) -> i64 {
         self.from
     }
 
-    /// The last main revision that the window covers.
+    /// Returns the last main revision that the window covers.
     pub(super) fn to(&self) -> i64 {
         self.to
     }
 
-    /// Forgets what was read or built for watchers when it outgrows what the window itself may hold.
+    /// Drops the cached batches and `prev_kv`s when they grow to several times the window's own limits.
     pub(super) fn trim(&mut self, options: &WatchOptions) {
         if self.is_large(options) {
             return;
@@ -168,8 +168,8 @@ impl Window {
         }
     }
 
-    /// The events from `next` on that a group asks for, up to about `bytes_max`, and how many of them were
-    /// built by this call; a KiB counts as one more.
+    /// Returns a group's events from `next` on, up to about `bytes_max`, and the cost of this call. The cost
+    /// is one per event built plus one per KiB.
     pub(super) fn batch(
         &mut self,
         group: u64,
@@ -237,14 +237,14 @@ impl Window {
     }
 }
 
-/// A long revision to be read on another thread, with the groups whose watchers wait for it.
+/// A large revision to read on another thread, with the groups whose watchers wait for it.
 #[derive(Debug)]
 pub struct WindowTask {
     from: i64,
     bytes_max: usize,
-    /// What was read before, if only some group is missing.
+    /// The window that was already read, if only some groups' batches are missing.
     window: Option<Window>,
-    /// By group and position: what it asks for, and whether somebody wants fragments.
+    /// By group and position: the group's interest, and whether any watcher wants fragments.
     groups: BTreeMap<(u64, i64), (Interest, bool)>,
 }
 

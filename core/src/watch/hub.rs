@@ -1,11 +1,11 @@
-//! The hub: all watch streams of a member.
+//! The hub, which owns all watch streams and watchers of a member and decides what to send when.
 //!
-//! It owns every stream and watcher and decides what is sent when. Each call does a bounded amount of
-//! work: telling of a change is linear in the streams that get it, `work` reads one window of history.
-//! The caller notifies every applied revision before it passes a store of that revision to any other
-//! call, and calls `restored` first after it replaced the store by a snapshot.
+//! Each call does a bounded amount of work: a notification is linear in the streams that receive it, and
+//! `work` reads one window of history. The caller must notify every applied revision before it passes a store
+//! at that revision to any other call. After a snapshot has replaced the store, it must call `restored`
+//! first.
 //!
-//! Invariant: the responses are a function of the sequence of calls (and the seed).
+//! Invariant: the responses depend only on the sequence of calls and the seed.
 
 mod behind;
 mod deliver;
@@ -27,7 +27,7 @@ use crate::types::KeyRange;
 
 use behind::compacted;
 
-/// The id in responses that belong to no watcher.
+/// The watch id in responses that do not belong to a watcher.
 const NO_WATCHER: i64 = -1;
 
 /// All watch streams of a member.
@@ -35,33 +35,33 @@ const NO_WATCHER: i64 = -1;
 pub struct WatchHub {
     options: WatchOptions,
     rng: Rng,
-    /// The last revision that synced watchers have been told of.
+    /// The last revision that synced watchers were notified of.
     revision: i64,
     streams: BTreeMap<u64, Stream>,
     groups: Groups,
-    /// What synced watchers are still to be sent.
+    /// The events not yet delivered to synced watchers.
     pending: deliver::PendingEvents,
-    /// What is on its way on all streams.
+    /// The bytes in flight on all streams.
     in_flight: InFlightBytes,
-    /// The window that was read last, as long as somebody may go on in it.
+    /// The last window read, kept while an unsynced watcher may still use it.
     window: Option<Window>,
-    /// A long revision is being read on another thread, for the streams that are parked. The task waits here
-    /// until it is taken.
+    /// Whether another thread is reading a large revision for the parked streams. `task` holds the work until
+    /// the node takes it.
     reading: bool,
     task: Option<WindowTask>,
     arrived: Option<Window>,
     parked: Vec<u64>,
-    /// Windows that another thread shall free.
+    /// The windows to free on another thread.
     retired: Vec<Window>,
-    /// Streams that have room and something to send from outside of `notify`, in turn.
+    /// The streams that have credit and catch-up or progress work, served round-robin.
     waiting: VecDeque<u64>,
     /// The waiting streams with unsynced watchers, by their lowest position.
     lagging: BTreeSet<(i64, u64)>,
-    /// Progress ticks.
+    /// The next progress tick of each stream.
     timers: BTreeSet<(Time, u64)>,
-    /// Streams whose progress request waits for a future watcher's start, by that start.
+    /// The streams whose progress request waits for a future watcher to start, by start revision.
     waiting_for: BTreeSet<(i64, u64)>,
-    /// Streams with queued responses, in turn.
+    /// The streams with queued responses, served round-robin.
     ready: VecDeque<u64>,
     watchers: usize,
     slow_watchers: usize,
@@ -69,7 +69,7 @@ pub struct WatchHub {
 }
 
 impl WatchHub {
-    /// A hub without streams.
+    /// Creates a hub without streams.
     pub fn new(options: WatchOptions, seed: u64) -> Self {
         assert!(options.stream_credit > 0 && options.stream_bytes_max > 0, "a stream must be able to send");
         assert!(
@@ -101,13 +101,13 @@ impl WatchHub {
         }
     }
 
-    /// A client opened a stream. The id must not be open.
+    /// Opens a stream. The id must not be in use.
     pub fn open(&mut self, stream: u64) {
         let before = self.streams.insert(stream, Stream::default());
         assert!(before.is_none(), "watch stream {stream} is opened twice");
     }
 
-    /// The stream ended; nothing more is sent on it. Unknown streams are ignored.
+    /// Closes a stream, which receives nothing more. Unknown streams are ignored.
     pub fn close(&mut self, stream: u64) {
         self.deliver();
         let Some(mut state) = self.streams.remove(&stream) else { return };
@@ -134,11 +134,11 @@ impl WatchHub {
         }
     }
 
-    /// A client asks for a watcher. Requests on unknown streams are ignored (they crossed the close).
+    /// Creates a watcher. Requests on unknown streams are ignored, because they raced with the close.
     ///
     /// # Errors
-    /// [`Error::TooManyRequests`] if the client left `control_max` responses unread: nothing was done
-    /// and the caller ends the stream.
+    /// [`Error::TooManyRequests`] if the client has `control_max` unread responses. The request has no
+    /// effect, and the caller must close the stream.
     pub fn create(
         &mut self,
         stream: u64,
@@ -156,7 +156,8 @@ impl WatchHub {
         let interest = Interest::of(request);
         let start = request.start_revision;
         let refusal = if start < 0 {
-            // etcd PR 20693: -1 passed for a position and broke the others' catching up.
+            // Reject negative revisions. In etcd, -1 was taken as a position and broke other watchers'
+            // catch-up (PR 20693).
             Some(Error::Compacted.to_string())
         } else if interest.range.is_empty() {
             Some("mvcc: watcher range is empty".to_owned())
@@ -201,7 +202,7 @@ impl WatchHub {
         Ok(())
     }
 
-    /// Answers the request for a watcher that the client cannot have.
+    /// Rejects a request to create a watcher.
     ///
     /// # Errors
     /// As [`WatchHub::create`].
@@ -218,15 +219,14 @@ impl WatchHub {
         Ok(())
     }
 
-    /// Says on whose behalf the watchers of a stream are made.
+    /// Sets the caller that a stream's watchers are authorized for.
     pub fn set_owner(&mut self, stream: u64, caller: Caller) {
         if let Some(state) = self.streams.get_mut(&stream) {
             state.caller = caller;
         }
     }
 
-    /// Cancels the watchers that their clients may no longer have; `authorize` says why. They are sent what
-    /// happened before, and nothing later.
+    /// Cancels the watchers that `authorize` rejects. They receive the events so far and nothing later.
     pub fn revoke(&mut self, authorize: &dyn Fn(&Caller, &KeyRange) -> Result<(), Error>) {
         self.deliver();
         let mut refused = Vec::new();
@@ -247,7 +247,7 @@ impl WatchHub {
         }
     }
 
-    /// A client cancels a watcher; an unknown one is ignored.
+    /// Cancels a watcher at the client's request. An unknown watcher is ignored.
     pub fn cancel(&mut self, stream: u64, watch_id: i64) {
         self.deliver();
         if self.remove(stream, watch_id) {
@@ -260,8 +260,8 @@ impl WatchHub {
         }
     }
 
-    /// A client asks how far all watchers of its stream are. Answered by `work` once they are all
-    /// synced, after everything that is queued; requests that wait are answered together.
+    /// Requests a progress notification for a stream. `work` sends it after all queued responses, once all
+    /// the stream's watchers are synced. Pending requests share one response.
     pub fn request_progress(&mut self, stream: u64) {
         if let Some(state) = self.streams.get_mut(&stream) {
             state.progress_requested = true;
@@ -269,7 +269,7 @@ impl WatchHub {
         }
     }
 
-    /// The transport handed that many responses of the stream to the client.
+    /// Returns credit for responses that the transport has sent to the client.
     pub fn credit(&mut self, stream: u64, responses: u32) {
         if let Some(state) = self.streams.get_mut(&stream) {
             self.sent_events += state.credit(responses, &mut self.in_flight) as u64;
@@ -277,8 +277,8 @@ impl WatchHub {
         }
     }
 
-    /// Does a bounded slice of what is waiting: catching up, progress. True if more could be done at
-    /// once; what waits for credit does not count.
+    /// Runs one bounded slice of catch-up and progress work. Returns true if more work can be done
+    /// immediately, not counting work that waits for credit.
     ///
     /// # Errors
     /// The store could not be read.
@@ -316,12 +316,12 @@ impl WatchHub {
         Ok(!self.waiting.is_empty())
     }
 
-    /// When `work` has something to do even if nothing else happens.
+    /// Returns the time at which `work` must be called even if nothing else happens.
     pub fn next_deadline(&self) -> Option<Time> {
         self.timers.first().map(|&(at, _)| at)
     }
 
-    /// The next responses for the transport; streams take turns.
+    /// Returns the next responses for the transport. Streams are served round-robin.
     pub fn poll(&mut self) -> Option<(u64, WatchBatch)> {
         self.deliver();
         let stream = self.ready.pop_front()?;
@@ -335,9 +335,9 @@ impl WatchHub {
         Some((stream, batch))
     }
 
-    /// The store was replaced by a snapshot: what happened in between was not notified. Every watcher
-    /// goes on from its own position (etcd #15271, #20221); `work` cancels those that a compaction
-    /// overtook.
+    /// Handles a store that advanced without notifications, after a snapshot or a large command. Every
+    /// watcher resumes from its own position (etcd #15271, #20221). `work` cancels the watchers whose
+    /// position was compacted.
     pub fn restored(&mut self, store: &dyn HistoryReader) {
         self.deliver();
         self.discard_window();
@@ -367,7 +367,7 @@ impl WatchHub {
         }
     }
 
-    /// Counts for metrics; linear in the streams.
+    /// Returns counts for metrics, in time linear in the number of streams.
     pub fn stats(&self) -> WatchStats {
         WatchStats {
             streams: self.streams.len(),
@@ -378,7 +378,7 @@ impl WatchHub {
         }
     }
 
-    /// Checks what must hold between calls.
+    /// Asserts the invariants that hold between calls.
     pub fn invariants(&self) {
         let mut slow = 0;
         for (&stream, state) in &self.streams {
@@ -400,7 +400,7 @@ impl WatchHub {
         assert_eq!(self.streams.values().map(|state| state.watchers.len()).sum::<usize>(), self.watchers);
     }
 
-    /// Bytes in flight on all streams, and whether a window is kept.
+    /// Returns the bytes in flight on all streams, and whether a window is kept.
     #[cfg(test)]
     pub(super) fn holds(&self) -> (usize, bool) {
         (self.in_flight.bytes(), self.window.is_some())
@@ -431,7 +431,7 @@ impl WatchHub {
         }
     }
 
-    /// A synced watcher becomes an unsynced one at `position`.
+    /// Turns a synced watcher into an unsynced watcher at `position`.
     fn mark_unsynced(&mut self, stream: u64, watch_id: i64, position: i64) {
         let state = self.streams.get_mut(&stream).expect("a synced watcher has a stream");
         let watcher = state.watchers.get_mut(&watch_id).expect("a synced watcher is on its stream");
@@ -442,7 +442,7 @@ impl WatchHub {
         self.groups.unlist(watcher.group, watcher.subgroup(stream), watch_id);
     }
 
-    /// Forgets a watcher; false if there is none.
+    /// Removes a watcher. Returns false if it does not exist.
     fn remove(&mut self, stream: u64, watch_id: i64) -> bool {
         let Some(state) = self.streams.get_mut(&stream) else { return false };
         let Some(watcher) = state.watchers.remove(&watch_id) else { return false };
@@ -463,7 +463,7 @@ impl WatchHub {
         true
     }
 
-    /// To be called before a stream's set of future watchers changes; `refresh` waits anew.
+    /// Must be called before a stream's future watchers change. `refresh` registers the stream again.
     fn stop_waiting_for(waiting_for: &mut BTreeSet<(i64, u64)>, stream: u64, state: &Stream) {
         if let Some(&(start, _)) = state.future.last() {
             waiting_for.remove(&(start, stream));
@@ -484,7 +484,7 @@ impl WatchHub {
         state.future.last().is_some_and(|&(start, _)| start > self.revision + 1)
     }
 
-    /// Brings the hub's queues in line with what the stream can do now.
+    /// Updates the hub's queues to match what the stream can do now.
     fn refresh(&mut self, stream: u64) {
         let Some(state) = self.streams.get(&stream) else { return };
         let can_work = self.can_work(state);
@@ -543,15 +543,15 @@ impl WatchHub {
         self.refresh(stream);
     }
 
-    /// Sends due progress as far as there is room.
+    /// Sends the due progress notifications, as far as the stream has credit.
     fn send_progress(&mut self, stream: u64) {
         let revision = self.revision;
         let Some(state) = self.streams.get_mut(&stream) else { return };
         while state.has_room(&self.options, &self.in_flight)
             && let Some(watch_id) = state.progress_due.pop_first()
         {
-            // An unsynced watcher, one that has just been sent events or one that has not started has
-            // nothing to be told; the next tick asks again.
+            // Skip a watcher that is unsynced, has just received events or has not started. The next tick
+            // checks it again.
             let is_due = state
                 .watchers
                 .get(&watch_id)
@@ -563,7 +563,7 @@ impl WatchHub {
             }
         }
         let state = &self.streams[&stream];
-        // etcd #15220: only when every event up to the revision is in the queue before the answer.
+        // Respond only when every event up to the revision is queued before the response (etcd #15220).
         let respond = state.progress_requested
             && (state.unsynced.is_empty() || planted::on(Bug::WatchProgressOvertakes))
             && !self.has_future(state)
@@ -580,7 +580,7 @@ impl WatchHub {
     }
 }
 
-/// Whether a watcher was sent no event since the last progress tick.
+/// Returns whether a watcher has received no event since the last progress tick.
 fn is_idle(groups: &Groups, stream: u64, watcher: &Watcher) -> bool {
     watcher.idle
         && (!watcher.synced || groups.notified(watcher.group, watcher.subgroup(stream)) < watcher.next)

@@ -1,11 +1,11 @@
-//! Which watched ranges contain a key.
+//! An index that finds the watched ranges containing a key.
 //!
-//! Single keys live in an ordered map. Half-open and open-ended ranges live in a treap ordered by
-//! (start, end) in which every node knows the largest end below it, so a query skips every subtree
-//! that ends at or before the key: O(log n + hits) for ranges that nest as prefixes do.
+//! Single keys are stored in an ordered map. Half-open and open-ended ranges are stored in a treap ordered by
+//! (start, end), where each node records the largest end in its subtree. A query skips every subtree that
+//! ends at or before the key, which takes O(log n + hits) for nested ranges such as prefixes.
 //!
-//! Invariant: the shape depends on the sequence of calls alone (priorities are a function of the order
-//! of insertion), and so does the order of a query's hits.
+//! Invariant: the tree's shape and the order of a query's hits depend only on the sequence of calls, because
+//! priorities are a function of the insertion order.
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ fn above(end: &End, key: &[u8]) -> bool {
 struct Node {
     start: Bytes,
     end: End,
-    /// The largest `end` of this node and everything below it.
+    /// The largest `end` in this node's subtree.
     end_max: End,
     priority: u64,
     left: Link,
@@ -56,7 +56,7 @@ pub struct RangeIndex {
 }
 
 impl RangeIndex {
-    /// An empty index; `seed` only shapes the tree.
+    /// Creates an empty index. `seed` affects only the tree's shape.
     pub fn new(seed: u64) -> Self {
         Self {
             single: BTreeMap::new(),
@@ -67,7 +67,7 @@ impl RangeIndex {
         }
     }
 
-    /// Adds a pair. The caller adds each at most once and adds no empty range.
+    /// Adds a pair. The pair must be new, and the range must not be empty.
     pub fn insert(&mut self, range: &KeyRange, value: u32) {
         debug_assert!(!range.is_empty());
         match bounds(range) {
@@ -83,7 +83,7 @@ impl RangeIndex {
         }
     }
 
-    /// Takes a pair out; nothing happens when it is not there.
+    /// Removes a pair, if it is present.
     pub fn remove(&mut self, range: &KeyRange, value: u32) {
         match bounds(range) {
             None => {
@@ -168,7 +168,7 @@ impl RangeIndex {
 
     fn release(&mut self, id: u32) {
         let node = &mut self.nodes[id as usize];
-        // The keys may be long; an unused slot must not hold them.
+        // Keys may be large, so an unused slot must not keep them alive.
         (node.start, node.end, node.end_max, node.values) = (Bytes::new(), None, None, Vec::new());
         self.free.push(id);
     }
@@ -194,7 +194,7 @@ impl RangeIndex {
         id
     }
 
-    /// Parts a subtree into what is before and what is after (start, end), which is not in it.
+    /// Splits a subtree into the nodes before and after (start, end), which must not be in the subtree.
     fn split(&mut self, link: Link, start: &Bytes, end: &End) -> (Link, Link) {
         let Some(id) = link else { return (None, None) };
         if self.compare(start, end, id) == Ordering::Less {
@@ -225,7 +225,7 @@ impl RangeIndex {
         Some(id)
     }
 
-    /// Merges two subtrees, the first of which is before the second.
+    /// Merges two subtrees. All nodes of `left` must sort before those of `right`.
     fn join(&mut self, left: Link, right: Link) -> Link {
         let (Some(a), Some(b)) = (left, right) else { return left.or(right) };
         if self.nodes[a as usize].priority > self.nodes[b as usize].priority {
@@ -253,7 +253,7 @@ impl RangeIndex {
     }
 }
 
-/// Start and end of a range that is more than one key.
+/// Returns the start and end of a range, or `None` for a single key.
 fn bounds(range: &KeyRange) -> Option<(&Bytes, End)> {
     match range {
         KeyRange::Single(_) => None,

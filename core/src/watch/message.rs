@@ -1,7 +1,7 @@
-//! What is sent on watch streams: one message stands for the responses to all watchers that are told
-//! the same, and its events are shared with the messages of other streams.
+//! The messages sent on watch streams. One message represents identical responses to several watchers, and
+//! shares its events with the messages of other streams.
 //!
-//! Invariant: nothing here depends on whether an encoding is cached.
+//! Invariant: behaviour never depends on whether an encoding is cached.
 
 use std::ops::Deref;
 use std::sync::{Arc, OnceLock};
@@ -10,7 +10,7 @@ use bytes::Bytes;
 
 use crate::types::Event;
 
-/// The events of a response. Clones share them, and what whoever sends them made of them.
+/// The events of a response. Clones share the events and their cached wire encoding.
 #[derive(Clone, Default)]
 pub struct WatchEvents(Option<Arc<Shared>>);
 
@@ -20,8 +20,8 @@ struct Shared {
 }
 
 impl WatchEvents {
-    /// The events in the form of the wire; `encode` runs at most once for all clones, and is always
-    /// the same function.
+    /// Returns the wire encoding of the events. `encode` runs at most once for all clones, so callers must
+    /// always pass the same function.
     pub fn encoded(&self, encode: impl FnOnce(&[Event]) -> Bytes) -> Bytes {
         match &self.0 {
             Some(shared) => shared.encoded.get_or_init(|| encode(&shared.events)).clone(),
@@ -82,17 +82,17 @@ pub struct WatchResponse {
     pub events: WatchEvents,
 }
 
-/// The same response to each of some watchers of a stream, in order.
+/// The same response for several watchers of a stream, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchBatch {
-    /// The watchers; at least one.
+    /// The watchers' ids; never empty.
     pub watch_ids: Arc<[i64]>,
-    /// The response to the first.
+    /// The response for the first watcher.
     pub response: WatchResponse,
 }
 
 impl WatchBatch {
-    /// The responses one by one.
+    /// Expands the batch into one response per watcher.
     pub fn responses(&self) -> impl Iterator<Item = WatchResponse> {
         self.watch_ids.iter().map(|&watch_id| WatchResponse { watch_id, ..self.response.clone() })
     }

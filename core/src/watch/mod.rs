@@ -1,15 +1,17 @@
-//! Watch: streams of changes, in order, without gaps and without duplicates.
+//! Watches: ordered streams of changes without gaps or duplicates.
 //!
-//! A [`WatchHub`] is told of every applied revision and hands responses to the transport. A watcher is
-//! *synced* when it has been sent everything up to the current revision; then a change reaches it as it
-//! is applied. A stream has credits: when they are used up its watchers fall back to a position in the
-//! history and catch up from the store once credits return. So a stalled reader delays nobody and holds
-//! positions and a bounded number of responses, never a growing buffer (etcd #16839, #17529).
+//! A [`WatchHub`] is notified of every applied revision and produces responses for the transport. A watcher
+//! is *synced* when it has received everything up to the current revision; it then receives each change as it
+//! is applied.
 //!
-//! Nothing here writes to the store, reads a clock or knows the wire.
+//! Each stream has a limited *credit* of responses in flight. When the credit is used up, the stream's
+//! watchers become unsynced, and catch up from the store once credit returns. A stalled reader therefore
+//! delays no other client, and holds only positions and a bounded number of responses (etcd #16839, #17529).
 //!
-//! Invariant: for each watcher, what has been queued is exactly the filtered history from its start
-//! revision up to its position; the rest either follows or is replaced by a compacted cancel.
+//! This module does not write to the store, read a clock or know the wire format.
+//!
+//! Invariant: each watcher has been sent exactly the filtered history from its start revision to its
+//! position. It then receives either the rest or a cancellation because of a compaction.
 
 mod catch_up;
 mod hub;
@@ -34,21 +36,21 @@ pub use crate::mvcc::{Change, Changes, HistoryLimits};
 pub use catch_up::{Window, WindowTask};
 pub use interval::RangeIndex;
 
-/// What the hub reads of the store.
+/// The part of the store that the hub reads.
 pub trait HistoryReader {
-    /// The current main revision.
+    /// Returns the current main revision.
     fn revision(&self) -> i64;
 
-    /// The last compaction's revision; history below it is gone.
+    /// Returns the compact revision. Older history is unavailable.
     fn compact_revision(&self) -> i64;
 
-    /// Changes in ascending order from `from`, as [`StoreView::changes`] returns them.
+    /// Returns changes in ascending order from `from`, like [`StoreView::changes`].
     ///
     /// # Errors
-    /// The engine could not read; the process must stop.
+    /// The backend could not be read; the process must stop.
     fn changes(&self, from: Revision, limits: HistoryLimits) -> Result<Option<Changes>, Fatal>;
 
-    /// What the key was before `change`; `None` when it was not, or when that is compacted.
+    /// Returns the key before `change`, or `None` if it did not exist or that version is compacted.
     ///
     /// # Errors
     /// As [`HistoryReader::changes`].
@@ -76,26 +78,24 @@ impl HistoryReader for StoreView {
 /// The limits of a hub.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchOptions {
-    /// Quiet time after which a watcher with `progress_notify` is told its position; up to a tenth more.
+    /// The idle time after which a watcher with `progress_notify` is notified, plus up to 10% jitter.
     pub progress_interval: Duration,
-    /// Responses above this estimate of their encoded size are split for watchers that allow it.
+    /// Responses with a larger estimated size are fragmented, for watchers that allow it.
     pub fragment_bytes_max: usize,
-    /// Responses of one stream that may be on their way to the client.
+    /// The maximum number of responses in flight per stream.
     pub stream_credit: u32,
-    /// Bytes of one stream that may be on their way; one response may exceed it.
+    /// The maximum bytes in flight per stream. The last response may exceed it.
     pub stream_bytes_max: usize,
-    /// Bytes of all streams together that may be on their way; events that streams share count once.
-    /// Above it, a stream is sent something only when it has nothing on its way.
+    /// The maximum bytes in flight on all streams, counting shared events once. Above it, only streams with
+    /// nothing in flight receive events.
     pub total_bytes_max: usize,
-    /// Rows of history that one slice of catching up reads, unless they hold more than
-    /// `fragment_bytes_max`.
+    /// The number of history rows that one catch-up slice reads. It stops earlier at `fragment_bytes_max`.
     pub catch_up_rows_max: usize,
-    /// Changes of one revision; one that has more is read on another thread.
+    /// A revision with more changes than this is read on another thread.
     pub revision_rows_max: usize,
-    /// Watchers that one slice of catching up advances.
+    /// The maximum number of watchers that one catch-up slice advances.
     pub catch_up_watchers_max: usize,
-    /// Answers to creations and cancellations that a stream may owe its client; more creations than
-    /// that are refused.
+    /// The number of unread responses at which a stream's further create requests are rejected.
     pub control_max: usize,
 }
 
@@ -115,24 +115,24 @@ impl Default for WatchOptions {
     }
 }
 
-/// Numbers for metrics and tests.
+/// Counts for metrics and tests.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WatchStats {
     /// Open streams.
     pub streams: usize,
-    /// Watchers on them.
+    /// Watchers on all streams.
     pub watchers: usize,
     /// Watchers that are not synced.
     pub slow_watchers: usize,
-    /// Events in responses that the transport has not handed to the client yet.
+    /// Events that the transport has not sent to the client yet.
     pub pending_events: usize,
-    /// Events that it has.
+    /// Events that the transport has sent.
     pub sent_events: u64,
 }
 
-/// About how many bytes the event takes in a protobuf message; never less than its payload.
+/// Estimates the event's size in a protobuf message. The estimate is never less than the payload.
 fn event_size(event: &Event) -> usize {
-    // Tags, lengths and five varints: rarely more than this.
+    // Tags, lengths and five varints rarely take more than this.
     const OVERHEAD: usize = 40;
     let kv = |kv: &KeyValue| kv.key.len() + kv.value.len() + OVERHEAD;
     kv(&event.kv) + event.prev_kv.as_ref().map_or(0, kv)

@@ -1,12 +1,13 @@
-//! One watch stream: its watchers, its queue of responses and its credit.
+//! One watch stream: its watchers, its response queue and its credit.
 //!
-//! A response is in flight from the moment it is queued until the transport reports that it handed it
-//! to the client. Events are queued only while the stream has room; answers to requests always are,
-//! because their number is bounded by the requests that the hub accepts.
+//! A response is in flight from when it is queued until the transport reports that it was sent to the client.
+//! Events are queued only while the stream has credit. Responses to requests are always queued, because the
+//! hub limits the requests that it accepts.
 //!
-//! All streams of a hub share one limit in bytes, in which events that several of them hold count once.
+//! All streams of a hub also share one byte limit, in which shared events count once.
 //!
-//! Invariant: `in_flight` counts the queue and what the transport has taken but not credited.
+//! Invariant: `in_flight` counts the queued responses plus those that the transport has taken but not
+//! credited.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -23,77 +24,78 @@ use crate::work;
 #[derive(Debug, Default)]
 pub(super) struct Stream {
     pub(super) watchers: BTreeMap<i64, Watcher>,
-    /// On whose behalf they watch.
+    /// The caller that the watchers are authorized for.
     pub(super) caller: Caller,
     next_id: i64,
-    /// Watchers that catch up, by position.
+    /// The unsynced watchers, by position.
     pub(super) unsynced: BTreeSet<(i64, i64)>,
-    /// Watchers whose start revision had not been reached when they were made.
+    /// The watchers that were created with a future start revision.
     pub(super) future: BTreeSet<(i64, i64)>,
     /// Watchers with `progress_notify`.
     pub(super) progress: BTreeSet<i64>,
-    /// Those of them that the last tick found idle and that have not been told yet.
+    /// The progress watchers that were idle at the last tick and have not been notified yet.
     pub(super) progress_due: BTreeSet<i64>,
     pub(super) progress_at: Option<Time>,
-    /// The client asked for progress and has no answer yet.
+    /// Whether the client's progress request is still pending.
     pub(super) progress_requested: bool,
-    /// Catch up from the highest position next, so that a watcher that is hardly behind does not wait
-    /// for one that replays years.
+    /// Whether the next catch-up starts at the highest position. Alternating keeps a slightly lagging watcher
+    /// from waiting for a watcher that replays the whole history.
     pub(super) highest_next: bool,
     queue: VecDeque<WatchBatch>,
-    /// Responses in the queue.
+    /// The number of queued responses.
     queued: usize,
     /// The messages whose responses are in flight, oldest first.
     messages: VecDeque<Message>,
     in_flight: usize,
     in_flight_bytes: usize,
     in_flight_events: usize,
-    /// The stream waits for its turn to catch up.
+    /// Whether the stream is in the hub's `waiting` queue.
     pub(super) waiting: bool,
-    /// The stream could work if the limit of all streams had not been reached. It has something in flight,
-    /// whose credit brings it back.
+    /// Whether only the hub's total byte limit blocks the stream. The stream has responses in flight, and
+    /// resumes when they are credited.
     pub(super) held_back: bool,
-    /// The stream waits for a revision that is read on another thread.
+    /// Whether the stream waits for a revision that another thread is reading.
     pub(super) parked: bool,
-    /// Where the hub has it among the lagging streams.
+    /// The stream's position in the hub's `lagging` set.
     pub(super) lagging_at: Option<i64>,
-    /// The hub will poll this stream's queue.
+    /// Whether the stream is in the hub's `ready` queue.
     pub(super) ready: bool,
 }
 
-/// Equal responses in flight.
+/// A set of identical responses in flight.
 #[derive(Debug)]
 struct Message {
     responses: usize,
-    /// Of each response.
+    /// The size of each response.
     bytes: usize,
-    /// Of each response.
+    /// The number of events in each response.
     events: usize,
     holders: Holders,
 }
 
-/// How many messages in flight hold the same events. The hub alone counts, so this depends on its calls only.
+/// The number of in-flight messages that share the same events. Only the hub updates the count, so it is
+/// deterministic.
 #[derive(Clone, Debug, Default)]
 struct Holders(Option<Arc<AtomicUsize>>);
 
 impl Holders {
-    /// One more holder; true if it is the first.
+    /// Adds a holder and returns whether it is the first.
     fn join(&self) -> bool {
         self.0.as_ref().is_some_and(|holders| holders.fetch_add(1, Relaxed) == 0)
     }
 
-    /// One holder less; true if it was the last.
+    /// Removes a holder and returns whether it was the last.
     fn leave(&self) -> bool {
         self.0.as_ref().is_some_and(|holders| holders.fetch_sub(1, Relaxed) == 1)
     }
 }
 
-/// Bytes of the events in flight on all streams.
+/// The size of the events in flight on all streams.
 #[derive(Debug, Default)]
 pub(super) struct InFlightBytes(usize);
 
 impl InFlightBytes {
-    /// Whether no stream may add to what it has in flight.
+    /// Returns whether the limit is reached, so that streams with events in flight may not add more.
     pub(super) fn is_reached(&self, options: &WatchOptions) -> bool {
         self.0 >= options.total_bytes_max
     }
@@ -104,7 +106,7 @@ impl InFlightBytes {
     }
 }
 
-/// Events that go into one response, with an estimate of their encoded size.
+/// The events of one response, with their estimated encoded size.
 #[derive(Debug)]
 pub(super) struct Part {
     pub(super) events: WatchEvents,
@@ -120,7 +122,7 @@ impl From<Vec<Event>> for Part {
 }
 
 impl Part {
-    /// The events from a revision on.
+    /// Returns the events at or after a revision.
     pub(super) fn since(&self, revision: i64) -> Self {
         self.events
             .iter()
@@ -130,7 +132,8 @@ impl Part {
             .into()
     }
 
-    /// Parts of at most `bytes_max`, as far as no event has to be split; never none.
+    /// Splits the events into at least one part of at most `bytes_max`. A single larger event gets its own
+    /// part.
     pub(super) fn split(&self, bytes_max: usize) -> Vec<Self> {
         if self.bytes <= bytes_max {
             let Self { events, bytes, holders } = self;
@@ -152,7 +155,7 @@ impl Part {
 }
 
 impl Stream {
-    /// The lowest id that the server may assign: it counts upwards and skips used ones, as etcd does.
+    /// Assigns the next watch id. As in etcd, ids count upwards and skip those in use.
     pub(super) fn assign_id(&mut self) -> i64 {
         while self.watchers.contains_key(&self.next_id) {
             self.next_id += 1;
@@ -161,26 +164,26 @@ impl Stream {
         self.next_id - 1
     }
 
-    /// Whether another response may be sent of the server's own accord.
+    /// Returns whether the stream has credit for another event or progress response.
     pub(super) fn has_room(&self, options: &WatchOptions, total: &InFlightBytes) -> bool {
         self.room(options, total, 1) > 0
     }
 
-    /// How many responses of a size may be sent of the server's own accord; the last may exceed the
-    /// bound of bytes.
+    /// Returns the number of responses of `bytes` bytes that the stream has credit for. The last may exceed
+    /// the byte limit.
     pub(super) fn room(&self, options: &WatchOptions, total: &InFlightBytes, bytes: usize) -> usize {
-        // Every client that reads gets on, whatever others have left unread.
+        // A client that keeps reading always makes progress, however much other clients leave unread.
         let bytes_max = if total.is_reached(options) { 1 } else { options.stream_bytes_max };
         let bytes_left = bytes_max.saturating_sub(self.in_flight_bytes);
         (options.stream_credit as usize).saturating_sub(self.in_flight).min(bytes_left.div_ceil(bytes.max(1)))
     }
 
-    /// Responses in flight.
+    /// Returns the number of responses in flight.
     pub(super) fn in_flight(&self) -> usize {
         self.in_flight
     }
 
-    /// Puts a response without events into the queue.
+    /// Queues a response without events.
     pub(super) fn push(&mut self, response: WatchResponse) {
         self.push_batch(response.into(), 0, Holders::default());
     }
@@ -206,14 +209,14 @@ impl Stream {
         self.queue.is_empty()
     }
 
-    /// Events in the responses in flight.
+    /// Returns the number of events in flight.
     pub(super) fn in_flight_events(&self) -> usize {
         self.in_flight_events
     }
 
-    /// The transport handed the oldest `responses` to the client; returns how many events they held.
+    /// Credits the oldest `responses`, which the transport has sent. Returns the number of events in them.
     pub(super) fn credit(&mut self, responses: u32, total: &mut InFlightBytes) -> usize {
-        // What is still queued cannot have been handed over, whatever the transport says.
+        // Responses that are still queued cannot have been sent, whatever the transport reports.
         let mut left = (self.in_flight - self.queued).min(responses as usize);
         let before = self.in_flight_events;
         while left > 0 {
@@ -233,7 +236,7 @@ impl Stream {
         before - self.in_flight_events
     }
 
-    /// The stream ends, and with it whatever is in flight.
+    /// Releases everything in flight when the stream closes.
     pub(super) fn release(&mut self, total: &mut InFlightBytes) {
         for message in self.messages.drain(..) {
             let left = message.holders.leave();
@@ -241,7 +244,7 @@ impl Stream {
         }
     }
 
-    /// Queues the events of a watcher; `parts` are what [`Part::split`] made of them.
+    /// Queues a watcher's events. `parts` is the result of [`Part::split`].
     pub(super) fn push_events(
         &mut self,
         watch_id: i64,
@@ -251,8 +254,8 @@ impl Stream {
     ) {
         let last = parts.len() - 1;
         for (i, part) in parts.iter().enumerate() {
-            // The parts follow each other at once, even beyond the credit: clients put fragments
-            // together only if nothing else comes between.
+            // Queue all parts together, even beyond the credit. Clients reassemble fragments only if no other
+            // response comes between them.
             self.push_part(Arc::new([watch_id]), revision, part, i < last, total);
         }
         if let Some(watcher) = self.watchers.get_mut(&watch_id) {
@@ -260,7 +263,7 @@ impl Stream {
         }
     }
 
-    /// Queues the same events for some watchers.
+    /// Queues the same events for several watchers.
     pub(super) fn push_part(
         &mut self,
         watch_ids: Arc<[i64]>,

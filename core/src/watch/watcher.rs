@@ -1,11 +1,11 @@
-//! Watchers and the groups that they share.
+//! Watchers and their groups.
 //!
-//! Watchers that ask for the same thing (range, filters, prev_kv) form one group; matching a change and
-//! building its events happens once a group, whatever the number of its members. A group lists its
-//! synced members only, so watchers of stalled streams cost nothing when a change is applied; those of
-//! one stream are a cohort, which is told by one message.
+//! Watchers with the same interest (range, filters and `prev_kv`) form a *group*. Matching a change and
+//! building its events happens once per group, however many watchers it has. A group lists only its synced
+//! watchers, so watchers of stalled streams cost nothing when a change is applied. A group's synced watchers
+//! on one stream form a *subgroup*, which is notified with a single message.
 //!
-//! Invariant: a group exists as long as a watcher of any state refers to it.
+//! Invariant: a group exists as long as any watcher, synced or not, refers to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use crate::api::{WatchCreateRequest, WatchFilter};
 use crate::planted::{self, Bug};
 use crate::types::{EventKind, KeyRange};
 
-/// Names a cohort of a group: its stream, and whether its responses may be fragments.
+/// Identifies a subgroup within its group: the stream, and whether responses may be fragmented.
 pub(super) type SubgroupKey = (u64, bool);
 
-/// What a watcher wants to see.
+/// The events that a watcher wants.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Interest {
     pub(super) range: KeyRange,
@@ -30,7 +30,8 @@ pub(super) struct Interest {
 }
 
 impl Interest {
-    /// Reads a request by etcd's conventions: no key means the first one, and a range end of one zero byte has no end.
+    /// Interprets a request by etcd's conventions. An empty key means the first key, and a range end of one
+    /// zero byte means no upper bound.
     pub(super) fn of(request: &WatchCreateRequest) -> Self {
         // Copied, because the request's bytes may be a slice of a large receive buffer.
         let key = if request.key.is_empty() { &[0][..] } else { &request.key };
@@ -43,7 +44,7 @@ impl Interest {
         }
     }
 
-    /// Whether the filters let the kind through.
+    /// Returns whether the filters accept this kind of event.
     pub(super) fn wants(&self, kind: EventKind) -> bool {
         match kind {
             EventKind::Put => !self.no_put,
@@ -52,16 +53,17 @@ impl Interest {
     }
 }
 
-/// One watcher. Small on purpose: a member may hold millions.
+/// One watcher. It is kept small, because a member may have millions.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Watcher {
     pub(super) group: u32,
     pub(super) synced: bool,
     pub(super) fragment: bool,
-    /// No event since the last progress tick, but for those that its cohort was sent since `next`.
+    /// Whether the watcher has received no individual event since the last progress tick. Events sent to its
+    /// whole subgroup are tracked in [`Subgroup::notified`].
     pub(super) idle: bool,
-    /// Unsynced: the first revision that has not been sent. Synced: a revision below which nothing may
-    /// be sent any more; everything from it up to the current one has been.
+    /// If unsynced, the first revision not yet sent. If synced, no revision below this may be sent any more,
+    /// and every revision from here to the current revision has been sent.
     pub(super) next: i64,
 }
 
@@ -76,14 +78,14 @@ impl Watcher {
 pub(super) struct Subgroup {
     ids: BTreeSet<i64>,
     listed: Option<Arc<[i64]>>,
-    /// All members have started at this revision.
+    /// The revision by which all watchers of the subgroup have started.
     pub(super) next: i64,
-    /// When all members were last sent events.
+    /// The revision of the last events sent to the whole subgroup.
     pub(super) notified: i64,
 }
 
 impl Subgroup {
-    /// The members, in order.
+    /// Returns the watch ids in order.
     pub(super) fn ids(&mut self) -> Arc<[i64]> {
         self.listed.get_or_insert_with(|| self.ids.iter().copied().collect()).clone()
     }
@@ -91,14 +93,14 @@ impl Subgroup {
 
 #[derive(Debug)]
 struct Group {
-    /// Unlike its slot, this number is never given again.
+    /// A unique number. Unlike the group's slot, it is never reused.
     serial: u64,
     interest: Interest,
     members: usize,
     synced: BTreeMap<SubgroupKey, Subgroup>,
 }
 
-/// All groups, found by interest and by key.
+/// All groups, indexed by interest and by key.
 #[derive(Debug)]
 pub(super) struct Groups {
     slots: Vec<Option<Group>>,
@@ -119,7 +121,8 @@ impl Groups {
         }
     }
 
-    /// The group for an interest, with one more member.
+    /// Adds a watcher to the group for an interest, creating the group if necessary, and returns the group's
+    /// id.
     pub(super) fn join(&mut self, interest: Interest) -> u32 {
         if let Some(&id) = self.by_interest.get(&interest) {
             self.slot(id).members += 1;
@@ -140,7 +143,7 @@ impl Groups {
         id
     }
 
-    /// Takes a watcher out of its group.
+    /// Removes a watcher from its group.
     pub(super) fn leave(&mut self, id: u32, subgroup: SubgroupKey, watch_id: i64) {
         self.unlist(id, subgroup, watch_id);
         let group = self.slot(id);
@@ -154,7 +157,7 @@ impl Groups {
         }
     }
 
-    /// Lists a member as synced; it is told of changes from `next` on.
+    /// Lists a watcher as synced, so that it is notified of changes from revision `next` on.
     pub(super) fn list(&mut self, id: u32, subgroup: SubgroupKey, watch_id: i64, next: i64) {
         let subgroup = self.slot(id).synced.entry(subgroup).or_default();
         subgroup.next = subgroup.next.max(next);
@@ -162,7 +165,7 @@ impl Groups {
         subgroup.listed = None;
     }
 
-    /// Lists a member as synced no more.
+    /// Removes a watcher from the list of synced watchers.
     pub(super) fn unlist(&mut self, id: u32, key: SubgroupKey, watch_id: i64) {
         let group = self.slot(id);
         if let Some(subgroup) = group.synced.get_mut(&key)
@@ -179,27 +182,27 @@ impl Groups {
         &self.slots[id as usize].as_ref().expect("a watcher's group exists").interest
     }
 
-    /// Names the group's present incarnation.
+    /// Returns the group's unique serial number.
     pub(super) fn serial(&self, id: u32) -> u64 {
         self.slots[id as usize].as_ref().expect("a watcher's group exists").serial
     }
 
-    /// The synced members by stream, in order.
+    /// Returns the group's subgroups in stream order.
     pub(super) fn subgroups(&mut self, id: u32) -> impl Iterator<Item = (&SubgroupKey, &mut Subgroup)> {
         self.slot(id).synced.iter_mut()
     }
 
-    /// Whether a member is listed as synced.
+    /// Returns whether a watcher is listed as synced.
     pub(super) fn is_listed(&self, id: u32, subgroup: SubgroupKey, watch_id: i64) -> bool {
         self.subgroup(id, subgroup).is_some_and(|subgroup| subgroup.ids.contains(&watch_id))
     }
 
-    /// When a cohort was last sent events as a whole; 0 if there is none.
+    /// Returns the revision of the last events sent to a whole subgroup, or 0 if the subgroup does not exist.
     pub(super) fn notified(&self, id: u32, subgroup: SubgroupKey) -> i64 {
         self.subgroup(id, subgroup).map_or(0, |subgroup| subgroup.notified)
     }
 
-    /// Calls `hit` with every group that has synced members and wants this change.
+    /// Calls `hit` with every group that has synced watchers and wants this change.
     pub(super) fn matching(&self, key: &[u8], kind: EventKind, mut hit: impl FnMut(u32)) {
         self.index.stab(key, &mut |id| {
             let group = self.slots[id as usize].as_ref().expect("an indexed group exists");
@@ -209,7 +212,7 @@ impl Groups {
         });
     }
 
-    /// How many groups there are.
+    /// Returns the number of groups.
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
         self.by_interest.len()

@@ -1,10 +1,10 @@
-//! Watchers that are behind: they read the history window by window, and share windows.
+//! Catch-up of unsynced watchers, which read the history in shared windows.
 //!
-//! One call reads at most one window and serves those whose position lies in it, up to a bound. A revision
-//! with more changes than a window may have, such as the deletion of very many keys, is read on another
-//! thread: the hub hands out a [`WindowTask`], and the streams that need it are parked until it is back.
+//! One call reads at most one window and serves a bounded number of the watchers positioned in it. A revision
+//! with too many changes for a window, such as a mass deletion, is read on another thread. The hub then emits
+//! a [`WindowTask`] and parks the streams that need it.
 //!
-//! Invariant: a parked stream comes back when the task does.
+//! Invariant: a parked stream resumes when the task finishes.
 
 use super::super::catch_up::{Window, WindowTask};
 use super::super::{HistoryReader, WatchResponse};
@@ -12,36 +12,37 @@ use super::WatchHub;
 use crate::error::Fatal;
 use crate::planted::{self, Bug};
 
-/// Groups that one task prepares a long revision for.
+/// The maximum number of groups that one task builds events for.
 const TASK_GROUPS_MAX: usize = 4096;
 
-/// What became of a watcher's turn.
+/// The result of advancing one watcher.
 enum Advance {
-    /// It went on; so many events were built for it.
+    /// The watcher advanced, at this cost in built events.
     Built(usize),
-    /// Its stream has no room.
+    /// The watcher's stream has no credit.
     NoRoom,
-    /// Its events are too many to build them here.
+    /// The watcher has too many events to build on the event loop.
     Large,
 }
 
 impl WatchHub {
-    /// A revision to be read on another thread; [`WatchHub::handle_window`] takes the result.
+    /// Takes the task that reads a large revision on another thread. Pass its result to
+    /// [`WatchHub::handle_window`].
     pub fn take_task(&mut self) -> Option<WindowTask> {
         self.task.take()
     }
 
-    /// Windows whose memory takes long to free.
+    /// Takes the windows that are expensive to free.
     pub fn take_retired(&mut self) -> Vec<Window> {
         std::mem::take(&mut self.retired)
     }
 
-    /// A task has ended; the next slice serves those who wait for it.
+    /// Accepts a task's result. The next slice serves the parked streams.
     pub fn handle_window(&mut self, window: Window) {
         self.arrived = Some(window);
     }
 
-    /// Serves the parked streams from what another thread has read; false if nothing has come.
+    /// Serves the parked streams from a task's result. Returns false if no result has arrived.
     pub(super) fn serve_parked(&mut self, store: &dyn HistoryReader) -> Result<bool, Fatal> {
         let Some(window) = self.arrived.take() else { return Ok(false) };
         self.reading = false;
@@ -68,7 +69,7 @@ impl WatchHub {
         self.retired.extend(self.window.take().filter(|window| window.is_large(&self.options)));
     }
 
-    /// Reads one window for the stream whose turn it is and for all that are inside of it.
+    /// Reads one window for this stream, and also serves the other streams positioned in it.
     pub(super) fn catch_up(&mut self, stream: u64, store: &dyn HistoryReader) -> Result<(), Fatal> {
         self.cancel_compacted(stream, store);
         let Some(state) = self.streams.get_mut(&stream) else { return Ok(()) };
@@ -91,7 +92,7 @@ impl WatchHub {
         }
     }
 
-    /// Moves watchers at `from` and later through a window: those of some streams first.
+    /// Advances the watchers at or after `from` through a window, starting with the streams in `first`.
     fn serve(
         &mut self,
         first: &[u64],
@@ -142,7 +143,8 @@ impl WatchHub {
         Ok(())
     }
 
-    /// Parks a stream until the long revision that it needs has been read. One is read at a time.
+    /// Parks a stream until the large revision that it needs has been read. Only one such read runs at a
+    /// time.
     fn offload_read(&mut self, stream: u64, from: i64, window: Option<Window>) {
         if self.reading {
             self.retired.extend(window);
@@ -172,7 +174,7 @@ impl WatchHub {
         }
     }
 
-    /// Moves an unsynced watcher through the window.
+    /// Advances an unsynced watcher through the window.
     fn advance(
         &mut self,
         stream: u64,
@@ -203,7 +205,8 @@ impl WatchHub {
             state.unsynced.insert((batch.next, watch_id));
         }
         if !batch.whole[0].events.is_empty() {
-            // As far as the watcher has seen everything; etcd's answer when one batch is enough.
+            // Report the revision up to which the watcher is complete. This matches etcd when one batch
+            // suffices.
             let revision = batch.next - 1;
             state.push_events(watch_id, revision, batch.parts(subgroup.1, bytes_max), &mut self.in_flight);
             self.mark_ready(stream);
@@ -225,7 +228,7 @@ impl WatchHub {
     }
 }
 
-/// etcd leaves the header's revision and the reason out here.
+/// Builds the cancellation of a compacted watcher. etcd omits the header's revision and the reason here.
 pub(super) fn compacted(watch_id: i64, store: &dyn HistoryReader) -> WatchResponse {
     WatchResponse {
         watch_id,

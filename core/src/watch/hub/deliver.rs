@@ -1,10 +1,10 @@
-//! From changes to what synced watchers are sent.
+//! Delivers applied changes to synced watchers.
 //!
-//! Changes are gathered until the hub is asked for anything else, so what is applied together is sent
-//! together: one response a watcher, with whole revisions. The members of a group on one stream are
-//! told by one message, whatever their number, unless one of them has not started yet.
+//! Events are batched until any other hub method is called, so changes that are applied together are sent
+//! together, as one response per watcher with whole revisions. All watchers of a subgroup share one message,
+//! unless one of them has not started yet.
 //!
-//! Invariant: nothing is gathered when any other call looks at watchers or streams.
+//! Invariant: no events are pending when any other method reads watchers or streams.
 
 use std::collections::BTreeMap;
 
@@ -16,10 +16,10 @@ use crate::error::Fatal;
 use crate::planted::{self, Bug};
 use crate::types::Event;
 
-/// Events are gathered up to this size.
+/// Pending events are delivered when they reach this size.
 const PENDING_BYTES_MAX: usize = 64 << 10;
 
-/// Events of whole revisions for synced watchers, by group.
+/// Undelivered events of whole revisions, by group.
 #[derive(Debug, Default)]
 pub(super) struct PendingEvents {
     by_group: BTreeMap<u32, Vec<Event>>,
@@ -27,7 +27,8 @@ pub(super) struct PendingEvents {
 }
 
 impl WatchHub {
-    /// All changes of one applied main revision, in order; revisions come in order.
+    /// Notifies the hub of all changes of one applied main revision. Revisions and changes must arrive in
+    /// order.
     ///
     /// # Errors
     /// The store could not be read for `prev_kv`.
@@ -62,7 +63,7 @@ impl WatchHub {
         Ok(())
     }
 
-    /// Sends what was gathered to the synced watchers, or lets them fall back.
+    /// Sends the pending events to the synced watchers. Watchers without credit become unsynced.
     pub(super) fn deliver(&mut self) {
         let pending = std::mem::take(&mut self.pending);
         for (group, events) in pending.by_group {

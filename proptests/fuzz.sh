@@ -7,7 +7,7 @@ self=$(realpath "$0")
 # instrumented; dependencies are shared with the ordinary debug build.
 if [ "${RUSTC_WORKSPACE_WRAPPER:-}" = "$self" ]; then
     case ${CARGO_CRATE_NAME:-} in
-    cairn_core | cairn_datadir | cairn_net | libfuzzer)
+    cairn_client | cairn_core | cairn_datadir | cairn_net | libfuzzer)
         exec "$@" -Copt-level=1 -Clto=off -Cpasses=sancov-module \
             -Cllvm-args=-sanitizer-coverage-{level=3,inline-8bit-counters,pc-table,trace-compares}
         ;;

@@ -5,9 +5,9 @@
 
 use std::path::PathBuf;
 
-use cairn_net::proto::etcdserverpb::AuthenticateRequest;
-use cairn_net::proto::etcdserverpb::auth_client::AuthClient;
-use cairn_net::tls::{Connector, TlsOptions};
+use cairn_client::proto::etcdserverpb::AuthenticateRequest;
+use cairn_client::proto::etcdserverpb::auth_client::AuthClient;
+use cairn_client::tls::{Connector, TlsOptions};
 use clap::Args;
 use http::HeaderValue;
 

@@ -6,10 +6,10 @@ use std::task::{Context, Poll};
 use std::thread;
 use std::time::Duration;
 
+use cairn_client::dial::{Dialer, Stream};
+use cairn_client::proto::etcdserverpb::RangeRequest;
+use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use cairn_net::connection_threads::ConnectionThreads;
-use cairn_net::dial::{Dialer, Stream};
-use cairn_net::proto::etcdserverpb::RangeRequest;
-use cairn_net::proto::etcdserverpb::kv_client::KvClient;
 use http::uri::{Authority, InvalidUri, Scheme};
 use http::{HeaderValue, Request, Response, Uri};
 use hyper::body::Incoming;

@@ -6,15 +6,15 @@
 
 use std::path::Path;
 
-use cairn_core::types::prefix_end;
-use cairn_harness::grpc;
-use cairn_net::proto::authpb::Permission;
-use cairn_net::proto::authpb::permission::Type;
-use cairn_net::proto::etcdserverpb::auth_client::AuthClient;
-use cairn_net::proto::etcdserverpb::{
+use cairn_client::proto::authpb::Permission;
+use cairn_client::proto::authpb::permission::Type;
+use cairn_client::proto::etcdserverpb::auth_client::AuthClient;
+use cairn_client::proto::etcdserverpb::{
     AuthEnableRequest, AuthRoleAddRequest, AuthRoleGrantPermissionRequest, AuthUserAddRequest,
     AuthUserGrantRoleRequest,
 };
+use cairn_core::types::prefix_end;
+use cairn_harness::grpc;
 use rcgen::{
     BasicConstraints, CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
 };

@@ -1,13 +1,13 @@
 //! Load clients for lease renewals, locks and new connections.
 
-use cairn_core::rng::Rng;
-use cairn_net::proto::etcdserverpb::kv_client::KvClient;
-use cairn_net::proto::etcdserverpb::lease_client::LeaseClient;
-use cairn_net::proto::etcdserverpb::{
+use cairn_client::proto::etcdserverpb::kv_client::KvClient;
+use cairn_client::proto::etcdserverpb::lease_client::LeaseClient;
+use cairn_client::proto::etcdserverpb::{
     LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse, RangeRequest,
 };
-use cairn_net::proto::v3lockpb::lock_client::LockClient;
-use cairn_net::proto::v3lockpb::{LockRequest, UnlockRequest};
+use cairn_client::proto::v3lockpb::lock_client::LockClient;
+use cairn_client::proto::v3lockpb::{LockRequest, UnlockRequest};
+use cairn_core::rng::Rng;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};

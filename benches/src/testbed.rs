@@ -3,9 +3,9 @@
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use cairn_client::proto::etcdserverpb::kv_client::KvClient;
+use cairn_client::proto::etcdserverpb::{PutRequest, RangeRequest};
 use cairn_harness::{Cluster, Deadline, Member, Ports, TIMEOUT};
-use cairn_net::proto::etcdserverpb::kv_client::KvClient;
-use cairn_net::proto::etcdserverpb::{PutRequest, RangeRequest};
 
 use crate::access::AccessOptions;
 use crate::connection::{READY, connect};

@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use cairn_net::proto::etcdserverpb::watch_client::WatchClient;
-use cairn_net::proto::etcdserverpb::watch_request::RequestUnion;
-use cairn_net::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use cairn_client::proto::etcdserverpb::watch_client::WatchClient;
+use cairn_client::proto::etcdserverpb::watch_request::RequestUnion;
+use cairn_client::proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
 use hdrhistogram::Histogram;
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;

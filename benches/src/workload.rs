@@ -4,11 +4,11 @@ use std::ops::Range;
 use std::time::Instant;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use cairn_core::rng::Rng;
-use cairn_net::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use cairn_net::proto::etcdserverpb::{
+use cairn_client::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use cairn_client::proto::etcdserverpb::{
     Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, request_op,
 };
+use cairn_core::rng::Rng;
 use prost::Message;
 use tonic::Status;
 

@@ -18,10 +18,12 @@ const USES: &[(&str, &[&str])] = &[
     ("core", &[]),
     ("net", &["background", "client", "core"]),
     ("net/background", &[]),
+    ("net/client", &["core"]),
     ("server", &["allocator", "background", "client", "core", "datadir", "net", "proxy"]),
     ("server/allocator", &[]),
-    ("server/ctl", &["client", "core", "datadir", "net"]),
+    ("server/ctl", &["client", "core", "datadir"]),
     ("server/datadir", &["background", "core"]),
+    ("server/proxy", &["client", "core", "net"]),
     ("sim", &["checkers", "core"]),
     ("sim/checkers", &[]),
     ("sim/mutants", &[]),
@@ -398,7 +400,7 @@ fn the_wire_is_known_to_net_and_to_clients_only() {
         let mut sources = sources(package);
         // A test may be a client.
         sources.retain(|file, _| !file.ends_with("/tests.rs"));
-        let found = places(&sources, &["prost::", "cairn_net::proto", "etcdserverpb::"]);
+        let found = places(&sources, &["prost::", "cairn_client::proto", "etcdserverpb::"]);
         assert_none("protobuf's types stay in net", &found);
     }
 }

@@ -13,8 +13,8 @@ use cairn_checkers::{
 };
 
 use crate::report;
+use cairn_client::proto::mvccpb;
 use cairn_harness::client::{Event, text};
-use cairn_net::proto::mvccpb;
 
 /// The key that all writers increment by compare-and-swap.
 pub const COUNTER: &str = "cairn-jepsen/counter";

@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, RwLock};
 use std::time::{Duration, Instant};
 
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::rng::Rng;
 use cairn_harness::client::{Client, Outcome, put_op, revision};
 use cairn_harness::{Deadline, Error, Result, TIMEOUT};
-use cairn_net::proto::etcdserverpb as pb;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 

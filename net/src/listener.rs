@@ -32,6 +32,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use cairn_client::prefixed;
+use cairn_client::tls::{Accepted, Acceptor, PeerCertificate, plain_text};
 use futures::stream::{FuturesUnordered, StreamExt};
 use http::{Request, Response, Version, header};
 use hyper::body::Incoming;
@@ -48,10 +50,8 @@ use self::body::OutBody;
 use crate::connection_threads::ConnectionThreads;
 use crate::fair::{Counts, Source};
 use crate::http2::{authority, pings};
-use crate::prefixed;
 use crate::routes::Pages;
 use crate::services::{Direct, Method};
-use crate::tls::{Accepted, Acceptor, PeerCertificate, plain_text};
 
 pub use bind::{BindError, SocketOptions};
 pub use slots::{Slot, Slots};

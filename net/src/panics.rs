@@ -64,7 +64,7 @@ pub fn contain<T>(source: &Source, work: impl FnOnce() -> T) -> Option<T> {
 
 /// Locks shared state that would give other clients wrong results after a partial update. Aborts if the mutex
 /// is poisoned.
-pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex
         .lock()
         .unwrap_or_else(|_| fatal(|| panic!("an earlier panic has interrupted an update of shared state")))

@@ -28,10 +28,11 @@ use tokio::sync::mpsc;
 
 pub use self::shared::{Lists, SharedRows};
 pub use self::slices::{RowSlices, SLICED_BYTES, Slice, begin};
+use cairn_client::proto::etcdserverpb as pb;
+
 use self::turns::Turn;
 use crate::budget::Claim;
 use crate::convert;
-use crate::proto::etcdserverpb as pb;
 
 /// Responses with fewer rows are cheaper to encode in the usual way.
 pub const ROWS_MIN: usize = 256;

@@ -18,6 +18,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
+use cairn_client::dial::Dialer;
+use cairn_client::peers::fetch_members;
 use cairn_core::api::Member;
 use cairn_core::backend::tree::TreeBackend;
 use cairn_core::backend::{Backend, Batch, Table, View};
@@ -28,8 +30,6 @@ use cairn_core::mvcc::Store;
 use cairn_core::node::{Recovered, applied_position, bootstrap_batch, force_new_cluster};
 use cairn_core::types::MemberId;
 use cairn_core::wal::{Append, HardState, LogEntry, LogStart, Metadata, TailReport, Wal, WalOptions};
-use cairn_net::dial::Dialer;
-use cairn_net::http::fetch::fetch_members;
 
 use crate::backend_file::{self, BackendFile, FileState};
 use crate::config::{ClusterState, Config, Url, resolve_host, same_endpoints};

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_client::tls::Acceptor;
 use cairn_core::node::Status;
 use cairn_net::admission::{Admission, Policy};
 use cairn_net::connection_threads::ConnectionThreads;
@@ -18,7 +19,6 @@ use cairn_net::http::v2::{MessageStats, V2Http};
 use cairn_net::listener::{Encryption, Grpc, Listener, ListenerOptions, Serving, Slots, SocketOptions};
 use cairn_net::routes::{Pages, Port as Kind, RouteTable};
 use cairn_net::services::{self, Direct, ServerInfo};
-use cairn_net::tls::Acceptor;
 use futures::future::join_all;
 use tokio::runtime;
 use tokio::sync::{Semaphore, watch};

@@ -6,8 +6,8 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use cairn_net::dial::Dialer;
-use cairn_net::tls::{Acceptor, Certificate, Connector, TlsOptions, create_self_signed};
+use cairn_client::dial::Dialer;
+use cairn_client::tls::{Acceptor, Certificate, Connector, TlsOptions, create_self_signed};
 
 use crate::config::{Config, Tls, Url};
 use crate::data_dir::DataDir;

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use cairn_net::proto::etcdserverpb::kv_client::KvClient;
-use cairn_net::proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use cairn_net::proto::etcdserverpb::{
+use cairn_client::proto::etcdserverpb::kv_client::KvClient;
+use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use cairn_client::proto::etcdserverpb::{
     CompactionRequest, DefragmentRequest, PutRequest, RangeRequest, SnapshotRequest,
 };
 use tokio::task::JoinHandle;

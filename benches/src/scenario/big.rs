@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_harness::client::{Client, Outcome, prefix_range};
 use cairn_harness::figures::{Figures, mib, ms, percentile};
 use cairn_harness::usage::Usage;
 use cairn_harness::{Binary, Cluster, Error, Leader, Result, TIMEOUT};
-use cairn_net::proto::etcdserverpb as pb;
 
 use super::shared::{LatencyBound, baseline, key_name, load_keys, spawn_isolated};
 

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use cairn_client::dial::Dialer;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::tls::{Connector, TlsOptions};
 use cairn_harness::figures::{Figures, mib, ms, percentile};
 use cairn_harness::{Binary, Deadline, Error, Member, Ports, Result, TIMEOUT, free_port};
-use cairn_net::dial::Dialer;
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::tls::{Connector, TlsOptions};
 use pb::kv_client::KvClient;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;

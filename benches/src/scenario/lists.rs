@@ -292,14 +292,14 @@ impl Drop for MemoryLimit {
 
 #[cfg(test)]
 mod tests {
-    use cairn_net::proto::etcdserverpb as pb;
+    use cairn_client::proto::etcdserverpb as pb;
 
     use super::*;
 
     #[test]
     fn rows_are_counted_for_any_chunk_size() {
         let row =
-            |len| cairn_net::proto::mvccpb::KeyValue { value: vec![1; len].into(), ..Default::default() };
+            |len| cairn_client::proto::mvccpb::KeyValue { value: vec![1; len].into(), ..Default::default() };
         let kvs = vec![row(0), row(10), row(1000), row(100_000)];
         let header = Some(pb::ResponseHeader { revision: 1 << 40, ..Default::default() });
         let response = pb::RangeResponse { header, kvs, count: 300, ..Default::default() };

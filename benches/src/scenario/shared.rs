@@ -3,10 +3,10 @@
 use std::num::ParseFloatError;
 use std::str::FromStr;
 
+use cairn_client::proto::etcdserverpb::TxnRequest;
 use cairn_harness::client::{Client, put_op};
 use cairn_harness::figures::Figures;
 use cairn_harness::{Binary, Error, Result, TIMEOUT};
-use cairn_net::proto::etcdserverpb::TxnRequest;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_harness::client::{Client, Watch, prefix_range, prefix_watcher, revision};
 use cairn_harness::figures::{Figures, ms};
 use cairn_harness::{Binary, Cluster, Deadline, Error, Result, Signal, TIMEOUT, signal};
-use cairn_net::proto::etcdserverpb as pb;
 
 use super::shared::{baseline, load_keys};
 

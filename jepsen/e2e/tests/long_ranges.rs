@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_core::rng::Rng;
-use cairn_e2e::process::{Cluster, Ports, Side};
-use cairn_net::proto::etcdserverpb::kv_client::KvClient;
-use cairn_net::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
-use cairn_net::proto::etcdserverpb::{
+use cairn_client::proto::etcdserverpb::kv_client::KvClient;
+use cairn_client::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use cairn_client::proto::etcdserverpb::{
     DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, request_op,
     response_op,
 };
+use cairn_core::rng::Rng;
+use cairn_e2e::process::{Cluster, Ports, Side};
 use tonic::Code;
 use tonic::transport::Channel;
 

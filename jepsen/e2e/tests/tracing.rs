@@ -5,14 +5,14 @@ use std::io::Read;
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use cairn_e2e::process::{Cluster, POLL_INTERVAL, Ports, Side, http_get};
-use cairn_net::proto::etcdserverpb::kv_client::KvClient;
-use cairn_net::proto::etcdserverpb::{PutRequest, RangeRequest};
-use cairn_net::proto::otlp::any_value::Value;
-use cairn_net::proto::otlp::trace_service_server::{TraceService, TraceServiceServer};
-use cairn_net::proto::otlp::{
+use cairn_client::proto::etcdserverpb::kv_client::KvClient;
+use cairn_client::proto::etcdserverpb::{PutRequest, RangeRequest};
+use cairn_client::proto::otlp::any_value::Value;
+use cairn_client::proto::otlp::trace_service_server::{TraceService, TraceServiceServer};
+use cairn_client::proto::otlp::{
     ExportTraceServiceRequest, ExportTraceServiceResponse, KeyValue, ResourceSpans, Span,
 };
+use cairn_e2e::process::{Cluster, POLL_INTERVAL, Ports, Side, http_get};
 use serde_json::Value as Json;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;

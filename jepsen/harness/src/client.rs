@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
+use cairn_client::proto::{etcdserverpb as pb, mvccpb};
 use cairn_core::types::prefix_end;
-use cairn_net::proto::{etcdserverpb as pb, mvccpb};
 use pb::cluster_client::ClusterClient;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;

@@ -4,10 +4,12 @@
 
 use std::time::Duration;
 
-use cairn_net::dial::Dialer;
-use cairn_net::proto::etcdserverpb::kv_client::KvClient;
-use cairn_net::proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use cairn_net::proto::etcdserverpb::{PutRequest, PutResponse, RangeRequest, StatusRequest, StatusResponse};
+use cairn_client::dial::Dialer;
+use cairn_client::proto::etcdserverpb::kv_client::KvClient;
+use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use cairn_client::proto::etcdserverpb::{
+    PutRequest, PutResponse, RangeRequest, StatusRequest, StatusResponse,
+};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 

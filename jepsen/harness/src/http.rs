@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use cairn_net::dial::Dialer;
-pub use cairn_net::http::send::Request;
-use cairn_net::http::send::send_once;
+use cairn_client::dial::Dialer;
+pub use cairn_client::http1::Request;
+use cairn_client::http1::send_once;
 use http::HeaderMap;
 
 use crate::error::Context as _;

@@ -13,11 +13,11 @@ use cairn_checkers::history::{NEVER, Relation, Target};
 use cairn_checkers::{
     Action, Body, Compare, Keys, Kv, Operation, Outcome as Known, Verdicts, Violation, register,
 };
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::rng::Rng;
 use cairn_harness::client::{Client, Outcome, prefix_range, put_op, retry, revision};
 use cairn_harness::figures::{Figures, ms};
 use cairn_harness::{Binary, Cluster, Deadline, Error, Result, TIMEOUT, http};
-use cairn_net::proto::etcdserverpb as pb;
 use tokio::task::JoinSet;
 
 use crate::check::kv;

@@ -8,10 +8,10 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_harness::client::{Client, Event, prefix_range, prefix_watcher, revision};
 use cairn_harness::figures::{Figures, ms};
 use cairn_harness::{Binary, Cluster, Error, Result, TIMEOUT};
-use cairn_net::proto::etcdserverpb as pb;
 use pb::downgrade_request::DowngradeAction;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;

@@ -12,11 +12,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_harness::client::{Client, Watch, revision, text};
 use cairn_harness::figures::{Figures, mib, ms};
 use cairn_harness::usage::Usage;
 use cairn_harness::{Binary, Cluster, Error, Result, Signal, TIMEOUT, signal};
-use cairn_net::proto::etcdserverpb as pb;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::{Child, Command};
 

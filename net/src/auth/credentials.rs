@@ -5,10 +5,9 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use cairn_client::tls::PeerCertificate;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue, header};
-
-use crate::tls::PeerCertificate;
 
 /// The headers that may carry a token, in order of precedence.
 const TOKEN_HEADERS: [&str; 2] = ["token", "authorization"];

@@ -1,8 +1,7 @@
 //! Conversions of cluster members.
 
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::Member;
-
-use crate::proto::etcdserverpb as pb;
 
 /// Converts a member to its protobuf message.
 pub fn member(member: Member) -> pb::Member {
@@ -18,16 +17,4 @@ pub fn member(member: Member) -> pb::Member {
 /// Converts a list of members to protobuf messages.
 pub fn members(members: Vec<Member>) -> Vec<pb::Member> {
     members.into_iter().map(member).collect()
-}
-
-impl From<pb::Member> for Member {
-    fn from(wire: pb::Member) -> Self {
-        Self {
-            id: wire.id,
-            name: wire.name,
-            peer_urls: wire.peer_ur_ls,
-            client_urls: wire.client_ur_ls,
-            is_learner: wire.is_learner,
-        }
-    }
 }

@@ -10,6 +10,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bcrypt::Version;
+use cairn_client::proto::{authpb, etcdserverpb as pb};
 use cairn_core::api::{AuthOp, Member, Permission, PermissionKind, Secret, V2Op};
 use cairn_core::bolt::message::fields;
 use cairn_core::bolt::rows::decode_member;
@@ -21,7 +22,6 @@ use cairn_core::v2::{Command as V2Command, Expected};
 use sha2::{Digest as _, Sha256};
 
 use super::{alarm_request, delete_range_request, put_request, txn_request};
-use crate::proto::{authpb, etcdserverpb as pb};
 use pb::conf_change::ConfChangeType;
 
 /// The request fields that etcd 3.7 knows. Any other field comes from a later version and must not be
@@ -69,7 +69,7 @@ pub fn conf_change(data: &[u8]) -> Result<Command, String> {
 }
 
 fn decode<M: prost::Name + Default>(data: &[u8]) -> Result<M, String> {
-    crate::nesting::decode(data.to_vec().into()).map_err(|error| error.to_string())
+    cairn_client::nesting::decode(data.to_vec().into()).map_err(|error| error.to_string())
 }
 
 fn is_promotion(context: &[u8]) -> Result<bool, String> {

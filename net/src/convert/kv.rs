@@ -1,5 +1,6 @@
 //! Conversions of ranges, puts, deletions and transactions.
 
+use cairn_client::proto::{etcdserverpb as pb, mvccpb};
 use cairn_core::api::{
     Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Header, PutRequest,
     PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseOp, SortOrder, SortTarget, TxnRequest,
@@ -10,8 +11,6 @@ use cairn_core::mvcc;
 use cairn_core::types::KeyValue;
 
 use super::header;
-use crate::proto::{etcdserverpb as pb, mvccpb};
-
 use pb::compare::{CompareResult as WireResult, CompareTarget as WireTarget, TargetUnion};
 use pb::range_request::{SortOrder as WireOrder, SortTarget as WireSort};
 use pb::request_op::Request as WireRequest;
@@ -65,38 +64,6 @@ pub fn range_request(wire: pb::RangeRequest) -> Result<RangeRequest, Error> {
     })
 }
 
-impl From<RangeRequest> for pb::RangeRequest {
-    fn from(request: RangeRequest) -> Self {
-        let sort_order = match request.sort_order {
-            SortOrder::None => WireOrder::None,
-            SortOrder::Ascend => WireOrder::Ascend,
-            SortOrder::Descend => WireOrder::Descend,
-        };
-        let sort_target = match request.sort_target {
-            SortTarget::Key => WireSort::Key,
-            SortTarget::Version => WireSort::Version,
-            SortTarget::Create => WireSort::Create,
-            SortTarget::Mod => WireSort::Mod,
-            SortTarget::Value => WireSort::Value,
-        };
-        Self {
-            key: request.key,
-            range_end: request.range_end,
-            limit: request.limit,
-            revision: request.revision,
-            sort_order: sort_order.into(),
-            sort_target: sort_target.into(),
-            serializable: request.serializable,
-            keys_only: request.keys_only,
-            count_only: request.count_only,
-            min_mod_revision: request.min_mod_revision,
-            max_mod_revision: request.max_mod_revision,
-            min_create_revision: request.min_create_revision,
-            max_create_revision: request.max_create_revision,
-        }
-    }
-}
-
 /// Converts a range response to its protobuf message.
 pub fn range_response(top: Header, response: RangeResponse) -> pb::RangeResponse {
     pb::RangeResponse {
@@ -119,19 +86,6 @@ pub fn put_request(wire: pb::PutRequest) -> PutRequest {
     }
 }
 
-impl From<PutRequest> for pb::PutRequest {
-    fn from(request: PutRequest) -> Self {
-        Self {
-            key: request.key,
-            value: request.value,
-            lease: request.lease,
-            prev_kv: request.prev_kv,
-            ignore_value: request.ignore_value,
-            ignore_lease: request.ignore_lease,
-        }
-    }
-}
-
 /// Converts a put response to its protobuf message.
 pub fn put_response(top: Header, response: PutResponse) -> pb::PutResponse {
     pb::PutResponse { header: Some(header(top)), prev_kv: response.prev_kv.map(key_value) }
@@ -140,12 +94,6 @@ pub fn put_response(top: Header, response: PutResponse) -> pb::PutResponse {
 /// Converts a delete request.
 pub fn delete_range_request(wire: pb::DeleteRangeRequest) -> DeleteRangeRequest {
     DeleteRangeRequest { key: wire.key, range_end: wire.range_end, prev_kv: wire.prev_kv }
-}
-
-impl From<DeleteRangeRequest> for pb::DeleteRangeRequest {
-    fn from(request: DeleteRangeRequest) -> Self {
-        Self { key: request.key, range_end: request.range_end, prev_kv: request.prev_kv }
-    }
 }
 
 /// Converts a delete response to its protobuf message.
@@ -200,16 +148,6 @@ fn first_error(wire: &pb::TxnRequest) -> Option<Error> {
     })
 }
 
-impl From<TxnRequest> for pb::TxnRequest {
-    fn from(request: TxnRequest) -> Self {
-        Self {
-            compare: request.compare.into_iter().map(Into::into).collect(),
-            success: request.success.into_iter().map(Into::into).collect(),
-            failure: request.failure.into_iter().map(Into::into).collect(),
-        }
-    }
-}
-
 /// Converts one operation of a transaction.
 ///
 /// # Errors
@@ -221,18 +159,6 @@ pub fn request_op(wire: pb::RequestOp) -> Result<RequestOp, Error> {
         WireRequest::RequestDeleteRange(delete) => RequestOp::DeleteRange(delete_range_request(delete)),
         WireRequest::RequestTxn(txn) => RequestOp::Txn(txn_request(txn)?),
     })
-}
-
-impl From<RequestOp> for pb::RequestOp {
-    fn from(op: RequestOp) -> Self {
-        let request = match op {
-            RequestOp::Range(range) => WireRequest::RequestRange(range.into()),
-            RequestOp::Put(put) => WireRequest::RequestPut(put.into()),
-            RequestOp::DeleteRange(delete) => WireRequest::RequestDeleteRange(delete.into()),
-            RequestOp::Txn(txn) => WireRequest::RequestTxn(txn.into()),
-        };
-        Self { request: Some(request) }
-    }
 }
 
 /// Converts a comparison. `target` selects the field to compare. As in etcd, an operand that is missing or
@@ -273,31 +199,6 @@ pub fn compare(wire: pb::Compare) -> Result<Compare, Error> {
         Err(_) => return Err(Error::Other(format!("cairn: unknown compare target {}", wire.target))),
     };
     Ok(Compare { result, target, key: wire.key, range_end: wire.range_end })
-}
-
-impl From<Compare> for pb::Compare {
-    fn from(compare: Compare) -> Self {
-        let result = match compare.result {
-            CompareResult::Equal => WireResult::Equal,
-            CompareResult::Greater => WireResult::Greater,
-            CompareResult::Less => WireResult::Less,
-            CompareResult::NotEqual => WireResult::NotEqual,
-        };
-        let (target, union) = match compare.target {
-            CompareTarget::Version(version) => (WireTarget::Version, TargetUnion::Version(version)),
-            CompareTarget::Create(revision) => (WireTarget::Create, TargetUnion::CreateRevision(revision)),
-            CompareTarget::Mod(revision) => (WireTarget::Mod, TargetUnion::ModRevision(revision)),
-            CompareTarget::Value(value) => (WireTarget::Value, TargetUnion::Value(value)),
-            CompareTarget::Lease(lease) => (WireTarget::Lease, TargetUnion::Lease(lease)),
-        };
-        Self {
-            result: result.into(),
-            target: target.into(),
-            key: compare.key,
-            range_end: compare.range_end,
-            target_union: Some(union),
-        }
-    }
 }
 
 /// Converts a transaction response to its protobuf message. The header of each inner response contains only

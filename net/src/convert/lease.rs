@@ -1,8 +1,7 @@
 //! Conversions of leases. Most lease messages contain only a few numbers, which the service fills in itself.
 
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::types::LeaseId;
-
-use crate::proto::etcdserverpb as pb;
 
 /// Converts a list of leases to protobuf messages.
 pub fn leases(leases: Vec<LeaseId>) -> Vec<pb::LeaseStatus> {

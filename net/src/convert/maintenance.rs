@@ -1,10 +1,11 @@
 //! Conversions of alarms and of a member's status.
 
+use cairn_client::convert::alarm_type;
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::{AlarmAction, AlarmKind, AlarmMember, AlarmRequest, Header, StatusResponse};
 use cairn_core::error::Error;
 
 use super::header;
-use crate::proto::etcdserverpb as pb;
 use pb::AlarmType;
 use pb::alarm_request::AlarmAction as WireAction;
 
@@ -26,28 +27,6 @@ pub fn alarm_request(wire: pb::AlarmRequest) -> Result<AlarmRequest, Error> {
         Err(_) => return Err(Error::Other(format!("cairn: unknown alarm {}", wire.alarm))),
     };
     Ok(AlarmRequest { action, member_id: wire.member_id, alarm })
-}
-
-impl From<AlarmRequest> for pb::AlarmRequest {
-    fn from(request: AlarmRequest) -> Self {
-        let action = match request.action {
-            AlarmAction::Get => WireAction::Get,
-            AlarmAction::Activate => WireAction::Activate,
-            AlarmAction::Deactivate => WireAction::Deactivate,
-        };
-        Self {
-            action: action.into(),
-            member_id: request.member_id,
-            alarm: request.alarm.map_or(AlarmType::None, alarm_type).into(),
-        }
-    }
-}
-
-fn alarm_type(kind: AlarmKind) -> AlarmType {
-    match kind {
-        AlarmKind::NoSpace => AlarmType::Nospace,
-        AlarmKind::Corrupt => AlarmType::Corrupt,
-    }
 }
 
 /// Converts the active alarms to protobuf messages.

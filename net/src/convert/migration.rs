@@ -2,14 +2,13 @@
 
 use std::time::SystemTime;
 
+use cairn_client::proto::migrationpb as pb;
 use cairn_core::api::{MigrationOp, MigrationStatus, SourceAuth, SourceChange, SwitchOp, V2Op};
-use cairn_core::bolt::auth::{decode_role, decode_user, encode_role, encode_user};
+use cairn_core::bolt::auth::{decode_role, decode_user};
 use cairn_core::switch::Attempt;
 use cairn_core::types::{KeyValue, Revision};
 use cairn_core::v2;
 use tonic::Status;
-
-use crate::proto::migrationpb as pb;
 
 /// Converts a migration command to the core's operation.
 ///
@@ -61,42 +60,6 @@ fn switch_op(switch: pb::Switch) -> Result<SwitchOp, Status> {
     })
 }
 
-/// Encodes a step of the cutover, for the client.
-pub fn switch_step(op: SwitchOp) -> pb::command::Step {
-    use pb::switch::Step;
-    let (Attempt(attempt), step) = match op {
-        SwitchOp::Start { previous, token } => (previous, Step::Start(pb::Start { token })),
-        SwitchOp::Leases { attempt, leases } => {
-            let leases = leases.into_iter().map(|(id, ttl)| pb::Lease { id, ttl }).collect();
-            (attempt, Step::Leases(pb::Leases { first: false, leases }))
-        }
-        SwitchOp::V2 { attempt, index, nodes, .. } => {
-            let keys = nodes.into_iter().map(|node| pb::V2Key {
-                path: node.path.bytes(),
-                directory: node.value.is_none(),
-                value: node.value.unwrap_or_default(),
-                ttl: node.ttl.unwrap_or(0),
-                created_index: node.created,
-                modified_index: node.modified,
-            });
-            (attempt, Step::V2Keys(pb::V2Keys { first: false, keys: keys.collect(), index }))
-        }
-        SwitchOp::Open { attempt, revision, auth } => {
-            let auth = auth.map(|auth| pb::Auth {
-                enabled: auth.enabled,
-                revision: auth.revision,
-                users: auth.users.iter().map(|(name, user)| encode_user(name, user).into()).collect(),
-                roles: auth.roles.iter().map(|(name, role)| encode_role(name, role).into()).collect(),
-            });
-            (attempt, Step::Open(pb::Open { revision, auth }))
-        }
-        SwitchOp::Abort { attempt } => (attempt, Step::Abort(pb::Abort {})),
-        SwitchOp::Release { leases } => (Attempt::NONE, Step::Release(pb::Release { leases, all: false })),
-        SwitchOp::ReleaseAll => (Attempt::NONE, Step::Release(pb::Release { leases: Vec::new(), all: true })),
-    };
-    pb::command::Step::Switch(pb::Switch { attempt, step: Some(step) })
-}
-
 fn change(change: pb::Change) -> SourceChange {
     let kv = change.kv.unwrap_or_default();
     let kv = KeyValue {
@@ -142,11 +105,4 @@ pub fn migration_status(status: MigrationStatus) -> pb::StatusResponse {
     let MigrationStatus { source, open, last, revision, is_empty, attempt, held_leases } = status;
     let last = Some(pb::Position { main: last.main, sub: last.sub });
     pb::StatusResponse { source, open, last, revision, empty: is_empty, attempt: attempt.0, held_leases }
-}
-
-/// The inverse of [`migration_status`], for the client.
-pub fn migration_status_of(response: pb::StatusResponse) -> MigrationStatus {
-    let pb::StatusResponse { source, open, last, revision, empty, attempt, held_leases } = response;
-    let last = last.map_or(Revision::default(), |last| Revision::new(last.main, last.sub));
-    MigrationStatus { source, open, last, revision, is_empty: empty, attempt: Attempt(attempt), held_leases }
 }

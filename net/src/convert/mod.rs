@@ -17,9 +17,10 @@ mod watch;
 #[cfg(test)]
 mod tests;
 
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::Header;
-use cairn_core::error::Error;
-use tonic::{Code, Status};
+
+pub use cairn_client::convert::status;
 
 pub use self::cluster::{member, members};
 pub use self::kv::{
@@ -28,10 +29,8 @@ pub use self::kv::{
 };
 pub use self::lease::leases;
 pub use self::maintenance::{alarm_members, alarm_request, status_response};
-pub use self::migration::{migration_op, migration_status, migration_status_of, switch_step};
+pub use self::migration::{migration_op, migration_status};
 pub use self::watch::{event, watch_create_request, watch_response_rest};
-
-use crate::proto::etcdserverpb as pb;
 
 /// Converts a response header to its protobuf message.
 pub fn header(header: Header) -> pb::ResponseHeader {
@@ -41,9 +40,4 @@ pub fn header(header: Header) -> pb::ResponseHeader {
         revision: header.revision,
         raft_term: header.raft_term,
     }
-}
-
-/// Returns the status that etcd sends for `error`. Clients match on its message.
-pub fn status(error: Error) -> Status {
-    Status::new(Code::from_i32(error.code() as i32), error.to_string())
 }

@@ -1,11 +1,11 @@
 //! Conversions of watch messages.
 
+use cairn_client::proto::{etcdserverpb as pb, mvccpb};
 use cairn_core::api::{WatchCreateRequest, WatchFilter, WatchResponse};
 use cairn_core::types::{Event, EventKind};
+use mvccpb::event::EventType;
 
 use super::key_value;
-use crate::proto::{etcdserverpb as pb, mvccpb};
-use mvccpb::event::EventType;
 use pb::watch_create_request::FilterType;
 
 /// Converts a request to create a watcher. As in etcd, unknown filters are ignored.
@@ -28,29 +28,6 @@ pub fn watch_create_request(wire: pb::WatchCreateRequest) -> WatchCreateRequest 
         prev_kv: wire.prev_kv,
         watch_id: wire.watch_id,
         fragment: wire.fragment,
-    }
-}
-
-impl From<WatchCreateRequest> for pb::WatchCreateRequest {
-    fn from(request: WatchCreateRequest) -> Self {
-        let filters = request
-            .filters
-            .iter()
-            .map(|filter| match filter {
-                WatchFilter::NoPut => FilterType::Noput.into(),
-                WatchFilter::NoDelete => FilterType::Nodelete.into(),
-            })
-            .collect();
-        Self {
-            key: request.key,
-            range_end: request.range_end,
-            start_revision: request.start_revision,
-            progress_notify: request.progress_notify,
-            filters,
-            prev_kv: request.prev_kv,
-            watch_id: request.watch_id,
-            fragment: request.fragment,
-        }
     }
 }
 

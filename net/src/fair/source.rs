@@ -75,7 +75,7 @@ impl Source {
     }
 
     /// Returns the connection whose task is running on this thread.
-    pub(crate) fn current() -> Option<Self> {
+    pub fn current() -> Option<Self> {
         CURRENT.with_borrow(Clone::clone)
     }
 
@@ -113,7 +113,7 @@ impl Source {
     }
 
     /// Attributes a task to the current connection. Use this for every task that is spawned for a request.
-    pub(crate) fn inherited<F: Future>(task: F) -> impl Future<Output = F::Output> {
+    pub fn inherited<F: Future>(task: F) -> impl Future<Output = F::Output> {
         let (source, mut task) = (Self::current(), Box::pin(task));
         poll_fn(move |cx| match &source {
             Some(source) => source.run(|| task.as_mut().poll(cx)),

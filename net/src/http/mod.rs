@@ -10,13 +10,10 @@
 pub(crate) mod admit;
 mod body;
 pub mod client_port;
-pub mod escape;
-pub mod fetch;
 pub mod gateway;
 mod log_level;
 mod origin;
 pub mod peer_port;
-pub mod send;
 #[cfg(test)]
 mod tests;
 pub mod ui;

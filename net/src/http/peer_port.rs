@@ -4,46 +4,14 @@
 use axum::extract::State;
 use axum::response::Response;
 use axum::routing::any;
-use cairn_core::api::Member;
-use http::{HeaderName, HeaderValue, Method, StatusCode};
-use serde::{Deserialize, Serialize};
+use cairn_client::peers::{CLUSTER_ID, MemberJson};
+use http::{HeaderValue, Method, StatusCode};
 use tokio::sync::watch;
 
 use super::{JSON, refuse_method, respond, version};
 use crate::admission::Policy;
 use crate::handle::MemberStatus;
 use crate::routes::{Port, RouteTable};
-
-/// The header that carries the cluster's identifier, in hexadecimal.
-pub(super) const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
-
-/// A member as JSON, field by field in etcd's order; empty fields are left out.
-#[derive(Serialize, Deserialize)]
-pub(super) struct MemberJson {
-    id: u64,
-    #[serde(rename = "peerURLs", default)]
-    peer_urls: Vec<String>,
-    #[serde(rename = "isLearner", default, skip_serializing_if = "std::ops::Not::not")]
-    is_learner: bool,
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    name: String,
-    #[serde(rename = "clientURLs", default, skip_serializing_if = "Vec::is_empty")]
-    client_urls: Vec<String>,
-}
-
-impl From<Member> for MemberJson {
-    fn from(member: Member) -> Self {
-        let Member { id, name, peer_urls, client_urls, is_learner } = member;
-        Self { id, peer_urls, is_learner, name, client_urls }
-    }
-}
-
-impl From<MemberJson> for Member {
-    fn from(json: MemberJson) -> Self {
-        let MemberJson { id, peer_urls, is_learner, name, client_urls } = json;
-        Self { id, name, peer_urls, client_urls, is_learner }
-    }
-}
 
 /// Builds the HTTP routes of the peer port.
 pub fn routes(status: watch::Receiver<MemberStatus>) -> RouteTable {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
+use cairn_client::dial::Dialer;
 use cairn_core::api::{self, AlarmKind, AlarmMember, Header, Member, Request, Response, ResponseBody};
 use cairn_core::error::Error;
 use http_body_util::BodyExt;
@@ -16,7 +17,6 @@ use super::client_port::ClientHttp;
 use super::v2::{MessageStats, V2Http};
 use crate::admission::Admission;
 use crate::auth::{AuthOptions, Authenticator};
-use crate::dial::Dialer;
 use crate::handle::{Call, Handle, MemberStatus, Reply};
 use crate::listener::{Listener, ListenerOptions, SocketOptions};
 use crate::routes::Port;
@@ -183,8 +183,9 @@ async fn a_joining_member_fetches_what_a_peer_serves() {
     let bound = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
     let silent = format!("http://{}", bound.local_addr().unwrap());
     let wait = Duration::MAX;
-    let found = super::fetch::fetch_members(&Dialer::default(), &[silent, bad.clone(), good], wait).await;
+    let found =
+        cairn_client::peers::fetch_members(&Dialer::default(), &[silent, bad.clone(), good], wait).await;
     assert_eq!(found, Ok((0xbabc, members)));
-    let error = super::fetch::fetch_members(&Dialer::default(), &[bad], wait).await.unwrap_err();
+    let error = cairn_client::peers::fetch_members(&Dialer::default(), &[bad], wait).await.unwrap_err();
     assert_eq!(error.to_string(), "could not retrieve cluster information from the given URLs");
 }

@@ -19,12 +19,12 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
+use cairn_client::prefixed::PREFACE;
 use http::uri::Authority;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::frame::{self, END_STREAM, Frame, HEADERS};
 use super::hpack::{self, DecodeError, Field};
-use crate::prefixed::PREFACE;
 
 /// The maximum size of a header block, both encoded (with its frame headers) and decoded. This is grpc-go's
 /// limit, and just below the largest possible frame. Tests use a smaller limit, because they split such

@@ -14,10 +14,10 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use cairn_client::prefixed::PREFACE;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::frame::{self, Frame, Frames};
-use crate::prefixed::PREFACE;
 
 /// The number of strikes that are tolerated.
 const STRIKES_MAX: u32 = 2;

@@ -9,10 +9,6 @@
 //! [`PeerEvents::unreachable`].
 
 mod contact;
-mod proto {
-    #![allow(missing_docs, unreachable_pub, clippy::all)]
-    tonic::include_proto!("cairn.peer");
-}
 mod queue;
 mod route;
 mod server;
@@ -25,11 +21,11 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_client::dial::Dialer;
+use cairn_client::proto::peerpb as proto;
 use cairn_core::feature::Feature;
 use cairn_core::types::{ClusterId, MemberId};
 use futures::future::BoxFuture;
-
-use crate::dial::Dialer;
 
 pub use server::{PeerServer, PeerService};
 pub use transport::Transport;

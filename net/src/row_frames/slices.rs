@@ -8,6 +8,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::Header;
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::{Measured, Selected};
@@ -18,7 +19,6 @@ use super::shared::SharedRows;
 use super::turns::Turn;
 use super::{FRAME_BYTES, PREFIX_BYTES, Part, RowFrames, number_len, put_row};
 use crate::convert;
-use crate::proto::etcdserverpb as pb;
 
 /// The memory of a sliced response: one queued slice, the connection's buffer, and one cached slice.
 pub const SLICED_BYTES: usize = 4 * FRAME_BYTES;

@@ -3,6 +3,8 @@
 //! Passwords are hashed and checked here, before anything is proposed, so that no password ever reaches the
 //! log.
 
+use cairn_client::proto::authpb;
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::{
     AuthOp, AuthRequest, AuthResponse, Header, Permission, PermissionKind, Request, ResponseBody, Secret,
 };
@@ -12,8 +14,6 @@ use tonic::{Request as Incoming, Response, Status};
 
 use super::{Member, expect_body};
 use crate::convert;
-use crate::proto::authpb;
-use crate::proto::etcdserverpb as pb;
 use pb::auth_server::Auth;
 
 /// Implements `etcdserverpb.Auth`.

@@ -2,17 +2,17 @@
 
 use std::time::SystemTime;
 
+use cairn_client::proto::etcdserverpb::cluster_server::Cluster;
+use cairn_client::proto::etcdserverpb::{
+    Member as WireMember, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
+    MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
+};
 use cairn_core::api::{Header, Request, ResponseBody};
 use tonic::{Request as Incoming, Response, Status};
 
 use super::{Member, expect_body};
 use crate::convert;
-use crate::proto::etcdserverpb::cluster_server::Cluster;
-use crate::proto::etcdserverpb::{
-    Member as WireMember, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
-    MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
-    MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
-};
 
 /// Implements `etcdserverpb.Cluster`.
 #[derive(Debug)]

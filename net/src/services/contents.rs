@@ -2,15 +2,15 @@
 
 use std::fmt::Write as _;
 
-use prost::Message;
-
-use super::report::Contents;
-use crate::proto::etcdserverpb::compare::TargetUnion;
-use crate::proto::etcdserverpb::request_op::Request;
-use crate::proto::etcdserverpb::{
+use cairn_client::proto::etcdserverpb::compare::TargetUnion;
+use cairn_client::proto::etcdserverpb::request_op::Request;
+use cairn_client::proto::etcdserverpb::{
     Compare, DeleteRangeRequest, DeleteRangeResponse, PutRequest, RangeRequest, RangeResponse, RequestOp,
     TxnRequest, TxnResponse,
 };
+use prost::Message;
+
+use super::report::Contents;
 
 /// The maximum number of comparisons and operations listed for a transaction. The rest are only counted.
 const PARTS_MAX: usize = 16;

@@ -13,6 +13,8 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use bytes::{BufMut, Bytes};
+use cairn_client::nesting;
+use cairn_client::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 use futures::future::{Either, FutureExt};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response, header};
@@ -29,8 +31,6 @@ use super::{GRPC_OVERHEAD_BYTES, Member, ServerInfo, guard};
 use crate::admission::Admission;
 use crate::budget::{Budget, Claim, UNCLAIMED_BYTES_MAX};
 use crate::convert;
-use crate::nesting;
-use crate::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 use crate::row_frames::RowFrames;
 use crate::stages::{self, Asked};
 

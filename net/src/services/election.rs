@@ -1,6 +1,11 @@
 //! The election service. The oldest key under a name belongs to the leader, and holds the value that the
 //! leader proclaims.
 
+use cairn_client::proto::v3electionpb::election_server::Election;
+use cairn_client::proto::v3electionpb::{
+    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
+    ProclaimResponse, ResignRequest, ResignResponse,
+};
 use cairn_core::api::{Header, WatchCreateRequest, WatchFilter};
 use cairn_core::error::Error;
 use cairn_core::types::prefix_end;
@@ -14,11 +19,6 @@ use super::{Member, Outgoing};
 use crate::admission::WatchStream;
 use crate::convert;
 use crate::fair::Source;
-use crate::proto::v3electionpb::election_server::Election;
-use crate::proto::v3electionpb::{
-    CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
-    ProclaimResponse, ResignRequest, ResignResponse,
-};
 
 /// The maximum number of changes queued for a slow observer.
 const CHANGES_QUEUED: usize = 16;

@@ -1,14 +1,14 @@
 //! The standard health service. It knows one service, the whole server, under the empty name.
 
+use cairn_client::proto::health::health_check_response::ServingStatus;
+use cairn_client::proto::health::health_server::Health;
+use cairn_client::proto::health::{HealthCheckRequest, HealthCheckResponse};
 use futures::StreamExt;
 use tokio::sync::watch as cell;
 use tokio_stream::wrappers::WatchStream;
 use tonic::{Request as Incoming, Response, Status};
 
 use super::Outgoing;
-use crate::proto::health::health_check_response::ServingStatus;
-use crate::proto::health::health_server::Health;
-use crate::proto::health::{HealthCheckRequest, HealthCheckResponse};
 
 /// Implements `grpc.health.v1.Health`.
 #[derive(Debug)]

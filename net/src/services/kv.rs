@@ -2,6 +2,11 @@
 
 use std::time::Duration;
 
+use cairn_client::proto::etcdserverpb::kv_server::Kv;
+use cairn_client::proto::etcdserverpb::{
+    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
+};
 use cairn_core::api::{Request, ResponseBody};
 use cairn_core::error::Error;
 use futures::TryFutureExt;
@@ -12,11 +17,6 @@ use crate::budget::Claim;
 use crate::convert;
 use crate::handle::Reply;
 use crate::large_reply::LargeReply;
-use crate::proto::etcdserverpb::kv_server::Kv;
-use crate::proto::etcdserverpb::{
-    CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
-    RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
-};
 use crate::row_frames::RowFrames;
 
 /// Implements `etcdserverpb.KV`.

@@ -4,6 +4,12 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Poll, ready};
 
+use cairn_client::proto::etcdserverpb::lease_server::Lease;
+use cairn_client::proto::etcdserverpb::{
+    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
+    LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse,
+};
 use cairn_core::api::{Request, ResponseBody};
 use cairn_core::error::Error;
 use futures::{FutureExt, Stream, StreamExt};
@@ -12,12 +18,6 @@ use tonic::{Request as Incoming, Response, Status, Streaming};
 use super::{Member, Outgoing, expect_body, guard};
 use crate::convert;
 use crate::handle::Reply;
-use crate::proto::etcdserverpb::lease_server::Lease;
-use crate::proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest,
-    LeaseLeasesResponse, LeaseRevokeRequest, LeaseRevokeResponse, LeaseTimeToLiveRequest,
-    LeaseTimeToLiveResponse,
-};
 use crate::wake_flag::WakeFlag;
 
 /// The maximum number of renewals in flight on one stream. Responses keep the order of the requests.

@@ -1,13 +1,13 @@
 //! The lock service: the oldest key under a name holds the lock.
 
+use cairn_client::proto::v3lockpb::lock_server::Lock;
+use cairn_client::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use cairn_core::api::{DeleteRangeRequest, Request, ResponseBody};
 use cairn_core::error::Error;
 use tonic::{Request as Incoming, Response, Status};
 
 use super::{Member, expect_body, recipe};
 use crate::convert;
-use crate::proto::v3lockpb::lock_server::Lock;
-use crate::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 
 /// Implements `v3lockpb.Lock`.
 #[derive(Debug)]

@@ -3,6 +3,13 @@
 use std::io::Read;
 
 use bytes::Bytes;
+use cairn_client::proto::etcdserverpb::downgrade_request::DowngradeAction as Action;
+use cairn_client::proto::etcdserverpb::maintenance_server::Maintenance;
+use cairn_client::proto::etcdserverpb::{
+    AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeRequest, DowngradeResponse,
+    HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse,
+    SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
+};
 use cairn_core::api::{DowngradeAction, Request, ResponseBody};
 use futures::StreamExt;
 use sha2::{Digest, Sha256};
@@ -12,13 +19,6 @@ use tonic::{Request as Incoming, Response, Status};
 
 use super::{Export, Member, Outgoing, expect_body, mismatch};
 use crate::convert;
-use crate::proto::etcdserverpb::downgrade_request::DowngradeAction as Action;
-use crate::proto::etcdserverpb::maintenance_server::Maintenance;
-use crate::proto::etcdserverpb::{
-    AlarmRequest, AlarmResponse, DefragmentRequest, DefragmentResponse, DowngradeRequest, DowngradeResponse,
-    HashKvRequest, HashKvResponse, HashRequest, HashResponse, MoveLeaderRequest, MoveLeaderResponse,
-    SnapshotRequest, SnapshotResponse, StatusRequest, StatusResponse,
-};
 
 /// The payload size of one snapshot message.
 const CHUNK_BYTES: usize = 32 * 1024;

@@ -1,13 +1,13 @@
 //! The service that copies another cluster into this cluster. The core decides which callers may use it, and
 //! until when.
 
+use cairn_client::proto::migrationpb::migration_server::Migration;
+use cairn_client::proto::migrationpb::{Command, StatusRequest, StatusResponse};
 use cairn_core::api::{MigrationRequest, Request, ResponseBody};
 use tonic::{Request as Incoming, Response, Status};
 
 use super::{Member, expect_body};
 use crate::convert;
-use crate::proto::migrationpb::migration_server::Migration;
-use crate::proto::migrationpb::{Command, StatusRequest, StatusResponse};
 
 /// Implements `migrationpb.Migration`.
 #[derive(Debug)]

@@ -35,6 +35,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use cairn_client::proto::{etcdserverpb, health as healthpb, migrationpb, v3electionpb, v3lockpb};
 use cairn_core::api::{Header, RangeRequest, RangeResponse, Request};
 use cairn_core::error::Error;
 use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, StoreView};
@@ -51,7 +52,6 @@ use crate::auth::Authenticator;
 use crate::budget::Budget;
 use crate::convert;
 use crate::handle::{MemberStatus, Reply};
-use crate::proto::{etcdserverpb, health as healthpb, migrationpb, v3electionpb, v3lockpb};
 use crate::wake_flag::WakeFlag;
 
 pub use direct::{Calls, Direct};

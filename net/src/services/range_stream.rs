@@ -11,6 +11,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_client::proto::etcdserverpb::{self as pb, RangeStreamResponse};
 use cairn_core::api::{Header, RangeRequest, RangeResponse, Request, ResponseBody, SortOrder, SortTarget};
 use cairn_core::error::Error;
 use cairn_core::mvcc::StoreView;
@@ -22,7 +23,6 @@ use super::{Member, Views, expect_body};
 use crate::budget::Claim;
 use crate::convert;
 use crate::fair::Source;
-use crate::proto::etcdserverpb::{self as pb, RangeStreamResponse};
 
 /// The number of rows in the first chunk.
 const FIRST_ROWS: usize = 10;

@@ -12,9 +12,13 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 
+use cairn_client::proto::etcdserverpb::watch_request::RequestUnion;
+use cairn_client::proto::etcdserverpb::watch_server::{Watch, WatchServer};
+use cairn_client::proto::etcdserverpb::{WatchRequest, WatchResponse};
 use cairn_core::error::Error;
 use futures::FutureExt;
 use futures::future::BoxFuture;
+use responses::{Responses, Said};
 use tokio::sync::mpsc;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
@@ -26,10 +30,6 @@ use super::{Member, Outgoing, guard};
 use crate::admission::{WatchControl, WatchStream};
 use crate::convert;
 use crate::fair::Source;
-use crate::proto::etcdserverpb::watch_request::RequestUnion;
-use crate::proto::etcdserverpb::watch_server::{Watch, WatchServer};
-use crate::proto::etcdserverpb::{WatchRequest, WatchResponse};
-use responses::{Responses, Said};
 
 /// After this many requests, the reader waits until the body is polled again, because each request may add a
 /// response. If the client is not reading, flow control then stops its requests.

@@ -8,17 +8,17 @@ use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use cairn_client::proto::otlp::any_value::Value;
+use cairn_client::proto::otlp::trace_service_client::TraceServiceClient;
+use cairn_client::proto::otlp::{
+    AnyValue, ExportTraceServiceRequest, InstrumentationScope, KeyValue, Resource, ResourceSpans, ScopeSpans,
+    Span,
+};
 use futures::future::BoxFuture;
 use tokio::sync::mpsc;
 use tonic::transport::{Channel, Endpoint};
 
 use super::{Shared, TraceOptions};
-use crate::proto::otlp::any_value::Value;
-use crate::proto::otlp::trace_service_client::TraceServiceClient;
-use crate::proto::otlp::{
-    AnyValue, ExportTraceServiceRequest, InstrumentationScope, KeyValue, Resource, ResourceSpans, ScopeSpans,
-    Span,
-};
 
 /// The maximum number of traces in a batch.
 const BATCH_MAX: usize = 512;

@@ -13,10 +13,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use aws_lc_rs::rand;
+use cairn_client::proto::otlp::Span;
 use http::HeaderMap;
 use tokio::sync::mpsc;
 
-use crate::proto::otlp::Span;
 use crate::services::Report;
 
 pub use export::Exporter;

@@ -5,13 +5,13 @@
 
 use std::time::{Duration, UNIX_EPOCH};
 
+use cairn_client::proto::otlp::any_value::Value;
+use cairn_client::proto::otlp::span::SpanKind;
+use cairn_client::proto::otlp::status::StatusCode;
+use cairn_client::proto::otlp::{AnyValue, KeyValue, Span, Status};
 use tonic::Code;
 
 use super::{Sampled, random};
-use crate::proto::otlp::any_value::Value;
-use crate::proto::otlp::span::SpanKind;
-use crate::proto::otlp::status::StatusCode;
-use crate::proto::otlp::{AnyValue, KeyValue, Span, Status};
 use crate::services::Report;
 use crate::stages::micros;
 

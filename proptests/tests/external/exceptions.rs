@@ -20,11 +20,11 @@
 //! - `progress-unsynced`: 3.4.23 responds to a progress request while watchers are unsynced. Since 3.4.25 the
 //!   response waits until all are synced, so the test requests progress only after a barrier.
 
-use cairn_net::proto::etcdserverpb::{
+use cairn_client::proto::etcdserverpb::{
     RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse, request_op::Request,
     response_op::Response,
 };
-use cairn_net::proto::mvccpb::KeyValue;
+use cairn_client::proto::mvccpb::KeyValue;
 
 /// Exception `sort-option`: returns whether the request has an invalid sort order or target.
 pub(crate) fn invalid_sort(request: &RangeRequest) -> bool {

@@ -4,11 +4,11 @@
 //! revisions ([`Relative`]), which are resolved just before each request is sent.
 
 use bytes::Bytes;
-use cairn_core::types::prefix_end;
-use cairn_net::proto::etcdserverpb::{
+use cairn_client::proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, WatchCreateRequest,
     compare::TargetUnion, request_op::Request,
 };
+use cairn_core::types::prefix_end;
 use proptest::bool::weighted;
 use proptest::collection::vec;
 use proptest::prelude::*;

@@ -6,14 +6,14 @@ use std::future::Future;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cairn_harness::{Cluster, diff, grpc};
-use cairn_net::proto::etcdserverpb::{
+use cairn_client::proto::etcdserverpb::{
     CompactionRequest, HashKvRequest, HashKvResponse, LeaseGrantRequest, LeaseLeasesRequest,
     LeaseRevokeRequest, LeaseTimeToLiveRequest, PutRequest, RangeRequest, WatchCancelRequest,
     WatchCreateRequest, WatchProgressRequest, kv_client::KvClient, lease_client::LeaseClient,
     maintenance_client::MaintenanceClient, watch_request::RequestUnion,
 };
-use cairn_net::proto::mvccpb::Event;
+use cairn_client::proto::mvccpb::Event;
+use cairn_harness::{Cluster, diff, grpc};
 use tonic::transport::Channel;
 use tonic::{Code, Response, Status};
 

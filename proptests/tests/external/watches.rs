@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cairn_net::proto::etcdserverpb::{
+use cairn_client::proto::etcdserverpb::{
     WatchRequest, WatchResponse, watch_client::WatchClient, watch_request::RequestUnion,
 };
-use cairn_net::proto::mvccpb::Event;
+use cairn_client::proto::mvccpb::Event;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;

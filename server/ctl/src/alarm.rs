@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::etcdserverpb::alarm_request::AlarmAction;
-use cairn_net::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::etcdserverpb::alarm_request::AlarmAction;
+use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use clap::Subcommand;
 use prost::Message as _;
 

@@ -7,8 +7,8 @@
 use std::ffi::OsString;
 use std::time::Duration;
 
-use cairn_net::dial::Dialer;
-use cairn_net::tls::{Connector, TlsOptions};
+use cairn_client::dial::Dialer;
+use cairn_client::tls::{Connector, TlsOptions};
 use clap::{ArgAction, Args, Parser, Subcommand};
 
 use crate::environment::Notes;
@@ -192,7 +192,7 @@ impl Discovery {
         if self.discovery_srv.is_empty() {
             return Ok(Vec::new());
         }
-        let found = cairn_net::srv::clients(&self.discovery_srv, &self.discovery_srv_name).await?;
+        let found = cairn_client::srv::clients(&self.discovery_srv, &self.discovery_srv_name).await?;
         let urls = found.into_iter().map(|(url, _)| url);
         Ok(urls
             .filter(|url| {

@@ -6,8 +6,7 @@
 use std::future::Future;
 use std::sync::{Arc, Mutex};
 
-pub(crate) use cairn_core::types::prefix_end;
-use cairn_net::dial::with_scheme;
+use cairn_client::dial::with_scheme;
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Response, Status};

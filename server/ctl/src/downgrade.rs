@@ -1,8 +1,8 @@
 //! `downgrade validate`, `downgrade enable` and `downgrade cancel`, with the output of etcdctl 3.6 and later.
 
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::etcdserverpb::downgrade_request::DowngradeAction;
-use cairn_net::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::etcdserverpb::downgrade_request::DowngradeAction;
+use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use clap::Subcommand;
 use prost::Message as _;
 

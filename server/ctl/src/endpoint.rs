@@ -5,9 +5,9 @@
 
 use std::fmt::Write as _;
 
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::etcdserverpb::kv_client::KvClient;
-use cairn_net::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::etcdserverpb::kv_client::KvClient;
+use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use clap::{Args, Subcommand};
 use tokio::time::{Instant, timeout_at};
 

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use cairn_net::dial::Dialer;
-use cairn_net::proxy::needs_login;
+use cairn_client::dial::Dialer;
+use cairn_client::needs_login;
 use http::{HeaderValue, Method, Request, Response, Uri, header};
 use http_body_util::{BodyExt as _, Full};
 use tokio::time::{sleep, timeout};

@@ -6,14 +6,15 @@
 use std::fmt::Write as _;
 use std::io::Read;
 
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::etcdserverpb::kv_client::KvClient;
-use cairn_net::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::etcdserverpb::kv_client::KvClient;
+use cairn_client::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
+use cairn_core::types::prefix_end;
 use clap::Args;
 use prost::Message as _;
 
 use crate::cli::{Words, int64, parse_i64};
-use crate::client::{Client, prefix_end};
+use crate::client::Client;
 use crate::error::{CtlError, EXIT_BAD_FEATURE, EXIT_ERROR, Outcome};
 use crate::output::{self, Format, json, json::Object};
 use crate::usage::BEYOND_ETCDCTL;

@@ -3,9 +3,9 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::etcdserverpb::lease_client::LeaseClient;
-use cairn_net::proxy::needs_login;
+use cairn_client::needs_login;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::etcdserverpb::lease_client::LeaseClient;
 use clap::{Args, Subcommand};
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};

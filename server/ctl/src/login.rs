@@ -3,8 +3,8 @@
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::fd::AsFd;
 
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::etcdserverpb::auth_client::AuthClient;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::etcdserverpb::auth_client::AuthClient;
 use clap::Args;
 use http::HeaderValue;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};

@@ -4,9 +4,9 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::PathBuf;
 
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use cairn_datadir::data_dir::{new_private_file, sync_parent};
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use clap::{Args, Subcommand};
 use prost::Message as _;
 

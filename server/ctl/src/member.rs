@@ -2,8 +2,8 @@
 
 use std::fmt::Write as _;
 
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::etcdserverpb::cluster_client::ClusterClient;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::etcdserverpb::cluster_client::ClusterClient;
 use clap::{Args, Subcommand};
 use prost::Message as _;
 

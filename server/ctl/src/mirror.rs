@@ -7,16 +7,17 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::etcdserverpb::kv_client::KvClient;
-use cairn_net::proto::etcdserverpb::request_op::Request;
-use cairn_net::proto::mvccpb::event::EventType;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::etcdserverpb::kv_client::KvClient;
+use cairn_client::proto::etcdserverpb::request_op::Request;
+use cairn_client::proto::mvccpb::event::EventType;
+use cairn_core::types::prefix_end;
 use clap::Args;
 use tonic::Code;
 use tonic::codegen::Bytes;
 
 use crate::cli::{Global, Tls, Words, int64};
-use crate::client::{Client, prefix_end};
+use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::failover::Connection;
 use crate::login::Login;

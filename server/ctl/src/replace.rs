@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
+use cairn_client::advertised;
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::Member;
 use cairn_core::cluster::replace::{Step, next_step};
-use cairn_net::advertised;
-use cairn_net::proto::etcdserverpb as pb;
 use clap::Args;
 use pb::cluster_client::ClusterClient;
 use pb::maintenance_client::MaintenanceClient;

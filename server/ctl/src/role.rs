@@ -2,14 +2,15 @@
 
 use std::fmt::Write as _;
 
-use cairn_net::proto::authpb::{Permission, permission::Type};
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::etcdserverpb::auth_client::AuthClient;
+use cairn_client::proto::authpb::{Permission, permission::Type};
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::etcdserverpb::auth_client::AuthClient;
+use cairn_core::types::prefix_end;
 use clap::{Args, Subcommand};
 use prost::Message as _;
 
 use crate::cli::Words;
-use crate::client::{Client, prefix_end};
+use crate::client::Client;
 use crate::error::{CtlError, Outcome};
 use crate::output::{self, Format, json, json::Object};
 use crate::user::done;

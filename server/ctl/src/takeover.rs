@@ -5,10 +5,10 @@
 
 use std::time::Duration;
 
+use cairn_client::peers::{PeerKind, probe_peers};
 use cairn_core::url::Url;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::takeover::undo::{Loss, Undo};
-use cairn_net::http::fetch::{PeerKind, probe_peers};
 use clap::{Args, Subcommand};
 use tokio::net::TcpStream;
 

@@ -5,11 +5,11 @@
 use std::fmt::Write as _;
 use std::io::BufRead;
 
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use cairn_net::proto::etcdserverpb::kv_client::KvClient;
-use cairn_net::proto::etcdserverpb::request_op::Request;
-use cairn_net::proto::etcdserverpb::response_op::Response;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
+use cairn_client::proto::etcdserverpb::kv_client::KvClient;
+use cairn_client::proto::etcdserverpb::request_op::Request;
+use cairn_client::proto::etcdserverpb::response_op::Response;
 use clap::{Args, Parser};
 use prost::Message as _;
 

@@ -1,8 +1,8 @@
 //! `user`: who may log in, with which roles; and `auth`, which makes it matter.
 
-use cairn_net::proto::authpb::UserAddOptions;
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::etcdserverpb::auth_client::AuthClient;
+use cairn_client::proto::authpb::UserAddOptions;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::etcdserverpb::auth_client::AuthClient;
 use clap::{Args, Subcommand};
 use prost::Message;
 

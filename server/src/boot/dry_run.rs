@@ -5,11 +5,11 @@
 use std::io::Write as _;
 use std::process::ExitCode;
 
+use cairn_client::dial::Dialer;
 use cairn_core::node::{self, Node};
 use cairn_core::time::Time;
 use cairn_datadir::takeover::{self as files, Found};
 use cairn_datadir::{etcd, verify};
-use cairn_net::dial::Dialer;
 
 use super::preflight::{Report, Verdict};
 use super::{takeover, without_log};

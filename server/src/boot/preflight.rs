@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
+use cairn_client::dial::Dialer;
+use cairn_client::peers::{PeerKind, probe_peers};
 use cairn_datadir::takeover::check_writable;
 use cairn_net::auth::Jwt;
-use cairn_net::dial::Dialer;
-use cairn_net::http::fetch::{PeerKind, probe_peers};
 use cairn_net::listener::{Listener, SocketOptions};
 
 use crate::config::{Config, Tls};

@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
-use cairn_net::dial::Dialer;
-use cairn_net::http::escape;
-use cairn_net::http::send::{Request, send};
+use cairn_client::dial::Dialer;
+use cairn_client::escape;
+use cairn_client::http1::{Request, send};
 use serde::Deserialize;
 use tokio::time::{sleep, timeout};
 

@@ -7,8 +7,8 @@ mod discovery;
 mod registry;
 mod srv;
 
+use cairn_client::dial::Dialer;
 use cairn_core::cluster::Cluster;
-use cairn_net::dial::Dialer;
 
 use crate::config::{Config, join_urls};
 use crate::driver::hex;

@@ -1,11 +1,11 @@
 //! Finds the initial members through the v3 discovery service: `--discovery-token` and
 //! `--discovery-endpoints`.
 
+use cairn_client::Pool;
+use cairn_client::dial::Dialer;
+use cairn_client::registry::{Registry, RegistryError};
+use cairn_client::tls::{Connector, TlsOptions};
 use cairn_core::cluster::Cluster;
-use cairn_net::dial::Dialer;
-use cairn_net::proxy::Pool;
-use cairn_net::registry::{Registry, RegistryError};
-use cairn_net::tls::{Connector, TlsOptions};
 
 use crate::config::{Config, RegistryOptions};
 use crate::driver::hex;

@@ -6,7 +6,7 @@
 
 use std::net::IpAddr;
 
-use cairn_net::srv::{self, Record};
+use cairn_client::srv::{self, Record};
 
 use crate::config::{Config, Url, resolve_host};
 

@@ -36,8 +36,8 @@ use std::net::{IpAddr, UdpSocket};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cairn_client::tls::TlsOptions;
 use cairn_net::fair::Rates;
-use cairn_net::tls::TlsOptions;
 use cairn_net::trace::TraceOptions;
 
 pub use self::bootstrap::resolve_host;

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use cairn_net::dial::with_scheme;
-use cairn_net::tls::TlsOptions;
+use cairn_client::dial::with_scheme;
+use cairn_client::tls::TlsOptions;
 
 use super::ConfigError;
 use super::values::Values;

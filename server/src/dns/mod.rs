@@ -16,8 +16,8 @@ mod udp;
 
 use std::sync::Arc;
 
-use cairn_net::follow::Change;
-use cairn_net::name_servers::NameServers;
+use cairn_client::follow::Change;
+use cairn_client::name_servers::NameServers;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

@@ -9,9 +9,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cairn_client::name_servers::NameServers;
 use cairn_net::fair::Source;
 use cairn_net::listener::{Slot, Slots};
-use cairn_net::name_servers::NameServers;
 use cairn_net::panics;
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, Record};

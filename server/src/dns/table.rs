@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::{PoisonError, RwLock};
 
 use bytes::Bytes;
-use cairn_net::follow::{Change, Row};
+use cairn_client::follow::{Change, Row};
 
 use super::service::Service;
 

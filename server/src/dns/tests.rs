@@ -1,6 +1,6 @@
 use std::sync::Arc;
 
-use cairn_net::follow::{Change, Row};
+use cairn_client::follow::{Change, Row};
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{Name, RecordType};
 

@@ -12,16 +12,16 @@ use axum::body::{Body, to_bytes};
 use axum::extract::{Request, State};
 use axum::response::Response;
 use axum::routing::{MethodRouter, any, get};
+use cairn_client::Pool;
+use cairn_client::advertised::cluster_at;
+use cairn_client::dial::Dialer;
+use cairn_client::follow;
+use cairn_client::http1::{self, SendError, send_once};
+use cairn_client::peers::fetch_members;
+use cairn_client::tls::{Connector, TlsOptions};
 use cairn_core::types::ClusterId;
 use cairn_net::admission::Policy;
-use cairn_net::advertised::cluster_at;
-use cairn_net::dial::Dialer;
-use cairn_net::follow;
-use cairn_net::http::fetch::fetch_members;
-use cairn_net::http::send::{self, SendError, send_once};
-use cairn_net::proxy::Pool;
 use cairn_net::routes::{Port, RouteTable};
-use cairn_net::tls::{Connector, TlsOptions};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
 use serde_json::json;
 use tokio::sync::Notify;
@@ -257,7 +257,7 @@ impl Proxy {
         self.outdated.notify_one();
     }
 
-    async fn ask(&self, request: send::Request) -> Result<send::Reply, SendError> {
+    async fn ask(&self, request: http1::Request) -> Result<http1::Reply, SendError> {
         let request = request.connect_timeout(self.dial_timeout);
         let answer = send_once(&self.dialer, &request);
         if self.read_timeout.is_zero() {
@@ -346,7 +346,7 @@ async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response 
     for endpoint in &endpoints {
         let url = format!("{}{path}", endpoint.trim_end_matches('/'));
         let request =
-            send::Request::new(head.method.as_str(), &url).headers(headers.clone()).content(body.clone());
+            http1::Request::new(head.method.as_str(), &url).headers(headers.clone()).content(body.clone());
         match proxy.ask(request).await {
             Ok(reply) => {
                 proxy.metrics.handled(&head.method, reply.status(), begun.elapsed());

@@ -7,10 +7,10 @@
 use std::net::{SocketAddr, UdpSocket};
 use std::time::{Duration, Instant};
 
+use cairn_client::advertised::{check_cluster, cluster_at};
+use cairn_client::dial::Dialer;
+use cairn_client::http1::{Request, send};
 use cairn_core::types::ClusterId;
-use cairn_net::advertised::{check_cluster, cluster_at};
-use cairn_net::dial::Dialer;
-use cairn_net::http::send::{Request, send};
 use serde::Deserialize;
 use tokio::net::lookup_host;
 use tokio::sync::Mutex;

@@ -10,10 +10,10 @@ use std::process::ExitCode;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use cairn_net::advertised;
-use cairn_net::dial::Dialer;
-use cairn_net::srv::{self, Record};
-use cairn_net::tls::{Connector, TlsOptions};
+use cairn_client::advertised;
+use cairn_client::dial::Dialer;
+use cairn_client::srv::{self, Record};
+use cairn_client::tls::{Connector, TlsOptions};
 use clap::builder::BoolishValueParser;
 use clap::{ArgAction, Args};
 use tokio::io::copy_bidirectional;

@@ -13,8 +13,8 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_harness::Result;
-use cairn_net::proto::etcdserverpb as pb;
 
 use crate::frames::{
     ACK, DATA, END_HEADERS, END_STREAM, FRAME_HEADER_BYTES, GOAWAY, HEADERS, PREFACE, SETTINGS, WINDOW_BYTES,

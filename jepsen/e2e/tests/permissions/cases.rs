@@ -4,11 +4,11 @@
 //! by one field for more than the rest of the request does.
 
 use bytes::Bytes;
-use cairn_net::proto::etcdserverpb::compare::CompareResult;
-use cairn_net::proto::etcdserverpb::request_op::Request as Op;
-use cairn_net::proto::etcdserverpb::watch_request::RequestUnion;
-use cairn_net::proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
-use cairn_net::proto::{authpb, etcdserverpb as pb, v3electionpb, v3lockpb};
+use cairn_client::proto::etcdserverpb::compare::CompareResult;
+use cairn_client::proto::etcdserverpb::request_op::Request as Op;
+use cairn_client::proto::etcdserverpb::watch_request::RequestUnion;
+use cairn_client::proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
+use cairn_client::proto::{authpb, etcdserverpb as pb, v3electionpb, v3lockpb};
 use prost::Message;
 
 /// What a caller must be, or may do in `k/`.

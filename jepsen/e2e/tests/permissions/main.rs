@@ -16,9 +16,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_e2e::process::{Cluster, Ports, Side};
 use cairn_e2e::script::split;
-use cairn_net::proto::etcdserverpb as pb;
 use prost_types::{DescriptorProto, FileDescriptorSet, MethodDescriptorProto};
 use tokio_stream::StreamExt;
 use tonic::client::Grpc;
@@ -64,7 +64,7 @@ impl Decoder for Raw {
 }
 
 fn descriptors() -> FileDescriptorSet {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../net/proto");
+    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../net/client/proto");
     protox::compile(["rpc.proto", "lock.proto", "election.proto"], [folder]).expect("the definitions compile")
 }
 

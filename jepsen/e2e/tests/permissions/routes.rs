@@ -7,8 +7,8 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use cairn_client::proto::migrationpb;
 use cairn_e2e::process::{Cluster, Ports, Program, Side};
-use cairn_net::proto::migrationpb;
 use prost::Message as _;
 use serde_json::{Value, json};
 
@@ -226,7 +226,7 @@ impl Site {
     }
 
     async fn check_grpc(&mut self, name: &str, port: u16, routes: &Routes) -> Vec<String> {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../net/proto");
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../net/client/proto");
         let files = std::fs::read_dir(&folder).unwrap().map(|entry| entry.unwrap().path());
         let files = files.filter(|file| file.extension().is_some_and(|extension| extension == "proto"));
         let defined =

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_e2e::process::{Cluster, Ports, Side, http_get};
-use cairn_net::proto::etcdserverpb as pb;
 use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;
 use tonic::Request;

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use cairn_client::dial::Dialer;
+use cairn_client::http1::{Request, send_once};
 use cairn_e2e::process::{Cluster, POLL_INTERVAL, Ports, Side};
-use cairn_net::dial::Dialer;
-use cairn_net::http::send::{Request, send_once};
 use serde_json::Value;
 use tonic::transport::Channel;
 

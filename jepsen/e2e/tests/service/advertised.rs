@@ -1,8 +1,8 @@
 //! Proxies use the URLs that members advertise only if these lead to the same cluster.
 
+use cairn_client::advertised::cluster_at;
+use cairn_client::dial::Dialer;
 use cairn_e2e::process::{Cluster, Ports, Program, Side, http_get};
-use cairn_net::advertised::cluster_at;
-use cairn_net::dial::Dialer;
 
 use super::proxied::proxy;
 use super::run::{ctl, enable_auth, eventually, try_ctl};

@@ -1,7 +1,7 @@
 //! Requests beyond the documented limits get an error, and the process keeps serving.
 
+use cairn_client::nesting::TXN_DEPTH_MAX;
 use cairn_e2e::process::{Cluster, Ports, Side};
-use cairn_net::nesting::TXN_DEPTH_MAX;
 use tonic::Code;
 
 use super::http2::{Connection, field, metadata};

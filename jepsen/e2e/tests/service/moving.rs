@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use cairn_client::dial::Dialer;
+use cairn_client::http1::{Request, send_once};
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_e2e::process::{Cluster, Member, MemberSpec, Ports, Program, Side};
-use cairn_net::dial::Dialer;
-use cairn_net::http::send::{Request, send_once};
-use cairn_net::proto::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use tokio::runtime::Builder;
 use tonic::transport::{Channel, Endpoint};

@@ -1,7 +1,7 @@
 //! What a client of the gRPC proxy cannot do: leave its namespace, watch with an old token, or send without a limit.
 
+use cairn_client::proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
 use cairn_e2e::process::{Cluster, Ports, Side};
-use cairn_net::proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
 use pb::auth_client::AuthClient;
 use pb::watch_request::RequestUnion;
 use tokio_stream::StreamExt as _;

@@ -1,7 +1,7 @@
 //! Many clients of a gRPC proxy that ask the same cost the member one.
 
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_e2e::process::{Cluster, Ports, Program, Side, http_get};
-use cairn_net::proto::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 use pb::watch_client::WatchClient;
 use pb::watch_request::RequestUnion;

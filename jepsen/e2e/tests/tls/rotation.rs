@@ -4,11 +4,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
+use cairn_client::dial::Dialer;
+use cairn_client::proto::etcdserverpb::PutRequest;
+use cairn_client::proto::etcdserverpb::kv_client::KvClient;
+use cairn_client::tls::{Connector, TlsOptions};
 use cairn_e2e::process::Ports;
-use cairn_net::dial::Dialer;
-use cairn_net::proto::etcdserverpb::PutRequest;
-use cairn_net::proto::etcdserverpb::kv_client::KvClient;
-use cairn_net::tls::{Connector, TlsOptions};
 
 use crate::authority::{Authority, Wanted, write};
 use crate::server::{Server, await_some, run};

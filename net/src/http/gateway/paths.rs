@@ -6,8 +6,7 @@ use prost_reflect::{DescriptorPool, MethodDescriptor};
 
 /// Every definition in `proto/`, as `build.rs` compiled it.
 static POOL: LazyLock<DescriptorPool> = LazyLock::new(|| {
-    DescriptorPool::decode(&include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"))[..])
-        .expect("the build wrote valid descriptors")
+    DescriptorPool::decode(cairn_client::proto::DESCRIPTORS).expect("the build wrote valid descriptors")
 });
 
 /// Paths below `/v3/`, with service and method.

@@ -3,15 +3,15 @@
 use std::sync::Mutex;
 
 use bytes::Bytes;
+use cairn_client::proto::etcdserverpb::kv_client::KvClient;
+use cairn_client::proto::etcdserverpb::lease_client::LeaseClient;
+use cairn_client::proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest};
 use http::HeaderMap;
 use hyper_util::rt::TokioExecutor;
 use tonic::Code;
 use tonic::codec::CompressionEncoding;
 
 use super::*;
-use crate::proto::etcdserverpb::kv_client::KvClient;
-use crate::proto::etcdserverpb::lease_client::LeaseClient;
-use crate::proto::etcdserverpb::{LeaseGrantRequest, PutRequest, RangeRequest};
 use crate::services::{CallLog, Calls, Report, WatchResponses};
 
 /// Records metrics and reports, in order.

@@ -1,12 +1,12 @@
 //! Tests of contended locks and elections, and of their cleanup.
 
+use cairn_client::proto::v3electionpb as el;
+use cairn_client::proto::v3lockpb as lk;
+use el::election_client::ElectionClient;
+use lk::lock_client::LockClient;
 use tonic::Code;
 
 use super::*;
-use crate::proto::v3electionpb as el;
-use crate::proto::v3lockpb as lk;
-use el::election_client::ElectionClient;
-use lk::lock_client::LockClient;
 
 fn lock(lease: i64) -> lk::LockRequest {
     lk::LockRequest { name: "l".into(), lease }

@@ -1,13 +1,13 @@
 //! Tests of watch, keepalive, snapshot and range streams.
 
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::mvccpb;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Streaming};
 
 use super::*;
-use crate::proto::etcdserverpb as pb;
-use crate::proto::mvccpb;
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use pb::maintenance_client::MaintenanceClient;

@@ -1,5 +1,8 @@
 //! Tests of unary methods, and of the rules common to all methods.
 
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::health::HealthCheckRequest;
+use cairn_client::proto::health::health_client::HealthClient;
 use cairn_core::api::{
     AlarmKind, AlarmMember, AuthOp, AuthRequest, AuthResponse, DowngradeAction, Member, Request, ResponseBody,
 };
@@ -8,9 +11,6 @@ use tonic::Code;
 use tonic::codegen::http::uri::PathAndQuery;
 
 use super::*;
-use crate::proto::etcdserverpb as pb;
-use crate::proto::health::HealthCheckRequest;
-use crate::proto::health::health_client::HealthClient;
 use pb::auth_client::AuthClient;
 use pb::cluster_client::ClusterClient;
 use pb::kv_client::KvClient;
@@ -93,7 +93,7 @@ async fn grpcs_own_refusals_use_grpc_gos_words() {
     ] {
         let mut client = tonic::client::Grpc::new(served.channel.clone());
         client.ready().await.unwrap();
-        let codec = crate::codec::MessageCodec::<pb::RangeRequest, pb::RangeResponse>::default();
+        let codec = cairn_client::codec::MessageCodec::<pb::RangeRequest, pb::RangeResponse>::default();
         let reply = client.unary(tonic::Request::new(get("a")), PathAndQuery::from_static(path), codec).await;
         assert_eq!(told(reply), (Code::Unimplemented, text.into()));
     }
@@ -246,7 +246,7 @@ async fn passwords_are_hashed_before_the_member_sees_them() {
         panic!("{:?}", served.member.last_request())
     };
     assert!(name == "ann" && hash.0.starts_with("$2a$04$"), "etcd's form of bcrypt");
-    let options = Some(crate::proto::authpb::UserAddOptions { no_password: true });
+    let options = Some(cairn_client::proto::authpb::UserAddOptions { no_password: true });
     served.member.answer(changed());
     auth.user_add(pb::AuthUserAddRequest { options, ..add.clone() }).await.unwrap();
     let without = AuthOp::UserAdd { name: "ann".into(), password: None };

@@ -13,6 +13,7 @@ use std::task::{Context, Poll};
 use std::time::Instant;
 
 use bytes::{BufMut, Bytes};
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::{Header, WatchBatch, WatchResponse};
 use cairn_core::error::Error;
 use cairn_core::types::Event;
@@ -28,7 +29,6 @@ use tonic::Status;
 use super::super::{Member, WatchResponses};
 use crate::admission::WatchStream;
 use crate::convert;
-use crate::proto::etcdserverpb as pb;
 
 /// The target size of a frame.
 const FRAME_BYTES: usize = 64 << 10;

@@ -8,14 +8,14 @@ use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_client::nesting::{self, TXN_DEPTH_MAX};
+use cairn_client::proto::etcdserverpb::{InternalRaftRequest, TxnRequest, TxnResponse, WatchRequest};
 use cairn_core::bolt::message::put_varint;
 use cairn_core::error::Error;
 use cairn_net::admission::Admission;
 use cairn_net::auth::{AuthOptions, Authenticator};
 use cairn_net::handle::{Call, Handle, MemberStatus};
 use cairn_net::listener::Grpc;
-use cairn_net::nesting::{self, TXN_DEPTH_MAX};
-use cairn_net::proto::etcdserverpb::{InternalRaftRequest, TxnRequest, TxnResponse, WatchRequest};
 use cairn_net::routes::Pages;
 use cairn_net::services::{self, Calls, Direct};
 use flate2::Compression;

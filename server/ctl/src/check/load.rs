@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::etcdserverpb::kv_client::KvClient;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use tonic::codegen::Bytes;

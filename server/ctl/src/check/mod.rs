@@ -6,16 +6,17 @@ mod load;
 
 use std::time::Duration;
 
-use cairn_net::http::send;
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::etcdserverpb::kv_client::KvClient;
-use cairn_net::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use cairn_client::http1;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::etcdserverpb::kv_client::KvClient;
+use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use cairn_core::types::prefix_end;
 use clap::{Args, Subcommand};
 use tokio::time::timeout;
 
 use self::load::{Load, Results, Until};
 use crate::cli::Words;
-use crate::client::{Client, prefix_end, urls};
+use crate::client::{Client, urls};
 use crate::error::{CtlError, EXIT_BAD_FEATURE, EXIT_ERROR, Outcome};
 use crate::output::{self, print_line};
 use crate::usage::BEYOND_ETCDCTL;
@@ -232,7 +233,7 @@ async fn memory(client: &Client, moment: &str) -> Outcome<f64> {
     let url = format!("{}/metrics", endpoints.first().map_or("", String::as_str).trim_end_matches('/'));
     let fetch = async {
         let dialer = client.global.tls.dialer().map_err(|error| error.text)?;
-        let mut reply = send::send(&dialer, send::Request::new("GET", &url)).await?;
+        let mut reply = http1::send(&dialer, http1::Request::new("GET", &url)).await?;
         let text = String::from_utf8_lossy(&reply.read(METRICS_BYTES_MAX).await?).into_owned();
         let value = text.lines().find_map(|line| line.strip_prefix(METRIC)?.trim().parse::<f64>().ok());
         value.ok_or_else(|| format!("{url} does not have {METRIC}"))

@@ -14,11 +14,11 @@ mod target;
 use std::cell::RefCell;
 use std::time::Duration;
 
+use cairn_client::convert::switch_step;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::migrationpb as migration;
 use cairn_core::api::{SourceAuth, SwitchOp};
 use cairn_core::switch::{Attempt, Failure};
-use cairn_net::convert::switch_step;
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::migrationpb as migration;
 use clap::Args;
 use tokio::sync::mpsc::{Receiver, channel};
 use tokio::task::JoinSet;

@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
+use cairn_client::convert::switch_step;
 use cairn_core::api::{MigrationStatus, SwitchOp};
 use cairn_core::switch::SourceLeases;
-use cairn_net::convert::switch_step;
 use tokio::time::sleep;
 
 use super::retry::{now, retry};

@@ -4,13 +4,13 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::migrationpb as migration;
+use cairn_client::proto::mvccpb::KeyValue;
 use cairn_core::api::SourceAuth;
 use cairn_core::switch::{Failure, LeaseReading};
 use cairn_datadir::import::Source as Database;
 use cairn_datadir::snapshot::SnapshotFile;
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::migrationpb as migration;
-use cairn_net::proto::mvccpb::KeyValue;
 use pb::alarm_request::AlarmAction;
 use pb::auth_client::AuthClient;
 use pb::kv_client::KvClient;

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
+use cairn_client::convert::switch_step;
+use cairn_client::proto::etcdserverpb::alarm_request::AlarmAction;
 use cairn_core::api::SwitchOp;
 use cairn_core::switch::{Call, End, Failure, Next, RETRY_PAUSE, Reply, Switch, Unwatched};
 use cairn_core::v2::CopiedNode;
-use cairn_net::convert::switch_step;
-use cairn_net::proto::etcdserverpb::alarm_request::AlarmAction;
 use tokio::time::{sleep, timeout};
 
 use super::retry::{Tried, now, retry};

@@ -4,13 +4,13 @@
 
 use std::time::Duration;
 
+use cairn_client::convert::migration_status_of;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::migrationpb as migration;
+use cairn_client::proto::mvccpb::event::EventType;
+use cairn_client::proto::mvccpb::{Event, KeyValue};
 use cairn_core::api::MigrationStatus;
 use cairn_core::switch::Failure;
-use cairn_net::convert::migration_status_of;
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::migrationpb as migration;
-use cairn_net::proto::mvccpb::event::EventType;
-use cairn_net::proto::mvccpb::{Event, KeyValue};
 use migration::command::Step;
 use migration::migration_client::MigrationClient;
 use pb::cluster_client::ClusterClient;

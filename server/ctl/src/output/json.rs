@@ -5,8 +5,8 @@
 
 use std::fmt::Write as _;
 
-use cairn_net::proto::etcdserverpb::ResponseHeader;
-use cairn_net::proto::mvccpb::KeyValue;
+use cairn_client::proto::etcdserverpb::ResponseHeader;
+use cairn_client::proto::mvccpb::KeyValue;
 
 /// An object under construction.
 pub(crate) struct Object(String);

@@ -9,9 +9,9 @@ pub(crate) mod table;
 use std::fmt::Write as _;
 use std::io::Write as _;
 
+use cairn_client::proto::etcdserverpb::ResponseHeader;
+use cairn_client::proto::mvccpb::KeyValue;
 pub(crate) use cairn_core::go::quote;
-use cairn_net::proto::etcdserverpb::ResponseHeader;
-use cairn_net::proto::mvccpb::KeyValue;
 
 use crate::error::{CtlError, EXIT_BAD_FEATURE, Outcome};
 

@@ -1,6 +1,6 @@
 //! `user`, `role` and `auth` of the v2 API.
 
-use cairn_net::http::escape::component;
+use cairn_client::escape::component;
 use serde::Deserialize;
 use serde_json::{Value, json};
 

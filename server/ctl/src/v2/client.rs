@@ -6,9 +6,9 @@
 
 use std::time::Duration;
 
-use cairn_net::dial::Dialer;
-use cairn_net::http::escape::component;
-use cairn_net::http::send::{self, Reply};
+use cairn_client::dial::Dialer;
+use cairn_client::escape::component;
+use cairn_client::http1::{self, Reply};
 use serde::Deserialize;
 use tokio::time::timeout;
 
@@ -124,7 +124,7 @@ impl Client {
 
     async fn ask_one(&self, endpoint: &str, ask: &Ask<'_>) -> Result<Answer, String> {
         let url = format!("{}{}", endpoint.trim_end_matches('/'), ask.path);
-        let mut request = send::Request::new(ask.method, &url);
+        let mut request = http1::Request::new(ask.method, &url);
         if let Some((kind, body)) = &ask.body {
             request = request.body(kind, body.clone().into_bytes());
         }
@@ -132,7 +132,7 @@ impl Client {
             request = request.basic_auth(credentials);
         }
         let answer = async {
-            let reply = send::send(&self.dialer, request).await?;
+            let reply = http1::send(&self.dialer, request).await?;
             read(reply).await
         };
         if ask.endless {

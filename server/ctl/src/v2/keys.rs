@@ -2,7 +2,7 @@
 
 use std::io::Read as _;
 
-use cairn_net::http::escape;
+use cairn_client::escape;
 use serde::{Deserialize, Serialize};
 
 use super::client::{Answer, Ask, Client, query};

@@ -17,8 +17,8 @@ mod watch;
 
 use std::time::Duration;
 
-use cairn_net::dial::{Dialer, with_scheme};
-use cairn_net::tls::{Connector, TlsOptions};
+use cairn_client::dial::{Dialer, with_scheme};
+use cairn_client::tls::{Connector, TlsOptions};
 
 use self::client::Client;
 use self::error::{EXIT_ARGS, EXIT_COMMAND, EXIT_CONNECTION, EXIT_SERVER};

@@ -5,10 +5,10 @@
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 
-use cairn_net::proto::etcdserverpb as pb;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_core::types::prefix_end;
 
 use super::Flags;
-use crate::client::prefix_end;
 use crate::error::{CtlError, Outcome};
 
 const COUNT: &str = "bad number of arguments";

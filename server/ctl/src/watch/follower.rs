@@ -6,10 +6,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::etcdserverpb::watch_client::WatchClient;
-use cairn_net::proto::etcdserverpb::watch_request::RequestUnion;
-use cairn_net::proxy::needs_login;
+use cairn_client::needs_login;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::etcdserverpb::watch_client::WatchClient;
+use cairn_client::proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::sync::mpsc::{Sender, channel};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;

@@ -9,8 +9,8 @@ mod follower;
 use std::ffi::OsString;
 use std::fmt::Write as _;
 
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::mvccpb::event::EventType;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::mvccpb::event::EventType;
 use clap::{Args, Parser};
 use prost::Message as _;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -156,7 +156,7 @@ async fn follow(client: &Client, mut follower: Follower, run: &[OsString]) -> Ou
 async fn execute(
     run: &[OsString],
     response: &pb::WatchResponse,
-    event: &cairn_net::proto::mvccpb::Event,
+    event: &cairn_client::proto::mvccpb::Event,
 ) -> Outcome {
     let Some((program, arguments)) = run.split_first() else { return Ok(()) };
     let kv = event.kv.clone().unwrap_or_default();

@@ -1,6 +1,6 @@
 //! Validates the TLS flags without opening any file. An `https` listener without a certificate is an error.
 
-use cairn_net::tls::{TlsError, TlsOptions, Version};
+use cairn_client::tls::{TlsError, TlsOptions, Version};
 
 use super::super::urls::Url;
 use super::super::values::Values;

@@ -1,8 +1,8 @@
 use std::convert::Infallible;
 
-use cairn_net::proto::health::health_check_response::ServingStatus;
-use cairn_net::proto::health::health_server::{Health, HealthServer};
-use cairn_net::proto::health::{HealthCheckRequest, HealthCheckResponse};
+use cairn_client::proto::health::health_check_response::ServingStatus;
+use cairn_client::proto::health::health_server::{Health, HealthServer};
+use cairn_client::proto::health::{HealthCheckRequest, HealthCheckResponse};
 use futures::FutureExt as _;
 use http_body_util::{BodyExt as _, Full, StreamBody};
 use tower::service_fn;

@@ -7,8 +7,8 @@ use std::cell::RefCell;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
-use cairn_net::proto::etcdserverpb as pb;
-use cairn_net::proto::mvccpb::Event;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::mvccpb::Event;
 use pb::auth_client::AuthClient;
 use pb::cluster_client::ClusterClient;
 use pb::kv_client::KvClient;

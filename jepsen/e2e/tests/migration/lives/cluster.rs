@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_e2e::process::{Member, MemberSpec, Ports, http_get};
-use cairn_net::proto::etcdserverpb as pb;
 use serde_json::Value;
 
 use super::client::{Client, Rpc, retry};

@@ -5,9 +5,9 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::rng::Rng;
 use cairn_e2e::process::Ports;
-use cairn_net::proto::etcdserverpb as pb;
 use pb::alarm_request::AlarmAction;
 
 use super::client::retry;

@@ -27,9 +27,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::rng::Rng;
 use cairn_e2e::process::Side;
-use cairn_net::proto::etcdserverpb as pb;
 
 use life::{Life, Release};
 use ways::Ways;

@@ -4,8 +4,8 @@
 //! same, and must have no effect after a takeover either.
 
 use bytes::Bytes;
+use cairn_client::proto::{authpb, etcdserverpb as pb};
 use cairn_core::rng::Rng;
-use cairn_net::proto::{authpb, etcdserverpb as pb};
 use pb::request_op::Request;
 
 use super::client::{Client, Rpc};

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use cairn_net::proto::etcdserverpb as pb;
+use cairn_client::proto::etcdserverpb as pb;
 
 use super::client::{Client, History};
 use super::requests::PASSWORDS;

@@ -5,9 +5,9 @@
 use std::path::Path;
 use std::process::Command;
 
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::rng::Rng;
 use cairn_e2e::process::{Side, cairnctl};
-use cairn_net::proto::etcdserverpb as pb;
 
 use super::cluster::{Cluster, run};
 use super::state::State;

@@ -1,0 +1,189 @@
+//! Every outgoing connection: to peers, to a cluster that is joined, and from the command-line client.
+//!
+//! The URL's scheme selects TCP or a Unix socket, and plain text or TLS; an unknown scheme is an error. TLS without
+//! options of its own trusts the system's CAs. What is sent over the connection is up to the caller.
+
+mod target;
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use http::Uri;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::{TcpStream, UnixStream};
+use tonic::transport::{Channel, Endpoint};
+
+use self::target::Address;
+pub use self::target::{Target, with_scheme};
+use crate::tls::{Connector, Protocol};
+
+/// Makes connections. Clones share everything.
+#[derive(Clone, Debug, Default)]
+pub struct Dialer {
+    tls: Option<Connector>,
+}
+
+impl From<Connector> for Dialer {
+    fn from(tls: Connector) -> Self {
+        Self { tls: Some(tls) }
+    }
+}
+
+/// An open connection.
+#[derive(Debug)]
+pub enum Stream {
+    /// Plain text over TCP.
+    Plain(TcpStream),
+    /// TLS, a Unix socket, or both.
+    Boxed(Box<dyn Io>),
+}
+
+/// Any kind of connection.
+pub trait Io: AsyncRead + AsyncWrite + Unpin + Send + Sync + std::fmt::Debug {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync + std::fmt::Debug> Io for T {}
+
+impl Dialer {
+    /// The TLS side, if there is one of its own.
+    pub fn tls(&self) -> Option<&Connector> {
+        self.tls.as_ref()
+    }
+
+    /// Opens a connection, with the TLS handshake if the target has one.
+    pub(crate) async fn connect(&self, target: &Target, protocol: Protocol) -> io::Result<Stream> {
+        let stream = match &target.address {
+            Address::Port(port) => {
+                let stream = TcpStream::connect((target.host.as_str(), *port)).await?;
+                stream.set_nodelay(true)?;
+                Stream::Plain(stream)
+            }
+            Address::Socket(path) => Stream::Boxed(Box::new(UnixStream::connect(path).await?)),
+        };
+        if !target.is_tls() {
+            return Ok(stream);
+        }
+        let system;
+        let tls = match &self.tls {
+            Some(tls) => tls,
+            None => {
+                system = Connector::system().map_err(io::Error::other)?;
+                &system
+            }
+        };
+        let secured = tls.connect(&target.host, protocol, stream).await;
+        secured.map(|stream| Stream::Boxed(Box::new(stream))).map_err(|why| io::Error::other(why.to_string()))
+    }
+
+    /// Connects for HTTP/2 to the host and the port of `uri`.
+    ///
+    /// # Errors
+    /// There is no connection, or one side rejects the other's certificate.
+    pub async fn http2(&self, uri: &Uri) -> io::Result<Stream> {
+        self.connect(&Target::parse(&uri.to_string()).map_err(io::Error::other)?, Protocol::Http2).await
+    }
+
+    /// A gRPC channel to `url`, with the options that `configure` sets; its time-out for connecting covers the
+    /// handshake too.
+    ///
+    /// # Errors
+    /// Why there is no connection.
+    pub async fn channel(
+        &self,
+        url: &str,
+        configure: impl FnOnce(Endpoint) -> Endpoint,
+    ) -> Result<Channel, String> {
+        self.open_channel(url, configure, true).await
+    }
+
+    /// As [`Self::channel`]. Unless it `reconnects`, the channel fails for good when its first connection ends.
+    pub(crate) async fn open_channel(
+        &self,
+        url: &str,
+        configure: impl FnOnce(Endpoint) -> Endpoint,
+        reconnects: bool,
+    ) -> Result<Channel, String> {
+        let target = Target::parse(url)?;
+        let scheme = if target.is_tls() { "https" } else { "http" };
+        let endpoint = Endpoint::from_shared(format!("{scheme}://{}", target.authority()));
+        let endpoint = configure(endpoint.map_err(|error| format!("bad URL: {error}"))?);
+        let (dialer, mut may_connect) = (self.clone(), true);
+        let connector = tower::service_fn(move |_: Uri| {
+            let (dialer, target) = (dialer.clone(), target.clone());
+            let may_connect = std::mem::replace(&mut may_connect, reconnects);
+            async move {
+                if !may_connect {
+                    return Err(io::Error::from(io::ErrorKind::NotConnected));
+                }
+                dialer.connect(&target, Protocol::Http2).await.map(TokioIo::new)
+            }
+        });
+        endpoint.connect_with_connector(connector).await.map_err(|error| innermost(&error))
+    }
+}
+
+/// The reason at the bottom of an error; what lies above it says "transport error".
+fn innermost(error: &dyn std::error::Error) -> String {
+    let mut error = error;
+    while let Some(source) = error.source() {
+        error = source;
+    }
+    error.to_string()
+}
+
+impl AsyncRead for Stream {
+    #[inline]
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Plain(stream) => Pin::new(stream).poll_read(cx, buf),
+            Self::Boxed(stream) => Pin::new(stream).poll_read(cx, buf),
+        }
+    }
+}
+
+impl AsyncWrite for Stream {
+    #[inline]
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::Plain(stream) => Pin::new(stream).poll_write(cx, bytes),
+            Self::Boxed(stream) => Pin::new(stream).poll_write(cx, bytes),
+        }
+    }
+
+    #[inline]
+    fn poll_write_vectored(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        parts: &[io::IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        match self.get_mut() {
+            Self::Plain(stream) => Pin::new(stream).poll_write_vectored(cx, parts),
+            Self::Boxed(stream) => Pin::new(stream).poll_write_vectored(cx, parts),
+        }
+    }
+
+    #[inline]
+    fn is_write_vectored(&self) -> bool {
+        match self {
+            Self::Plain(stream) => stream.is_write_vectored(),
+            Self::Boxed(stream) => stream.is_write_vectored(),
+        }
+    }
+
+    #[inline]
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Plain(stream) => Pin::new(stream).poll_flush(cx),
+            Self::Boxed(stream) => Pin::new(stream).poll_flush(cx),
+        }
+    }
+
+    #[inline]
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        match self.get_mut() {
+            Self::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
+            Self::Boxed(stream) => Pin::new(stream).poll_shutdown(cx),
+        }
+    }
+}

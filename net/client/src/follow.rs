@@ -1,0 +1,201 @@
+//! Follows the keys below a prefix: first all of them, then every change.
+//!
+//! The source is the member of this process or a cluster behind a pool. When a source fails or has compacted what was
+//! missed, all keys come again, so the receiver needs no recovery of its own.
+
+use std::collections::HashSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_core::types::prefix_end;
+use futures::future::BoxFuture;
+use futures::{StreamExt as _, stream};
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+use tonic::{Code, Status};
+
+use crate::pool::Pool;
+use crate::proto::etcdserverpb as pb;
+use crate::proto::mvccpb::Event;
+use crate::proto::mvccpb::event::EventType;
+use pb::watch_request::RequestUnion;
+
+/// The pause before a source is asked again.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// Leases that are asked about at once.
+const LEASES_CONCURRENT: usize = 64;
+
+/// A key with what is known of it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Row {
+    /// The whole key.
+    pub key: Bytes,
+    /// The value.
+    pub value: Bytes,
+    /// The key's lease, or 0.
+    pub lease: i64,
+}
+
+/// What has changed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Change {
+    /// These are all keys; forget the others.
+    All(Vec<Row>),
+    /// A key has a new value.
+    Put(Row),
+    /// A key is gone.
+    Deleted(Bytes),
+    /// The time for which a lease is granted, in seconds. It comes after the first key of the lease.
+    Lease(i64, i64),
+}
+
+/// The receiver has been dropped.
+struct Unheard;
+
+/// Where keys come from.
+pub trait Source {
+    /// All keys with the revision they are of.
+    fn all(&self) -> impl Future<Output = Result<(Vec<Row>, i64), Status>>;
+    /// How long a lease is granted for; `None` if it is gone.
+    fn lease(&self, id: i64) -> impl Future<Output = Option<i64>>;
+    /// Sends every change from a revision on, until the source fails.
+    fn changes(&self, from: i64, out: &mpsc::Sender<Vec<Change>>) -> impl Future<Output = Status>;
+}
+
+/// Follows a prefix at a cluster. Ends when the receiver is dropped.
+pub fn cluster(pool: Pool, prefix: Bytes, changes: mpsc::Sender<Change>) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        follow(&Remote { pool, prefix }, &changes).await;
+    })
+}
+
+/// Follows `source` and sends its changes to `out`. Returns when the receiver is dropped.
+pub async fn follow(source: &impl Source, out: &mpsc::Sender<Change>) {
+    let mut told = String::new();
+    while !out.is_closed() {
+        match once(source, out).await {
+            Err(Unheard) => return,
+            Ok(status) => {
+                let refused = matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied);
+                if refused && told != status.message() {
+                    status.message().clone_into(&mut told);
+                    tracing::warn!(reason = told, "members refuse to tell the followed keys");
+                }
+                tracing::debug!(reason = status.message(), "reading the followed keys again");
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+/// Reads everything and follows it until the source fails.
+async fn once(source: &impl Source, out: &mpsc::Sender<Change>) -> Result<Status, Unheard> {
+    let (rows, revision) = match source.all().await {
+        Ok(all) => all,
+        Err(status) => return Ok(status),
+    };
+    let mut known = HashSet::new();
+    let leases: Vec<i64> =
+        rows.iter().map(|row| row.lease).filter(|lease| *lease != 0 && known.insert(*lease)).collect();
+    send(out, Change::All(rows)).await?;
+    let (to_us, mut batches) = mpsc::channel(64);
+    let changes = source.changes(revision + 1, &to_us);
+    let told = async {
+        tell_leases(source, leases, out).await?;
+        while let Some(batch) = batches.recv().await {
+            let mut new = Vec::new();
+            for change in batch {
+                if let Change::Put(Row { lease, .. }) = change
+                    && lease != 0
+                    && known.insert(lease)
+                {
+                    new.push(lease);
+                }
+                send(out, change).await?;
+            }
+            tell_leases(source, new, out).await?;
+        }
+        Ok(())
+    };
+    tokio::select! {
+        status = changes => Ok(status),
+        told = told => told.map(|()| Status::unavailable("the source has ended")),
+        () = out.closed() => Err(Unheard),
+    }
+}
+
+async fn tell_leases(
+    source: &impl Source,
+    leases: Vec<i64>,
+    out: &mpsc::Sender<Change>,
+) -> Result<(), Unheard> {
+    let asked = leases.into_iter().map(|id| async move { (id, source.lease(id).await) });
+    let mut answers = stream::iter(asked).buffer_unordered(LEASES_CONCURRENT);
+    while let Some((id, ttl)) = answers.next().await {
+        if let Some(ttl) = ttl {
+            send(out, Change::Lease(id, ttl)).await?;
+        }
+    }
+    Ok(())
+}
+
+async fn send(out: &mpsc::Sender<Change>, change: Change) -> Result<(), Unheard> {
+    out.send(change).await.map_err(|_| Unheard)
+}
+
+/// A cluster somewhere else.
+struct Remote {
+    pool: Pool,
+    prefix: Bytes,
+}
+
+impl Source for Remote {
+    async fn all(&self) -> Result<(Vec<Row>, i64), Status> {
+        let range = pb::RangeRequest {
+            key: self.prefix.clone(),
+            range_end: prefix_end(&self.prefix).into(),
+            ..pb::RangeRequest::default()
+        };
+        let mut client =
+            pb::kv_client::KvClient::new(self.pool.clone()).max_decoding_message_size(usize::MAX);
+        let range = client.range(range).await?.into_inner();
+        let rows = range.kvs.into_iter().map(|kv| Row { key: kv.key, value: kv.value, lease: kv.lease });
+        Ok((rows.collect(), range.header.map_or(0, |header| header.revision)))
+    }
+
+    async fn lease(&self, id: i64) -> Option<i64> {
+        let request = pb::LeaseTimeToLiveRequest { id, keys: false };
+        let mut client = pb::lease_client::LeaseClient::new(self.pool.clone());
+        let answer = client.lease_time_to_live(request).await.ok()?.into_inner();
+        (answer.ttl > 0).then_some(answer.granted_ttl)
+    }
+
+    async fn changes(&self, from: i64, out: &mpsc::Sender<Vec<Change>>) -> Status {
+        let watch = async || -> Result<Status, Status> {
+            let create = pb::WatchCreateRequest {
+                key: self.prefix.clone(),
+                range_end: prefix_end(&self.prefix).into(),
+                start_revision: from,
+                ..pb::WatchCreateRequest::default()
+            };
+            let mut responses = self.pool.watch(RequestUnion::CreateRequest(create)).await?;
+            while let Some(response) = responses.message().await? {
+                if response.canceled {
+                    return Ok(Status::out_of_range(response.cancel_reason));
+                }
+                let change = |event: Event| {
+                    let kv = event.kv?;
+                    Some(match event.r#type == EventType::Delete as i32 {
+                        true => Change::Deleted(kv.key),
+                        false => Change::Put(Row { key: kv.key, value: kv.value, lease: kv.lease }),
+                    })
+                };
+                if out.send(response.events.into_iter().filter_map(change).collect()).await.is_err() {
+                    return Ok(Status::cancelled("nobody listens"));
+                }
+            }
+            Ok(Status::unavailable("the member has ended the stream"))
+        };
+        watch().await.unwrap_or_else(|status| status)
+    }
+}

@@ -1,0 +1,151 @@
+//! Asks a running cluster for its members before this member joins, and finds out which program a peer runs.
+//!
+//! All peers are asked at once and the first full answer wins: one that has bound its port and does not
+//! serve it yet must not delay the others. Nothing is cached.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_core::api::Member;
+use cairn_core::types::ClusterId;
+use futures::StreamExt;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use http::{HeaderName, Request, header};
+use http_body_util::{BodyExt, Empty, Limited};
+use hyper::client::conn::http1;
+use hyper_util::rt::TokioIo;
+use serde::{Deserialize, Serialize};
+
+use crate::dial::{Dialer, Target};
+use crate::tls::Protocol;
+
+/// More than any cluster's list of members.
+const BODY_BYTES_MAX: usize = 4 << 20;
+
+/// The header that carries the cluster's identifier, in hexadecimal.
+pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
+
+/// A member as JSON, field by field in etcd's order; empty fields are left out.
+#[derive(Serialize, Deserialize)]
+pub struct MemberJson {
+    id: u64,
+    #[serde(rename = "peerURLs", default)]
+    peer_urls: Vec<String>,
+    #[serde(rename = "isLearner", default, skip_serializing_if = "std::ops::Not::not")]
+    is_learner: bool,
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    name: String,
+    #[serde(rename = "clientURLs", default, skip_serializing_if = "Vec::is_empty")]
+    client_urls: Vec<String>,
+}
+
+impl From<Member> for MemberJson {
+    fn from(member: Member) -> Self {
+        let Member { id, name, peer_urls, client_urls, is_learner } = member;
+        Self { id, peer_urls, is_learner, name, client_urls }
+    }
+}
+
+impl From<MemberJson> for Member {
+    fn from(json: MemberJson) -> Self {
+        let MemberJson { id, peer_urls, is_learner, name, client_urls } = json;
+        Self { id, name, peer_urls, client_urls, is_learner }
+    }
+}
+
+/// No peer gave the members; the text is etcd's.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("could not retrieve cluster information from the given URLs")]
+pub struct FetchError {
+    /// What went wrong with each URL, for the log.
+    pub reasons: Vec<String>,
+}
+
+/// The cluster's identifier and members, from the first of `peer_urls` that answers in `timeout`.
+///
+/// # Errors
+/// When none does.
+pub fn fetch_members<'a>(
+    dialer: &'a Dialer,
+    peer_urls: &'a [String],
+    timeout: Duration,
+) -> BoxFuture<'a, Result<(ClusterId, Vec<Member>), FetchError>> {
+    Box::pin(async move {
+        let asked = peer_urls.iter().map(|url| async move {
+            let answer = tokio::time::timeout(timeout, ask(dialer, url)).await;
+            (url, answer.unwrap_or_else(|_| Err("no answer in time".to_owned())))
+        });
+        let mut answers: FuturesUnordered<_> = asked.collect();
+        let mut reasons = Vec::new();
+        while let Some((url, answer)) = answers.next().await {
+            match answer {
+                Ok(found) => return Ok(found),
+                Err(reason) => {
+                    tracing::warn!(url, reason, "cannot get the cluster's members from a peer");
+                    reasons.push(format!("{url}: {reason}"));
+                }
+            }
+        }
+        Err(FetchError { reasons })
+    })
+}
+
+/// What listens at a peer URL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PeerKind {
+    /// An etcd.
+    Etcd,
+    /// Another HTTP server, such as Cairn.
+    Other,
+    /// There was no HTTP response, for this reason.
+    Silent(String),
+}
+
+/// Probes all `urls` at once. Both programs report etcd's version, but only etcd serves the paths below `/raft`.
+pub fn probe_peers<'a>(
+    dialer: &'a Dialer,
+    urls: &'a [String],
+    timeout: Duration,
+) -> BoxFuture<'a, Vec<(&'a String, PeerKind)>> {
+    let probe = move |url: &'a String| async move {
+        let kind = match tokio::time::timeout(timeout, get(dialer, url, "/raft/probing")).await {
+            Ok(Ok(response)) if response.status().is_success() => PeerKind::Etcd,
+            Ok(Ok(_)) => PeerKind::Other,
+            Ok(Err(reason)) => PeerKind::Silent(reason),
+            Err(_) => PeerKind::Silent("no response in time".to_owned()),
+        };
+        (url, kind)
+    };
+    Box::pin(futures::future::join_all(urls.iter().map(probe)))
+}
+
+async fn get(
+    dialer: &Dialer,
+    url: &str,
+    path: &str,
+) -> Result<http::Response<hyper::body::Incoming>, String> {
+    let target = Target::parse(url)?;
+    let request = Request::get(path).header(header::HOST, target.authority()).body(Empty::<Bytes>::new());
+    let request = request.map_err(|error| error.to_string())?;
+    let stream = dialer.connect(&target, Protocol::Http1).await.map_err(|error| error.to_string())?;
+    let (mut client, connection) =
+        http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
+    // It ends with the client.
+    tokio::spawn(connection);
+    client.send_request(request).await.map_err(|error| error.to_string())
+}
+
+async fn ask(dialer: &Dialer, url: &str) -> Result<(ClusterId, Vec<Member>), String> {
+    let response = get(dialer, url, "/members").await?;
+    if !response.status().is_success() {
+        return Err(format!("unexpected status {}", response.status()));
+    }
+    let cluster = response.headers().get(CLUSTER_ID).and_then(|value| value.to_str().ok());
+    let cluster =
+        cluster.and_then(|text| u64::from_str_radix(text, 16).ok()).ok_or("the answer names no cluster")?;
+    let body = Limited::new(response.into_body(), BODY_BYTES_MAX).collect().await;
+    let body = body.map_err(|error| error.to_string())?.to_bytes();
+    let members: Vec<MemberJson> = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
+    Ok((cluster, members.into_iter().map(Member::from).collect()))
+}

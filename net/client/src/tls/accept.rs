@@ -1,0 +1,216 @@
+//! The handshakes of a listener.
+//!
+//! A connection first shows one byte. If it begins a TLS handshake, certificates are exchanged; otherwise it
+//! is plain text, which is refused, or served where the listener has an `http` URL as well. Until then a
+//! connection costs a socket and a few hundred bytes.
+//!
+//! Invariant: a handshake ends within the listener's `header_timeout`, and at most its `handshakes_max` are in
+//! progress. Sessions are not resumed, because a resumed session would pass over everything that has changed
+//! since: the authorities, the revocation list, the allowed names.
+
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::ServerConfig;
+use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use super::certificate::Certificate;
+use super::files::{Identity, identity, pair};
+use super::pending::Pending;
+use super::reject::{Fault, NOT_TLS, Rejection};
+use super::reload::Reloaded;
+use super::verify::{ClientVerifier, Judge, Role, saw, watched, wrong_host};
+use super::{PeerCertificate, TlsError, TlsOptions};
+use crate::prefixed::Prefixed;
+
+/// The first byte of a TLS handshake.
+const HANDSHAKE: u8 = 0x16;
+
+/// Performs handshakes. Clones share everything.
+#[derive(Clone, Debug)]
+pub struct Acceptor(Arc<Shared>);
+
+#[derive(Debug)]
+struct Shared {
+    config: Arc<ServerConfig>,
+    identity: Arc<Reloaded<Identity>>,
+    judge: Option<Arc<Judge>>,
+    check_address: bool,
+    pending: Arc<Pending>,
+}
+
+/// An accepted connection.
+pub enum Accepted<S> {
+    /// Encrypted, with the certificate that the client had to present.
+    Tls(Box<TlsStream<Prefixed<S>>>, Option<PeerCertificate>),
+    /// Plain text; the caller decides what becomes of it.
+    Plain(Prefixed<S>),
+}
+
+/// Presents the certificate that was read last.
+#[derive(Debug)]
+struct Presented(Arc<Reloaded<Identity>>);
+
+impl ResolvesServerCert for Presented {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        saw(|seen| seen.server_name = hello.server_name().unwrap_or_default().to_owned());
+        Some(self.0.current().key.clone())
+    }
+}
+
+impl Acceptor {
+    /// Reads the files. With `check_address` a client's certificate must be valid for the address that it
+    /// connects from, as etcd demands of peers.
+    ///
+    /// # Errors
+    /// etcd's text, with the file that it is about.
+    pub fn open(options: &TlsOptions, check_address: bool) -> Result<Self, TlsError> {
+        let Some((cert, key)) = pair(&options.cert_file, &options.key_file)? else {
+            return Err(TlsError("KeyFile and CertFile are not presented".to_owned()));
+        };
+        let files = vec![cert.clone(), key.clone()];
+        let identity = Reloaded::open(files, move || identity(&cert, &key))?;
+        let judge = match options.demands_certificate() {
+            true => Some(Judge::open(Role::Client, options)?),
+            false => None,
+        };
+        let builder = ServerConfig::builder_with_provider(options.provider())
+            .with_protocol_versions(&options.versions())
+            .map_err(|error| TlsError(format!("tls: {error}")))?;
+        let verifier = match &judge {
+            Some(judge) => Arc::new(ClientVerifier(judge.clone())),
+            None => WebPkiClientVerifier::no_client_auth(),
+        };
+        let resolver = Arc::new(Presented(identity.clone()));
+        let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(resolver);
+        // Who offers both gets HTTP/2; who offers neither is told by its first bytes.
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        let (config, pending) = (Arc::new(config), Arc::default());
+        Ok(Self(Arc::new(Shared { config, identity, judge, check_address, pending })))
+    }
+
+    /// The certificate in use and the authorities whose clients are accepted, for the metrics. Files that
+    /// have changed are read for the next call.
+    pub fn certificates(&self) -> (Certificate, Vec<Certificate>) {
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            let shared = self.0.clone();
+            runtime.spawn(async move { shared.refresh().await });
+        }
+        let authorities = self.0.judge.as_ref().map(|judge| judge.authorities()).unwrap_or_default();
+        (self.0.identity.current().certificate.clone(), authorities)
+    }
+
+    /// Accepts a connection within `timeout`, as one of `max` at the same time.
+    pub async fn accept<S>(
+        &self,
+        stream: S,
+        remote: Option<SocketAddr>,
+        timeout: Duration,
+        max: usize,
+    ) -> Result<Accepted<S>, Rejection>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let mut place = self.0.pending.enter(max);
+        let accepted = tokio::time::timeout(timeout, self.0.handshake(stream, remote.map(|addr| addr.ip())));
+        tokio::select! {
+            accepted = accepted => {
+                accepted.unwrap_or_else(|_| Err(Rejection::new("tls: the handshake took too long")))
+            }
+            () = place.displaced() => Err(Rejection::new("tls: too many handshakes in progress")),
+        }
+    }
+}
+
+impl Shared {
+    async fn refresh(&self) {
+        self.identity.refresh().await;
+        if let Some(judge) = &self.judge {
+            judge.refresh().await;
+        }
+    }
+
+    async fn handshake<S>(&self, stream: S, remote: Option<IpAddr>) -> Result<Accepted<S>, Rejection>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let stream = Prefixed::first_byte(stream).await.map_err(|error| {
+            let silent = error.kind() == std::io::ErrorKind::UnexpectedEof;
+            Rejection { silent, ..Rejection::new(super::reject::reason(&error)) }
+        })?;
+        if stream.ahead() != [HANDSHAKE] {
+            return Ok(Accepted::Plain(stream));
+        }
+        self.refresh().await;
+        let accept = TlsAcceptor::from(self.config.clone()).accept(stream);
+        let (accepted, seen) = watched(accept).await;
+        let stream = match accepted {
+            Ok(stream) => stream,
+            Err(error) => return Err(seen.reject("tls: failed to verify client certificate: ", &error)),
+        };
+        let certificate = seen.certificate;
+        if let (true, Some(presented), Some(remote)) = (self.check_address, &certificate, remote) {
+            let checked =
+                check_address(presented, remote.to_canonical(), look_up_name, look_up_address).await;
+            checked.map_err(|fault| Rejection {
+                certificate: Some(presented.clone()),
+                server_name: seen.server_name,
+                ..Rejection::new(fault.to_string())
+            })?;
+        }
+        Ok(Accepted::Tls(Box::new(stream), certificate.map(PeerCertificate)))
+    }
+}
+
+/// Refuses plain text.
+pub fn plain_text() -> Rejection {
+    Rejection::new(NOT_TLS)
+}
+
+/// Whether a certificate is valid for the address that its owner connects from: by its addresses, or because
+/// one of its names and the address belong together. One without either is valid everywhere.
+pub(super) async fn check_address(
+    certificate: &Certificate,
+    remote: IpAddr,
+    addresses_of: impl AsyncFn(&str) -> Vec<IpAddr>,
+    name_of: impl AsyncFn(IpAddr) -> Option<String>,
+) -> Result<(), Fault> {
+    let (names, addresses) = (&certificate.dns_names, &certificate.ip_addresses);
+    if addresses.contains(&remote) || (names.is_empty() && addresses.is_empty()) {
+        return Ok(());
+    }
+    if names.is_empty() {
+        return Err(wrong_host(certificate, &remote.to_string()));
+    }
+    for name in names.iter().filter(|name| !name.starts_with("*.")) {
+        if addresses_of(name).await.contains(&remote) {
+            return Ok(());
+        }
+    }
+    let host = name_of(remote).await.unwrap_or_default();
+    let host = host.trim_end_matches('.');
+    // A `*` stands for any number of labels here, as in etcd.
+    let fits = |name: &String| name.strip_prefix('*').map_or(name == host, |suffix| host.ends_with(suffix));
+    if names.iter().any(fits) {
+        return Ok(());
+    }
+    let names: Vec<String> = names.iter().map(|name| format!("{name:?}")).collect();
+    let text = format!("tls: \"{remote}\" does not match any of DNSNames [{}]", names.join(" "));
+    Err(Fault::WrongHost(text))
+}
+
+async fn look_up_name(name: &str) -> Vec<IpAddr> {
+    let found = tokio::net::lookup_host((name, 0)).await;
+    found.map(|found| found.map(|found| found.ip().to_canonical()).collect()).unwrap_or_default()
+}
+
+async fn look_up_address(address: IpAddr) -> Option<String> {
+    tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&address).ok()).await.ok().flatten()
+}

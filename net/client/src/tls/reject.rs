@@ -1,0 +1,175 @@
+//! Why a connection is refused, in the words of Go's TLS, which operators and their tools know.
+
+use std::fmt;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerIncompatible};
+
+use super::certificate::{Certificate, timestamp};
+
+/// Rejections that are logged in one second.
+const LINES_MAX: u64 = 100;
+
+/// A handshake that failed.
+#[derive(Clone, Debug)]
+pub struct Rejection {
+    /// What the other side presented, if it came that far.
+    pub certificate: Option<Arc<Certificate>>,
+    /// The host name that the client asked for.
+    pub server_name: String,
+    /// Why.
+    pub reason: String,
+    /// Whether the other side closed the connection before it sent anything, as health checks of load
+    /// balancers do.
+    pub silent: bool,
+}
+
+impl fmt::Display for Rejection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.reason)?;
+        match &self.certificate {
+            Some(certificate) => write!(f, " (certificate of {})", certificate.subject),
+            None => Ok(()),
+        }
+    }
+}
+
+impl Rejection {
+    pub(super) fn new(reason: impl Into<String>) -> Self {
+        Self { certificate: None, server_name: String::new(), reason: reason.into(), silent: false }
+    }
+
+    /// Writes the line that operators look for. Past [`LINES_MAX`] a second the rest is counted only, because
+    /// anybody who reaches the port can cause one.
+    pub fn log(&self, remote: Option<SocketAddr>) {
+        static LINES: Mutex<(u64, u64)> = Mutex::new((0, 0));
+        let remote = remote.map(|remote| remote.to_string()).unwrap_or_default();
+        if self.silent {
+            tracing::debug!("remote-addr" = remote, "a connection closed before its TLS handshake");
+            return;
+        }
+        let second = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
+        let omitted = {
+            let mut lines = LINES.lock().unwrap_or_else(PoisonError::into_inner);
+            let omitted = if lines.0 == second { 0 } else { lines.1.saturating_sub(LINES_MAX) };
+            *lines = if lines.0 == second { (second, lines.1 + 1) } else { (second, 1) };
+            if lines.1 > LINES_MAX {
+                return;
+            }
+            omitted
+        };
+        if omitted > 0 {
+            tracing::warn!(omitted, "rejected more connections than are logged");
+        }
+        tracing::warn!(
+            "remote-addr" = remote,
+            "server-name" = self.server_name,
+            subject =
+                self.certificate.as_ref().map(|certificate| certificate.subject.as_str()).unwrap_or_default(),
+            error = self.reason,
+            "rejected connection"
+        );
+    }
+}
+
+/// What is wrong with a certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    Malformed,
+    Expired { now: i64, not_after: i64 },
+    NotYetValid { now: i64, not_before: i64 },
+    WrongUsage,
+    UnknownIssuer,
+    Revoked { serial: String },
+    WrongHost(String),
+    NotAllowed(String),
+    Other(String),
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const DATES: &str = "x509: certificate has expired or is not yet valid: current time";
+        match self {
+            Self::Malformed => f.write_str("x509: malformed certificate"),
+            Self::Expired { now, not_after } => {
+                write!(f, "{DATES} {} is after {}", timestamp(*now), timestamp(*not_after))
+            }
+            Self::NotYetValid { now, not_before } => {
+                write!(f, "{DATES} {} is before {}", timestamp(*now), timestamp(*not_before))
+            }
+            Self::WrongUsage => f.write_str("x509: certificate specifies an incompatible key usage"),
+            Self::UnknownIssuer => f.write_str("x509: certificate signed by unknown authority"),
+            Self::Revoked { serial } => write!(f, "transport: certificate serial {serial} revoked"),
+            Self::WrongHost(text) | Self::NotAllowed(text) | Self::Other(text) => f.write_str(text),
+        }
+    }
+}
+
+impl std::error::Error for Fault {}
+
+impl Fault {
+    /// The error that makes rustls send the fitting alert.
+    pub(super) fn alert(&self) -> Error {
+        Error::InvalidCertificate(match self {
+            Self::Malformed => CertificateError::BadEncoding,
+            Self::Expired { .. } => CertificateError::Expired,
+            Self::NotYetValid { .. } => CertificateError::NotValidYet,
+            Self::WrongUsage => CertificateError::InvalidPurpose,
+            Self::UnknownIssuer => CertificateError::UnknownIssuer,
+            Self::Revoked { .. } => CertificateError::Revoked,
+            Self::WrongHost(_) => CertificateError::NotValidForName,
+            Self::NotAllowed(_) => CertificateError::ApplicationVerificationFailure,
+            Self::Other(text) => {
+                CertificateError::Other(rustls::OtherError(Arc::new(io::Error::other(text.clone()))))
+            }
+        })
+    }
+}
+
+/// A failed handshake's reason where no certificate is to blame.
+pub(super) fn reason(error: &io::Error) -> String {
+    let Some(tls) = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) else {
+        return match error.kind() {
+            io::ErrorKind::UnexpectedEof => "EOF".to_owned(),
+            _ => error.to_string(),
+        };
+    };
+    match tls {
+        Error::NoCertificatesPresented => "tls: client didn't provide a certificate".to_owned(),
+        Error::InvalidMessage(InvalidMessage::InvalidContentType) => NOT_TLS.to_owned(),
+        Error::AlertReceived(alert) => format!("remote error: tls: {}", alert_text(*alert)),
+        Error::PeerIncompatible(PeerIncompatible::NoCipherSuitesInCommon) => {
+            "tls: no cipher suite supported by both client and server".to_owned()
+        }
+        Error::PeerIncompatible(
+            PeerIncompatible::SupportedVersionsExtensionRequired
+            | PeerIncompatible::Tls12NotOffered
+            | PeerIncompatible::Tls12NotOfferedOrEnabled
+            // Clients of TLS 1.1 and older have no such extension.
+            | PeerIncompatible::SignatureAlgorithmsExtensionRequired,
+        ) => "tls: client offered only unsupported versions".to_owned(),
+        other => format!("tls: {other}"),
+    }
+}
+
+/// Plain text where a handshake should begin.
+pub(super) const NOT_TLS: &str = "tls: first record does not look like a TLS handshake";
+
+fn alert_text(alert: AlertDescription) -> String {
+    match alert {
+        AlertDescription::BadCertificate => "bad certificate".to_owned(),
+        AlertDescription::UnknownCA => "unknown certificate authority".to_owned(),
+        AlertDescription::CertificateExpired => "expired certificate".to_owned(),
+        AlertDescription::CertificateRevoked => "revoked certificate".to_owned(),
+        AlertDescription::CertificateUnknown => "unknown certificate".to_owned(),
+        AlertDescription::CertificateRequired => "certificate required".to_owned(),
+        AlertDescription::UnsupportedCertificate => "unsupported certificate".to_owned(),
+        AlertDescription::AccessDenied => "access denied".to_owned(),
+        AlertDescription::HandshakeFailure => "handshake failure".to_owned(),
+        AlertDescription::ProtocolVersion => "protocol version not supported".to_owned(),
+        other => format!("{other:?}"),
+    }
+}

@@ -1,0 +1,176 @@
+//! Answers to ranges, for serializable reads that come again.
+//!
+//! The answer of a linearizable read is kept as well. A change through this proxy removes what it touches; a change
+//! past it is seen when the answer has aged. An answer belongs to the credentials that it was given to.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use cairn_client::proto::etcdserverpb::request_op::Request as Op;
+use cairn_client::proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest};
+use prost::Message as _;
+
+/// How old an answer may be.
+const AGE_MAX: Duration = Duration::from_secs(1);
+/// As many as etcd's proxy keeps.
+const ENTRIES_MAX: usize = 2048;
+/// What all of them may take.
+const BYTES_MAX: usize = 64 << 20;
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Cache {
+    entries: HashMap<Bytes, Entry>,
+    bytes: usize,
+    pub(crate) hits: u64,
+    pub(crate) misses: u64,
+}
+
+#[derive(Debug)]
+struct Entry {
+    key: Bytes,
+    end: Bytes,
+    since: Instant,
+    bytes: usize,
+    response: RangeResponse,
+}
+
+/// What tells one question from another.
+fn name(credentials: &[u8], request: &RangeRequest) -> Bytes {
+    let mut name = RangeRequest { serializable: true, ..request.clone() }.encode_length_delimited_to_vec();
+    name.extend_from_slice(credentials);
+    name.into()
+}
+
+impl Cache {
+    /// The answer to the same question, if it is still new enough.
+    pub(crate) fn find(
+        &mut self,
+        credentials: &[u8],
+        request: &RangeRequest,
+        now: Instant,
+    ) -> Option<RangeResponse> {
+        let name = name(credentials, request);
+        let found = self.entries.get(&name).filter(|entry| now < entry.since + AGE_MAX);
+        match found {
+            Some(entry) => {
+                self.hits += 1;
+                Some(entry.response.clone())
+            }
+            None => {
+                self.misses += 1;
+                self.remove(&name);
+                None
+            }
+        }
+    }
+
+    /// How many answers there are.
+    pub(crate) fn len(&self) -> usize {
+        self.entries.len()
+    }
+
+    fn remove(&mut self, name: &Bytes) {
+        if let Some(entry) = self.entries.remove(name) {
+            self.bytes -= entry.bytes;
+        }
+    }
+
+    /// Keeps an answer that was asked for at `since`.
+    pub(crate) fn keep(
+        &mut self,
+        credentials: &[u8],
+        request: &RangeRequest,
+        response: &RangeResponse,
+        since: Instant,
+    ) {
+        let bytes = response.encoded_len() + 256;
+        if bytes > BYTES_MAX / 8 {
+            return;
+        }
+        let name = name(credentials, request);
+        self.remove(&name);
+        if self.entries.len() >= ENTRIES_MAX || self.bytes + bytes > BYTES_MAX {
+            self.entries.retain(|_, entry| since < entry.since + AGE_MAX);
+            self.bytes = self.entries.values().map(|entry| entry.bytes).sum();
+            // All entries are younger than a second, so the limit holds for a rate: more answers are not cached.
+            if self.entries.len() >= ENTRIES_MAX || self.bytes + bytes > BYTES_MAX {
+                return;
+            }
+        }
+        self.bytes += bytes;
+        let (key, end) = (request.key.clone(), request.range_end.clone());
+        self.entries.insert(name, Entry { key, end, since, bytes, response: response.clone() });
+    }
+
+    /// Forgets what a change of these keys touches.
+    pub(crate) fn changed(&mut self, key: &[u8], end: &[u8]) {
+        let touched =
+            |entry: &Entry| is_before(key, &entry.end, &entry.key) && is_before(&entry.key, end, key);
+        self.entries.retain(|_, entry| !touched(entry));
+        self.bytes = self.entries.values().map(|entry| entry.bytes).sum();
+    }
+
+    /// Forgets what a transaction may change.
+    pub(crate) fn transacted(&mut self, txn: &TxnRequest) {
+        for op in txn.success.iter().chain(&txn.failure) {
+            match &op.request {
+                Some(Op::RequestPut(put)) => self.changed(&put.key, b""),
+                Some(Op::RequestDeleteRange(delete)) => self.changed(&delete.key, &delete.range_end),
+                Some(Op::RequestTxn(txn)) => self.transacted(txn),
+                Some(Op::RequestRange(_)) | None => {}
+            }
+        }
+    }
+}
+
+/// Whether `key` is below the end of a range that begins at `start`.
+pub(crate) fn is_before(key: &[u8], end: &[u8], start: &[u8]) -> bool {
+    match end {
+        b"" => key <= start,
+        b"\0" => true,
+        end => key < end,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn ask(key: &'static str, end: &'static str) -> RangeRequest {
+        RangeRequest { key: key.into(), range_end: end.into(), ..RangeRequest::default() }
+    }
+
+    #[test]
+    fn an_answer_is_given_to_the_same_question_of_the_same_user_for_a_second() {
+        let (mut cache, now) = (Cache::default(), Instant::now());
+        let response = RangeResponse { count: 3, ..RangeResponse::default() };
+        cache.keep(b"ann", &ask("a", "c"), &response, now);
+        let serializable = RangeRequest { serializable: true, ..ask("a", "c") };
+        assert_eq!(cache.find(b"ann", &serializable, now), Some(response));
+        assert_eq!(cache.find(b"bob", &serializable, now), None);
+        assert_eq!(cache.find(b"ann", &ask("a", "d"), now), None);
+        assert_eq!(cache.find(b"ann", &serializable, now + AGE_MAX), None);
+        assert_eq!((cache.hits, cache.misses, cache.len(), cache.bytes), (1, 3, 0, 0));
+    }
+
+    #[test]
+    fn a_change_removes_the_answers_that_it_touches() {
+        let now = Instant::now();
+        let questions =
+            [ask("a", ""), ask("b", ""), ask("a", "b"), ask("b", "d"), ask("a", "\0"), ask("c", "\0")];
+        let left = |key: &str, end: &str| {
+            let mut cache = Cache::default();
+            questions.iter().for_each(|question| cache.keep(b"", question, &RangeResponse::default(), now));
+            cache.changed(key.as_bytes(), end.as_bytes());
+            let mut has = |question| cache.find(b"", question, now).is_some();
+            questions.iter().map(|question| if has(question) { '+' } else { '-' }).collect::<String>()
+        };
+        assert_eq!(left("b", ""), "+-+--+");
+        assert_eq!(left("b", "c"), "+-+--+");
+        assert_eq!(left("c", "\0"), "+++---");
+        assert_eq!(left("0", "a"), "++++++");
+        assert_eq!(left("\0", "\0"), "------");
+    }
+}

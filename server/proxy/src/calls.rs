@@ -1,0 +1,348 @@
+//! One call of a client: which of its messages are looked at, and which are passed on unread.
+//!
+//! Only what the proxy changes or shares is decoded. All other methods, those of later versions included, go to the
+//! member as bytes.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Instant;
+
+use axum::extract::Request;
+use axum::response::Response;
+use cairn_client::codec::MessageCodec;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::{v3electionpb as election, v3lockpb as lock};
+use futures::stream::BoxStream;
+use futures::{StreamExt as _, TryStreamExt as _};
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use prost::Message;
+use tonic::body::Body;
+use tonic::codec::CompressionEncoding;
+use tonic::server::Grpc;
+use tonic::{Request as Incoming, Response as Answer, Status};
+use tower::{Service as _, service_fn};
+
+use super::{GrpcProxy, credentials};
+use pb::kv_client::KvClient;
+use pb::request_op::Request as Op;
+use pb::response_op::Response as OpResponse;
+
+/// The compression flag and the length before each gRPC message.
+const MESSAGE_PREFIX_BYTES: usize = 5;
+
+type Reply<T> = Result<Answer<T>, Status>;
+type Answers<T> = BoxStream<'static, Result<T, Status>>;
+
+impl GrpcProxy {
+    /// Answers a request of any method.
+    pub(crate) async fn answer(self: Arc<Self>, request: Request) -> Response {
+        let method = request.uri().path().to_owned();
+        // Each arm has a future of its own size; only one is ever run.
+        let response = match method.as_str() {
+            "/etcdserverpb.KV/Range" => self.unary(request, Self::range).await,
+            "/etcdserverpb.KV/Put" => self.unary(request, Self::put).await,
+            "/etcdserverpb.KV/DeleteRange" => self.unary(request, Self::delete).await,
+            "/etcdserverpb.KV/Txn" => self.unary(request, Self::txn).await,
+            "/etcdserverpb.Cluster/MemberList" => self.unary(request, Self::member_list).await,
+            "/etcdserverpb.Watch/Watch" => self.watches.serve(request, self.options.receive_bytes_max).await,
+            "/etcdserverpb.Lease/LeaseKeepAlive" => {
+                self.renewals.serve(&self.pool, request, self.options.receive_bytes_max).await
+            }
+            _ if self.namespace.0.is_empty() => self.pass(request).await,
+            "/etcdserverpb.Lease/LeaseTimeToLive" => self.unary(request, Self::time_to_live).await,
+            "/v3lockpb.Lock/Lock" => self.unary(request, Self::lock).await,
+            "/v3lockpb.Lock/Unlock" => self.unary(request, Self::unlock).await,
+            "/v3electionpb.Election/Campaign" => self.unary(request, Self::campaign).await,
+            "/v3electionpb.Election/Proclaim" => self.unary(request, Self::proclaim).await,
+            "/v3electionpb.Election/Leader" => self.unary(request, Self::leader).await,
+            "/v3electionpb.Election/Resign" => self.unary(request, Self::resign).await,
+            "/etcdserverpb.KV/RangeStream" => self.stream(request, Self::range_stream).await,
+            "/v3electionpb.Election/Observe" => self.stream(request, Self::observe).await,
+            _ => self.pass(request).await,
+        };
+        response.map(axum::body::Body::new)
+    }
+
+    /// Passes a call on as it is.
+    async fn pass(&self, request: Request) -> http::Response<Body> {
+        let mut pool = self.upstream();
+        let bytes_max = self.options.receive_bytes_max;
+        // The pool buffers the body, in order to send it again.
+        let request = request.map(|body| {
+            let body = Limited::new(body, bytes_max.saturating_add(MESSAGE_PREFIX_BYTES));
+            Body::new(body.map_err(move |error| match error.is::<LengthLimitError>() {
+                true => Status::resource_exhausted(format!(
+                    "grpc: received message larger than max ({bytes_max})"
+                )),
+                false => Status::from_error(error),
+            }))
+        });
+        match pool.call(request).await {
+            Ok(response) => response,
+            Err(status) => status.into_http(),
+        }
+    }
+
+    /// Decodes the call and encodes what `answer` makes of it.
+    async fn unary<Q, P, F>(
+        self: &Arc<Self>,
+        request: Request,
+        answer: fn(Arc<Self>, Incoming<Q>) -> F,
+    ) -> http::Response<Body>
+    where
+        Q: prost::Name + Default + Send + 'static,
+        P: Message + Default + Send + 'static,
+        F: Future<Output = Reply<P>> + Send,
+    {
+        let service = service_fn(|mut request: Incoming<Q>| {
+            // They are about the messages of this side.
+            request.metadata_mut().remove("grpc-encoding");
+            request.metadata_mut().remove("grpc-accept-encoding");
+            answer(self.clone(), request)
+        });
+        Grpc::new(MessageCodec::<P, Q>::default())
+            .accept_compressed(CompressionEncoding::Gzip)
+            .max_decoding_message_size(self.options.receive_bytes_max)
+            .max_encoding_message_size(usize::MAX)
+            .unary(service, request)
+            .await
+    }
+
+    /// The same for a call with many answers.
+    async fn stream<Q, P, F>(
+        self: &Arc<Self>,
+        request: Request,
+        answer: fn(Arc<Self>, Incoming<Q>) -> F,
+    ) -> http::Response<Body>
+    where
+        Q: prost::Name + Default + Send + 'static,
+        P: Message + Default + Send + 'static,
+        F: Future<Output = Reply<Answers<P>>> + Send,
+    {
+        let service = service_fn(|mut request: Incoming<Q>| {
+            request.metadata_mut().remove("grpc-encoding");
+            request.metadata_mut().remove("grpc-accept-encoding");
+            answer(self.clone(), request)
+        });
+        Grpc::new(MessageCodec::<P, Q>::default())
+            .accept_compressed(CompressionEncoding::Gzip)
+            .max_decoding_message_size(self.options.receive_bytes_max)
+            .max_encoding_message_size(usize::MAX)
+            .server_streaming(service, request)
+            .await
+    }
+
+    fn kv(&self) -> KvClient<cairn_client::Pool> {
+        KvClient::new(self.upstream())
+            .max_decoding_message_size(usize::MAX)
+            .max_encoding_message_size(usize::MAX)
+    }
+
+    pub(crate) async fn range(
+        self: Arc<Self>,
+        mut request: Incoming<pb::RangeRequest>,
+    ) -> Reply<pb::RangeResponse> {
+        let who = credentials(request.metadata());
+        if let Some(found) = self.held(&who, request.get_ref()) {
+            return Ok(Answer::new(found));
+        }
+        let asked = request.get_ref().clone();
+        let range = request.get_mut();
+        self.namespace.enter_range(&mut range.key, &mut range.range_end);
+        let range = range.clone();
+        let begun = Instant::now();
+        if range.serializable
+            && let Some(found) = self.cache().find(&who, &range, begun)
+        {
+            return Ok(Answer::new(found));
+        }
+        if let Some(found) = self.acquire(&who, &asked).await {
+            return Ok(Answer::new(found));
+        }
+        let again = self.options.serializable_ordering.then(|| {
+            let mut again = Incoming::new(pb::RangeRequest { serializable: false, ..range.clone() });
+            *again.metadata_mut() = request.metadata().clone();
+            again
+        });
+        let mut reply = self.kv().range(request).await?;
+        if let Some(again) = again
+            && range.serializable
+            && revision(&reply) < self.seen_revision.load(Relaxed)
+        {
+            reply = self.kv().range(again).await?;
+        }
+        self.seen_revision.fetch_max(revision(&reply), Relaxed);
+        self.namespace.leave_range(reply.get_mut());
+        self.cache().keep(&who, &range, reply.get_ref(), begun);
+        Ok(reply)
+    }
+
+    async fn put(self: Arc<Self>, mut request: Incoming<pb::PutRequest>) -> Reply<pb::PutResponse> {
+        if let Some(leasing) = &self.leasing {
+            let (metadata, _, put) = request.into_parts();
+            return match self.write(leasing, &metadata, Op::RequestPut(put)).await? {
+                (header, OpResponse::ResponsePut(put)) => Ok(Answer::new(pb::PutResponse { header, ..put })),
+                _ => Err(other_answer()),
+            };
+        }
+        self.namespace.enter(&mut request.get_mut().key);
+        let key = request.get_ref().key.clone();
+        let reply = self.kv().put(request).await;
+        self.cache().changed(&key, b"");
+        let mut reply = reply?;
+        self.namespace.leave_put(reply.get_mut());
+        Ok(reply)
+    }
+
+    async fn delete(
+        self: Arc<Self>,
+        mut request: Incoming<pb::DeleteRangeRequest>,
+    ) -> Reply<pb::DeleteRangeResponse> {
+        if let Some(leasing) = &self.leasing {
+            let (metadata, _, delete) = request.into_parts();
+            return match self.write(leasing, &metadata, Op::RequestDeleteRange(delete)).await? {
+                (header, OpResponse::ResponseDeleteRange(deleted)) => {
+                    Ok(Answer::new(pb::DeleteRangeResponse { header, ..deleted }))
+                }
+                _ => Err(other_answer()),
+            };
+        }
+        let delete = request.get_mut();
+        self.namespace.enter_range(&mut delete.key, &mut delete.range_end);
+        let (key, end) = (delete.key.clone(), delete.range_end.clone());
+        let reply = self.kv().delete_range(request).await;
+        self.cache().changed(&key, &end);
+        let mut reply = reply?;
+        self.namespace.leave_delete(reply.get_mut());
+        Ok(reply)
+    }
+
+    async fn txn(self: Arc<Self>, request: Incoming<pb::TxnRequest>) -> Reply<pb::TxnResponse> {
+        let Some(leasing) = self.leasing_for(request.get_ref()) else { return self.transact(request).await };
+        let (metadata, _, txn) = request.into_parts();
+        match self.write(leasing, &metadata, Op::RequestTxn(txn)).await? {
+            (header, OpResponse::ResponseTxn(txn)) => Ok(Answer::new(pb::TxnResponse { header, ..txn })),
+            _ => Err(other_answer()),
+        }
+    }
+
+    /// Has a member carry out a transaction as it is.
+    pub(crate) async fn transact(&self, mut request: Incoming<pb::TxnRequest>) -> Reply<pb::TxnResponse> {
+        self.namespace.enter_txn(request.get_mut());
+        let txn = request.get_ref().clone();
+        let reply = self.kv().txn(request).await;
+        self.cache().transacted(&txn);
+        let mut reply = reply?;
+        self.namespace.leave_txn(reply.get_mut());
+        if let (Some(_), Some(header)) = (&self.leasing, &reply.get_ref().header) {
+            self.seen_revision.fetch_max(header.revision, Relaxed);
+        }
+        Ok(reply)
+    }
+
+    async fn time_to_live(
+        self: Arc<Self>,
+        request: Incoming<pb::LeaseTimeToLiveRequest>,
+    ) -> Reply<pb::LeaseTimeToLiveResponse> {
+        let mut client = pb::lease_client::LeaseClient::new(self.pool.clone());
+        let mut reply = client.lease_time_to_live(request).await?;
+        self.namespace.leave_keys(&mut reply.get_mut().keys);
+        Ok(reply)
+    }
+
+    async fn lock(self: Arc<Self>, mut request: Incoming<lock::LockRequest>) -> Reply<lock::LockResponse> {
+        self.namespace.enter_name(&mut request.get_mut().name);
+        let mut reply = lock::lock_client::LockClient::new(self.pool.clone()).lock(request).await?;
+        self.namespace.leave_lock(reply.get_mut());
+        Ok(reply)
+    }
+
+    async fn unlock(
+        self: Arc<Self>,
+        mut request: Incoming<lock::UnlockRequest>,
+    ) -> Reply<lock::UnlockResponse> {
+        self.namespace.enter(&mut request.get_mut().key);
+        lock::lock_client::LockClient::new(self.pool.clone()).unlock(request).await
+    }
+
+    fn elections(&self) -> election::election_client::ElectionClient<cairn_client::Pool> {
+        election::election_client::ElectionClient::new(self.pool.clone())
+    }
+
+    async fn campaign(
+        self: Arc<Self>,
+        mut request: Incoming<election::CampaignRequest>,
+    ) -> Reply<election::CampaignResponse> {
+        self.namespace.enter_name(&mut request.get_mut().name);
+        let mut reply = self.elections().campaign(request).await?;
+        self.namespace.leave_leader(&mut reply.get_mut().leader);
+        Ok(reply)
+    }
+
+    async fn proclaim(
+        self: Arc<Self>,
+        mut request: Incoming<election::ProclaimRequest>,
+    ) -> Reply<election::ProclaimResponse> {
+        self.namespace.enter_leader(&mut request.get_mut().leader);
+        self.elections().proclaim(request).await
+    }
+
+    async fn leader(
+        self: Arc<Self>,
+        mut request: Incoming<election::LeaderRequest>,
+    ) -> Reply<election::LeaderResponse> {
+        self.namespace.enter_name(&mut request.get_mut().name);
+        let mut reply = self.elections().leader(request).await?;
+        self.namespace.leave_led(reply.get_mut());
+        Ok(reply)
+    }
+
+    async fn observe(
+        self: Arc<Self>,
+        mut request: Incoming<election::LeaderRequest>,
+    ) -> Reply<Answers<election::LeaderResponse>> {
+        self.namespace.enter_name(&mut request.get_mut().name);
+        let leaders = self.elections().observe(request).await?;
+        Ok(leaders.map(|leaders| {
+            leaders
+                .map_ok(move |mut led| {
+                    self.namespace.leave_led(&mut led);
+                    led
+                })
+                .boxed()
+        }))
+    }
+
+    async fn range_stream(
+        self: Arc<Self>,
+        mut request: Incoming<pb::RangeRequest>,
+    ) -> Reply<Answers<pb::RangeStreamResponse>> {
+        let range = request.get_mut();
+        self.namespace.enter_range(&mut range.key, &mut range.range_end);
+        let parts = self.kv().range_stream(request).await?;
+        Ok(parts.map(|parts| {
+            parts
+                .map_ok(move |mut part| {
+                    part.range_response.iter_mut().for_each(|range| self.namespace.leave_range(range));
+                    part
+                })
+                .boxed()
+        }))
+    }
+
+    async fn resign(
+        self: Arc<Self>,
+        mut request: Incoming<election::ResignRequest>,
+    ) -> Reply<election::ResignResponse> {
+        self.namespace.enter_leader(&mut request.get_mut().leader);
+        self.elections().resign(request).await
+    }
+}
+
+fn other_answer() -> Status {
+    Status::internal("the member answered another question")
+}
+
+fn revision(reply: &Answer<pb::RangeResponse>) -> i64 {
+    reply.get_ref().header.as_ref().map_or(0, |header| header.revision)
+}

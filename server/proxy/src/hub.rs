@@ -1,0 +1,595 @@
+//! All watchers with the same credentials, over one stream to a member.
+//!
+//! Watchers that ask the same question share one [`Feed`], wherever they start: one that needs older events gets a
+//! feed of its own until both have passed on the same. When the stream breaks, each feed goes on where it was, at
+//! another member. A client that does not read gives up its places, and joins again from its position when it does.
+//!
+//! Invariant: a watcher is sent every event from its start on, each once and in order.
+
+mod client;
+
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::mem;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use cairn_client::is_refusal;
+use cairn_client::needs_login;
+use cairn_client::proto::etcdserverpb::watch_request::RequestUnion;
+use cairn_client::proto::etcdserverpb::{
+    ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
+};
+use prost::Message as _;
+use tokio::sync::mpsc::{self, UnboundedSender};
+use tokio::time::{MissedTickBehavior, interval};
+use tonic::Status;
+
+use self::client::Client;
+use super::WatchCounts;
+use super::feed::{Feed, Watcher, revision};
+use super::namespace::Namespace;
+
+/// How often the member is asked how far it is, so that quiet feeds do not fall behind a compaction.
+const PROGRESS_PERIOD: Duration = Duration::from_secs(60);
+/// After this time the question is asked again: etcd leaves it unanswered while a watcher is behind.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+/// How long clients that require a leader wait for a member that has one.
+const LEADERLESS_MAX: Duration = Duration::from_secs(5);
+/// How long a hub without clients stays.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+/// The id in responses that concern no watcher.
+const NO_WATCHER: i64 = -1;
+
+/// What clients ask of a hub.
+#[derive(Debug)]
+pub(crate) enum Say {
+    Open {
+        client: u64,
+        out: mpsc::Sender<Result<WatchResponse, Status>>,
+        needs_leader: bool,
+    },
+    /// A watcher that has passed its checks; its range is inside the namespace.
+    Create {
+        client: u64,
+        request: WatchCreateRequest,
+    },
+    /// A watcher that has failed its checks.
+    Refuse {
+        client: u64,
+        reason: String,
+    },
+    Cancel {
+        client: u64,
+        id: i64,
+    },
+    Progress {
+        client: u64,
+    },
+    /// A client that did not read reads again.
+    Room {
+        client: u64,
+    },
+    Close {
+        client: u64,
+    },
+}
+
+/// What comes from the member.
+#[derive(Debug)]
+pub(crate) enum Heard {
+    /// There is a stream, and this is how to speak on it.
+    Up(UnboundedSender<WatchRequest>),
+    Message(WatchResponse),
+    Down(Status),
+}
+
+/// A client that waits for a progress notification of the member.
+#[derive(Debug)]
+enum Wish {
+    Join(WatchCreateRequest, Watcher),
+    Progress(u64),
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Hub {
+    namespace: Namespace,
+    counts: Arc<WatchCounts>,
+    say: UnboundedSender<Say>,
+    clients: HashMap<u64, Client>,
+    feeds: BTreeMap<i64, Feed>,
+    /// Feeds by their questions.
+    questions: HashMap<Vec<u8>, Vec<i64>>,
+    next_feed: i64,
+    member: Option<UnboundedSender<WatchRequest>>,
+    /// Feeds whose creation the member has not answered, in the order of the requests.
+    creating: VecDeque<i64>,
+    header: ResponseHeader,
+    waiting: Vec<Wish>,
+    /// The clients that the next progress notification is for, and when it was requested.
+    asked: Option<(Vec<Wish>, Instant)>,
+    leaderless_since: Option<Instant>,
+    seated: i64,
+    counted: i64,
+}
+
+impl Hub {
+    pub(crate) fn new(namespace: Namespace, counts: Arc<WatchCounts>, say: UnboundedSender<Say>) -> Self {
+        Self {
+            namespace,
+            counts,
+            say,
+            clients: HashMap::new(),
+            feeds: BTreeMap::new(),
+            questions: HashMap::new(),
+            next_feed: 1,
+            member: None,
+            creating: VecDeque::new(),
+            header: ResponseHeader::default(),
+            waiting: Vec::new(),
+            asked: None,
+            leaderless_since: None,
+            seated: 0,
+            counted: 0,
+        }
+    }
+
+    /// Runs until it has been without clients for a while, or a member has refused its credentials.
+    pub(crate) async fn run(
+        mut self,
+        mut says: mpsc::UnboundedReceiver<Say>,
+        mut heard: mpsc::Receiver<Heard>,
+    ) {
+        let (mut clock, mut progress_at) = (interval(ANSWER_MAX), Instant::now());
+        clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut used = Instant::now();
+        loop {
+            tokio::select! {
+                Some(say) = says.recv() => self.take(say),
+                heard = heard.recv() => match heard {
+                    Some(heard) => self.hear(heard),
+                    None => break,
+                },
+                _ = clock.tick() => {
+                    if self.asked.as_ref().is_some_and(|(_, since)| since.elapsed() >= ANSWER_MAX) {
+                        self.ask_again();
+                    } else if progress_at.elapsed() >= PROGRESS_PERIOD {
+                        progress_at = Instant::now();
+                        self.ask_progress();
+                    }
+                }
+            }
+            let coalesced = self.seated - self.feeds.len() as i64;
+            self.counts.coalesced.fetch_add(coalesced - mem::replace(&mut self.counted, coalesced), Relaxed);
+            if !self.clients.is_empty() {
+                used = Instant::now();
+            } else if used.elapsed() > IDLE_MAX {
+                break;
+            }
+        }
+        self.counts.coalesced.fetch_sub(self.counted, Relaxed);
+        // A client that opens a stream at this moment is told to retry.
+        says.close();
+        while let Some(say) = says.recv().await {
+            self.take(say);
+        }
+        for client in self.clients.keys().copied().collect::<Vec<_>>() {
+            self.fail(client, Status::unavailable("the proxy is busy, try again"));
+        }
+    }
+
+    /// Does what a client asks.
+    pub(crate) fn take(&mut self, say: Say) {
+        match say {
+            Say::Open { client, out, needs_leader } => {
+                let new = Client::new(out, needs_leader);
+                self.clients.insert(client, new);
+            }
+            Say::Create { client, request } => self.create(client, request),
+            Say::Refuse { client, reason } => self.refuse(client, reason),
+            Say::Cancel { client, id } => {
+                if self.remove(client, id) {
+                    let header = Some(self.header);
+                    let response =
+                        WatchResponse { header, watch_id: id, canceled: true, ..Default::default() };
+                    self.send(client, response);
+                }
+            }
+            Say::Progress { client } => {
+                self.waiting.push(Wish::Progress(client));
+                self.ask_progress();
+            }
+            Say::Room { client } => self.resume(client),
+            Say::Close { client } => {
+                let ids: Option<Vec<i64>> =
+                    self.clients.get(&client).map(|client| client.watchers.keys().copied().collect());
+                for id in ids.unwrap_or_default() {
+                    self.remove(client, id);
+                }
+                self.clients.remove(&client);
+            }
+        }
+    }
+
+    fn create(&mut self, client: u64, request: WatchCreateRequest) {
+        let Some(state) = self.clients.get_mut(&client) else { return };
+        let (start, asked_id) = (request.start_revision, request.watch_id);
+        if asked_id != 0 && state.watchers.contains_key(&asked_id) {
+            return self.refuse(client, "mvcc: duplicate watch ID provided on the WatchStream".to_owned());
+        }
+        let id = if asked_id != 0 { asked_id } else { state.free_id() };
+        state.watchers.insert(id, 0);
+        let watcher = Watcher {
+            client,
+            id,
+            next: start,
+            announced: false,
+            progress_notify: request.progress_notify,
+            in_fragments: false,
+        };
+        let question =
+            WatchCreateRequest { start_revision: 0, watch_id: 0, progress_notify: true, ..request };
+        if start == 0 && self.questions.contains_key(&question.encode_to_vec()) {
+            // What is new to it is decided by where the member is, not by what this feed has passed on.
+            self.waiting.push(Wish::Join(question, watcher));
+            self.ask_progress();
+        } else {
+            self.join(question, watcher);
+        }
+    }
+
+    /// The header is empty, as from etcd's proxy. That keeps `advertised` from taking a proxy for a member.
+    fn refuse(&mut self, client: u64, cancel_reason: String) {
+        let (header, watch_id) = (Some(ResponseHeader::default()), NO_WATCHER);
+        let response = WatchResponse { header, watch_id, cancel_reason, ..Default::default() };
+        self.send(client, WatchResponse { created: true, canceled: true, ..response });
+    }
+
+    /// Gives a watcher a place from which it misses nothing.
+    fn join(&mut self, question: WatchCreateRequest, watcher: Watcher) {
+        let name = question.encode_to_vec();
+        let feeds = self.questions.get(&name).into_iter().flatten();
+        let reaching = feeds.filter(|id| watcher.next > 0 && self.feeds[id].reaches(watcher.next));
+        let id = match reaching.max_by_key(|id| self.feeds[id].done) {
+            Some(id) => *id,
+            None => {
+                let id = self.next_feed;
+                self.next_feed += 1;
+                let done = (watcher.next > 0).then_some(watcher.next - 1);
+                let feed = Feed { question, done, created: false, live: false, watchers: Vec::new() };
+                self.questions.entry(name).or_default().push(id);
+                self.feeds.insert(id, feed);
+                self.ask_for(id);
+                id
+            }
+        };
+        self.seat(id, watcher);
+    }
+
+    fn seat(&mut self, id: i64, mut watcher: Watcher) {
+        let Some(client) = self.clients.get_mut(&watcher.client) else { return };
+        client.watchers.insert(watcher.id, id);
+        let Some(feed) = self.feeds.get_mut(&id) else { return };
+        let announce = feed.created && !watcher.announced;
+        watcher.announced |= announce;
+        let (client, watch_id) = (watcher.client, watcher.id);
+        feed.watchers.push(watcher);
+        self.seated += 1;
+        if announce {
+            self.announce(client, watch_id);
+        }
+    }
+
+    fn announce(&mut self, client: u64, watch_id: i64) {
+        let header = Some(self.header);
+        self.send(client, WatchResponse { header, watch_id, created: true, ..Default::default() });
+    }
+
+    /// Asks the member for a feed.
+    fn ask_for(&mut self, id: i64) {
+        let Some(member) = &self.member else { return };
+        let feed = &self.feeds[&id];
+        let create =
+            WatchCreateRequest { watch_id: id, start_revision: feed.start(), ..feed.question.clone() };
+        // A stream that has ended says so itself.
+        let _ = member.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+        self.creating.push_back(id);
+    }
+
+    fn ask_progress(&mut self) {
+        if self.member.is_none() || self.asked.is_some() {
+            return;
+        }
+        let wishes = mem::take(&mut self.waiting);
+        if self.feeds.is_empty() {
+            // Members do not answer a progress request on a stream without watchers. A watcher that waited to join a
+            // feed creates a new one.
+            for wish in wishes {
+                if let Wish::Join(question, watcher) = wish {
+                    self.join(question, watcher);
+                }
+            }
+        } else if let Some(member) = &self.member {
+            let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
+            let _ = member.send(WatchRequest { request_union: Some(request) });
+            self.asked = Some((wishes, Instant::now()));
+        }
+    }
+
+    /// Sends the progress request again for all clients that still wait.
+    fn ask_again(&mut self) {
+        let (wishes, _) = self.asked.take().unwrap_or_else(|| (Vec::new(), Instant::now()));
+        self.waiting.splice(0..0, wishes);
+        if !self.waiting.is_empty() {
+            self.ask_progress();
+        }
+    }
+
+    /// Removes a client's watcher; false if there is none.
+    fn remove(&mut self, client: u64, id: i64) -> bool {
+        let Some(state) = self.clients.get_mut(&client) else { return false };
+        let Some(feed) = state.watchers.remove(&id) else { return false };
+        let is_it = |watcher: &Watcher| watcher.client == client && watcher.id == id;
+        state.parked.retain(|(_, watcher)| !is_it(watcher));
+        let asked = self.asked.as_mut().map(|(wishes, _)| wishes);
+        for wishes in [Some(&mut self.waiting), asked].into_iter().flatten() {
+            wishes.retain(|wish| !matches!(wish, Wish::Join(_, watcher) if is_it(watcher)));
+        }
+        if let Some(feed) = self.feeds.get_mut(&feed) {
+            feed.watchers.retain(|watcher| !is_it(watcher));
+            self.seated -= 1;
+        }
+        self.drop_if_empty(feed);
+        true
+    }
+
+    fn drop_if_empty(&mut self, id: i64) {
+        if self.feeds.get(&id).is_some_and(|feed| feed.watchers.is_empty()) {
+            self.drop_feed(id);
+            if let Some(member) = &self.member {
+                let cancel = RequestUnion::CancelRequest(WatchCancelRequest { watch_id: id });
+                let _ = member.send(WatchRequest { request_union: Some(cancel) });
+            }
+        }
+    }
+
+    /// Forgets a feed; its watchers.
+    fn drop_feed(&mut self, id: i64) -> Vec<Watcher> {
+        let Some(feed) = self.feeds.remove(&id) else { return Vec::new() };
+        self.seated -= feed.watchers.len() as i64;
+        let name = feed.question.encode_to_vec();
+        if let Some(feeds) = self.questions.get_mut(&name) {
+            feeds.retain(|other| *other != id);
+            if feeds.is_empty() {
+                self.questions.remove(&name);
+            }
+        }
+        feed.watchers
+    }
+
+    /// Sends a response, or keeps it if the client does not read.
+    fn send(&mut self, client: u64, response: WatchResponse) {
+        let Some(state) = self.clients.get_mut(&client) else { return };
+        if state.send(response) {
+            self.await_room(client);
+        }
+    }
+
+    fn await_room(&self, client: u64) {
+        let Some(out) = self.clients.get(&client).map(|client| client.out.clone()) else { return };
+        let say = self.say.clone();
+        tokio::spawn(async move {
+            if out.reserve().await.is_ok() {
+                let _ = say.send(Say::Room { client });
+            }
+        });
+    }
+
+    /// Goes on with a client that reads again.
+    fn resume(&mut self, client: u64) {
+        let Some(state) = self.clients.get_mut(&client) else { return };
+        if !state.catch_up() {
+            return self.await_room(client);
+        }
+        for (question, watcher) in mem::take(&mut state.parked) {
+            self.join(question, watcher);
+        }
+    }
+
+    /// Does what the member says.
+    pub(crate) fn hear(&mut self, heard: Heard) {
+        match heard {
+            Heard::Up(member) => {
+                self.member = Some(member);
+                self.creating.clear();
+                for id in self.feeds.keys().copied().collect::<Vec<_>>() {
+                    self.ask_for(id);
+                }
+                self.ask_again();
+            }
+            Heard::Down(status) => self.lost(&status),
+            Heard::Message(response) => {
+                self.leaderless_since = None;
+                if let Some(header) = &response.header {
+                    self.header = *header;
+                }
+                if response.created {
+                    if let Some(id) = self.creating.pop_front() {
+                        self.created(id, response);
+                    }
+                } else if response.canceled {
+                    self.ended(response.watch_id, &response);
+                } else if response.watch_id == NO_WATCHER {
+                    self.progressed();
+                } else {
+                    self.deliver(response);
+                }
+            }
+        }
+    }
+
+    fn lost(&mut self, status: &Status) {
+        self.member = None;
+        let since = *self.leaderless_since.get_or_insert_with(Instant::now);
+        let refused = is_refusal(status);
+        let no_leader = Status::unavailable("etcdserver: no leader");
+        let status = if refused { status } else { &no_leader };
+        let waits_in_vain = |client: &Client| client.needs_leader && since.elapsed() > LEADERLESS_MAX;
+        let failed = self.clients.iter().filter(|(_, client)| refused || waits_in_vain(client));
+        for client in failed.map(|(id, _)| *id).collect::<Vec<_>>() {
+            let resumes = needs_login(status.message()) && !self.clients[&client].watchers.is_empty();
+            self.fail(client, if resumes { resume_with_new_token() } else { status.clone() });
+        }
+    }
+
+    /// Ends a client's stream with an error, when the client reads it.
+    fn fail(&mut self, client: u64, status: Status) {
+        let Some(out) = self.clients.get(&client).map(|client| client.out.clone()) else { return };
+        tokio::spawn(async move { out.send(Err(status)).await });
+        self.take(Say::Close { client });
+    }
+
+    /// The member has answered the request for a feed.
+    fn created(&mut self, id: i64, response: WatchResponse) {
+        if response.canceled {
+            return self.ended(id, &response);
+        }
+        let Some(feed) = self.feeds.get_mut(&id) else { return };
+        feed.created = true;
+        if feed.done.is_none() {
+            feed.done = Some(self.header.revision);
+            feed.live = true;
+        }
+        let mut new = Vec::new();
+        for watcher in &mut feed.watchers {
+            watcher.next = if watcher.next == 0 { self.header.revision + 1 } else { watcher.next };
+            if !mem::replace(&mut watcher.announced, true) {
+                new.push((watcher.client, watcher.id));
+            }
+        }
+        for (client, id) in new {
+            self.announce(client, id);
+        }
+    }
+
+    /// The member has ended a feed, or refused it.
+    fn ended(&mut self, id: i64, response: &WatchResponse) {
+        for watcher in self.drop_feed(id) {
+            if let Some(client) = self.clients.get_mut(&watcher.client) {
+                client.watchers.remove(&watcher.id);
+            }
+            if watcher.announced && response.created && needs_login(&response.cancel_reason) {
+                self.fail(watcher.client, resume_with_new_token());
+                continue;
+            }
+            if !watcher.announced && !response.created {
+                self.announce(watcher.client, watcher.id);
+            }
+            let refused = response.created && !watcher.announced;
+            let watch_id = if refused { NO_WATCHER } else { watcher.id };
+            self.send(watcher.client, WatchResponse { watch_id, created: refused, ..response.clone() });
+        }
+    }
+
+    /// The member has sent everything up to the header's revision.
+    fn progressed(&mut self) {
+        let revision = self.header.revision;
+        self.feeds.values_mut().filter(|feed| feed.live).for_each(|feed| feed.advance(revision));
+        for wish in self.asked.take().map(|(wishes, _)| wishes).unwrap_or_default() {
+            match wish {
+                Wish::Join(question, watcher) => {
+                    self.join(question, Watcher { next: revision + 1, ..watcher });
+                }
+                Wish::Progress(client) => {
+                    let header = Some(self.header);
+                    let caught_up = self.clients.get(&client).is_some_and(|client| client.parked.is_empty());
+                    if caught_up {
+                        let response = WatchResponse { header, watch_id: NO_WATCHER, ..Default::default() };
+                        self.send(client, response);
+                    }
+                }
+            }
+        }
+        if !self.waiting.is_empty() {
+            self.ask_progress();
+        }
+    }
+
+    /// Passes a feed's response on to all its watchers.
+    fn deliver(&mut self, mut response: WatchResponse) {
+        let id = response.watch_id;
+        let Some(feed) = self.feeds.get_mut(&id) else { return };
+        let watchers = mem::take(&mut feed.watchers);
+        let question = feed.question.clone();
+        let Some(last) = response.events.last().map(revision) else {
+            feed.live = true;
+            feed.advance(self.header.revision);
+            feed.watchers = watchers;
+            let wanted = feed.watchers.iter().filter(|watcher| watcher.progress_notify);
+            for (client, watch_id) in wanted.map(|watcher| (watcher.client, watcher.id)).collect::<Vec<_>>() {
+                self.send(client, WatchResponse { watch_id, ..response.clone() });
+            }
+            return;
+        };
+        self.namespace.leave_events(&mut response.events);
+        self.counts.events.fetch_add(watchers.len().saturating_sub(1) as u64, Relaxed);
+        let mut stay = Vec::with_capacity(watchers.len());
+        for mut watcher in watchers {
+            let Some(client) = self.clients.get_mut(&watcher.client) else { continue };
+            if !client.backlog.is_empty() && !watcher.in_fragments {
+                client.watchers.insert(watcher.id, 0);
+                client.parked.push((question.clone(), watcher));
+                self.seated -= 1;
+                continue;
+            }
+            let events = watcher.news(&response.events);
+            if !events.is_empty() || watcher.in_fragments {
+                let header = response.header;
+                let (watch_id, fragment) = (watcher.id, response.fragment);
+                let news = WatchResponse { header, watch_id, events, fragment, ..Default::default() };
+                self.send(watcher.client, news);
+                watcher.in_fragments = fragment;
+            }
+            if !response.fragment {
+                watcher.next = watcher.next.max(last + 1);
+            }
+            stay.push(watcher);
+        }
+        let Some(feed) = self.feeds.get_mut(&id) else { return };
+        feed.watchers = stay;
+        if !response.fragment {
+            feed.advance(last);
+            self.merge(&question);
+        }
+        self.drop_if_empty(id);
+    }
+
+    /// Makes one feed of those that have passed on the same.
+    fn merge(&mut self, question: &WatchCreateRequest) {
+        let Some(ids) = self.questions.get(&question.encode_to_vec()).filter(|ids| ids.len() > 1) else {
+            return;
+        };
+        let created = ids.iter().filter(|id| self.feeds[id].created);
+        let Some(main) = created.copied().max_by_key(|id| (self.feeds[id].done, self.feeds[id].live)) else {
+            return;
+        };
+        let done = self.feeds[&main].done;
+        let same = |id: &i64| *id != main && self.feeds[id].created && self.feeds[id].done == done;
+        for id in ids.iter().copied().filter(same).collect::<Vec<_>>() {
+            for watcher in mem::take(&mut self.feeds.get_mut(&id).expect("it was just found").watchers) {
+                self.seated -= 1;
+                self.seat(main, watcher);
+            }
+            self.drop_if_empty(id);
+        }
+    }
+}
+
+/// Ends a stream whose token is too old to move its watchers. After this code, clients log in and resume.
+fn resume_with_new_token() -> Status {
+    Status::unavailable("the watch must be resumed with a new token")
+}
+
+#[cfg(test)]
+mod tests;

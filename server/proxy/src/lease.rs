@@ -1,0 +1,148 @@
+//! Renewals of leases: what several clients ask for the same lease at about the same time is one request.
+//!
+//! An answer serves others for a twentieth of the lease's time, and says so much less.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use axum::extract::Request;
+use cairn_client::codec::MessageCodec;
+use cairn_client::proto::etcdserverpb::lease_client::LeaseClient;
+use cairn_client::proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
+use futures::StreamExt as _;
+use tonic::body::Body;
+use tonic::codec::CompressionEncoding;
+use tonic::server::Grpc;
+use tonic::{Request as Incoming, Response as Answer, Status, Streaming};
+use tower::service_fn;
+
+use super::{CREDENTIALS, Pool, credentials};
+
+/// Renewals of one stream that may be under way at once.
+const CONCURRENT: usize = 32;
+/// Above this number, leases that were not renewed for long are forgotten.
+const KEPT: usize = 4096;
+/// For how long an answer is remembered at the most.
+const SHARED_MAX: Duration = Duration::from_secs(60);
+
+/// A client's credentials and a lease.
+type Key = (Vec<u8>, i64);
+type Last = Option<(Instant, LeaseKeepAliveResponse)>;
+
+/// See the module.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Renewals(Arc<Mutex<HashMap<Key, Arc<Slot>>>>);
+
+#[derive(Debug, Default)]
+struct Slot {
+    /// Held while the member is asked.
+    last: tokio::sync::Mutex<Last>,
+}
+
+impl Renewals {
+    /// Serves one stream.
+    pub(crate) async fn serve(
+        &self,
+        pool: &Pool,
+        request: Request,
+        bytes_max: usize,
+    ) -> http::Response<Body> {
+        let service = service_fn(|request: Incoming<Streaming<LeaseKeepAliveRequest>>| {
+            let (renewals, pool) = (self.clone(), pool.clone());
+            async move {
+                let (metadata, _, requests) = request.into_parts();
+                let answers = requests.map(move |request| {
+                    let (renewals, pool, metadata) = (renewals.clone(), pool.clone(), metadata.clone());
+                    async move {
+                        let id = request?.id;
+                        let mut request = Incoming::new(tokio_stream::once(LeaseKeepAliveRequest { id }));
+                        for name in CREDENTIALS {
+                            if let Some(value) = metadata.get(name) {
+                                request.metadata_mut().insert(name, value.clone());
+                            }
+                        }
+                        renewals.renew((credentials(&metadata), id), pool, request).await
+                    }
+                });
+                Ok::<_, Status>(Answer::new(answers.buffered(CONCURRENT)))
+            }
+        });
+        Grpc::new(MessageCodec::<LeaseKeepAliveResponse, LeaseKeepAliveRequest>::default())
+            .accept_compressed(CompressionEncoding::Gzip)
+            .max_decoding_message_size(bytes_max)
+            .streaming(service, request)
+            .await
+    }
+
+    fn slot(&self, key: Key) -> Arc<Slot> {
+        let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if slots.len() >= KEPT {
+            let now = Instant::now();
+            slots.retain(|_, slot| {
+                let idle = |last: &Last| last.as_ref().is_none_or(|(at, _)| now > *at + SHARED_MAX);
+                Arc::strong_count(slot) > 1 || !slot.last.try_lock().is_ok_and(|last| idle(&last))
+            });
+        }
+        slots.entry(key).or_default().clone()
+    }
+
+    async fn renew(
+        &self,
+        key: Key,
+        pool: Pool,
+        request: Incoming<tokio_stream::Once<LeaseKeepAliveRequest>>,
+    ) -> Result<LeaseKeepAliveResponse, Status> {
+        let slot = self.slot(key);
+        let mut last = slot.last.lock().await;
+        if let Some((at, response)) = &*last
+            && let Some(ttl) = left(response.ttl, at.elapsed())
+        {
+            return Ok(LeaseKeepAliveResponse { ttl, ..*response });
+        }
+        let asked = Instant::now();
+        let mut answers = LeaseClient::new(pool).lease_keep_alive(request).await?;
+        let ended = || Status::unavailable("the member ended the stream");
+        let response = answers.get_mut().message().await?.ok_or_else(ended)?;
+        *last = (response.ttl > 0).then_some((asked, response));
+        Ok(response)
+    }
+}
+
+/// Renews a lease of the proxy itself; its seconds, 0 if it is gone.
+pub(crate) async fn renew(pool: &Pool, id: i64) -> Result<i64, Status> {
+    match renew_once(pool, id).await {
+        // A stream reports errors in its trailers, which the pool does not see.
+        Err(status) if pool.reset_login_after(&status).await => renew_once(pool, id).await,
+        outcome => outcome,
+    }
+}
+
+async fn renew_once(pool: &Pool, id: i64) -> Result<i64, Status> {
+    let request = tokio_stream::once(LeaseKeepAliveRequest { id });
+    let mut answers = LeaseClient::new(pool.clone()).lease_keep_alive(request).await?;
+    let answer = answers.get_mut().message().await?;
+    answer.map(|answer| answer.ttl).ok_or_else(|| Status::unavailable("the member ended the stream"))
+}
+
+/// What an answer of that age still says, if it may be used again.
+fn left(ttl: i64, age: Duration) -> Option<i64> {
+    let lifetime = Duration::from_secs(u64::try_from(ttl).ok()?);
+    // As members do, in whole seconds.
+    let older = i64::try_from(age.as_secs()).ok()?;
+    (age < (lifetime / 20).min(SHARED_MAX)).then_some(ttl - older)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_answer_is_used_again_for_a_short_while_and_says_less() {
+        assert_eq!(left(60, Duration::ZERO), Some(60));
+        assert_eq!(left(60, Duration::from_millis(2500)), Some(58));
+        assert_eq!(left(60, Duration::from_secs(3)), None);
+        assert_eq!(left(5, Duration::from_millis(249)), Some(5));
+        assert_eq!(left(0, Duration::ZERO), None);
+    }
+}

@@ -1,0 +1,164 @@
+//! `--namespace`: the keys of all clients of a proxy lie below one prefix, which they do not see.
+
+use bytes::Bytes;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::mvccpb::{Event, KeyValue};
+use cairn_client::proto::{v3electionpb as election, v3lockpb as lock};
+use cairn_core::types::prefix_end;
+
+use pb::request_op::Request as Op;
+use pb::response_op::Response as OpResponse;
+
+/// The prefix; empty for none.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Namespace(pub(crate) Bytes);
+
+impl Namespace {
+    /// Puts the prefix before a key. An empty key stays one, for the member to refuse.
+    pub(crate) fn enter(&self, key: &mut Bytes) {
+        if !key.is_empty() {
+            self.enter_name(key);
+        }
+    }
+
+    /// Puts the prefix before the name of a lock or an election, which may be empty.
+    pub(crate) fn enter_name(&self, name: &mut Bytes) {
+        if !self.0.is_empty() {
+            *name = [&self.0[..], name].concat().into();
+        }
+    }
+
+    /// The range of a watcher, for which an empty key is the first key.
+    pub(crate) fn enter_watch(&self, key: &mut Bytes, end: &mut Bytes) {
+        self.enter_name(key);
+        self.enter_end(end);
+    }
+
+    fn enter_end(&self, end: &mut Bytes) {
+        if !self.0.is_empty() && &end[..] == b"\0" {
+            *end = prefix_end(&self.0).into();
+        } else {
+            self.enter(end);
+        }
+    }
+
+    /// A range of the clients' keys among all.
+    pub(crate) fn enter_range(&self, key: &mut Bytes, end: &mut Bytes) {
+        // Isolation does not depend on the member refusing a range that starts at the empty key.
+        if key.is_empty() && !self.0.is_empty() {
+            end.clear();
+        }
+        self.enter(key);
+        self.enter_end(end);
+    }
+
+    /// Takes the prefix off a key.
+    pub(crate) fn leave(&self, key: &mut Bytes) {
+        if key.starts_with(&self.0) {
+            *key = key.slice(self.0.len()..);
+        }
+    }
+
+    /// Keeps the keys of this namespace only, without the prefix. A lease may also have keys of others.
+    pub(crate) fn leave_keys(&self, keys: &mut Vec<Bytes>) {
+        keys.retain(|key| key.starts_with(&self.0));
+        keys.iter_mut().for_each(|key| self.leave(key));
+    }
+
+    fn leave_rows<'a>(&self, rows: impl IntoIterator<Item = &'a mut KeyValue>) {
+        rows.into_iter().for_each(|row| self.leave(&mut row.key));
+    }
+
+    pub(crate) fn enter_txn(&self, txn: &mut pb::TxnRequest) {
+        for compare in &mut txn.compare {
+            self.enter_range(&mut compare.key, &mut compare.range_end);
+        }
+        for op in txn.success.iter_mut().chain(&mut txn.failure) {
+            match &mut op.request {
+                Some(Op::RequestRange(range)) => self.enter_range(&mut range.key, &mut range.range_end),
+                Some(Op::RequestPut(put)) => self.enter(&mut put.key),
+                Some(Op::RequestDeleteRange(delete)) => {
+                    self.enter_range(&mut delete.key, &mut delete.range_end);
+                }
+                Some(Op::RequestTxn(txn)) => self.enter_txn(txn),
+                None => {}
+            }
+        }
+    }
+
+    pub(crate) fn leave_txn(&self, txn: &mut pb::TxnResponse) {
+        for op in &mut txn.responses {
+            match &mut op.response {
+                Some(OpResponse::ResponseRange(range)) => self.leave_rows(&mut range.kvs),
+                Some(OpResponse::ResponsePut(put)) => self.leave_rows(&mut put.prev_kv),
+                Some(OpResponse::ResponseDeleteRange(delete)) => self.leave_rows(&mut delete.prev_kvs),
+                Some(OpResponse::ResponseTxn(txn)) => self.leave_txn(txn),
+                None => {}
+            }
+        }
+    }
+
+    pub(crate) fn leave_range(&self, range: &mut pb::RangeResponse) {
+        self.leave_rows(&mut range.kvs);
+    }
+
+    pub(crate) fn leave_put(&self, put: &mut pb::PutResponse) {
+        self.leave_rows(&mut put.prev_kv);
+    }
+
+    pub(crate) fn leave_delete(&self, delete: &mut pb::DeleteRangeResponse) {
+        self.leave_rows(&mut delete.prev_kvs);
+    }
+
+    pub(crate) fn leave_events(&self, events: &mut [Event]) {
+        for event in events {
+            self.leave_rows(event.kv.iter_mut().chain(&mut event.prev_kv));
+        }
+    }
+
+    pub(crate) fn leave_lock(&self, lock: &mut lock::LockResponse) {
+        self.leave(&mut lock.key);
+    }
+
+    pub(crate) fn enter_leader(&self, leader: &mut Option<election::LeaderKey>) {
+        if let Some(leader) = leader {
+            self.enter_name(&mut leader.name);
+            self.enter(&mut leader.key);
+        }
+    }
+
+    pub(crate) fn leave_leader(&self, leader: &mut Option<election::LeaderKey>) {
+        if let Some(leader) = leader {
+            self.leave(&mut leader.name);
+            self.leave(&mut leader.key);
+        }
+    }
+
+    pub(crate) fn leave_led(&self, led: &mut election::LeaderResponse) {
+        self.leave_rows(&mut led.kv);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ranges_stay_inside() {
+        let namespace = Namespace("ns/".into());
+        let range = |key: &'static str, end: &'static str| {
+            let (mut key, mut end) = (Bytes::from(key), Bytes::from(end));
+            namespace.enter_range(&mut key, &mut end);
+            (String::from_utf8(key.to_vec()).unwrap(), String::from_utf8(end.to_vec()).unwrap())
+        };
+        let text = |key: &str, end: &str| (key.to_owned(), end.to_owned());
+        assert_eq!(range("a", ""), text("ns/a", ""));
+        assert_eq!(range("a", "b"), text("ns/a", "ns/b"));
+        assert_eq!(range("\0", "\0"), text("ns/\0", "ns0"));
+        assert_eq!(range("", ""), text("", ""));
+        assert_eq!(range("", "z"), text("", ""));
+        let mut key = Bytes::from("ns/ns/x");
+        namespace.leave(&mut key);
+        assert_eq!(key, "ns/x");
+    }
+}

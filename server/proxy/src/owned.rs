@@ -1,0 +1,426 @@
+//! The keys that the proxy owns under etcd's leasing protocol, and their rows.
+//!
+//! A key is owned while its leasing key exists with the proxy's lease. Other clients have that key removed before they
+//! write, so the row stands still and answers linearizable reads. This is bookkeeping alone: `leasing.rs` asks members.
+//!
+//! Invariant: a row is answered only while the lease is certainly alive and no write of this proxy may be changing it.
+//! A write of an owned key names the leasing key that it relies on. One of unknown outcome is harmless once that key is gone.
+
+use std::collections::HashMap;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use cairn_client::proto::etcdserverpb::{RangeResponse, ResponseHeader};
+use cairn_client::proto::mvccpb::KeyValue;
+
+use super::cache::is_before;
+
+/// Keys that are known at a time.
+const KEYS_MAX: usize = 65_536;
+/// What all rows may take.
+const BYTES_MAX: usize = 64 << 20;
+/// How long a key is left alone that another client wants, or that cannot be owned. It is etcd's number.
+const REST: Duration = Duration::from_secs(2);
+/// A key that nobody reads for so long is given up.
+const IDLE: Duration = Duration::from_secs(60);
+
+/// See the module.
+#[derive(Debug, Default)]
+pub(crate) struct Owned {
+    /// 0 for none.
+    lease: i64,
+    /// The lease before it. It may live on, but nothing is answered by it.
+    former: i64,
+    valid_until: Option<Instant>,
+    keys: HashMap<Bytes, Key>,
+    /// The ranges that writes under way may change, with their tickets.
+    ranges: Vec<(u64, Bytes, Bytes)>,
+    /// Keys that were given up, with the revisions that created their leasing keys. These are to be deleted.
+    released: Vec<(Bytes, i64)>,
+    bytes: usize,
+    tickets: u64,
+    pub(crate) hits: u64,
+}
+
+#[derive(Debug, Default)]
+struct Key {
+    /// The revision that created the leasing key; 0 while the key is not owned.
+    created: i64,
+    row: Option<Row>,
+    writes: usize,
+    /// The ticket of the attempt to own the key; 0 for none.
+    attempt: u64,
+    /// Leasing keys that were created before this revision are gone.
+    gone: i64,
+    /// There is no attempt before this time.
+    rests_until: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Row {
+    header: ResponseHeader,
+    kv: KeyValue,
+    used: Instant,
+}
+
+impl Row {
+    fn bytes(&self) -> usize {
+        self.kv.key.len() + self.kv.value.len() + 256
+    }
+}
+
+impl Owned {
+    /// Begins with a lease that is alive until then.
+    pub(crate) fn open(&mut self, lease: i64, valid_until: Instant) {
+        (self.lease, self.valid_until) = (lease, Some(valid_until));
+    }
+
+    /// The lease was renewed.
+    pub(crate) fn renewed(&mut self, valid_until: Instant) {
+        self.valid_until = Some(valid_until);
+    }
+
+    /// Forgets all ownership; the lease that it depended on.
+    pub(crate) fn close(&mut self) -> Option<i64> {
+        for key in self.keys.values_mut() {
+            (key.created, key.row, key.attempt) = (0, None, 0);
+        }
+        self.keys.retain(|_, key| key.writes > 0);
+        self.released.clear();
+        (self.bytes, self.valid_until) = (0, None);
+        let lease = Some(std::mem::take(&mut self.lease)).filter(|lease| *lease != 0);
+        self.former = lease.unwrap_or(self.former);
+        lease
+    }
+
+    /// The lease of the leasing keys; 0 for none.
+    pub(crate) fn lease(&self) -> i64 {
+        self.lease
+    }
+
+    /// Whether leasing keys with this lease are this proxy's, to delete without asking anybody.
+    pub(crate) fn is_own(&self, lease: i64) -> bool {
+        lease != 0 && (lease == self.lease || lease == self.former)
+    }
+
+    fn is_alive(&self, now: Instant) -> bool {
+        self.valid_until.is_some_and(|until| now < until)
+    }
+
+    /// The answer to a read of an owned key. `newest` is any revision that the cluster is known to have reached.
+    pub(crate) fn find(&mut self, key: &[u8], newest: i64, now: Instant) -> Option<RangeResponse> {
+        if !self.is_alive(now) {
+            return None;
+        }
+        let row = self.keys.get_mut(key).filter(|key| key.writes == 0)?.row.as_mut()?;
+        row.used = now;
+        self.hits += 1;
+        let header = ResponseHeader { revision: row.header.revision.max(newest), ..row.header };
+        Some(RangeResponse { header: Some(header), kvs: vec![row.kv.clone()], more: false, count: 1 })
+    }
+
+    /// Begins an attempt to own a key, if that is worthwhile; its ticket.
+    pub(crate) fn attempt(&mut self, key: &Bytes, now: Instant) -> Option<u64> {
+        let full = self.keys.len() >= KEYS_MAX || self.bytes >= BYTES_MAX;
+        let written = |(_, start, end): &(u64, Bytes, Bytes)| is_in_range(key, start, end);
+        if full || !self.is_alive(now) || self.ranges.iter().any(written) {
+            return None;
+        }
+        let state = self.keys.entry(key.clone()).or_default();
+        let busy = state.writes > 0 || state.attempt != 0 || state.created != 0;
+        if busy || state.rests_until.is_some_and(|until| now < until) {
+            return None;
+        }
+        self.tickets += 1;
+        state.attempt = self.tickets;
+        Some(self.tickets)
+    }
+
+    /// The attempt has succeeded: the leasing key was created at the header's revision, beside this row.
+    pub(crate) fn acquired(
+        &mut self,
+        key: &Bytes,
+        ticket: u64,
+        header: ResponseHeader,
+        kv: KeyValue,
+        now: Instant,
+    ) {
+        let state = self.keys.entry(key.clone()).or_default();
+        if state.attempt == ticket && state.gone < header.revision {
+            (state.attempt, state.created) = (0, header.revision);
+            self.hold(key, Row { header, kv, used: now });
+        } else {
+            // A write has begun since, or somebody has revoked it.
+            self.released.push((key.clone(), header.revision));
+            self.failed(key, ticket, now);
+        }
+    }
+
+    /// The attempt has not succeeded.
+    pub(crate) fn failed(&mut self, key: &Bytes, ticket: u64, now: Instant) {
+        if let Some(state) = self.keys.get_mut(key).filter(|state| state.attempt == ticket) {
+            (state.attempt, state.rests_until) = (0, Some(now + REST));
+        }
+    }
+
+    fn hold(&mut self, key: &Bytes, row: Row) {
+        self.bytes += row.bytes();
+        let before = self.keys.get_mut(key).and_then(|state| state.row.replace(row));
+        self.bytes -= before.map_or(0, |row| row.bytes());
+    }
+
+    /// Ends the ownership that began at `created`, if the key is still owned by it.
+    pub(crate) fn lose(&mut self, key: &[u8], created: i64) {
+        if let Some(state) = self.keys.get_mut(key).filter(|state| state.created == created) {
+            state.created = 0;
+            self.bytes -= state.row.take().map_or(0, |row| row.bytes());
+        }
+    }
+
+    fn give_up(&mut self, key: &Bytes, created: i64) {
+        self.lose(key, created);
+        self.released.push((key.clone(), created));
+    }
+
+    /// A write of a key begins: until it has ended, members answer the reads.
+    pub(crate) fn write(&mut self, key: &Bytes) {
+        let state = self.keys.entry(key.clone()).or_default();
+        state.writes += 1;
+        state.attempt = 0;
+    }
+
+    /// The leasing key that a write of the key may rely on; 0 for none.
+    pub(crate) fn created(&self, key: &[u8]) -> i64 {
+        self.keys.get(key).map_or(0, |state| state.created)
+    }
+
+    /// A write that relied on a leasing key has left this row behind.
+    pub(crate) fn changed(
+        &mut self,
+        key: &Bytes,
+        created: i64,
+        header: ResponseHeader,
+        kv: Option<KeyValue>,
+        now: Instant,
+    ) {
+        let Some(state) = self.keys.get(key).filter(|state| state.created == created) else { return };
+        match kv {
+            // Of several writes, the last one counts.
+            Some(kv) if kv.lease == 0 => {
+                if state.row.as_ref().is_none_or(|row| row.header.revision < header.revision) {
+                    self.hold(key, Row { header, kv, used: now });
+                }
+            }
+            // It is gone, or will go with a lease: that, nobody announces.
+            _ => self.give_up(key, created),
+        }
+    }
+
+    /// A write has ended. If its outcome is unknown, `relied` is the leasing key that it relied on.
+    pub(crate) fn written(&mut self, key: &Bytes, relied: i64) {
+        if relied != 0 {
+            self.give_up(key, relied);
+        }
+        if let Some(state) = self.keys.get_mut(key) {
+            state.writes = state.writes.saturating_sub(1);
+            if state.writes == 0 && state.created == 0 && state.attempt == 0 && state.rests_until.is_none() {
+                self.keys.remove(key);
+            }
+        }
+    }
+
+    /// A write of a range begins, which ends all ownership in it; its ticket.
+    pub(crate) fn write_range(&mut self, start: &Bytes, end: &Bytes) -> u64 {
+        let mut owned = Vec::new();
+        for (key, state) in self.keys.iter_mut().filter(|(key, _)| is_in_range(key, start, end)) {
+            state.attempt = 0;
+            if state.created != 0 {
+                owned.push((key.clone(), state.created));
+            }
+        }
+        owned.iter().for_each(|(key, created)| self.give_up(key, *created));
+        self.tickets += 1;
+        self.ranges.push((self.tickets, start.clone(), end.clone()));
+        self.tickets
+    }
+
+    /// A write of a range has ended.
+    pub(crate) fn range_written(&mut self, ticket: u64) {
+        self.ranges.retain(|(other, ..)| *other != ticket);
+    }
+
+    /// Another client wants to write: its mark is on the leasing key since revision `at`.
+    pub(crate) fn revoked(&mut self, key: &Bytes, created: i64, at: i64, now: Instant) {
+        let state = self.keys.entry(key.clone()).or_default();
+        state.gone = state.gone.max(at);
+        state.rests_until = Some(now + REST);
+        self.give_up(key, created);
+    }
+
+    /// The leasing key was deleted at a revision.
+    pub(crate) fn deleted(&mut self, key: &[u8], at: i64) {
+        let Some(state) = self.keys.get_mut(key) else { return };
+        state.gone = state.gone.max(at);
+        let created = state.created;
+        if created < at {
+            self.lose(key, created);
+        }
+    }
+
+    /// Gives up what nobody reads, and forgets the keys about which there is nothing to know.
+    pub(crate) fn tidy(&mut self, now: Instant) {
+        let idle =
+            |state: &Key| state.writes == 0 && state.row.as_ref().is_some_and(|row| row.used + IDLE < now);
+        let idle: Vec<_> = self.keys.iter().filter(|(_, state)| idle(state)).collect();
+        let idle: Vec<(Bytes, i64)> =
+            idle.into_iter().map(|(key, state)| (key.clone(), state.created)).collect();
+        idle.iter().for_each(|(key, created)| self.give_up(key, *created));
+        self.keys.retain(|_, state| {
+            let busy = state.writes > 0 || state.attempt != 0 || state.created != 0;
+            busy || state.rests_until.is_some_and(|until| now < until)
+        });
+    }
+
+    /// A leasing key of ours that belongs to no ownership.
+    pub(crate) fn release(&mut self, key: Bytes, created: i64) {
+        self.released.push((key, created));
+    }
+
+    /// The keys whose leasing keys are to be deleted.
+    pub(crate) fn take_released(&mut self) -> Vec<(Bytes, i64)> {
+        std::mem::take(&mut self.released)
+    }
+}
+
+fn is_in_range(key: &[u8], start: &[u8], end: &[u8]) -> bool {
+    key >= start && is_before(key, end, start)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEASE: i64 = 7;
+
+    fn at(revision: i64) -> ResponseHeader {
+        ResponseHeader { revision, ..ResponseHeader::default() }
+    }
+
+    fn row(value: &'static str) -> KeyValue {
+        KeyValue { key: "k".into(), value: value.into(), ..KeyValue::default() }
+    }
+
+    /// Owns `k` since revision 5.
+    fn owner(now: Instant) -> (Owned, Bytes) {
+        let (mut owned, key) = (Owned::default(), Bytes::from("k"));
+        owned.open(LEASE, now + Duration::from_secs(5));
+        let ticket = owned.attempt(&key, now).expect("nothing is in the way");
+        owned.acquired(&key, ticket, at(5), row("1"), now);
+        (owned, key)
+    }
+
+    fn read(owned: &mut Owned, now: Instant) -> Option<(Bytes, i64)> {
+        let found = owned.find(b"k", 3, now)?;
+        Some((found.kvs[0].value.clone(), found.header?.revision))
+    }
+
+    #[test]
+    fn an_owned_key_is_answered_while_the_lease_lives() {
+        let now = Instant::now();
+        let (mut owned, key) = owner(now);
+        assert_eq!(read(&mut owned, now), Some(("1".into(), 5)));
+        assert_eq!(owned.attempt(&key, now), None, "it is owned");
+        let later = now + Duration::from_secs(5);
+        assert_eq!(read(&mut owned, later), None);
+        owned.renewed(later + Duration::from_secs(5));
+        assert_eq!(read(&mut owned, later), Some(("1".into(), 5)));
+        assert_eq!(owned.close(), Some(LEASE));
+        assert_eq!((read(&mut owned, later), owned.bytes), (None, 0));
+        assert!(owned.is_own(LEASE) && !owned.is_own(0) && !owned.is_own(8));
+    }
+
+    #[test]
+    fn the_last_of_several_writes_counts_once_all_have_ended() {
+        let now = Instant::now();
+        let (mut owned, key) = owner(now);
+        owned.write(&key);
+        owned.write(&key);
+        owned.changed(&key, 5, at(8), Some(row("3")), now);
+        owned.written(&key, 0);
+        assert_eq!(read(&mut owned, now), None, "one is under way");
+        owned.changed(&key, 5, at(7), Some(row("2")), now);
+        owned.written(&key, 0);
+        assert_eq!(read(&mut owned, now), Some(("3".into(), 8)));
+    }
+
+    #[test]
+    fn a_write_of_unknown_outcome_ends_the_ownership() {
+        let now = Instant::now();
+        let (mut owned, key) = owner(now);
+        owned.write(&key);
+        owned.written(&key, 5);
+        assert_eq!((read(&mut owned, now), owned.take_released()), (None, vec![(key, 5)]));
+    }
+
+    #[test]
+    fn a_key_that_goes_with_a_lease_is_not_owned() {
+        let now = Instant::now();
+        for left in [None, Some(KeyValue { lease: 9, ..row("2") })] {
+            let (mut owned, key) = owner(now);
+            owned.write(&key);
+            owned.changed(&key, 5, at(6), left, now);
+            owned.written(&key, 0);
+            assert_eq!((read(&mut owned, now), owned.take_released()), (None, vec![(key, 5)]));
+        }
+    }
+
+    #[test]
+    fn what_comes_late_does_not_bring_an_ownership_back() {
+        let now = Instant::now();
+        let begin = || {
+            let mut owned = Owned::default();
+            owned.open(LEASE, now + Duration::from_secs(5));
+            let ticket = owned.attempt(&"k".into(), now).expect("nothing is in the way");
+            (owned, ticket)
+        };
+        let late = |mut owned: Owned, ticket| {
+            owned.take_released();
+            owned.acquired(&"k".into(), ticket, at(5), row("1"), now);
+            assert_eq!((read(&mut owned, now), owned.take_released()), (None, vec![("k".into(), 5)]));
+        };
+        let (mut owned, ticket) = begin();
+        owned.revoked(&"k".into(), 5, 6, now);
+        late(owned, ticket);
+        let (mut owned, ticket) = begin();
+        owned.deleted(b"k", 6);
+        late(owned, ticket);
+        let (mut owned, ticket) = begin();
+        owned.write(&"k".into());
+        owned.written(&"k".into(), 0);
+        late(owned, ticket);
+        let (mut owned, ticket) = begin();
+        let range = owned.write_range(&"a".into(), &"z".into());
+        assert_eq!(owned.attempt(&"b".into(), now), None, "the range is being written");
+        owned.range_written(range);
+        late(owned, ticket);
+        // What is older than the ownership does not concern it.
+        let (mut owned, _) = owner(now);
+        owned.deleted(b"k", 4);
+        assert!(read(&mut owned, now).is_some());
+    }
+
+    #[test]
+    fn revoked_keys_rest_and_idle_keys_are_given_up() {
+        let now = Instant::now();
+        let (mut owned, key) = owner(now);
+        owned.revoked(&key, 5, 6, now);
+        assert_eq!((read(&mut owned, now), owned.take_released()), (None, vec![(key.clone(), 5)]));
+        assert_eq!(owned.attempt(&key, now), None);
+        assert!(owned.attempt(&key, now + REST).is_some());
+        let (mut owned, key) = owner(now);
+        owned.tidy(now + IDLE);
+        assert_eq!(owned.take_released(), []);
+        owned.tidy(now + 2 * IDLE);
+        assert_eq!((owned.take_released(), owned.keys.len(), owned.bytes), (vec![(key, 5)], 0, 0));
+    }
+}

@@ -1,0 +1,182 @@
+//! The session of a proxy that owns keys: its lease, and the watcher that tells it what others want to write.
+//!
+//! When the session ends, all ownership ends with it, and reads go to members until there is another one.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::mvccpb::event::EventType;
+use futures::future::BoxFuture;
+use futures::{StreamExt as _, stream};
+use tokio::time::{sleep, timeout};
+use tonic::{Code, Request as Incoming, Status};
+
+use super::GrpcProxy;
+use super::lease::renew;
+use super::leasing::{CONCURRENT, Leasing, REVOKE, delete, is_created};
+use pb::kv_client::KvClient;
+use pb::lease_client::LeaseClient;
+use pb::watch_request::RequestUnion;
+
+/// For how long the proxy's lease is granted, in seconds. Writers wait that long for a proxy that was killed.
+const TTL: i64 = 10;
+/// For how long after a renewal was asked for the lease is relied on. The rest is for clocks that differ.
+const TRUST: Duration = Duration::from_secs(6);
+/// The time between two renewals, which is also that for one.
+const RENEWAL: Duration = Duration::from_secs(2);
+/// The pause before a member is asked again.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// The pause before another session is tried.
+const SESSION_PAUSE: Duration = Duration::from_secs(1);
+
+impl GrpcProxy {
+    /// Lets the proxy own keys, for ever.
+    pub fn own_keys(self: Arc<Self>) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let Some(leasing) = &self.leasing else { return };
+            let mut told = String::new();
+            loop {
+                let status = match self.open_session(leasing).await {
+                    Err(status) => status,
+                    Ok((lease, revision)) => {
+                        tracing::info!(
+                            lease = format!("{lease:x}"),
+                            "reads of owned keys are answered from memory"
+                        );
+                        told.clear();
+                        tokio::select! {
+                            status = self.keep_session(leasing, lease) => status,
+                            status = self.listen(leasing, lease, revision) => status,
+                            () = self.delete_released(leasing) => return,
+                        }
+                    }
+                };
+                if told != status.message() {
+                    status.message().clone_into(&mut told);
+                    tracing::warn!(
+                        reason = told,
+                        "all reads go to members until the proxy can own keys again"
+                    );
+                }
+                self.disown_keys().await;
+                sleep(SESSION_PAUSE).await;
+            }
+        })
+    }
+
+    /// Gives up all keys, so that nobody has to wait for the proxy's lease to end.
+    pub fn disown_keys(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            let lease = self.leasing.as_ref().and_then(|leasing| leasing.owned().close());
+            if let Some(id) = lease {
+                let mut client = LeaseClient::new(self.pool.clone());
+                let _ = timeout(RENEWAL, client.lease_revoke(pb::LeaseRevokeRequest { id })).await;
+            }
+        })
+    }
+
+    /// A lease for leasing keys, and a revision before it.
+    async fn open_session(&self, leasing: &Leasing) -> Result<(i64, i64), Status> {
+        let revision = self.look(leasing).await?;
+        let begun = Instant::now();
+        let grant = pb::LeaseGrantRequest { id: 0, ttl: TTL };
+        let lease = LeaseClient::new(self.pool.clone()).lease_grant(grant).await?.into_inner().id;
+        leasing.owned().open(lease, begun + TRUST);
+        Ok((lease, revision))
+    }
+
+    /// Reads leasing keys as clients without credentials would. Members refuse that once they ask for passwords.
+    async fn look(&self, leasing: &Leasing) -> Result<i64, Status> {
+        let (key, range_end) = self.leasing_keys(leasing);
+        let range = pb::RangeRequest { key, range_end, limit: 1, keys_only: true, ..Default::default() };
+        let found = KvClient::new(self.pool.clone()).range(range).await?.into_inner();
+        Ok(found.header.map_or(0, |header| header.revision))
+    }
+
+    /// The range of all leasing keys, as members know them.
+    fn leasing_keys(&self, leasing: &Leasing) -> (Bytes, Bytes) {
+        let (mut key, mut end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
+        leasing.names.enter_range(&mut key, &mut end);
+        self.namespace.enter_range(&mut key, &mut end);
+        (key, end)
+    }
+
+    /// Renews the lease until it has ended, or keys may not be read any more; why.
+    async fn keep_session(&self, leasing: &Leasing, lease: i64) -> Status {
+        loop {
+            sleep(RENEWAL).await;
+            leasing.owned().tidy(Instant::now());
+            leasing.released.notify_one();
+            let begun = Instant::now();
+            match timeout(RENEWAL, renew(&self.pool, lease)).await {
+                Ok(Ok(0)) => return Status::not_found("the proxy's lease has ended"),
+                Ok(Ok(_)) => leasing.owned().renewed(begun + TRUST),
+                // The lease may live on. What it is relied on for ends by itself.
+                Ok(Err(_)) | Err(_) => continue,
+            }
+            let refusals = [Code::InvalidArgument, Code::PermissionDenied, Code::Unauthenticated];
+            if let Ok(Err(status)) = timeout(RENEWAL, self.look(leasing)).await
+                && refusals.contains(&status.code())
+            {
+                return status;
+            }
+        }
+    }
+
+    /// Follows the leasing keys until that fails for good; why.
+    async fn listen(&self, leasing: &Leasing, lease: i64, mut revision: i64) -> Status {
+        let (key, range_end) = self.leasing_keys(leasing);
+        loop {
+            let (key, range_end, start_revision) = (key.clone(), range_end.clone(), revision + 1);
+            let create = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+            if let Ok(mut responses) = self.pool.watch(RequestUnion::CreateRequest(create)).await {
+                while let Ok(Some(mut response)) = responses.message().await {
+                    if response.canceled {
+                        return Status::aborted(format!(
+                            "the watcher was canceled: {}",
+                            response.cancel_reason
+                        ));
+                    }
+                    self.namespace.leave_events(&mut response.events);
+                    let mut owned = leasing.owned();
+                    for event in response.events {
+                        let Some(row) = event.kv else { continue };
+                        let (name, at) = (leasing.key(&row.key), row.mod_revision);
+                        if event.r#type == EventType::Delete as i32 {
+                            owned.deleted(&name, at);
+                        } else if row.lease == lease && row.value == REVOKE {
+                            owned.revoked(&name, row.create_revision, at, Instant::now());
+                        }
+                        revision = revision.max(at);
+                    }
+                    drop(owned);
+                    leasing.released.notify_one();
+                }
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Deletes the leasing keys of keys that were given up, for ever.
+    async fn delete_released(&self, leasing: &Leasing) {
+        loop {
+            let released = leasing.owned().take_released();
+            if released.is_empty() {
+                leasing.released.notified().await;
+                continue;
+            }
+            let deletions = released.into_iter().map(async |(key, created)| {
+                let name = leasing.name(&key);
+                let compare = vec![is_created(name.clone(), Bytes::new(), created)];
+                let txn = pb::TxnRequest { compare, success: vec![delete(name)], failure: Vec::new() };
+                if self.transact(Incoming::new(txn)).await.is_err() {
+                    sleep(RETRY_PAUSE).await;
+                    leasing.owned().release(key, created);
+                }
+            });
+            stream::iter(deletions).buffer_unordered(CONCURRENT).collect::<Vec<()>>().await;
+        }
+    }
+}

@@ -1,0 +1,208 @@
+//! Watch streams of clients: a task each reads the requests and hands them to the [`Hub`] of the client's credentials.
+
+use std::collections::HashMap;
+use std::panic::AssertUnwindSafe;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use axum::extract::Request;
+use cairn_client::codec::MessageCodec;
+use cairn_client::is_refusal;
+use cairn_client::proto::etcdserverpb::watch_client::WatchClient;
+use cairn_client::proto::etcdserverpb::watch_request::RequestUnion;
+use cairn_client::proto::etcdserverpb::{WatchRequest, WatchResponse};
+use cairn_net::fair::Source;
+use futures::FutureExt as _;
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
+use tonic::body::Body;
+use tonic::codec::CompressionEncoding;
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::server::Grpc;
+use tonic::{Request as Incoming, Response as Answer, Status, Streaming};
+use tower::service_fn;
+
+use super::hub::{Heard, Hub, Say};
+use super::namespace::Namespace;
+use super::watch_check::WatchCheck;
+use super::{CREDENTIALS, Pool, WatchCounts, credentials};
+
+/// Responses that wait for a client to read them; past it the client's watchers give up their places.
+const RESPONSES_QUEUED: usize = 256;
+/// Responses of the member that wait for the hub.
+const HEARD_QUEUED: usize = 64;
+/// The pause before another member is asked after a stream has ended.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// The pause doubles up to this while streams keep failing.
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Watches {
+    pool: Pool,
+    namespace: Namespace,
+    counts: Arc<WatchCounts>,
+    hubs: Mutex<HashMap<Vec<u8>, mpsc::UnboundedSender<Say>>>,
+    next_client: AtomicU64,
+}
+
+impl Watches {
+    pub(crate) fn new(pool: Pool, namespace: Namespace) -> Self {
+        let (counts, hubs, next_client) = (Arc::default(), Mutex::default(), AtomicU64::new(1));
+        Self { pool, namespace, counts, hubs, next_client }
+    }
+
+    pub(crate) fn counts(&self) -> &WatchCounts {
+        &self.counts
+    }
+
+    /// Serves one stream.
+    pub(crate) async fn serve(&self, request: Request, bytes_max: usize) -> http::Response<Body> {
+        let service = service_fn(|request: Incoming<Streaming<WatchRequest>>| {
+            let (metadata, _, requests) = request.into_parts();
+            let hub = self.hub(&metadata);
+            let client = self.next_client.fetch_add(1, Relaxed);
+            let check = WatchCheck {
+                pool: self.pool.clone(),
+                namespace: self.namespace.clone(),
+                metadata: to_member(&metadata),
+            };
+            async move {
+                let (out, responses) = mpsc::channel(RESPONSES_QUEUED);
+                let needs_leader = metadata.get("hasleader").is_some_and(|value| value == "true");
+                let open = Say::Open { client, out: out.clone(), needs_leader };
+                hub.send(open).map_err(|_| Status::unavailable("the proxy is busy, try again"))?;
+                let to_hub = hub.clone();
+                let reading = Source::inherited(async move { read(requests, client, &check, &to_hub).await });
+                tokio::spawn(async move {
+                    tokio::select! {
+                        // A panic closes the connection, and the hub must still forget the client.
+                        _ = AssertUnwindSafe(reading).catch_unwind() => out.closed().await,
+                        () = out.closed() => {}
+                    }
+                    let _ = hub.send(Say::Close { client });
+                });
+                Ok::<_, Status>(Answer::new(ReceiverStream::new(responses)))
+            }
+        });
+        Grpc::new(MessageCodec::<WatchResponse, WatchRequest>::default())
+            .accept_compressed(CompressionEncoding::Gzip)
+            .max_decoding_message_size(bytes_max)
+            .max_encoding_message_size(usize::MAX)
+            .streaming(service, request)
+            .await
+    }
+
+    /// The hub for a client with these credentials, which is started if there is none.
+    fn hub(&self, metadata: &MetadataMap) -> mpsc::UnboundedSender<Say> {
+        let mut hubs = self.hubs.lock().unwrap_or_else(PoisonError::into_inner);
+        hubs.retain(|_, hub| !hub.is_closed());
+        let start = || {
+            let (say, says) = mpsc::unbounded_channel();
+            let (to_hub, heard) = mpsc::channel(HEARD_QUEUED);
+            tokio::spawn(ask(self.pool.clone(), to_member(metadata), to_hub));
+            let hub = Hub::new(self.namespace.clone(), self.counts.clone(), say.clone());
+            tokio::spawn(hub.run(says, heard));
+            say
+        };
+        hubs.entry(credentials(metadata)).or_insert_with(start).clone()
+    }
+}
+
+/// Carries a client's requests to the hub until it has no more.
+async fn read(
+    mut requests: Streaming<WatchRequest>,
+    client: u64,
+    check: &WatchCheck,
+    hub: &mpsc::UnboundedSender<Say>,
+) {
+    while let Ok(Some(request)) = requests.message().await {
+        let say = match request.request_union {
+            Some(RequestUnion::CreateRequest(request)) => match check.admit(request).await {
+                Ok(request) => Say::Create { client, request },
+                Err(reason) => Say::Refuse { client, reason },
+            },
+            Some(RequestUnion::CancelRequest(cancel)) => Say::Cancel { client, id: cancel.watch_id },
+            Some(RequestUnion::ProgressRequest(_)) => Say::Progress { client },
+            None => continue,
+        };
+        if hub.send(say).is_err() {
+            return;
+        }
+    }
+}
+
+/// What a watch stream tells a member about the client that it is for.
+pub(crate) fn to_member(metadata: &MetadataMap) -> MetadataMap {
+    let mut kept = MetadataMap::new();
+    for name in CREDENTIALS {
+        if let Some(value) = metadata.get(name) {
+            kept.insert(name, value.clone());
+        }
+    }
+    // A member that has lost its leader would hold events back; another one may have it.
+    kept.insert("hasleader", MetadataValue::from_static("true"));
+    kept
+}
+
+/// Keeps one stream to a member open for a hub, until the hub ends or a member refuses its credentials.
+async fn ask(pool: Pool, metadata: MetadataMap, to_hub: mpsc::Sender<Heard>) {
+    let mut pause = RETRY_PAUSE;
+    while !to_hub.is_closed() {
+        let begun = Instant::now();
+        let status = match pool.channel().await {
+            Err(status) => status,
+            Ok((channel, member)) => {
+                let (requests, to_member) = mpsc::unbounded_channel();
+                let mut request = Incoming::new(UnboundedReceiverStream::new(to_member));
+                *request.metadata_mut() = metadata.clone();
+                // Before the call: etcd sends its headers with the first response.
+                if to_hub.send(Heard::Up(requests)).await.is_err() {
+                    return;
+                }
+                let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
+                let status = tokio::select! {
+                    status = listen(&mut client, request, &to_hub) => status,
+                    () = to_hub.closed() => return,
+                };
+                member.stream_ended(&status).await;
+                status
+            }
+        };
+        tracing::debug!(status = status.message(), "a watch stream to a member has ended");
+        let is_refused = is_refusal(&status);
+        if to_hub.send(Heard::Down(status)).await.is_err() || is_refused {
+            return;
+        }
+        if begun.elapsed() > RETRY_PAUSE_MAX {
+            pause = RETRY_PAUSE;
+        }
+        sleep(pause).await;
+        pause = RETRY_PAUSE_MAX.min(pause * 2);
+    }
+}
+
+/// Passes responses on until the stream ends; why it did.
+async fn listen(
+    client: &mut WatchClient<tonic::transport::Channel>,
+    request: Incoming<UnboundedReceiverStream<WatchRequest>>,
+    to_hub: &mpsc::Sender<Heard>,
+) -> Status {
+    let mut responses = match client.watch(request).await {
+        Ok(responses) => responses.into_inner(),
+        Err(status) => return status,
+    };
+    loop {
+        match responses.message().await {
+            Ok(Some(response)) => {
+                if to_hub.send(Heard::Message(response)).await.is_err() {
+                    return Status::cancelled("nobody listens");
+                }
+            }
+            Ok(None) => return Status::unavailable("the member ended the stream"),
+            Err(status) => return status,
+        }
+    }
+}

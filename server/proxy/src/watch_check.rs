@@ -1,0 +1,70 @@
+//! The checks of a new watcher before it reaches a hub.
+//!
+//! A watcher that joins a shared feed is never seen by a member, and the hub's stream may be older than the expiry of
+//! its token. So a member checks the token and the permission of each new watcher, as behind etcd's proxy.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_core::error::Error;
+use tokio::time::sleep;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Request};
+
+use super::Pool;
+use super::namespace::Namespace;
+use pb::kv_client::KvClient;
+use pb::watch_create_request::FilterType;
+
+/// The pause before a check is repeated that no member could carry out.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// Checks the watchers of one client's stream.
+pub(crate) struct WatchCheck {
+    pub(crate) pool: Pool,
+    pub(crate) namespace: Namespace,
+    /// The client's credentials.
+    pub(crate) metadata: MetadataMap,
+}
+
+impl WatchCheck {
+    /// The request with its range inside the namespace, or the cancel reason. Waits while no member is available.
+    pub(crate) async fn admit(
+        &self,
+        mut request: pb::WatchCreateRequest,
+    ) -> Result<pb::WatchCreateRequest, String> {
+        if request.start_revision < 0 {
+            return Err("etcdserver: mvcc: required revision has been compacted".to_owned());
+        }
+        if !matches!(&request.range_end[..], b"" | b"\0") && request.key >= request.range_end {
+            return Err("mvcc: watcher range is empty".to_owned());
+        }
+        self.namespace.enter_watch(&mut request.key, &mut request.range_end);
+        // An oversized request would end the stream that other clients share.
+        let filters = [FilterType::Noput as i32, FilterType::Nodelete as i32];
+        request.filters = filters.into_iter().filter(|filter| request.filters.contains(filter)).collect();
+        loop {
+            let mut check = Request::new(permission_check(&request));
+            *check.metadata_mut() = self.metadata.clone();
+            let Err(status) = KvClient::new(self.pool.clone()).txn(check).await else { return Ok(request) };
+            let is_lost = status.code() == Code::Unavailable || std::error::Error::source(&status).is_some();
+            if !is_lost && status.message() != Error::TooManyRequests.to_string() {
+                return Err(format!("rpc error: code = {:?} desc = {}", status.code(), status.message()));
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+}
+
+/// A transaction that needs the watcher's permission and reads nothing: members check both branches.
+fn permission_check(watcher: &pb::WatchCreateRequest) -> pb::TxnRequest {
+    let range = pb::RangeRequest {
+        key: if watcher.key.is_empty() { Bytes::from_static(b"\0") } else { watcher.key.clone() },
+        range_end: watcher.range_end.clone(),
+        serializable: true,
+        ..Default::default()
+    };
+    let failure = vec![pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(range)) }];
+    pb::TxnRequest { failure, ..Default::default() }
+}

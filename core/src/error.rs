@@ -54,6 +54,15 @@ macro_rules! errors {
                     Self::Other(_) => Code::Unknown,
                 }
             }
+
+            /// Returns the error that has exactly this message, or [`Self::Other`].
+            pub fn from_message(message: &str) -> Self {
+                match message {
+                    $($text => Self::$name,)*
+                    $($new_text => Self::$new,)*
+                    _ => Self::Other(message.to_owned()),
+                }
+            }
         }
 
         /// The wire form of an error between members. Release 0.1.0 identifies these variants by number.

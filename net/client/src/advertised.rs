@@ -19,11 +19,11 @@ use crate::proto::etcdserverpb::watch_client::WatchClient;
 use crate::proto::etcdserverpb::watch_request::RequestUnion;
 use crate::proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
 
-/// How long a server may take to accept a connection, and then to name its cluster.
+/// The timeout for connecting, and again for the server to report its cluster ID.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether `url` may stand in for the `given` endpoints: it does not drop TLS, and is not the loopback address of a
-/// remote host.
+/// Returns whether `url` may replace the `given` endpoints: it must not drop TLS or be the loopback address
+/// of a remote host.
 pub fn is_usable(url: &str, given: &[String]) -> bool {
     let Ok(target) = Target::parse(url) else { return false };
     let given = || given.iter().filter_map(|url| Target::parse(url).ok());
@@ -31,24 +31,26 @@ pub fn is_usable(url: &str, given: &[String]) -> bool {
         && (!target.is_local() || given().any(|given| given.is_local()))
 }
 
-/// The usable URLs of a member list, which has the client URLs of each member. `known` are the URLs in use.
+/// Returns the usable URLs of a member list, which has the client URLs of each member. `known` are the URLs
+/// in use.
 pub fn select(mut members: Vec<Vec<String>>, given: &[String], known: &[String]) -> Vec<String> {
     members.retain(|urls| !urls.is_empty());
-    // An only member has just responded at a known URL. Another URL of it adds risk and no failover.
+    // A sole member has just responded at a known URL. Its other URLs would add risk but no failover.
     let has_others = members.len() > 1;
     let urls = members.into_iter().flatten();
     urls.filter(|url| (has_others || known.contains(url)) && is_usable(url, given)).collect()
 }
 
-/// The ID of the cluster at `url`; 0 for a gRPC proxy.
+/// Returns the ID of the cluster at `url`, or 0 for a gRPC proxy.
 ///
 /// # Errors
-/// The server does not name its cluster in time.
+/// The server did not report its cluster ID in time.
 pub async fn cluster_at(dialer: &Dialer, url: &str) -> Result<ClusterId, String> {
     cluster_of(dialer.channel(url, |endpoint| endpoint.connect_timeout(TIMEOUT)).await?).await
 }
 
-/// The same for an open connection. The refusal of an invalid watcher has a header, even without a user or a leader.
+/// Like [`cluster_at`], for an open connection. Creates an invalid watcher, because its rejection has a
+/// response header even without a user or a leader.
 pub(crate) async fn cluster_of(channel: Channel) -> Result<ClusterId, String> {
     let invalid = WatchCreateRequest {
         key: "b".into(),
@@ -66,10 +68,10 @@ pub(crate) async fn cluster_of(channel: Channel) -> Result<ClusterId, String> {
     Ok(response.and_then(|response| response.header).map_or(0, |header| header.cluster_id))
 }
 
-/// Compares the cluster at an advertised URL with the one that advertised it.
+/// Checks that an advertised URL leads to the cluster that advertised it.
 ///
 /// # Errors
-/// They differ.
+/// The cluster IDs differ.
 pub fn check_cluster(found: ClusterId, expected: ClusterId) -> Result<(), String> {
     if found == expected {
         Ok(())

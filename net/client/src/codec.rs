@@ -1,7 +1,8 @@
-//! The codec of all gRPC servers and clients: it limits nesting ([`nesting`]) and encodes short messages cheaply.
+//! The codec of all gRPC servers and clients. It limits nesting ([`nesting`]) and encodes short messages
+//! cheaply.
 //!
-//! tonic's buffer calls `memcpy` for each byte of a number, and a response header consists of numbers. So a short
-//! message is encoded on the stack and copied once.
+//! tonic's buffer calls `memcpy` for each byte of a varint, and a response header consists of varints. A
+//! short message is therefore encoded on the stack and copied once.
 
 use std::marker::PhantomData;
 
@@ -12,10 +13,10 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use crate::nesting;
 
-/// Enough for a response header and a few numbers.
+/// Large enough for a response header and a few numbers.
 const SHORT_BYTES_MAX: usize = 96;
 
-/// Sends `T` and receives `U`.
+/// A codec that encodes `T` and decodes `U`.
 pub struct MessageCodec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for MessageCodec<T, U> {

@@ -1,7 +1,7 @@
-//! Every outgoing connection: to peers, to a cluster that is joined, and from the command-line client.
+//! Opens all outgoing connections: to peers, to a cluster that a member joins, and from clients and proxies.
 //!
-//! The URL's scheme selects TCP or a Unix socket, and plain text or TLS; an unknown scheme is an error. TLS without
-//! options of its own trusts the system's CAs. What is sent over the connection is up to the caller.
+//! The URL's scheme selects TCP or a Unix socket, and plain text or TLS; an unknown scheme is an error. A
+//! dialer without TLS options trusts the system's CAs.
 
 mod target;
 
@@ -19,7 +19,7 @@ use self::target::Address;
 pub use self::target::{Target, with_scheme};
 use crate::tls::{Connector, Protocol};
 
-/// Makes connections. Clones share everything.
+/// Opens connections. Clones share the TLS configuration.
 #[derive(Clone, Debug, Default)]
 pub struct Dialer {
     tls: Option<Connector>,
@@ -40,18 +40,18 @@ pub enum Stream {
     Boxed(Box<dyn Io>),
 }
 
-/// Any kind of connection.
+/// A byte stream of any transport.
 pub trait Io: AsyncRead + AsyncWrite + Unpin + Send + Sync + std::fmt::Debug {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync + std::fmt::Debug> Io for T {}
 
 impl Dialer {
-    /// The TLS side, if there is one of its own.
+    /// Returns the TLS connector, if one was configured.
     pub fn tls(&self) -> Option<&Connector> {
         self.tls.as_ref()
     }
 
-    /// Opens a connection, with the TLS handshake if the target has one.
+    /// Opens a connection, including the TLS handshake if the target uses TLS.
     pub(crate) async fn connect(&self, target: &Target, protocol: Protocol) -> io::Result<Stream> {
         let stream = match &target.address {
             Address::Port(port) => {
@@ -76,19 +76,19 @@ impl Dialer {
         secured.map(|stream| Stream::Boxed(Box::new(stream))).map_err(|why| io::Error::other(why.to_string()))
     }
 
-    /// Connects for HTTP/2 to the host and the port of `uri`.
+    /// Opens a connection for HTTP/2 to the host and port of `uri`.
     ///
     /// # Errors
-    /// There is no connection, or one side rejects the other's certificate.
+    /// The connection failed, or one side rejected the other's certificate.
     pub async fn http2(&self, uri: &Uri) -> io::Result<Stream> {
         self.connect(&Target::parse(&uri.to_string()).map_err(io::Error::other)?, Protocol::Http2).await
     }
 
-    /// A gRPC channel to `url`, with the options that `configure` sets; its time-out for connecting covers the
-    /// handshake too.
+    /// Opens a gRPC channel to `url`, with the options that `configure` sets. The connect timeout includes
+    /// the TLS handshake.
     ///
     /// # Errors
-    /// Why there is no connection.
+    /// The connection failed.
     pub async fn channel(
         &self,
         url: &str,
@@ -97,7 +97,8 @@ impl Dialer {
         self.open_channel(url, configure, true).await
     }
 
-    /// As [`Self::channel`]. Unless it `reconnects`, the channel fails for good when its first connection ends.
+    /// Like [`Self::channel`]. Unless `reconnects` is set, the channel fails permanently when its first
+    /// connection ends.
     pub(crate) async fn open_channel(
         &self,
         url: &str,
@@ -123,7 +124,7 @@ impl Dialer {
     }
 }
 
-/// The reason at the bottom of an error; what lies above it says "transport error".
+/// Returns the root cause of an error. tonic's outer error only says "transport error".
 fn innermost(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {

@@ -1,10 +1,10 @@
-//! Percent-encoding, for URLs and forms that we send.
+//! Percent-encoding for outgoing URLs and forms.
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
-/// What has a meaning somewhere in a URL or a form.
+/// Every character that is special in some part of a URL or a form.
 const COMPONENT: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b'~');
-/// What ends a path, or is none of a URL's characters.
+/// The characters that end a path or are not allowed in a URL.
 const PATH: &AsciiSet = &COMPONENT
     .remove(b'/')
     .remove(b':')
@@ -21,12 +21,12 @@ const PATH: &AsciiSet = &COMPONENT
     .remove(b';')
     .remove(b'=');
 
-/// A name or a value of a query or a form, or one element of a path.
+/// Encodes a name or value of a query or form, or one path segment.
 pub fn component(text: &str) -> String {
     utf8_percent_encode(text, COMPONENT).to_string()
 }
 
-/// A whole path.
+/// Encodes a whole path, keeping its slashes.
 pub fn path(text: &str) -> String {
     utf8_percent_encode(text, PATH).to_string()
 }

@@ -1,7 +1,7 @@
-//! Follows the keys below a prefix: first all of them, then every change.
+//! Follows the keys under a prefix: first a full listing, then every change.
 //!
-//! The source is the member of this process or a cluster behind a pool. When a source fails or has compacted what was
-//! missed, all keys come again, so the receiver needs no recovery of its own.
+//! The [`Source`] is the local member or a remote cluster. If the source fails or has compacted missed
+//! revisions, the full listing is sent again, so the receiver needs no recovery logic.
 
 use std::collections::HashSet;
 use std::time::Duration;
@@ -20,15 +20,15 @@ use crate::proto::mvccpb::Event;
 use crate::proto::mvccpb::event::EventType;
 use pb::watch_request::RequestUnion;
 
-/// The pause before a source is asked again.
+/// The pause before a failed source is read again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Leases that are asked about at once.
+/// The maximum number of concurrent lease lookups.
 const LEASES_CONCURRENT: usize = 64;
 
-/// A key with what is known of it.
+/// A key with its value and lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// The whole key.
+    /// The full key, including the prefix.
     pub key: Bytes,
     /// The value.
     pub value: Bytes,
@@ -36,33 +36,33 @@ pub struct Row {
     pub lease: i64,
 }
 
-/// What has changed.
+/// An update for the receiver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// These are all keys; forget the others.
+    /// A full listing, which replaces all earlier state.
     All(Vec<Row>),
-    /// A key has a new value.
+    /// A key was created or updated.
     Put(Row),
-    /// A key is gone.
+    /// A key was deleted.
     Deleted(Bytes),
-    /// The time for which a lease is granted, in seconds. It comes after the first key of the lease.
+    /// A lease ID and its granted TTL in seconds. It follows the first key that uses the lease.
     Lease(i64, i64),
 }
 
 /// The receiver has been dropped.
 struct Unheard;
 
-/// Where keys come from.
+/// A store that can be followed.
 pub trait Source {
-    /// All keys with the revision they are of.
+    /// Returns all keys and the revision at which they were read.
     fn all(&self) -> impl Future<Output = Result<(Vec<Row>, i64), Status>>;
-    /// How long a lease is granted for; `None` if it is gone.
+    /// Returns a lease's granted TTL, or `None` if the lease no longer exists.
     fn lease(&self, id: i64) -> impl Future<Output = Option<i64>>;
-    /// Sends every change from a revision on, until the source fails.
+    /// Sends every change starting at revision `from`, until the source fails.
     fn changes(&self, from: i64, out: &mpsc::Sender<Vec<Change>>) -> impl Future<Output = Status>;
 }
 
-/// Follows a prefix at a cluster. Ends when the receiver is dropped.
+/// Follows a prefix on a remote cluster. Returns when the receiver is dropped.
 pub fn cluster(pool: Pool, prefix: Bytes, changes: mpsc::Sender<Change>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
         follow(&Remote { pool, prefix }, &changes).await;
@@ -88,7 +88,7 @@ pub async fn follow(source: &impl Source, out: &mpsc::Sender<Change>) {
     }
 }
 
-/// Reads everything and follows it until the source fails.
+/// Lists all keys and follows their changes. Returns the error that stopped the source.
 async fn once(source: &impl Source, out: &mpsc::Sender<Change>) -> Result<Status, Unheard> {
     let (rows, revision) = match source.all().await {
         Ok(all) => all,
@@ -143,7 +143,7 @@ async fn send(out: &mpsc::Sender<Change>, change: Change) -> Result<(), Unheard>
     out.send(change).await.map_err(|_| Unheard)
 }
 
-/// A cluster somewhere else.
+/// A remote cluster.
 struct Remote {
     pool: Pool,
     prefix: Bytes,

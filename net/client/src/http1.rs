@@ -1,7 +1,8 @@
-//! One HTTP/1.1 request over a connection of its own, for the command-line client, discovery and proxies.
+//! An HTTP/1.1 client that opens one connection per request, for `cairnctl`, discovery, peer probes and the
+//! proxies.
 //!
-//! The caller bounds the time, and says how much of the answer it takes. Redirects are followed, because members
-//! of a cluster may name another one.
+//! The caller sets the timeout and the limit on the response size. [`send`] follows redirects, because a
+//! member may redirect to another member.
 
 use std::time::Duration;
 
@@ -19,20 +20,20 @@ use tokio::time::timeout;
 use crate::dial::{Dialer, Target};
 use crate::tls::Protocol;
 
-/// How many redirects are followed.
+/// The maximum number of redirects to follow.
 const REDIRECTS_MAX: usize = 10;
 
-/// Why there is no answer.
+/// A request received no response.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{why}")]
 pub struct SendError {
     why: String,
-    /// Whether the server may have got the request, and carried it out.
+    /// Whether the server may have received and executed the request.
     pub sent: bool,
 }
 
 impl SendError {
-    /// The caller has given up waiting for the answer.
+    /// Returns the error for a request whose caller stopped waiting for the response.
     pub fn timed_out() -> Self {
         Self { why: "no answer in time".to_owned(), sent: true }
     }
@@ -48,7 +49,7 @@ fn unsent(why: impl ToString) -> SendError {
     SendError { why: why.to_string(), sent: false }
 }
 
-/// A request.
+/// An HTTP request.
 #[derive(Clone, Debug)]
 pub struct Request {
     method: String,
@@ -60,7 +61,7 @@ pub struct Request {
 }
 
 impl Request {
-    /// A request without a body.
+    /// Creates a request without a body.
     pub fn new(method: &str, url: &str) -> Self {
         Self {
             method: method.to_owned(),
@@ -72,7 +73,7 @@ impl Request {
         }
     }
 
-    /// Sends these headers; the URL's host replaces theirs.
+    /// Replaces all headers. The `Host` header always comes from the URL.
     #[must_use]
     pub fn headers(mut self, headers: HeaderMap) -> Self {
         self.headers = headers;
@@ -80,7 +81,7 @@ impl Request {
         self
     }
 
-    /// Sends the request through an HTTP proxy, whose URL this is.
+    /// Sends the request through the HTTP proxy at this URL.
     #[must_use]
     pub fn through(mut self, proxy: &str) -> Self {
         let scheme = if proxy.contains("://") { "" } else { "http://" };
@@ -88,28 +89,28 @@ impl Request {
         self
     }
 
-    /// Bounds the time until there is a connection; zero does not.
+    /// Sets the timeout for connecting; zero means no timeout.
     #[must_use]
     pub fn connect_timeout(mut self, limit: Duration) -> Self {
         self.connect_timeout = (!limit.is_zero()).then_some(limit);
         self
     }
 
-    /// Adds a body of a content type.
+    /// Sets the body and its content type.
     #[must_use]
     pub fn body(mut self, kind: &'static str, body: impl Into<Bytes>) -> Self {
         self.body = body.into();
         self.header(header::CONTENT_TYPE, kind)
     }
 
-    /// Replaces the body and leaves its type as it is.
+    /// Sets the body without changing the content type.
     #[must_use]
     pub fn content(mut self, body: Bytes) -> Self {
         self.body = body;
         self
     }
 
-    /// Adds a header; a text that cannot be one is left out.
+    /// Sets a header, unless the value is not valid in a header.
     #[must_use]
     pub fn header(mut self, name: HeaderName, value: &str) -> Self {
         if let Ok(value) = HeaderValue::from_str(value) {
@@ -118,44 +119,44 @@ impl Request {
         self
     }
 
-    /// Adds `user:password`.
+    /// Adds basic authentication; `credentials` is `user:password`.
     #[must_use]
     pub fn basic_auth(self, credentials: &str) -> Self {
         self.header(header::AUTHORIZATION, &format!("Basic {}", STANDARD.encode(credentials)))
     }
 }
 
-/// The head of an answer, with a body that is still to be read.
+/// A response whose body has not been read yet.
 #[derive(Debug)]
 pub struct Reply {
     response: http::Response<Incoming>,
 }
 
 impl Reply {
-    /// The status code.
+    /// Returns the status code.
     pub fn status(&self) -> u16 {
         self.response.status().as_u16()
     }
 
-    /// All headers.
+    /// Returns all headers.
     pub fn headers(&self) -> &HeaderMap {
         self.response.headers()
     }
 
-    /// A header's text.
+    /// Returns a header's value as a string.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers().get(name)?.to_str().ok()
     }
 
-    /// The answer itself.
+    /// Returns the underlying response.
     pub fn into_response(self) -> http::Response<Incoming> {
         self.response
     }
 
-    /// The whole body.
+    /// Reads the whole body.
     ///
     /// # Errors
-    /// The connection breaks, or the body is longer than `bytes_max`.
+    /// The connection broke, or the body is larger than `bytes_max`.
     pub async fn read(&mut self, bytes_max: usize) -> Result<Vec<u8>, String> {
         let mut body = Vec::new();
         while let Some(part) = self.part().await? {
@@ -167,10 +168,10 @@ impl Reply {
         Ok(body)
     }
 
-    /// The next part of the body; nothing at its end.
+    /// Reads the next chunk of the body, or `None` at its end.
     ///
     /// # Errors
-    /// The connection breaks.
+    /// The connection broke.
     pub async fn part(&mut self) -> Result<Option<Bytes>, String> {
         while let Some(frame) = self.response.body_mut().frame().await {
             if let Ok(data) = frame.map_err(|error| error.to_string())?.into_data() {
@@ -181,10 +182,10 @@ impl Reply {
     }
 }
 
-/// Sends a request, follows redirects, and waits for the head of the answer.
+/// Sends a request, follows redirects, and waits for the response headers.
 ///
 /// # Errors
-/// Why there is no answer, in the words of Go's client where tools look for them.
+/// No response arrived. Messages that tools match are those of Go's HTTP client.
 pub async fn send(dialer: &Dialer, mut request: Request) -> Result<Reply, SendError> {
     for _ in 0..REDIRECTS_MAX {
         let reply = send_once(dialer, &request).await?;
@@ -200,7 +201,7 @@ pub async fn send(dialer: &Dialer, mut request: Request) -> Result<Reply, SendEr
     Err(unsent(format!("{} leads to more than {REDIRECTS_MAX} redirects", request.url)))
 }
 
-/// The URL of a redirect, which may be a path only.
+/// Resolves a redirect's location, which may be just a path.
 fn resolve(from: &str, target: &str) -> Result<String, String> {
     if target.contains("://") {
         if Target::parse(target)?.is_unix() {
@@ -215,17 +216,17 @@ fn resolve(from: &str, target: &str) -> Result<String, String> {
     Ok(format!("{scheme}://{authority}{slash}{target}"))
 }
 
-/// Sends a request to the URL that it names, and waits for the head of the answer.
+/// Like [`send`], without following redirects.
 ///
 /// # Errors
-/// As [`send`].
+/// No response arrived.
 pub fn send_once<'a>(dialer: &'a Dialer, request: &'a Request) -> BoxFuture<'a, Result<Reply, SendError>> {
     Box::pin(async move {
         let (target, path) = Target::parse_request(&request.url).map_err(unsent)?;
         let host = target.authority().to_owned();
         let (target, path) = match &request.proxy {
             Some(_) if target.is_tls() => return Err(unsent("an https URL cannot be asked through a proxy")),
-            // A proxy is told the whole URL.
+            // A request to a proxy contains the absolute URL.
             Some(proxy) => (Target::parse(proxy).map_err(unsent)?, request.url.clone()),
             None => (target, path),
         };
@@ -250,7 +251,7 @@ pub fn send_once<'a>(dialer: &'a Dialer, request: &'a Request) -> BoxFuture<'a, 
             _ => unsent(format!("dial tcp {host}: {error}")),
         })?;
         let (mut client, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(unsent)?;
-        // It ends with the client.
+        // The connection task ends when the request is finished.
         tokio::spawn(connection);
         let response = client.send_request(message).await;
         response

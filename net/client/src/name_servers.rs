@@ -1,6 +1,6 @@
-//! Asks name servers: whole queries of others, and records of a name. It keeps nothing and orders nothing.
+//! A DNS stub resolver without a cache. It forwards other clients' queries and looks up records.
 //!
-//! A query is passed on as it came and its answer as it comes, so every kind of record and option works.
+//! Queries and responses are forwarded unchanged, so every record type and option works.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
@@ -13,33 +13,34 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
-/// How long a name server may take before the next one is asked.
+/// The timeout for one name server, after which the next server is tried.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Name servers, which are asked in turn until one answers.
+/// A list of name servers, which are tried in order until one responds.
 #[derive(Debug)]
 pub struct NameServers {
     servers: Vec<SocketAddr>,
 }
 
 impl NameServers {
-    /// The servers at these addresses.
+    /// Creates a resolver for these addresses.
     pub fn new(servers: Vec<SocketAddr>) -> Self {
         Self { servers }
     }
 
-    /// Those that this machine uses; one of its own if it names none, as in other resolvers.
+    /// Uses the servers in `/etc/resolv.conf`. Like other resolvers, falls back to localhost if the file
+    /// lists none.
     pub fn of_this_machine() -> Self {
         let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
         Self::new(configured(&text))
     }
 
-    /// Whether there is anybody to ask.
+    /// Returns whether the list is empty.
     pub fn is_empty(&self) -> bool {
         self.servers.is_empty()
     }
 
-    /// The answer to a query in the form of the wire; `None` if no server has one.
+    /// Forwards a query in wire format. Returns `None` if no server responds.
     pub fn pass<'a>(&'a self, query: &'a [u8], over_tcp: bool) -> BoxFuture<'a, Option<Vec<u8>>> {
         Box::pin(async move {
             for server in &self.servers {
@@ -56,7 +57,7 @@ impl NameServers {
         })
     }
 
-    /// The records of a name.
+    /// Looks up the records of a name. Returns `None` if no server sends a valid response.
     pub async fn look_up(&self, name: &Name, kind: RecordType) -> Option<Vec<Record>> {
         let mut query = Message::query();
         query.metadata.recursion_desired = true;
@@ -74,7 +75,7 @@ fn configured(text: &str) -> Vec<SocketAddr> {
     let address = |line: &str| {
         let mut words = line.split_whitespace();
         let value = (words.next() == Some("nameserver")).then(|| words.next()).flatten()?;
-        // A scope such as `%eth0` is for addresses of one link.
+        // Link-local addresses have a scope such as `%eth0`.
         let (address, scope) = value.split_once('%').unwrap_or((value, ""));
         match address.parse().ok()? {
             IpAddr::V4(address) => Some((address, 53).into()),
@@ -85,13 +86,13 @@ fn configured(text: &str) -> Vec<SocketAddr> {
     if servers.is_empty() { vec![(Ipv4Addr::LOCALHOST, 53).into()] } else { servers }
 }
 
-/// Whether this is a response to that query.
+/// Returns whether `response` is a DNS response with the ID of `query`.
 fn answers(response: &[u8], query: &[u8]) -> bool {
     response.len() >= 12 && response[..2] == query[..2] && response[2] & 0x80 != 0
 }
 
 async fn ask_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
-    // A port of its own for each query, which others would have to guess.
+    // Each query uses a new source port, which a spoofed response would have to guess.
     let own: SocketAddr = match server.is_ipv4() {
         true => (Ipv4Addr::UNSPECIFIED, 0).into(),
         false => (Ipv6Addr::UNSPECIFIED, 0).into(),

@@ -17,7 +17,7 @@ pub const TXN_DEPTH_MAX: usize = 256;
 /// Levels of recursive messages and of groups. A transaction takes two: itself and its operation.
 const DEPTH_MAX: usize = 2 * TXN_DEPTH_MAX;
 
-/// What the check needs to know about a message type.
+/// The parts of a message type's definition that the check needs.
 struct Schema {
     package: &'static str,
     name: &'static str,
@@ -54,7 +54,7 @@ impl From<Undecodable> for Status {
     }
 }
 
-/// Decodes a message of a type in [`crate::proto`].
+/// Decodes a message whose type is defined in [`crate::proto`].
 ///
 /// # Errors
 /// The message is malformed or nested too deeply.

@@ -1,7 +1,8 @@
-//! Asks a running cluster for its members before this member joins, and finds out which program a peer runs.
+//! HTTP requests to peer ports: fetches a cluster's members before a member joins, and detects whether a peer
+//! runs etcd.
 //!
-//! All peers are asked at once and the first full answer wins: one that has bound its port and does not
-//! serve it yet must not delay the others. Nothing is cached.
+//! All peers are queried concurrently, so that a peer that has bound its port but does not serve it yet
+//! causes no delay. Nothing is cached.
 
 use std::time::Duration;
 
@@ -20,13 +21,13 @@ use serde::{Deserialize, Serialize};
 use crate::dial::{Dialer, Target};
 use crate::tls::Protocol;
 
-/// More than any cluster's list of members.
+/// Larger than any member list.
 const BODY_BYTES_MAX: usize = 4 << 20;
 
-/// The header that carries the cluster's identifier, in hexadecimal.
+/// The header that carries the cluster ID, in hexadecimal.
 pub const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
 
-/// A member as JSON, field by field in etcd's order; empty fields are left out.
+/// A member as `/members` lists it. The fields are in etcd's order, and empty fields are omitted.
 #[derive(Serialize, Deserialize)]
 pub struct MemberJson {
     id: u64,
@@ -54,18 +55,18 @@ impl From<MemberJson> for Member {
     }
 }
 
-/// No peer gave the members; the text is etcd's.
+/// No peer returned the member list. The message is etcd's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("could not retrieve cluster information from the given URLs")]
 pub struct FetchError {
-    /// What went wrong with each URL, for the log.
+    /// The error for each URL, for the log.
     pub reasons: Vec<String>,
 }
 
-/// The cluster's identifier and members, from the first of `peer_urls` that answers in `timeout`.
+/// Returns the cluster ID and the members from the first of `peer_urls` that responds within `timeout`.
 ///
 /// # Errors
-/// When none does.
+/// No peer responded with a member list.
 pub fn fetch_members<'a>(
     dialer: &'a Dialer,
     peer_urls: &'a [String],
@@ -91,10 +92,10 @@ pub fn fetch_members<'a>(
     })
 }
 
-/// What listens at a peer URL.
+/// The kind of server at a peer URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerKind {
-    /// An etcd.
+    /// An etcd server.
     Etcd,
     /// Another HTTP server, such as Cairn.
     Other,
@@ -102,7 +103,8 @@ pub enum PeerKind {
     Silent(String),
 }
 
-/// Probes all `urls` at once. Both programs report etcd's version, but only etcd serves the paths below `/raft`.
+/// Probes all `urls` concurrently. Both servers report etcd's version, but only etcd serves the paths under
+/// `/raft`.
 pub fn probe_peers<'a>(
     dialer: &'a Dialer,
     urls: &'a [String],

@@ -1,7 +1,6 @@
-//! Reads a connection's first bytes until they tell HTTP/1.1 from HTTP/2, or TLS from plain text, and gives
-//! them back.
+//! Peeks at a connection's first bytes to distinguish HTTP/1.1 from HTTP/2, or TLS from plain text.
 //!
-//! hyper makes the same choice but waits for it without limit; here the caller sets one.
+//! hyper can detect the protocol too, but it waits without a timeout. Here the caller sets the timeout.
 
 use std::io;
 use std::pin::Pin;
@@ -12,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 /// The start of every HTTP/2 connection with prior knowledge.
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// A stream whose first bytes were read ahead and are read again.
+/// A stream that replays the bytes that were read ahead.
 #[derive(Debug)]
 pub struct Prefixed<S> {
     ahead: Vec<u8>,
@@ -20,7 +19,7 @@ pub struct Prefixed<S> {
     stream: S,
 }
 
-/// Reads until the bytes differ from the HTTP/2 preface, or are all of it.
+/// Reads until the bytes either differ from the HTTP/2 preface or match it completely.
 pub async fn read<S: AsyncRead + Unpin>(mut stream: S) -> io::Result<Prefixed<S>> {
     let mut ahead = Vec::with_capacity(PREFACE.len());
     while PREFACE.starts_with(&ahead) && ahead.len() < PREFACE.len() {
@@ -43,12 +42,12 @@ impl<S: AsyncRead + Unpin> Prefixed<S> {
 }
 
 impl<S> Prefixed<S> {
-    /// What was read ahead.
+    /// Returns the bytes that were read ahead.
     pub(crate) fn ahead(&self) -> &[u8] {
         &self.ahead
     }
 
-    /// Whether the first bytes were HTTP/2's.
+    /// Returns whether the stream starts with the HTTP/2 preface.
     pub fn is_http2(&self) -> bool {
         self.ahead == PREFACE
     }

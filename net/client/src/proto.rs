@@ -1,9 +1,11 @@
-//! The wire types, generated from `proto/` at build time: etcd's v3 packages, the standard health
-//! package, OpenTelemetry's for traces and Cairn's own for migrations.
+//! The protobuf types and gRPC stubs, generated from `proto/` at build time.
 //!
-//! Nothing here is written by hand and nothing outside `net` sees it: the rest of the system speaks
-//! [`cairn_core::api`], and `convert` is the only bridge. A generated message refers to its
-//! neighbours by `super::package`, so every package is a sibling module named as in the file.
+//! They cover etcd's v3 API, the standard health service, OpenTelemetry traces, and Cairn's own peer and
+//! migration protocols. `cairn-net` and clients use them. The core and the simulator use [`cairn_core::api`]
+//! instead.
+//!
+//! Generated code refers to other packages as `super::package`, so each package is a sibling module with the
+//! package's name.
 
 #![allow(missing_docs, unreachable_pub, clippy::all)]
 

@@ -1,8 +1,9 @@
-//! The v3 discovery service of etcd 3.6: the members of a new cluster find each other through keys of a running
-//! one.
+//! A client for etcd 3.6's v3 discovery: the members of a new cluster find each other through keys in a
+//! running cluster.
 //!
-//! `/_etcd/registry/TOKEN/_config/size` says how many there will be, and each registers itself as
-//! `/_etcd/registry/TOKEN/members/ID` with `name=url,...`. Those that registered first belong to the cluster.
+//! `/_etcd/registry/TOKEN/_config/size` holds the cluster size. Each member registers as
+//! `/_etcd/registry/TOKEN/members/ID` with the value `name=url,...`. The members that register first form the
+//! cluster.
 
 use std::time::Duration;
 
@@ -17,30 +18,30 @@ use pb::kv_client::KvClient;
 
 /// The pause between two reads of the registered members, and after a failure.
 const PAUSE: Duration = Duration::from_millis(500);
-/// How many failures pass between two warnings.
+/// The number of failures between two warnings.
 const FAILURES_QUIET: u32 = 20;
 
-/// A new cluster in the discovery service.
+/// A new cluster's entry in the discovery service.
 #[derive(Clone, Debug)]
 pub struct Registry {
-    /// The cluster that keeps the registry.
+    /// The cluster that stores the registry.
     pub pool: Pool,
     /// The new cluster's token.
     pub token: String,
-    /// How long one request may take.
+    /// The timeout of one request.
     pub request_timeout: Duration,
 }
 
-/// Why a member cannot join, in etcd's words.
+/// The reason why a member cannot join. The messages are etcd's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RegistryError {
     /// The new cluster's size has not been written.
     #[error("discovery: size key not found")]
     SizeNotFound,
-    /// The size is no number.
+    /// The size is not a positive number.
     #[error("discovery: size key is bad")]
     BadSize,
-    /// Others were faster; the text lists them.
+    /// Enough other members registered first; the string lists them.
     #[error("discovery: cluster is full")]
     Full(String),
     /// The service refuses this member.
@@ -59,10 +60,10 @@ impl Registry {
         format!("/_etcd/registry/{}", self.token)
     }
 
-    /// Registers a member, waits until all have come, and returns them as `name=url,...`.
+    /// Registers a member, waits until all members have registered, and returns them as `name=url,...`.
     ///
     /// # Errors
-    /// The member cannot belong to the cluster. While the service does not answer, it is asked again.
+    /// The member cannot join the cluster. Requests are retried while the service is unavailable.
     pub fn join<'a>(
         &'a self,
         id: &'a str,
@@ -90,7 +91,7 @@ impl Registry {
         })
     }
 
-    /// Whether this member is among the first, or may still be.
+    /// Checks that this member is, or can still become, one of the first `size` members.
     fn check(&self, own: &str, size: usize, registered: &[Registered]) -> Result<(), RegistryError> {
         match registered.iter().position(|other| other.key == own).unwrap_or(registered.len()) < size {
             true => Ok(()),
@@ -107,7 +108,7 @@ impl Registry {
         size.filter(|size| *size > 0).ok_or(RegistryError::BadSize)
     }
 
-    /// The registered members in the order of their registration.
+    /// Returns the registered members in order of registration.
     async fn registered(&self) -> Result<Vec<Registered>, RegistryError> {
         let key = format!("{}/members/", self.prefix());
         let range_end = prefix_end(key.as_bytes()).into();
@@ -118,7 +119,7 @@ impl Registry {
                 member: String::from_utf8_lossy(&kv.value).trim().to_owned(),
                 revision: kv.create_revision,
             })
-            // Whatever else is there is no member.
+            // Ignore keys that do not describe a member.
             .filter(|registered| registered.member.contains('='))
             .collect();
         found.sort_by_key(|registered| registered.revision);
@@ -133,7 +134,7 @@ impl Registry {
         Ok(self.ask(ask, range).await?.kvs)
     }
 
-    /// Sends a request until it is answered. All of them may be repeated.
+    /// Retries a request until it succeeds or is refused. All registry requests are idempotent.
     async fn ask<Q: Clone, P>(
         &self,
         call: impl AsyncFn(Request<Q>) -> Result<tonic::Response<P>, Status>,

@@ -1,30 +1,30 @@
-//! SRV records: where a service of a domain listens. Members, clients and proxies find a cluster by them.
+//! DNS SRV lookups, which members, clients and proxies use to find a cluster.
 
 use futures::future::BoxFuture;
 use hickory_proto::rr::{Name, RData, RecordType};
 
 use crate::name_servers::NameServers;
 
-/// How often all name servers are asked.
+/// How many times the list of name servers is tried.
 const ATTEMPTS: usize = 2;
 
-/// One place of a service.
+/// An SRV record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Smaller ones are used first.
+    /// Records with a lower priority value are used first.
     pub priority: u16,
-    /// The share among those of the same priority.
+    /// The relative weight among records of the same priority.
     pub weight: u16,
-    /// The host, without the dot at its end.
+    /// The host name, without the trailing dot.
     pub target: String,
     /// The port.
     pub port: u16,
 }
 
-/// The records of `_SERVICE._tcp.DOMAIN`, with the name servers of this machine.
+/// Looks up `_SERVICE._tcp.DOMAIN` with the system's name servers.
 ///
 /// # Errors
-/// Why there are none.
+/// The lookup failed or found no records.
 pub fn lookup<'a>(service: &'a str, domain: &'a str) -> BoxFuture<'a, Result<Vec<Record>, String>> {
     Box::pin(async move {
         let name = format!("_{service}._tcp.{}.", domain.trim_end_matches('.'));
@@ -33,7 +33,7 @@ pub fn lookup<'a>(service: &'a str, domain: &'a str) -> BoxFuture<'a, Result<Vec
         let servers = NameServers::of_this_machine();
         let mut found = None;
         for _ in 0..ATTEMPTS {
-            // A packet may be lost.
+            // A UDP packet may be lost.
             found = servers.look_up(&asked, RecordType::SRV).await;
             if found.is_some() {
                 break;
@@ -52,16 +52,16 @@ pub fn lookup<'a>(service: &'a str, domain: &'a str) -> BoxFuture<'a, Result<Vec
                 _ => None,
             })
             .collect();
-        // The same order for everybody: servers turn the records round.
+        // Name servers rotate the records, so sort them to give every host the same order.
         records.sort_by(|a, b| (a.priority, &a.target, a.port).cmp(&(b.priority, &b.target, b.port)));
         if records.is_empty() { Err(failed("no such host")) } else { Ok(records) }
     })
 }
 
-/// The client endpoints of a cluster, encrypted ones first, as URLs with their records.
+/// Returns a cluster's client URLs with their records, TLS endpoints first.
 ///
 /// # Errors
-/// Neither kind of record exists.
+/// Neither TLS nor plain-text records exist.
 pub async fn clients(domain: &str, name: &str) -> Result<Vec<(String, Record)>, String> {
     let suffix = if name.is_empty() { String::new() } else { format!("-{name}") };
     let mut found = Vec::new();

@@ -13,7 +13,7 @@ use crate::client::Client;
 use crate::error::{CtlError, Outcome};
 use crate::output::{self, Format, json::Object};
 
-/// The sub-commands of `alarm`.
+/// The subcommands of `alarm`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum AlarmCommand {
     /// Lists all alarms
@@ -22,7 +22,7 @@ pub(crate) enum AlarmCommand {
     Disarm(Words),
 }
 
-/// Runs a sub-command.
+/// Runs a subcommand.
 pub(crate) async fn run(client: &Client, command: AlarmCommand) -> Outcome {
     let (name, words) = match &command {
         AlarmCommand::List(words) => ("list", words),

@@ -1,4 +1,4 @@
-//! `backup list`, `verify` and `restore`: work on the files of scheduled backups, without a server.
+//! `backup list`, `verify` and `restore`, which work on scheduled backups without a server.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -13,21 +13,21 @@ use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::output::{self, Format, json::Object, table};
 use crate::snapshot::{self, RestoreArgs};
 
-/// How far the clock of a backup's writer may be ahead of this machine's.
+/// How far the clock of the machine that wrote a backup may be ahead of the local clock.
 const CLOCK_SKEW_MAX: Duration = Duration::from_secs(60);
 
-/// The sub-commands of `backup`.
+/// The subcommands of `backup`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum BackupCommand {
-    /// Lists the backups of a directory, the oldest first
+    /// Lists the backups in a directory, oldest first
     List(Words),
-    /// Reads backups and checks that they are whole: a file, or all of a directory
+    /// Checks the integrity of a backup file, or of all backups in a directory
     Verify(Words),
-    /// Makes a data directory out of a backup: a file, or the newest whole one of a directory
+    /// Restores a data directory from a backup file, or from the newest intact backup in a directory
     Restore(Box<RestoreArgs>),
 }
 
-/// Runs a sub-command.
+/// Runs a subcommand.
 pub(crate) fn run(client: &Client, command: BackupCommand) -> Outcome {
     match command {
         BackupCommand::List(words) => list(client, &words),
@@ -67,7 +67,7 @@ fn list(client: &Client, words: &Words) -> Outcome {
     }
 }
 
-/// The backups that a path stands for.
+/// Returns the path itself if it is a file, and otherwise the backups in the directory.
 fn meant(path: &Path) -> Outcome<Vec<PathBuf>> {
     let metadata = path.metadata().map_err(|error| failed(format!("{}: {error}", path.display())))?;
     if !metadata.is_dir() {
@@ -114,7 +114,8 @@ fn restore(mut args: RestoreArgs) -> Outcome {
     snapshot::restore(args)
 }
 
-/// The newest intact backup of a folder. Empty backups and those dated in the future are the last choice.
+/// Returns the newest intact backup in a directory. Empty backups and backups dated in the future are the
+/// last choice.
 fn choose(folder: &Path) -> Result<PathBuf, String> {
     let all = backups::list(folder)?;
     if all.is_empty() {

@@ -1,8 +1,7 @@
-//! The command line: global flags, their environment variables, and the commands' names.
+//! The command tree of `cairnctl`.
 //!
-//! Positional arguments are collected as bytes and counted by the commands themselves, because
-//! etcdctl has a text of its own for every wrong count. `usage` adds what Go's flags do differently. A usage text here is
-//! what follows the command's name.
+//! `override_usage` holds only the text that follows the command's name. The `usage` module adapts clap to
+//! Go's flag syntax and to etcdctl's help layout.
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -29,15 +28,15 @@ use crate::{
     disable_version_flag = true
 )]
 pub(crate) struct Cli {
-    /// The flags of every command.
+    /// The global flags.
     #[command(flatten)]
     pub(crate) global: Global,
-    /// What to do.
+    /// The command to run.
     #[command(subcommand)]
     pub(crate) command: Command,
 }
 
-/// The flags of every command.
+/// The flags that every command accepts.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Global {
     /// gRPC endpoints
@@ -64,28 +63,30 @@ pub(crate) struct Global {
     /// keepalive timeout for client connections
     #[arg(long, global = true, default_value = "6s", value_parser = crate::duration::parse)]
     pub(crate) keepalive_timeout: Duration,
-    /// Which servers are trusted, and who this client is.
+    /// The TLS flags.
     #[command(flatten)]
     pub(crate) tls: Tls,
-    /// Who asks.
+    /// The user and password.
     #[command(flatten)]
     pub(crate) login: Login,
-    /// Where the endpoints are found.
+    /// The DNS discovery flags.
     #[command(flatten)]
     pub(crate) discovery: Discovery,
-    /// What the environment adds, and whether it contradicts.
+    /// Warnings and conflicts from the `ETCDCTL_*` variables.
     #[arg(skip)]
     pub(crate) environment: Notes,
 }
 
 impl Global {
-    /// Whether an endpoint without a scheme is one of TLS; a domain of which only secure records count wants it too.
+    /// Returns whether endpoints without a scheme use TLS: a TLS flag is set, or discovery accepts only
+    /// secure records.
     pub(crate) fn is_secure(&self) -> bool {
         let discovery = &self.discovery;
         self.tls.is_wanted() || !(discovery.discovery_srv.is_empty() || discovery.insecure_discovery)
     }
 
-    /// The flags without what is about one cluster.
+    /// Returns a copy without the discovery, environment and debug settings, as the basis for a second
+    /// cluster's flags.
     pub(crate) fn without_cluster(&self) -> Self {
         let discovery = Discovery {
             discovery_srv: String::new(),
@@ -95,7 +96,7 @@ impl Global {
         Self { discovery, environment: Notes::default(), debug: false, ..self.clone() }
     }
 
-    /// Prints the flags as variables, for `--debug`. A password is not for the screen.
+    /// Prints the flags as environment variables, for `--debug`. Passwords are hidden.
     pub(crate) fn tell(&self) {
         let hidden = |text: &str| if text.is_empty() { "" } else { "<hidden>" }.to_owned();
         let duration = crate::duration::show;
@@ -126,7 +127,7 @@ impl Global {
     }
 }
 
-/// The flags of encrypted connections.
+/// The TLS flags.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Tls {
     /// verify certificates of TLS-enabled secure servers using this CA bundle
@@ -146,7 +147,7 @@ pub(crate) struct Tls {
     pub(crate) insecure_transport: bool,
 }
 
-/// The flags for a cluster that is listed in DNS.
+/// The flags for DNS discovery.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct Discovery {
     /// domain name to query for SRV records describing cluster endpoints
@@ -161,12 +162,12 @@ pub(crate) struct Discovery {
 }
 
 impl Tls {
-    /// Whether a flag asks for encryption.
+    /// Returns whether any flag requests TLS.
     fn is_wanted(&self) -> bool {
         !(self.cacert.is_empty() && self.cert.is_empty() && self.key.is_empty() && self.insecure_transport)
     }
 
-    /// What makes the connections.
+    /// Builds a dialer with these TLS settings.
     pub(crate) fn dialer(&self) -> Outcome<Dialer> {
         let file = |path: &String| Some(path).filter(|path| !path.is_empty()).map(Into::into);
         let options = TlsOptions {
@@ -184,10 +185,10 @@ impl Tls {
 }
 
 impl Discovery {
-    /// The URLs of the records; none without a domain.
+    /// Returns the discovered URLs, or none if no domain is set.
     ///
     /// # Errors
-    /// There are no records.
+    /// The domain has no records.
     pub(crate) async fn find(&self) -> Result<Vec<String>, String> {
         if self.discovery_srv.is_empty() {
             return Ok(Vec::new());
@@ -284,16 +285,16 @@ pub(crate) enum Command {
     /// Downgrade related commands
     #[command(subcommand, override_usage = "<subcommand>", display_order = BEYOND_ETCDCTL)]
     Downgrade(downgrade::DowngradeCommand),
-    /// Work on data directories and snapshot files, without a server
+    /// Works on data directories and snapshot files, without a server
     #[command(subcommand, override_usage = "<subcommand>", display_order = BEYOND_ETCDCTL)]
     Utl(utl::UtlCommand),
-    /// Lists, verifies and restores the backups that a cluster has written by schedule
+    /// Lists, verifies and restores scheduled backups
     #[command(subcommand, override_usage = "<subcommand>", display_order = BEYOND_ETCDCTL)]
     Backup(backup::BackupCommand),
     /// Prints the KV history hash of a snapshot file or a data directory
     #[command(override_usage = "<filename or data directory>", display_order = BEYOND_ETCDCTL)]
     Hashkv(utl::HashArgs),
-    /// Copies a running cluster into a new one, and switches over to it
+    /// Copies a running cluster into a new cluster, and cuts over to it
     #[command(override_usage = "--to=URL [options]", display_order = BEYOND_ETCDCTL)]
     Migrate(migrate::MigrateArgs),
     /// Commands for a data directory that was taken over from etcd
@@ -307,7 +308,7 @@ pub(crate) enum Command {
     Options(Words),
 }
 
-/// Descriptions that are longer than a line.
+/// Multi-line descriptions.
 mod long {
     pub(super) const PUT: &str = "\
 Puts the given key into the store.
@@ -343,24 +344,24 @@ pub(crate) struct Words {
 }
 
 impl Words {
-    /// An argument's bytes.
+    /// Returns an argument as bytes; empty if it is missing.
     pub(crate) fn bytes(&self, index: usize) -> Vec<u8> {
         use std::os::unix::ffi::OsStrExt as _;
         self.args.get(index).map(|word| word.as_bytes().to_vec()).unwrap_or_default()
     }
 
-    /// An argument as text.
+    /// Returns an argument as a string; empty if it is missing.
     pub(crate) fn text(&self, index: usize) -> String {
         self.args.get(index).map(|word| word.to_string_lossy().into_owned()).unwrap_or_default()
     }
 }
 
-/// A signed number with Go's complaint.
+/// Parses a decimal integer. The error is Go's message.
 pub(crate) fn int64(input: &str) -> Result<i64, String> {
     parse_i64(input, 10)
 }
 
-/// A signed number of a radix with Go's complaint.
+/// Parses an integer in `radix`. The error is Go's message.
 pub(crate) fn parse_i64(input: &str, radix: u32) -> Result<i64, String> {
     i64::from_str_radix(input, radix).map_err(|error| {
         use std::num::IntErrorKind::{NegOverflow, PosOverflow};
@@ -368,7 +369,7 @@ pub(crate) fn parse_i64(input: &str, radix: u32) -> Result<i64, String> {
     })
 }
 
-/// A Boolean as Go parses it.
+/// Parses a Boolean like Go's `strconv.ParseBool`.
 pub(crate) fn boolean(input: &str) -> Result<bool, String> {
     match input {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),

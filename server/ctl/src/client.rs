@@ -1,7 +1,7 @@
-//! What a command needs of its flags: the format of its output, and connections on demand.
+//! The context of a command: its global flags, its output format, and connections on demand.
 //!
-//! Nothing of it is looked at before the first connection, so that wrong arguments are reported first, as etcdctl does.
-//! A command for one endpoint connects to that one only; every other one fails over, see `failover`.
+//! As in etcdctl, the global flags are validated only at the first connection, so that errors in the
+//! arguments are reported first.
 
 use std::future::Future;
 use std::sync::{Arc, Mutex};
@@ -16,12 +16,12 @@ use crate::error::{CtlError, EXIT_BAD_CONNECTION, EXIT_ERROR, Outcome};
 use crate::failover::{Connection, Dial};
 use crate::output::Format;
 
-/// A client of a cluster. Clones share what has been found out.
+/// A command's access to a cluster. Clones share the discovered endpoints and the credentials.
 #[derive(Clone)]
 pub(crate) struct Client {
     /// The global flags.
     pub(crate) global: Global,
-    /// The output format; an unknown one is refused by the first connection.
+    /// The output format. An unknown format is reported at the first connection.
     pub(crate) format: Format,
     prepared: Arc<OnceCell<Prepared>>,
 }
@@ -32,13 +32,13 @@ struct Prepared {
 }
 
 impl Client {
-    /// A client for these flags.
+    /// Creates a client without connecting.
     pub(crate) fn new(global: Global) -> Self {
         let format = Format::named(&global.write_out).unwrap_or(Format::Simple);
         Self { global, format, prepared: Arc::default() }
     }
 
-    /// Looks at the flags, in the order in which etcdctl complains about them.
+    /// Validates the flags once, in the order in which etcdctl reports their errors.
     async fn prepared(&self) -> Outcome<&Prepared> {
         self.prepared.get_or_try_init(|| self.prepare()).await
     }
@@ -66,7 +66,7 @@ impl Client {
         Ok(Prepared { dial, endpoints })
     }
 
-    /// The endpoints of `--discovery-srv`, else those of `--endpoints`.
+    /// Returns the endpoints from `--discovery-srv` if there are any, and otherwise from `--endpoints`.
     async fn discover(&self) -> Outcome<Vec<String>> {
         let found = self.global.discovery.find().await.map_err(|error| CtlError::new(EXIT_ERROR, error))?;
         if !found.is_empty() {
@@ -75,22 +75,22 @@ impl Client {
         Ok(self.global.endpoints.iter().map(|endpoint| endpoint.trim().to_owned()).collect())
     }
 
-    /// Refuses wrong global flags before a connection does.
+    /// Validates the global flags without connecting.
     pub(crate) async fn check(&self) -> Outcome {
         self.prepared().await.map(drop)
     }
 
-    /// The endpoints that the command is for.
+    /// Returns the command's endpoints.
     pub(crate) async fn endpoints(&self) -> Outcome<&[String]> {
         Ok(&self.prepared().await?.endpoints)
     }
 
-    /// When a command that starts now must be over.
+    /// Returns the deadline of a request that starts now.
     pub(crate) fn deadline(&self) -> Instant {
         Instant::now() + self.global.command_timeout
     }
 
-    /// A connection to the cluster.
+    /// Connects to the cluster, with failover between all endpoints.
     pub(crate) async fn connect(&self) -> Outcome<Connection> {
         self.check().await?;
         if self.global.command_timeout.is_zero() {
@@ -100,12 +100,12 @@ impl Client {
         self.connect_to(self.endpoints().await?, Some(deadline)).await
     }
 
-    /// A connection to one endpoint.
+    /// Connects to a single endpoint.
     pub(crate) async fn connect_one(&self, endpoint: &str) -> Outcome<Connection> {
         self.connect_to(&[endpoint.to_owned()], Some(self.deadline())).await
     }
 
-    /// A connection to any of `endpoints`; without a deadline the attempts never end.
+    /// Connects to any of `endpoints`. Without a deadline, keeps trying forever.
     pub(crate) async fn connect_to(
         &self,
         endpoints: &[String],
@@ -131,7 +131,7 @@ impl Client {
         }
     }
 
-    /// Waits for a call, at most as long as a command may take.
+    /// Awaits a call, limited by `--command-timeout`.
     pub(crate) async fn call<T>(
         &self,
         call: impl Future<Output = Result<Response<T>, Status>>,
@@ -142,7 +142,8 @@ impl Client {
         }
     }
 
-    /// etcdctl's error, and beside it what that does not say: what is wrong with a certificate, for instance.
+    /// Returns etcdctl's timeout error, after printing the last connection error, such as a rejected
+    /// certificate.
     fn timed_out(&self) -> CtlError {
         let refused = self.prepared.get().and_then(|prepared| prepared.dial.refused.lock().ok());
         if let Some(refused) = refused.filter(|refused| !refused.is_empty()) {
@@ -152,7 +153,7 @@ impl Client {
     }
 }
 
-/// The endpoints as URLs.
+/// Converts endpoints to URLs.
 pub(crate) fn urls(endpoints: &[String], secure: bool) -> Vec<String> {
     let given = endpoints.iter().filter(|endpoint| !endpoint.is_empty());
     given.map(|endpoint| with_scheme(endpoint, secure)).collect()

@@ -1,4 +1,4 @@
-//! `completion`: scripts that let a shell complete commands and flags.
+//! `completion`: prints shell completion scripts.
 
 use clap::{Command, Subcommand};
 use clap_complete::{Shell, generate};
@@ -8,7 +8,7 @@ use crate::error::Outcome;
 use crate::output;
 use crate::usage::{BEYOND_ETCDCTL, Tool};
 
-/// The shells.
+/// The supported shells.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CompletionCommand {
     /// Generate the autocompletion script for bash
@@ -21,7 +21,7 @@ pub(crate) enum CompletionCommand {
     Powershell(Words),
 }
 
-/// Prints the script for a shell and the program's own name.
+/// Prints the script for a shell, for the name under which the binary was invoked.
 pub(crate) fn run(tool: Tool, command: Command, shell: &CompletionCommand) -> Outcome {
     let shell = match shell {
         CompletionCommand::Bash(_) => Shell::Bash,
@@ -34,7 +34,7 @@ pub(crate) fn run(tool: Tool, command: Command, shell: &CompletionCommand) -> Ou
     output::print(&script)
 }
 
-/// Hides what the tool of this name does not have.
+/// Hides Cairn's own commands and flags when the binary is invoked as `etcdctl`.
 fn shown(tool: Tool, command: Command) -> Command {
     let hidden = |order| tool == Tool::Etcdctl && order >= BEYOND_ETCDCTL;
     command

@@ -1,6 +1,7 @@
-//! `lock` and `elect`: the server's recipes under a lease that this process keeps alive.
+//! `lock` and `elect`, which use the server's lock and election services with a lease that this process keeps
+//! alive.
 //!
-//! Whatever ends the command, the lease goes with it, at the latest when nobody renews it any more.
+//! The lease is revoked when the command ends. If the process is killed, the lease expires.
 
 use std::ffi::{OsStr, OsString};
 use std::future::Future;
@@ -28,7 +29,7 @@ use crate::lease::{RETRY_PAUSE, keep};
 use crate::output::{self, Format};
 use crate::{kv, run};
 
-/// Seconds that the lease of an election lives without us, as in etcd's recipes.
+/// The TTL of an election's lease in seconds, as in etcd's concurrency package.
 const ELECTION_TTL: i64 = 60;
 
 /// The flags of `lock`.
@@ -52,7 +53,7 @@ pub(crate) struct ElectArgs {
     listen: bool,
 }
 
-/// A lease that is renewed as long as somebody waits for its loss.
+/// A lease that is renewed while [`Session::lost`] is being awaited.
 struct Session {
     connection: Connection,
     lease: i64,
@@ -68,7 +69,7 @@ impl Session {
         Ok(Self { connection, lease: granted.id, ttl })
     }
 
-    /// Renews the lease until it is gone.
+    /// Renews the lease, and resolves when the lease is lost.
     async fn lost(&self) -> CtlError {
         match keep(&self.connection, self.lease, self.ttl, |_| Ok(())).await {
             Ok(()) => CtlError::new(EXIT_ERROR, "session expired"),
@@ -76,8 +77,8 @@ impl Session {
         }
     }
 
-    /// Asks for what may take any time. The answer may be lost with its endpoint, and the question is asked again at the
-    /// next one: the lease tells the server that it is the same.
+    /// Makes a lock or campaign call, which may block indefinitely. The call is idempotent, because the
+    /// server identifies the contender by its lease.
     async fn ask<T, F>(&self, question: impl Fn(Connection) -> F) -> Outcome<T>
     where
         F: Future<Output = Result<Response<T>, Status>>,
@@ -93,20 +94,20 @@ impl Session {
         }
     }
 
-    /// Prints what is stored at a key.
+    /// Prints a key and its value.
     async fn show(&self, client: &Client, key: Bytes) -> Outcome {
         let request = pb::RangeRequest { key, ..Default::default() };
         show(client, &client.call(KvClient::new(self.connection.clone()).range(request)).await?)
     }
 
-    /// Ends the lease, and with it whatever was held.
+    /// Revokes the lease, which releases the lock or the leadership.
     async fn close(&self, client: &Client) -> Outcome {
         let request = pb::LeaseRevokeRequest { id: self.lease };
         client.call(LeaseClient::new(self.connection.clone()).lease_revoke(request)).await.map(drop)
     }
 }
 
-/// SIGINT and SIGTERM, which do not end the process once this exists.
+/// Handlers for SIGINT and SIGTERM. Once they are installed, these signals no longer terminate the process.
 pub(crate) struct Signals(Signal, Signal);
 
 impl Signals {
@@ -122,7 +123,7 @@ impl Signals {
     }
 }
 
-/// The error of a wait that a signal has ended.
+/// Returns the error for a wait that a signal has interrupted.
 fn canceled() -> CtlError {
     CtlError::new(EXIT_ERROR, "context canceled")
 }
@@ -165,10 +166,10 @@ async fn hold(client: &Client, session: &Session, name: Bytes, command: &[OsStri
         .env("ETCD_LOCK_REV", held.header.unwrap_or_default().revision.to_string())
         .spawn()
         .map_err(|error| CtlError::new(EXIT_ERROR, run::not_started(program, &error)))?;
-    // A signal of the terminal reaches the command too, which decides what it means.
+    // A signal from the terminal also reaches the child process, which decides how to handle it.
     let status = tokio::select! {
         status = child.wait() => status?,
-        // What is locked is no longer safe; that is for the command to find out, as with etcdctl.
+        // As with etcdctl, the child process keeps running although the lock no longer protects it.
         lost = session.lost() => {
             eprintln!("the lock is lost while the command runs ({lost})");
             child.wait().await?
@@ -189,7 +190,7 @@ pub(crate) async fn elect(client: &Client, args: ElectArgs) -> Outcome {
     }
 }
 
-/// Prints each leader once, whatever endpoint tells of it.
+/// Prints each leader once, even across failovers.
 async fn observe(client: &Client, name: Bytes) -> Outcome {
     let mut signals = Signals::new()?;
     let connection = client.connect().await?;

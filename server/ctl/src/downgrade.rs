@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::error::{CtlError, Outcome};
 use crate::output::{self, Format, json::Object};
 
-/// The sub-commands of `downgrade`.
+/// The subcommands of `downgrade`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum DowngradeCommand {
     /// Validate downgrade capability before starting downgrade
@@ -22,7 +22,7 @@ pub(crate) enum DowngradeCommand {
     Cancel(Words),
 }
 
-/// Runs a sub-command.
+/// Runs a subcommand.
 pub(crate) async fn run(client: &Client, command: DowngradeCommand) -> Outcome {
     let (name, action, version) = match &command {
         DowngradeCommand::Validate(words) => ("validate", DowngradeAction::Validate, target(words)?),

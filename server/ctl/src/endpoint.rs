@@ -1,7 +1,7 @@
-//! `endpoint status`, `endpoint health` and `endpoint hashkv`: one question to each endpoint by itself.
+//! `endpoint status`, `endpoint health` and `endpoint hashkv`, which query each endpoint separately.
 //!
-//! The endpoints are those of `--endpoints`, or with `--cluster` the client addresses of all
-//! members. One bad endpoint never hides the answers of the others.
+//! The endpoints come from `--endpoints`, or with `--cluster` from the members' client URLs. A failing
+//! endpoint does not hide the results of the others.
 
 use std::fmt::Write as _;
 
@@ -16,7 +16,7 @@ use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::output::{self, Format, json, json::Object, table};
 
-/// The flags and sub-commands of `endpoint`.
+/// The flags and subcommands of `endpoint`.
 #[derive(Debug, Args)]
 pub(crate) struct EndpointArgs {
     /// use all endpoints from the cluster member list
@@ -26,7 +26,7 @@ pub(crate) struct EndpointArgs {
     command: EndpointCommand,
 }
 
-/// The sub-commands.
+/// The subcommands.
 #[derive(Debug, Subcommand)]
 enum EndpointCommand {
     /// Prints out the status of endpoints specified in `--endpoints` flag
@@ -52,7 +52,7 @@ struct HashArgs {
     rev: i64,
 }
 
-/// The endpoints that a command is for.
+/// Returns the endpoints to query.
 pub(crate) async fn endpoints(client: &Client, cluster: bool) -> Outcome<Vec<String>> {
     if !cluster {
         return Ok(client.endpoints().await?.to_vec());
@@ -61,7 +61,7 @@ pub(crate) async fn endpoints(client: &Client, cluster: bool) -> Outcome<Vec<Str
     Ok(members.into_iter().flat_map(|member| member.client_ur_ls).collect())
 }
 
-/// Runs a sub-command.
+/// Runs a subcommand.
 pub(crate) async fn run(client: &Client, args: EndpointArgs) -> Outcome {
     let endpoints = endpoints(client, args.cluster).await?;
     match args.command {
@@ -227,7 +227,7 @@ fn json_status(s: &pb::StatusResponse) -> String {
     object.end()
 }
 
-/// What one endpoint answered.
+/// The result of one endpoint's health check.
 struct Health {
     endpoint: String,
     took: String,
@@ -244,7 +244,7 @@ async fn health(client: &Client, endpoints: Vec<String>) -> Outcome {
         });
     }
     drop(sender);
-    // In the order of the answers, as etcdctl has it.
+    // Results are printed in order of completion, as in etcdctl.
     let mut answers = Vec::new();
     while let Some(answer) = receiver.recv().await {
         answers.push(answer);
@@ -257,7 +257,7 @@ async fn health(client: &Client, endpoints: Vec<String>) -> Outcome {
     }
 }
 
-/// Asks for a key linearizably, which needs a working quorum; being denied proves one as well.
+/// Performs a linearizable read, which needs a quorum. `PermissionDenied` also counts as healthy.
 async fn check(client: &Client, endpoint: String) -> Health {
     let start = Instant::now();
     let deadline = client.deadline();
@@ -278,7 +278,7 @@ async fn check(client: &Client, endpoint: String) -> Health {
 fn show_health(format: Format, answers: &[Health]) -> Outcome {
     match format {
         Format::Simple => {
-            // On stderr, where etcdctl 3.4 prints them, the healthy ones too.
+            // etcdctl 3.4 prints all results on stderr, including the healthy endpoints.
             for Health { endpoint, took, error } in answers {
                 if error.is_empty() {
                     eprintln!("{endpoint} is healthy: successfully committed proposal: took = {took}");

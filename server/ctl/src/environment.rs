@@ -1,7 +1,8 @@
-//! `ETCDCTL_*` variables, each of which stands for the flag of its name.
+//! `ETCDCTL_*` variables, each of which sets the global flag of the same name.
 //!
-//! A variable and its flag together are refused, since one of the two is probably a mistake. As in etcdctl nothing is said
-//! before a command needs a connection: a wrong argument is the more important news.
+//! Setting both a variable and its flag is an error, because one of them is probably a mistake. As in
+//! etcdctl, warnings and errors are deferred until the command connects, so that errors in the arguments are
+//! reported first.
 
 use std::ffi::OsString;
 
@@ -10,22 +11,22 @@ use clap::{ArgMatches, Command, parser::ValueSource};
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 
 const PREFIX: &str = "ETCDCTL_";
-/// The form of the tool is no flag.
+/// Selects the API version; it has no corresponding flag.
 const API: &str = "ETCDCTL_API";
-/// The arguments of `watch`, for which alone they are known.
+/// Variables that supply the arguments of `watch`. Other commands do not recognize them.
 const WATCH: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
 
-/// What is to be said about the environment.
+/// Deferred warnings and errors about the environment.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Notes {
     warnings: Vec<String>,
     conflict: Option<String>,
-    /// A flag for a file that was given without one.
+    /// A file flag that was given an empty value.
     empty: Option<&'static str>,
 }
 
 impl Notes {
-    /// Refuses `--cert=` and the like, which a script with an empty variable says.
+    /// Rejects `--cert=` and similar flags, which typically result from an unset variable in a script.
     pub(crate) fn refuse_empty_files(&self) -> Outcome {
         match self.empty {
             None => Ok(()),
@@ -36,7 +37,7 @@ impl Notes {
     /// Prints the warnings.
     ///
     /// # Errors
-    /// A flag has a variable too.
+    /// A flag and its variable are both set.
     pub(crate) fn tell(&self) -> Outcome {
         for warning in &self.warnings {
             eprintln!("pkg/flags: {warning}");
@@ -54,12 +55,12 @@ impl Notes {
     }
 }
 
-/// The variable of a flag.
+/// Returns the name of a flag's variable.
 pub(crate) fn variable(flag: &str) -> String {
     format!("{PREFIX}{}", flag.to_uppercase().replace('-', "_"))
 }
 
-/// The flags that the environment adds to a command, whose path begins with the program.
+/// Returns the flags that the environment adds to a command. `path` starts with the root command.
 pub(crate) fn flags(path: &[&Command], matches: &ArgMatches) -> (Vec<OsString>, Notes) {
     let is_watch = path[path.len() - 1].get_name() == "watch";
     let set = std::env::vars().filter(|(name, _)| {
@@ -107,7 +108,7 @@ fn read(path: &[&Command], matches: &ArgMatches, set: &[(String, String)]) -> (V
     (flags, notes)
 }
 
-/// Where a flag's value comes from, at whatever level of the command line it was given.
+/// Returns `CommandLine` if the flag was given at any level of the command line.
 fn source(matches: &ArgMatches, id: &str) -> Option<ValueSource> {
     let mut at = matches;
     loop {

@@ -1,15 +1,15 @@
-//! How a command fails: a text for stderr and one of etcdctl's exit codes.
+//! The error of a command: a message for stderr and one of etcdctl's exit codes.
 //!
-//! Every error ends here and is printed once, by `main`. The codes are a contract that scripts rely
-//! on, so a command names the code explicitly and never invents a new one.
+//! `main` prints the error once. Scripts rely on the exit codes, so each command chooses its code explicitly
+//! and never adds a new code.
 
 use std::io::IsTerminal as _;
 
 use tonic::{Code, Status};
 
-/// A command failed for a reason that has no code of its own.
+/// A failure without a more specific code.
 pub(crate) const EXIT_ERROR: u8 = 1;
-/// The cluster could not be reached or hung up.
+/// The cluster could not be reached, or closed the connection.
 pub(crate) const EXIT_BAD_CONNECTION: u8 = 2;
 /// The input cannot be parsed.
 pub(crate) const EXIT_INVALID_INPUT: u8 = 3;
@@ -20,15 +20,15 @@ pub(crate) const EXIT_INTERRUPTED: u8 = 5;
 /// The arguments are wrong.
 pub(crate) const EXIT_BAD_ARGS: u8 = 128;
 
-/// What `Error:` is followed by, and the exit code.
+/// A failed command.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
 pub(crate) struct CtlError {
     /// The exit code.
     pub(crate) code: u8,
-    /// The text; empty when everything has been said already.
+    /// The message; empty if the command has already printed its errors.
     pub(crate) text: String,
-    /// Whether the text stands alone, without `Error:` before it.
+    /// Whether the message is printed without the `Error:` prefix.
     pub(crate) bare: bool,
 }
 
@@ -36,35 +36,35 @@ pub(crate) struct CtlError {
 pub(crate) type Outcome<T = ()> = Result<T, CtlError>;
 
 impl CtlError {
-    /// An error with a code of the list above.
+    /// Creates an error with one of the `EXIT_*` codes.
     pub(crate) fn new(code: u8, text: impl Into<String>) -> Self {
         Self { code, text: text.into(), bare: false }
     }
 
-    /// An error whose text is printed as it is.
+    /// Creates an error that is printed without the `Error:` prefix.
     pub(crate) fn plain(code: u8, text: impl Into<String>) -> Self {
         Self { bare: true, ..Self::new(code, text) }
     }
 
-    /// Wrong arguments.
+    /// Creates an error for invalid arguments.
     pub(crate) fn args(text: impl Into<String>) -> Self {
         Self::new(EXIT_BAD_ARGS, text)
     }
 
-    /// The command has printed its own failures.
+    /// Creates an error for a command that has already printed its failures.
     pub(crate) fn silent(code: u8) -> Self {
         Self::new(code, "")
     }
 
-    /// The time for the command has run out.
+    /// Creates the error for an expired command timeout.
     pub(crate) fn deadline() -> Self {
         Self::new(EXIT_ERROR, "context deadline exceeded")
     }
 }
 
 impl CtlError {
-    /// Ends the process with the error's text and code. On a terminal it also says what to do next; programs that read
-    /// errors get etcdctl's words alone.
+    /// Prints the error and exits with its code. On a terminal, also prints a hint; scripts see only
+    /// etcdctl's message.
     pub(crate) fn exit(&self) -> ! {
         let error = console::style("Error:").for_stderr().red().bold();
         match self.text.as_str() {
@@ -79,7 +79,7 @@ impl CtlError {
     }
 }
 
-/// What to do about an error, by a part of its text.
+/// Returns a hint for an error message.
 fn advice(text: &str) -> Option<&'static str> {
     const ADVICE: [(&str, &str); 17] = [
         (
@@ -146,7 +146,8 @@ impl From<std::io::Error> for CtlError {
     }
 }
 
-/// etcd's own errors are shown bare; a deadline by its client's name; the rest as gRPC prints them.
+/// Formats a status as etcdctl does: etcd's errors as they are, timeouts as Go's context error, and others in
+/// gRPC's format.
 pub(crate) fn status_text(status: &Status) -> String {
     let message = status.message();
     if message.starts_with("etcdserver:") || message.starts_with("auth:") {
@@ -159,7 +160,7 @@ pub(crate) fn status_text(status: &Status) -> String {
     }
 }
 
-/// Go's text for a number that does not parse, as etcdctl shows it.
+/// Returns Go's message for a number that cannot be parsed.
 pub(crate) fn number_error(function: &str, input: &str, overflow: bool) -> String {
     let why = if overflow { "value out of range" } else { "invalid syntax" };
     format!("strconv.{function}: parsing {}: {why}", crate::output::quote(input.as_bytes()))

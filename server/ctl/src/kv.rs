@@ -1,7 +1,7 @@
 //! `put`, `get`, `del` and `compaction`.
 //!
-//! Requests are built by functions of their own, because `txn` reads the same commands from its
-//! input. Every printer exists in all formats that etcdctl has for the command.
+//! The request builders and printers are separate functions, because `txn` reads the same commands from
+//! stdin. Each command supports the same output formats as in etcdctl.
 
 use std::fmt::Write as _;
 use std::io::Read;
@@ -122,7 +122,7 @@ pub(crate) async fn put(client: &Client, args: PutArgs) -> Outcome {
     }
 }
 
-/// The request of a `put`, whose value may come from the input.
+/// Builds the request of a `put`. A missing value is read from `input`.
 pub(crate) fn put_request(args: &PutArgs, input: &mut dyn Read) -> Outcome<pb::PutRequest> {
     const USAGE: &str = "put command needs 1 argument and input from stdin or 2 arguments";
     if args.words.args.is_empty() {
@@ -137,7 +137,7 @@ pub(crate) fn put_request(args: &PutArgs, input: &mut dyn Read) -> Outcome<pb::P
         args.words.bytes(1)
     } else {
         let mut value = Vec::new();
-        // An empty or closed input is a forgotten argument, not an empty value.
+        // Empty input means a forgotten argument, not an empty value.
         match input.read_to_end(&mut value) {
             Ok(n) if n > 0 => value,
             _ => return Err(CtlError::args(USAGE)),
@@ -175,7 +175,7 @@ pub(crate) async fn get(client: &Client, args: GetArgs) -> Outcome {
     }
 }
 
-/// The request of a `get`.
+/// Builds the request of a `get`.
 pub(crate) fn get_request(args: &GetArgs) -> Outcome<pb::RangeRequest> {
     let words = &args.words;
     if words.args.is_empty() {
@@ -212,7 +212,7 @@ pub(crate) fn get_request(args: &GetArgs) -> Outcome<pb::RangeRequest> {
         _ => return Err(feature(format!("bad sort target {}", args.sort_by))),
     };
     if target == SortTarget::Key && order == SortOrder::Ascend {
-        // The server's natural order: asking for it would make the server sort.
+        // This is the server's natural order, and requesting it explicitly would make the server sort.
         order = SortOrder::None;
     } else if target != SortTarget::Key && order == SortOrder::None {
         order = SortOrder::Ascend;
@@ -232,7 +232,7 @@ pub(crate) fn get_request(args: &GetArgs) -> Outcome<pb::RangeRequest> {
     })
 }
 
-/// The key and the end of a range; an empty key stands for the first key there can be.
+/// Returns the key and the range end. With `prefix` or `from_key`, an empty key selects all keys.
 fn range(words: &Words, prefix: bool, from_key: bool) -> (Vec<u8>, Vec<u8>) {
     let key = words.bytes(0);
     if (prefix || from_key) && key.is_empty() {
@@ -261,7 +261,7 @@ pub(crate) async fn del(client: &Client, args: DelArgs) -> Outcome {
     }
 }
 
-/// The request of a `del`.
+/// Builds the request of a `del`.
 pub(crate) fn del_request(args: &DelArgs) -> Outcome<pb::DeleteRangeRequest> {
     if args.words.args.is_empty() || args.words.args.len() > 2 {
         return Err(CtlError::args(
@@ -289,7 +289,7 @@ pub(crate) async fn compaction(client: &Client, args: CompactionArgs) -> Outcome
     output::print_line(&format!("compacted revision {revision}"))
 }
 
-/// `OK` and the previous pair.
+/// Formats a put response as `OK` and the previous key-value pair.
 pub(crate) fn simple_put(response: &pb::PutResponse, hex: bool) -> Vec<u8> {
     let mut out = b"OK\n".to_vec();
     if let Some(kv) = &response.prev_kv {
@@ -298,7 +298,7 @@ pub(crate) fn simple_put(response: &pb::PutResponse, hex: bool) -> Vec<u8> {
     out
 }
 
-/// The pairs.
+/// Formats a range response as its key-value pairs.
 pub(crate) fn simple_get(response: &pb::RangeResponse, hex: bool, value_only: bool) -> Vec<u8> {
     let mut out = Vec::new();
     for kv in &response.kvs {
@@ -307,7 +307,7 @@ pub(crate) fn simple_get(response: &pb::RangeResponse, hex: bool, value_only: bo
     out
 }
 
-/// The count and the previous pairs.
+/// Formats a delete response as the count and the previous key-value pairs.
 pub(crate) fn simple_del(response: &pb::DeleteRangeResponse, hex: bool) -> Vec<u8> {
     let mut out = format!("{}\n", response.deleted).into_bytes();
     for kv in &response.prev_kvs {
@@ -316,7 +316,7 @@ pub(crate) fn simple_del(response: &pb::DeleteRangeResponse, hex: bool) -> Vec<u
     out
 }
 
-/// A put's response as JSON.
+/// Formats a put response as JSON.
 pub(crate) fn json_put(response: &pb::PutResponse) -> String {
     let object = Object::new().header(&response.header);
     match &response.prev_kv {
@@ -325,7 +325,7 @@ pub(crate) fn json_put(response: &pb::PutResponse) -> String {
     }
 }
 
-/// A range's response as JSON.
+/// Formats a range response as JSON.
 pub(crate) fn json_get(response: &pb::RangeResponse) -> String {
     Object::new()
         .header(&response.header)
@@ -335,7 +335,7 @@ pub(crate) fn json_get(response: &pb::RangeResponse) -> String {
         .end()
 }
 
-/// A deletion's response as JSON.
+/// Formats a delete response as JSON.
 pub(crate) fn json_del(response: &pb::DeleteRangeResponse) -> String {
     Object::new()
         .header(&response.header)
@@ -344,7 +344,7 @@ pub(crate) fn json_del(response: &pb::DeleteRangeResponse) -> String {
         .end()
 }
 
-/// A put's response as fields.
+/// Formats a put response as fields.
 pub(crate) fn fields_put(response: &pb::PutResponse) -> String {
     let mut out = String::new();
     output::push_header(&mut out, &response.header.unwrap_or_default());
@@ -354,7 +354,7 @@ pub(crate) fn fields_put(response: &pb::PutResponse) -> String {
     out
 }
 
-/// A range's response as fields.
+/// Formats a range response as fields.
 pub(crate) fn fields_get(response: &pb::RangeResponse) -> String {
     let mut out = String::new();
     output::push_header(&mut out, &response.header.unwrap_or_default());
@@ -365,7 +365,7 @@ pub(crate) fn fields_get(response: &pb::RangeResponse) -> String {
     out
 }
 
-/// A deletion's response as fields.
+/// Formats a delete response as fields.
 pub(crate) fn fields_del(response: &pb::DeleteRangeResponse) -> String {
     let mut out = String::new();
     output::push_header(&mut out, &response.header.unwrap_or_default());

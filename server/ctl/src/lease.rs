@@ -17,10 +17,10 @@ use crate::error::{CtlError, EXIT_BAD_CONNECTION, Outcome, is_of_endpoint};
 use crate::failover::Connection;
 use crate::output::{self, Format, json, json::Object};
 
-/// The pause before the next endpoint is asked.
+/// The pause before the next endpoint is tried.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The sub-commands of `lease`.
+/// The subcommands of `lease`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum LeaseCommand {
     /// Creates leases
@@ -59,7 +59,7 @@ pub(crate) struct KeepAliveArgs {
     once: bool,
 }
 
-/// Runs a sub-command.
+/// Runs a subcommand.
 pub(crate) async fn run(client: &Client, command: LeaseCommand) -> Outcome {
     match command {
         LeaseCommand::Grant(words) => grant(client, &words).await,
@@ -75,7 +75,7 @@ fn lease_id(words: &Words) -> Outcome<i64> {
         .map_err(|error| CtlError::args(format!("bad lease ID arg ({error}), expecting ID in Hex")))
 }
 
-/// Prints what `simple`, `json` and `fields` make of a response.
+/// Prints a response in the selected format.
 fn show(
     client: &Client,
     response: &impl Message,
@@ -200,7 +200,7 @@ async fn keep_alive(client: &Client, args: &KeepAliveArgs) -> Outcome {
         }
         return show_renewal(client, &response);
     }
-    // Until the first answer the TTL is not known.
+    // The TTL is unknown until the first response.
     let patience = client.global.command_timeout;
     keep(&connection, id, patience, |response| show_renewal(client, response)).await?;
     match client.format {
@@ -216,10 +216,10 @@ fn show_renewal(client: &Client, response: &pb::LeaseKeepAliveResponse) -> Outco
     show(client, response, simple, json, response.header, &fields)
 }
 
-/// Renews a lease three times in its life until it is gone, at whatever endpoint answers.
+/// Renews a lease three times per TTL, with failover, until the lease no longer exists.
 ///
 /// # Errors
-/// The server refuses, or `told` does.
+/// The server refused the renewal, or `on_renewal` failed.
 pub(crate) async fn keep(
     connection: &Connection,
     id: i64,
@@ -229,7 +229,7 @@ pub(crate) async fn keep(
     let mut end = Instant::now() + ttl;
     while Instant::now() < end {
         let pause = (ttl / 3).max(RETRY_PAUSE);
-        // An endpoint that hangs must not take the lease with it.
+        // The timeout keeps a hung endpoint from letting the lease expire.
         match timeout(pause, renew(connection, id)).await {
             Ok(Ok(answer)) if answer.ttl <= 0 => return Ok(()),
             Ok(Ok(answer)) => {

@@ -1,4 +1,4 @@
-//! `--user` and `--password`: the token that goes with every request of a connection.
+//! `--user` and `--password`, and the password prompt.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::fd::AsFd;
@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use crate::error::{CtlError, EXIT_BAD_CONNECTION, Outcome};
 use crate::output::print;
 
-/// The flags that say who asks.
+/// The credential flags.
 #[derive(Clone, Args)]
 pub(crate) struct Login {
     /// username[:password] for authentication (prompt if password is not supplied)
@@ -32,7 +32,7 @@ impl std::fmt::Debug for Login {
 }
 
 impl Login {
-    /// Name and password, asked for if need be; `None` for a client without credentials.
+    /// Returns the name and password, prompting if necessary, or `None` if no user is set.
     pub(crate) fn credentials(&self) -> Outcome<Option<(String, String)>> {
         if self.user.is_empty() {
             return Ok(None);
@@ -67,7 +67,7 @@ pub(crate) async fn authenticate(
     }
 }
 
-/// The error of a user who is not let in.
+/// Converts the error of a rejected login.
 pub(crate) fn denied(status: &Status) -> CtlError {
     let text = match status.code() {
         Code::Unknown => format!("rpc error: code = Unknown desc = {}", status.message()),
@@ -76,7 +76,7 @@ pub(crate) fn denied(status: &Status) -> CtlError {
     CtlError::new(EXIT_BAD_CONNECTION, text)
 }
 
-/// Asks for a password; a terminal does not show it.
+/// Prompts for a password, without echo on a terminal.
 pub(crate) fn read_password(prompt: &str) -> Outcome<String> {
     let ask = || {
         print(prompt.as_bytes())?;
@@ -99,7 +99,7 @@ fn without_echo<T>(terminal: impl AsFd, read: impl FnOnce() -> T) -> io::Result<
     Ok(outcome)
 }
 
-/// A line of the standard input without its end.
+/// Reads a line from stdin, without its line ending.
 pub(crate) fn read_line() -> Outcome<String> {
     let mut line = String::new();
     std::io::stdin().read_line(&mut line)?;

@@ -1,8 +1,14 @@
-//! cairnctl: Cairn's command-line client.
+//! `cairnctl`, Cairn's command-line client.
 //!
-//! Parses, runs one command on a single-threaded runtime, and turns its error into a line on stderr
-//! and an exit code. Output, texts and codes are those of etcdctl 3.4; one file holds one family of
-//! commands. Nothing is kept between runs. Called as `etcdctl` or `etcdutl` it is that tool.
+//! It parses the command line, runs one command on a single-threaded runtime, and turns an error into a line
+//! on stderr and an exit code. Output, messages and exit codes match etcdctl 3.4. Invoked as `etcdctl` or
+//! `etcdutl`, it acts as that tool. It keeps no state between runs.
+//!
+//! - [`cli::Command`] lists the commands, and each command group has its own module.
+//! - [`args::Global`] holds the global flags, and [`usage`] makes clap parse and print like etcdctl.
+//! - [`Client`] gives a command its connections. Failover and retries come from [`cairn_client::Pool`].
+//! - [`CtlError`] carries the message and the exit code, and [`output`] has the output formats.
+//! - [`v2`] is the separate command line of `ETCDCTL_API=2`.
 
 mod alarm;
 mod backup;
@@ -50,7 +56,7 @@ use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::output::Format;
 use crate::usage::{Asked, Tool};
 
-/// The etcd release whose etcdctl this program follows.
+/// The etcdctl release that `cairnctl` is compatible with.
 const ETCDCTL_VERSION: &str = "3.4.23";
 
 fn main() {
@@ -87,7 +93,7 @@ fn run() -> Outcome {
     }
 }
 
-/// A parsed command line in its type.
+/// Converts clap's matches to the derived type.
 fn parsed<C: clap::FromArgMatches>(matches: &ArgMatches) -> Outcome<C> {
     C::from_arg_matches(matches).map_err(|error| CtlError::new(EXIT_ERROR, error.to_string()))
 }

@@ -16,7 +16,7 @@ use crate::error::{CtlError, EXIT_ERROR, EXIT_INTERRUPTED, Outcome, number_error
 use crate::output::{self, Format, json::Object};
 use crate::progress::Progress;
 
-/// A snapshot is whole pages of the database and a digest.
+/// A snapshot consists of whole database pages followed by a SHA-256 digest.
 const PAGE: u64 = 512;
 const DIGEST: u64 = 32;
 
@@ -36,7 +36,7 @@ pub(crate) struct DefragArgs {
     data_dir: String,
 }
 
-/// The sub-commands of `snapshot`.
+/// The subcommands of `snapshot`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum SnapshotCommand {
     /// Stores an etcd node backend snapshot to a given file
@@ -57,7 +57,7 @@ pub(crate) enum SnapshotCommand {
     Export(crate::snapshot::ExportArgs),
 }
 
-/// Runs `defrag`: one member after the other, so that at most one is slow.
+/// Runs `defrag` on one member at a time, so that at most one member is slow.
 pub(crate) async fn defrag(client: &Client, args: DefragArgs) -> Outcome {
     if !args.data_dir.is_empty() {
         return crate::utl::defrag(&args.data_dir);
@@ -79,7 +79,7 @@ pub(crate) async fn defrag(client: &Client, args: DefragArgs) -> Outcome {
     if failed { Err(CtlError::silent(EXIT_ERROR)) } else { Ok(()) }
 }
 
-/// Runs `move-leader` at the endpoint that leads.
+/// Runs `move-leader` on the endpoint that is the leader.
 pub(crate) async fn move_leader(client: &Client, words: Words) -> Outcome {
     if words.args.len() != 1 {
         return Err(CtlError::args("move-leader command needs 1 argument"));
@@ -109,7 +109,7 @@ pub(crate) async fn move_leader(client: &Client, words: Words) -> Outcome {
     Err(CtlError::args(format!("no leader endpoint given at [{}]", endpoints.join(" "))))
 }
 
-/// Runs a sub-command of `snapshot`.
+/// Runs a subcommand of `snapshot`.
 pub(crate) async fn snapshot(client: &Client, command: SnapshotCommand) -> Outcome {
     let words = match command {
         SnapshotCommand::Save(words) => words,
@@ -129,7 +129,7 @@ pub(crate) async fn snapshot(client: &Client, command: SnapshotCommand) -> Outco
     };
     let part = PathBuf::from(format!("{}.part", path.display()));
     let file = new_private_file(&part).map_err(|error| {
-        // Go leaves out the number.
+        // Go's message has no error number.
         let text = error.to_string().to_lowercase();
         let text = text.split(" (os error").next().unwrap_or_default();
         let part = part.display();

@@ -14,7 +14,7 @@ use crate::output::{self, Format, json::Object, table};
 use crate::replace::{self, ReplaceArgs};
 use crate::usage::BEYOND_ETCDCTL;
 
-/// The sub-commands of `member`.
+/// The subcommands of `member`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum MemberCommand {
     /// Lists all members in the cluster
@@ -38,7 +38,7 @@ pub(crate) enum MemberCommand {
         long_about = "Promotes a non-voting learner member to a voting one in the cluster."
     )]
     Promote(Words),
-    /// Replaces a member by a new one, which votes before the old one is removed
+    /// Replaces a member. While the old member is up, the new member becomes a voter first
     #[command(override_usage = "<memberID or name> <memberName> [options]", display_order = BEYOND_ETCDCTL)]
     Replace(ReplaceArgs),
 }
@@ -64,7 +64,7 @@ pub(crate) struct UpdateArgs {
     peer_urls: String,
 }
 
-/// Runs a sub-command.
+/// Runs a subcommand.
 pub(crate) async fn run(client: &Client, command: MemberCommand) -> Outcome {
     match command {
         MemberCommand::List(_) => show(client, &list(client).await?),
@@ -95,7 +95,7 @@ fn urls(list: &str) -> Outcome<Vec<String>> {
     Ok(list.split(',').map(str::to_owned).collect())
 }
 
-/// Refuses what no member can be reached at, as etcd's client does before it asks.
+/// Validates peer URLs before sending them, as etcd's client does.
 fn check(urls: &[String]) -> Outcome {
     for url in urls.iter().map(|url| url.trim()) {
         let wrong = |what: &str| Err(CtlError::new(EXIT_ERROR, format!("{what}: {url}")));
@@ -173,7 +173,7 @@ async fn promote(client: &Client, words: &Words) -> Outcome {
     changed(client, &response, &response.header, &response.members, None, (id, "promoted in"))
 }
 
-/// What a change of membership prints.
+/// Prints the result of a membership change.
 fn changed(
     client: &Client,
     response: &impl prost::Message,
@@ -200,7 +200,7 @@ fn changed(
     }
 }
 
-/// Asks for the members.
+/// Fetches the member list.
 pub(crate) async fn list(client: &Client) -> Outcome<pb::MemberListResponse> {
     let mut cluster = ClusterClient::new(client.connect().await?);
     client.call(cluster.member_list(pb::MemberListRequest { linearizable: true })).await

@@ -1,8 +1,8 @@
-//! `make-mirror`: copies the keys of a prefix to another cluster, and then every change.
+//! `make-mirror`: copies the keys under a prefix to another cluster, and then every change.
 //!
-//! What one revision has changed becomes one transaction there. The state that is copied first is that of one revision,
-//! and the changes are those behind it, so nothing is lost or doubled between the two. All writes set a state, so one
-//! whose answer was lost is simply written again.
+//! The initial copy reads a single revision, and the watch starts at the next revision, so no change is lost
+//! or duplicated. The changes of one revision become one transaction at the destination. All writes are
+//! idempotent, so a write whose response was lost is sent again.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -25,9 +25,9 @@ use crate::output;
 use crate::usage::BEYOND_ETCDCTL;
 use crate::watch::Follower;
 
-/// Keys that are read at once.
+/// The number of keys per range request.
 const PAGE: i64 = 1000;
-/// The time between two lines with the number of copied changes.
+/// The interval between lines that show the number of copied changes.
 const REPORT_PERIOD: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
@@ -77,7 +77,7 @@ impl std::fmt::Debug for MirrorArgs {
     }
 }
 
-/// Runs `make-mirror`, which ends by an error only.
+/// Runs `make-mirror`, which returns only on an error.
 pub(crate) async fn run(client: &Client, args: &MirrorArgs) -> Outcome {
     if args.words.args.len() != 1 {
         return Err(CtlError::args("make-mirror takes one destination argument"));
@@ -129,14 +129,14 @@ struct Mirror<'a> {
     source: Connection,
     target: Connection,
     prefix: &'a [u8],
-    /// What takes the place of the prefix.
+    /// The destination prefix, which replaces `prefix`.
     into: &'a [u8],
     operations_max: usize,
     copied: Cell<u64>,
 }
 
 impl Mirror<'_> {
-    /// The range of all keys that are copied.
+    /// Returns the range of the mirrored keys.
     fn range(&self) -> (Bytes, Bytes) {
         match self.prefix {
             [] => (Bytes::from_static(&[0]), Bytes::from_static(&[0])),
@@ -148,7 +148,7 @@ impl Mirror<'_> {
         [self.into, key.strip_prefix(self.prefix).unwrap_or(key)].concat().into()
     }
 
-    /// Copies the keys as they are, and answers their revision.
+    /// Copies the current keys, and returns the revision at which they were read.
     async fn copy_state(&self) -> Outcome<i64> {
         let mut kv = KvClient::new(self.source.clone()).max_decoding_message_size(usize::MAX);
         let (mut key, range_end) = self.range();
@@ -176,7 +176,7 @@ impl Mirror<'_> {
         }
     }
 
-    /// Copies every change from a revision on.
+    /// Copies every change starting at `revision`.
     async fn follow(&self, revision: i64) -> Outcome {
         let (key, range_end) = self.range();
         let create =

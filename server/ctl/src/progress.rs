@@ -1,4 +1,4 @@
-//! Progress of long operations, for people: nothing is drawn unless the standard error is a terminal.
+//! Progress bars for slow operations. They are drawn only if stderr is a terminal.
 
 use std::time::Duration;
 
@@ -6,21 +6,21 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 const REDRAW: Duration = Duration::from_millis(200);
 
-/// A bar that disappears with its owner.
+/// A progress bar that is cleared on drop.
 pub(crate) struct Progress(ProgressBar);
 
 impl Progress {
-    /// Counts things of which there are `total`.
+    /// Creates a bar for `total` items.
     pub(crate) fn counting(total: u64) -> Self {
         Self::styled(ProgressBar::new(total), "{wide_bar} {human_pos}/{human_len} {percent}% {eta}")
     }
 
-    /// Counts bytes, whose total is told later.
+    /// Creates a bar for bytes, whose total is set later.
     pub(crate) fn bytes() -> Self {
         Self::styled(ProgressBar::no_length(), "{wide_bar} {bytes}/{total_bytes} {bytes_per_sec} {eta}")
     }
 
-    /// Counts things whose number nobody knows.
+    /// Creates a spinner for an unknown number of items.
     pub(crate) fn endless(what: &str) -> Self {
         Self::styled(ProgressBar::no_length(), &format!("{{spinner}} {{human_pos}} {what} ({{per_sec}})"))
     }
@@ -33,7 +33,7 @@ impl Progress {
         Self(bar)
     }
 
-    /// Sets how much is done, and of how much.
+    /// Sets the position, and the total if it is known.
     pub(crate) fn set(&self, done: u64, total: Option<u64>) {
         if let Some(total) = total {
             self.0.set_length(total);
@@ -41,7 +41,7 @@ impl Progress {
         self.0.set_position(done);
     }
 
-    /// One more is done.
+    /// Advances by one item.
     pub(crate) fn step(&self) {
         self.0.inc(1);
     }

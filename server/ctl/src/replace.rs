@@ -1,7 +1,8 @@
-//! `member replace`: a new member takes the place of an old one.
+//! `member replace`: replaces a member with a new member.
 //!
-//! Each step follows from the cluster's list of members, so a command that was interrupted is simply given again. The old
-//! member is removed last, unless it is away: then the cluster takes no learner before it is gone.
+//! Each step is derived from the cluster's member list, so an interrupted command can simply be run again.
+//! While the old member is up, it is removed last. If it is down, it is removed first, because the cluster
+//! then refuses to add a learner.
 
 use std::time::Duration;
 
@@ -19,7 +20,7 @@ use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::{member, output};
 
-/// The pause between two looks at a learner.
+/// The pause between attempts to promote the learner, and after an error.
 const PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a step is retried after transient errors. Members refuse changes while their connections are new.
@@ -51,7 +52,7 @@ pub(crate) struct ReplaceArgs {
     peer_urls: String,
 }
 
-/// Runs it until the new member votes and the old one is gone.
+/// Runs `member replace` until the new member is a voter and the old member is removed.
 pub(crate) async fn run(client: &Client, args: &ReplaceArgs) -> Outcome {
     if args.words.args.len() != 2 {
         return Err(CtlError::args(
@@ -120,7 +121,7 @@ async fn add(client: &Client, urls: &[String]) -> Outcome {
     output::print_line(&format!("Member {id:x} added as a learner"))
 }
 
-/// Promotes the learner, or pauses if it has not caught up: that may take any time.
+/// Promotes the learner, or pauses if it has not caught up yet. Catching up has no time limit.
 async fn promote(client: &Client, id: u64) -> Outcome {
     let mut cluster = ClusterClient::new(client.connect().await?);
     match client.call(cluster.member_promote(pb::MemberPromoteRequest { id })).await {
@@ -143,7 +144,7 @@ async fn remove(client: &Client, members: &[Member], id: u64) -> Outcome {
     output::print_line(&format!("Member {id:x} removed"))
 }
 
-/// Whether the other members confirm that the cluster consists of them alone.
+/// Returns whether the other members confirm that they are the only members.
 async fn is_removed(client: &Client, members: &[Member], old: u64) -> Outcome<bool> {
     let others = members.iter().filter(|member| member.id != old);
     let given = crate::client::urls(client.endpoints().await?, client.global.is_secure());
@@ -158,8 +159,8 @@ async fn list(client: &Client) -> Outcome<Vec<Member>> {
     Ok(member::list(client).await?.members.into_iter().map(Member::from).collect())
 }
 
-/// The old member's id. One that is gone can only be named by its id: it may have been removed by a command that was
-/// interrupted, and a name may be a mistake.
+/// Returns the old member's ID. A member that is not in the list must be given by ID: an interrupted command
+/// may have removed it, whereas an unknown name may be a typo.
 fn find(members: &[Member], old: &str) -> Outcome<u64> {
     let id = u64::from_str_radix(old, 16).ok();
     let named = members.iter().find(|member| member.name == old || Some(member.id) == id);
@@ -176,7 +177,8 @@ fn find(members: &[Member], old: &str) -> Outcome<u64> {
     }
 }
 
-/// Refuses the peer URLs of another voter, which would pass for the new member of an interrupted replacement.
+/// Rejects the peer URLs of another voter, which would be mistaken for the new member of an interrupted
+/// replacement.
 fn check_urls(members: &[Member], old: u64, name: &str, urls: &[String]) -> Outcome {
     let voters = members.iter().filter(|member| member.id != old && !member.is_learner);
     for other in voters.filter(|member| !member.name.is_empty() && member.name != name) {
@@ -191,7 +193,7 @@ fn check_urls(members: &[Member], old: u64, name: &str, urls: &[String]) -> Outc
     Ok(())
 }
 
-/// Whether none of a member's client URLs answers.
+/// Returns whether none of a member's client URLs responds.
 async fn is_away(client: &Client, member: &Member) -> bool {
     if member.client_urls.is_empty() {
         return true;
@@ -201,7 +203,7 @@ async fn is_away(client: &Client, member: &Member) -> bool {
     client.call(MaintenanceClient::new(connection).status(pb::StatusRequest {})).await.is_err()
 }
 
-/// Says how the new member is started.
+/// Prints how to start the new member.
 fn explain(members: &[Member], new: u64, name: &str) -> Outcome {
     let mut list = Vec::new();
     for member in members {

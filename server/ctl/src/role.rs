@@ -1,4 +1,4 @@
-//! `role`: what users who have a role may do with which keys.
+//! `role`: manages roles and their key permissions.
 
 use std::fmt::Write as _;
 
@@ -18,7 +18,7 @@ use crate::user::done;
 const FROM_KEY: &str =
     "a permission of keys that are greater than or equal to the given key using byte compare";
 
-/// The sub-commands of `role`.
+/// The subcommands of `role`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum RoleCommand {
     /// Adds a new role
@@ -48,7 +48,7 @@ pub(crate) enum RoleCommand {
     RevokePermission(KeyArgs),
 }
 
-/// Arguments that name keys.
+/// The arguments that select a key range.
 #[derive(Debug, Args)]
 pub(crate) struct KeyArgs {
     /// a prefix permission
@@ -62,7 +62,7 @@ pub(crate) struct KeyArgs {
 }
 
 impl KeyArgs {
-    /// The range that the arguments from `at` on name.
+    /// Returns the range that the arguments starting at index `at` select.
     fn range(&self, at: usize) -> Outcome<(Vec<u8>, Vec<u8>)> {
         let end_given = self.words.args.len() > at + 1;
         let key = self.words.bytes(at);
@@ -86,7 +86,7 @@ fn only(words: &Words, complaint: &str) -> Outcome<String> {
     if words.args.len() == 1 { Ok(words.text(0)) } else { Err(CtlError::args(complaint)) }
 }
 
-/// Runs a sub-command.
+/// Runs a subcommand.
 pub(crate) async fn run(client: &Client, command: RoleCommand) -> Outcome {
     match command {
         RoleCommand::Add(words) => {
@@ -216,7 +216,7 @@ async fn list(client: &Client, words: &Words) -> Outcome {
     }
 }
 
-/// A role's permissions for people.
+/// Formats a role's permissions in the `simple` format.
 fn describe(role: &str, permissions: &[Permission]) -> String {
     let mut out = format!("Role {role}\n");
     for (title, other) in [("KV Read:", Type::Write), ("KV Write:", Type::Read)] {

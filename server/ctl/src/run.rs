@@ -1,10 +1,10 @@
-//! How commands that we run for the user end, in Go's words.
+//! Go's error messages for the child processes that `lock` and `watch` run.
 
 use std::ffi::OsStr;
 use std::io::{Error, ErrorKind};
 use std::process::ExitStatus;
 
-/// The end of a program that has failed.
+/// Describes the exit status of a failed process.
 pub(crate) fn describe(status: ExitStatus) -> String {
     match status.code() {
         Some(code) => format!("exit status {code}"),
@@ -12,7 +12,7 @@ pub(crate) fn describe(status: ExitStatus) -> String {
     }
 }
 
-/// Why a program cannot be run.
+/// Describes why a process could not be started.
 pub(crate) fn not_started(program: &OsStr, error: &Error) -> String {
     let program = program.to_string_lossy();
     match (error.kind() == ErrorKind::NotFound, program.contains('/')) {

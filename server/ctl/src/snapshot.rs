@@ -1,4 +1,4 @@
-//! `snapshot status`, `restore` and `export`: work on files, without a server.
+//! `snapshot status`, `restore` and `export`, which work on files without a server.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};

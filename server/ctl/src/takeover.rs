@@ -1,7 +1,7 @@
-//! `takeover undo`: gives the data directory of a stopped member back to etcd.
+//! `takeover undo`: returns the data directory of a stopped member to etcd.
 //!
-//! It says what is discarded and asks before it changes anything. Once Cairn has voted or appended, it is for the whole
-//! stopped cluster only.
+//! The command describes what will be discarded, and asks for confirmation before it changes anything. Once
+//! Cairn has voted or appended to the log, the undo is allowed only for the whole stopped cluster.
 
 use std::time::Duration;
 
@@ -17,13 +17,13 @@ use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::output::{print, print_line};
 
-/// How long a peer may take to respond.
+/// The timeout of a peer probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The sub-commands of `takeover`.
+/// The subcommands of `takeover`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum TakeoverCommand {
-    /// Gives the data directory of a stopped member back to etcd, without what was written since the takeover
+    /// Returns a stopped member's data directory to etcd, discarding all writes since the takeover
     Undo(UndoArgs),
 }
 
@@ -46,7 +46,7 @@ pub(crate) struct UndoArgs {
     yes: bool,
 }
 
-/// Runs a sub-command.
+/// Runs a subcommand.
 pub(crate) async fn run(client: &Client, TakeoverCommand::Undo(args): TakeoverCommand) -> Outcome {
     if args.data_dir.is_empty() || !args.words.args.is_empty() {
         return Err(CtlError::args("takeover undo needs --data-dir and takes no arguments"));
@@ -133,7 +133,7 @@ async fn check_cluster(client: &Client, loss: &Loss, whole_cluster: bool) -> Out
     Ok(())
 }
 
-/// Whether a process listens at a URL, which can be told without a certificate.
+/// Returns whether a process listens at a URL. This check needs no certificate.
 async fn accepts_connections(url: &str) -> bool {
     let Ok(url) = Url::parse(url) else { return false };
     matches!(tokio::time::timeout(PROBE_TIMEOUT, TcpStream::connect(url.host_port())).await, Ok(Ok(_)))

@@ -1,6 +1,7 @@
-//! `txn`: compares and requests from the input, three lists that end with an empty line.
+//! `txn`: reads the comparisons, the success requests and the failure requests from stdin. An empty line ends
+//! each list.
 //!
-//! The requests of a list are command lines of `put`, `get` and `del`.
+//! Each request is a command line of `put`, `get` or `del`.
 
 use std::fmt::Write as _;
 use std::io::BufRead;
@@ -44,7 +45,7 @@ pub(crate) async fn txn(client: &Client, args: TxnArgs) -> Outcome {
         return Err(CtlError::args("txn command does not accept argument"));
     }
     client.check().await?;
-    // A connection that waits for somebody at a keyboard would be closed by the server.
+    // Read before connecting, because the server would close a connection that is idle while the user types.
     let request = read(&mut std::io::stdin().lock(), args.interactive)?;
     let mut kv = KvClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
     let response = client.call(kv.txn(request)).await?;
@@ -87,13 +88,13 @@ fn invalid(text: impl Into<String>) -> CtlError {
     CtlError::new(EXIT_INVALID_INPUT, text)
 }
 
-/// `target("key") relation "value"`.
+/// Parses `target("key") relation "value"`.
 fn compare(line: &str) -> Result<pb::Compare, String> {
     let (target, rest) = line.split_once('(').ok_or_else(|| format!("malformed comparison: {line}"))?;
     let (mut key, mut relation, mut value) = (Vec::new(), "", None);
     if let Some((text, rest)) = quoted(rest.trim_start()) {
         key = text;
-        // Go's scanner wants the relation set apart.
+        // Go's scanner requires whitespace around the relation.
         if let Some(rest) = rest.strip_prefix(')').filter(|rest| rest.starts_with(char::is_whitespace)) {
             let rest = rest.trim_start();
             let end = rest.find(char::is_whitespace).unwrap_or(rest.len());
@@ -138,7 +139,7 @@ fn compare(line: &str) -> Result<pb::Compare, String> {
     })
 }
 
-/// A command line of `put`, `get` or `del`. What that command itself complains about keeps its exit code.
+/// Parses a command line of `put`, `get` or `del`. Errors from those commands keep their exit codes.
 fn request(line: &str) -> Outcome<pb::RequestOp> {
     let words = words::split(line)?;
     if words.len() < 2 {
@@ -146,7 +147,7 @@ fn request(line: &str) -> Outcome<pb::RequestOp> {
     }
     let operation = usage::parse_line(words).map_err(|_| invalid(format!("invalid txn request: {line}")))?;
     let request = match operation {
-        // The input belongs to the transaction.
+        // stdin holds the transaction, so a put cannot read its value from there.
         Operation::Put(args) => Request::RequestPut(kv::put_request(&args, &mut std::io::empty())?),
         Operation::Get(args) => Request::RequestRange(kv::get_request(&args)?),
         Operation::Del(args) => Request::RequestDeleteRange(kv::del_request(&args)?),

@@ -1,4 +1,4 @@
-//! `user`: who may log in, with which roles; and `auth`, which makes it matter.
+//! `user`, which manages users and their roles, and `auth`, which turns authentication on and off.
 
 use cairn_client::proto::authpb::UserAddOptions;
 use cairn_client::proto::etcdserverpb as pb;
@@ -15,7 +15,7 @@ use crate::output::{self, Format, json::Object};
 use crate::role;
 use crate::usage::BEYOND_ETCDCTL;
 
-/// The sub-commands of `auth`.
+/// The subcommands of `auth`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuthCommand {
     /// Enables authentication
@@ -27,7 +27,7 @@ pub(crate) enum AuthCommand {
     Status(Words),
 }
 
-/// The sub-commands of `user`.
+/// The subcommands of `user`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum UserCommand {
     /// Adds a new user
@@ -57,7 +57,7 @@ pub(crate) enum UserCommand {
     RevokeRole(Words),
 }
 
-/// How a new password is read.
+/// The flag that selects how a new password is read.
 #[derive(Debug, Args)]
 pub(crate) struct Interactive {
     /// Read password from stdin instead of interactive terminal
@@ -105,7 +105,7 @@ pub(crate) struct PasswdArgs {
     words: Words,
 }
 
-/// Runs a sub-command of `auth`.
+/// Runs a subcommand of `auth`.
 pub(crate) async fn auth(client: &Client, command: AuthCommand) -> Outcome {
     let (name, words) = match &command {
         AuthCommand::Enable(words) => ("enable", words),
@@ -146,7 +146,7 @@ pub(crate) async fn auth(client: &Client, command: AuthCommand) -> Outcome {
     }
 }
 
-/// A root user without the root role is given it first.
+/// Enables authentication. If the root user lacks the root role, grants that role first.
 async fn enable(client: &Client, auth: &mut AuthClient<Connection>) -> Outcome {
     let first = client.call(auth.auth_enable(pb::AuthEnableRequest {})).await;
     match first {
@@ -163,12 +163,12 @@ async fn enable(client: &Client, auth: &mut AuthClient<Connection>) -> Outcome {
     client.call(auth.auth_enable(pb::AuthEnableRequest {})).await.map(drop)
 }
 
-/// The one argument of a command.
+/// Returns the only argument, or fails with `message`.
 fn only(words: &Words, complaint: &str) -> Outcome<String> {
     if words.args.len() == 1 { Ok(words.text(0)) } else { Err(CtlError::args(complaint)) }
 }
 
-/// Runs a sub-command of `user`.
+/// Runs a subcommand of `user`.
 pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
     match command {
         UserCommand::Add(args) => add(client, args).await,
@@ -232,7 +232,7 @@ fn pair(words: &Words, complaint: &str) -> Outcome<(String, String)> {
     if words.args.len() == 2 { Ok((words.text(0), words.text(1))) } else { Err(CtlError::args(complaint)) }
 }
 
-/// Prints a reply that has nothing but its header.
+/// Prints a response that contains only a header; the `simple` format prints `line` instead.
 pub(crate) fn done(
     client: &Client,
     header: &Option<pb::ResponseHeader>,
@@ -264,7 +264,7 @@ async fn add(client: &Client, args: AddArgs) -> Outcome {
         if name.is_empty() {
             return Err(CtlError::args("empty user name is not allowed"));
         }
-        // etcdctl leaves out what follows a second colon.
+        // etcdctl ignores everything after a second colon.
         (name.to_owned(), password.split(':').next().unwrap_or_default().to_owned())
     } else {
         let password = new_password(&given, &args.interactive)?;

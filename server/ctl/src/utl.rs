@@ -1,7 +1,10 @@
-//! What works on files without a server: etcdutl's commands, under its name, below `utl`, and alone where etcdctl has no
-//! command of that name.
+//! etcdutl's commands, which work on files without a server.
 //!
-//! `backup` and `snapshot export` also work beside a running member. The other commands lock the data directory.
+//! They are available when the binary is invoked as `etcdutl`, under `cairnctl utl`, and as top-level
+//! commands where etcdctl has no command of the same name.
+//!
+//! `backup` and `snapshot export` also work while the member is running. The other commands lock the data
+//! directory.
 
 use std::ffi::OsString;
 use std::path::Path;
@@ -36,7 +39,7 @@ struct Utl {
     command: Own,
 }
 
-/// The commands of `etcdutl` alone.
+/// The commands when the binary is invoked as `etcdutl`.
 #[derive(Debug, Subcommand)]
 enum Own {
     #[command(flatten)]
@@ -48,7 +51,7 @@ enum Own {
     Help(Words),
 }
 
-/// The commands.
+/// The commands that `etcdutl` and `cairnctl utl` share.
 #[derive(Debug, Subcommand)]
 pub(crate) enum UtlCommand {
     /// Backs up a member's data directory
@@ -65,7 +68,7 @@ pub(crate) enum UtlCommand {
     Verify(VerifyArgs),
 }
 
-/// The sub-commands of `snapshot` that need no server.
+/// The subcommands of `snapshot` that need no server.
 #[derive(Debug, Subcommand)]
 pub(crate) enum FileCommand {
     /// Gets backend snapshot status of a given file
@@ -127,7 +130,7 @@ pub(crate) struct VerifyArgs {
     wal_dir: String,
 }
 
-/// The program `etcdutl`.
+/// The entry point when the binary is invoked as `etcdutl`.
 pub(crate) fn main(line: &[OsString]) -> Outcome {
     let command = usage::command::<Utl>();
     let matches = match usage::parse(Tool::Etcdutl, &command, line)? {
@@ -223,7 +226,7 @@ pub(crate) fn hashkv(format: &str, args: &HashArgs) -> Outcome {
     }
 }
 
-/// The hash of a data directory, of its database file, or of a snapshot.
+/// Hashes a data directory, its database file, or a snapshot.
 fn hash_of(path: &Path, revision: i64) -> Result<HashKv, String> {
     let text = |path: &Path| path.to_str().map(str::to_owned).ok_or("the path is not UTF-8".to_owned());
     if path.is_dir() {
@@ -234,7 +237,7 @@ fn hash_of(path: &Path, revision: i64) -> Result<HashKv, String> {
         };
     }
     if let Some(view) = SnapshotFile::open(path)?.cairn_view()? {
-        // The database of a member lies two directories below its data directory.
+        // A member's database is at `member/snap/db` in its data directory.
         let root = path.ancestors().nth(3).filter(|_| path.ends_with("member/snap/db"));
         let Some(root) = root.filter(|root| root.join("member/wal").exists()) else {
             return view.hash_kv(revision).map_err(|fatal| fatal.0)?.map_err(|error| error.to_string());

@@ -1,13 +1,14 @@
-//! Lines of input as words: what `txn` and `watch -i` read.
+//! Splits the input lines of `txn` and `watch -i` into words.
 //!
-//! Blanks separate words; single quotes keep what is between them, double quotes also know Go's escapes.
+//! Whitespace separates words. Single quotes preserve their contents, and double quotes also interpret Go's
+//! escapes.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
 
 use crate::error::{CtlError, EXIT_INVALID_INPUT, Outcome};
 
-/// The words of a line. An unpaired quote is left out, as in etcdctl.
+/// Splits a line into words. As in etcdctl, an unpaired quote is ignored.
 ///
 /// # Errors
 /// A word in double quotes has an invalid escape.
@@ -33,7 +34,7 @@ pub(crate) fn split(line: &str) -> Outcome<Vec<OsString>> {
                 (rest.as_bytes()[..end].to_vec(), &rest[end..])
             }
         };
-        // An unpaired quote is no word, an empty pair is one.
+        // An unpaired quote is not a word, but an empty pair of quotes is.
         if !word.is_empty() || rest.len() - after.len() > 1 {
             words.push(OsString::from_vec(word));
         }
@@ -51,7 +52,7 @@ fn has_closing_quote(text: &str) -> bool {
     })
 }
 
-/// A text in Go's double quotes at the beginning of `input`, and what follows it.
+/// Parses a double-quoted Go string at the start of `input`. Returns its bytes and the remaining input.
 pub(crate) fn quoted(input: &str) -> Option<(Vec<u8>, &str)> {
     let mut rest = input.strip_prefix('"')?;
     let mut out = Vec::new();
@@ -66,7 +67,7 @@ pub(crate) fn quoted(input: &str) -> Option<(Vec<u8>, &str)> {
     }
 }
 
-/// Reads what follows a backslash.
+/// Parses the escape sequence after a backslash.
 fn escaped<'a>(rest: &'a str, out: &mut Vec<u8>) -> Option<&'a str> {
     let escape = rest.chars().next()?;
     let after = &rest[escape.len_utf8()..];

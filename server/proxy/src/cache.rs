@@ -1,7 +1,8 @@
-//! Answers to ranges, for serializable reads that come again.
+//! Caches range responses for repeated serializable reads.
 //!
-//! The answer of a linearizable read is kept as well. A change through this proxy removes what it touches; a change
-//! past it is seen when the answer has aged. An answer belongs to the credentials that it was given to.
+//! Responses to linearizable reads are cached too. A write through this proxy invalidates the entries that it
+//! overlaps. A write that bypasses the proxy becomes visible when the entry expires. Each entry is tied to
+//! the credentials of its request.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -11,14 +12,14 @@ use cairn_client::proto::etcdserverpb::request_op::Request as Op;
 use cairn_client::proto::etcdserverpb::{RangeRequest, RangeResponse, TxnRequest};
 use prost::Message as _;
 
-/// How old an answer may be.
+/// The lifetime of an entry.
 const AGE_MAX: Duration = Duration::from_secs(1);
-/// As many as etcd's proxy keeps.
+/// The same limit as in etcd's proxy.
 const ENTRIES_MAX: usize = 2048;
-/// What all of them may take.
+/// The limit on the total size of all entries.
 const BYTES_MAX: usize = 64 << 20;
 
-/// See the module.
+/// Range responses, by request and credentials.
 #[derive(Debug, Default)]
 pub(crate) struct Cache {
     entries: HashMap<Bytes, Entry>,
@@ -36,7 +37,7 @@ struct Entry {
     response: RangeResponse,
 }
 
-/// What tells one question from another.
+/// Returns the cache key of a request.
 fn name(credentials: &[u8], request: &RangeRequest) -> Bytes {
     let mut name = RangeRequest { serializable: true, ..request.clone() }.encode_length_delimited_to_vec();
     name.extend_from_slice(credentials);
@@ -44,7 +45,7 @@ fn name(credentials: &[u8], request: &RangeRequest) -> Bytes {
 }
 
 impl Cache {
-    /// The answer to the same question, if it is still new enough.
+    /// Returns the cached response to an identical request, unless it has expired.
     pub(crate) fn find(
         &mut self,
         credentials: &[u8],
@@ -66,7 +67,7 @@ impl Cache {
         }
     }
 
-    /// How many answers there are.
+    /// Returns the number of entries.
     pub(crate) fn len(&self) -> usize {
         self.entries.len()
     }
@@ -77,7 +78,7 @@ impl Cache {
         }
     }
 
-    /// Keeps an answer that was asked for at `since`.
+    /// Stores the response to a request that was sent at `since`.
     pub(crate) fn keep(
         &mut self,
         credentials: &[u8],
@@ -94,7 +95,7 @@ impl Cache {
         if self.entries.len() >= ENTRIES_MAX || self.bytes + bytes > BYTES_MAX {
             self.entries.retain(|_, entry| since < entry.since + AGE_MAX);
             self.bytes = self.entries.values().map(|entry| entry.bytes).sum();
-            // All entries are younger than a second, so the limit holds for a rate: more answers are not cached.
+            // The cache is full of unexpired entries, so this response is not cached.
             if self.entries.len() >= ENTRIES_MAX || self.bytes + bytes > BYTES_MAX {
                 return;
             }
@@ -104,7 +105,7 @@ impl Cache {
         self.entries.insert(name, Entry { key, end, since, bytes, response: response.clone() });
     }
 
-    /// Forgets what a change of these keys touches.
+    /// Removes the entries that overlap a written range.
     pub(crate) fn changed(&mut self, key: &[u8], end: &[u8]) {
         let touched =
             |entry: &Entry| is_before(key, &entry.end, &entry.key) && is_before(&entry.key, end, key);
@@ -112,7 +113,7 @@ impl Cache {
         self.bytes = self.entries.values().map(|entry| entry.bytes).sum();
     }
 
-    /// Forgets what a transaction may change.
+    /// Removes the entries that a transaction may have changed.
     pub(crate) fn transacted(&mut self, txn: &TxnRequest) {
         for op in txn.success.iter().chain(&txn.failure) {
             match &op.request {
@@ -125,7 +126,7 @@ impl Cache {
     }
 }
 
-/// Whether `key` is below the end of a range that begins at `start`.
+/// Returns whether `key` is below the end of the range that starts at `start`.
 pub(crate) fn is_before(key: &[u8], end: &[u8], start: &[u8]) -> bool {
     match end {
         b"" => key <= start,

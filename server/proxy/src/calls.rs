@@ -1,7 +1,7 @@
-//! One call of a client: which of its messages are looked at, and which are passed on unread.
+//! Dispatches client requests.
 //!
-//! Only what the proxy changes or shares is decoded. All other methods, those of later versions included, go to the
-//! member as bytes.
+//! The proxy decodes only the methods that it rewrites or coalesces. All other methods, including those of
+//! later etcd versions, are forwarded as bytes.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -34,10 +34,9 @@ type Reply<T> = Result<Answer<T>, Status>;
 type Answers<T> = BoxStream<'static, Result<T, Status>>;
 
 impl GrpcProxy {
-    /// Answers a request of any method.
+    /// Handles a request of any method.
     pub(crate) async fn answer(self: Arc<Self>, request: Request) -> Response {
         let method = request.uri().path().to_owned();
-        // Each arm has a future of its own size; only one is ever run.
         let response = match method.as_str() {
             "/etcdserverpb.KV/Range" => self.unary(request, Self::range).await,
             "/etcdserverpb.KV/Put" => self.unary(request, Self::put).await,
@@ -63,11 +62,11 @@ impl GrpcProxy {
         response.map(axum::body::Body::new)
     }
 
-    /// Passes a call on as it is.
+    /// Forwards a request without decoding it.
     async fn pass(&self, request: Request) -> http::Response<Body> {
         let mut pool = self.upstream();
         let bytes_max = self.options.receive_bytes_max;
-        // The pool buffers the body, in order to send it again.
+        // The pool buffers the body for retries, so its size must be limited.
         let request = request.map(|body| {
             let body = Limited::new(body, bytes_max.saturating_add(MESSAGE_PREFIX_BYTES));
             Body::new(body.map_err(move |error| match error.is::<LengthLimitError>() {
@@ -83,7 +82,7 @@ impl GrpcProxy {
         }
     }
 
-    /// Decodes the call and encodes what `answer` makes of it.
+    /// Decodes a unary request, calls `handler` and encodes its response.
     async fn unary<Q, P, F>(
         self: &Arc<Self>,
         request: Request,
@@ -95,7 +94,7 @@ impl GrpcProxy {
         F: Future<Output = Reply<P>> + Send,
     {
         let service = service_fn(|mut request: Incoming<Q>| {
-            // They are about the messages of this side.
+            // These headers apply only to the connection between the client and the proxy.
             request.metadata_mut().remove("grpc-encoding");
             request.metadata_mut().remove("grpc-accept-encoding");
             answer(self.clone(), request)
@@ -108,7 +107,7 @@ impl GrpcProxy {
             .await
     }
 
-    /// The same for a call with many answers.
+    /// Like [`Self::unary`], for a server-streaming method.
     async fn stream<Q, P, F>(
         self: &Arc<Self>,
         request: Request,
@@ -226,7 +225,7 @@ impl GrpcProxy {
         }
     }
 
-    /// Has a member carry out a transaction as it is.
+    /// Sends a transaction to a member, without the leasing protocol.
     pub(crate) async fn transact(&self, mut request: Incoming<pb::TxnRequest>) -> Reply<pb::TxnResponse> {
         self.namespace.enter_txn(request.get_mut());
         let txn = request.get_ref().clone();

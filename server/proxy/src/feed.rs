@@ -1,4 +1,4 @@
-//! One watcher of a member, and the clients' watchers that it serves.
+//! An upstream watcher and the client watchers that share it.
 
 use cairn_client::proto::etcdserverpb::WatchCreateRequest;
 use cairn_client::proto::mvccpb::Event;
@@ -8,43 +8,45 @@ use cairn_client::proto::mvccpb::Event;
 pub(crate) struct Watcher {
     pub(crate) client: u64,
     pub(crate) id: i64,
-    /// The first revision that it has not been sent; 0 until it is known what is new to it.
+    /// The first revision that has not been sent to the client; 0 until the start revision is known.
     pub(crate) next: i64,
-    /// Whether the client knows that it exists.
+    /// Whether the client has been sent the `created` response.
     pub(crate) announced: bool,
-    /// Whether it wants to hear that there is nothing new.
+    /// Whether the client requested progress notifications.
     pub(crate) progress_notify: bool,
-    /// Whether it has been sent a part of a response, and must get the rest.
+    /// Whether the client has been sent a fragment of a response, and must receive the remaining fragments.
     pub(crate) in_fragments: bool,
 }
 
 impl Watcher {
-    /// What of these events is new to it.
+    /// Returns the events that this watcher has not received yet.
     pub(crate) fn news(&self, events: &[Event]) -> Vec<Event> {
         events[events.partition_point(|event| revision(event) < self.next)..].to_vec()
     }
 }
 
-/// See the module.
+/// One watcher on a member, shared by client watchers with identical requests.
 #[derive(Debug)]
 pub(crate) struct Feed {
-    /// What is watched, the same for all its watchers. It has no start revision and no id.
+    /// The request that all the watchers share, without a start revision or watch ID.
     pub(crate) question: WatchCreateRequest,
-    /// All events up to here have been passed on. Unknown while the member has not answered.
+    /// All events up to this revision have been delivered. `None` until the member reports the start
+    /// revision.
     pub(crate) done: Option<i64>,
     pub(crate) created: bool,
-    /// Whether the member has no older events for it, so that what it says of its progress holds for this feed.
+    /// Whether the upstream watcher has caught up, so that the stream's progress notifications apply to this
+    /// feed.
     pub(crate) live: bool,
     pub(crate) watchers: Vec<Watcher>,
 }
 
 impl Feed {
-    /// Where the member is to start: 0 for what is new.
+    /// Returns the start revision for the upstream watcher; 0 means the current revision.
     pub(crate) fn start(&self) -> i64 {
         self.done.map_or(0, |done| done + 1)
     }
 
-    /// Whether a watcher that needs events from `next` on would miss none here.
+    /// Returns whether a watcher that starts at revision `next` can join without missing events.
     pub(crate) fn reaches(&self, next: i64) -> bool {
         self.done.is_some_and(|done| done < next)
     }
@@ -54,7 +56,7 @@ impl Feed {
     }
 }
 
-/// The revision of an event.
+/// Returns the revision of an event.
 pub(crate) fn revision(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }

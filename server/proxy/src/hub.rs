@@ -1,10 +1,11 @@
-//! All watchers with the same credentials, over one stream to a member.
+//! Multiplexes all watchers with the same credentials over one stream to a member.
 //!
-//! Watchers that ask the same question share one [`Feed`], wherever they start: one that needs older events gets a
-//! feed of its own until both have passed on the same. When the stream breaks, each feed goes on where it was, at
-//! another member. A client that does not read gives up its places, and joins again from its position when it does.
+//! Watchers with identical requests share a [`Feed`], whatever their start revisions. A watcher that needs
+//! older events gets its own feed, which is merged once it has caught up. If the stream breaks, each feed
+//! resumes from its position on another member. The watchers of a client that stops reading are detached from
+//! their feeds, and rejoin from their positions when the client reads again.
 //!
-//! Invariant: a watcher is sent every event from its start on, each once and in order.
+//! Invariant: a watcher receives every event from its start revision, exactly once and in order.
 
 mod client;
 
@@ -30,18 +31,18 @@ use super::WatchCounts;
 use super::feed::{Feed, Watcher, revision};
 use super::namespace::Namespace;
 
-/// How often the member is asked how far it is, so that quiet feeds do not fall behind a compaction.
+/// The interval between progress requests, which keep idle feeds from falling behind a compaction.
 const PROGRESS_PERIOD: Duration = Duration::from_secs(60);
-/// After this time the question is asked again: etcd leaves it unanswered while a watcher is behind.
+/// A progress request is repeated after this time, because etcd ignores it while a watcher is behind.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// How long clients that require a leader wait for a member that has one.
+/// How long clients that require a leader wait for a member that has a leader.
 const LEADERLESS_MAX: Duration = Duration::from_secs(5);
-/// How long a hub without clients stays.
+/// How long a hub without clients keeps running.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-/// The id in responses that concern no watcher.
+/// The watch ID of responses that apply to no particular watcher.
 const NO_WATCHER: i64 = -1;
 
-/// What clients ask of a hub.
+/// A message from a client's stream to the hub.
 #[derive(Debug)]
 pub(crate) enum Say {
     Open {
@@ -49,12 +50,12 @@ pub(crate) enum Say {
         out: mpsc::Sender<Result<WatchResponse, Status>>,
         needs_leader: bool,
     },
-    /// A watcher that has passed its checks; its range is inside the namespace.
+    /// Creates a watcher that has passed its checks. Its range already has the namespace prefix.
     Create {
         client: u64,
         request: WatchCreateRequest,
     },
-    /// A watcher that has failed its checks.
+    /// Rejects a watcher that has failed its checks.
     Refuse {
         client: u64,
         reason: String,
@@ -66,7 +67,7 @@ pub(crate) enum Say {
     Progress {
         client: u64,
     },
-    /// A client that did not read reads again.
+    /// A blocked client is reading again.
     Room {
         client: u64,
     },
@@ -75,23 +76,23 @@ pub(crate) enum Say {
     },
 }
 
-/// What comes from the member.
+/// An event of the stream to the member.
 #[derive(Debug)]
 pub(crate) enum Heard {
-    /// There is a stream, and this is how to speak on it.
+    /// A stream is being opened; requests go to this sender.
     Up(UnboundedSender<WatchRequest>),
     Message(WatchResponse),
     Down(Status),
 }
 
-/// A client that waits for a progress notification of the member.
+/// An action that waits for the member's next progress notification.
 #[derive(Debug)]
 enum Wish {
     Join(WatchCreateRequest, Watcher),
     Progress(u64),
 }
 
-/// See the module.
+/// The watchers of one set of credentials.
 #[derive(Debug)]
 pub(crate) struct Hub {
     namespace: Namespace,
@@ -99,15 +100,15 @@ pub(crate) struct Hub {
     say: UnboundedSender<Say>,
     clients: HashMap<u64, Client>,
     feeds: BTreeMap<i64, Feed>,
-    /// Feeds by their questions.
+    /// Feed IDs, by their encoded request.
     questions: HashMap<Vec<u8>, Vec<i64>>,
     next_feed: i64,
     member: Option<UnboundedSender<WatchRequest>>,
-    /// Feeds whose creation the member has not answered, in the order of the requests.
+    /// Feeds whose create requests await a response, in request order.
     creating: VecDeque<i64>,
     header: ResponseHeader,
     waiting: Vec<Wish>,
-    /// The clients that the next progress notification is for, and when it was requested.
+    /// The waiters for the outstanding progress request, and the time when it was sent.
     asked: Option<(Vec<Wish>, Instant)>,
     leaderless_since: Option<Instant>,
     seated: i64,
@@ -135,7 +136,7 @@ impl Hub {
         }
     }
 
-    /// Runs until it has been without clients for a while, or a member has refused its credentials.
+    /// Runs until the hub has been idle for [`IDLE_MAX`], or a member has refused its credentials.
     pub(crate) async fn run(
         mut self,
         mut says: mpsc::UnboundedReceiver<Say>,
@@ -179,7 +180,7 @@ impl Hub {
         }
     }
 
-    /// Does what a client asks.
+    /// Handles a message from a client.
     pub(crate) fn take(&mut self, say: Say) {
         match say {
             Say::Open { client, out, needs_leader } => {
@@ -231,7 +232,8 @@ impl Hub {
         let question =
             WatchCreateRequest { start_revision: 0, watch_id: 0, progress_notify: true, ..request };
         if start == 0 && self.questions.contains_key(&question.encode_to_vec()) {
-            // What is new to it is decided by where the member is, not by what this feed has passed on.
+            // The watcher must start at the member's current revision, which the feed may not have reached
+            // yet.
             self.waiting.push(Wish::Join(question, watcher));
             self.ask_progress();
         } else {
@@ -239,14 +241,15 @@ impl Hub {
         }
     }
 
-    /// The header is empty, as from etcd's proxy. That keeps `advertised` from taking a proxy for a member.
+    /// Rejects a watcher. The header is empty, as with etcd's proxy, so that `advertised` does not mistake a
+    /// proxy for a member.
     fn refuse(&mut self, client: u64, cancel_reason: String) {
         let (header, watch_id) = (Some(ResponseHeader::default()), NO_WATCHER);
         let response = WatchResponse { header, watch_id, cancel_reason, ..Default::default() };
         self.send(client, WatchResponse { created: true, canceled: true, ..response });
     }
 
-    /// Gives a watcher a place from which it misses nothing.
+    /// Attaches a watcher to a feed on which it misses no events, and creates such a feed if necessary.
     fn join(&mut self, question: WatchCreateRequest, watcher: Watcher) {
         let name = question.encode_to_vec();
         let feeds = self.questions.get(&name).into_iter().flatten();
@@ -286,13 +289,13 @@ impl Hub {
         self.send(client, WatchResponse { header, watch_id, created: true, ..Default::default() });
     }
 
-    /// Asks the member for a feed.
+    /// Creates a feed's watcher on the member.
     fn ask_for(&mut self, id: i64) {
         let Some(member) = &self.member else { return };
         let feed = &self.feeds[&id];
         let create =
             WatchCreateRequest { watch_id: id, start_revision: feed.start(), ..feed.question.clone() };
-        // A stream that has ended says so itself.
+        // A closed stream is reported separately, by `Upstream::Down`.
         let _ = member.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
         self.creating.push_back(id);
     }
@@ -303,8 +306,8 @@ impl Hub {
         }
         let wishes = mem::take(&mut self.waiting);
         if self.feeds.is_empty() {
-            // Members do not answer a progress request on a stream without watchers. A watcher that waited to join a
-            // feed creates a new one.
+            // Members do not respond to a progress request on a stream without watchers. A watcher that was
+            // waiting to join a feed creates a new feed.
             for wish in wishes {
                 if let Wish::Join(question, watcher) = wish {
                     self.join(question, watcher);
@@ -317,7 +320,7 @@ impl Hub {
         }
     }
 
-    /// Sends the progress request again for all clients that still wait.
+    /// Repeats the progress request for all remaining waiters.
     fn ask_again(&mut self) {
         let (wishes, _) = self.asked.take().unwrap_or_else(|| (Vec::new(), Instant::now()));
         self.waiting.splice(0..0, wishes);
@@ -326,7 +329,7 @@ impl Hub {
         }
     }
 
-    /// Removes a client's watcher; false if there is none.
+    /// Removes a client's watcher. Returns false if it does not exist.
     fn remove(&mut self, client: u64, id: i64) -> bool {
         let Some(state) = self.clients.get_mut(&client) else { return false };
         let Some(feed) = state.watchers.remove(&id) else { return false };
@@ -354,7 +357,7 @@ impl Hub {
         }
     }
 
-    /// Forgets a feed; its watchers.
+    /// Removes a feed and returns its watchers.
     fn drop_feed(&mut self, id: i64) -> Vec<Watcher> {
         let Some(feed) = self.feeds.remove(&id) else { return Vec::new() };
         self.seated -= feed.watchers.len() as i64;
@@ -368,7 +371,7 @@ impl Hub {
         feed.watchers
     }
 
-    /// Sends a response, or keeps it if the client does not read.
+    /// Sends a response, or queues it if the client is not reading.
     fn send(&mut self, client: u64, response: WatchResponse) {
         let Some(state) = self.clients.get_mut(&client) else { return };
         if state.send(response) {
@@ -386,7 +389,7 @@ impl Hub {
         });
     }
 
-    /// Goes on with a client that reads again.
+    /// Resumes delivery to a client that is reading again.
     fn resume(&mut self, client: u64) {
         let Some(state) = self.clients.get_mut(&client) else { return };
         if !state.catch_up() {
@@ -397,7 +400,7 @@ impl Hub {
         }
     }
 
-    /// Does what the member says.
+    /// Handles an event of the stream to the member.
     pub(crate) fn hear(&mut self, heard: Heard) {
         match heard {
             Heard::Up(member) => {
@@ -443,14 +446,14 @@ impl Hub {
         }
     }
 
-    /// Ends a client's stream with an error, when the client reads it.
+    /// Ends a client's stream with an error, after the responses that are already in its channel.
     fn fail(&mut self, client: u64, status: Status) {
         let Some(out) = self.clients.get(&client).map(|client| client.out.clone()) else { return };
         tokio::spawn(async move { out.send(Err(status)).await });
         self.take(Say::Close { client });
     }
 
-    /// The member has answered the request for a feed.
+    /// Handles the member's response to a feed's create request.
     fn created(&mut self, id: i64, response: WatchResponse) {
         if response.canceled {
             return self.ended(id, &response);
@@ -473,7 +476,7 @@ impl Hub {
         }
     }
 
-    /// The member has ended a feed, or refused it.
+    /// Handles the member's cancellation or rejection of a feed.
     fn ended(&mut self, id: i64, response: &WatchResponse) {
         for watcher in self.drop_feed(id) {
             if let Some(client) = self.clients.get_mut(&watcher.client) {
@@ -492,7 +495,7 @@ impl Hub {
         }
     }
 
-    /// The member has sent everything up to the header's revision.
+    /// Handles a progress notification: the member has sent all events up to the header's revision.
     fn progressed(&mut self) {
         let revision = self.header.revision;
         self.feeds.values_mut().filter(|feed| feed.live).for_each(|feed| feed.advance(revision));
@@ -516,7 +519,7 @@ impl Hub {
         }
     }
 
-    /// Passes a feed's response on to all its watchers.
+    /// Delivers a feed's response to all its watchers.
     fn deliver(&mut self, mut response: WatchResponse) {
         let id = response.watch_id;
         let Some(feed) = self.feeds.get_mut(&id) else { return };
@@ -565,7 +568,7 @@ impl Hub {
         self.drop_if_empty(id);
     }
 
-    /// Makes one feed of those that have passed on the same.
+    /// Merges feeds that have the same request and have reached the same revision.
     fn merge(&mut self, question: &WatchCreateRequest) {
         let Some(ids) = self.questions.get(&question.encode_to_vec()).filter(|ids| ids.len() > 1) else {
             return;
@@ -586,7 +589,8 @@ impl Hub {
     }
 }
 
-/// Ends a stream whose token is too old to move its watchers. After this code, clients log in and resume.
+/// Returns the status for a stream whose token expired before its watchers could be resumed. `Unavailable`
+/// makes clients log in again and resume.
 fn resume_with_new_token() -> Status {
     Status::unavailable("the watch must be resumed with a new token")
 }

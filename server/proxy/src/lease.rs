@@ -1,6 +1,6 @@
-//! Renewals of leases: what several clients ask for the same lease at about the same time is one request.
+//! Coalesces lease renewals: renewals of the same lease at about the same time share one upstream request.
 //!
-//! An answer serves others for a twentieth of the lease's time, and says so much less.
+//! A response is reused for a twentieth of the lease's TTL, with the TTL reduced by the response's age.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,24 +19,24 @@ use tower::service_fn;
 
 use super::{CREDENTIALS, Pool, credentials};
 
-/// Renewals of one stream that may be under way at once.
+/// The maximum number of concurrent renewals per stream.
 const CONCURRENT: usize = 32;
-/// Above this number, leases that were not renewed for long are forgotten.
+/// Above this number of slots, the slots of idle leases are removed.
 const KEPT: usize = 4096;
-/// For how long an answer is remembered at the most.
+/// The maximum time for which a response is reused.
 const SHARED_MAX: Duration = Duration::from_secs(60);
 
-/// A client's credentials and a lease.
+/// A client's credentials and a lease ID.
 type Key = (Vec<u8>, i64);
 type Last = Option<(Instant, LeaseKeepAliveResponse)>;
 
-/// See the module.
+/// The LeaseKeepAlive service, with the latest response for each lease.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Renewals(Arc<Mutex<HashMap<Key, Arc<Slot>>>>);
 
 #[derive(Debug, Default)]
 struct Slot {
-    /// Held while the member is asked.
+    /// Locked during the upstream request.
     last: tokio::sync::Mutex<Last>,
 }
 
@@ -125,10 +125,10 @@ async fn renew_once(pool: &Pool, id: i64) -> Result<i64, Status> {
     answer.map(|answer| answer.ttl).ok_or_else(|| Status::unavailable("the member ended the stream"))
 }
 
-/// What an answer of that age still says, if it may be used again.
+/// Returns the remaining TTL of a response of this age, or `None` if the response is too old to reuse.
 fn left(ttl: i64, age: Duration) -> Option<i64> {
     let lifetime = Duration::from_secs(u64::try_from(ttl).ok()?);
-    // As members do, in whole seconds.
+    // Members also count in whole seconds.
     let older = i64::try_from(age.as_secs()).ok()?;
     (age < (lifetime / 20).min(SHARED_MAX)).then_some(ttl - older)
 }

@@ -1,10 +1,13 @@
-//! `--experimental-leasing-prefix`: linearizable reads from memory, by the protocol of etcd's leasing clients.
+//! `--experimental-leasing-prefix`: serves linearizable reads from memory, using the protocol of etcd's
+//! leasing clients.
 //!
-//! Who reads a key puts a leasing key beside it, `PREFIX` and the key's name, with a lease, and then owns the key. Who writes
-//! a key demands in the same transaction that no other client owns it. If one does, the writer puts `REVOKE` into the leasing
-//! key and waits until the owner has deleted it. A dead owner's leasing keys end with its lease.
+//! A reader takes ownership of a key by creating a leasing key, `PREFIX` plus the key's name, with its own
+//! lease. A writer checks in the same transaction that no other client owns the key. If the key has an owner,
+//! the writer puts `REVOKE` into the leasing key and waits until the owner has deleted it. A dead owner's
+//! leasing keys expire with its lease.
 //!
-//! Only requests without credentials are answered from memory, because members judge those of users.
+//! Only requests without credentials are served from memory, because a member must check a user's
+//! permissions.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering::Relaxed;
@@ -28,24 +31,25 @@ use pb::request_op::Request as Op;
 use pb::response_op::Response as OpResponse;
 use pb::watch_request::RequestUnion;
 
-/// A write of more keys is taken for one of all keys: members limit the operations of a transaction.
+/// A write to more keys is treated as a write to all keys, because members limit the operations per
+/// transaction.
 const TARGETS_MAX: usize = 120;
-/// Leasing keys that are removed at a time.
+/// The maximum number of leasing keys that are removed concurrently.
 pub(crate) const CONCURRENT: usize = 16;
-/// What a writer puts into a leasing key.
+/// The value with which a writer asks the owner to release a key.
 pub(crate) const REVOKE: &[u8] = b"REVOKE";
 
-/// See the module.
+/// The proxy's leasing state.
 #[derive(Debug)]
 pub(crate) struct Leasing {
     pub(crate) names: Namespace,
     owned: Mutex<Owned>,
-    /// There is something to delete.
+    /// Signals that there may be leasing keys to delete.
     pub(crate) released: Notify,
 }
 
 impl Leasing {
-    /// With this prefix; `None` if it is empty.
+    /// Returns `None` if the prefix is empty, which disables leasing.
     pub(crate) fn new(prefix: &Bytes) -> Option<Self> {
         let names = Namespace(prefix.clone());
         (!prefix.is_empty()).then(|| Self { names, owned: Mutex::default(), released: Notify::new() })
@@ -55,19 +59,19 @@ impl Leasing {
         cairn_net::panics::lock(&self.owned)
     }
 
-    /// Reads that were answered from memory.
+    /// Returns the number of reads that were served from memory.
     pub(crate) fn hits(&self) -> u64 {
         self.owned().hits
     }
 
-    /// The leasing key of a key.
+    /// Returns the leasing key for a key.
     pub(crate) fn name(&self, key: &Bytes) -> Bytes {
         let mut name = key.clone();
         self.names.enter(&mut name);
         name
     }
 
-    /// The key of a leasing key.
+    /// Returns the key that a leasing key refers to.
     pub(crate) fn key(&self, name: &Bytes) -> Bytes {
         let mut key = name.clone();
         self.names.leave(&mut key);
@@ -75,7 +79,7 @@ impl Leasing {
     }
 }
 
-/// An attempt to own a key. Dropping it gives it up.
+/// An attempt to own a key. Dropping it abandons the attempt.
 struct Attempt<'a> {
     leasing: &'a Leasing,
     key: &'a Bytes,
@@ -88,13 +92,13 @@ impl Drop for Attempt<'_> {
     }
 }
 
-/// A write under way. If it is dropped, nobody knows whether it will take effect.
+/// A write in progress. If it is dropped during a request, its outcome is unknown.
 struct Write<'a> {
     leasing: &'a Leasing,
-    /// The keys, with the revisions that created our leasing keys, or 0.
+    /// The written keys, each with the create revision of the proxy's leasing key, or 0.
     keys: Vec<(Bytes, i64)>,
     ranges: Vec<(Bytes, Bytes, u64)>,
-    /// Whether its outcome is known.
+    /// Whether the outcome is known.
     known: bool,
 }
 
@@ -121,7 +125,7 @@ impl<'a> Write<'a> {
         Self { leasing, keys, ranges, known: true }
     }
 
-    /// The transaction that carries `op` out if no other client owns what it changes.
+    /// Builds a transaction that executes `op` if no other client owns the affected keys.
     fn request(&mut self, op: Op) -> pb::TxnRequest {
         let mut txn = pb::TxnRequest { success: vec![operation(op)], ..pb::TxnRequest::default() };
         let owned = self.leasing.owned();
@@ -145,7 +149,7 @@ impl<'a> Write<'a> {
         txn
     }
 
-    /// Notes the rows that owned keys have after it.
+    /// Records the new values of owned keys after the write has succeeded.
     fn succeeded(&mut self, header: pb::ResponseHeader, rows: impl Iterator<Item = pb::ResponseOp>) {
         self.known = true;
         let (mut owned, now) = (self.leasing.owned(), Instant::now());
@@ -154,7 +158,7 @@ impl<'a> Write<'a> {
         }
     }
 
-    /// The leasing keys that kept it from happening.
+    /// Returns the leasing keys that blocked the write.
     fn refused(&mut self, found: impl Iterator<Item = pb::ResponseOp>) -> Vec<KeyValue> {
         self.known = true;
         let mut found: Vec<KeyValue> = found.flat_map(rows_of).collect();
@@ -162,7 +166,7 @@ impl<'a> Write<'a> {
         for (key, relied) in self.keys.iter().filter(|(_, relied)| *relied != 0) {
             let name = self.leasing.name(key);
             match found.iter().position(|row| row.key == name && row.create_revision == *relied) {
-                // It is still ours: another key was in the way.
+                // The proxy still owns this key; another key blocked the write.
                 Some(at) => drop(found.swap_remove(at)),
                 None => owned.lose(key, *relied),
             }
@@ -197,7 +201,7 @@ fn collect_targets(op: &Op, targets: &mut BTreeSet<(Bytes, Bytes)>) {
     }
 }
 
-/// Whether a transaction may change anything.
+/// Returns whether a transaction contains a write.
 fn writes(txn: &pb::TxnRequest) -> bool {
     let mut ops = txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref());
     ops.any(|op| match op {
@@ -219,7 +223,8 @@ pub(crate) fn delete(key: Bytes) -> pb::RequestOp {
     operation(Op::RequestDeleteRange(pb::DeleteRangeRequest { key, ..pb::DeleteRangeRequest::default() }))
 }
 
-/// Holds if all keys of a range were created at a revision; 0 is for those that do not exist.
+/// Builds a comparison that holds if all keys in a range were created at `revision`. Missing keys have
+/// revision 0.
 pub(crate) fn is_created(key: Bytes, range_end: Bytes, revision: i64) -> pb::Compare {
     pb::Compare {
         result: pb::compare::CompareResult::Equal.into(),
@@ -237,7 +242,7 @@ fn rows_of(op: pb::ResponseOp) -> Vec<KeyValue> {
     }
 }
 
-/// Whether it reads one key as it is.
+/// Returns whether the request reads the current value of a single key, without filters.
 fn is_plain(range: &pb::RangeRequest) -> bool {
     let limits = [
         range.revision,
@@ -250,13 +255,14 @@ fn is_plain(range: &pb::RangeRequest) -> bool {
 }
 
 impl GrpcProxy {
-    /// Answers a read from memory if it can.
+    /// Serves a read from memory if possible.
     pub(crate) fn held(&self, credentials: &[u8], asked: &pb::RangeRequest) -> Option<pb::RangeResponse> {
         let leasing = self.leasing.as_ref().filter(|_| credentials.is_empty() && is_plain(asked))?;
         leasing.owned().find(&asked.key, self.seen_revision.load(Relaxed), Instant::now())
     }
 
-    /// Reads a key and makes it ours in the same transaction. `None`: a member is to be asked as usual.
+    /// Reads a key and takes ownership of it in one transaction. On `None`, the caller sends an ordinary
+    /// read.
     pub(crate) async fn acquire(
         &self,
         credentials: &[u8],
@@ -282,7 +288,8 @@ impl GrpcProxy {
         };
         let put = pb::PutRequest { key: name.clone(), lease, ..pb::PutRequest::default() };
         let txn = pb::TxnRequest {
-            // What a lease deletes, or a lock creates, is written without regard to leasing keys.
+            // Lease expiry and the lock service write keys without honoring leasing keys, so only existing
+            // keys without a lease can be owned.
             compare: vec![is_created(name.clone(), Bytes::new(), 0), has_no_lease, exists],
             success: vec![range(key.clone(), Bytes::new()), operation(Op::RequestPut(put))],
             failure: vec![range(key.clone(), Bytes::new()), range(name, Bytes::new())],
@@ -303,7 +310,7 @@ impl GrpcProxy {
         Some(pb::RangeResponse { header: Some(header), kvs, more: false, count })
     }
 
-    /// Carries out a write once no other client owns what it changes.
+    /// Executes a write as soon as no other client owns the affected keys.
     pub(crate) async fn write(
         &self,
         leasing: &Leasing,
@@ -332,12 +339,13 @@ impl GrpcProxy {
         }
     }
 
-    /// Whether a transaction needs the consent of owners.
+    /// Returns the leasing state if the transaction must follow the leasing protocol.
     pub(crate) fn leasing_for(&self, txn: &pb::TxnRequest) -> Option<&Leasing> {
         self.leasing.as_ref().filter(|_| writes(txn))
     }
 
-    /// Sees to it that a leasing key goes: its owner is asked, unless that is this proxy.
+    /// Removes a leasing key: deletes it if this proxy is the owner, and otherwise revokes it and waits for
+    /// the deletion.
     async fn remove(&self, leasing: &Leasing, metadata: &MetadataMap, row: KeyValue) -> Result<(), Status> {
         let own = leasing.owned().is_own(row.lease);
         let op = if own {

@@ -1,10 +1,17 @@
-//! The gRPC proxy: serves etcd's API out of that of the members behind it.
+//! The gRPC proxy, which serves etcd's API on behalf of the members behind it.
 //!
-//! Calls are passed on as they are, with the client's token and deadline, so the members judge permissions and word
-//! the errors. What many clients ask alike costs the members one question: serializable ranges ([`cache`]), watches
-//! ([`watch`]) and renewals of leases ([`lease`]). A proxy that owns keys answers all reads of them ([`leasing`]).
+//! [`GrpcProxy`] is the service, configured by [`ProxyOptions`]. It reaches the members through a [`Pool`].
+//! The command `cairn grpc-proxy`, in `cairn-server`, parses the flags and serves [`GrpcProxy::routes`].
 //!
-//! Invariant: what was asked with one client's credentials is never told to a client with others.
+//! Requests are forwarded with the client's token and deadline, so the members check permissions and produce
+//! the error messages. The proxy reduces the members' load in four ways:
+//! - `cache` serves repeated serializable ranges.
+//! - `watch` and `hub` share one upstream watcher among identical client watchers.
+//! - `lease` coalesces renewals of the same lease.
+//! - `leasing` serves linearizable reads of keys that the proxy owns.
+//!
+//! Invariant: a response that was obtained with one client's credentials is never sent to a client with other
+//! credentials.
 
 mod cache;
 mod calls;
@@ -41,33 +48,34 @@ use self::leasing::Leasing;
 use self::namespace::Namespace;
 use self::watch::Watches;
 
-/// How long a member may take to answer a health check.
+/// The timeout of a health check.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How a proxy presents itself, and what it changes.
+/// The proxy's configuration.
 #[derive(Clone, Debug, Default)]
 pub struct ProxyOptions {
-    /// Stands before all keys, unseen by clients.
+    /// A prefix that is added to all keys and hidden from clients.
     pub namespace: Bytes,
-    /// The address at which clients reach it.
+    /// The address at which clients reach the proxy.
     pub advertise_client_url: String,
-    /// Its name in lists of members.
+    /// The proxy's name in member lists.
     pub name: String,
-    /// Where leasing keys are, among the clients' keys; empty if the proxy is to own none.
+    /// The prefix of leasing keys, within the namespace. Empty disables leasing.
     pub leasing_prefix: Bytes,
-    /// Where proxies are registered, so that each lists all; empty for nowhere.
+    /// The prefix under which proxies register, so that each can list all of them. Empty disables
+    /// registration.
     pub resolver_prefix: String,
-    /// Whether a serializable read may not show an older state than an earlier one.
+    /// Whether a serializable read must never return an older revision than an earlier read.
     pub serializable_ordering: bool,
-    /// The largest request that is taken.
+    /// The maximum request size.
     pub receive_bytes_max: usize,
 }
 
-/// See the module.
+/// The state of a gRPC proxy.
 #[derive(Debug)]
 pub struct GrpcProxy {
     pool: Pool,
-    /// The same members, for what the proxy itself wants to know.
+    /// The same members, for the proxy's own requests. May be logged in.
     own: Pool,
     options: ProxyOptions,
     namespace: Namespace,
@@ -75,21 +83,22 @@ pub struct GrpcProxy {
     watches: Watches,
     renewals: Renewals,
     leasing: Option<Leasing>,
-    /// The newest revision that a read has shown; with leasing, also a write.
+    /// The highest revision that a read has returned. With leasing, writes count too.
     seen_revision: AtomicI64,
 }
 
-/// What is counted about watches.
+/// Watch metrics.
 #[derive(Debug, Default)]
 struct WatchCounts {
-    /// Watchers that share a watcher of the member with an earlier one.
+    /// Watchers that share an upstream watcher with an earlier watcher.
     coalesced: AtomicI64,
-    /// Responses that were sent without one of the member's own.
+    /// Responses that were copied for such watchers.
     events: AtomicU64,
 }
 
 impl GrpcProxy {
-    /// A proxy in front of `pool`, which itself asks as `own` does. Must be called inside a runtime.
+    /// Creates a proxy that forwards to `pool` and sends its own requests through `own`. Must be called
+    /// inside a runtime.
     pub fn new(pool: Pool, own: Pool, options: ProxyOptions) -> Arc<Self> {
         Arc::new(Self {
             namespace: Namespace(options.namespace.clone()),
@@ -104,7 +113,7 @@ impl GrpcProxy {
         })
     }
 
-    /// The services of its port.
+    /// Returns the gRPC routes to serve.
     pub fn routes(self: &Arc<Self>) -> Routes {
         let proxy = self.clone();
         let answer = move |request: Request| {
@@ -123,16 +132,16 @@ impl GrpcProxy {
         cairn_net::panics::lock(&self.cache)
     }
 
-    /// Whether a member answers a read; the reason if none does.
+    /// Checks that the cluster serves a linearizable read.
     ///
     /// # Errors
-    /// Why the cluster is not healthy.
+    /// The read failed or timed out.
     pub async fn check_health(&self) -> Result<(), String> {
         let request = RangeRequest { key: "health".into(), ..RangeRequest::default() };
         let answer = async { KvClient::new(self.own.clone()).range(request).await };
         match tokio::time::timeout(HEALTH_TIMEOUT, answer).await {
             Ok(Ok(_)) => Ok(()),
-            // A refusal is an answer: the cluster works.
+            // An authorization error still shows that the cluster works.
             Ok(Err(status)) if status.code() == Code::PermissionDenied => Ok(()),
             Ok(Err(status)) if status.message().contains("user name is empty") => Ok(()),
             Ok(Err(status)) => Err(status.message().to_owned()),
@@ -140,7 +149,7 @@ impl GrpcProxy {
         }
     }
 
-    /// Its own metrics, under etcd's names.
+    /// Returns the proxy's own metrics, under etcd's names.
     pub fn metrics(&self) -> String {
         let (hits, misses, keys) = {
             let cache = self.cache();
@@ -170,7 +179,8 @@ impl GrpcProxy {
     }
 }
 
-/// What a request proves about its client. Two requests with the same are the same client to a member.
+/// Returns a key that identifies a request's credentials. A member treats requests with equal keys as the
+/// same user.
 fn credentials(metadata: &MetadataMap) -> Vec<u8> {
     let mut found = Vec::new();
     for name in CREDENTIALS {
@@ -184,5 +194,5 @@ fn credentials(metadata: &MetadataMap) -> Vec<u8> {
     found
 }
 
-/// The metadata in which clients send their tokens.
+/// The metadata keys in which clients send their tokens.
 const CREDENTIALS: [&str; 2] = ["token", "authorization"];

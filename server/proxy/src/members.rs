@@ -1,7 +1,8 @@
-//! Which members a proxy names: itself, or all proxies that are registered under the same prefix.
+//! The proxy's member list: either the proxy itself, or all proxies that are registered under the same
+//! prefix.
 //!
-//! A registration is a key with a lease, in the form of etcd's resolver for gRPC clients. It is made again when it
-//! was lost, and ends with the proxy.
+//! A registration is a leased key in the format of etcd's gRPC resolver. The proxy registers again if the
+//! lease is lost, and the key expires after the proxy has stopped.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,10 +20,10 @@ use super::{GrpcProxy, Pool};
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 
-/// The pause after a registration failed.
+/// The pause after a failed registration.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
-/// The proxy's key, while it is registered.
+/// The lease of the proxy's registration key.
 #[derive(Debug)]
 struct Registration {
     pool: Pool,
@@ -48,7 +49,7 @@ impl GrpcProxy {
         self.namespace.enter_range(&mut range.key, &mut range.range_end);
         let mut list = Incoming::new(range);
         if !self.own.is_logged_in() {
-            // The client may know more.
+            // The proxy has no user of its own, so use the client's credentials.
             *list.metadata_mut() = request.metadata().clone();
         }
         let found = KvClient::new(self.own.clone()).range(list).await?.into_inner();
@@ -56,7 +57,7 @@ impl GrpcProxy {
         Ok(Answer::new(pb::MemberListResponse { members, ..Default::default() }))
     }
 
-    /// Registers the proxy for `ttl` seconds and renews that for ever.
+    /// Registers the proxy with a lease of `ttl` seconds, and keeps the registration alive forever.
     pub fn register(self: Arc<Self>, ttl: i64) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             loop {
@@ -83,7 +84,7 @@ impl GrpcProxy {
         let registration = Registration { pool: pool.clone(), lease };
         let metadata = json!({ "name": options.name }).to_string();
         let url = &options.advertise_client_url;
-        // The order of the fields is that of etcd's.
+        // The fields are in the same order as in etcd.
         let value = format!(
             "{{\"Op\":0,\"Addr\":{},\"Metadata\":{}}}",
             Value::from(url.as_str()),
@@ -98,12 +99,12 @@ impl GrpcProxy {
 }
 
 impl Registration {
-    /// Renews the lease until it is gone.
+    /// Renews the lease until it no longer exists.
     async fn renew(self, ttl: i64) {
         let period = Duration::from_secs(u64::try_from(ttl).unwrap_or(1)) / 3;
         loop {
             sleep(period.max(Duration::from_millis(300))).await;
-            // While no member answers, the lease may live on.
+            // Errors are ignored, because the lease may still be alive.
             if let Ok(0) = renew(&self.pool, self.lease).await {
                 return;
             }
@@ -115,7 +116,7 @@ fn member(name: &str, url: &str) -> pb::Member {
     pb::Member { name: name.to_owned(), client_ur_ls: vec![url.to_owned()], ..Default::default() }
 }
 
-/// The proxy that a key stands for.
+/// Parses a registration into a member.
 fn registered(value: &[u8]) -> Option<pb::Member> {
     let entry: Value = serde_json::from_slice(value).ok()?;
     let metadata: Value = serde_json::from_str(entry["Metadata"].as_str()?).ok()?;

@@ -1,4 +1,6 @@
-//! `--namespace`: the keys of all clients of a proxy lie below one prefix, which they do not see.
+//! `--namespace`: stores all keys of a proxy's clients under one prefix, which the clients do not see.
+//!
+//! The `prefix_*` methods rewrite requests, and the `strip_*` methods rewrite responses.
 
 use bytes::Bytes;
 use cairn_client::proto::etcdserverpb as pb;
@@ -9,26 +11,26 @@ use cairn_core::types::prefix_end;
 use pb::request_op::Request as Op;
 use pb::response_op::Response as OpResponse;
 
-/// The prefix; empty for none.
+/// A key prefix; empty means no namespace.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Namespace(pub(crate) Bytes);
 
 impl Namespace {
-    /// Puts the prefix before a key. An empty key stays one, for the member to refuse.
+    /// Adds the prefix to a key. An empty key stays empty, so that the member rejects it.
     pub(crate) fn enter(&self, key: &mut Bytes) {
         if !key.is_empty() {
             self.enter_name(key);
         }
     }
 
-    /// Puts the prefix before the name of a lock or an election, which may be empty.
+    /// Adds the prefix to the name of a lock or an election, which may be empty.
     pub(crate) fn enter_name(&self, name: &mut Bytes) {
         if !self.0.is_empty() {
             *name = [&self.0[..], name].concat().into();
         }
     }
 
-    /// The range of a watcher, for which an empty key is the first key.
+    /// Adds the prefix to a watch range, in which an empty key means the first key.
     pub(crate) fn enter_watch(&self, key: &mut Bytes, end: &mut Bytes) {
         self.enter_name(key);
         self.enter_end(end);
@@ -42,7 +44,7 @@ impl Namespace {
         }
     }
 
-    /// A range of the clients' keys among all.
+    /// Adds the prefix to a key range.
     pub(crate) fn enter_range(&self, key: &mut Bytes, end: &mut Bytes) {
         // Isolation does not depend on the member refusing a range that starts at the empty key.
         if key.is_empty() && !self.0.is_empty() {
@@ -52,14 +54,15 @@ impl Namespace {
         self.enter_end(end);
     }
 
-    /// Takes the prefix off a key.
+    /// Removes the prefix from a key.
     pub(crate) fn leave(&self, key: &mut Bytes) {
         if key.starts_with(&self.0) {
             *key = key.slice(self.0.len()..);
         }
     }
 
-    /// Keeps the keys of this namespace only, without the prefix. A lease may also have keys of others.
+    /// Keeps only the keys in this namespace, and removes their prefix. A lease may also have keys in other
+    /// namespaces.
     pub(crate) fn leave_keys(&self, keys: &mut Vec<Bytes>) {
         keys.retain(|key| key.starts_with(&self.0));
         keys.iter_mut().for_each(|key| self.leave(key));

@@ -1,10 +1,12 @@
-//! The keys that the proxy owns under etcd's leasing protocol, and their rows.
+//! The keys that the proxy owns under etcd's leasing protocol, and their cached values.
 //!
-//! A key is owned while its leasing key exists with the proxy's lease. Other clients have that key removed before they
-//! write, so the row stands still and answers linearizable reads. This is bookkeeping alone: `leasing.rs` asks members.
+//! A key is owned while its leasing key exists with the proxy's lease. Other clients get the leasing key
+//! removed before they write, so the cached value stays current and can serve linearizable reads. This module
+//! only keeps the state; `leasing.rs` sends the requests.
 //!
-//! Invariant: a row is answered only while the lease is certainly alive and no write of this proxy may be changing it.
-//! A write of an owned key names the leasing key that it relies on. One of unknown outcome is harmless once that key is gone.
+//! Invariant: a value is served only while the lease is certainly alive and no write through this proxy can
+//! be changing it. A write to an owned key is conditional on the leasing key, so a write with an unknown
+//! outcome cannot take effect after that leasing key is gone.
 
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
@@ -15,27 +17,28 @@ use cairn_client::proto::mvccpb::KeyValue;
 
 use super::cache::is_before;
 
-/// Keys that are known at a time.
+/// The maximum number of tracked keys.
 const KEYS_MAX: usize = 65_536;
-/// What all rows may take.
+/// The limit on the total size of the cached values.
 const BYTES_MAX: usize = 64 << 20;
-/// How long a key is left alone that another client wants, or that cannot be owned. It is etcd's number.
+/// How long the proxy does not try to own a key that was revoked or could not be owned. etcd uses the same
+/// time.
 const REST: Duration = Duration::from_secs(2);
-/// A key that nobody reads for so long is given up.
+/// A key that has not been read for this long is released.
 const IDLE: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// The ownership state of all keys.
 #[derive(Debug, Default)]
 pub(crate) struct Owned {
-    /// 0 for none.
+    /// The session's lease, or 0.
     lease: i64,
-    /// The lease before it. It may live on, but nothing is answered by it.
+    /// The previous lease. It may still be alive, but no reads rely on it.
     former: i64,
     valid_until: Option<Instant>,
     keys: HashMap<Bytes, Key>,
-    /// The ranges that writes under way may change, with their tickets.
+    /// The ranges of the writes in progress, with their tickets.
     ranges: Vec<(u64, Bytes, Bytes)>,
-    /// Keys that were given up, with the revisions that created their leasing keys. These are to be deleted.
+    /// Released keys whose leasing keys must be deleted, with the create revisions of those leasing keys.
     released: Vec<(Bytes, i64)>,
     bytes: usize,
     tickets: u64,
@@ -44,15 +47,15 @@ pub(crate) struct Owned {
 
 #[derive(Debug, Default)]
 struct Key {
-    /// The revision that created the leasing key; 0 while the key is not owned.
+    /// The create revision of the leasing key; 0 while the key is not owned.
     created: i64,
     row: Option<Row>,
     writes: usize,
-    /// The ticket of the attempt to own the key; 0 for none.
+    /// The ticket of the current attempt to own the key, or 0.
     attempt: u64,
-    /// Leasing keys that were created before this revision are gone.
+    /// Leasing keys that were created before this revision have been revoked or deleted.
     gone: i64,
-    /// There is no attempt before this time.
+    /// No attempt starts before this time.
     rests_until: Option<Instant>,
 }
 
@@ -70,17 +73,17 @@ impl Row {
 }
 
 impl Owned {
-    /// Begins with a lease that is alive until then.
+    /// Starts a session whose lease is alive until `valid_until`.
     pub(crate) fn open(&mut self, lease: i64, valid_until: Instant) {
         (self.lease, self.valid_until) = (lease, Some(valid_until));
     }
 
-    /// The lease was renewed.
+    /// Records a renewal of the lease.
     pub(crate) fn renewed(&mut self, valid_until: Instant) {
         self.valid_until = Some(valid_until);
     }
 
-    /// Forgets all ownership; the lease that it depended on.
+    /// Ends the session and drops all ownership. Returns the session's lease.
     pub(crate) fn close(&mut self) -> Option<i64> {
         for key in self.keys.values_mut() {
             (key.created, key.row, key.attempt) = (0, None, 0);
@@ -93,12 +96,13 @@ impl Owned {
         lease
     }
 
-    /// The lease of the leasing keys; 0 for none.
+    /// Returns the session's lease, or 0.
     pub(crate) fn lease(&self) -> i64 {
         self.lease
     }
 
-    /// Whether leasing keys with this lease are this proxy's, to delete without asking anybody.
+    /// Returns whether leasing keys with this lease belong to this proxy, which may then delete them
+    /// directly.
     pub(crate) fn is_own(&self, lease: i64) -> bool {
         lease != 0 && (lease == self.lease || lease == self.former)
     }
@@ -107,7 +111,8 @@ impl Owned {
         self.valid_until.is_some_and(|until| now < until)
     }
 
-    /// The answer to a read of an owned key. `newest` is any revision that the cluster is known to have reached.
+    /// Returns the response to a read of an owned key. `newest` is any revision that the cluster is known to
+    /// have reached.
     pub(crate) fn find(&mut self, key: &[u8], newest: i64, now: Instant) -> Option<RangeResponse> {
         if !self.is_alive(now) {
             return None;
@@ -119,7 +124,7 @@ impl Owned {
         Some(RangeResponse { header: Some(header), kvs: vec![row.kv.clone()], more: false, count: 1 })
     }
 
-    /// Begins an attempt to own a key, if that is worthwhile; its ticket.
+    /// Starts an attempt to own a key and returns its ticket, or `None` if the key cannot be owned now.
     pub(crate) fn attempt(&mut self, key: &Bytes, now: Instant) -> Option<u64> {
         let full = self.keys.len() >= KEYS_MAX || self.bytes >= BYTES_MAX;
         let written = |(_, start, end): &(u64, Bytes, Bytes)| is_in_range(key, start, end);
@@ -136,7 +141,8 @@ impl Owned {
         Some(self.tickets)
     }
 
-    /// The attempt has succeeded: the leasing key was created at the header's revision, beside this row.
+    /// Records a successful attempt: the leasing key was created at the header's revision, and the key had
+    /// the value `kv`.
     pub(crate) fn acquired(
         &mut self,
         key: &Bytes,
@@ -150,13 +156,13 @@ impl Owned {
             (state.attempt, state.created) = (0, header.revision);
             self.hold(key, Row { header, kv, used: now });
         } else {
-            // A write has begun since, or somebody has revoked it.
+            // A write has started in the meantime, or another client has revoked the leasing key.
             self.released.push((key.clone(), header.revision));
             self.failed(key, ticket, now);
         }
     }
 
-    /// The attempt has not succeeded.
+    /// Records a failed attempt.
     pub(crate) fn failed(&mut self, key: &Bytes, ticket: u64, now: Instant) {
         if let Some(state) = self.keys.get_mut(key).filter(|state| state.attempt == ticket) {
             (state.attempt, state.rests_until) = (0, Some(now + REST));
@@ -169,7 +175,7 @@ impl Owned {
         self.bytes -= before.map_or(0, |row| row.bytes());
     }
 
-    /// Ends the ownership that began at `created`, if the key is still owned by it.
+    /// Ends the ownership that started at revision `created`, if it is still the current ownership.
     pub(crate) fn lose(&mut self, key: &[u8], created: i64) {
         if let Some(state) = self.keys.get_mut(key).filter(|state| state.created == created) {
             state.created = 0;
@@ -182,19 +188,19 @@ impl Owned {
         self.released.push((key.clone(), created));
     }
 
-    /// A write of a key begins: until it has ended, members answer the reads.
+    /// Records the start of a write to a key. Reads of the key go to the members until the write ends.
     pub(crate) fn write(&mut self, key: &Bytes) {
         let state = self.keys.entry(key.clone()).or_default();
         state.writes += 1;
         state.attempt = 0;
     }
 
-    /// The leasing key that a write of the key may rely on; 0 for none.
+    /// Returns the create revision of the leasing key that a write may rely on, or 0.
     pub(crate) fn created(&self, key: &[u8]) -> i64 {
         self.keys.get(key).map_or(0, |state| state.created)
     }
 
-    /// A write that relied on a leasing key has left this row behind.
+    /// Records the value that a write to an owned key has produced.
     pub(crate) fn changed(
         &mut self,
         key: &Bytes,
@@ -205,18 +211,19 @@ impl Owned {
     ) {
         let Some(state) = self.keys.get(key).filter(|state| state.created == created) else { return };
         match kv {
-            // Of several writes, the last one counts.
+            // Among concurrent writes, the highest revision wins.
             Some(kv) if kv.lease == 0 => {
                 if state.row.as_ref().is_none_or(|row| row.header.revision < header.revision) {
                     self.hold(key, Row { header, kv, used: now });
                 }
             }
-            // It is gone, or will go with a lease: that, nobody announces.
+            // The key was deleted, or has a lease whose expiry would delete it without a revocation.
             _ => self.give_up(key, created),
         }
     }
 
-    /// A write has ended. If its outcome is unknown, `relied` is the leasing key that it relied on.
+    /// Records the end of a write. If its outcome is unknown, `relied` is the create revision of its leasing
+    /// key; otherwise 0.
     pub(crate) fn written(&mut self, key: &Bytes, relied: i64) {
         if relied != 0 {
             self.give_up(key, relied);
@@ -229,7 +236,7 @@ impl Owned {
         }
     }
 
-    /// A write of a range begins, which ends all ownership in it; its ticket.
+    /// Records the start of a range write, which releases all keys in the range. Returns the write's ticket.
     pub(crate) fn write_range(&mut self, start: &Bytes, end: &Bytes) -> u64 {
         let mut owned = Vec::new();
         for (key, state) in self.keys.iter_mut().filter(|(key, _)| is_in_range(key, start, end)) {
@@ -244,12 +251,12 @@ impl Owned {
         self.tickets
     }
 
-    /// A write of a range has ended.
+    /// Records the end of a range write.
     pub(crate) fn range_written(&mut self, ticket: u64) {
         self.ranges.retain(|(other, ..)| *other != ticket);
     }
 
-    /// Another client wants to write: its mark is on the leasing key since revision `at`.
+    /// Records that another client revoked the leasing key at revision `at`.
     pub(crate) fn revoked(&mut self, key: &Bytes, created: i64, at: i64, now: Instant) {
         let state = self.keys.entry(key.clone()).or_default();
         state.gone = state.gone.max(at);
@@ -257,7 +264,7 @@ impl Owned {
         self.give_up(key, created);
     }
 
-    /// The leasing key was deleted at a revision.
+    /// Records that the leasing key was deleted at revision `at`.
     pub(crate) fn deleted(&mut self, key: &[u8], at: i64) {
         let Some(state) = self.keys.get_mut(key) else { return };
         state.gone = state.gone.max(at);
@@ -267,7 +274,7 @@ impl Owned {
         }
     }
 
-    /// Gives up what nobody reads, and forgets the keys about which there is nothing to know.
+    /// Releases idle keys, and removes entries that hold no state.
     pub(crate) fn tidy(&mut self, now: Instant) {
         let idle =
             |state: &Key| state.writes == 0 && state.row.as_ref().is_some_and(|row| row.used + IDLE < now);
@@ -281,12 +288,12 @@ impl Owned {
         });
     }
 
-    /// A leasing key of ours that belongs to no ownership.
+    /// Schedules the deletion of one of this proxy's leasing keys that backs no ownership.
     pub(crate) fn release(&mut self, key: Bytes, created: i64) {
         self.released.push((key, created));
     }
 
-    /// The keys whose leasing keys are to be deleted.
+    /// Takes the keys whose leasing keys must be deleted.
     pub(crate) fn take_released(&mut self) -> Vec<(Bytes, i64)> {
         std::mem::take(&mut self.released)
     }
@@ -310,7 +317,7 @@ mod tests {
         KeyValue { key: "k".into(), value: value.into(), ..KeyValue::default() }
     }
 
-    /// Owns `k` since revision 5.
+    /// Returns a state that has owned `k` since revision 5.
     fn owner(now: Instant) -> (Owned, Bytes) {
         let (mut owned, key) = (Owned::default(), Bytes::from("k"));
         owned.open(LEASE, now + Duration::from_secs(5));
@@ -403,7 +410,7 @@ mod tests {
         assert_eq!(owned.attempt(&"b".into(), now), None, "the range is being written");
         owned.range_written(range);
         late(owned, ticket);
-        // What is older than the ownership does not concern it.
+        // A deletion from before the ownership does not end it.
         let (mut owned, _) = owner(now);
         owned.deleted(b"k", 4);
         assert!(read(&mut owned, now).is_some());

@@ -1,6 +1,8 @@
-//! The session of a proxy that owns keys: its lease, and the watcher that tells it what others want to write.
+//! The leasing session: the proxy's lease, and the watcher that reports revocation requests from other
+//! writers.
 //!
-//! When the session ends, all ownership ends with it, and reads go to members until there is another one.
+//! When the session ends, the proxy loses all its keys, and reads go to the members until a new session
+//! starts.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,19 +22,20 @@ use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 use pb::watch_request::RequestUnion;
 
-/// For how long the proxy's lease is granted, in seconds. Writers wait that long for a proxy that was killed.
+/// The TTL of the proxy's lease, in seconds. Writers wait this long for a proxy that was killed.
 const TTL: i64 = 10;
-/// For how long after a renewal was asked for the lease is relied on. The rest is for clocks that differ.
+/// How long the proxy relies on the lease after it has sent a renewal. The rest of the TTL allows for clock
+/// drift.
 const TRUST: Duration = Duration::from_secs(6);
-/// The time between two renewals, which is also that for one.
+/// The interval between renewals, and the timeout of each renewal.
 const RENEWAL: Duration = Duration::from_secs(2);
-/// The pause before a member is asked again.
+/// The pause before a failed request is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The pause before another session is tried.
+/// The pause before a new session is started.
 const SESSION_PAUSE: Duration = Duration::from_secs(1);
 
 impl GrpcProxy {
-    /// Lets the proxy own keys, for ever.
+    /// Runs leasing sessions forever.
     pub fn own_keys(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let Some(leasing) = &self.leasing else { return };
@@ -66,7 +69,7 @@ impl GrpcProxy {
         })
     }
 
-    /// Gives up all keys, so that nobody has to wait for the proxy's lease to end.
+    /// Releases all keys, so that writers need not wait for the proxy's lease to expire.
     pub fn disown_keys(&self) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             let lease = self.leasing.as_ref().and_then(|leasing| leasing.owned().close());
@@ -77,7 +80,7 @@ impl GrpcProxy {
         })
     }
 
-    /// A lease for leasing keys, and a revision before it.
+    /// Grants the session's lease. Returns its ID and a revision from before the grant.
     async fn open_session(&self, leasing: &Leasing) -> Result<(i64, i64), Status> {
         let revision = self.look(leasing).await?;
         let begun = Instant::now();
@@ -87,7 +90,8 @@ impl GrpcProxy {
         Ok((lease, revision))
     }
 
-    /// Reads leasing keys as clients without credentials would. Members refuse that once they ask for passwords.
+    /// Reads the leasing keys without credentials and returns the revision. Fails once authentication is
+    /// enabled.
     async fn look(&self, leasing: &Leasing) -> Result<i64, Status> {
         let (key, range_end) = self.leasing_keys(leasing);
         let range = pb::RangeRequest { key, range_end, limit: 1, keys_only: true, ..Default::default() };
@@ -95,7 +99,7 @@ impl GrpcProxy {
         Ok(found.header.map_or(0, |header| header.revision))
     }
 
-    /// The range of all leasing keys, as members know them.
+    /// Returns the range of all leasing keys, including the namespace prefix.
     fn leasing_keys(&self, leasing: &Leasing) -> (Bytes, Bytes) {
         let (mut key, mut end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
         leasing.names.enter_range(&mut key, &mut end);
@@ -103,7 +107,7 @@ impl GrpcProxy {
         (key, end)
     }
 
-    /// Renews the lease until it has ended, or keys may not be read any more; why.
+    /// Renews the lease until it expires or anonymous reads are refused. Returns the reason.
     async fn keep_session(&self, leasing: &Leasing, lease: i64) -> Status {
         loop {
             sleep(RENEWAL).await;
@@ -113,7 +117,7 @@ impl GrpcProxy {
             match timeout(RENEWAL, renew(&self.pool, lease)).await {
                 Ok(Ok(0)) => return Status::not_found("the proxy's lease has ended"),
                 Ok(Ok(_)) => leasing.owned().renewed(begun + TRUST),
-                // The lease may live on. What it is relied on for ends by itself.
+                // The lease may still be alive. The proxy stops relying on it after `TRUST` in any case.
                 Ok(Err(_)) | Err(_) => continue,
             }
             let refusals = [Code::InvalidArgument, Code::PermissionDenied, Code::Unauthenticated];
@@ -125,7 +129,7 @@ impl GrpcProxy {
         }
     }
 
-    /// Follows the leasing keys until that fails for good; why.
+    /// Watches the leasing keys until the watcher is canceled. Returns the reason.
     async fn listen(&self, leasing: &Leasing, lease: i64, mut revision: i64) -> Status {
         let (key, range_end) = self.leasing_keys(leasing);
         loop {
@@ -159,7 +163,7 @@ impl GrpcProxy {
         }
     }
 
-    /// Deletes the leasing keys of keys that were given up, for ever.
+    /// Deletes the leasing keys of released keys. Never returns.
     async fn delete_released(&self, leasing: &Leasing) {
         loop {
             let released = leasing.owned().take_released();

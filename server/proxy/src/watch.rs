@@ -1,4 +1,5 @@
-//! Watch streams of clients: a task each reads the requests and hands them to the [`Hub`] of the client's credentials.
+//! Serves clients' watch streams. One task per stream passes the requests to the [`Hub`] for the client's
+//! credentials.
 
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
@@ -29,16 +30,17 @@ use super::namespace::Namespace;
 use super::watch_check::WatchCheck;
 use super::{CREDENTIALS, Pool, WatchCounts, credentials};
 
-/// Responses that wait for a client to read them; past it the client's watchers give up their places.
+/// The capacity of a client's response queue. When it overflows, the client's watchers are detached from
+/// their feeds.
 const RESPONSES_QUEUED: usize = 256;
-/// Responses of the member that wait for the hub.
+/// The capacity of the queue from the member to the hub.
 const HEARD_QUEUED: usize = 64;
-/// The pause before another member is asked after a stream has ended.
+/// The pause before a new stream is opened after a stream has ended.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// The pause doubles up to this while streams keep failing.
+/// The pause doubles up to this limit while streams keep failing.
 const RETRY_PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// See the module.
+/// The Watch service, with one hub per set of credentials.
 #[derive(Debug)]
 pub(crate) struct Watches {
     pool: Pool,
@@ -78,7 +80,7 @@ impl Watches {
                 let reading = Source::inherited(async move { read(requests, client, &check, &to_hub).await });
                 tokio::spawn(async move {
                     tokio::select! {
-                        // A panic closes the connection, and the hub must still forget the client.
+                        // A panic closes the connection, and the hub must still remove the client.
                         _ = AssertUnwindSafe(reading).catch_unwind() => out.closed().await,
                         () = out.closed() => {}
                     }
@@ -95,7 +97,7 @@ impl Watches {
             .await
     }
 
-    /// The hub for a client with these credentials, which is started if there is none.
+    /// Returns the hub for these credentials, and starts it if necessary.
     fn hub(&self, metadata: &MetadataMap) -> mpsc::UnboundedSender<Say> {
         let mut hubs = self.hubs.lock().unwrap_or_else(PoisonError::into_inner);
         hubs.retain(|_, hub| !hub.is_closed());
@@ -111,7 +113,7 @@ impl Watches {
     }
 }
 
-/// Carries a client's requests to the hub until it has no more.
+/// Passes a client's requests to the hub until the request stream ends.
 async fn read(
     mut requests: Streaming<WatchRequest>,
     client: u64,
@@ -134,7 +136,7 @@ async fn read(
     }
 }
 
-/// What a watch stream tells a member about the client that it is for.
+/// Returns the metadata for a watch request on behalf of a client.
 pub(crate) fn to_member(metadata: &MetadataMap) -> MetadataMap {
     let mut kept = MetadataMap::new();
     for name in CREDENTIALS {
@@ -142,7 +144,7 @@ pub(crate) fn to_member(metadata: &MetadataMap) -> MetadataMap {
             kept.insert(name, value.clone());
         }
     }
-    // A member that has lost its leader would hold events back; another one may have it.
+    // A member that has lost its leader would delay events that another member may have.
     kept.insert("hasleader", MetadataValue::from_static("true"));
     kept
 }
@@ -158,7 +160,8 @@ async fn ask(pool: Pool, metadata: MetadataMap, to_hub: mpsc::Sender<Heard>) {
                 let (requests, to_member) = mpsc::unbounded_channel();
                 let mut request = Incoming::new(UnboundedReceiverStream::new(to_member));
                 *request.metadata_mut() = metadata.clone();
-                // Before the call: etcd sends its headers with the first response.
+                // Notify the hub before the call, because etcd sends its headers only with the first
+                // response.
                 if to_hub.send(Heard::Up(requests)).await.is_err() {
                     return;
                 }
@@ -184,7 +187,7 @@ async fn ask(pool: Pool, metadata: MetadataMap, to_hub: mpsc::Sender<Heard>) {
     }
 }
 
-/// Passes responses on until the stream ends; why it did.
+/// Passes responses to the hub until the stream ends, and returns the reason.
 async fn listen(
     client: &mut WatchClient<tonic::transport::Channel>,
     request: Incoming<UnboundedReceiverStream<WatchRequest>>,

@@ -1,7 +1,7 @@
-//! The checks of a new watcher before it reaches a hub.
+//! Checks a new watcher before it reaches a hub.
 //!
-//! A watcher that joins a shared feed is never seen by a member, and the hub's stream may be older than the expiry of
-//! its token. So a member checks the token and the permission of each new watcher, as behind etcd's proxy.
+//! A member never sees a watcher that joins a shared feed, and the hub's stream may have outlived its token.
+//! So the proxy has a member check the token and permission of each new watcher, as etcd's proxy does.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use super::namespace::Namespace;
 use pb::kv_client::KvClient;
 use pb::watch_create_request::FilterType;
 
-/// The pause before a check is repeated that no member could carry out.
+/// The pause before retrying a check that no member could execute.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
 /// Checks the watchers of one client's stream.
@@ -29,7 +29,8 @@ pub(crate) struct WatchCheck {
 }
 
 impl WatchCheck {
-    /// The request with its range inside the namespace, or the cancel reason. Waits while no member is available.
+    /// Returns the request with the namespace prefix added, or the cancel reason. Waits while no member is
+    /// available.
     pub(crate) async fn admit(
         &self,
         mut request: pb::WatchCreateRequest,
@@ -57,7 +58,8 @@ impl WatchCheck {
     }
 }
 
-/// A transaction that needs the watcher's permission and reads nothing: members check both branches.
+/// Builds a transaction that needs the watcher's permission but reads nothing. Members check the permissions
+/// of both branches.
 fn permission_check(watcher: &pb::WatchCreateRequest) -> pb::TxnRequest {
     let range = pb::RangeRequest {
         key: if watcher.key.is_empty() { Bytes::from_static(b"\0") } else { watcher.key.clone() },

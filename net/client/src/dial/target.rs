@@ -1,6 +1,7 @@
-//! Where a URL leads: a TCP port or a Unix socket, with or without TLS.
+//! Parses endpoint URLs into a TCP address or a Unix socket, with or without TLS.
 //!
-//! The forms are those of etcd's client: `http(s)://host:port`, and `unix(s):path` with or without `//`.
+//! The accepted forms are those of etcd's client: `http(s)://host:port`, and `unix(s):path` with or without
+//! `//`.
 
 use std::net::IpAddr;
 use std::os::unix::fs::FileTypeExt as _;
@@ -24,7 +25,8 @@ pub(super) enum Address {
     Socket(String),
 }
 
-/// An endpoint as a URL: `host:port` gets `https` if `is_tls`, else `http`. `:port` is on the local host.
+/// Converts an endpoint to a URL. `host:port` gets the scheme `https` if `is_tls`, otherwise `http`. `:port`
+/// means localhost.
 pub fn with_scheme(endpoint: &str, is_tls: bool) -> String {
     if endpoint.contains("://") || split_unix(endpoint).is_some() {
         return endpoint.to_owned();
@@ -80,29 +82,30 @@ impl Target {
         Self { host, address: Address::Socket(path.to_owned()), authority: "localhost".to_owned(), is_tls }
     }
 
-    /// The value of the `Host` header, which has no user information.
+    /// Returns the value of the `Host` header, which excludes user information.
     pub(crate) fn authority(&self) -> &str {
         &self.authority
     }
 
-    /// Whether connections are encrypted.
+    /// Returns whether connections are encrypted.
     pub fn is_tls(&self) -> bool {
         self.is_tls
     }
 
-    /// Whether it is a Unix socket.
+    /// Returns whether the target is a Unix socket.
     pub fn is_unix(&self) -> bool {
         matches!(self.address, Address::Socket(_))
     }
 
-    /// Whether it leads to the caller's own host, whichever host that is.
+    /// Returns whether the target is on the dialing host: a socket, a loopback address or an unspecified
+    /// address.
     pub(crate) fn is_local(&self) -> bool {
         let is_local = |ip: IpAddr| ip.to_canonical().is_loopback() || ip.is_unspecified();
         self.is_unix() || self.host.eq_ignore_ascii_case("localhost") || self.host.parse().is_ok_and(is_local)
     }
 }
 
-/// What follows the scheme of a Unix socket, and whether that scheme has TLS.
+/// For a Unix socket URL, returns the part after the scheme and whether the scheme uses TLS.
 fn split_unix(url: &str) -> Option<(&str, bool)> {
     let (scheme, rest) = url.split_once(':')?;
     matches!(scheme, "unix" | "unixs").then(|| (rest.strip_prefix("//").unwrap_or(rest), scheme == "unixs"))

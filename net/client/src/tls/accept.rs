@@ -1,12 +1,12 @@
-//! The handshakes of a listener.
+//! TLS handshakes for incoming connections.
 //!
-//! A connection first shows one byte. If it begins a TLS handshake, certificates are exchanged; otherwise it
-//! is plain text, which is refused, or served where the listener has an `http` URL as well. Until then a
-//! connection costs a socket and a few hundred bytes.
+//! The first byte of a connection shows whether it is TLS or plain text. Plain text is refused, unless the
+//! listener also has an `http` URL. Until that byte arrives, a connection costs only a socket and a few
+//! hundred bytes.
 //!
-//! Invariant: a handshake ends within the listener's `header_timeout`, and at most its `handshakes_max` are in
-//! progress. Sessions are not resumed, because a resumed session would pass over everything that has changed
-//! since: the authorities, the revocation list, the allowed names.
+//! Invariant: a handshake ends within the listener's `header_timeout`, and at most `handshakes_max`
+//! handshakes are in progress. Sessions are never resumed, because resumption would bypass later changes to
+//! the CAs, the revocation list and the allowed names.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -31,7 +31,7 @@ use crate::prefixed::Prefixed;
 /// The first byte of a TLS handshake.
 const HANDSHAKE: u8 = 0x16;
 
-/// Performs handshakes. Clones share everything.
+/// Performs server-side handshakes. Clones share the configuration.
 #[derive(Clone, Debug)]
 pub struct Acceptor(Arc<Shared>);
 
@@ -46,13 +46,13 @@ struct Shared {
 
 /// An accepted connection.
 pub enum Accepted<S> {
-    /// Encrypted, with the certificate that the client had to present.
+    /// A TLS connection, with the client's certificate if one was required.
     Tls(Box<TlsStream<Prefixed<S>>>, Option<PeerCertificate>),
-    /// Plain text; the caller decides what becomes of it.
+    /// A plain-text connection, which the caller may serve or refuse.
     Plain(Prefixed<S>),
 }
 
-/// Presents the certificate that was read last.
+/// Presents the most recently loaded certificate.
 #[derive(Debug)]
 struct Presented(Arc<Reloaded<Identity>>);
 
@@ -64,11 +64,11 @@ impl ResolvesServerCert for Presented {
 }
 
 impl Acceptor {
-    /// Reads the files. With `check_address` a client's certificate must be valid for the address that it
-    /// connects from, as etcd demands of peers.
+    /// Loads the files. With `check_address`, a client's certificate must be valid for the client's address,
+    /// as etcd requires of peers.
     ///
     /// # Errors
-    /// etcd's text, with the file that it is about.
+    /// A file is missing or invalid. The message names the file.
     pub fn open(options: &TlsOptions, check_address: bool) -> Result<Self, TlsError> {
         let Some((cert, key)) = pair(&options.cert_file, &options.key_file)? else {
             return Err(TlsError("KeyFile and CertFile are not presented".to_owned()));
@@ -88,7 +88,7 @@ impl Acceptor {
         };
         let resolver = Arc::new(Presented(identity.clone()));
         let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(resolver);
-        // Who offers both gets HTTP/2; who offers neither is told by its first bytes.
+        // A client that offers both protocols gets HTTP/2. Without ALPN, the first bytes decide.
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
@@ -96,8 +96,8 @@ impl Acceptor {
         Ok(Self(Arc::new(Shared { config, identity, judge, check_address, pending })))
     }
 
-    /// The certificate in use and the authorities whose clients are accepted, for the metrics. Files that
-    /// have changed are read for the next call.
+    /// Returns the current certificate and the trusted CAs, for the metrics. Also starts a reload, whose
+    /// result the next call sees.
     pub fn certificates(&self) -> (Certificate, Vec<Certificate>) {
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             let shared = self.0.clone();
@@ -107,7 +107,7 @@ impl Acceptor {
         (self.0.identity.current().certificate.clone(), authorities)
     }
 
-    /// Accepts a connection within `timeout`, as one of `max` at the same time.
+    /// Performs the handshake within `timeout`. At most `max` handshakes run concurrently.
     pub async fn accept<S>(
         &self,
         stream: S,
@@ -169,13 +169,13 @@ impl Shared {
     }
 }
 
-/// Refuses plain text.
+/// Returns the rejection for a plain-text connection.
 pub fn plain_text() -> Rejection {
     Rejection::new(NOT_TLS)
 }
 
-/// Whether a certificate is valid for the address that its owner connects from: by its addresses, or because
-/// one of its names and the address belong together. One without either is valid everywhere.
+/// Checks that a certificate is valid for the client's address: it lists the address, or one of its DNS names
+/// matches by forward or reverse lookup. A certificate without addresses and names is valid for any address.
 pub(super) async fn check_address(
     certificate: &Certificate,
     remote: IpAddr,
@@ -196,7 +196,7 @@ pub(super) async fn check_address(
     }
     let host = name_of(remote).await.unwrap_or_default();
     let host = host.trim_end_matches('.');
-    // A `*` stands for any number of labels here, as in etcd.
+    // As in etcd, `*` matches any number of labels here.
     let fits = |name: &String| name.strip_prefix('*').map_or(name == host, |suffix| host.ends_with(suffix));
     if names.iter().any(fits) {
         return Ok(());

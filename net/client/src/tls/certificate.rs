@@ -1,6 +1,6 @@
-//! What this program needs to know of an X.509 certificate, as owned values.
+//! The fields of an X.509 certificate that Cairn uses, as owned values.
 //!
-//! Parsing only: whether a certificate is to be trusted is `verify`'s question.
+//! This module only parses; `verify` decides whether a certificate is trusted.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -12,33 +12,33 @@ use x509_parser::prelude::{ASN1Time, AttributeTypeAndValue, FromDer, X509Certifi
 
 const SECONDS_A_DAY: i64 = 24 * 60 * 60;
 
-/// A certificate's content.
+/// A parsed certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
     /// The whole subject, e.g. `C=CN, O=k8s, CN=etcd`.
     pub subject: String,
     /// The subject's last common name, as in Go; empty if it has none.
     pub common_name: String,
-    /// Host names that it is valid for; they may start with `*.`.
+    /// The DNS names that the certificate is valid for; they may start with `*.`.
     pub dns_names: Vec<String>,
-    /// Addresses that it is valid for.
+    /// The IP addresses that the certificate is valid for.
     pub ip_addresses: Vec<IpAddr>,
     /// The serial number in lower-case hexadecimal digits.
     pub serial: String,
-    /// Seconds of unix time before which it is not valid.
+    /// The start of the validity period, in Unix seconds.
     pub not_before: i64,
-    /// Seconds of unix time after which it is not valid.
+    /// The end of the validity period, in Unix seconds.
     pub not_after: i64,
-    /// The encoded name of the authority that signed it.
+    /// The DER-encoded name of the issuer.
     pub(super) issuer: Vec<u8>,
-    /// The encoded subject.
+    /// The DER-encoded subject.
     pub(super) subject_der: Vec<u8>,
-    /// The purposes that it is limited to, as object identifiers; none is no limit.
+    /// The extended key usages, as object identifiers; empty means unrestricted.
     pub(super) usages: Vec<String>,
 }
 
 impl Certificate {
-    /// Reads a certificate; `None` if it is malformed.
+    /// Parses a certificate. Returns `None` if it is malformed.
     pub fn parse(der: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
         let mut names = (Vec::new(), Vec::new());
@@ -66,12 +66,12 @@ impl Certificate {
         })
     }
 
-    /// Whole days until it expires, rounded down; negative afterwards.
+    /// Returns the days until expiry, rounded down; negative after expiry.
     pub fn days_left(&self, now: i64) -> i64 {
         (self.not_after - now).div_euclid(SECONDS_A_DAY)
     }
 
-    /// Whether it is valid for a host name or an address. A `*` stands for one label.
+    /// Returns whether the certificate is valid for a host name or an address. `*` matches one label.
     pub fn is_valid_for(&self, host: &str) -> bool {
         if let Ok(address) = host.parse::<IpAddr>() {
             return self.ip_addresses.contains(&address.to_canonical());
@@ -114,7 +114,7 @@ fn usages(parsed: &X509Certificate<'_>) -> Vec<String> {
         }
     }
     if found.is_empty() {
-        // It is limited, to purposes that have nothing to do with TLS.
+        // The usage is restricted to purposes other than TLS, so the list must not be empty.
         found.push(String::new());
     }
     found
@@ -125,7 +125,7 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
     four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }
 
-/// A number's bytes as Go prints them with `%x`.
+/// Formats a big-endian number like Go's `%x`.
 pub(super) fn hexadecimal(bytes: &[u8]) -> String {
     let mut text = String::with_capacity(bytes.len() * 2);
     for byte in bytes {
@@ -135,7 +135,7 @@ pub(super) fn hexadecimal(bytes: &[u8]) -> String {
     if digits.is_empty() { "0".to_owned() } else { digits.to_owned() }
 }
 
-/// Seconds of unix time as `2026-12-17T21:35:46Z`.
+/// Formats Unix seconds as `2026-12-17T21:35:46Z`.
 pub(super) fn timestamp(seconds: i64) -> String {
     let Ok(time) = ASN1Time::from_timestamp(seconds) else { return seconds.to_string() };
     let time = time.to_datetime();

@@ -1,4 +1,4 @@
-//! The handshakes of outgoing connections.
+//! TLS handshakes for outgoing connections.
 
 use std::sync::{Arc, OnceLock};
 
@@ -18,14 +18,14 @@ use super::reload::Reloaded;
 use super::verify::{Judge, Role, ServerVerifier, watched};
 use super::{TlsError, TlsOptions};
 
-/// What a connection will carry.
+/// The application protocol to negotiate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Protocol {
     Http1,
     Http2,
 }
 
-/// Performs handshakes. Clones share everything.
+/// Performs client-side handshakes. Clones share the configuration.
 #[derive(Clone, Debug)]
 pub struct Connector(Arc<Shared>);
 
@@ -37,7 +37,7 @@ struct Shared {
     judge: Option<Arc<Judge>>,
 }
 
-/// Presents the certificate that was read last.
+/// Presents the most recently loaded certificate.
 #[derive(Debug)]
 struct Presented(Option<Arc<Reloaded<Identity>>>);
 
@@ -52,10 +52,10 @@ impl ResolvesClientCert for Presented {
 }
 
 impl Connector {
-    /// Reads the files. The certificate is that for clients, or else the server's own.
+    /// Loads the files. Presents `client_cert_file` if it is set, and otherwise `cert_file`.
     ///
     /// # Errors
-    /// etcd's text, with the file that it is about.
+    /// A file is missing or invalid. The message names the file.
     pub fn open(options: &TlsOptions) -> Result<Self, TlsError> {
         let own = pair(&options.client_cert_file, &options.client_key_file)?;
         let own = match own {
@@ -78,7 +78,7 @@ impl Connector {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(ServerVerifier(judge.clone())))
             .with_client_cert_resolver(Arc::new(Presented(identity.clone())));
-        // A resumed session would pass over what has changed since.
+        // A resumed session would bypass later changes to the CAs and the revocation list.
         config.resumption = Resumption::disabled();
         let mut http1 = config.clone();
         http1.alpn_protocols = vec![b"http/1.1".to_vec()];
@@ -87,18 +87,18 @@ impl Connector {
         Ok(Self(Arc::new(Shared { http1: Arc::new(http1), http2: Arc::new(http2), identity, judge })))
     }
 
-    /// Trusts the system's authorities and presents nothing.
+    /// Returns a connector that trusts the system's CAs and presents no certificate.
     pub fn system() -> Result<Self, TlsError> {
         static SYSTEM: OnceLock<Result<Connector, TlsError>> = OnceLock::new();
         SYSTEM.get_or_init(|| Self::open(&TlsOptions::default())).clone()
     }
 
-    /// The certificate that is presented, for the metrics.
+    /// Returns the client certificate, for the metrics.
     pub fn certificate(&self) -> Option<Certificate> {
         self.0.identity.as_ref().map(|identity| identity.current().certificate.clone())
     }
 
-    /// Secures a connection to `host`.
+    /// Performs the handshake with `host`.
     pub(crate) async fn connect<S>(
         &self,
         host: &str,

@@ -1,7 +1,8 @@
-//! Reads certificates, keys, authorities and revocation lists.
+//! Reads certificates, keys, CA bundles and revocation lists.
 //!
-//! Files may have a byte order mark, Windows line ends, indentation, and text between the blocks, because
-//! people paste them together. Errors name the file, in etcd's words where it has some.
+//! These files are often pasted together by hand, so they may have a byte order mark, Windows line endings,
+//! indentation, and comments between the PEM blocks. Errors name the file, and use etcd's message where one
+//! exists.
 
 use std::collections::BTreeSet;
 use std::io::ErrorKind;
@@ -23,20 +24,20 @@ pub(super) struct Identity {
     pub(super) certificate: Certificate,
 }
 
-/// The authorities that are trusted.
+/// The trusted CAs.
 #[derive(Debug, Default)]
 pub(super) struct Authorities {
     pub(super) anchors: Vec<TrustAnchor<'static>>,
     /// The certificates of `anchors`, in the same order.
     pub(super) certificates: Vec<Certificate>,
-    /// As they stand in the file: a certificate that is listed itself needs no chain.
+    /// All certificates in the bundle. A certificate that is listed here is trusted without a chain.
     pub(super) listed: Vec<CertificateDer<'static>>,
 }
 
-/// Certificates that were revoked, by issuer.
+/// The revoked certificates, by issuer.
 #[derive(Debug, Default)]
 pub(super) struct Revocations {
-    /// The encoded name of the list's issuer, and the serial numbers.
+    /// For each list, the DER-encoded issuer name and the revoked serial numbers.
     pub(super) lists: Vec<(Vec<u8>, BTreeSet<String>)>,
 }
 
@@ -51,11 +52,11 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     })
 }
 
-/// The PEM blocks of a file.
+/// Returns the PEM blocks of a file.
 fn sections(bytes: &[u8]) -> Vec<(SectionKind, Vec<u8>)> {
     let text = String::from_utf8_lossy(bytes);
     let text: Vec<&str> = text.trim_start_matches('\u{feff}').lines().map(str::trim).collect();
-    // A damaged block is none; what needs one says that it is missing.
+    // Parsing stops at a damaged block; the caller then reports the block as missing.
     <(SectionKind, Vec<u8>)>::pem_slice_iter(text.join("\n").as_bytes()).map_while(Result::ok).collect()
 }
 
@@ -64,7 +65,7 @@ fn certificates(bytes: &[u8]) -> Vec<CertificateDer<'static>> {
     blocks.filter(|(kind, _)| *kind == SectionKind::Certificate).map(|(_, der)| der.into()).collect()
 }
 
-/// Reads a certificate's chain and its key, which may be in the same file.
+/// Reads a certificate chain and its key, which may be in the same file.
 pub(super) fn identity(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
     let chain = certificates(&read(cert)?);
     let found = read(key)?;
@@ -95,7 +96,7 @@ pub(super) fn identity(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
     Ok(Identity { key: Arc::new(certified), certificate })
 }
 
-/// Reads a bundle of authorities.
+/// Reads a CA bundle.
 pub(super) fn authorities(path: &Path) -> Result<Authorities, TlsError> {
     let listed = certificates(&read(path)?);
     if listed.is_empty() {
@@ -104,7 +105,7 @@ pub(super) fn authorities(path: &Path) -> Result<Authorities, TlsError> {
     Ok(trusting(listed))
 }
 
-/// The authorities that the system trusts; none is no error, but then every certificate is refused.
+/// Loads the system's CAs. An empty store is not an error, but then every certificate is rejected.
 pub(super) fn system_authorities() -> Authorities {
     trusting(rustls_native_certs::load_native_certs().certs)
 }
@@ -141,7 +142,7 @@ pub(super) fn revocations(path: &Path) -> Result<Revocations, TlsError> {
     Ok(Revocations { lists: encoded.iter().map(parse).collect::<Result<_, _>>()? })
 }
 
-/// The two files of an identity, of which both or none must be given.
+/// Returns the certificate and key paths. Either both or neither must be set.
 pub(super) fn pair(
     cert: &Option<PathBuf>,
     key: &Option<PathBuf>,

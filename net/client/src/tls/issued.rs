@@ -1,13 +1,15 @@
-//! Certificates that are marked as authorities and used as a server's or a client's own. `openssl req -x509` marks
-//! every certificate so, and Go accepts them; `webpki` does not, so their one signature is checked here.
+//! Support for server and client certificates that are marked as CAs.
+//!
+//! `openssl req -x509` marks every certificate as a CA. Go accepts such certificates, but `webpki` does not,
+//! so this module checks their signature directly.
 
 use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::suites::provider;
 
-/// Whether `authority`, which must not have expired, has signed the certificate itself. An authority that is limited to certain names has not,
-/// because nobody would check the names.
+/// Returns whether the unexpired CA `ca` signed the certificate directly. A CA with name constraints never
+/// qualifies, because the constraints are not checked here.
 pub(super) fn is_issued_by(
     certificate: &CertificateDer<'_>,
     authority: &CertificateDer<'_>,

@@ -1,14 +1,14 @@
-//! Bounds the handshakes in progress: past the limit the oldest one gives way to the newest.
+//! Limits the number of concurrent handshakes. At the limit, a new handshake evicts the oldest.
 //!
-//! Honest clients finish within milliseconds, so the oldest is one that sends nothing. Refusing the newest
-//! instead would let a few thousand silent connections keep everybody out.
+//! Normal clients finish within milliseconds, so the oldest handshake belongs to a client that sends nothing.
+//! Rejecting the newest instead would let a few thousand silent connections lock out all clients.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::oneshot;
 
-/// The handshakes in progress, by age.
+/// The handshakes in progress, ordered by age.
 #[derive(Debug, Default)]
 pub(super) struct Pending {
     waiting: Mutex<Waiting>,
@@ -20,7 +20,7 @@ struct Waiting {
     open: BTreeMap<u64, oneshot::Sender<()>>,
 }
 
-/// The place of one handshake, until it is dropped.
+/// One handshake's slot, which is freed on drop.
 #[derive(Debug)]
 pub(super) struct Place {
     number: u64,
@@ -29,7 +29,7 @@ pub(super) struct Place {
 }
 
 impl Pending {
-    /// Takes one of `max` places, from the oldest if there is none left.
+    /// Takes one of `max` slots, evicting the oldest handshake if none is free.
     pub(super) fn enter(self: &Arc<Self>, max: usize) -> Place {
         let (hold, displaced) = oneshot::channel();
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
@@ -44,9 +44,9 @@ impl Pending {
 }
 
 impl Place {
-    /// Resolves when another handshake has taken the place.
+    /// Resolves when a newer handshake has evicted this handshake.
     pub(super) async fn displaced(&mut self) {
-        // Nothing is ever sent: the sender is dropped.
+        // No value is ever sent; eviction drops the sender.
         let _ = (&mut self.displaced).await;
     }
 }

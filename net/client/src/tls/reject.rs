@@ -1,4 +1,5 @@
-//! Why a connection is refused, in the words of Go's TLS, which operators and their tools know.
+//! Reasons for rejecting a connection. The messages are those of Go's TLS library, which operators and their
+//! tools know.
 
 use std::fmt;
 use std::io;
@@ -10,20 +11,20 @@ use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, PeerInco
 
 use super::certificate::{Certificate, timestamp};
 
-/// Rejections that are logged in one second.
+/// The maximum number of rejections that are logged per second.
 const LINES_MAX: u64 = 100;
 
-/// A handshake that failed.
+/// A failed handshake.
 #[derive(Clone, Debug)]
 pub struct Rejection {
-    /// What the other side presented, if it came that far.
+    /// The remote side's certificate, if the handshake got that far.
     pub certificate: Option<Arc<Certificate>>,
-    /// The host name that the client asked for.
+    /// The server name that the client requested (SNI).
     pub server_name: String,
-    /// Why.
+    /// The error message.
     pub reason: String,
-    /// Whether the other side closed the connection before it sent anything, as health checks of load
-    /// balancers do.
+    /// Whether the remote side closed the connection without sending anything, as load balancer health checks
+    /// do.
     pub silent: bool,
 }
 
@@ -42,8 +43,8 @@ impl Rejection {
         Self { certificate: None, server_name: String::new(), reason: reason.into(), silent: false }
     }
 
-    /// Writes the line that operators look for. Past [`LINES_MAX`] a second the rest is counted only, because
-    /// anybody who reaches the port can cause one.
+    /// Logs the rejection. Beyond 100 per second, rejections are only counted, because any host that reaches
+    /// the port can cause them.
     pub fn log(&self, remote: Option<SocketAddr>) {
         static LINES: Mutex<(u64, u64)> = Mutex::new((0, 0));
         let remote = remote.map(|remote| remote.to_string()).unwrap_or_default();
@@ -75,7 +76,7 @@ impl Rejection {
     }
 }
 
-/// What is wrong with a certificate.
+/// A reason why a certificate is invalid.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Fault {
     Malformed,
@@ -111,7 +112,7 @@ impl fmt::Display for Fault {
 impl std::error::Error for Fault {}
 
 impl Fault {
-    /// The error that makes rustls send the fitting alert.
+    /// Returns the error that makes rustls send the matching alert.
     pub(super) fn alert(&self) -> Error {
         Error::InvalidCertificate(match self {
             Self::Malformed => CertificateError::BadEncoding,
@@ -129,7 +130,7 @@ impl Fault {
     }
 }
 
-/// A failed handshake's reason where no certificate is to blame.
+/// Describes a handshake error that no certificate caused.
 pub(super) fn reason(error: &io::Error) -> String {
     let Some(tls) = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>()) else {
         return match error.kind() {
@@ -148,14 +149,14 @@ pub(super) fn reason(error: &io::Error) -> String {
             PeerIncompatible::SupportedVersionsExtensionRequired
             | PeerIncompatible::Tls12NotOffered
             | PeerIncompatible::Tls12NotOfferedOrEnabled
-            // Clients of TLS 1.1 and older have no such extension.
+            // Clients that use TLS 1.1 or older do not send this extension.
             | PeerIncompatible::SignatureAlgorithmsExtensionRequired,
         ) => "tls: client offered only unsupported versions".to_owned(),
         other => format!("tls: {other}"),
     }
 }
 
-/// Plain text where a handshake should begin.
+/// The error for plain text on a TLS port.
 pub(super) const NOT_TLS: &str = "tls: first record does not look like a TLS handshake";
 
 fn alert_text(alert: AlertDescription) -> String {

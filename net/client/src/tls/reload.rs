@@ -1,8 +1,8 @@
-//! Values read from files, and read again when the files have changed.
+//! Values that are loaded from files and reloaded when the files change.
 //!
-//! Nothing wakes up for it: whoever is about to use a value calls [`Reloaded::refresh`], which looks at the
-//! files at most twice a second, on a thread that may block. A file that cannot be read, or a certificate
-//! whose key has not been replaced yet, changes nothing: the last good value stays, and the log says why.
+//! There is no background task. A user of the value calls [`Reloaded::refresh`], which checks the files at
+//! most twice a second on a blocking thread. If loading fails, for example because a certificate was replaced
+//! before its key, the last good value stays in use and the error is logged.
 
 use std::fmt;
 use std::fs::Metadata;
@@ -13,18 +13,17 @@ use std::time::{Duration, Instant};
 
 use super::TlsError;
 
-/// The time between two looks at the files.
+/// The minimum time between two checks of the files.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// How long a handshake waits for a slow file system before it goes on with what there is.
+/// How long a handshake waits for a slow file system before it continues with the current value.
 const WAIT: Duration = Duration::from_secs(1);
 
-/// What tells one version of a file from another: a replaced file has another inode, an edited one another
-/// time or length.
+/// Identifies a version of a file. A replaced file has a new inode; an edited file has a new mtime or length.
 type Mark = Option<(u64, u64, i64, i64, u64)>;
 
 type Load<T> = Box<dyn Fn() -> Result<T, TlsError> + Send + Sync>;
 
-/// See the module.
+/// A value that follows its files.
 pub(super) struct Reloaded<T> {
     files: Vec<PathBuf>,
     load: Load<T>,
@@ -45,10 +44,10 @@ impl<T> fmt::Debug for Reloaded<T> {
 }
 
 impl<T: Send + Sync + 'static> Reloaded<T> {
-    /// Reads the value for the first time.
+    /// Loads the value for the first time.
     ///
     /// # Errors
-    /// When it cannot be read.
+    /// Loading failed.
     pub(super) fn open(
         files: Vec<PathBuf>,
         load: impl Fn() -> Result<T, TlsError> + Send + Sync + 'static,
@@ -60,7 +59,7 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
         Ok(Arc::new(Self { files, load: Box::new(load), current, looked, seen }))
     }
 
-    /// The value as it was read last.
+    /// Returns the most recently loaded value.
     pub(super) fn current(&self) -> Arc<T> {
         self.current.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -76,13 +75,13 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
         }
         let this = self.clone();
         let look = tokio::task::spawn_blocking(move || this.look());
-        // What takes longer is taken over when it is there.
+        // A slower reload takes effect when it finishes.
         let _ = tokio::time::timeout(WAIT, look).await;
     }
 
     fn look(&self) {
         let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
-        // Before the files are read: what changes meanwhile differs from it next time.
+        // Take the fingerprints before loading, so that the next check notices a concurrent change.
         let marks = marks(&self.files);
         if marks == seen.marks && seen.error.is_none() {
             return;

@@ -1,5 +1,5 @@
-//! The certificate that a member makes for itself (`--auto-tls`, `--peer-auto-tls`): traffic is encrypted, but
-//! nobody can tell whose certificate it is.
+//! Generates a self-signed certificate for `--auto-tls` and `--peer-auto-tls`. It encrypts traffic but does
+//! not authenticate the member.
 
 use std::fs;
 use std::io::Write;
@@ -14,11 +14,11 @@ use rcgen::{
 
 use super::{TlsError, files};
 
-/// The certificate and the key in `folder`, which etcd may have written; made for `hosts` if they are
-/// missing or have expired. They last `years`.
+/// Returns the paths of the certificate and key in `directory`, which etcd may have created. If they are
+/// missing or expired, generates a certificate for `hosts` that is valid for `years`.
 ///
 /// # Errors
-/// The folder cannot be written, or what is in it is damaged.
+/// The directory is not writable, or its files are damaged.
 pub fn create(folder: &Path, hosts: &[String], years: u64) -> Result<(PathBuf, PathBuf), TlsError> {
     let (cert, key) = (folder.join("cert.pem"), folder.join("key.pem"));
     if cert.exists() && key.exists() {
@@ -38,7 +38,7 @@ pub fn create(folder: &Path, hosts: &[String], years: u64) -> Result<(PathBuf, P
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
     params.extended_key_usages =
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-    // Not P-521 as in etcd: Chromium does not know it, and could not show the status page.
+    // etcd uses P-521, but Chromium does not support that curve and could not show the status page.
     let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let made = params.self_signed(&pair).map_err(failed)?;
     fs::create_dir_all(folder).map_err(|error| TlsError(format!("{}: {error}", folder.display())))?;
@@ -50,7 +50,7 @@ pub fn create(folder: &Path, hosts: &[String], years: u64) -> Result<(PathBuf, P
 }
 
 fn write(path: &Path, mode: u32, text: &str) -> Result<(), TlsError> {
-    // A new file, because the mode is that of its creation.
+    // The mode applies only when a file is created, so remove any old file.
     let _ = fs::remove_file(path);
     let file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
     file.and_then(|mut file| file.write_all(text.as_bytes()))

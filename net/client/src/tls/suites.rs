@@ -1,4 +1,4 @@
-//! Versions and cipher suites: etcd's flags, which have Go's names, and what the library offers of them.
+//! Maps etcd's flags for TLS versions and cipher suites, which use Go's names, to rustls.
 
 use std::sync::{Arc, OnceLock};
 
@@ -7,21 +7,21 @@ use rustls::{CipherSuite, SupportedCipherSuite, SupportedProtocolVersion};
 
 use super::{TlsError, TlsOptions};
 
-/// A version of TLS.
+/// A TLS version.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Version {
-    /// 1.2, the lowest that there is here.
+    /// TLS 1.2, the lowest supported version.
     #[default]
     Tls12,
-    /// 1.3.
+    /// TLS 1.3.
     Tls13,
 }
 
 impl Version {
-    /// Reads the value of `--tls-min-version` or `--tls-max-version`.
+    /// Parses the value of `--tls-min-version` or `--tls-max-version`.
     ///
     /// # Errors
-    /// etcd's text.
+    /// The version is unknown. The message is etcd's.
     pub fn parse(text: &str) -> Result<Option<Self>, TlsError> {
         match text {
             "" => Ok(None),
@@ -32,7 +32,7 @@ impl Version {
     }
 }
 
-/// Go's names of the suites of TLS 1.2 that are offered here.
+/// The supported TLS 1.2 cipher suites, by their Go names.
 const SUITES: [(&str, CipherSuite); 8] = [
     ("TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256),
     ("TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256", CipherSuite::TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256),
@@ -47,7 +47,7 @@ const SUITES: [(&str, CipherSuite); 8] = [
     ("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", CipherSuite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256),
 ];
 
-/// Suites that Go knows and that are too weak to be offered here.
+/// Cipher suites that Go knows but that are too weak to offer.
 const NOT_OFFERED: [&str; 18] = [
     "TLS_RSA_WITH_RC4_128_SHA",
     "TLS_RSA_WITH_3DES_EDE_CBC_SHA",
@@ -69,21 +69,21 @@ const NOT_OFFERED: [&str; 18] = [
     "TLS_EMPTY_RENEGOTIATION_INFO_SCSV",
 ];
 
-/// Names of TLS 1.3's suites, which cannot be chosen: all are strong.
+/// The TLS 1.3 cipher suites. All are strong, and they cannot be disabled.
 const ALWAYS_ON: [&str; 3] =
     ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
 
-/// The library's cryptography with everything that it supports, P-521 keys among them.
+/// Returns the default crypto provider with all its algorithms, including P-521 keys.
 pub(super) fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     PROVIDER.get_or_init(|| Arc::new(aws_lc_rs::default_provider())).clone()
 }
 
 impl TlsOptions {
-    /// Checks what can be checked without opening a file; the warnings are for the log.
+    /// Validates the options without opening any file. Returns warnings to log.
     ///
     /// # Errors
-    /// etcd's text.
+    /// The options contradict each other or name an unknown cipher suite.
     pub fn check(&self) -> Result<Vec<String>, TlsError> {
         if !self.allowed_common_names.is_empty() && !self.allowed_hostnames.is_empty() {
             return Err(TlsError(format!(
@@ -122,7 +122,7 @@ impl TlsOptions {
         known.map(|(_, suite)| *suite)
     }
 
-    /// The library's cryptography with the suites that these options allow.
+    /// Returns a crypto provider with the cipher suites that these options allow.
     pub(super) fn provider(&self) -> Arc<CryptoProvider> {
         if self.cipher_suites.is_empty() {
             return provider();
@@ -136,7 +136,7 @@ impl TlsOptions {
         Arc::new(CryptoProvider { cipher_suites, ..CryptoProvider::clone(&all) })
     }
 
-    /// The versions that these options allow. TLS 1.2 goes where none of its suites is left.
+    /// Returns the versions that these options allow. TLS 1.2 is disabled if none of its suites is allowed.
     pub(super) fn versions(&self) -> Vec<&'static SupportedProtocolVersion> {
         let max = self.version_max.unwrap_or(Version::Tls13);
         let tls12 = self.cipher_suites.is_empty() || self.chosen().any(|_| true);

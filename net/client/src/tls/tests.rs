@@ -1,4 +1,4 @@
-//! Handshakes between an acceptor and a connector: who trusts whom, what is reported, what is reloaded.
+//! Handshakes between an acceptor and a connector: trust decisions and error messages.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
@@ -11,7 +11,7 @@ use super::*;
 
 const LIMIT: Duration = Duration::from_secs(60);
 
-/// An authority whose certificates are for any purpose.
+/// A CA that issues certificates without usage restrictions.
 struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
@@ -27,7 +27,8 @@ impl Authority {
         Self { issuer: Issuer::new(params, key), pem }
     }
 
-    /// Options with a certificate for `hosts` that lasts `days`, and this authority as the trusted one.
+    /// Returns options with a certificate for `hosts` that is valid for `days`, and with this CA as the
+    /// trusted CA.
     fn options(&self, folder: &Path, name: &str, hosts: &[&str], days: i64) -> TlsOptions {
         self.marked(IsCa::NoCa, folder, name, hosts, days)
     }
@@ -50,7 +51,7 @@ impl Authority {
             Some(path)
         };
         TlsOptions {
-            // As an editor on Windows leaves it.
+            // A byte order mark and CRLF line endings, as a Windows editor writes them.
             cert_file: file(".pem", format!("\u{feff}  remark\r\n{}", made.pem().replace('\n', "\r\n"))),
             key_file: file("-key.pem", key.serialize_pem()),
             trusted_ca_file: file("-ca.pem", self.pem.clone()),
@@ -61,7 +62,7 @@ impl Authority {
 
 type Served = Result<(Option<PeerCertificate>, String), Rejection>;
 
-/// A client that sends `hello` to `host`; what the server made of it, and what the client saw.
+/// Connects to `host` and sends `hello`. Returns the server's result and the client's result.
 async fn shake(acceptor: &Acceptor, connector: &Connector, host: &str) -> (Served, Result<(), Rejection>) {
     let (near, far) = tokio::io::duplex(1 << 16);
     let server = serve(acceptor, far);
@@ -86,7 +87,7 @@ async fn serve(acceptor: &Acceptor, stream: DuplexStream) -> Served {
     }
 }
 
-/// As `openssl req -x509 -CA` makes them.
+/// `openssl req -x509 -CA` creates such certificates.
 #[tokio::test]
 async fn a_certificate_that_is_marked_as_an_authority_may_be_used() {
     let folder = tempfile::tempdir().unwrap();
@@ -103,7 +104,7 @@ async fn a_certificate_that_is_marked_as_an_authority_may_be_used() {
     let late = Connector::open(&make(&authority, "late", -1)).unwrap();
     let refused = shake(&server, &late, "127.0.0.1").await.0.unwrap_err();
     assert!(refused.reason.contains("certificate has expired"), "{refused}");
-    // The names are those of the authority, the signature is not.
+    // The issuer name matches the trusted CA, but the signature does not.
     let forger = Connector::open(&make(&stranger, "forger", 9)).unwrap();
     let refused = shake(&server, &forger, "127.0.0.1").await.0.unwrap_err();
     assert!(refused.reason.contains("unknown authority"), "{refused}");
@@ -186,7 +187,7 @@ async fn suites_and_versions_are_limited() {
         shake(&Acceptor::open(&with(Version::Tls13, None, &[]), true).unwrap(), &old, "127.0.0.1").await;
     assert_eq!(served.unwrap_err().reason, "tls: client offered only unsupported versions");
     let chosen = with(Version::Tls12, None, &["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]);
-    // The certificate has an elliptic key, so nothing is left.
+    // The certificate has an ECDSA key, so the RSA suite is unusable.
     let (served, _) = shake(&Acceptor::open(&chosen, true).unwrap(), &old, "127.0.0.1").await;
     assert_eq!(served.unwrap_err().reason, "tls: no cipher suite supported by both client and server");
 
@@ -212,7 +213,7 @@ async fn a_generated_certificate_is_kept_until_it_expires() {
     let acceptor = Acceptor::open(&options, false).unwrap();
     let known = acceptor.certificates().0;
     assert_eq!((known.days_left(known.not_before), known.dns_names.len()), (365, 1));
-    // Everybody who trusts the certificate itself can verify it.
+    // A client that trusts the certificate directly can verify it.
     let client = TlsOptions { trusted_ca_file: Some(cert), ..TlsOptions::default() };
     let (served, seen) = shake(&acceptor, &Connector::open(&client).unwrap(), "localhost").await;
     assert_eq!(served.unwrap(), (None, "hello".to_owned()));

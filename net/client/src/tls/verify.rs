@@ -1,12 +1,13 @@
-//! Judges the certificate of the other side: its chain, its dates, its usage, whether it was revoked, and
-//! whether its name is allowed. The same rules hold for clients and for servers.
+//! Verifies the remote side's certificate: chain, dates, usage, revocation and allowed names. The same rules
+//! apply to clients and servers.
 //!
-//! Paths are built by `webpki`. Three rules are Go's, because etcd's users rely on them: an authority that
-//! has expired vouches for nobody, a certificate that is itself in the bundle needs no chain, and a
-//! revocation list of an issuer that is not in the bundle holds for all certificates.
+//! `webpki` builds the paths. Three rules come from Go, because etcd's users rely on them:
+//! - An expired CA validates no certificate.
+//! - A certificate that is itself in the CA bundle needs no chain.
+//! - A revocation list whose issuer is not in the bundle applies to all certificates.
 //!
-//! The verifiers are shared by all connections; what they saw of one is left in [`SEEN`], which belongs to
-//! the handshake's task.
+//! All connections share the verifiers, so details of a single handshake are stored in the task-local
+//! [`SEEN`].
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -30,11 +31,11 @@ pub(super) const SERVER_AUTH: &str = "1.3.6.1.5.5.7.3.1";
 pub(super) const CLIENT_AUTH: &str = "1.3.6.1.5.5.7.3.2";
 
 tokio::task_local! {
-    /// What a handshake has shown so far.
+    /// The details of the current task's handshake.
     static SEEN: RefCell<Seen>;
 }
 
-/// See [`SEEN`].
+/// Details that the verifiers record during a handshake, for error messages and the client's identity.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
     pub(super) certificate: Option<Arc<Certificate>>,
@@ -43,7 +44,7 @@ pub(super) struct Seen {
 }
 
 impl Seen {
-    /// The rejection of a handshake that failed with `error`.
+    /// Builds the rejection for a handshake that failed with `error`.
     pub(super) fn reject(self, prefix: &str, error: &std::io::Error) -> Rejection {
         let reason = match &self.fault {
             Some(fault) if matches!(fault, Fault::Revoked { .. } | Fault::NotAllowed(_)) => fault.to_string(),
@@ -55,7 +56,7 @@ impl Seen {
     }
 }
 
-/// Runs a handshake and returns what was seen meanwhile.
+/// Runs a handshake, and returns its result with the recorded details.
 pub(super) async fn watched<T>(handshake: impl Future<Output = T>) -> (T, Seen) {
     SEEN.scope(RefCell::default(), async {
         let result = handshake.await;
@@ -65,11 +66,11 @@ pub(super) async fn watched<T>(handshake: impl Future<Output = T>) -> (T, Seen) 
 }
 
 pub(super) fn saw(what: impl FnOnce(&mut Seen)) {
-    // Outside of a handshake there is nobody to tell.
+    // Outside a handshake there is nowhere to record the details.
     let _ = SEEN.try_with(|seen| what(&mut seen.borrow_mut()));
 }
 
-/// What the other side is.
+/// The role of the remote side.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Role {
     Client,
@@ -98,7 +99,7 @@ impl ExtendedKeyUsageValidator for Role {
     }
 }
 
-/// The rules for the certificates of the other side.
+/// The rules that the remote side's certificate must satisfy.
 #[derive(Debug)]
 pub(super) struct Judge {
     role: Role,
@@ -127,7 +128,7 @@ impl Judge {
         }))
     }
 
-    /// Takes over files that have changed.
+    /// Reloads files that have changed.
     pub(super) async fn refresh(&self) {
         self.authorities.refresh().await;
         if let Some(revocations) = &self.revocations {
@@ -135,7 +136,7 @@ impl Judge {
         }
     }
 
-    /// The authorities of the bundle; none where the system's are used.
+    /// Returns the trusted CA certificates.
     pub(super) fn authorities(&self) -> Vec<Certificate> {
         self.authorities.current().certificates.clone()
     }
@@ -222,7 +223,8 @@ impl Judge {
     }
 }
 
-/// A certificate that stands in the bundle itself, or whose one signature is checked: there is no chain left.
+/// Checks the dates and usage of a certificate that needs no chain: it is in the bundle, or its signature was
+/// already verified.
 fn check_listed(certificate: &Certificate, role: Role, now: i64) -> Result<(), Fault> {
     if now > certificate.not_after {
         return Err(Fault::Expired { now, not_after: certificate.not_after });
@@ -266,7 +268,7 @@ fn fault(error: &webpki::Error) -> Fault {
     }
 }
 
-/// Tells rustls of a fault and keeps it for the log.
+/// Records a fault for the log and converts it to a rustls error.
 fn report(result: Result<(), Fault>) -> Result<(), Error> {
     result.map_err(|fault| {
         let alert = fault.alert();
@@ -275,7 +277,7 @@ fn report(result: Result<(), Fault>) -> Result<(), Error> {
     })
 }
 
-/// Go's words for a certificate that is not valid for a host.
+/// Returns Go's message for a certificate that is not valid for a host.
 pub(super) fn wrong_host(certificate: &Certificate, host: &str) -> Fault {
     let addresses: Vec<String> = certificate.ip_addresses.iter().map(ToString::to_string).collect();
     Fault::WrongHost(if host.parse::<std::net::IpAddr>().is_ok() {
@@ -291,7 +293,7 @@ pub(super) fn wrong_host(certificate: &Certificate, host: &str) -> Fault {
     })
 }
 
-/// The part that both of rustls's traits ask for: which signatures of a handshake count.
+/// The handshake signature methods that both rustls verifier traits require.
 macro_rules! signatures {
     () => {
         fn verify_tls12_signature(
@@ -320,13 +322,13 @@ macro_rules! signatures {
     };
 }
 
-/// Verifies the certificates of clients.
+/// Verifies client certificates.
 #[derive(Debug)]
 pub(super) struct ClientVerifier(pub(super) Arc<Judge>);
 
 impl ClientCertVerifier for ClientVerifier {
-    /// None: a client that is told which authorities are trusted sends nothing if it has no match, and then
-    /// nobody learns what was wrong with its certificate.
+    /// Sends no CA hints. A client whose certificate matches no hint would send no certificate, and the log
+    /// could not say what is wrong with it.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -343,7 +345,7 @@ impl ClientCertVerifier for ClientVerifier {
     signatures!();
 }
 
-/// Verifies the certificates of servers; without rules it accepts all.
+/// Verifies server certificates. Without a policy, accepts any certificate.
 #[derive(Debug)]
 pub(super) struct ServerVerifier(pub(super) Option<Arc<Judge>>);
 

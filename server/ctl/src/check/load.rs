@@ -1,4 +1,4 @@
-//! The load of `check`: many clients that put random keys, and how long that took them.
+//! The load generator of `check`: many clients put random keys, and their latencies are recorded.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -15,7 +15,7 @@ use crate::error::Outcome;
 use crate::failover::Connection;
 use crate::progress::Progress;
 
-/// What is put.
+/// A workload.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Load<'a> {
     pub(super) prefix: &'a str,
@@ -25,36 +25,36 @@ pub(super) struct Load<'a> {
     pub(super) until: Until,
 }
 
-/// When it is enough.
+/// When the workload ends.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Until {
-    /// So many keys, as fast as it goes.
+    /// After this many keys, written as fast as possible.
     Keys(u64),
-    /// So long, at a rate a second.
+    /// After this time, at this many writes per second.
     Time(Duration, u32),
 }
 
-/// What came of it.
+/// The measurements of a run.
 #[derive(Debug, Default)]
 pub(super) struct Results {
     seconds: Vec<f64>,
     total: f64,
-    /// How often each error came.
+    /// The number of occurrences of each error.
     pub(super) errors: BTreeMap<String, u64>,
 }
 
 impl Results {
-    /// Successful requests a second.
+    /// Returns the successful requests per second.
     pub(super) fn rate(&self) -> f64 {
         self.seconds.len() as f64 / self.total.max(f64::MIN_POSITIVE)
     }
 
-    /// The longest time of a request, in seconds.
+    /// Returns the highest latency, in seconds.
     pub(super) fn slowest(&self) -> f64 {
         self.seconds.iter().copied().fold(0.0, f64::max)
     }
 
-    /// The standard deviation of the times.
+    /// Returns the standard deviation of the latencies.
     pub(super) fn deviation(&self) -> f64 {
         let number = self.seconds.len().max(1) as f64;
         let mean = self.seconds.iter().sum::<f64>() / number;
@@ -63,7 +63,7 @@ impl Results {
 }
 
 impl Load<'_> {
-    /// Puts the keys over a connection for each client.
+    /// Runs the workload, with one connection per client.
     pub(super) async fn run(self, client: &Client) -> Outcome<Results> {
         let mut connections = Vec::new();
         for _ in 0..self.clients {
@@ -101,7 +101,7 @@ impl Load<'_> {
         Ok(results)
     }
 
-    /// Gives the clients their keys.
+    /// Generates the keys for the clients.
     async fn feed(self, keys: mpsc::Sender<Bytes>) {
         let random = RandomState::new();
         let key = |number: u64| {
@@ -119,7 +119,7 @@ impl Load<'_> {
             Until::Time(time, rate) => {
                 let start = Instant::now();
                 let mut pace = interval(Duration::from_secs(1) / rate.max(1));
-                // The clock is coarser than the pace: what it misses is made up for.
+                // The timer is coarser than the interval, so missed ticks must be caught up.
                 pace.set_missed_tick_behavior(MissedTickBehavior::Burst);
                 let mut number = 0;
                 while start.elapsed() < time {

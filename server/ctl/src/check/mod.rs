@@ -1,6 +1,6 @@
-//! `check perf` and `check datascale`: whether a cluster is fast enough, and how much memory its keys take.
+//! `check perf` and `check datascale`, which measure a cluster's write performance and memory use.
 //!
-//! Both put keys below a prefix of their own, which must be empty, and delete them at the end.
+//! Both write keys under their own prefix, which must be empty, and delete the keys afterwards.
 
 mod load;
 
@@ -21,14 +21,13 @@ use crate::error::{CtlError, EXIT_BAD_FEATURE, EXIT_ERROR, Outcome};
 use crate::output::{self, print_line};
 use crate::usage::BEYOND_ETCDCTL;
 
-/// There are keys where the check's would go.
 const EXIT_INVALID_INPUT: u8 = 3;
-/// How long a compaction or a defragmentation may take.
+/// The timeout of each cleanup request: the deletion, the compaction and the defragmentation.
 const CLEAN_TIMEOUT: Duration = Duration::from_secs(30);
 const METRIC: &str = "process_resident_memory_bytes";
 const METRICS_BYTES_MAX: usize = 64 << 20;
 
-/// The sub-commands of `check`.
+/// The subcommands of `check`.
 #[derive(Debug, Subcommand)]
 pub(crate) enum CheckCommand {
     /// Check the performance of the etcd cluster
@@ -82,7 +81,7 @@ pub(crate) struct DatascaleArgs {
     after: After,
 }
 
-/// What to do with the space of the deleted keys.
+/// The flags that reclaim space after the test.
 #[derive(Debug, Args)]
 struct After {
     #[arg(long, help = "Compact storage with last revision after test is finished.")]
@@ -91,7 +90,7 @@ struct After {
     auto_defrag: bool,
 }
 
-/// Runs a sub-command.
+/// Runs a subcommand.
 pub(crate) async fn run(client: &Client, command: CheckCommand) -> Outcome {
     match command {
         CheckCommand::Perf(args) => perf(client, &args).await,
@@ -99,7 +98,7 @@ pub(crate) async fn run(client: &Client, command: CheckCommand) -> Outcome {
     }
 }
 
-/// The number of a workload's name among four.
+/// Returns the index of a workload size, from 0 (small) to 3.
 fn workload(name: &str) -> Outcome<usize> {
     let names = [["s", "small"], ["m", "medium"], ["l", "large"], ["xl", "xLarge"]];
     names
@@ -185,7 +184,7 @@ async fn expect_empty(client: &Client, prefix: &str) -> Outcome {
     Err(CtlError::new(EXIT_INVALID_INPUT, text))
 }
 
-/// Prints the errors, if any.
+/// Prints the errors. Returns true if there are none.
 fn report_errors(results: &Results) -> Outcome<bool> {
     if results.errors.is_empty() {
         return Ok(true);
@@ -197,7 +196,7 @@ fn report_errors(results: &Results) -> Outcome<bool> {
     Ok(false)
 }
 
-/// Deletes the keys, and gives their space back if that is wanted.
+/// Deletes the keys, then compacts and defragments if requested.
 async fn clean(client: &Client, prefix: &str, after: &After) -> Outcome {
     let request = pb::DeleteRangeRequest {
         key: prefix.as_bytes().to_vec().into(),
@@ -227,7 +226,7 @@ async fn clean(client: &Client, prefix: &str, after: &After) -> Outcome {
     Ok(())
 }
 
-/// The memory of the first endpoint's process, which it tells among its metrics.
+/// Reads the resident memory of the first endpoint's process from its metrics.
 async fn memory(client: &Client, moment: &str) -> Outcome<f64> {
     let endpoints = urls(client.endpoints().await?, client.global.is_secure());
     let url = format!("{}/metrics", endpoints.first().map_or("", String::as_str).trim_end_matches('/'));

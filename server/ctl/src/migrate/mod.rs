@@ -1,9 +1,11 @@
-//! `migrate`: fills an empty cluster of Cairn from a running one, follows its changes, and switches over to it.
+//! `migrate`: copies a running cluster into an empty Cairn cluster, follows its changes, and cuts over.
 //!
-//! First comes a snapshot, then every change, each at its own revision. The target keeps how far it is, so a command that
-//! was interrupted is simply given again; only if the source has compacted what is missing does the copy begin anew.
+//! The command copies a snapshot and then every later change, each at its original revision. The target
+//! stores the progress, so an interrupted command can simply be run again. The copy restarts only if the
+//! source has compacted changes that the target lacks.
 //!
-//! `switch` drives the state machine in `cairn_core::switch`; `release` ends the hold on copied leases afterwards.
+//! `switch` drives the state machine in `cairn_core::switch`; `release` ends the hold on copied leases
+//! afterwards.
 
 mod release;
 mod retry;
@@ -36,15 +38,15 @@ use crate::output::print_line;
 use crate::progress::Progress;
 use crate::watch::Follower;
 
-/// The time between two looks at how far the source is.
+/// The interval between reads of the source's revision.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
-/// The time between two lines about it.
+/// The interval between progress lines.
 const REPORT_PERIOD: Duration = Duration::from_secs(10);
-/// The time between two comparisons, which read both databases.
+/// The interval between hash comparisons, which read both databases.
 const COMPARE_PERIOD: Duration = Duration::from_secs(600);
-/// So many revisions behind, the target is close enough for what holds clients up.
+/// The largest lag, in revisions, at which the hashes are compared and the cutover may start.
 const CLOSE: i64 = 1000;
-/// Responses of the watcher that wait.
+/// The capacity of the queue of watch responses.
 const RESPONSES_MAX: usize = 64;
 
 /// The flags of `migrate`.
@@ -52,13 +54,13 @@ const RESPONSES_MAX: usize = 64;
 pub(crate) struct MigrateArgs {
     #[command(flatten)]
     words: Words,
-    /// endpoints of the cluster to copy, --endpoints if none are given
+    /// endpoints of the source cluster (default: --endpoints)
     #[arg(long, default_value = "")]
     from: String,
     /// endpoints of the new, empty cluster
     #[arg(long, default_value = "")]
     to: String,
-    /// end the writes at the source, compare, and open the new cluster
+    /// block writes at the source, compare both clusters, and open the new cluster to clients
     #[arg(long)]
     switch: bool,
     /// cancel an unfinished switch and unblock the source
@@ -79,13 +81,13 @@ pub(crate) struct MigrateArgs {
     /// identify to the new cluster using this TLS key file
     #[arg(long, default_value = "")]
     to_key: String,
-    /// username[:password] at the new cluster, if it has users
+    /// username[:password] for the new cluster, if it has authentication enabled
     #[arg(long, default_value = "")]
     to_user: String,
-    /// password at the new cluster
+    /// password for the new cluster
     #[arg(long, default_value = "")]
     to_password: String,
-    /// What etcdctl's command of this name takes.
+    /// This flag and the next three belong to etcdctl's unrelated `migrate` command.
     #[arg(long, hide = true, default_value = "")]
     data_dir: String,
     #[arg(long, hide = true, default_value = "")]
@@ -161,7 +163,7 @@ impl MigrateArgs {
 struct Migration {
     source: Source,
     switch: bool,
-    /// Users and roles of the last snapshot.
+    /// The users and roles from the last snapshot.
     auth: RefCell<SourceAuth>,
 }
 
@@ -171,15 +173,15 @@ struct Changes {
     _reader: JoinSet<()>,
 }
 
-/// Why the changes are no longer followed.
+/// The reason why following the source ended.
 enum Followed {
-    /// The target is close enough for the switch.
+    /// The target has caught up enough for the cutover.
     Ready(Changes),
     /// The source has compacted changes that the target lacks.
     Compacted,
 }
 
-/// Runs `migrate`, which ends by a switch or by a signal.
+/// Runs `migrate` until the cutover is complete or a signal arrives.
 pub(crate) async fn run(client: &Client, args: &MigrateArgs) -> Outcome {
     args.check()?;
     if args.source_stopped {
@@ -224,17 +226,18 @@ pub(crate) async fn run(client: &Client, args: &MigrateArgs) -> Outcome {
 }
 
 impl Migration {
-    /// Copies the source and follows it. Returns only for a switch.
+    /// Copies the source and follows it. Without `--switch`, returns only on an error.
     async fn copy(&self, target: &mut Target) -> Outcome<Changes> {
         let mut alarms = retry(async || self.source.alarms().await).await?;
-        // A fence does not make the data suspect; the switch checks whose it is.
+        // An alarm that fences the source does not indicate corruption. The cutover checks which attempt
+        // raised it.
         alarms.retain(|id| !Attempt(*id).is_fence());
         Attempt::NONE.check_alarms(&alarms).map_err(|text| CtlError::new(EXIT_ERROR, text))?;
         target
             .send(migration::command::Step::Begin(migration::Begin { source: self.source.cluster_id }))
             .await?;
-        // This aborts nothing. It puts the switch's feature into use, which needs every member: an outdated target is
-        // refused before the copy, and a member may be down at the switch.
+        // This aborts nothing. It activates the cutover feature, which needs every member. So an outdated
+        // target is refused before the copy, and a member may be down during the cutover.
         target.send(switch_step(SwitchOp::Abort { attempt: Attempt::NONE })).await?;
         if target.revision > 0 {
             print_line(&format!("Going on behind revision {}", target.revision))?;
@@ -272,9 +275,10 @@ impl Migration {
         print_line(&format!("Copied {copied} changes up to revision {}", target.revision))
     }
 
-    /// Copies every change behind the target's revision.
+    /// Copies every change after the target's revision.
     async fn follow(&self, target: &mut Target) -> Outcome<Followed> {
-        // The revision that the target has is asked for as well: if it is compacted, so may be one that is missing.
+        // The watch starts at the target's own revision: if that revision is compacted, a missing change may
+        // be compacted too.
         let all = || vec![0].into();
         let start_revision = target.revision;
         let create =
@@ -324,7 +328,7 @@ impl Migration {
         }
     }
 
-    /// Copies a response and all that wait behind it; false if the source has compacted what comes next.
+    /// Copies a response and all queued responses. Returns false if the source has compacted the next change.
     async fn take(
         &self,
         mut response: pb::WatchResponse,
@@ -341,13 +345,13 @@ impl Migration {
             target.add_events(response.events).await?;
             match more.try_recv() {
                 Ok(next) => response = next?,
-                // A response has whole revisions.
+                // A response always contains complete revisions.
                 Err(_) => return target.finish_revision().await.map(|()| true),
             }
         }
     }
 
-    /// Compares the histories; false if that is not possible at the moment.
+    /// Compares the hashes of both histories. Returns false if they cannot be compared right now.
     async fn compare(&self, revision: i64, target: &mut Target) -> Tried<bool> {
         let Some(theirs) = self.source.hash(revision).await? else { return Ok(false) };
         if theirs.compact_revision > 0 {

@@ -16,10 +16,10 @@ use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::output::print_line;
 
 const POLL_PERIOD: Duration = Duration::from_millis(250);
-/// Leases that are read and released together.
+/// The number of leases that are read and released per batch.
 const BATCH_LEASES: usize = 1000;
 
-/// Tells the operator what is left to do once the target is open.
+/// Prints the remaining manual steps after the target has opened.
 pub(super) fn print_next_steps(status: &MigrationStatus) {
     eprintln!(
         "Next: point clients at the target and stop every member of the source. Connected clients stay there until it stops"

@@ -1,6 +1,6 @@
-//! Timeouts and retries for the requests of a migration, all of which are safe to repeat.
+//! Timeouts and retries for the requests of a migration, all of which are idempotent.
 //!
-//! The switch retries through its state machine; the other phases use [`retry`] with the same limits.
+//! The cutover retries through its state machine; the other phases use [`retry`] with the same limits.
 
 use std::sync::LazyLock;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::failover::Connection;
 
 const CHECK_PERIOD: Duration = Duration::from_secs(5);
 
-/// The result of one try.
+/// The result of one attempt.
 pub(super) type Tried<T> = Result<T, Failure>;
 
 impl From<CtlError> for Failure {
@@ -24,7 +24,7 @@ impl From<CtlError> for Failure {
     }
 }
 
-/// The monotonic clock for the state machines.
+/// Returns the monotonic time for the state machines.
 pub(super) fn now() -> Time {
     static START: LazyLock<Instant> = LazyLock::new(Instant::now);
     Time(0) + START.elapsed()
@@ -78,7 +78,7 @@ pub(super) async fn while_responding<T, U>(
     }
 }
 
-/// Classifies an error. After a transient one, the connection moves to the next endpoint.
+/// Classifies an error. After a transient error, the pool moves to the next endpoint.
 pub(super) async fn failure(connection: &Connection, status: &Status) -> Failure {
     let is_transient = is_of_endpoint(status)
         || status.code() == Code::DeadlineExceeded

@@ -1,4 +1,5 @@
-//! The cluster that is copied, over etcd's own API: it may be any etcd from 3.4 on, or Cairn.
+//! The source cluster of a migration. Only etcd's API is used, so the source may be etcd 3.4 or later, or
+//! Cairn.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -26,15 +27,15 @@ use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::failover::Connection;
 use crate::maintenance;
 
-/// Changes that are read from a snapshot at once, and how often that much waits.
+/// The number of changes per batch that is read from a snapshot, and the capacity of the queue of batches.
 const PART_CHANGES: usize = 500;
 const PARTS_MAX: usize = 4;
-/// Leases that are asked for at once.
+/// The number of concurrent lease lookups.
 const LEASES_AT_ONCE: usize = 64;
-/// The TTL of a lease that has expired and could not be revoked.
+/// The TTL to copy for a lease that has expired but could not be revoked.
 const EXPIRED_TTL: i64 = 1;
 
-/// See the module.
+/// A client of the source cluster.
 pub(super) struct Source {
     client: Client,
     pub(super) connection: Connection,
@@ -49,7 +50,7 @@ pub(super) struct Snapshot {
 }
 
 impl Snapshot {
-    /// The compact revision, and the users and roles.
+    /// Waits for the reader, and returns the compact revision and the users and roles.
     pub(super) async fn finish(self) -> Outcome<(i64, SourceAuth)> {
         let read = self.reading.await.unwrap_or_else(|error| Err(error.to_string()));
         read.map_err(|error| CtlError::new(EXIT_ERROR, error))
@@ -75,7 +76,7 @@ impl Source {
         MaintenanceClient::new(self.connection.clone())
     }
 
-    /// The header of a linearizable read.
+    /// Returns the header of a linearizable read.
     pub(super) async fn header(&self) -> Tried<pb::ResponseHeader> {
         let read = pb::RangeRequest { key: vec![0].into(), count_only: true, ..Default::default() };
         let header =
@@ -98,11 +99,12 @@ impl Source {
         Ok(found)
     }
 
-    /// The hash of the history up to a revision; `None` if the member that was asked has not come to it, or has more and
-    /// has compacted it.
+    /// Returns the hash of the history up to a revision, or `None` if the member has not reached that
+    /// revision or has compacted past it.
     pub(super) async fn hash(&self, revision: i64) -> Tried<Option<pb::HashKvResponse>> {
-        // The last revision is not named, because it may be the compact revision too: etcd 3.4 would refuse it, and later
-        // releases would answer with the hash of a history that the target never got.
+        // The latest revision is requested as 0, because it may also be the compact revision. If it were
+        // named, etcd 3.4 would refuse it, and later releases would return the hash of a history that the
+        // target never received.
         let last = self.header().await?.revision;
         for asked in if last == revision { [0, revision] } else { [revision, 0] } {
             let hash = async { self.maintenance().hash_kv(pb::HashKvRequest { revision: asked }).await };
@@ -121,7 +123,7 @@ impl Source {
         Ok(None)
     }
 
-    /// Saves a snapshot in the directory for temporary files, and begins to read it.
+    /// Saves a snapshot to a temporary file and starts reading it.
     pub(super) async fn snapshot(&self) -> Outcome<Snapshot> {
         let file = tempfile::Builder::new().prefix("cairnctl-migrate-").tempfile()?;
         let endpoints = self.client.endpoints().await?;
@@ -138,7 +140,7 @@ impl Source {
         Ok(Snapshot { changes, reading })
     }
 
-    /// The member ids of the CORRUPT alarms.
+    /// Returns the member IDs of the CORRUPT alarms.
     pub(super) async fn alarms(&self) -> Tried<Vec<u64>> {
         Ok(self.alarm(AlarmAction::Get, 0).await?.alarms.iter().map(|alarm| alarm.member_id).collect())
     }
@@ -185,7 +187,7 @@ impl Source {
         .await
     }
 
-    /// All leases with their TTLs; those that are `known` are not asked for again.
+    /// Returns all leases with their granted TTLs. `known` caches the TTLs between calls.
     pub(super) async fn leases(&self, known: &mut BTreeMap<i64, i64>) -> Tried<Vec<(i64, i64)>> {
         let ids = self.lease_ids().await?;
         let unknown: Vec<i64> = ids.iter().copied().filter(|id| !known.contains_key(id)).collect();
@@ -194,7 +196,8 @@ impl Source {
         Ok(ids.into_iter().map(|id| (id, known.get(&id).copied().unwrap_or(EXPIRED_TTL))).collect())
     }
 
-    /// Users and roles; `known` is what a snapshot had, which may still hold. Without any there is nothing to copy.
+    /// Returns the users and roles, or `None` if there are none. `known` comes from an earlier snapshot and
+    /// is reused if it is still current.
     pub(super) async fn auth(&self, known: &SourceAuth) -> Tried<Option<SourceAuth>> {
         let mut client = AuthClient::new(self.connection.clone());
         let users = self.call(client.user_list(pb::AuthUserListRequest {})).await?.users;
@@ -202,7 +205,7 @@ impl Source {
         if users.is_empty() && roles.is_empty() {
             return Ok(None);
         }
-        // etcd 3.4 does not tell whether anything has changed.
+        // etcd 3.4 has no AuthStatus, so it always needs a new snapshot.
         let status = self.call(client.auth_status(pb::AuthStatusRequest {})).await;
         if status
             .is_ok_and(|status| (status.enabled, status.auth_revision) == (known.enabled, known.revision))
@@ -214,13 +217,13 @@ impl Source {
         Ok(Some(snapshot.finish().await?.1))
     }
 
-    /// The flags that the source is reached by.
+    /// Returns the flags for connecting to the source.
     pub(super) fn global(&self) -> &crate::cli::Global {
         &self.client.global
     }
 }
 
-/// Reads a snapshot on a thread that may wait.
+/// Reads a snapshot file. Runs on a blocking thread.
 fn read(path: &Path, changes: &Sender<Vec<migration::Change>>) -> Result<(i64, SourceAuth), String> {
     let file = SnapshotFile::open(path)?;
     file.verify()?;

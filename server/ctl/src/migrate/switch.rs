@@ -1,7 +1,8 @@
-//! `--switch` and `--abort`: makes the calls that `cairn_core::switch::Switch` asks for, and reports the outcome.
+//! `--switch` and `--abort`: makes the calls that `cairn_core::switch::Switch` requests, and reports the
+//! outcome.
 //!
-//! etcd has no read-only mode, but it refuses writes during a CORRUPT alarm and still serves watches, hashes and
-//! snapshots. The state machine decides when that alarm is raised and cleared; this file does not.
+//! etcd has no read-only mode, but during a CORRUPT alarm it refuses writes and still serves watches, hashes
+//! and snapshots. The state machine alone decides when that alarm is raised and cleared.
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
@@ -27,7 +28,7 @@ use crate::v2;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 const INTERRUPTED: &str = "interrupted";
 
-/// The IO of a switch.
+/// Performs the IO for the cutover's state machine.
 pub(super) struct Driver<'a> {
     migration: &'a Migration,
     target: Target,
@@ -54,7 +55,7 @@ impl<'a> Driver<'a> {
         Self { migration, target, changes, member_urls, ttls, target_serves_v2: false, sent_users: false }
     }
 
-    /// Reads what it can while the source still takes writes.
+    /// Reads as much as possible while the source still accepts writes.
     pub(super) async fn prepare(migration: &'a Migration, target: Target, changes: Changes) -> Outcome<Self> {
         let mut driver = Self { changes: Some(changes), ..Self::new(migration, target) };
         retry(async || migration.source.leases(&mut driver.ttls).await).await?;
@@ -133,7 +134,7 @@ impl<'a> Driver<'a> {
         self.sent_users |= matches!(&op, SwitchOp::Open { auth: Some(auth), .. } if auth.enabled);
         let result = self.target.apply(switch_step(op)).await;
         if may_be_open && matches!(result, Err(Failure::Permanent(_))) {
-            // If only the response to `Open` was lost, the target knows nobody but the source's users.
+            // If only the response to `Open` was lost, the target now accepts only the source's users.
             let login = self.migration.source.global().login.clone();
             if let Ok(target) = Target::connect(Global { login, ..self.target.global.clone() }).await
                 && let Ok(status) = target.status().await
@@ -185,7 +186,7 @@ impl<'a> Driver<'a> {
 
     async fn read_v2(&self) -> Tried<Option<(u64, Vec<CopiedNode>)>> {
         let v2 = match v2::copy::keys(self.migration.source.global()).await {
-            // The source's endpoints may serve gRPC only, and the operator has not asked for the v2 API.
+            // The source's endpoints may serve only gRPC, and the target does not use the v2 API.
             Err(Failure::Transient(why) | Failure::Permanent(why)) if !self.target_serves_v2 => {
                 eprintln!(
                     "Warning: no v2 keys are copied to the target, which runs without --enable-v2: {why}"
@@ -209,7 +210,7 @@ impl<'a> Driver<'a> {
     }
 }
 
-/// The cause of a failure, the state that the clusters are in, and what to do.
+/// Builds an error that states the cause, the state of both clusters, and the next step.
 fn error(switch: &Switch, end: &End) -> CtlError {
     let state = match end {
         End::Open(_) => {

@@ -1,6 +1,7 @@
-//! The cluster that is filled, over Cairn's own service. Commands wait here until they are worth one.
+//! The target cluster of a migration, reached through Cairn's migration service. Changes are batched into
+//! commands.
 //!
-//! Invariant: every command may be sent twice, so one whose answer was lost is sent again.
+//! Invariant: every command is idempotent, so a command whose response was lost is sent again.
 
 use std::time::Duration;
 
@@ -26,29 +27,29 @@ use crate::error::Outcome;
 use crate::failover::Connection;
 use crate::login::Login;
 
-/// What a command carries at most, unless one change is larger.
+/// The size limit of a command, which only a single large change may exceed.
 pub(super) const COMMAND_BYTES: usize = 512 << 10;
 const COMMAND_CHANGES: usize = 2000;
-/// Rows that one command removes.
+/// The number of rows that one `Clear` command removes.
 const CLEARED_ROWS: u32 = 20_000;
-/// The least timeout of a request: a command may be large.
+/// The minimum request timeout, which allows for large commands.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a member may take to accept a connection and to serve clients after the target has opened.
 const PROBE_CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const PROBE_PAUSE: Duration = Duration::from_millis(10);
 
-/// See the module.
+/// A client of the target cluster.
 pub(super) struct Target {
-    /// The flags that the target is reached by.
+    /// The flags for connecting to the target.
     pub(super) global: Global,
     connection: Connection,
-    /// Everything up to this revision is there.
+    /// The target has all changes up to this revision.
     pub(super) revision: i64,
     last: migration::Position,
     waiting: Vec<migration::Change>,
     waiting_bytes: usize,
-    /// Of the changes that wait, all of this revision and below are known.
+    /// All changes up to this revision have been sent or are in the batch.
     whole: i64,
 }
 
@@ -76,7 +77,7 @@ impl Target {
         self.call(client.apply(migration::Command { step: Some(step) })).await.map(migration_status_of)
     }
 
-    /// Sends a step until it is answered.
+    /// Sends a step, with retries.
     pub(super) async fn send(&mut self, step: Step) -> Outcome<MigrationStatus> {
         let status = retry(async || self.apply(step.clone()).await).await?;
         self.revision = status.revision;
@@ -101,7 +102,7 @@ impl Target {
         }))
     }
 
-    /// Removes what was copied.
+    /// Removes all copied data.
     pub(super) async fn clear(&mut self) -> Outcome {
         self.waiting.clear();
         (self.waiting_bytes, self.whole) = (0, 0);
@@ -109,12 +110,12 @@ impl Target {
         Ok(())
     }
 
-    /// The revision of the last change that was copied or waits.
+    /// Returns the revision of the last change that was sent or batched.
     pub(super) fn last_main(&self) -> i64 {
         self.waiting.last().map_or(self.last.main, main)
     }
 
-    /// Takes the next change.
+    /// Adds the next change to the batch, and sends the batch first if it is full.
     pub(super) async fn add(&mut self, change: migration::Change) -> Outcome {
         let bytes = change.kv.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len() + 40);
         if main(&change) > self.last_main() {
@@ -129,7 +130,7 @@ impl Target {
         Ok(())
     }
 
-    /// Takes the events of whole revisions; the n-th event of a revision is its n-th change.
+    /// Adds the events of complete revisions. The n-th event of a revision has sub-revision n.
     pub(super) async fn add_events(&mut self, events: Vec<Event>) -> Outcome {
         let (mut at, mut sub) = (0, 0);
         for event in events {
@@ -144,13 +145,13 @@ impl Target {
         Ok(())
     }
 
-    /// The changes that wait are all of their revisions.
+    /// Sends the batch, whose last revision must be complete.
     pub(super) async fn finish_revision(&mut self) -> Outcome {
         self.whole = self.last_main();
         if self.waiting.is_empty() { Ok(()) } else { self.flush(0).await }
     }
 
-    /// The target has everything up to a revision, and what is older than `compacted` cannot be asked for.
+    /// Sends the batch, and declares the copy complete up to `revision` and compacted at `compacted`.
     pub(super) async fn reach(&mut self, revision: i64, compacted: i64) -> Outcome {
         self.whole = revision;
         self.flush(compacted).await
@@ -163,7 +164,8 @@ impl Target {
         self.send(Step::Copy(migration::Copy { after, changes, revision, compacted })).await.map(drop)
     }
 
-    /// The hash of the history up to a revision. It takes as long as its size demands.
+    /// Returns the hash of the history up to a revision. There is no timeout, because hashing a large
+    /// database is slow.
     pub(super) async fn hash(&self, revision: i64) -> Tried<pb::HashKvResponse> {
         // This linearizable read waits until a lagging member has applied the copy.
         self.status().await?;
@@ -175,7 +177,8 @@ impl Target {
         }
     }
 
-    /// The given endpoints and one advertised client URL of each other member.
+    /// Returns the given endpoints. If the cluster has more members, adds one advertised client URL per
+    /// member.
     pub(super) async fn member_urls(&self) -> Tried<Vec<String>> {
         let mut client = ClusterClient::new(self.connection.clone());
         let members = self.call(client.member_list(pb::MemberListRequest::default())).await?.members;
@@ -186,7 +189,8 @@ impl Target {
         Ok(urls)
     }
 
-    /// Waits until the reachable members serve clients: each member learns on its own that the target is open.
+    /// Waits until the reachable members serve clients. Each member applies the opening of the target
+    /// independently.
     pub(super) async fn await_serving(&self, urls: Vec<String>) {
         // An anonymous read is enough, since any other refusal comes after the check for a closed target.
         let login = Login { user: String::new(), password: String::new() };

@@ -1,23 +1,23 @@
-//! JSON in the order and with the omissions of Go's encoder, which is what scripts have learned.
+//! JSON with the field order and omissions of Go's encoder, on which scripts rely.
 //!
-//! A zero number, a false, an empty string or list is left out by the `opt_*` methods, as
-//! `omitempty` does. Bytes are base64.
+//! Like `omitempty`, the `opt_*` methods omit zero, false, and empty strings and lists. Bytes are encoded as
+//! base64.
 
 use std::fmt::Write as _;
 
 use cairn_client::proto::etcdserverpb::ResponseHeader;
 use cairn_client::proto::mvccpb::KeyValue;
 
-/// An object under construction.
+/// A builder for a JSON object.
 pub(crate) struct Object(String);
 
 impl Object {
-    /// An empty object.
+    /// Starts an empty object.
     pub(crate) fn new() -> Self {
         Self(String::from("{"))
     }
 
-    /// Adds a value that is JSON already.
+    /// Adds a value that is already JSON.
     pub(crate) fn raw(mut self, name: &str, value: impl std::fmt::Display) -> Self {
         if self.0.len() > 1 {
             self.0.push(',');
@@ -26,12 +26,12 @@ impl Object {
         self
     }
 
-    /// Adds a text.
+    /// Adds a string.
     pub(crate) fn text(self, name: &str, value: &str) -> Self {
         self.raw(name, string(value))
     }
 
-    /// Adds a text unless it is empty.
+    /// Adds a string unless it is empty.
     pub(crate) fn opt_text(self, name: &str, value: &str) -> Self {
         if value.is_empty() { self } else { self.text(name, value) }
     }
@@ -41,12 +41,12 @@ impl Object {
         if value == N::default() { self } else { self.raw(name, value) }
     }
 
-    /// Adds `true`, or nothing.
+    /// Adds a Boolean unless it is false.
     pub(crate) fn opt_bool(self, name: &str, value: bool) -> Self {
         if value { self.raw(name, true) } else { self }
     }
 
-    /// Adds base64 unless there are no bytes.
+    /// Adds bytes as base64 unless they are empty.
     pub(crate) fn opt_bytes(self, name: &str, value: &[u8]) -> Self {
         if value.is_empty() { self } else { self.raw(name, bytes(value)) }
     }
@@ -56,7 +56,7 @@ impl Object {
         if items.is_empty() { self } else { self.raw(name, list(items, show)) }
     }
 
-    /// Adds a response header, when the message has one.
+    /// Adds the response header, if there is one.
     pub(crate) fn header(self, header: &Option<ResponseHeader>) -> Self {
         match header {
             Some(h) => self.raw("header", header_object(h)),
@@ -64,7 +64,7 @@ impl Object {
         }
     }
 
-    /// Adds the header's fields to this object itself, as Go's embedded structs do.
+    /// Adds the header's fields directly to this object, like an embedded struct in Go.
     pub(crate) fn embedded(self, header: &Option<ResponseHeader>) -> Self {
         match header {
             Some(h) => self
@@ -76,19 +76,19 @@ impl Object {
         }
     }
 
-    /// The finished object.
+    /// Returns the finished object.
     pub(crate) fn end(mut self) -> String {
         self.0.push('}');
         self.0
     }
 }
 
-/// A response header.
+/// Formats a response header.
 pub(crate) fn header_object(header: &ResponseHeader) -> String {
     Object::new().embedded(&Some(*header)).end()
 }
 
-/// A key-value pair.
+/// Formats a key-value pair.
 pub(crate) fn kv(kv: &KeyValue) -> String {
     Object::new()
         .opt_bytes("key", &kv.key)
@@ -100,12 +100,12 @@ pub(crate) fn kv(kv: &KeyValue) -> String {
         .end()
 }
 
-/// A list.
+/// Formats a list.
 pub(crate) fn list<T>(items: &[T], show: impl Fn(&T) -> String) -> String {
     format!("[{}]", items.iter().map(show).collect::<Vec<_>>().join(","))
 }
 
-/// A quoted string; Go also escapes the characters that are special in HTML.
+/// Formats a string. Like Go, also escapes the characters that are special in HTML.
 pub(crate) fn string(text: &str) -> String {
     let mut out = String::from("\"");
     for c in text.chars() {
@@ -128,7 +128,7 @@ pub(crate) fn string(text: &str) -> String {
     out
 }
 
-/// Bytes as a base64 string.
+/// Formats bytes as a base64 string.
 pub(crate) fn bytes(input: &[u8]) -> String {
     const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut out = String::from("\"");

@@ -1,7 +1,6 @@
-//! What all commands share when they print: the formats, the header, bytes in Go's notations.
+//! Output helpers for all commands: the formats, the response header, and Go's notations for bytes and sizes.
 //!
-//! Output is built in memory and written once, so that a reader of the pipe sees whole records.
-//! Nothing here asks the server for anything.
+//! Output is built in memory and written at once, so that the reader of a pipe sees complete records.
 
 pub(crate) mod json;
 pub(crate) mod table;
@@ -18,20 +17,20 @@ use crate::error::{CtlError, EXIT_BAD_FEATURE, Outcome};
 /// The value of `--write-out`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Format {
-    /// Lines for people and shells.
+    /// Plain lines, for people and shell scripts.
     Simple,
-    /// One JSON document a response.
+    /// One JSON document per response.
     Json,
     /// `"Name" : value` lines.
     Fields,
     /// The encoded response.
     Protobuf,
-    /// A drawn table.
+    /// An ASCII table.
     Table,
 }
 
 impl Format {
-    /// The format of a name, or etcdctl's complaint.
+    /// Parses a format name. The error is etcdctl's.
     pub(crate) fn named(name: &str) -> Outcome<Self> {
         match name {
             "simple" => Ok(Self::Simple),
@@ -43,7 +42,7 @@ impl Format {
         }
     }
 
-    /// The error of a command that cannot print in this format.
+    /// Returns the error for a command that does not support this format.
     pub(crate) fn unsupported(self) -> CtlError {
         let name = match self {
             Self::Simple => "simple",
@@ -64,12 +63,12 @@ pub(crate) fn print(bytes: &[u8]) -> Outcome {
     Ok(())
 }
 
-/// Prints a text with a newline.
+/// Prints a string and a newline.
 pub(crate) fn print_line(line: &str) -> Outcome {
     print(format!("{line}\n").as_bytes())
 }
 
-/// A key or value as `simple` shows it: raw, or each byte as `\xNN` with `--hex`.
+/// Appends a key or value in the `simple` format: raw, or each byte as `\xNN` with `--hex`.
 pub(crate) fn push_bytes(out: &mut Vec<u8>, bytes: &[u8], hex: bool) {
     if hex {
         for byte in bytes {
@@ -80,7 +79,7 @@ pub(crate) fn push_bytes(out: &mut Vec<u8>, bytes: &[u8], hex: bool) {
     }
 }
 
-/// The key line and the value line of `simple`.
+/// Appends the key line and the value line of the `simple` format.
 pub(crate) fn push_kv(out: &mut Vec<u8>, kv: &KeyValue, hex: bool, value_only: bool) {
     if !value_only {
         push_bytes(out, &kv.key, hex);
@@ -90,7 +89,7 @@ pub(crate) fn push_kv(out: &mut Vec<u8>, kv: &KeyValue, hex: bool, value_only: b
     out.push(b'\n');
 }
 
-/// The header as `fields` shows it.
+/// Appends the header in the `fields` format.
 pub(crate) fn push_header(out: &mut String, header: &ResponseHeader) {
     let _ = writeln!(out, "\"ClusterID\" : {}", header.cluster_id);
     let _ = writeln!(out, "\"MemberID\" : {}", header.member_id);
@@ -98,7 +97,7 @@ pub(crate) fn push_header(out: &mut String, header: &ResponseHeader) {
     let _ = writeln!(out, "\"RaftTerm\" : {}", header.raft_term);
 }
 
-/// A key-value pair as `fields` shows it; `prefix` is empty or `Prev`.
+/// Appends a key-value pair in the `fields` format; `prefix` is empty or `Prev`.
 pub(crate) fn push_kv_fields(out: &mut String, prefix: &str, kv: &KeyValue) {
     let _ = writeln!(out, "\"{prefix}Key\" : {}", quote(&kv.key));
     let _ = writeln!(out, "\"{prefix}CreateRevision\" : {}", kv.create_revision);
@@ -108,7 +107,7 @@ pub(crate) fn push_kv_fields(out: &mut String, prefix: &str, kv: &KeyValue) {
     let _ = writeln!(out, "\"{prefix}Lease\" : {}", kv.lease);
 }
 
-/// A size as etcdctl shows it: decimal units, one digit below ten.
+/// Formats a size as etcdctl does: in decimal units, with one decimal place for values below ten.
 pub(crate) fn size(bytes: u64) -> String {
     const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
     if bytes < 10 {

@@ -1,9 +1,9 @@
-//! Tables as etcdctl draws them: a frame of `+-|`, centred titles in capitals, cells to the right.
+//! Tables in etcdctl's style: a frame of `+-|`, centered upper-case titles, and right-aligned cells.
 //!
-//! Drawn by hand because a title that cannot be centred exactly leans to the left here, which the
-//! table crates do the other way round.
+//! The table crates are not used, because they shift a title that cannot be centered exactly to the right,
+//! whereas etcdctl shifts it to the left.
 
-/// Draws a table, with the newline at its end.
+/// Draws a table, including the final newline.
 pub(crate) fn draw(titles: &[&str], rows: &[Vec<String>]) -> String {
     let widths: Vec<usize> = titles
         .iter()

@@ -1,21 +1,21 @@
-//! Columns separated by tabs, laid out as Go's `text/tabwriter` does for etcdctl's help.
+//! Aligns tab-separated columns like Go's `text/tabwriter`, which etcdctl uses for its help.
 //!
-//! A column is a run of lines that have a cell in it, and is as wide as its widest cell. What follows a line's last tab
-//! belongs to no column. Widths are whole tabs, so the result looks right wherever a tab is eight columns.
+//! A column spans consecutive lines that have a cell in it, and is as wide as its widest cell. Text after a
+//! line's last tab belongs to no column. Cells are padded with tabs, assuming a tab width of eight.
 
 const TAB: usize = 8;
 
-/// Lays a text out.
+/// Aligns the columns of `text`.
 pub(super) fn align(text: &str) -> String {
     let lines: Vec<Vec<&str>> = text.split('\n').map(|line| line.split('\t').collect()).collect();
     let mut out = String::new();
     block(&lines, &[], &mut out);
-    // The last line has no end.
+    // The last line has no newline.
     out.pop();
     out
 }
 
-/// Lays out lines whose first columns, as many as `widths`, are known.
+/// Aligns lines whose first columns have the given `widths`.
 fn block(lines: &[Vec<&str>], widths: &[usize], out: &mut String) {
     let has_cell = |line: &&Vec<&str>| widths.len() + 1 < line.len();
     let mut rest = lines;

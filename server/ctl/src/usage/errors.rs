@@ -1,4 +1,4 @@
-//! What is wrong with a command line, in the words of Go's flags.
+//! Converts clap's errors to the messages of Go's flag parser.
 
 use std::error::Error as _;
 use std::ffi::OsString;
@@ -8,10 +8,10 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use super::{BEYOND_ETCDCTL, Tool};
 
-/// How many letters a name may differ by and still be meant.
+/// The maximum edit distance of a suggested command.
 const DISTANCE_MAX: usize = 2;
 
-/// A parser's error about the flags of the last command of a path, or of those before it.
+/// Describes a parse error in the flags of any command in `path`.
 pub(super) fn explain(error: &clap::Error, path: &[&Command], words: &[OsString]) -> String {
     let context = |kind| match error.get(kind) {
         Some(ContextValue::String(text)) => text.clone(),
@@ -45,7 +45,7 @@ pub(super) fn explain(error: &clap::Error, path: &[&Command], words: &[OsString]
     }
 }
 
-/// A flag's names as Go shows them.
+/// Formats a flag's short and long names as Go does.
 fn names(shown: &str, path: &[&Command]) -> String {
     let long = shown.split([' ', '=', '[']).next().unwrap_or_default();
     let flags = path.iter().flat_map(|command| command.get_arguments());
@@ -56,7 +56,7 @@ fn names(shown: &str, path: &[&Command]) -> String {
     }
 }
 
-/// The commands that were probably meant.
+/// Returns the commands to suggest for an unknown name.
 pub(super) fn similar(tool: Tool, root: &Command, name: &str) -> Vec<String> {
     let name = name.to_lowercase();
     root.get_subcommands()

@@ -1,4 +1,4 @@
-//! The help texts, in the layout of etcdctl's: scripts cut commands and flags out of them.
+//! Renders help in etcdctl's layout, from which scripts extract commands and flags.
 
 use std::ffi::OsStr;
 use std::fmt::Write as _;
@@ -10,11 +10,11 @@ use super::columns::align;
 use super::{BEYOND_ETCDCTL, Tool};
 use crate::ETCDCTL_VERSION;
 
-/// The help of the last command of a path that begins with the program.
+/// Renders the help of the last command in `path`, which starts with the root command.
 pub(crate) fn render(tool: Tool, path: &[&Command]) -> String {
     let Some((command, ancestors)) = path.split_last() else { return String::new() };
     let name = |command: &Command| match command.get_name() {
-        // The program itself is called what its user has called it.
+        // The root command has the name under which the binary was invoked.
         _ if std::ptr::eq(command, path[0]) => tool.name().to_owned(),
         name => name.to_owned(),
     };
@@ -55,7 +55,7 @@ pub(crate) fn render(tool: Tool, path: &[&Command]) -> String {
     align(&text) + "\n"
 }
 
-/// The global flags, as `options` shows them.
+/// Renders the global flags for the `options` command.
 pub(crate) fn options(tool: Tool, root: &Command) -> String {
     let global = root.get_arguments().filter(|arg| arg.get_long().is_some_and(|name| name != "help"));
     let text = format!(
@@ -65,10 +65,10 @@ pub(crate) fn options(tool: Tool, root: &Command) -> String {
     align(&text)
 }
 
-/// What follows the command's name in its usage line.
+/// Returns the part of the usage line after the command's name.
 fn arguments(command: &Command) -> String {
     let usage = command.clone().render_usage().to_string();
-    // Without a text of its own clap makes one, which begins with the command's name.
+    // Without `override_usage`, clap generates a usage line that starts with the command's name.
     match usage.strip_prefix("Usage: ") {
         Some(text) if !text.starts_with(command.get_name()) => text.to_owned(),
         _ => String::new(),
@@ -120,7 +120,7 @@ fn flags(tool: Tool, mut flags: Vec<Arg>) -> String {
     text
 }
 
-/// Whether a flag is on when it stands alone.
+/// Returns whether a flag is a Boolean that needs no value.
 pub(super) fn is_switch(flag: &Arg) -> bool {
     flag.get_num_args().is_some_and(|number| number.min_values() == 0)
         && flag

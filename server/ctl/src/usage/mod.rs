@@ -1,8 +1,12 @@
-//! The command line as etcdctl reads and explains it, over clap's parser.
+//! Makes clap parse and explain the command line as etcdctl does.
 //!
-//! Three differences lie between the two. Flags follow Go: a switch may have a value, and a value may begin with a dash.
-//! A family of commands without one of its members prints its help and succeeds. And every text, of help and of errors,
-//! is etcdctl's. `Tool` is the name that the program was called by: as `etcdctl` it does not show what that lacks.
+//! etcdctl differs from clap in three ways:
+//! - Flags follow Go: a Boolean flag may have a value, and a value may start with a dash.
+//! - A command group without a subcommand prints its help and succeeds.
+//! - Help and error messages have their own wording and layout.
+//!
+//! [`Tool`] is the name under which the binary was invoked. As `etcdctl`, it hides Cairn's own commands and
+//! flags.
 
 mod columns;
 mod errors;
@@ -17,13 +21,13 @@ use crate::cli::boolean;
 use crate::environment::{self, Notes};
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 
-/// The place in the order of commands and flags of what etcdctl 3.4 does not have.
+/// The `display_order` that marks commands and flags that etcdctl 3.4 does not have.
 pub(crate) const BEYOND_ETCDCTL: usize = 2000;
 
-/// The program's name.
+/// The name under which the binary was invoked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tool {
-    /// `cairnctl`, and any other name.
+    /// `cairnctl`, or any unrecognized name.
     Cairnctl,
     /// `etcdctl`
     Etcdctl,
@@ -32,7 +36,7 @@ pub(crate) enum Tool {
 }
 
 impl Tool {
-    /// The tool that a program's path names.
+    /// Returns the tool for the path in `argv[0]`.
     pub(crate) fn called(path: &std::path::Path) -> Self {
         match path.file_name().and_then(|name| name.to_str()) {
             Some("etcdctl") => Self::Etcdctl,
@@ -41,7 +45,7 @@ impl Tool {
         }
     }
 
-    /// Its name.
+    /// Returns the tool's name.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Cairnctl => "cairnctl",
@@ -51,15 +55,15 @@ impl Tool {
     }
 }
 
-/// What was asked for.
+/// The result of parsing a command line.
 pub(crate) enum Asked {
-    /// A command, and what there is to say about the environment.
+    /// A command to run, with the deferred warnings about the environment.
     Run(Box<ArgMatches>, Notes),
-    /// A text for the standard output.
+    /// Help text for stdout.
     Text(String),
 }
 
-/// A derived command line with Go's flags.
+/// Builds the clap command for `C`, with Go's flag syntax.
 pub(crate) fn command<C: CommandFactory>() -> Command {
     let help = Arg::new("help").short('h').long("help").global(true).action(ArgAction::SetTrue);
     as_go_does(C::command().arg(help))
@@ -94,7 +98,7 @@ fn as_go_does(command: Command) -> Command {
         .mut_subcommands(as_go_does)
 }
 
-/// Parses the words behind the program's name.
+/// Parses the arguments that follow the binary's name.
 pub(crate) fn parse(tool: Tool, command: &Command, words: &[OsString]) -> Outcome<Asked> {
     let words = &expand(command, words);
     let line = std::iter::once(OsString::from(tool.name())).chain(words.iter().cloned());
@@ -103,7 +107,7 @@ pub(crate) fn parse(tool: Tool, command: &Command, words: &[OsString]) -> Outcom
         Err(error) => {
             let path = locate(command, words).0;
             let text = errors::explain(&error, &path, words);
-            // etcdctl says it before the help and again behind it.
+            // etcdctl prints the error both before and after the help.
             eprintln!("Error: {text}");
             crate::output::print(render(tool, &path).as_bytes())?;
             eprintln!();
@@ -150,24 +154,26 @@ fn unknown(tool: Tool, root: &Command, name: &str) -> CtlError {
     CtlError::new(EXIT_ERROR, text)
 }
 
-/// The text of `help` with these words behind it.
+/// Returns the output of `help` for these arguments.
 pub(crate) fn topic(tool: Tool, command: &Command, words: &[OsString]) -> String {
     let (path, rest) = locate(command, words);
     if let Some(word) = words.get(rest).filter(|_| path.len() == 1) {
-        // As Go prints a list of texts with %#q.
+        // This is how Go prints a string slice with %#q.
         eprintln!("Unknown help topic [`{}`]", word.to_string_lossy());
     }
     render(tool, &path)
 }
 
-/// The commands that the words name, beginning with the program, and the place behind the last of them.
+/// Returns the commands that the arguments name, starting with the root, and the index after the last command
+/// name.
 fn locate<'c>(root: &'c Command, words: &[OsString]) -> (Vec<&'c Command>, usize) {
     let found = find(root, words);
     let rest = found.last().map_or(0, |(at, _)| at + 1);
     (std::iter::once(root).chain(found.into_iter().map(|(_, command)| command)).collect(), rest)
 }
 
-/// The words with the full names of the commands in front, because a command's flags may precede its name.
+/// Moves the command names to the front and expands abbreviations, because a command's flags may precede its
+/// name.
 fn expand(root: &Command, words: &[OsString]) -> Vec<OsString> {
     let mut words = words.to_vec();
     for (depth, (at, command)) in find(root, &words).into_iter().enumerate() {
@@ -177,7 +183,7 @@ fn expand(root: &Command, words: &[OsString]) -> Vec<OsString> {
     words
 }
 
-/// The words that name commands, with these.
+/// Returns each named command with the index of its argument.
 fn find<'c>(root: &'c Command, words: &[OsString]) -> Vec<(usize, &'c Command)> {
     let (mut found, mut last, mut at) = (Vec::new(), root, 0);
     while let Some(word) = words.get(at) {
@@ -192,7 +198,7 @@ fn find<'c>(root: &'c Command, words: &[OsString]) -> Vec<(usize, &'c Command)> 
             let known = known.into_iter().find(|arg| {
                 arg.get_long() == Some(name) || arg.get_short().is_some_and(|short| name == short.to_string())
             });
-            // As in etcdctl, a flag that no command so far knows is assumed to have a value.
+            // As in etcdctl, a flag that is unknown so far is assumed to take a value.
             let is_bare = !flag.contains('=') && (flag.starts_with('-') || flag.len() == 1);
             at += 1 + usize::from(is_bare && !known.is_some_and(help::is_switch));
             continue;
@@ -205,8 +211,8 @@ fn find<'c>(root: &'c Command, words: &[OsString]) -> Vec<(usize, &'c Command)> 
     found
 }
 
-/// The subcommand of a name, or of the beginning of one name only. What etcdctl does not have never makes a beginning
-/// ambiguous that it understands.
+/// Finds a subcommand by its name or by a unique prefix. Cairn's own commands never make a prefix ambiguous
+/// that etcdctl accepts.
 fn child<'c>(command: &'c Command, name: &str) -> Option<&'c Command> {
     let exact = command.get_subcommands().find(|command| command.get_name() == name);
     let unique = |beyond: bool| {
@@ -218,7 +224,7 @@ fn child<'c>(command: &'c Command, name: &str) -> Option<&'c Command> {
     exact.or_else(|| unique(false)).or_else(|| unique(true))
 }
 
-/// Parses the words of one command, which a transaction or a watch reads from its input.
+/// Parses one command that `txn` or `watch -i` has read from stdin.
 pub(crate) fn parse_line<C: CommandFactory + FromArgMatches>(words: Vec<OsString>) -> Result<C, String> {
     let command = as_go_does(C::command()).no_binary_name(true);
     let matches = command.clone().try_get_matches_from(words);
@@ -226,7 +232,7 @@ pub(crate) fn parse_line<C: CommandFactory + FromArgMatches>(words: Vec<OsString
     C::from_arg_matches(&matches).map_err(|error| error.to_string())
 }
 
-/// Whether the words name a command and all their flags are valid for it. Prints nothing.
+/// Returns whether the arguments name a command and all their flags are valid for it. Prints nothing.
 pub(crate) fn is_valid(command: &Command, words: &[OsString]) -> bool {
     let words = expand(command, words);
     let is_complete = locate(command, &words).0.last().is_some_and(|last| !last.has_subcommands());

@@ -39,7 +39,7 @@ struct Access {
     write: Option<Vec<String>>,
 }
 
-/// The flags of a subcommand of `user` or `role`.
+/// Returns the flags of a subcommand of `user` or `role`.
 pub(super) fn flags(family: &str, command: &str) -> &'static [Flag] {
     match (family, command) {
         ("user", "grant" | "revoke") => const { &[value(&["roles"])] },

@@ -1,8 +1,8 @@
-//! Talks to a cluster over the v2 HTTP API: one endpoint after the other until one answers.
+//! A client for the v2 HTTP API, which tries the endpoints in order.
 //!
-//! Before a command the endpoints are replaced by those that the members advertise, as etcdctl does, unless
-//! `--no-sync` is given. An answer of the cluster, errors included, ends the search; a refused connection, a
-//! time-out or a status of 5xx goes on with the next endpoint.
+//! As in etcdctl, the members' advertised URLs replace the endpoints before a command runs, unless
+//! `--no-sync` is given. A connection error, a timeout or a 5xx status moves on to the next endpoint. Any
+//! other response, including an error, is final.
 
 use std::time::Duration;
 
@@ -14,23 +14,23 @@ use tokio::time::timeout;
 
 use super::error::Failure;
 
-/// More than the largest answer that people list: a v2 tree lives in the members' memory.
+/// The limit on a response body. It is generous, because a listing can contain the whole v2 tree.
 const BODY_BYTES_MAX: usize = 512 << 20;
 
-/// A connection to a cluster.
+/// The endpoints and settings for v2 requests.
 #[derive(Clone, Debug)]
 pub(crate) struct Client {
     pub(crate) endpoints: Vec<String>,
     pub(crate) dialer: Dialer,
-    /// Of one request.
+    /// The timeout of one request.
     pub(crate) timeout: Duration,
     /// `user:password`, for basic authentication.
     pub(crate) credentials: Option<String>,
-    /// Prints a curl command for each request.
+    /// Whether to print a curl command for each request.
     pub(crate) debug: bool,
 }
 
-/// A complete answer.
+/// A complete response.
 #[derive(Debug)]
 pub(crate) struct Answer {
     pub(crate) status: u16,
@@ -39,7 +39,7 @@ pub(crate) struct Answer {
     pub(crate) body: Vec<u8>,
 }
 
-/// An error of the cluster about keys.
+/// The error body of the keys API.
 #[derive(Debug, Deserialize)]
 struct KeysError {
     #[serde(rename = "errorCode")]
@@ -51,36 +51,36 @@ struct KeysError {
     index: u64,
 }
 
-/// Another error of the cluster.
+/// The error body of the other APIs.
 #[derive(Debug, Deserialize)]
 struct PlainError {
     message: String,
 }
 
-/// One request.
+/// A v2 request.
 #[derive(Clone, Debug)]
 pub(crate) struct Ask<'a> {
     pub(crate) method: &'a str,
     /// Path and query.
     pub(crate) path: String,
     pub(crate) body: Option<(&'static str, String)>,
-    /// Waits as long as it takes.
+    /// Whether the request is a long poll, which has no timeout.
     pub(crate) endless: bool,
 }
 
 impl<'a> Ask<'a> {
-    /// A request without a body.
+    /// Creates a request without a body.
     pub(crate) fn new(method: &'a str, path: impl Into<String>) -> Self {
         Self { method, path: path.into(), body: None, endless: false }
     }
 
-    /// Adds a form.
+    /// Sets a form as the body.
     pub(crate) fn form(mut self, fields: &[(&str, String)]) -> Self {
         self.body = Some(("application/x-www-form-urlencoded", query(fields)));
         self
     }
 
-    /// Adds a JSON document.
+    /// Sets a JSON document as the body.
     pub(crate) fn json(mut self, document: &serde_json::Value) -> Self {
         self.body = Some(("application/json", document.to_string()));
         self
@@ -88,10 +88,10 @@ impl<'a> Ask<'a> {
 }
 
 impl Client {
-    /// Asks the endpoints in turn.
+    /// Sends a request to each endpoint in turn until one responds with a status below 500.
     ///
     /// # Errors
-    /// No endpoint has given an answer of the cluster.
+    /// All endpoints failed.
     pub(crate) async fn ask(&self, ask: &Ask<'_>) -> Result<Answer, Failure> {
         let mut reasons = Vec::new();
         for endpoint in &self.endpoints {
@@ -113,10 +113,10 @@ impl Client {
         Err(Failure::Cluster(reasons))
     }
 
-    /// The first endpoint's answer, whatever its status.
+    /// Returns the first endpoint's response, whatever its status.
     ///
     /// # Errors
-    /// Why there is none.
+    /// No response arrived.
     pub(crate) async fn any(&self, ask: &Ask<'_>) -> Result<Answer, String> {
         let endpoint = self.endpoints.first().ok_or("client: no endpoints available")?;
         self.ask_one(endpoint, ask).await
@@ -143,7 +143,7 @@ impl Client {
             .unwrap_or_else(|_| Err(format!("client: endpoint {endpoint} exceeded header timeout")))
     }
 
-    /// Asks for a document of the keys' API; what the cluster refuses is an error.
+    /// Sends a request to the keys API, and converts an error response to a failure.
     pub(crate) async fn keys(&self, ask: &Ask<'_>) -> Result<Answer, Failure> {
         let answer = self.ask(ask).await?;
         if answer.status < 300 {
@@ -154,7 +154,7 @@ impl Client {
         Err(Failure::Keys { code, text: format!("{code}: {message} ({cause}) [{index}]") })
     }
 
-    /// Asks one of the other APIs, whose errors are a message.
+    /// Sends a request to the members or auth API, whose errors consist of a message.
     pub(crate) async fn plain(&self, ask: &Ask<'_>) -> Result<Answer, Failure> {
         let answer = self.ask(ask).await?;
         if answer.status < 300 {
@@ -180,7 +180,7 @@ async fn read(mut reply: Reply) -> Result<Answer, String> {
     Ok(Answer { status: reply.status(), index, body })
 }
 
-/// A query or a form of these fields.
+/// Encodes fields as a query string or a form.
 pub(crate) fn query(fields: &[(&str, String)]) -> String {
     let fields = fields.iter().map(|(name, value)| format!("{name}={}", component(value)));
     fields.collect::<Vec<_>>().join("&")

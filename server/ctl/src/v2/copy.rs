@@ -1,6 +1,6 @@
-//! The keys of a cluster's v2 API, for `migrate`.
+//! Reads a cluster's v2 keys, for `migrate`.
 //!
-//! Hidden keys are not among them: a listing leaves them out.
+//! Hidden keys are not copied, because listings omit them.
 
 use cairn_core::switch::Failure;
 use cairn_core::v2::{CopiedNode, Path};
@@ -12,7 +12,7 @@ use crate::client::urls;
 
 const ROOT: &str = "/v2/keys/?recursive=true&quorum=true";
 
-/// The first response that is not a server error, or else the last server error.
+/// Returns the first response that is not a server error, or else the last server error.
 async fn get(global: &Global, path: &str) -> Result<Answer, Failure> {
     let dialer = global.tls.dialer()?;
     let mut last = Err(String::new());
@@ -33,12 +33,12 @@ async fn get(global: &Global, path: &str) -> Result<Answer, Failure> {
     last.map_err(Failure::Transient)
 }
 
-/// Whether a cluster has the keys' API at all, even if it refuses to answer now.
+/// Returns whether a cluster serves the v2 keys API, even if it currently responds with errors.
 pub(crate) async fn is_served(global: &Global) -> bool {
     get(global, "/v2/keys/").await.is_ok_and(|answer| answer.status != 404)
 }
 
-/// Whether the v2 API has users. With authentication on, it refuses to list them.
+/// Returns whether the v2 API has users. With authentication enabled, it refuses to list them.
 pub(crate) async fn has_users(global: &Global) -> bool {
     get(global, "/v2/auth/users").await.is_ok_and(|answer| {
         let listed: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
@@ -46,7 +46,7 @@ pub(crate) async fn has_users(global: &Global) -> bool {
     })
 }
 
-/// The v2 index and all nodes, each after its directory; `None` if the cluster does not serve them.
+/// Returns the v2 index and all nodes, parents first, or `None` if the cluster does not serve the v2 API.
 pub(crate) async fn keys(global: &Global) -> Result<Option<(u64, Vec<CopiedNode>)>, Failure> {
     let answer = get(global, ROOT).await?;
     let unreadable =

@@ -1,36 +1,36 @@
-//! How a v2 command fails: etcdctl's texts, which go to stderr, and its exit codes.
+//! The errors and exit codes of v2 commands, which match etcdctl's.
 
 use super::client::Answer;
 
-/// Wrong arguments, or an error without a code of its own.
+/// Invalid arguments, or a failure without a more specific code.
 pub(crate) const EXIT_ARGS: u8 = 1;
-/// No endpoint could be connected to.
+/// No endpoint accepted a connection.
 pub(crate) const EXIT_CONNECTION: u8 = 2;
 /// An unknown command.
 pub(crate) const EXIT_COMMAND: u8 = 3;
-/// The cluster refused, or could not be asked.
+/// The cluster returned an error or did not respond.
 pub(crate) const EXIT_SERVER: u8 = 4;
 /// Not all members are healthy.
 pub(crate) const EXIT_UNHEALTHY: u8 = 5;
 
-/// Why there is no result.
+/// A failed v2 request.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// No endpoint gave an answer; a reason for each.
+    /// All endpoints failed; there is one reason per endpoint.
     Cluster(Vec<String>),
-    /// The keys' API refused: `CODE: MESSAGE (CAUSE) [INDEX]`.
+    /// An error from the keys API: `CODE: MESSAGE (CAUSE) [INDEX]`.
     Keys {
-        /// etcd's number for it.
+        /// etcd's error code.
         code: i64,
-        /// The whole text.
+        /// The formatted message.
         text: String,
     },
-    /// Another API refused.
+    /// An error from another API.
     Refused(String),
 }
 
 impl Failure {
-    /// An answer that is no error document.
+    /// Creates the failure for a response whose body cannot be parsed.
     pub(crate) fn response(answer: &Answer) -> Self {
         let body = String::from_utf8_lossy(&answer.body);
         Self::Refused(match body.trim() {
@@ -44,14 +44,14 @@ impl Failure {
 }
 
 impl Failure {
-    /// What etcdctl prints below the error when no endpoint has answered.
+    /// Returns the lines that etcdctl prints below the error when all endpoints failed.
     pub(crate) fn details(&self) -> String {
         let Self::Cluster(reasons) = self else { return String::new() };
         let lines = reasons.iter().enumerate().map(|(i, reason)| format!("\nerror #{i}: {reason}"));
         format!("\n{}\n", lines.collect::<String>())
     }
 
-    /// Whether there was no connection to any endpoint.
+    /// Returns whether no endpoint accepted a connection.
     pub(crate) fn is_of_connection(&self) -> bool {
         matches!(self, Self::Cluster(reasons) if reasons.iter().all(|reason| reason.starts_with("dial ")))
     }

@@ -1,49 +1,49 @@
-//! The command line of etcdctl's v2 form: Go's flags, which may stand before or after the arguments.
+//! Parses etcdctl's v2 command line, which uses Go's flag syntax.
 //!
-//! A flag begins with one dash or two, and takes its value after `=` or as the next word. A command's own
-//! flags are found anywhere before `--`; the global ones stand before the command. Nothing is executed here.
+//! A flag starts with one or two dashes, and takes its value after `=` or from the next argument. Global
+//! flags precede the command; a command's own flags may appear anywhere before `--`.
 
 use std::collections::BTreeMap;
 
-/// A flag that a command knows.
+/// A flag definition.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Flag {
-    /// Its name and its abbreviation, if there is one.
+    /// The flag's name, optionally followed by its abbreviation.
     pub(crate) names: &'static [&'static str],
-    /// Whether a value follows; otherwise it is a Boolean.
+    /// Whether the flag takes a value; otherwise it is a Boolean.
     pub(crate) takes_value: bool,
 }
 
-/// A flag with a value.
+/// Defines a flag that takes a value.
 pub(crate) const fn value(names: &'static [&'static str]) -> Flag {
     Flag { names, takes_value: true }
 }
 
-/// A Boolean flag.
+/// Defines a Boolean flag.
 pub(crate) const fn switch(names: &'static [&'static str]) -> Flag {
     Flag { names, takes_value: false }
 }
 
-/// The flags that were given, by their first name, and the arguments.
+/// The parsed flags, by their first name, and the positional arguments.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Parsed {
     flags: BTreeMap<&'static str, String>,
-    /// What is no flag.
+    /// The positional arguments.
     pub(crate) words: Vec<String>,
 }
 
 impl Parsed {
-    /// The value of a flag, empty when it was not given.
+    /// Returns a flag's value, or an empty string if it was not given.
     pub(crate) fn text(&self, name: &str) -> &str {
         self.flags.get(name).map_or("", String::as_str)
     }
 
-    /// Whether a Boolean flag is on.
+    /// Returns whether a Boolean flag is set.
     pub(crate) fn is_on(&self, name: &str) -> bool {
         self.text(name) == "true"
     }
 
-    /// A number; 0 when the flag was not given.
+    /// Parses a flag's value as a number; 0 if it was not given.
     pub(crate) fn number<N: std::str::FromStr + Default>(&self, name: &str) -> Result<N, String> {
         match self.text(name) {
             "" => Ok(N::default()),
@@ -54,7 +54,7 @@ impl Parsed {
         }
     }
 
-    /// Takes a value that the environment gives, unless the command line has the flag.
+    /// Sets a flag from an environment variable, unless the command line has set it.
     pub(crate) fn default_from(&mut self, name: &'static str, variable: &str) {
         if let Ok(text) = std::env::var(variable)
             && !text.is_empty()
@@ -80,10 +80,10 @@ fn find<'f>(known: &'f [Flag], name: &str) -> Option<&'f Flag> {
     known.iter().find(|flag| flag.names.contains(&name))
 }
 
-/// Parses flags up to the first word that is none; what follows is left as it is.
+/// Parses flags up to the first positional argument, and leaves the remaining arguments unparsed.
 ///
 /// # Errors
-/// An unknown flag, a missing value or a Boolean that is none, in Go's words.
+/// An unknown flag, a missing value or an invalid Boolean. The message is Go's.
 pub(crate) fn leading(known: &[Flag], words: &[String]) -> Result<Parsed, String> {
     let mut parsed = Parsed::default();
     let mut rest = words.iter();
@@ -114,10 +114,11 @@ pub(crate) fn leading(known: &[Flag], words: &[String]) -> Result<Parsed, String
     Ok(parsed)
 }
 
-/// Parses a command's flags wherever they stand before `--`.
+/// Parses a command's flags anywhere before `--`.
 ///
 /// # Errors
-/// As [`leading`]; an unknown flag behind the first argument is an argument.
+/// As for [`leading`]. An unknown flag after the first positional argument is treated as a positional
+/// argument.
 pub(crate) fn anywhere(known: &[Flag], words: &[String]) -> Result<Parsed, String> {
     let (mut flags, mut arguments) = (Vec::new(), Vec::new());
     let mut rest = words.iter();
@@ -137,7 +138,7 @@ pub(crate) fn anywhere(known: &[Flag], words: &[String]) -> Result<Parsed, Strin
         }
     }
     arguments.extend(rest.cloned());
-    // A terminator behind arguments has done its work: only one in front of them is for the parser.
+    // The parser consumes only a leading `--`, so remove a `--` that follows positional arguments.
     if arguments.first().is_some_and(|word| word != "--")
         && let Some(at) = arguments.iter().position(|word| word == "--")
     {

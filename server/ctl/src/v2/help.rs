@@ -1,6 +1,6 @@
-//! The usage texts of the v2 form, in the layout of etcdctl's.
+//! The help of the v2 commands, in etcdctl's layout.
 
-/// A command: its path, its arguments, what it does, and its flags with their meaning.
+/// A command's path, arguments, description, and flags with their descriptions.
 type Entry = (&'static str, &'static str, &'static str, &'static [(&'static str, &'static str)]);
 
 const TTL: (&str, &str) = ("--ttl value", "seconds until the key expires");
@@ -122,7 +122,7 @@ const GLOBAL: &[(&str, &str)] = &[
     ("--version, -v", "print the version"),
 ];
 
-/// Commands that the v3 form does not have.
+/// Commands that exist only in the v2 command line.
 pub(super) const ONLY_HERE: [&str; 11] = [
     "cluster-health",
     "mk",
@@ -137,7 +137,7 @@ pub(super) const ONLY_HERE: [&str; 11] = [
     "exec-watch",
 ];
 
-/// The subcommands of `member`, `user`, `role` and `auth`.
+/// Returns the subcommands of `member`, `user`, `role` or `auth`.
 pub(super) fn subcommands(family: &str) -> Vec<&'static str> {
     let split = COMMANDS.iter().filter_map(|(path, ..)| path.split_once(' '));
     split.filter(|(first, _)| *first == family).map(|(_, command)| command).collect()
@@ -148,7 +148,7 @@ fn columns(rows: &[(&str, &str)]) -> String {
     rows.iter().map(|(left, right)| format!("   {left:width$}  {right}\n")).collect()
 }
 
-/// The text of `--help`.
+/// Returns the output of `--help`.
 pub(super) fn general() -> String {
     let families = [
         ("member", "members of the cluster"),
@@ -167,7 +167,7 @@ pub(super) fn general() -> String {
     )
 }
 
-/// The usage of a command or of a family of commands.
+/// Returns the help of a command or a command group.
 pub(super) fn command(path: &str) -> String {
     if let Some((_, arguments, what, flags)) = COMMANDS.iter().find(|(known, ..)| *known == path) {
         let options =

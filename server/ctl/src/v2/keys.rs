@@ -1,4 +1,4 @@
-//! The v2 commands on keys and directories, and how a node is printed.
+//! The v2 commands for keys and directories, and their output formats.
 
 use std::io::Read as _;
 
@@ -11,7 +11,7 @@ use super::flags::{Flag, Parsed, switch, value};
 use crate::error::{CtlError, Outcome};
 use crate::output::{print, print_line};
 
-/// What the keys' API returns; written again in the order of etcdctl's `-o json`.
+/// A response of the keys API. The field order is that of etcdctl's `-o json`.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 pub(super) struct Event {
     pub(super) action: String,
@@ -57,7 +57,7 @@ pub(super) enum Format {
 }
 
 impl Format {
-    /// The format of a name; an unknown one is reported when something is printed, as in etcdctl.
+    /// Parses a format name. As in etcdctl, callers report an unknown format only after connecting.
     pub(super) fn named(name: &str) -> Outcome<Self> {
         match name {
             "" | "simple" => Ok(Self::Simple),
@@ -69,14 +69,14 @@ impl Format {
 }
 
 impl Event {
-    /// Reads an answer of the keys' API.
+    /// Parses a response of the keys API.
     pub(super) fn read(answer: &Answer) -> Outcome<Self> {
         serde_json::from_slice(&answer.body).map_err(|error| {
             CtlError::new(EXIT_SERVER, format!(" client: response is invalid json: {error}"))
         })
     }
 
-    /// Prints the node in a format; `index` is the store's when it answered.
+    /// Prints the node. `index` is the store's index at the time of the response.
     pub(super) fn print(&self, format: Format, index: u64) -> Outcome {
         let deleted = self.action == "delete";
         let previous = self.prev_node.as_ref().map(|node| format!("PrevNode.Value: {}\n", node.value));
@@ -101,7 +101,7 @@ impl Event {
     }
 }
 
-/// The path of a key in the API.
+/// Returns the URL path and query for a key.
 pub(super) fn path(key: &str, fields: &[(&str, String)]) -> String {
     let slash = if key.starts_with('/') { "" } else { "/" };
     let query = query(fields);
@@ -122,7 +122,7 @@ const RECURSIVE: Flag = switch(&["recursive", "r"]);
 const SORT: Flag = switch(&["sort"]);
 const QUORUM: Flag = switch(&["quorum", "q"]);
 
-/// The flags of a command on keys; nothing for any other command.
+/// Returns the flags of a key command, or `None` for any other command.
 pub(super) fn flags(command: &str) -> Option<&'static [Flag]> {
     Some(match command {
         "mk" => const { &[switch(&["in-order"]), TTL] },
@@ -136,7 +136,7 @@ pub(super) fn flags(command: &str) -> Option<&'static [Flag]> {
     })
 }
 
-/// Runs a command on keys.
+/// Runs a key command.
 pub(super) async fn run(client: &Client, command: &str, args: &Parsed, format: Format) -> Outcome {
     match command {
         "get" => get(client, args, format).await,
@@ -239,7 +239,7 @@ async fn directory(client: &Client, command: &str, args: &Parsed, format: Format
     if format == Format::Simple { Ok(()) } else { event.print(format, index) }
 }
 
-/// `mk`, `set` and `update`.
+/// Runs `mk`, `set` or `update`.
 async fn write(client: &Client, command: &str, args: &Parsed, format: Format) -> Outcome {
     let key = args.words.first().ok_or_else(|| missing("key"))?;
     let mut fields = vec![("value", text(args)?)];
@@ -264,7 +264,7 @@ async fn write(client: &Client, command: &str, args: &Parsed, format: Format) ->
     event.print(format, index)
 }
 
-/// The value: the second argument, or the standard input when there is none.
+/// Returns the value to write: the second argument, or else the contents of stdin.
 fn text(args: &Parsed) -> Outcome<String> {
     if let Some(value) = args.words.get(1) {
         return Ok(value.clone());

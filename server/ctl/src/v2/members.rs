@@ -1,4 +1,4 @@
-//! `member` and `cluster-health`: the members' API, which a server has without `--enable-v2`.
+//! `member` and `cluster-health`. They use the v2 members API, which is served even without `--enable-v2`.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use super::error::{EXIT_ARGS, EXIT_SERVER, EXIT_UNHEALTHY, Failure};
 use crate::error::{CtlError, Outcome};
 use crate::output::{print, print_line};
 
-/// The pause of `cluster-health --forever`.
+/// The interval of `cluster-health --forever`.
 const HEALTH_PERIOD: Duration = Duration::from_secs(10);
 
 /// A member as the API lists it.
@@ -30,7 +30,7 @@ struct Members {
     members: Vec<Member>,
 }
 
-/// All members of the cluster.
+/// Fetches the member list.
 pub(super) async fn fetch(client: &Client) -> Result<Vec<Member>, Failure> {
     let answer = client.plain(&Ask::new("GET", "/v2/members")).await?;
     let list: Result<Members, _> = serde_json::from_slice(&answer.body);
@@ -95,7 +95,7 @@ async fn add(client: &Client, args: &[String]) -> Outcome {
     ))
 }
 
-/// The id of an argument, which must be that of a member.
+/// Checks that the cluster has a member with this ID.
 async fn known(client: &Client, id: &str) -> Outcome {
     let members = fetch(client).await.map_err(failed)?;
     if members.iter().any(|member| member.id == id) {
@@ -154,7 +154,7 @@ pub(super) async fn health(client: &Client, forever: bool) -> Outcome {
     }
 }
 
-/// Asks a member at its client URLs, and prints what was found.
+/// Checks a member's health at its client URLs, and prints the result.
 async fn is_healthy(client: &Client, member: &Member) -> Outcome<bool> {
     let id = &member.id;
     if member.client_urls.is_empty() {
@@ -163,7 +163,7 @@ async fn is_healthy(client: &Client, member: &Member) -> Outcome<bool> {
     }
     for url in &member.client_urls {
         let one = Client { endpoints: vec![url.clone()], ..client.clone() };
-        // An unhealthy member says so with a status of 503, which is an answer here.
+        // An unhealthy member responds with 503, which must not count as unreachable.
         match one.any(&Ask::new("GET", "/health")).await {
             Err(reason) => {
                 print_line(&format!("failed to check the health of member {id} on {url}: {reason}"))?;

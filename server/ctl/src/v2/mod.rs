@@ -1,9 +1,9 @@
-//! etcdctl's v2 form: the commands of `ETCDCTL_API=2`, over HTTP.
+//! etcdctl's v2 command line (`ETCDCTL_API=2`), which uses HTTP.
 //!
-//! The form is chosen by `ETCDCTL_API=2`; without that variable also by a command or a flag that only this form
-//! has, because documents written for older releases show them without it. Texts and exit codes are those of etcdctl 3.4.
+//! Without the variable, a command or flag that exists only in v2 also selects this mode, because documents
+//! for older etcd releases omit the variable. Messages and exit codes match etcdctl 3.4.
 //!
-//! Invariant: without that variable, a valid v3 command line is never read as v2.
+//! Invariant: without the variable, a valid v3 command line is never treated as v2.
 
 mod access;
 mod client;
@@ -57,16 +57,16 @@ const BACKUP: &[Flag] = &[
     switch(&["with-v3"]),
 ];
 
-/// Flags that the v3 form does not have.
+/// Flags that exist only in the v2 command line.
 const ONLY_HERE: [&str; 9] =
     ["ca-file", "cert-file", "key-file", "endpoint", "peers", "C", "no-sync", "username", "total-timeout"];
 
 const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
 
-/// Whether these arguments are for this form. An implicit choice is announced on stderr.
+/// Returns whether these arguments are a v2 command line. An implicit choice is announced on stderr.
 ///
 /// # Errors
-/// `ETCDCTL_API` names a form that there is not.
+/// `ETCDCTL_API` names an unknown version.
 pub(crate) fn is_meant(words: &[String], is_valid_v3: impl FnOnce() -> bool) -> Outcome<bool> {
     match std::env::var("ETCDCTL_API").as_deref() {
         Ok("2") => Ok(true),
@@ -85,7 +85,7 @@ pub(crate) fn is_meant(words: &[String], is_valid_v3: impl FnOnce() -> bool) -> 
     }
 }
 
-/// `member add NAME URL` and `member update ID URL`. The v3 commands fail without `--peer-urls`.
+/// Detects `member add NAME URL` and `member update ID URL`. The v3 commands fail without `--peer-urls`.
 fn has_positional_peer_urls(words: &[String]) -> bool {
     let Ok(parsed) = flags::leading(GLOBAL, words) else { return false };
     let words: Vec<&str> = parsed.words.iter().map(String::as_str).collect();
@@ -93,7 +93,7 @@ fn has_positional_peer_urls(words: &[String]) -> bool {
         && !words.iter().any(|word| word.starts_with('-'))
 }
 
-/// Whether a word looks like a command or a flag that only this form has.
+/// Returns whether any argument looks like a v2-only command or flag.
 fn has_v2_syntax(words: &[String]) -> bool {
     let flag = |word: &String| {
         let name = word.strip_prefix("--").or_else(|| word.strip_prefix('-'));
@@ -105,7 +105,7 @@ fn has_v2_syntax(words: &[String]) -> bool {
     }
     let Ok(parsed) = flags::leading(GLOBAL, words) else { return false };
     match parsed.words.iter().map(String::as_str).collect::<Vec<_>>().as_slice() {
-        // The v3 form's command of this name is about scheduled backups.
+        // In v3, `backup` is the command for scheduled backups.
         ["backup", rest @ ..] => {
             rest.iter().any(|word| word.trim_start_matches('-').starts_with("backup-dir"))
         }
@@ -114,7 +114,7 @@ fn has_v2_syntax(words: &[String]) -> bool {
     }
 }
 
-/// Runs the command of these arguments.
+/// Runs a v2 command line.
 pub(crate) async fn run(words: &[String]) -> Outcome {
     let mut global = match flags::leading(GLOBAL, words) {
         Ok(global) => global,
@@ -146,7 +146,7 @@ pub(crate) async fn run(words: &[String]) -> Outcome {
     dispatch(&global, command, words).await
 }
 
-/// Parses a command's own flags; with `--help` its usage is printed, and there is nothing left to do.
+/// Parses a command's own flags. With `--help`, prints the help and returns `None`.
 fn arguments(known: &[Flag], path: &str, words: &[String]) -> Outcome<Option<Parsed>> {
     if words.iter().take_while(|word| *word != "--").any(|word| word == "--help" || word == "-h") {
         print(help::command(path).as_bytes())?;
@@ -177,12 +177,12 @@ async fn dispatch(global: &Parsed, command: &str, words: &[String]) -> Outcome {
                 wal_dir: text("wal-dir"),
                 backup_dir: text("backup-dir"),
                 backup_wal_dir: text("backup-wal-dir"),
-                // What etcd may leave out is always in a backup.
+                // A backup always includes the v3 data, which is optional in etcd.
                 with_v3: true,
             })
         }
         "watch" | "exec-watch" => {
-            // What follows exec-watch's key is the command that it runs.
+            // The arguments after exec-watch's key belong to the command that it runs.
             let parse = if command == "watch" { flags::anywhere } else { flags::leading };
             if words.iter().any(|word| word == "--help") {
                 return print(help::command(command).as_bytes());
@@ -234,7 +234,7 @@ async fn family(global: &Parsed, family: &str, words: &[String]) -> Outcome {
     .await
 }
 
-/// Bounds a command by `--total-timeout`.
+/// Limits a command to `--total-timeout`.
 async fn limited(global: &Parsed, command: impl Future<Output = Outcome>) -> Outcome {
     let limit = duration(global, "total-timeout", Duration::from_secs(5))?;
     tokio::time::timeout(limit, command)
@@ -252,7 +252,7 @@ fn duration(global: &Parsed, name: &str, default: Duration) -> Outcome<Duration>
     }
 }
 
-/// A client for the endpoints that were given.
+/// Creates a client for the given endpoints.
 async fn client(global: &Parsed) -> Outcome<Client> {
     let given = ["endpoints", "endpoint", "peers"].into_iter().map(|name| global.text(name));
     let given = given.into_iter().find(|text| !text.is_empty()).unwrap_or(DEFAULT_ENDPOINTS);
@@ -295,7 +295,7 @@ async fn client(global: &Parsed) -> Outcome<Client> {
     })
 }
 
-/// A client for the URLs that the cluster's members advertise.
+/// Creates a client for the URLs that the members advertise.
 async fn connect(global: &Parsed) -> Outcome<Client> {
     synced(client(global).await?, global).await
 }
@@ -312,7 +312,8 @@ async fn synced(mut client: Client, global: &Parsed) -> Outcome<Client> {
         CtlError::new(code, format!(" {failure}{}", failure.details()))
     })?;
     let urls: Vec<_> = members.into_iter().flat_map(|member| member.client_urls).collect();
-    // The endpoint that has answered stays first: a member that is down need not be tried before it.
+    // The given endpoints stay first, so that a member that is down is not tried before the one that just
+    // responded.
     let (mut known, mut others): (Vec<_>, Vec<_>) =
         urls.into_iter().partition(|url| client.endpoints.contains(url));
     known.append(&mut others);

@@ -1,4 +1,4 @@
-//! `watch` and `exec-watch`: long polls, one event each.
+//! `watch` and `exec-watch`, which use one long poll per event.
 
 use std::process::Command;
 
@@ -9,19 +9,19 @@ use super::keys::{Event, Format, path};
 use crate::error::{CtlError, Outcome};
 use crate::output::print_line;
 
-/// The flags of both.
+/// The flags of both commands.
 pub(super) const FLAGS: &[Flag] =
     &[switch(&["forever", "f"]), value(&["after-index"]), switch(&["recursive", "r"])];
 
-/// The error of a watcher whose next event is no longer in the history.
+/// The error code for a watcher whose next event is no longer in the history.
 const EVENT_INDEX_CLEARED: i64 = 401;
 
-/// Follows a key from an index.
+/// Watches a key, starting after an index.
 struct Watcher<'a> {
     client: &'a Client,
     key: &'a str,
     recursive: bool,
-    /// The next event is one behind this index; 0 stands for the next one that happens.
+    /// The index of the last seen event; 0 means to wait for the next new event.
     after: u64,
 }
 
@@ -35,7 +35,7 @@ impl Watcher<'_> {
             let mut ask = Ask::new("GET", path(self.key, &fields));
             ask.endless = true;
             let answer = match self.client.keys(&ask).await {
-                // A member that stops or a proxy that gives up ends a long poll without an event.
+                // A stopping member or a proxy timeout ends a long poll without an event.
                 Ok(Answer { body, .. }) if body.is_empty() => continue,
                 Ok(answer) => answer,
                 Err(Failure::Keys { code: EVENT_INDEX_CLEARED, text }) => {
@@ -74,12 +74,12 @@ pub(super) async fn watch(client: &Client, args: &Parsed, format: Format) -> Out
     }
 }
 
-/// Runs `exec-watch`: a program for each event, with the event in its environment.
+/// Runs `exec-watch`, which starts a process for each event and passes the event in environment variables.
 pub(super) async fn exec_watch(client: &Client, args: &Parsed) -> Outcome {
     let [key, command, rest @ ..] = args.words.as_slice() else {
         return Err(CtlError::new(EXIT_ARGS, " key and command to exec required"));
     };
-    // The terminator between the key and the command is not part of the command.
+    // A `--` between the key and the command is not part of the command.
     let (command, rest) = match (command.as_str(), rest) {
         ("--", [command, rest @ ..]) => (command, rest),
         _ => (command, rest),

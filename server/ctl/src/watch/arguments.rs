@@ -1,6 +1,7 @@
-//! The arguments of `watch`: a key, the end of a range, and behind `--` a command to run for each event.
+//! The arguments of `watch`: a key, a range end, and after `--` a command to run for each event.
 //!
-//! `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END` stand for the first two, never together with them.
+//! `ETCDCTL_WATCH_KEY` and `ETCDCTL_WATCH_RANGE_END` can replace the first two arguments, but cannot be
+//! combined with them.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
@@ -13,7 +14,7 @@ use crate::error::{CtlError, Outcome};
 
 const COUNT: &str = "bad number of arguments";
 
-/// What the environment says.
+/// The key and range end from the environment.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Environment {
     pub(super) key: String,
@@ -21,10 +22,10 @@ pub(super) struct Environment {
 }
 
 impl Environment {
-    /// Reads it.
+    /// Reads the variables.
     ///
     /// # Errors
-    /// An end without a key.
+    /// The range end is set without a key.
     pub(super) fn read() -> Outcome<Self> {
         let read = |name| std::env::var(name).unwrap_or_default();
         let (key, range_end) = (read("ETCDCTL_WATCH_KEY"), read("ETCDCTL_WATCH_RANGE_END"));
@@ -37,7 +38,7 @@ impl Environment {
         Ok(Self { key, range_end })
     }
 
-    /// The words of a range: these, or those of the environment.
+    /// Returns the key and range end, from either the arguments or the environment.
     pub(super) fn range(&self, words: Vec<OsString>) -> Outcome<Vec<OsString>> {
         match (self.key.is_empty(), words.is_empty()) {
             (true, _) => Ok(words),
@@ -50,10 +51,10 @@ impl Environment {
     }
 }
 
-/// Splits words at the first `--`.
+/// Splits the arguments at the first `--`.
 ///
 /// # Errors
-/// Nothing follows it.
+/// No command follows the `--`.
 pub(super) fn command(words: &[OsString]) -> Outcome<(&[OsString], &[OsString])> {
     match words.iter().position(|word| word == "--") {
         None => Ok((words, &[])),
@@ -64,10 +65,10 @@ pub(super) fn command(words: &[OsString]) -> Outcome<(&[OsString], &[OsString])>
     }
 }
 
-/// The request for a range.
+/// Builds the request for a range.
 ///
 /// # Errors
-/// Too few or too many words.
+/// There are too few or too many arguments.
 pub(super) fn request(range: Vec<OsString>, flags: &Flags) -> Outcome<pb::WatchCreateRequest> {
     let mut range = range.into_iter().map(OsString::into_vec);
     let key = range.next().ok_or_else(|| CtlError::args(COUNT))?;
@@ -81,7 +82,7 @@ pub(super) fn request(range: Vec<OsString>, flags: &Flags) -> Outcome<pb::WatchC
     let (key, range_end) = match (flags.prefix, key.is_empty()) {
         (true, true) => (vec![0], vec![0]),
         (true, false) => (key.clone(), prefix_end(&key)),
-        // etcd's client watches the first key there can be when none is given.
+        // For an empty key, etcd's client watches the smallest possible key.
         (false, true) => (vec![0], end.unwrap_or_default()),
         (false, false) => (key, end.unwrap_or_default()),
     };

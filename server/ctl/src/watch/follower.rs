@@ -1,7 +1,8 @@
-//! A watcher that outlives its endpoint: it goes on at the next one, behind the last revision that it has seen.
+//! A watcher that survives the failure of its endpoint, by resuming on the next endpoint after the last seen
+//! revision.
 //!
-//! So its reader gets every event once, whatever happens to a member. Only what the server says about the watcher itself,
-//! a compacted revision for instance, ends it.
+//! The caller therefore receives every event exactly once. Only an error that concerns the watcher itself,
+//! such as a compacted revision, ends the watch.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -18,15 +19,15 @@ use tonic::{Request, Status, Streaming};
 use crate::error::{Outcome, is_of_endpoint};
 use crate::failover::Connection;
 
-/// The pause before a stream is opened again.
+/// The pause before a stream is reopened.
 const RESUME_PAUSE: Duration = Duration::from_millis(100);
 
-/// Asks a running watcher for its progress.
+/// Sends progress requests on a running watcher's stream.
 #[derive(Clone, Default)]
 pub(crate) struct Asker(Arc<Mutex<Option<Sender<pb::WatchRequest>>>>);
 
 impl Asker {
-    /// Sends the question; a watcher that looks for an endpoint has no progress to tell.
+    /// Requests a progress notification. Does nothing while the watcher is reconnecting.
     pub(crate) async fn ask(&self) {
         let sender = self.0.lock().ok().and_then(|sender| sender.clone());
         if let Some(sender) = sender {
@@ -36,30 +37,30 @@ impl Asker {
     }
 }
 
-/// One watcher.
+/// A watcher that resumes after failures.
 pub(crate) struct Follower {
     connection: Connection,
-    /// Its start revision is that of the next event.
+    /// The create request, whose start revision advances as events arrive.
     create: pb::WatchCreateRequest,
     stream: Option<Streaming<pb::WatchResponse>>,
     asker: Asker,
 }
 
 impl Follower {
-    /// A watcher that has not begun yet.
+    /// Creates a watcher. The stream is opened by the first call to [`Self::next`].
     pub(crate) fn new(connection: Connection, create: pb::WatchCreateRequest) -> Self {
         Self { connection, create, stream: None, asker: Asker::default() }
     }
 
-    /// What asks this watcher for its progress.
+    /// Returns a handle for requesting progress notifications.
     pub(crate) fn asker(&self) -> Asker {
         self.asker.clone()
     }
 
-    /// The next events, a progress notification, or the end of the watcher.
+    /// Returns the next events, a progress notification, or the watcher's cancellation.
     ///
     /// # Errors
-    /// The server refuses the request.
+    /// The server refused the request.
     pub(crate) async fn next(&mut self) -> Outcome<pb::WatchResponse> {
         let mut may_log_in = true;
         loop {
@@ -79,7 +80,8 @@ impl Follower {
                 Err(status) => status.message(),
             };
             if may_log_in && needs_login(reason) {
-                // The token may have expired during a long copy. The next connection logs in again.
+                // The token may have expired, for example during a long copy. Reopening the stream logs in
+                // again.
                 may_log_in = false;
                 self.stream = None;
                 self.connection.leave().await;
@@ -103,8 +105,8 @@ impl Follower {
         }
     }
 
-    /// Whether an error is the endpoint's and not the watcher's. A member without a leader is left for another one; the
-    /// only endpoint's word on that is final, as for etcdctl.
+    /// Returns whether the watch should resume after an error. As in etcdctl, "no leader" from the only
+    /// endpoint is final.
     fn goes_on(&self, status: &Status) -> bool {
         match status.message() {
             "etcdserver: no leader" => self.connection.has_others(),
@@ -115,7 +117,7 @@ impl Follower {
     async fn open(&mut self) -> Result<Streaming<pb::WatchResponse>, Status> {
         let mut watch = WatchClient::new(self.connection.clone()).max_decoding_message_size(usize::MAX);
         let create = RequestUnion::CreateRequest(self.create.clone());
-        // The stream of requests must stay open: its end is the end of the watcher.
+        // The request stream must stay open, because closing it ends the watcher.
         let (sender, receiver) = channel(1);
         let _ = sender.send(pb::WatchRequest { request_union: Some(create) }).await;
         if let Ok(mut asker) = self.asker.0.lock() {

@@ -1,7 +1,7 @@
-//! `watch`: one watcher, or with `-i` one for each line of the input, printed as their events arrive.
+//! `watch`: prints the events of one watcher, or with `-i` of one watcher per input line.
 //!
-//! Each response is written and flushed before the next one is read. With a command behind `--`, that runs once for each
-//! event, one after the other, with the event in its environment.
+//! Each response is written and flushed before the next is read. A command after `--` runs once per event,
+//! sequentially, with the event in its environment.
 
 mod arguments;
 mod follower;
@@ -36,7 +36,7 @@ pub(crate) struct WatchArgs {
     flags: Flags,
 }
 
-/// What can be said about a watcher.
+/// The flags of a single watcher.
 #[derive(Debug, Args)]
 struct Flags {
     /// Watch on a prefix if prefix is set
@@ -53,7 +53,7 @@ struct Flags {
     progress_notify: bool,
 }
 
-/// A line of the input.
+/// An input line in interactive mode.
 #[derive(Debug, Parser)]
 struct Line {
     #[command(flatten)]
@@ -69,7 +69,8 @@ pub(crate) async fn watch(client: &Client, args: WatchArgs, line: &[OsString]) -
         client.check().await?;
         return interactive(client, environment).await;
     }
-    // The parser has taken the separator away, which divides the key from the command.
+    // clap has removed the `--` that separates the key from the command, so find it in the original command
+    // line.
     let own = line.iter().position(|word| word == "--").map_or(&[][..], |at| &line[at..]);
     let (_, run) = arguments::command(own)?;
     let mut range = args.words.args;
@@ -80,7 +81,7 @@ pub(crate) async fn watch(client: &Client, args: WatchArgs, line: &[OsString]) -
     Err(CtlError::new(EXIT_INTERRUPTED, "watch is canceled by the server"))
 }
 
-/// A watcher for each line, until the input ends.
+/// Starts a watcher for each input line, until the input ends.
 async fn interactive(client: &Client, environment: Environment) -> Outcome {
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
     let mut askers = Vec::new();
@@ -125,7 +126,7 @@ async fn interactive(client: &Client, environment: Environment) -> Outcome {
     }
 }
 
-/// Prints a watcher's events until the server ends it.
+/// Prints a watcher's events until the server cancels it.
 async fn follow(client: &Client, mut follower: Follower, run: &[OsString]) -> Outcome {
     loop {
         let response = follower.next().await?;
@@ -135,7 +136,7 @@ async fn follow(client: &Client, mut follower: Follower, run: &[OsString]) -> Ou
                 (_, "") => "etcdserver: mvcc: required revision is a future revision",
                 (_, reason) => reason,
             };
-            // Of a permission that is revoked later, etcdctl does not give the reason.
+            // etcdctl prints no reason if the permission was revoked after the watcher was created.
             if response.created || !reason.contains("code = PermissionDenied") {
                 eprintln!("watch was canceled ({reason})");
             }

@@ -1,4 +1,4 @@
-//! What a hub knows of one client: its watchers, and what it has not read.
+//! A hub's state for one client stream: its watchers and its unsent responses.
 
 use std::collections::{HashMap, VecDeque};
 
@@ -9,15 +9,15 @@ use tonic::Status;
 
 use super::super::feed::Watcher;
 
-/// A stream of a client.
+/// A client's watch stream.
 #[derive(Debug)]
 pub(super) struct Client {
     pub(super) out: mpsc::Sender<Result<WatchResponse, Status>>,
     pub(super) needs_leader: bool,
-    /// Its watchers with their feeds; 0 while one has none.
+    /// The feed ID of each watcher; 0 while a watcher has no feed.
     pub(super) watchers: HashMap<i64, i64>,
     next_id: i64,
-    /// What it has not read; empty unless it has stopped reading.
+    /// Responses that did not fit into `out`. Empty unless the client has stopped reading.
     pub(super) backlog: VecDeque<WatchResponse>,
     pub(super) parked: Vec<(WatchCreateRequest, Watcher)>,
 }
@@ -28,19 +28,20 @@ impl Client {
         Self { out, needs_leader, watchers, next_id: 0, backlog, parked }
     }
 
-    /// Sends a response, or keeps it if the client does not read; true if it has stopped reading just now.
+    /// Sends a response, or queues it if the client is not reading. Returns true if this call started the
+    /// backlog.
     pub(super) fn send(&mut self, response: WatchResponse) -> bool {
         if !self.backlog.is_empty() {
             self.backlog.push_back(response);
             return false;
         }
-        // A client that is gone is closed by its own task.
+        // A disconnected client is removed by its own task.
         let Err(TrySendError::Full(Ok(response))) = self.out.try_send(Ok(response)) else { return false };
         self.backlog.push_back(response);
         true
     }
 
-    /// Sends what was kept; false if the client has stopped reading again.
+    /// Sends the backlog. Returns false if the client has stopped reading again.
     pub(super) fn catch_up(&mut self) -> bool {
         while let Some(response) = self.backlog.pop_front() {
             if let Err(TrySendError::Full(Ok(response))) = self.out.try_send(Ok(response)) {
@@ -51,7 +52,7 @@ impl Client {
         true
     }
 
-    /// An id that no watcher of this stream has.
+    /// Returns a watch ID that is unused on this stream.
     pub(super) fn free_id(&mut self) -> i64 {
         while self.watchers.contains_key(&self.next_id) {
             self.next_id += 1;

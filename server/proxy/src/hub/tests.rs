@@ -2,7 +2,7 @@ use cairn_client::proto::mvccpb::{Event, KeyValue};
 
 use super::*;
 
-/// A hub between clients and a member that the test plays.
+/// A hub whose clients and member are played by the test.
 struct World {
     hub: Hub,
     member: mpsc::UnboundedReceiver<WatchRequest>,
@@ -34,7 +34,7 @@ impl World {
         self.hub.take(Say::Create { client, request });
     }
 
-    /// What the member was asked: `+start` for a watcher, `-` for the end of one, `?` for its progress.
+    /// Returns the requests to the member: `+start` for create, `-` for cancel, `?` for progress.
     fn asked(&mut self) -> String {
         let mut asked = String::new();
         while let Ok(request) = self.member.try_recv() {
@@ -69,7 +69,7 @@ impl World {
         self.hear(WatchResponse { header: header(revision), watch_id: -1, ..Default::default() });
     }
 
-    /// What a client was sent: `c` when a watcher was created, `x` when one ended, the revisions of events.
+    /// Returns the responses to a client: `c` for created, `x` for canceled, and the revisions of events.
     fn heard(&mut self, client: usize) -> String {
         let mut heard = Vec::new();
         while let Ok(response) = self.clients[client].try_recv() {
@@ -92,7 +92,7 @@ fn watchers_of_one_key_cost_the_member_one() {
     world.watch(0, 0);
     assert_eq!(world.asked(), "+0");
     world.created(1, 10);
-    // What is new to the second is only known when the member has said how far it is.
+    // The second watcher's start revision is unknown until the member reports its progress.
     world.watch(1, 0);
     world.watch(2, 11);
     assert_eq!((world.heard(1), world.heard(2)), (String::new(), "c".to_owned()));
@@ -120,7 +120,7 @@ fn who_needs_older_events_gets_them_alone_and_then_joins() {
     world.events(2, &[12]);
     assert_eq!(world.asked(), "-");
     world.events(1, &[13]);
-    // What the member had sent before it read the cancellation.
+    // The member sent this event before it received the cancellation.
     world.events(2, &[13]);
     assert_eq!(world.heard(0), "c 12 13");
     assert_eq!(world.heard(1), "c 6 7 12 13");
@@ -178,7 +178,7 @@ async fn a_client_that_does_not_read_delays_nobody_and_misses_nothing() {
         world.events(1, &[revision]);
         assert_eq!(world.heard(0), revision.to_string());
     }
-    // It was sent two responses, one waits, and its watcher has given up its place.
+    // Two responses were sent, one is in the backlog, and the watcher has been detached from its feed.
     assert_eq!(world.heard(1), "c 11");
     world.hub.take(Say::Room { client: 1 });
     assert_eq!(world.heard(1), "12");

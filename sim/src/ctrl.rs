@@ -84,7 +84,8 @@ fn intact_disks() -> BTreeMap<u64, MemDisk> {
 
 /// Starts the members from copies of `disks`, with the corruptions that `case` selects.
 fn start(disks: &BTreeMap<u64, MemDisk>, case: u32) -> Cluster {
-    let mut cluster = Cluster::stopped(MEMBERS, |_| {});
+    // The logged commands have boot number 1, and a member must never reuse a command id.
+    let mut cluster = Cluster::stopped(MEMBERS, |config| config.boot = 2);
     cluster.faults.allow_fatal_errors = true;
     cluster.seed = u64::from(case);
     for (member, (id, disk)) in disks.iter().enumerate() {

@@ -45,7 +45,7 @@ fn set(key: &str) -> Command {
 }
 
 #[test]
-fn the_history_goes_back_a_thousand_indices() {
+fn the_history_keeps_the_last_thousand_events() {
     let mut rows = Table::default();
     let mut store = V2Store::load(&rows).unwrap();
     for _ in 0..1010 {

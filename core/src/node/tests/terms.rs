@@ -27,7 +27,7 @@ fn a_vote_does_not_outlive_its_term() {
 /// Simulator seed 30327 (60 s run): without pre-votes, two members campaigned forever. One needed the other's
 /// vote, and the other could not win because its log was behind.
 #[test]
-fn a_candidate_of_an_earlier_term_learns_the_newer_one() {
+fn a_candidate_of_an_earlier_term_learns_the_current_term() {
     let (mut cluster, leader, away) = TestCluster::settled(3, |config| config.pre_vote = false);
     let term = |cluster: &TestCluster, id: u64| cluster.members[&id].node.status().term;
     cluster.faults.isolated.insert(away);

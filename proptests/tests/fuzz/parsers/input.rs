@@ -51,7 +51,8 @@ pub(super) fn integers(values: &[(usize, usize)]) -> Vec<u8> {
     values.iter().flat_map(|(value, width)| value.to_le_bytes().into_iter().take(*width)).collect()
 }
 
-/// Damages files after their checksums were computed. An edit is a file, a 16-bit offset and a mask; mask 255 truncates.
+/// Damages files after their checksums were computed. An edit is a file, a 16-bit offset and a mask.
+/// Mask 255 truncates the file.
 pub(super) fn damage(files: &mut [Vec<u8>], edits: &[u8]) {
     for edit in edits.chunks_exact(4).take(8) {
         let Some(file) = usize::from(edit[0]).checked_rem(files.len()).map(|at| &mut files[at]) else {

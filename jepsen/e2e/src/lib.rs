@@ -1,12 +1,24 @@
-//! Properties: model against code, differential tests against a real etcd.
+//! Support code for the end-to-end tests, which run the real `cairn` and `cairnctl` binaries.
 //!
-//! The library half is a harness: it starts real server processes ([`process`]), plays a script of
-//! `etcdctl` commands against them ([`script`], [`transcript`]), removes what may legitimately differ
-//! ([`normalise`]) and shows what is left as a diff ([`diff`]). The tests in `tests/` are data on top.
+//! The tests are in two targets: `standalone` needs only this workspace's binaries, and `external` also needs etcd and
+//! other programs. This library holds what they share. It builds on [`cairn_harness`], and panics where the harness
+//! returns an error.
+//!
+//! - [`servers`] starts clusters and proxies. [`servers::Side`] selects Cairn or etcd.
+//! - [`ctl`] runs `cairnctl` and `etcdctl`, and [`wait`] polls for a condition.
+//! - A [`script::Script`] is a list of `etcdctl` commands. [`transcript`] runs it against both servers and compares the
+//!   output, after [`normalise`] has masked the values that may differ.
+//! - [`side_by_side`] compares `cairnctl` with `etcdctl` against one server.
+//! - [`certificates`], [`metrics`], [`ranges`] and [`websocket`] support the tests of those features.
 
-pub mod beside;
-pub mod diff;
+pub mod certificates;
+pub mod ctl;
+pub mod metrics;
 pub mod normalise;
-pub mod process;
+pub mod ranges;
 pub mod script;
+pub mod servers;
+pub mod side_by_side;
 pub mod transcript;
+pub mod wait;
+pub mod websocket;

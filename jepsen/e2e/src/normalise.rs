@@ -1,19 +1,19 @@
-//! Replaces what may legitimately differ between two servers by stable names.
+//! Replaces values that may legitimately differ between two servers with stable names.
 //!
-//! Known texts first (addresses, member ids, captured lease ids), then patterns: times, durations,
-//! sizes, versions, raft terms and indexes. Ids that nobody announced (a lock's session lease) are
-//! named in the order of their appearance. A text that is equal on both sides stays equal; nothing
-//! that a client could rely on may be removed here.
+//! Known strings are replaced first: addresses, member ids and captured lease ids. Patterns follow: times,
+//! durations, sizes, versions, and Raft terms and indexes. Unknown ids, such as a lock's session lease, are
+//! numbered in order of appearance. Equal outputs must stay equal, and nothing that a client could rely on
+//! may be removed here.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use regex::{Captures, Regex};
 
-/// (pattern, replacement), applied in this order.
+/// Patterns and their replacements, applied in this order.
 static PATTERNS: LazyLock<Vec<(Regex, &'static str)>> = LazyLock::new(|| {
     [
-        // How often the client library tries before its time is up is its own affair.
+        // The number of attempts before the client library's deadline depends on timing.
         (r#"(?m)^\{"level":"warn".*DeadlineExceeded desc = context deadline exceeded"\}\n"#, ""),
         // The client library's log lines.
         (r#""ts":("[^"]*"|[0-9.]+)"#, r#""ts":<time>"#),
@@ -21,12 +21,12 @@ static PATTERNS: LazyLock<Vec<(Regex, &'static str)>> = LazyLock::new(|| {
         (r#""took":[0-9.e-]+"#, r#""took":<duration>"#),
         (r#""took":"[^"]*""#, r#""took":<duration>"#),
         (r#""caller":"[^"]*""#, r#""caller":<place>"#),
-        // Codes that later releases changed (A.3): the client library logs them, nobody reads them.
+        // Later etcd releases changed these codes, which only appear in the client library's log.
         (
             r"code = \w+ desc = (etcdserver: (rpc not supported for learner|re-configuration failed due to))",
             "code = <code> desc = $1",
         ),
-        // Raft's numbers: JSON, fields, simple and table forms.
+        // Raft terms and indexes in the JSON, fields, simple and table formats.
         (r#""(raft_term|raftTerm|raftIndex|raftAppliedIndex|dbSize|dbSizeInUse)":\d+"#, r#""$1":<n>"#),
         (r#""(RaftTerm|RaftIndex|RaftAppliedIndex|DBSize)" : \d+"#, r#""$1" : <n>"#),
         (r"(true|false), (true|false), \d+, \d+, \d+, ", "$1, $2, <term>, <index>, <applied>, "),
@@ -34,16 +34,16 @@ static PATTERNS: LazyLock<Vec<(Regex, &'static str)>> = LazyLock::new(|| {
             r"\| +(true|false) \| +(true|false) \| +\d+ \| +\d+ \| +\d+ \|",
             "| $1 | $2 | <term> | <index> | <applied> |",
         ),
-        // A crash of etcdctl itself: only its message is the same each time.
+        // When etcdctl itself panics, only the message is the same each time.
         (r"(?s)\n(\[signal [^\n]*\n)?\ngoroutine \d+ \[running\].*$", "\n<stack>\n"),
-        // Printed as %16x: short ids are padded.
+        // Ids are printed with %16x, so short ids are padded.
         (r"(?m)^(Member) +(<\w+>) (.*cluster) +(<\w+>)$", "$1 $2 $3 $4"),
         // Durations and sizes.
         (r"took = [0-9.]+(ns|\x{b5}s|ms|s)\b", "took = <duration>"),
         (r"\b\d+(\.\d+)?(ns|\x{b5}s|ms)\b", "<duration>"),
         (r"remaining\(-?\d+s\)", "remaining(<n>s)"),
         (r"\b\d+(\.\d+)? (B|kB|MB|GB)\b", "<size>"),
-        // Versions: three numbers, and not the beginning or the end of an address.
+        // Versions: three numbers that are not part of an IP address.
         (r"(^|[^.\d])\d{1,2}\.\d+\.\d+(-[a-z]+[.0-9a-z]*)?(\+git)?\b", "$1<version>"),
     ]
     .into_iter()
@@ -57,7 +57,7 @@ static ID: LazyLock<Regex> =
 static INITIAL_CLUSTER: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r#"ETCD_INITIAL_CLUSTER="([^"]*)""#).expect("valid"));
 
-/// The members of an answer as JSON.
+/// The member list of a JSON response.
 static JSON_MEMBERS: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r#""members":\[\{([^{}]*(?:\},\{[^{}]*)*)\}\]"#).expect("valid"));
 
@@ -65,46 +65,47 @@ static TABLE: LazyLock<[(Regex, &'static str); 2]> = LazyLock::new(|| {
     [(Regex::new(r"-{2,}").expect("valid"), "--"), (Regex::new(r" {2,}").expect("valid"), " ")]
 });
 
-/// The names that one side's run has learnt.
+/// The names assigned so far in one run of a script.
 #[derive(Clone, Debug, Default)]
 pub struct Names {
     texts: Vec<(String, String)>,
     ids: BTreeMap<u64, String>,
-    unannounced: usize,
+    unknown_ids: usize,
 }
 
 impl Names {
-    /// From now on shows `text` as `<name>`.
+    /// Shows `text` as `<name>` from now on.
     pub fn text(&mut self, text: &str, name: &str) {
         self.texts.push((text.to_owned(), format!("<{name}>")));
-        // Longest first: one address may be the beginning of another.
+        // Longest first, because one address may be a prefix of another.
         self.texts.sort_by_key(|(text, _)| std::cmp::Reverse(text.len()));
     }
 
-    /// From now on shows the id, in hex or decimal, as `<name>`.
+    /// Shows the id, in hexadecimal or decimal, as `<name>` from now on.
     pub fn id(&mut self, id: u64, name: &str) {
         self.ids.insert(id, format!("<{name}>"));
     }
 
-    /// The stable form of one output.
+    /// Returns the normalised form of a command's output.
     pub fn apply(&mut self, output: &str) -> String {
         let mut output = output.to_owned();
         for (text, name) in &self.texts {
             output = output.replace(text, name);
         }
-        let (ids, unannounced) = (&mut self.ids, &mut self.unannounced);
+        let (ids, unknown_ids) = (&mut self.ids, &mut self.unknown_ids);
         output = ID
             .replace_all(&output, |found: &Captures<'_>| {
                 let digits = &found[1];
-                // Decimal when that is a known id or too long for hex; ids may have leading zeros.
+                // The digits are decimal if they match a known id or are too many for hex. Ids may have
+                // leading zeros.
                 let decimal: Option<u64> = digits.parse().ok();
                 let decimal = decimal.filter(|id| digits.len() > 16 || ids.contains_key(id));
                 match decimal.or_else(|| u64::from_str_radix(digits, 16).ok()) {
                     Some(id) => ids
                         .entry(id)
                         .or_insert_with(|| {
-                            *unannounced += 1;
-                            format!("<id{unannounced}>")
+                            *unknown_ids += 1;
+                            format!("<id{unknown_ids}>")
                         })
                         .clone(),
                     None => digits.to_owned(),
@@ -116,7 +117,7 @@ impl Names {
         }
         output = INITIAL_CLUSTER
             .replace_all(&output, |found: &Captures<'_>| {
-                // In the order of the ids, which of a member added at run time is a hash of the time.
+                // Members are ordered by id, and the id of a member added at run time depends on the clock.
                 let mut members: Vec<&str> = found[1].split(',').collect();
                 members.sort_unstable();
                 format!("ETCD_INITIAL_CLUSTER=\"{}\"", members.join(","))
@@ -124,14 +125,14 @@ impl Names {
             .into_owned();
         output = JSON_MEMBERS
             .replace_all(&output, |found: &Captures<'_>| {
-                // In the order of the ids, too.
+                // These are ordered by id too.
                 let mut members: Vec<&str> = found[1].split("},{").collect();
                 members.sort_unstable();
                 format!(r#""members":[{{{}}}]"#, members.join("},{"))
             })
             .into_owned();
         if output.starts_with('+') {
-            // A table: its columns are as wide as the texts before they were named.
+            // A table's column widths depend on the values before their replacement.
             for (pattern, with) in TABLE.iter() {
                 output = pattern.replace_all(&output, *with).into_owned();
             }
@@ -140,8 +141,8 @@ impl Names {
     }
 }
 
-/// A protobuf message as text: `field:value` with length-delimited fields in hex, and the header
-/// (field 1 of every response) opened. The raft term (header field 4) is left out.
+/// Formats a protobuf message as `field:value` lines, with length-delimited fields in hex. The header (field
+/// 1 of every response) is decoded too, without its Raft term (field 4).
 pub fn protobuf(bytes: &[u8]) -> String {
     let Some(fields) = fields(bytes) else { return format!("not protobuf: {bytes:02x?}") };
     let mut out = Vec::new();
@@ -227,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn members_stand_in_one_order_whatever_their_ids() {
+    fn members_are_sorted_regardless_of_their_ids() {
         let names = || {
             let mut names = Names::default();
             names.id(0x798f_80e0_fe55_d97d, "m0");
@@ -241,8 +242,8 @@ mod tests {
             r#"{"ID":<m0>,"peerURLs":["a"],"clientURLs":["b"]}]}"#
         );
         for members in [format!("{m0},{new}"), format!("{new},{m0}")] {
-            let answer = format!(r#"{{"members":[{members}]}}"#);
-            assert_eq!(names().apply(&answer), expected);
+            let response = format!(r#"{{"members":[{members}]}}"#);
+            assert_eq!(names().apply(&response), expected);
         }
         let alone = format!(r#"{{"members":[{m0}]}}"#);
         let expected = r#"{"members":[{"ID":<m0>,"peerURLs":["a"],"clientURLs":["b"]}]}"#;

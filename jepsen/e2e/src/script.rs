@@ -1,55 +1,60 @@
-//! Scripts: what is played against both servers, as data.
+//! Scripts of `etcdctl` commands, as data.
 //!
-//! A [`Script`] is a list of [`Step`]s plus the shape of the cluster. Arguments may hold
-//! placeholders, filled in for each side when the step runs:
-//! `{EP0}` a member's client URL, `{EPS}` all of them, `{PEER0}` a peer URL, `{SPARE}` a peer URL
-//! that nobody uses, `{ID0}` a member's id in hex, `{MIRROR}` the client URL of a second cluster,
-//! `{DIR}` a temporary folder, and every name that an earlier step captured.
+//! A [`Script`] is a list of [`Step`]s and the shape of a cluster. Command lines may contain placeholders,
+//! which are filled in when the step runs:
+//!
+//! - `{EP0}`, `{PEER0}` and `{ID0}`: a member's client URL, peer URL and hexadecimal id
+//! - `{EPS}`: all client URLs
+//! - `{SPARE}` and `{SPARE_EP}`: the peer and client URL of a member that may join later
+//! - `{PORT1}` to `{PORT4}`: ports that nothing listens on
+//! - `{MIRROR}`: the client URL of a second cluster
+//! - `{DIR}`: a temporary directory
+//! - every name that an earlier step captured
 
 /// A named list of steps against a cluster of a given shape.
 #[derive(Clone, Debug)]
 pub struct Script {
-    /// Shown on failure.
+    /// The name that a failure reports.
     pub name: &'static str,
-    /// Members of the cluster.
+    /// The number of members.
     pub members: usize,
-    /// Whether a second cluster of one member runs beside it.
+    /// Whether a second, single-member cluster runs too.
     pub mirror: bool,
-    /// Whether clients talk to the first member through a gRPC proxy of the same side.
+    /// Whether clients reach the first member through a gRPC proxy of the same implementation.
     pub proxied: bool,
-    /// Further flags of each member.
-    pub flags: Vec<String>,
-    /// In order.
+    /// Additional flags for every member.
+    pub flags: Vec<&'static str>,
+    /// The steps, in order.
     pub steps: Vec<Step>,
 }
 
-/// A script on a one-node cluster.
+/// Creates a script for a single-member cluster.
 pub fn script(name: &'static str, steps: Vec<Step>) -> Script {
     Script { name, members: 1, mirror: false, proxied: false, flags: Vec::new(), steps }
 }
 
 impl Script {
-    /// On a cluster of that many members.
+    /// Sets the number of members.
     pub fn members(mut self, members: usize) -> Script {
         self.members = members;
         self
     }
 
-    /// With a second cluster, reachable as `{MIRROR}`.
+    /// Adds a second cluster, reachable as `{MIRROR}`.
     pub fn mirror(mut self) -> Script {
         self.mirror = true;
         self
     }
 
-    /// Through a gRPC proxy.
+    /// Sends the commands through a gRPC proxy.
     pub fn proxied(mut self) -> Script {
         self.proxied = true;
         self
     }
 
-    /// With a further server flag.
-    pub fn flag(mut self, flag: &str) -> Script {
-        self.flags.push(flag.to_owned());
+    /// Adds a server flag.
+    pub fn flag(mut self, flag: &'static str) -> Script {
+        self.flags.push(flag);
         self
     }
 }
@@ -57,125 +62,120 @@ impl Script {
 /// One step of a script.
 #[derive(Clone, Debug)]
 pub enum Step {
-    /// Runs `etcdctl` to its end and records stdout, stderr and the exit code.
+    /// Runs `etcdctl` to completion and records stdout, stderr and the exit code.
     Ctl(Ctl),
     /// Starts `etcdctl` in the background under a name.
     Spawn(String, Ctl),
-    /// Waits until a background command has printed that many lines to stdout in all.
+    /// Waits until a background command has printed this many lines to stdout in total.
     AwaitLines(String, usize),
-    /// Puts `key`=`sync` again and again until a background watcher shows it; those events are not recorded.
+    /// Writes the value `sync` to a key until a background watcher prints it. These events are not recorded.
     Sync(String, String),
     /// Writes to the stdin of a background command.
     Feed(String, String),
-    /// Kills a background command (SIGKILL) and records what it has printed.
+    /// Kills a background command with SIGKILL and records its output.
     Stop(String),
-    /// Sends SIGINT to a background command, waits for its end and records everything.
+    /// Sends SIGINT to a background command, waits for it to exit, and records its output and exit code.
     Interrupt(String),
-    /// Waits for the end of a background command and records everything.
+    /// Waits for a background command to exit, and records its output and exit code.
     AwaitExit(String),
-    /// Makes that member the leader (not recorded).
+    /// Makes this member the leader.
     Lead(usize),
-    /// Kills that member with SIGKILL and starts it again.
+    /// Kills this member with SIGKILL and restarts it.
     Restart(usize),
-    /// Kills that member with SIGKILL for good.
+    /// Kills this member with SIGKILL and leaves it down.
     Kill(usize),
-    /// Starts a further member that joins at the ports of `{SPARE}`, and waits until it serves if asked.
+    /// Starts a new member at `{SPARE}`. If the flag is set, waits until the member is healthy.
     Join(bool),
-    /// Waits until that member's process has ended by itself, and records its exit code.
+    /// Waits for this member's process to exit, and records its exit status.
     AwaitMemberExit(usize),
 }
 
 /// One `etcdctl` command line and how its output is treated.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Ctl {
-    /// The command line after `etcdctl`, split as a shell would.
+    /// The arguments, which are split by [`split`].
     pub line: String,
-    /// What it reads.
+    /// The standard input.
     pub stdin: Vec<u8>,
-    /// (name, line, word): words of stdout to remember.
+    /// Words of stdout to remember, each as (name, line number, word number).
     pub captures: Vec<(String, usize, usize)>,
-    /// Repeat until this holds (or a deadline); only the last run is recorded.
+    /// Repeats the command until this condition holds or a timeout passes. Only the last run is recorded.
     pub until: Option<Until>,
-    /// Sort the lines of both outputs first.
+    /// Sorts the lines of stdout and of stderr.
     pub sorted: bool,
-    /// Show a run of equal lines once: how often it repeats is a matter of time.
+    /// Records consecutive equal lines once, because their number depends on timing.
     pub collapsed: bool,
-    /// Record stdout as a decoded protobuf message.
+    /// Records stdout as a decoded protobuf message.
     pub protobuf: bool,
-    /// Leave the exit code out: it follows from something that may differ.
+    /// Omits the exit code, because it depends on something that may differ between the servers.
     pub exit_unchecked: bool,
-    /// Do not record: a preparation whose output may differ.
+    /// Records nothing. For setup commands whose output may differ.
     pub silent: bool,
-    /// (regular expression, replacement) applied to both outputs after the common normalisation.
+    /// Pairs of a regular expression and its replacement, applied to stdout and stderr after the common
+    /// normalisation.
     pub replacements: Vec<(&'static str, &'static str)>,
 }
 
-/// What a repeated command waits for.
+impl Ctl {
+    pub(crate) fn new(line: &str) -> Self {
+        Self { line: line.to_owned(), protobuf: line.contains("-w protobuf"), ..Self::default() }
+    }
+}
+
+/// The condition that ends the repetition of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Until {
-    /// Exit code 0.
+    /// The exit code is 0.
     Success,
-    /// Another exit code.
+    /// The exit code is not 0.
     Failure,
-    /// Exactly that many lines on stdout.
+    /// Stdout has exactly this many lines.
     Lines(usize),
-    /// That text on stdout.
+    /// Stdout contains this string.
     Contains(&'static str),
 }
 
-/// A command line with default treatment.
+/// Creates a step that runs a command line.
 pub fn ctl(line: &str) -> Step {
-    Step::Ctl(Ctl {
-        line: line.to_owned(),
-        stdin: Vec::new(),
-        captures: Vec::new(),
-        until: None,
-        sorted: false,
-        collapsed: false,
-        protobuf: line.contains("-w protobuf"),
-        exit_unchecked: false,
-        silent: false,
-        replacements: Vec::new(),
-    })
+    Step::Ctl(Ctl::new(line))
 }
 
-/// Several command lines with default treatment.
+/// Creates one step for each command line.
 pub fn all(lines: &[&str]) -> Vec<Step> {
     lines.iter().map(|line| ctl(line)).collect()
 }
 
-/// A background command.
+/// Creates a [`Step::Spawn`].
 pub fn spawn(name: &str, line: &str) -> Step {
-    let Step::Ctl(command) = ctl(line) else { unreachable!("ctl builds a Ctl step") };
-    Step::Spawn(name.to_owned(), command)
+    Step::Spawn(name.to_owned(), Ctl::new(line))
 }
 
-/// See [`Step::AwaitLines`].
+/// Creates a [`Step::AwaitLines`].
 pub fn await_lines(name: &str, lines: usize) -> Step {
     Step::AwaitLines(name.to_owned(), lines)
 }
 
-/// See [`Step::Sync`].
+/// Creates a [`Step::Sync`].
 pub fn sync(name: &str, key: &str) -> Step {
     Step::Sync(name.to_owned(), key.to_owned())
 }
 
-/// See [`Step::Feed`].
+/// Creates a [`Step::Feed`].
 pub fn feed(name: &str, text: &str) -> Step {
     Step::Feed(name.to_owned(), text.to_owned())
 }
 
-/// See [`Step::Stop`].
+/// Creates a [`Step::Stop`].
 pub fn stop(name: &str) -> Step {
     Step::Stop(name.to_owned())
 }
 
-/// See [`Step::Interrupt`].
+/// Creates a [`Step::Interrupt`].
 pub fn interrupt(name: &str) -> Step {
     Step::Interrupt(name.to_owned())
 }
 
-/// See [`Step::AwaitExit`].
+/// Creates a [`Step::AwaitExit`].
 pub fn await_exit(name: &str) -> Step {
     Step::AwaitExit(name.to_owned())
 }
@@ -189,48 +189,48 @@ impl Step {
         self
     }
 
-    /// Feeds stdin.
+    /// Sets the command's standard input.
     pub fn stdin(self, text: impl Into<Vec<u8>>) -> Step {
         self.change(|command| command.stdin = text.into())
     }
 
-    /// Remembers a word of stdout under a name; later outputs show the name instead.
+    /// Remembers a word of stdout under a name. If the word is an id, later output shows the name instead.
     pub fn capture(self, name: &str, line: usize, word: usize) -> Step {
         self.change(|command| command.captures.push((name.to_owned(), line, word)))
     }
 
-    /// Repeats until it holds.
+    /// Repeats the command until the condition holds.
     pub fn until(self, until: Until) -> Step {
         self.change(|command| command.until = Some(until))
     }
 
-    /// For outputs whose line order is no promise.
+    /// Ignores the order of the output lines.
     pub fn sorted(self) -> Step {
         self.change(|command| command.sorted = true)
     }
 
-    /// For lines that repeat by the clock.
+    /// Ignores how often a line repeats.
     pub fn collapsed(self) -> Step {
         self.change(|command| command.collapsed = true)
     }
 
-    /// For verdicts about speed.
+    /// Ignores the exit code.
     pub fn exit_unchecked(self) -> Step {
         self.change(|command| command.exit_unchecked = true)
     }
 
-    /// For preparations.
+    /// Leaves the command out of the transcript.
     pub fn silent(self) -> Step {
         self.change(|command| command.silent = true)
     }
 
-    /// For a value that may differ here only.
+    /// Masks a value that may differ in this step only.
     pub fn replace(self, pattern: &'static str, with: &'static str) -> Step {
         self.change(|command| command.replacements.push((pattern, with)))
     }
 }
 
-/// Splits a command line: blanks separate, single and double quotes group, nothing else is special.
+/// Splits a command line at spaces. Single and double quotes group words; no other character is special.
 pub fn split(line: &str) -> Vec<String> {
     let mut words = Vec::new();
     let mut word: Option<String> = None;

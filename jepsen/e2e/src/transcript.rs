@@ -1,8 +1,8 @@
-//! Plays a [`Script`] against etcd and against our server and compares what `etcdctl` says.
+//! Runs a [`Script`] against etcd and against Cairn, and compares the output of `etcdctl`.
 //!
-//! Both sides run one after the other on the same ports, so that ids derived from peer URLs must be
-//! equal. Every step is recorded in its normalised form; all steps run even after a difference, and
-//! the failure shows a diff of each step that differs. A wait that times out is itself recorded.
+//! The two servers run one after the other on the same ports, so ids derived from peer URLs must be equal.
+//! Every step is recorded in normalised form. All steps run even after a difference, and the failure shows a
+//! diff of each step that differs. A wait that times out is recorded too.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -10,18 +10,20 @@ use std::path::PathBuf;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use cairn_harness::{Cluster, Deadline, Ports, Signal, diff, programs, signal};
 use regex::Regex;
 use serde_json::Value;
 
+use crate::ctl::{Tool, cairnctl_as};
 use crate::normalise::{self, Names};
-use crate::process::{Cluster, POLL_INTERVAL, Ports, Program, Side, cairnctl_as, etcdctl};
 use crate::script::{Ctl, Script, Step, Until, split};
+use crate::servers::{Proxy, Side};
 
 /// How long one foreground command may run.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(100);
-/// How long a background command may take to print what is awaited, or a repeated one to succeed.
+/// How long to wait for a background command's output, or for a repeated command's condition.
 const AWAIT_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// One step's name and its normalised outcome.
@@ -29,28 +31,28 @@ const AWAIT_TIMEOUT: Duration = Duration::from_secs(15);
 pub struct Record {
     /// The step as written in the script.
     pub step: String,
-    /// What it did, normalised.
+    /// The step's normalised output and exit code.
     pub outcome: String,
 }
 
-/// What one side did.
+/// The result of running a script against one server.
 #[derive(Clone, Debug)]
-pub struct Played {
-    /// In order.
+pub struct Transcript {
+    /// The recorded steps, in order.
     pub records: Vec<Record>,
-    /// The ends of the servers' logs.
+    /// The last lines of the members' logs.
     pub logs: String,
 }
 
-/// Plays the script on both sides, one after the other on the same ports; panics with the differing steps.
+/// Runs the script against both servers, one after the other on the same ports. Panics if any step differs.
 ///
-/// With `CAIRN_TRANSCRIPT_PROXIED` in the environment, through the gRPC proxy of each side.
+/// If `CAIRN_TRANSCRIPT_PROXIED` is set, the commands go through each server's gRPC proxy.
 pub fn compare(script: &Script) {
     if std::env::var_os("CAIRN_TRANSCRIPT_PROXIED").is_some() {
-        return compare_apart(&proxied(script));
+        return compare_concurrently(&proxied(script));
     }
     let ports = ports(script);
-    let [etcd, ours] = Side::BOTH.map(|side| play(side, script, &ports, true));
+    let [etcd, ours] = Side::BOTH.map(|side| run_script(side, script, &ports, true));
     if std::env::var_os("CAIRN_TRANSCRIPT_SHOW").is_some() {
         for record in &etcd.records {
             println!("$ {}\n{}", record.step, record.outcome);
@@ -59,7 +61,7 @@ pub fn compare(script: &Script) {
     expect_equal(script, &etcd, &ours);
 }
 
-/// The same script through a proxy. That of etcd forgets the codes of errors, and whether they have one.
+/// Returns the script with a proxy in front. Error codes are masked, because etcd's proxy drops them.
 fn proxied(script: &Script) -> Script {
     let mut script = script.clone().proxied();
     let steps = script.steps.into_iter().map(|step| match step {
@@ -70,23 +72,23 @@ fn proxied(script: &Script) -> Script {
     script
 }
 
-/// Plays the script on both sides at the same time, on different ports: ids are not compared.
-pub fn compare_apart(script: &Script) {
+/// Runs the script against both servers concurrently on different ports, so ids are not compared.
+pub fn compare_concurrently(script: &Script) {
     let [etcd, ours] = std::thread::scope(|scope| {
         Side::BOTH
-            .map(|side| scope.spawn(move || play(side, script, &ports(script), false)))
+            .map(|side| scope.spawn(move || run_script(side, script, &ports(script), false)))
             .map(|side| side.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)))
     });
     expect_equal(script, &etcd, &ours);
 }
 
-/// Plays the script against our server with `etcdctl` and then with `cairnctl`. What the client library
-/// of `etcdctl` logs is its own affair.
+/// Runs the script against Cairn with `etcdctl` and then with `cairnctl`. The log lines of etcdctl's client
+/// library are ignored.
 pub fn compare_clients(script: &Script) {
     let ports = ports(script);
-    let [etcdctl, cairnctl] = [etcdctl(), cairnctl_as("etcdctl")].map(|client| {
-        let mut played = play_with(client, Side::Ours, script, &ports, true);
-        for record in &mut played.records {
+    let [etcdctl, cairnctl] = [Tool::Etcdctl.binary(), cairnctl_as("etcdctl")].map(|client| {
+        let mut transcript = run_with_client(client, Side::Cairn, script, &ports, true);
+        for record in &mut transcript.records {
             let logged = |line: &&str| line.starts_with("err| {\"level\":");
             record.outcome = record
                 .outcome
@@ -95,24 +97,24 @@ pub fn compare_clients(script: &Script) {
                 .map(|line| line.to_owned() + "\n")
                 .collect();
         }
-        played
+        transcript
     });
     expect_equal(script, &etcdctl, &cairnctl);
 }
 
 /// Panics with a diff of each step that differs.
-pub fn expect_equal(script: &Script, etcd: &Played, ours: &Played) {
-    assert_eq!(etcd.records.len(), ours.records.len(), "both sides play the same steps");
+pub fn expect_equal(script: &Script, etcd: &Transcript, ours: &Transcript) {
+    assert_eq!(etcd.records.len(), ours.records.len(), "both servers run the same steps");
     let different: Vec<String> = etcd
         .records
         .iter()
         .zip(&ours.records)
         .filter(|(etcd, ours)| etcd != ours)
-        .map(|(etcd, ours)| format!("$ {}\n{}", etcd.step, crate::diff::lines(&etcd.outcome, &ours.outcome)))
+        .map(|(etcd, ours)| format!("$ {}\n{}", etcd.step, diff(&etcd.outcome, &ours.outcome)))
         .collect();
     assert!(
         different.is_empty(),
-        "script {:?}: {} of {} steps differ (- etcd, + ours):\n\n{}\n{}",
+        "script {:?}: {} of {} steps differ (- etcd, + Cairn):\n\n{}\n{}",
         script.name,
         different.len(),
         etcd.records.len(),
@@ -121,21 +123,21 @@ pub fn expect_equal(script: &Script, etcd: &Played, ours: &Played) {
     );
 }
 
-/// Ports for a script: its members, the spare member, the mirror.
+/// Allocates a script's ports: the members, the spare member, the mirror, and two unused pairs.
 pub fn ports(script: &Script) -> Vec<Ports> {
-    (0..script.members + 2).map(|_| Ports::free()).collect()
+    Ports::for_members(script.members + 4)
 }
 
-/// Plays the script on one side. `ids` records the raw member and cluster ids as the first step.
-pub fn play(side: Side, script: &Script, ports: &[Ports], ids: bool) -> Played {
-    play_with(etcdctl(), side, script, ports, ids)
+/// Runs the script against one server. If `ids` is set, the raw member and cluster ids are recorded as the
+/// first step.
+pub fn run_script(side: Side, script: &Script, ports: &[Ports], ids: bool) -> Transcript {
+    run_with_client(Tool::Etcdctl.binary(), side, script, ports, ids)
 }
 
-fn play_with(client: PathBuf, side: Side, script: &Script, ports: &[Ports], ids: bool) -> Played {
-    let cluster = Cluster::start(side, &ports[..script.members], &script.flags);
-    let mirror =
-        script.mirror.then(|| Cluster::start(side, &ports[script.members + 1..script.members + 2], &[]));
-    let mut player = Player {
+fn run_with_client(client: PathBuf, side: Side, script: &Script, ports: &[Ports], ids: bool) -> Transcript {
+    let cluster = side.start_on(&ports[..script.members], &script.flags);
+    let mirror = script.mirror.then(|| side.start_on(&ports[script.members + 1..script.members + 2], &[]));
+    let mut runner = Runner {
         client,
         cluster,
         mirror,
@@ -145,19 +147,21 @@ fn play_with(client: PathBuf, side: Side, script: &Script, ports: &[Ports], ids:
         background: BTreeMap::new(),
         records: Vec::new(),
     };
-    let raw = player.learn_names(script.members);
+    let unused = ports[script.members + 2..].iter().flat_map(|ports| [ports.client, ports.peer]);
+    runner.values.extend(unused.zip(1..).map(|(port, number)| (format!("PORT{number}"), port.to_string())));
+    let raw = runner.define_names(script.members);
     if ids {
-        player.record("ids", raw);
+        runner.record("ids", raw);
     }
-    // Stopped before the cluster behind it.
-    let _proxy = script.proxied.then(|| player.go_through_proxy(side));
+    // The proxy is stopped before the cluster behind it.
+    let _proxy = script.proxied.then(|| runner.start_proxy(side));
     for step in &script.steps {
-        player.step(step);
+        runner.step(step);
     }
-    Played { logs: player.cluster.log_tails(), records: std::mem::take(&mut player.records) }
+    Transcript { logs: runner.cluster.log_tails(), records: std::mem::take(&mut runner.records) }
 }
 
-struct Player {
+struct Runner {
     client: PathBuf,
     cluster: Cluster,
     mirror: Option<Cluster>,
@@ -168,12 +172,13 @@ struct Player {
     records: Vec<Record>,
 }
 
-impl Player {
-    /// Learns addresses and ids; answers the raw ids, which both sides must agree on.
-    fn learn_names(&mut self, members: usize) -> String {
+impl Runner {
+    /// Defines the placeholders for addresses and ids. Returns the raw ids, which must be equal for both
+    /// servers.
+    fn define_names(&mut self, members: usize) -> String {
         let mut endpoints = Vec::new();
         for member in 0..members {
-            let ports = self.cluster.members()[member].ports();
+            let ports = self.cluster.members[member].ports;
             self.value(&format!("EP{member}"), ports.client_url());
             self.value(&format!("PEER{member}"), ports.peer_url());
             self.names.text(&format!("127.0.0.1:{}", ports.client), &format!("ADDR{member}"));
@@ -183,7 +188,7 @@ impl Player {
         self.value("SPARE", self.spare.peer_url());
         self.value("SPARE_EP", self.spare.client_url());
         self.names.text(&format!("127.0.0.1:{}", self.spare.client), "SPARE_ADDR");
-        self.value("DIR", self.cluster.folder().display().to_string());
+        self.value("DIR", self.cluster.directory().display().to_string());
         if let Some(mirror) = &self.mirror {
             let url = mirror.client_url(0);
             self.names.text(url.trim_start_matches("http://"), "ADDRM");
@@ -203,25 +208,11 @@ impl Player {
         raw
     }
 
-    /// Puts a gRPC proxy in the place of the first member.
-    fn go_through_proxy(&mut self, side: Side) -> Program {
-        let port = Ports::free().client;
-        let address = format!("127.0.0.1:{port}");
-        let endpoint = self.cluster.client_url(0);
-        let args = [
-            "grpc-proxy",
-            "start",
-            "--endpoints",
-            endpoint.trim_start_matches("http://"),
-            "--listen-addr",
-            &address,
-            "--advertise-client-url",
-            &address,
-        ];
-        let mut proxy = Program::start(&side.binary(), self.cluster.folder(), "proxy", &args);
-        proxy.await_healthy(port);
-        self.names.text(&address, "ADDR0");
-        self.value("EP0", format!("http://{address}"));
+    /// Starts a gRPC proxy and points `{EP0}` at it.
+    fn start_proxy(&mut self, side: Side) -> Proxy {
+        let proxy = side.grpc_proxy(&self.cluster, "proxy", &[]);
+        self.names.text(&proxy.address, "ADDR0");
+        self.value("EP0", proxy.url.clone());
         proxy
     }
 
@@ -244,7 +235,7 @@ impl Player {
                 self.background.insert(name.clone(), background);
             }
             Step::AwaitLines(name, lines) => {
-                let got = self.running(name).await_that(|background| background.lines() >= *lines);
+                let got = self.running(name).wait_until(|background| background.lines() >= *lines);
                 if !got {
                     let lines = self.running(name).lines();
                     self.record(&format!("await {name}"), format!("timeout with {lines} lines on stdout\n"));
@@ -259,22 +250,22 @@ impl Player {
                 self.record(&format!("stop {name}"), outcome);
             }
             Step::Interrupt(name) => {
-                let id = self.running(name).child.id().to_string();
-                Command::new("kill").args(["-INT", &id]).status().expect("kill is installed");
+                signal(self.running(name).child.id(), Signal::INT);
                 self.await_exit(name);
             }
             Step::AwaitExit(name) => self.await_exit(name),
             Step::Lead(member) => self.lead(*member),
-            Step::Restart(member) => self.cluster.members()[*member].restart(),
-            Step::Kill(member) => self.cluster.members()[*member].kill(),
-            Step::Join(await_ready) => self.cluster.join(self.spare, *await_ready),
+            Step::Restart(member) => self.cluster.members[*member].restart().expect("the member restarts"),
+            Step::Kill(member) => self.cluster.members[*member].kill(),
+            Step::Join(wait) => {
+                let member = self.cluster.add_member(self.spare);
+                let started = if *wait { member.start() } else { member.spawn().map(drop) };
+                started.expect("the new member starts");
+            }
             Step::AwaitMemberExit(member) => {
-                let server = &mut self.cluster.members()[*member];
-                let deadline = Instant::now() + AWAIT_TIMEOUT;
-                while server.exit_status().is_none() && Instant::now() < deadline {
-                    std::thread::sleep(POLL_INTERVAL);
-                }
-                let status = server.exit_status().map_or("still running".to_owned(), |exit| exit.to_string());
+                let process = self.cluster.members[*member].process();
+                let status = Deadline::after(AWAIT_TIMEOUT).poll("the exit", || process.exit_status());
+                let status = status.map_or("still running".to_owned(), |status| status.to_string());
                 self.record(&format!("await the end of m{member}"), status + "\n");
             }
         }
@@ -284,14 +275,10 @@ impl Player {
         self.background.get_mut(name).unwrap_or_else(|| panic!("no background command {name:?}"))
     }
 
-    /// The client with the words of `line`, placeholders filled in, and the first endpoint unless given.
+    /// Returns the client command for `line` with its placeholders filled in. The endpoint defaults to
+    /// `{EP0}`.
     fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(&self.client);
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("ETCD") {
-                command.env_remove(name);
-            }
-        }
+        let mut command = programs::command(&self.client);
         command.env("ETCDCTL_API", "3");
         let line = self.fill(line);
         if !line.contains("--endpoints") {
@@ -315,13 +302,8 @@ impl Player {
         let mut background = Background::new(child, command.clone());
         background.feed(self.fill_bytes(&command.stdin).as_slice());
         background.stdin = None;
-        let deadline = Instant::now() + COMMAND_TIMEOUT;
-        while background.exit_status().is_none() {
-            if Instant::now() > deadline {
-                background.kill();
-                break;
-            }
-            std::thread::sleep(Duration::from_millis(2));
+        if Deadline::after(COMMAND_TIMEOUT).poll("the exit", || background.exit_status()).is_err() {
+            background.kill();
         }
         background.finish()
     }
@@ -334,7 +316,7 @@ impl Player {
     }
 
     fn ctl(&mut self, command: &Ctl) {
-        let deadline = Instant::now() + AWAIT_TIMEOUT;
+        let deadline = Deadline::after(AWAIT_TIMEOUT);
         let output = loop {
             let output = self.run(command);
             let stdout = String::from_utf8_lossy(&output.stdout);
@@ -345,10 +327,9 @@ impl Player {
                 Some(Until::Lines(lines)) => stdout.lines().count() == lines,
                 Some(Until::Contains(text)) => stdout.contains(text),
             };
-            if satisfied || Instant::now() > deadline {
+            if satisfied || deadline.pause("the condition").is_err() {
                 break output;
             }
-            std::thread::sleep(POLL_INTERVAL);
         };
         self.capture(command, &String::from_utf8_lossy(&output.stdout));
         if !command.silent {
@@ -366,7 +347,7 @@ impl Player {
                 Ok(id) if value.len() > 8 => self.names.id(id, name),
                 _ => {}
             }
-            // A later {name} fails visibly on this side when there was nothing to capture.
+            // If there was nothing to capture, a later use of the name fails visibly.
             self.values.insert(name.clone(), value);
         }
     }
@@ -401,7 +382,7 @@ impl Player {
 
     fn await_exit(&mut self, name: &str) {
         let mut background = self.background.remove(name).expect("started before");
-        let ended = background.await_that(|background| background.exit_status().is_some());
+        let ended = background.wait_until(|background| background.exit_status().is_some());
         let exit = match background.exit_status().and_then(|status| status.code()) {
             Some(code) => code.to_string(),
             None if ended => "by a signal".to_owned(),
@@ -412,12 +393,12 @@ impl Player {
         self.record(&format!("end of {name}"), outcome);
     }
 
-    /// Until the watcher shows a put of `key`, it may not have been registered: keep putting.
+    /// Writes `key` until the watcher prints it, which proves that the watcher is registered.
     fn sync(&mut self, name: &str, key: &str) {
-        let Step::Ctl(put) = crate::script::ctl(&format!("put {key} sync")) else { unreachable!("ctl") };
-        let deadline = Instant::now() + AWAIT_TIMEOUT;
+        let put = Ctl::new(&format!("put {key} sync"));
+        let deadline = Deadline::after(AWAIT_TIMEOUT);
         while !String::from_utf8_lossy(&self.running(name).stdout()).contains(&format!("{key}\nsync\n")) {
-            if Instant::now() > deadline {
+            if deadline.pause("the watcher").is_err() {
                 self.record(&format!("sync {name}"), format!("timeout: the watcher never saw {key}\n"));
                 return;
             }
@@ -427,16 +408,15 @@ impl Player {
     }
 
     fn json(&self, line: &str) -> Value {
-        let Step::Ctl(command) = crate::script::ctl(line) else { unreachable!("ctl") };
-        serde_json::from_slice(&self.run(&command).stdout).unwrap_or_default()
+        serde_json::from_slice(&self.run(&Ctl::new(line)).stdout).unwrap_or_default()
     }
 
-    /// Transfers leadership until the wanted member leads and every member says so.
+    /// Transfers leadership until every member reports `member` as the leader.
     fn lead(&mut self, member: usize) {
         let wanted = self.values[&format!("ID{member}")].clone();
-        let wanted_id = u64::from_str_radix(&wanted, 16).expect("ids were learnt from etcdctl");
-        let deadline = Instant::now() + AWAIT_TIMEOUT;
-        while Instant::now() < deadline {
+        let wanted_id = u64::from_str_radix(&wanted, 16).expect("the id is hexadecimal");
+        let deadline = Deadline::after(AWAIT_TIMEOUT);
+        loop {
             let statuses = self.json("endpoint status --endpoints={EPS} -w json");
             let statuses = statuses.as_array().cloned().unwrap_or_default();
             let leads = |status: &Value| status["Status"]["leader"].as_u64() == Some(wanted_id);
@@ -448,14 +428,11 @@ impl Player {
                 .find(|status| status["Status"]["leader"] == status["Status"]["header"]["member_id"])
                 .and_then(|status| status["Endpoint"].as_str());
             if let Some(endpoint) = leader {
-                let Step::Ctl(transfer) =
-                    crate::script::ctl(&format!("move-leader {wanted} --endpoints={endpoint}"))
-                else {
-                    unreachable!("ctl")
-                };
-                self.run(&transfer);
+                self.run(&Ctl::new(&format!("move-leader {wanted} --endpoints={endpoint}")));
             }
-            std::thread::sleep(POLL_INTERVAL);
+            if deadline.pause("the leader change").is_err() {
+                break;
+            }
         }
         self.record(&format!("lead {member}"), "timeout\n".to_owned());
     }
@@ -477,7 +454,7 @@ struct Output {
     status: ExitStatus,
 }
 
-/// A running `etcdctl` whose outputs are collected by two threads.
+/// A running client. Two threads collect its stdout and stderr.
 struct Background {
     child: Child,
     command: Ctl,
@@ -504,12 +481,12 @@ impl Background {
 
     fn feed(&mut self, bytes: &[u8]) {
         if let Some(stdin) = &mut self.stdin {
-            // A command that has ended before it read everything shows that in its outputs.
+            // If the command exits before it has read everything, its output shows that.
             let _ = stdin.write_all(bytes).and_then(|()| stdin.flush());
         }
     }
 
-    /// Stdout without the events that synchronisation caused.
+    /// Returns stdout without the events caused by [`Step::Sync`].
     fn stdout(&self) -> Vec<u8> {
         let mut text = self.outputs[0].lock().expect("readers do not panic").clone();
         for key in &self.sync_keys {
@@ -527,19 +504,12 @@ impl Background {
         self.child.try_wait().expect("a child can be waited for")
     }
 
-    fn await_that(&mut self, holds: impl Fn(&mut Background) -> bool) -> bool {
-        let deadline = Instant::now() + AWAIT_TIMEOUT;
-        while !holds(self) {
-            if Instant::now() > deadline {
-                return false;
-            }
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        true
+    fn wait_until(&mut self, holds: impl Fn(&mut Background) -> bool) -> bool {
+        Deadline::after(AWAIT_TIMEOUT).poll("the condition", || holds(self).then_some(())).is_ok()
     }
 
     fn kill(&mut self) {
-        // Fails only when the process has ended before.
+        // This fails only if the process has already exited.
         let _ = self.child.kill();
     }
 
@@ -556,7 +526,7 @@ impl Background {
 impl Drop for Background {
     fn drop(&mut self) {
         self.kill();
-        // Fails only when it has been waited for before.
+        // This fails only if the exit status was already collected.
         let _ = self.child.wait();
     }
 }
@@ -567,7 +537,7 @@ fn collect(mut stream: impl Read + Send + 'static) -> (Arc<Mutex<Vec<u8>>>, Join
     let reader = std::thread::spawn(move || {
         let mut buffer = [0; 8192];
         while let Ok(length @ 1..) = stream.read(&mut buffer) {
-            shared.lock().expect("nobody panics while holding it").extend_from_slice(&buffer[..length]);
+            shared.lock().expect("the lock is not poisoned").extend_from_slice(&buffer[..length]);
         }
     });
     (collected, reader)

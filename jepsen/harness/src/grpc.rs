@@ -5,13 +5,18 @@
 use std::time::Duration;
 
 use cairn_client::dial::Dialer;
+use cairn_client::proto::etcdserverpb::auth_client::AuthClient;
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use cairn_client::proto::etcdserverpb::watch_client::WatchClient;
+use cairn_client::proto::etcdserverpb::watch_request::RequestUnion;
 use cairn_client::proto::etcdserverpb::{
-    PutRequest, PutResponse, RangeRequest, StatusRequest, StatusResponse,
+    AuthenticateRequest, PutRequest, PutResponse, RangeRequest, StatusRequest, StatusResponse,
+    WatchCreateRequest, WatchRequest, WatchResponse,
 };
-use tonic::Status;
+use tokio_stream::StreamExt as _;
 use tonic::transport::{Channel, Endpoint};
+use tonic::{Status, Streaming};
 
 use crate::error::Context as _;
 use crate::{Deadline, Result};
@@ -45,6 +50,35 @@ pub fn with_token<T>(message: T, token: &str) -> tonic::Request<T> {
         request.metadata_mut().insert("token", token.parse().expect("a token is ASCII"));
     }
     request
+}
+
+/// Logs in and returns the token.
+///
+/// # Errors
+/// The status of the failed request.
+pub async fn authenticate(
+    channel: &Channel,
+    name: &str,
+    password: &str,
+) -> std::result::Result<String, Status> {
+    let request = AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
+    Ok(AuthClient::new(channel.clone()).authenticate(request).await?.into_inner().token)
+}
+
+/// Opens a watch stream with one watcher. Returns the response to its creation, and the rest of the stream.
+///
+/// # Errors
+/// The status of the failed stream.
+pub async fn watch(
+    channel: &Channel,
+    create: WatchCreateRequest,
+    token: &str,
+) -> std::result::Result<(WatchResponse, Streaming<WatchResponse>), Status> {
+    let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let requests = with_token(tokio_stream::once(create).chain(tokio_stream::pending()), token);
+    let mut stream = WatchClient::new(channel.clone()).watch(requests).await?.into_inner();
+    let created = stream.message().await?.ok_or_else(|| Status::aborted("the watch stream ended"))?;
+    Ok((created, stream))
 }
 
 /// Writes a key.

@@ -8,7 +8,7 @@ use cairn_client::http1::send_once;
 use http::HeaderMap;
 
 use crate::error::Context as _;
-use crate::{Error, Result, block_on};
+use crate::{Error, Result, TIMEOUT, block_on};
 
 /// The default timeout of a request. It exceeds the 7 s after which a server gives up on a request without a quorum.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
@@ -52,12 +52,41 @@ pub fn send(request: &Request) -> Result<Response> {
 /// # Errors
 /// No complete response arrives within `timeout`.
 pub async fn send_async(request: &Request, timeout: Duration) -> Result<Response> {
-    let exchange = async {
-        let mut reply = send_once(&Dialer::default(), request).await.map_err(Error::new)?;
-        let body = reply.read(usize::MAX).await.map_err(Error::new)?;
+    exchange(&Dialer::default(), request, timeout, Body::Whole).await
+}
+
+/// Like [`send`], with the TLS settings of `dialer`.
+///
+/// # Errors
+/// No complete response arrives in time.
+pub fn send_via(dialer: &Dialer, request: &Request) -> Result<Response> {
+    block_on(exchange(dialer, request, REQUEST_TIMEOUT, Body::Whole))
+}
+
+/// Like [`send_async`] for a response that may never end. Reads only the first chunk of the body.
+///
+/// # Errors
+/// That chunk does not arrive within [`TIMEOUT`].
+pub async fn send_streaming(request: &Request) -> Result<Response> {
+    exchange(&Dialer::default(), request, TIMEOUT, Body::FirstChunk).await
+}
+
+/// How much of a response body to read.
+enum Body {
+    Whole,
+    FirstChunk,
+}
+
+async fn exchange(dialer: &Dialer, request: &Request, timeout: Duration, body: Body) -> Result<Response> {
+    let response = async {
+        let mut reply = send_once(dialer, request).await.map_err(Error::new)?;
+        let body = match body {
+            Body::Whole => reply.read(usize::MAX).await.map_err(Error::new)?,
+            Body::FirstChunk => reply.part().await.map_err(Error::new)?.unwrap_or_default().to_vec(),
+        };
         Ok(Response { status: reply.status(), headers: reply.headers().clone(), body })
     };
-    tokio::time::timeout(timeout, exchange).await.context("no HTTP response")?
+    tokio::time::timeout(timeout, response).await.context("no HTTP response")?
 }
 
 /// Sends a GET request and returns the response body.

@@ -149,10 +149,12 @@ impl Process {
     pub fn wait_for<T>(&mut self, what: &str, mut attempt: impl FnMut(&Self) -> Option<T>) -> Result<T> {
         let deadline = Deadline::after(TIMEOUT);
         loop {
+            // Checked first, so that the last attempt sees everything that an exited process did.
+            let running = self.check_running();
             if let Some(value) = attempt(self) {
                 return Ok(value);
             }
-            self.check_running()?;
+            running?;
             deadline.pause(what).map_err(|error| self.explain(error))?;
         }
     }

@@ -1,0 +1,19 @@
+//! End-to-end tests that need etcd, other programs or user namespaces. The README lists the requirements.
+
+#![allow(clippy::unwrap_used, reason = "the whole crate is a test")]
+
+mod bolt;
+mod container;
+mod flags;
+mod gateway;
+mod jwt;
+mod large_ranges;
+mod metrics;
+mod migration;
+mod pings;
+mod proxy;
+mod scripts;
+mod snapshots;
+mod tls;
+mod transcripts;
+mod v2;

@@ -1,0 +1,105 @@
+//! Takeovers of an etcd whose log would yield a different state if it were replayed by Cairn's rules.
+
+use cairn_e2e::ctl::{Tool, output, restore_command};
+use cairn_e2e::servers::Side;
+use cairn_harness::{Member, Ports, free_port, http, loopback_url};
+
+use super::preflight::run_to_exit;
+use super::site::{ROOT, Site, ctl, v2};
+
+fn post(url: &str, path: &str, token: &str, body: &str) -> serde_json::Value {
+    let request =
+        http::Request::new("POST", &format!("{url}/v3/{path}")).body("application/json", body.to_owned());
+    let request =
+        if token.is_empty() { request } else { request.header(::http::header::AUTHORIZATION, token) };
+    serde_json::from_slice(&http::send(&request).unwrap().body).unwrap()
+}
+
+/// Starts a single etcd member that writes no snapshot file during the test.
+fn without_snapshots(flags: &[&str]) -> (Site, Member) {
+    let mut site = Site::of_etcd(1);
+    site.kill();
+    let mut etcd = site.first_as(Side::Etcd);
+    etcd.flags = flags.iter().map(ToString::to_string).collect();
+    etcd.start().unwrap();
+    (site, etcd)
+}
+
+#[test]
+fn a_member_added_after_a_takeover_gets_the_restored_keys() {
+    let mut site = Site::of_etcd(1);
+    let url = site.url(0);
+    let (file, data) = (site.directory().join("saved.db"), site.data(0));
+    ctl(&url, &["put", "restored", "value"]);
+    ctl(&url, &["snapshot", "save", file.to_str().unwrap()]);
+    site.kill();
+    std::fs::remove_dir_all(&data).unwrap();
+    output(&mut restore_command(Tool::Etcdctl.binary(), &file, &site.0.members[0]));
+    site.start(Side::Cairn);
+
+    let ports = Ports::free();
+    ctl(&url, &["member", "add", "m1", "--peer-urls", &ports.peer_url()]);
+    site.0.add_member(ports).start().unwrap();
+    assert_eq!(ctl(&ports.client_url(), &["get", "restored"]), "restored\nvalue\n");
+}
+
+#[test]
+fn a_learner_that_etcd_rejected_is_not_a_member() {
+    let (mut site, mut etcd) = without_snapshots(&[]);
+    let url = site.url(0);
+    let add = || ctl(&url, &["member", "add", "l", "--learner", "--peer-urls", &loopback_url(free_port())]);
+    assert!(add().contains("added to cluster"));
+    // One rejected request lies before the consistent index, which only the put advances, and one lies after
+    // it.
+    assert!(add().contains("too many learner members"));
+    ctl(&url, &["put", "key", "value"]);
+    ctl(&url, &["lease", "grant", "600"]);
+    assert!(add().contains("too many learner members"));
+    let members = ctl(&url, &["member", "list"]);
+    etcd.terminate().unwrap();
+    site.start(Side::Cairn);
+    assert_eq!(ctl(&url, &["member", "list"]), members);
+}
+
+#[test]
+fn v2_writes_under_an_alarm_are_kept() {
+    let (mut site, mut etcd) = without_snapshots(&["--enable-v2"]);
+    let url = site.url(0);
+    let raised =
+        post(&url, "maintenance/alarm", "", r#"{"action":"ACTIVATE","memberID":"1","alarm":"NOSPACE"}"#);
+    assert!(raised["alarms"].is_array(), "{raised}");
+    assert_eq!(v2(&url, &["set", "/key", "value"]), "value\n");
+    ctl(&url, &["alarm", "disarm"]);
+    etcd.terminate().unwrap();
+    site.start(Side::Cairn);
+    assert_eq!(v2(&url, &["get", "/key"]), "value\n");
+}
+
+#[test]
+fn an_entry_on_which_releases_disagree_is_left_to_etcd() {
+    let (mut site, etcd) = without_snapshots(&["--bcrypt-cost=4", "--backend-batch-interval=1h"]);
+    let url = site.url(0);
+    for line in [
+        "user add root:secret",
+        "user grant-role root root",
+        "user add app:pw",
+        "role add app",
+        "role grant-permission app write key",
+        "user grant-role app app",
+        "auth enable",
+    ] {
+        ctl(&url, &line.split(' ').collect::<Vec<_>>());
+    }
+    // etcd 3.4.23 does not check that the user may read the previous value.
+    let login = post(&url, "auth/authenticate", "", r#"{"name":"app","password":"pw"}"#);
+    let txn = r#"{"success":[{"request_put":{"key":"a2V5","value":"dg==","prev_kv":true}}]}"#;
+    assert_eq!(post(&url, "kv/txn", login["token"].as_str().unwrap(), txn)["succeeded"], true);
+    drop(etcd);
+    let (succeeded, printed) = run_to_exit(&site, &[]);
+    assert!(!succeeded && printed.contains("some releases of etcd apply it"), "{printed}");
+
+    site.start(Side::Etcd);
+    site.stop();
+    site.start(Side::Cairn);
+    assert_eq!(ctl(&url, &["--user", ROOT, "get", "key"]), "key\nv\n");
+}

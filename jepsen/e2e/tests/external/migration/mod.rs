@@ -1,0 +1,17 @@
+//! Migration from etcd to Cairn and back: snapshot restore, in-place takeover and live migration. The tests
+//! fill a real etcd with keys, deletions, a compaction, leases, users, roles and v2 keys, and compare what
+//! clients see.
+//!
+//! `CAIRN_MIGRATION_KEYS=100000` makes the tests larger.
+
+mod histories;
+mod live;
+mod lives;
+mod preflight;
+mod refusals;
+mod restore;
+mod rollback;
+mod site;
+mod switch;
+mod takeover;
+mod undo;

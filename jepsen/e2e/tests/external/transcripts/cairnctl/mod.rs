@@ -1,0 +1,11 @@
+//! `cairnctl` compared with `etcdctl`: the same command lines against Cairn must give the same output and
+//! exit codes.
+//!
+//! `cairnctl` runs under the name `etcdctl` here, because its messages include the program name.
+
+mod changes;
+mod failover;
+
+mod reading;
+mod usage;
+mod v2;

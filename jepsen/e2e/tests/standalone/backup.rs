@@ -1,0 +1,62 @@
+//! Scheduled backups by three members that share a directory, and a restore from them.
+
+use std::fs;
+
+use cairn_e2e::ctl::{Tool, ctl, output};
+use cairn_e2e::servers::Side;
+use cairn_e2e::wait::eventually;
+use cairn_harness::{Member, Ports};
+
+#[test]
+fn one_member_at_a_time_writes_backups_that_can_be_restored() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = directory.path().display().to_string();
+    let flags = [
+        format!("--backup-dir={path}"),
+        "--backup-schedule=1s".to_owned(),
+        "--backup-keep=3".to_owned(),
+        format!("--backup-command=echo $CAIRN_BACKUP >> {path}/done"),
+    ];
+    let cluster = Side::Cairn.start(3, &flags.each_ref().map(String::as_str));
+    let url = cluster.client_url(0);
+    ctl(&url, "put before value");
+    let names = || {
+        let entries = fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().file_name());
+        let mut names: Vec<String> = entries.map(|name| name.into_string().unwrap()).collect();
+        names.retain(|name| name.starts_with("backup-") && name.ends_with(".db"));
+        names.sort();
+        names
+    };
+    let first = eventually("there is a backup", || names().first().cloned());
+    eventually("old backups are deleted", || (!names().contains(&first)).then_some(()));
+    assert!(names().len() <= 4, "a new backup may precede the deletion of the oldest: {:?}", names());
+    let completed = fs::read_to_string(directory.path().join("done")).unwrap();
+    let mut sorted: Vec<&str> = completed.lines().collect();
+    sorted.dedup();
+    assert_eq!(sorted.len(), completed.lines().count(), "each backup is written once: {completed}");
+    drop(cluster);
+
+    let newest = names().pop().unwrap();
+    assert!(output(&mut Tool::Cairnctl.command(&format!("backup list {path}"))).contains(&newest));
+    assert!(
+        output(&mut Tool::Cairnctl.command(&format!("backup verify {path}/{newest}")))
+            .contains("whole, revision 2")
+    );
+    // Damage the newest backup, so that the restore must fall back to the previous one.
+    let damaged = directory.path().join(&newest);
+    let mut bytes = fs::read(&damaged).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 1;
+    fs::write(&damaged, bytes).unwrap();
+    let ports = Ports::free();
+    let data = directory.path().join("m0.data").display().to_string();
+    let peer = ports.peer_url();
+    let restore = format!(
+        "backup restore {path} --name m0 --data-dir {data} --initial-cluster m0={peer} \
+         --initial-advertise-peer-urls {peer}"
+    );
+    output(&mut Tool::Cairnctl.command(&restore));
+    let mut member = Member::new(&Side::Cairn.binary(), directory.path(), "m0", ports);
+    member.start().unwrap();
+    assert_eq!(ctl(&ports.client_url(), "get before"), "before\nvalue\n");
+}

@@ -1,0 +1,31 @@
+//! End-to-end tests that need only this workspace's binaries, and run as an ordinary user.
+
+#![allow(clippy::unwrap_used, reason = "the whole crate is a test")]
+
+mod backup;
+mod cluster;
+mod corruption;
+mod diagnostics;
+mod dns;
+mod dns_client;
+mod grpc_limits;
+mod http2;
+mod http_limits;
+mod json;
+mod metrics;
+mod offline;
+mod permissions;
+mod process;
+mod proxy;
+mod released;
+mod replace;
+mod response_budget;
+mod roles;
+mod sockets;
+mod stalled;
+mod status_page;
+mod tls_handshakes;
+mod tls_migration;
+mod tokens;
+mod v2;
+mod websocket;

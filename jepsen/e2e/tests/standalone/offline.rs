@@ -1,0 +1,92 @@
+//! The `cairnctl` commands that work on a stopped member's data directory: `verify`, `hashkv`, `defrag` and
+//! `backup`.
+
+use std::path::Path;
+
+use cairn_e2e::ctl::{Tool, cairnctl_as, output, run};
+use cairn_e2e::servers::Side;
+use cairn_e2e::wait::wait_until;
+use cairn_harness::{Ports, http, programs};
+
+fn run_tool(program: &Path, args: &[&str]) -> String {
+    output(programs::command(program).args(args))
+}
+
+/// Waits until the database contains every entry that `status` reports as applied.
+fn await_flush(url: &str, status: &str) {
+    let status: serde_json::Value = serde_json::from_str(status).unwrap();
+    let applied = status[0]["Status"]["raftAppliedIndex"].as_f64().unwrap();
+    wait_until("the database is flushed", || {
+        http::metric(url, "cairn_backend_flushed_index").unwrap() >= applied
+    });
+}
+
+#[test]
+fn a_stopped_member_is_verified_defragmented_and_backed_up() {
+    let ports = Ports::free();
+    let mut cluster = Side::Cairn.start_on(&[ports], &[]);
+    let endpoint = format!("--endpoints={}", ports.client_url());
+    let ctl = |args: &[&str]| run_tool(&Tool::Cairnctl.binary(), &[&[endpoint.as_str()], args].concat());
+    let value = "x".repeat(10_000);
+    for number in 0..50 {
+        ctl(&["put", &format!("k{number}"), &value]);
+    }
+    ctl(&["del", "k1", "k4"]);
+    let snapshot = cluster.directory().join("saved.db");
+    ctl(&["snapshot", "save", snapshot.to_str().unwrap()]);
+    let hash = ctl(&["endpoint", "hashkv"]);
+    let hash = hash.trim().rsplit(", ").next().unwrap().to_owned();
+    let data = cluster.directory().join("m0.data").display().to_string();
+
+    let utl = cairnctl_as("etcdutl");
+    let busy = run(programs::command(&utl).args(["defrag", "--data-dir", &data]));
+    assert!(busy.code == Some(1) && busy.stderr.contains("in use by another process"), "{busy:?}");
+    await_flush(&ports.client_url(), &ctl(&["endpoint", "status", "-w", "json"]));
+    cluster.members[0].kill();
+    let hashes = [&data, &format!("{data}/member/snap/db"), &snapshot.display().to_string()];
+    for path in hashes {
+        let found = run_tool(&utl, &["hashkv", path]);
+        assert!(found.starts_with(&format!("{hash}, ")), "{path}: {found}, but the server reported {hash}");
+    }
+    let before = run_tool(&Tool::Cairnctl.binary(), &["verify", "--data-dir", &data]);
+    assert!(before.contains("is sound") && before.contains(&format!("hash {hash}")), "{before}");
+    run_tool(&Tool::Cairnctl.binary(), &["defrag", "--data-dir", &data]);
+    assert_eq!(run_tool(&Tool::Cairnctl.binary(), &["verify", "--data-dir", &data]), before);
+    let backup = cluster.directory().join("backup.data").display().to_string();
+    run_tool(&utl, &["backup", "--data-dir", &data, "--backup-dir", &backup]);
+
+    // The backup is a data directory from which the same member can start.
+    std::fs::rename(&data, format!("{data}.old")).unwrap();
+    std::fs::rename(&backup, &data).unwrap();
+    cluster.members[0].restart().unwrap();
+    let after = ctl(&["endpoint", "hashkv"]);
+    assert!(after.trim().ends_with(&hash), "{after}, and before the backup {hash}");
+}
+
+#[test]
+fn verify_reports_a_damaged_log() {
+    let mut cluster = Side::Cairn.start(1, &[]);
+    let url = cluster.client_url(0);
+    for number in 0..20 {
+        run_tool(
+            &Tool::Cairnctl.binary(),
+            &["--endpoints", &url, "put", &format!("k{number}"), &"y".repeat(20_000)],
+        );
+    }
+    cluster.members[0].kill();
+    let data = cluster.directory().join("m0.data");
+    let wal = std::fs::read_dir(data.join("member/wal")).unwrap();
+    let mut segments: Vec<_> = wal.map(|file| file.unwrap().path()).collect();
+    segments.retain(|path| path.extension().is_some_and(|kind| kind == "wal"));
+    segments.sort();
+    let mut bytes = std::fs::read(&segments[0]).unwrap();
+    // Damage a value that is followed by later batches.
+    let at = bytes.windows(64).position(|part| part == [b'y'; 64]).unwrap() + 1000;
+    bytes[at] ^= 1;
+    std::fs::write(&segments[0], &bytes).unwrap();
+    let verify = || run(Tool::Cairnctl.command("verify --data-dir").arg(&data)).text();
+    let found = verify();
+    assert!(found.contains("is damaged"), "{found}");
+    assert_eq!(verify(), found, "verify must not modify the files");
+    assert!(std::fs::read(&segments[0]).unwrap() == bytes);
+}

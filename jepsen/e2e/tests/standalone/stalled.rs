@@ -1,0 +1,112 @@
+//! Clients that stop reading, or keep idle connections, do not block other clients.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::time::Duration;
+
+use cairn_e2e::ctl::{ctl, ctl_with_input};
+use cairn_e2e::servers::Side;
+use cairn_e2e::wait::eventually;
+use cairn_harness::{Cluster, Ports, free_port, http, loopback_url};
+
+use crate::http2::{Connection, field};
+
+const KEYS: usize = 100;
+const CLOSED: &str = "cairn_stalled_connections_closed_total";
+const WAITING: &str = "cairn_responses_waiting";
+
+/// Starts a member with 6 MB of values, which is more than its socket buffers or its response budget hold.
+fn loaded() -> (Cluster, u16) {
+    let ports = Ports::free();
+    let cluster = Side::Cairn.start_on(&[ports], &["--response-buffer-bytes=4194304"]);
+    let puts: Vec<_> = (0..KEYS).map(|key| format!("put a{key:03} {}\n", "v".repeat(60_000))).collect();
+    for puts in puts.chunks(20) {
+        ctl_with_input(&ports.client_url(), "txn", &format!("\n{}\n\n", puts.concat()));
+    }
+    (cluster, ports.client)
+}
+
+fn metric(port: u16, name: &str) -> Option<f64> {
+    http::metric(&loopback_url(port), name).ok()
+}
+
+/// Sends a request, and reads only the status of the response.
+fn begin(port: u16, request: &str) -> TcpStream {
+    let mut socket = TcpStream::connect(("127.0.0.1", port)).expect("the server listens");
+    socket.set_read_timeout(Some(Duration::from_secs(60))).expect("the timeout is not zero");
+    socket.write_all(request.as_bytes()).expect("the server reads");
+    let mut status = [0; 12];
+    socket.read_exact(&mut status).expect("the server responds");
+    assert_eq!(&status, b"HTTP/1.1 200");
+    socket
+}
+
+fn begin_json_list(port: u16) -> TcpStream {
+    let body = r#"{"key":"YQ==","range_end":"Yg=="}"#;
+    let head = "POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nConnection: close";
+    begin(port, &format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len()))
+}
+
+fn finish_json_list(socket: TcpStream) {
+    let text = std::io::read_to_string(socket).expect("the response arrives");
+    assert!(text.ends_with(&format!(r#""count":"{KEYS}"}}"#)), "the list ends after {} bytes", text.len());
+}
+
+fn unread_calls(port: u16, method: &str, count: usize) -> Connection {
+    let mut connection = Connection::open(port);
+    for _ in 0..count {
+        connection.call(&format!("/etcdserverpb.{method}"), &[field(1, b"a"), field(2, b"b")].concat());
+    }
+    connection
+}
+
+fn list(port: u16) {
+    let listed = ctl(&format!("http://127.0.0.1:{port}"), "get a b --command-timeout=60s");
+    assert_eq!(listed.lines().count(), 2 * KEYS);
+}
+
+#[test]
+fn one_stalled_client_delays_only_itself_and_loses_nothing() {
+    let (cluster, port) = loaded();
+    let paused = begin_json_list(port);
+    list(port);
+    finish_json_list(begin_json_list(port));
+    finish_json_list(paused);
+    let proxy = Side::Cairn.grpc_proxy(&cluster, "proxy", &[]);
+    for (entry, method) in [
+        (port, "KV/Range"),
+        (port, "KV/RangeStream"),
+        (port, "Maintenance/Snapshot"),
+        (proxy.port, "KV/RangeStream"),
+    ] {
+        let paused = unread_calls(entry, method, 30);
+        eventually("the connection has used its share", || {
+            metric(port, WAITING).filter(|count| *count > 0.0)
+        });
+        list(entry);
+        drop(paused);
+        eventually("the memory is released", || {
+            metric(port, "cairn_response_buffer_bytes").filter(|bytes| *bytes == 0.0)
+        });
+    }
+    assert_eq!(metric(port, CLOSED), Some(0.0));
+}
+
+#[test]
+fn stalled_clients_that_fill_the_budget_are_disconnected() {
+    let (_cluster, port) = loaded();
+    let _json = begin_json_list(port);
+    let _grpc = unread_calls(port, "KV/Range", 30);
+    eventually("the connection has used its share", || metric(port, WAITING).filter(|count| *count > 0.0));
+    finish_json_list(begin_json_list(port));
+    assert_eq!(metric(port, CLOSED), Some(1.0));
+}
+
+#[test]
+fn idle_connections_make_room_on_the_metrics_port() {
+    let port = free_port();
+
+    let _cluster = Side::Cairn.start(1, &[&format!("--listen-metrics-urls=http://127.0.0.1:{port}")]);
+    let _http2: Vec<_> = (0..50).map(|_| Connection::open(port)).collect();
+    let _http1: Vec<_> = (0..50).map(|_| begin(port, "GET /health HTTP/1.1\r\nHost: x\r\n\r\n")).collect();
+}

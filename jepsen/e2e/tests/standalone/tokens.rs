@@ -1,0 +1,26 @@
+//! Long-running commands continue after their token has become invalid.
+
+use cairn_e2e::ctl::{Tool, ctl, enable_auth, invalidate_tokens};
+use cairn_e2e::servers::Side;
+use cairn_harness::Process;
+
+#[test]
+fn cairnctl_logs_in_again_to_renew_a_lease() {
+    let cluster = Side::Cairn.start(1, &["--bcrypt-cost=4"]);
+    let url = cluster.client_url(0);
+    enable_auth(&url);
+    let granted = ctl(&url, "--user=root:r lease grant 9");
+    let line =
+        format!("--user=root:r --dial-timeout=30s lease keep-alive {}", granted.split(' ').nth(1).unwrap());
+    let log = cluster.directory().join("client.log");
+    let mut client = Process::spawn(&mut Tool::Cairnctl.command_at(&url, &line), &log).unwrap();
+    client.wait_for_log("keepalived").unwrap();
+
+    invalidate_tokens(&url);
+    let renewals = |client: &Process| client.log().matches("keepalived").count();
+    // One renewal with the old token may not have been printed yet.
+    let count = renewals(&client) + 2;
+    client
+        .wait_for("a renewal with a new token", |client| (renewals(client) >= count).then_some(()))
+        .unwrap();
+}

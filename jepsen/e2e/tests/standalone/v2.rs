@@ -1,0 +1,28 @@
+//! The v2 API. Most of its tests compare it with etcd and are in the `external` target.
+
+use cairn_e2e::servers::Side;
+use cairn_e2e::wait::wait_until;
+use cairn_harness::{TIMEOUT, block_on, http};
+
+#[test]
+fn a_long_poll_outlasts_the_event_history() {
+    let cluster = Side::Cairn.start(1, &["--enable-v2=true", "--unsafe-no-fsync"]);
+    let send = |method: &str, path: &str| {
+        let request = http::Request::new(method, &format!("{}/v2/{path}", cluster.client_url(0)));
+        block_on(http::send_async(&request, TIMEOUT)).unwrap().text()
+    };
+    std::thread::scope(|scope| {
+        let waiter = scope.spawn(|| send("GET", "keys/quiet?wait=true"));
+        wait_until("the poll is registered", || {
+            waiter.is_finished() || send("GET", "stats/store").contains("\"watchers\":1")
+        });
+        for value in 0..1100 {
+            send("PUT", &format!("keys/busy?value={value}"));
+        }
+        // The member renews a poll every ten seconds. This key expires after at least one renewal.
+        send("PUT", "keys/timer?ttl=11");
+        assert!(send("GET", "keys/timer?wait=true").contains("expire"));
+        send("PUT", "keys/quiet?value=news");
+        assert!(waiter.join().unwrap().contains("news"));
+    });
+}

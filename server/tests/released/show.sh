@@ -1,8 +1,0 @@
-#!/bin/sh
-# show.sh URL: what users stored in a cluster, as etcdctl prints it, but for what each start changes.
-export ETCDCTL_API=3 ETCDCTL_ENDPOINTS="$1"
-etcdctl get "" --from-key -w json | sed 's/.*"revision":\([0-9]*\).*"kvs"/\1 kvs/'
-etcdctl get a --rev=7
-etcdctl lease list
-etcdctl alarm list
-etcdctl member list | cut -d, -f1-3,6

@@ -200,13 +200,16 @@ fn profile_directory(executable: &Path) -> &Path {
 
 /// Returns the command that builds the binaries into `directory`.
 ///
-/// `--workspace` selects the same features as `cargo test --workspace`, after which this build has nothing to do.
+/// Dev-dependencies enable features in crates that the binaries use, and cargo includes them only if it builds a test.
+/// With `--workspace` and one small test, the features are therefore those of `cargo test --workspace`, and nothing is
+/// compiled twice.
 fn build_command(cargo: &OsStr, directory: &Path) -> Command {
     let name = directory.file_name().unwrap_or_default();
     let profile = if name == "debug" { OsStr::new("dev") } else { name };
     let mut command = Command::new(cargo);
     remove_variables(&mut command, &CARGO_RUN_PREFIXES);
-    command.args(["build", "--workspace", "--bin", "cairn", "--bin", "cairnctl", "--profile"]).arg(profile);
+    command.args(["build", "--workspace", "--bin", "cairn", "--bin", "cairnctl", "--test", "binaries"]);
+    command.arg("--profile").arg(profile);
     command.arg("--target-dir").arg(directory.parent().unwrap_or(directory));
     command
 }

@@ -1,11 +1,11 @@
-//! The program itself, where no server is needed: texts and exit codes are etcdctl's.
+//! Runs the binary without a server. Its messages and exit codes match etcdctl's.
 
 use std::path::Path;
 use std::process::Command;
 
 const PROGRAM: &str = env!("CARGO_BIN_EXE_cairnctl");
 
-/// Exit code, standard output and standard error.
+/// Returns the exit code, standard output and standard error.
 fn run(program: &Path, args: &[&str]) -> (Option<i32>, String, String) {
     let output = Command::new(program).args(args).env_clear().output();
     let output = output.expect("the program was built");
@@ -18,14 +18,14 @@ fn cairnctl(args: &[&str]) -> (Option<i32>, String, String) {
 }
 
 #[test]
-fn tells_its_version() {
+fn prints_its_version() {
     let (code, out, err) = cairnctl(&["version"]);
     assert_eq!((code, err.as_str()), (Some(0), ""));
     assert_eq!(out, "etcdctl version: 3.4.23\nAPI version: 3.4\n");
 }
 
 #[test]
-fn refuses_what_it_does_not_know_and_says_what_is_missing() {
+fn reports_unknown_commands_and_missing_arguments() {
     let (code, out, err) = cairnctl(&["nonsense"]);
     assert_eq!((code, out.as_str()), (Some(1), ""));
     assert!(err.contains("unknown command \"nonsense\" for \"cairnctl\""), "{err}");
@@ -36,10 +36,10 @@ fn refuses_what_it_does_not_know_and_says_what_is_missing() {
 }
 
 #[test]
-fn is_the_tool_that_it_is_called() {
-    let folder = tempfile::tempdir().unwrap();
+fn the_program_name_selects_the_tool() {
+    let directory = tempfile::tempdir().unwrap();
     let named = |name: &str| {
-        let link = folder.path().join(name);
+        let link = directory.path().join(name);
         std::os::unix::fs::symlink(PROGRAM, &link).unwrap();
         link
     };
@@ -53,21 +53,21 @@ fn is_the_tool_that_it_is_called() {
     assert!(code == Some(0) && out.starts_with("etcdutl version: "), "{out}");
     let (code, _, err) = run(&etcdutl, &["get", "a"]);
     assert!(code == Some(1) && err.contains("unknown command \"get\" for \"etcdutl\""), "{err}");
-    let nowhere = folder.path().join("nothing").display().to_string();
+    let nowhere = directory.path().join("nothing").display().to_string();
     let (code, _, err) = run(&etcdutl, &["verify", "--data-dir", &nowhere]);
     assert!(code == Some(1) && err.contains("is not a member's data directory"), "{err}");
     assert_eq!(cairnctl(&["utl", "verify", "--data-dir", &nowhere]), (code, String::new(), err));
 }
 
 #[test]
-fn completes_in_three_shells() {
-    for (shell, sign) in
+fn generates_completions_for_three_shells() {
+    for (shell, marker) in
         [("bash", "complete -F"), ("zsh", "#compdef cairnctl"), ("fish", "complete -c cairnctl")]
     {
         let (code, script, err) = cairnctl(&["completion", shell]);
         assert_eq!((code, err.as_str()), (Some(0), ""), "{shell}");
         assert!(
-            script.contains(sign) && script.contains("make-mirror") && script.contains("write-out"),
+            script.contains(marker) && script.contains("make-mirror") && script.contains("write-out"),
             "{script}"
         );
     }
@@ -75,11 +75,11 @@ fn completes_in_three_shells() {
 
 #[test]
 fn a_valid_v3_command_line_is_never_read_as_v2() {
-    let folder = tempfile::tempdir().unwrap();
-    let endpoint = format!("--endpoints=unix://{}/none", folder.path().display());
+    let directory = tempfile::tempdir().unwrap();
+    let endpoint = format!("--endpoints=unix://{}/none", directory.path().display());
     let run = |line: &str, api: &str| {
         let mut command = Command::new(PROGRAM);
-        command.arg(&endpoint).args(line.split(' ')).current_dir(&folder).env_clear();
+        command.arg(&endpoint).args(line.split(' ')).current_dir(&directory).env_clear();
         let output = command.env("ETCDCTL_API", api).env("ETCDCTL_COMMAND_TIMEOUT", "0s").output().unwrap();
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };

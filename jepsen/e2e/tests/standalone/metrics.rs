@@ -140,13 +140,13 @@ fn the_metrics_of_etcds_rules_and_dashboards_exist() {
 
 #[test]
 fn the_metrics_of_cairns_rules_and_dashboard_exist() {
-    let rules = std::fs::read_to_string(docs("alerts.yaml")).expect("the file is there");
+    let rules = std::fs::read_to_string(docs("alerts.yaml")).unwrap();
     let rules: Vec<String> =
         rules.lines().filter_map(|line| Some(line.trim().strip_prefix("expr: ")?.to_owned())).collect();
     assert!(rules.len() > 5, "{rules:?}");
-    let dashboard = File::open(docs("dashboard.json")).expect("the file is there");
+    let dashboard = File::open(docs("dashboard.json")).unwrap();
     let mut panels = Vec::new();
-    expressions(&serde_json::from_reader(dashboard).expect("it is JSON"), &mut panels);
+    expressions(&serde_json::from_reader(dashboard).unwrap(), &mut panels);
     assert!(panels.len() > 10, "{panels:?}");
     let missing: Vec<String> =
         rules.iter().chain(&panels).flat_map(|expression| missing(expression)).collect();

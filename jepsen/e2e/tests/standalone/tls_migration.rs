@@ -85,8 +85,8 @@ fn peers_move_to_tls_one_member_at_a_time() {
     }
     let listed = ctl_at(0, "member list");
     for (number, ports) in ports.iter().enumerate() {
-        let line = listed.lines().find(|line| line.contains(&format!(" m{number},"))).expect("it is listed");
-        let id = line.split(',').next().expect("a line begins with the id");
+        let line = listed.lines().find(|line| line.contains(&format!(" m{number},"))).unwrap();
+        let id = line.split(',').next().unwrap();
         let url = format!("--peer-urls=https://127.0.0.1:{}", ports.peer);
         ctl_at(0, &format!("member update {id} {url}"));
         check(format!("updated-{number}"));

@@ -3,20 +3,23 @@
 //! `cairn-net` converts between these types and protobuf, so nothing here depends on the wire format. Fields
 //! mean the same as in etcd unless a comment says otherwise.
 
+mod attempt;
 mod auth;
 mod migration;
 mod v2;
+mod watch;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::feature::Feature;
+pub use crate::types::Member;
 use crate::types::{ClusterId, KeyRange, KeyValue, LeaseId, MemberId, Term};
-pub use auth::{AuthOp, AuthRequest, AuthResponse, Permission, PermissionKind, Secret};
+pub use attempt::Attempt;
+pub use auth::{AuthOp, AuthRequest, AuthResponse, Permission, PermissionKind, Role, Secret, User};
 pub use migration::{MigrationOp, MigrationRequest, MigrationStatus, SourceAuth, SourceChange, SwitchOp};
 pub use v2::{V2Op, V2Request, V2Response, V2Result};
-
-pub use crate::watch::{WatchBatch, WatchEvents, WatchResponse};
+pub use watch::{WatchBatch, WatchEvents, WatchResponse};
 
 /// The header of every response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -271,17 +274,6 @@ pub enum DowngradeAction {
     Validate,
     Enable,
     Cancel,
-}
-
-/// A cluster member. A member that has never started has no name.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs)]
-pub struct Member {
-    pub id: MemberId,
-    pub name: String,
-    pub peer_urls: Vec<String>,
-    pub client_urls: Vec<String>,
-    pub is_learner: bool,
 }
 
 /// A client request to a [`crate::node::Node`].

@@ -1,4 +1,4 @@
-//! The basic types that all modules share: identifiers, revisions, key ranges, key-value pairs and events.
+//! The basic types that all modules share: identifiers, members, revisions, key ranges, key-value pairs and events.
 //!
 //! Invariant: these types are plain data and do not depend on storage, consensus or the wire format.
 
@@ -15,6 +15,17 @@ pub type LeaseId = i64;
 pub type Term = u64;
 /// A Raft log index.
 pub type Index = u64;
+
+/// A cluster member. A member that has never started has no name.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(missing_docs)]
+pub struct Member {
+    pub id: MemberId,
+    pub name: String,
+    pub peer_urls: Vec<String>,
+    pub client_urls: Vec<String>,
+    pub is_learner: bool,
+}
 
 /// A point in the store's history: the main revision of a transaction and the position of one
 /// change inside it. An empty store is at main revision 1; the first write is 2.

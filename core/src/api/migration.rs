@@ -8,9 +8,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::V2Op;
-use crate::auth::{Role, User};
-use crate::switch::Attempt;
+use super::{Attempt, Role, User, V2Op};
 use crate::types::{ClusterId, KeyValue, LeaseId, Revision};
 use crate::v2::{CopiedNode, UnixNanos};
 

@@ -5,10 +5,9 @@
 //! attaches keys to. Each need is then checked separately, against the range that the server would really
 //! touch (etcd GHSA-xg4h-6gfc-h4m8).
 
-use super::command::Permission;
 use super::keys::KeySet;
 use super::{Auth, ROOT, User};
-use crate::api::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use crate::api::{Compare, DeleteRangeRequest, Permission, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use crate::error::{Error, Fatal};
 use crate::planted::{self, Bug};
 use crate::types::{KeyRange, LeaseId};

@@ -11,7 +11,6 @@
 //! - While authentication is enabled, the user `root` exists and has the role `root`.
 
 pub mod access;
-pub mod command;
 pub mod keys;
 mod rows;
 
@@ -20,36 +19,16 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::{Deserialize, Serialize};
-
+use crate::api::{AuthOp, Permission, Secret};
+pub use crate::api::{Role, User};
 use crate::error::Error;
 use crate::planted::{self, Bug};
 use crate::types::KeyRange;
 use access::Grants;
-use command::{AuthOp, Permission, Secret};
 pub use rows::AuthRow;
 
 /// The name of the administrator user and role.
 pub const ROOT: &str = "root";
-
-/// A user.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct User {
-    /// The password hash; `None` if the user can authenticate only with a certificate.
-    pub password: Option<Secret>,
-    /// The names of the user's roles.
-    pub roles: BTreeSet<String>,
-    /// The auth revision at which the user was created or the password last changed. Credentials verified at
-    /// an earlier revision are no longer valid.
-    pub since: u64,
-}
-
-/// A role.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Role {
-    /// Sorted by key, with no duplicate ranges.
-    pub permissions: Vec<Permission>,
-}
 
 /// A cluster's users and roles, and whether authentication is enabled.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -1,9 +1,10 @@
 //! Users, roles and permissions, one rule per test. The model test is in `proptests`.
 
 use super::access::{Need, put_needs, txn_needs};
-use super::command::{AuthOp, Permission, PermissionKind, Secret};
 use super::{Auth, ROOT};
-use crate::api::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
+use crate::api::{
+    AuthOp, DeleteRangeRequest, Permission, PermissionKind, PutRequest, RequestOp, Secret, TxnRequest,
+};
 use crate::error::Error;
 use crate::types::KeyRange;
 

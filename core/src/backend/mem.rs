@@ -31,7 +31,7 @@ impl MemBackend {
         Self::default()
     }
 
-    /// Goes on with another's state, as when a received snapshot is installed.
+    /// Replaces the state with `other`'s, as when a received snapshot is installed.
     pub fn replace(&self, other: MemBackend) {
         *self.state.write().unwrap_or_else(PoisonError::into_inner) = other.state();
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::message::{Field, fields, put_bytes, put_int};
-use crate::auth::command::{Permission, PermissionKind, Secret};
+use crate::api::{Permission, PermissionKind, Secret};
 use crate::auth::{Role, User};
 use crate::types::KeyRange;
 

@@ -14,8 +14,8 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use super::meta::{META_COMPACT_REVISION, META_COMPACTED, META_REVISION, meta_number, meta_row};
 use super::record::{IndexRow, Record, corrupt};
-use super::store::{META_COMPACT_REVISION, META_COMPACTED, META_REVISION, meta_number, meta_row};
 use crate::backend::{Batch, Table, View};
 use crate::error::Fatal;
 use crate::planted::{self, Bug};

@@ -11,8 +11,9 @@
 use bytes::Bytes;
 
 use super::external_sort::{Merge, Scratch, SortedRow, Sorter};
+use super::meta::{META_COMPACT_REVISION, META_COMPACTED, META_KEYS, META_REVISION, meta_row};
 use super::record::{IndexRow, Meta, Record};
-use super::store::{META_COMPACT_REVISION, META_COMPACTED, META_KEYS, META_REVISION, lease_key, meta_row};
+use super::store::lease_key;
 use crate::backend::{Backend, Batch, Table};
 use crate::disk::DiskFile;
 use crate::error::Fatal;

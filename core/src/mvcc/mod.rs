@@ -2,7 +2,7 @@
 //!
 //! Writes go through [`Store`], the only writer. Reads use a [`StoreView`], an immutable snapshot.
 //!
-//! - `record`: the row encodings.
+//! - `record`, `meta`: the row encodings.
 //! - `check`: request validation before a proposal.
 //! - `txn`: transactions.
 //! - `large`: detection of commands that visit very many rows.
@@ -24,6 +24,7 @@ mod external_sort;
 mod hash;
 mod import;
 mod large;
+mod meta;
 mod record;
 mod scan;
 mod select;
@@ -41,12 +42,13 @@ pub use counts::StoreCounts;
 pub use hash::{CompactedHash, HASH_METHOD, HashKv};
 pub use import::{HistoryPass, Import, KeyPass};
 pub use large::has_ranges;
+pub use meta::{META_COMPACT_REVISION, META_COMPACTED, META_REVISION};
 #[cfg(test)]
 pub(crate) use scan::HistoryRow;
 pub use select::{Selected, SelectedRow};
 pub use slices::{Bounded, Measured, Planned};
-pub use store::{Change, META_COMPACT_REVISION, META_COMPACTED, META_REVISION, Outcome, Store};
-pub use view::{Changes, HistoryLimits, RangeOutcome, StoreRow, StoreView};
+pub use store::{Outcome, Store};
+pub use view::{Change, Changes, HistoryLimits, RangeOutcome, StoreRow, StoreView};
 
 pub use crate::backend::overlay::Pending;
 

@@ -17,38 +17,17 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::compact::Compaction;
 use super::counts::{ReadCounts, StoreCounts};
+use super::meta::{META_COMPACT_REVISION, META_COMPACTED, META_KEYS, META_REVISION, meta_number, meta_row};
 use super::record::{IndexRow, Meta, Record, corrupt, to_u32};
-use super::view::{StoreView, Version};
+use super::view::{Change, StoreView, Version};
 use crate::api::{DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, ResponseBody};
 use crate::backend::overlay::{Flush, Overlay, OverlayView, Pending, RetiredRows};
 use crate::backend::small_bytes::SmallBytes;
-use crate::backend::{Backend, Table, View};
+use crate::backend::{Backend, Table};
 use crate::error::{Error, Fatal};
 use crate::planted::{self, Bug};
 use crate::types::{EventKind, KeyRange, KeyValue, LeaseId, Revision};
 use crate::work;
-
-/// The [`Table::Meta`] key of the current revision. This value and those below are 8 bytes big-endian.
-pub const META_REVISION: &[u8] = b"revision";
-/// The key of the compact revision.
-pub const META_COMPACT_REVISION: &[u8] = b"compact_revision";
-/// The key of the number of live keys.
-pub(super) const META_KEYS: &[u8] = b"keys";
-/// The key of the revision of the last finished physical compaction.
-pub const META_COMPACTED: &[u8] = b"compacted";
-
-/// One change to one key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Change {
-    /// The revision of the change.
-    pub revision: Revision,
-    /// Whether the change is a put or a deletion.
-    pub kind: EventKind,
-    /// The key after the change. A deletion has only the key and the revision.
-    pub kv: KeyValue,
-    /// The key's previous live version; `None` for a creation.
-    pub prev: Option<Revision>,
-}
 
 /// The result of applying a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,20 +60,6 @@ pub struct Store {
     keys: i64,
     writes: StoreCounts,
     pub(super) reads: ReadCounts,
-}
-
-fn number(key: &[u8], row: &[u8]) -> Result<i64, Fatal> {
-    let bytes = row.try_into().map_err(|_| corrupt(Table::Meta, key, "not a number of 8 bytes"))?;
-    Ok(i64::from_be_bytes(bytes))
-}
-
-/// Reads a number from [`Table::Meta`].
-pub(super) fn meta_number(view: &dyn View, key: &[u8]) -> Result<Option<i64>, Fatal> {
-    view.get(Table::Meta, key)?.map(|row| number(key, &row)).transpose()
-}
-
-pub(super) fn meta_row(key: &'static [u8], number: i64) -> (Bytes, Option<Bytes>) {
-    (Bytes::from_static(key), Some(Bytes::copy_from_slice(&number.to_be_bytes())))
 }
 
 pub(super) fn lease_key(lease: LeaseId, key: &[u8]) -> Bytes {

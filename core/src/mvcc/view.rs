@@ -13,8 +13,8 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 
 use super::counts::ReadCounts;
+use super::meta::{META_COMPACT_REVISION, META_KEYS, META_REVISION};
 use super::record::{IndexRow, Meta, Record, corrupt, to_u32};
-use super::store::{Change, META_COMPACT_REVISION, META_KEYS, META_REVISION};
 use crate::api::{RangeRequest, RangeResponse};
 use crate::auth::access::Attached;
 use crate::backend::Table;
@@ -41,6 +41,19 @@ pub enum RangeOutcome {
     Done(RangeResponse),
     /// The read exceeded the limit. Repeat it on another thread without a limit.
     TooLarge,
+}
+
+/// One change to one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// The revision of the change.
+    pub revision: Revision,
+    /// Whether the change is a put or a deletion.
+    pub kind: EventKind,
+    /// The key after the change. A deletion has only the key and the revision.
+    pub kv: KeyValue,
+    /// The key's previous live version; `None` for a creation.
+    pub prev: Option<Revision>,
 }
 
 /// A page of changes, and the start of the next page if there is one.

@@ -11,6 +11,7 @@
 //! - `migration`, `switch`: the target's side of a live migration.
 //! - `alarms`, `version`: alarms, features, the cluster version and downgrades.
 //! - `position`: the applied position and Raft's configuration.
+//! - `v2_table`: the v2 store's access to its table.
 //! - `translated`: commands translated from etcd's log.
 //! - `maintenance`: flushes, physical compaction and lease clocks, none of which affect a command's result.
 //!
@@ -35,6 +36,7 @@ mod switch;
 #[cfg(test)]
 mod tests;
 mod translated;
+mod v2_table;
 mod version;
 
 use std::collections::BTreeSet;

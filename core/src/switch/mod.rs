@@ -8,18 +8,17 @@
 //! **Invariant:** a fence is lifted only if its attempt can never open the target. Either the target has
 //! committed an abort or a later attempt, or the attempt's owner gives up before it has sent `Open`.
 
-mod attempt;
 mod call;
 mod expiry;
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
+pub use crate::api::Attempt;
 use crate::api::{SourceAuth, SwitchOp};
 use crate::planted::{self, Bug};
 use crate::time::Time;
 
-pub use attempt::Attempt;
 pub use call::{Call, End, Failure, Reply, Unwatched};
 pub use expiry::{LeaseReading, SourceLeases};
 

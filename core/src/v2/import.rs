@@ -16,11 +16,10 @@ use serde::Deserialize;
 use super::event::{Action, Event, KeyNode, UnixNanos};
 use super::rows::{self, Head, Rows, RowsMut, Stats, StoredNode};
 use super::{Path, tree};
-use crate::api::Member;
 use crate::backend::Visit;
 use crate::error::Fatal;
 use crate::time::days_since_1970;
-use crate::types::MemberId;
+use crate::types::{Member, MemberId};
 
 /// The rows of a v2 store in memory, which is where etcd keeps the store too.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

@@ -13,7 +13,6 @@ mod event;
 mod path;
 mod rows;
 mod store;
-mod table;
 mod tree;
 mod waiters;
 

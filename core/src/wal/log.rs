@@ -13,6 +13,9 @@ use std::io;
 use super::codec::{self, BATCHES_OFFSET, Link, SegmentHeader, sectors};
 use super::extent::Extent;
 use super::replay;
+use super::segment::{
+    Active, SEGMENT_SUFFIX, Segment, segment_name, segment_names, void_replaced, write_zeros,
+};
 use super::{Append, AppendStats, Damaged, HardState, LogEntry, Metadata, Recovered, WalError, WalOptions};
 use crate::disk::{Disk, DiskFile, SECTOR};
 use crate::planted::{self, Bug};
@@ -23,40 +26,8 @@ const SPARES_MAX: usize = 4;
 const GROW_BYTES: u64 = 1 << 20;
 /// The space that an append leaves for the seal and the end marker.
 const RESERVED_BYTES: u64 = 2 * SECTOR;
-static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
 
-const SEGMENT_SUFFIX: &str = ".wal";
 const SPARE_SUFFIX: &str = ".spare";
-
-/// A segment's name and the range of entries that it holds.
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Segment {
-    pub(super) name: String,
-    pub(super) seq: u64,
-    /// The highest index of this segment's entries that are still part of the log.
-    pub(super) index_max: u64,
-}
-
-impl Segment {
-    /// Records that the segment holds the append. `extent` must already include the append.
-    pub(super) fn record_append(&mut self, append: &Append, extent: &Extent) {
-        let last = extent.last.index;
-        self.index_max = if append.entries.is_empty() { self.index_max.min(last) } else { last };
-    }
-}
-
-/// The segment that is being written.
-#[derive(Debug)]
-pub(super) struct Active<F> {
-    pub(super) file: F,
-    pub(super) segment: Segment,
-    /// The file's length. All bytes before it have been written at least once.
-    pub(super) len: u64,
-    /// The offset of the next batch.
-    pub(super) offset: u64,
-    /// The link of the next batch.
-    pub(super) link: Link,
-}
 
 /// A file that is waiting to become a segment.
 #[derive(Debug)]
@@ -90,41 +61,8 @@ pub struct Wal<D: Disk> {
     buf: Vec<u8>,
 }
 
-/// Returns a segment's file name, which, as in etcd, consists of its sequence number and the first index that
-/// it may hold.
-pub(super) fn segment_name(seq: u64, first_index: u64) -> String {
-    format!("{seq:016x}-{first_index:016x}{SEGMENT_SUFFIX}")
-}
-
 fn spare_name(number: u64) -> String {
     format!("{number:016x}{SPARE_SUFFIX}")
-}
-
-/// Parses the output of [`segment_name`].
-pub(super) fn parse_segment_name(name: &str) -> Option<(u64, u64)> {
-    let (seq, index) = name.strip_suffix(SEGMENT_SUFFIX)?.split_once('-')?;
-    let parsed = (u64::from_str_radix(seq, 16).ok()?, u64::from_str_radix(index, 16).ok()?);
-    (segment_name(parsed.0, parsed.1) == name).then_some(parsed)
-}
-
-/// Returns the sorted names of the files with the segment suffix.
-pub(super) fn segment_names<D: Disk>(disk: &D) -> io::Result<Vec<String>> {
-    let mut names = disk.list()?;
-    names.retain(|name| name.ends_with(SEGMENT_SUFFIX));
-    names.sort_unstable();
-    Ok(names)
-}
-
-/// Lowers `index_max` of the full segments to exclude the entries that the append replaces.
-pub(super) fn void_replaced(full: &mut VecDeque<Segment>, append: &Append) {
-    let kept = match (append.log_start, append.entries.first()) {
-        (Some(start), _) => start.index,
-        (None, Some(first)) => first.index - 1,
-        (None, None) => return,
-    };
-    for segment in full {
-        segment.index_max = segment.index_max.min(kept);
-    }
 }
 
 impl<D: Disk> Wal<D> {
@@ -523,14 +461,4 @@ fn start_segment<F: DiskFile>(
         offset: BATCHES_OFFSET,
         link: Link { seq: header.seq, segment: crc, number: 0, chain: crc },
     })
-}
-
-/// Fills `start..end` with zeros.
-pub(super) fn write_zeros<F: DiskFile>(file: &F, mut start: u64, end: u64) -> io::Result<()> {
-    while start < end {
-        let len = (end - start).min(ZEROS.len() as u64);
-        file.write_all_at(start, &ZEROS[..len as usize])?;
-        start += len;
-    }
-    Ok(())
 }

@@ -20,6 +20,7 @@ mod extent;
 mod log;
 mod repair;
 mod replay;
+mod segment;
 #[cfg(test)]
 mod tests;
 

@@ -19,10 +19,10 @@ use super::codec::{
     self, BATCHES_OFFSET, Batch, BatchHead, HEAD_LEN, HeaderDamage, Link, SegmentHeader, sectors,
 };
 use super::extent::Extent;
-use super::log::{
+use super::repair::{Hole, Repaired, repair};
+use super::segment::{
     Active, Segment, parse_segment_name, segment_name, segment_names, void_replaced, write_zeros,
 };
-use super::repair::{Hole, Repaired, repair};
 use super::{Append, Damaged, EntryId, HardState, Recovered, TailReport, WalError};
 use crate::disk::{Disk, DiskFile, SECTOR};
 use crate::planted::{self, Bug};

@@ -6,7 +6,7 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::codec::{BATCHES_OFFSET, BatchHead, batch_len, sectors};
-use super::log::{parse_segment_name, segment_name, segment_names};
+use super::segment::{parse_segment_name, segment_name, segment_names};
 use super::*;
 use crate::disk::{Disk, MemDisk, SECTOR};
 use crate::rng::Rng;

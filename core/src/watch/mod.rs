@@ -16,7 +16,6 @@
 mod catch_up;
 mod hub;
 mod interval;
-mod message;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -29,7 +28,6 @@ use crate::mvcc::StoreView;
 use crate::types::{Event, KeyValue, Revision};
 
 pub use hub::WatchHub;
-pub use message::{WatchBatch, WatchEvents, WatchResponse};
 
 pub use crate::mvcc::{Change, Changes, HistoryLimits};
 

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use super::edit::Edit;
-use super::head::{HEADS, Head};
+use super::head::Head;
 use super::node::BLOCK;
-use super::pages::{Pages, damaged, invalid};
+use super::pages::{HEADS, Pages, damaged, invalid};
 use super::space::{Extent, Space};
 use super::{TreeOptions, lock};
 use crate::backend::{Batch, Size};

@@ -8,7 +8,7 @@
 use std::io;
 
 use super::node::{BLOCK, Pointer, u32_at};
-use super::pages::read_exact;
+use super::pages::{HEADS, read_exact};
 use crate::backend::Table;
 use crate::disk::{DiskFile, SECTOR};
 
@@ -19,8 +19,6 @@ const MAGIC: [u8; 8] = *b"CAIRN-DB";
 const FORMAT_BASE: u32 = 2;
 /// The same layout, with all tables allowed.
 const FORMAT_ALL_TABLES: u32 = 3;
-/// The number of blocks that the heads occupy.
-pub(super) const HEADS: u32 = 2;
 const LEN: usize = SECTOR as usize;
 /// The offsets of the two copies within the block.
 const COPIES: [usize; 2] = [0, BLOCK / 2];

@@ -1,7 +1,7 @@
 //! A consistency check of the whole database, for tests.
 
-use super::head::HEADS;
 use super::node::{BLOCK, Pointer};
+use super::pages::HEADS;
 use super::pages::Pages;
 use super::{TreeBackend, lock};
 use crate::backend::Backend;

@@ -10,10 +10,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::BytesMut;
 
 use super::cache::Cache;
-use super::head::HEADS;
 use super::node::{BLOCK, Damage, Node, Pointer};
 use crate::disk::DiskFile;
 
+/// The number of blocks at the start of the file that the two heads occupy.
+pub(super) const HEADS: u32 = 2;
 /// The number of single-block buffers that are kept for reuse.
 const SPARE_MAX: usize = 4;
 /// The size of a larger node is checked against the file's length before memory is allocated for it.

@@ -6,9 +6,10 @@
 //!
 //! Invariant: a parked stream resumes when the task finishes.
 
+use super::super::HistoryReader;
 use super::super::catch_up::{Window, WindowTask};
-use super::super::{HistoryReader, WatchResponse};
 use super::WatchHub;
+use crate::api::WatchResponse;
 use crate::error::Fatal;
 use crate::planted::{self, Bug};
 

@@ -29,7 +29,7 @@ impl Attempt {
     }
 
     /// Returns whether this attempt is `last` or an earlier attempt of the same target.
-    pub(super) fn is_up_to(self, last: Self) -> bool {
+    pub(crate) fn is_up_to(self, last: Self) -> bool {
         self.has_target_of(last) && self.0 <= last.0
     }
 

@@ -1,14 +1,14 @@
-//! The v2 store's table in the database.
+//! Gives the v2 store access to its table in the database.
 
 use std::ops::Bound;
 
 use bytes::Bytes;
 
-use super::rows::{Rows, RowsMut};
 use crate::backend::overlay::OverlayView;
 use crate::backend::{Table, Visit};
 use crate::error::Fatal;
 use crate::mvcc::Store;
+use crate::v2::{Rows, RowsMut};
 
 impl Rows for OverlayView {
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, Fatal> {

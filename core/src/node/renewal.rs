@@ -1,7 +1,7 @@
 //! Lease renewals on the leader.
 //!
 //! A renewal waits for a read index, for the applied index and sometimes for a log entry of its own. Expiry needs
-//! none of these, so a slow disk or a long command would let it overtake renewals that arrived in time. Expiry
+//! none of these, so a slow disk or a large command would let it overtake renewals that arrived in time. Expiry
 //! therefore runs on a clock that stops at the arrival of the oldest waiting renewal.
 //!
 //! Invariant: a lease does not expire while a renewal that arrived in time is waiting.

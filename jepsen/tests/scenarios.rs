@@ -66,7 +66,7 @@ async fn a_corrupt_log_is_repaired_from_other_members() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn two_leasing_proxies_keep_keys_linearizable() {
+async fn a_killed_leasing_proxy_leaves_keys_linearizable() {
     let _shared = MACHINE.read().await;
     let scenario = Leasing { clients: 6, keys: 4, operations: 2_000, seed: 9, alone: true };
     passes(scenario.run(&binary()).await);

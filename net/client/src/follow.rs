@@ -12,13 +12,13 @@ use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
+use tonic::metadata::MetadataMap;
 use tonic::{Code, Status};
 
 use crate::pool::Pool;
 use crate::proto::etcdserverpb as pb;
 use crate::proto::mvccpb::Event;
 use crate::proto::mvccpb::event::EventType;
-use pb::watch_request::RequestUnion;
 
 /// The pause before a failed source is read again.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -178,7 +178,7 @@ impl Source for Remote {
                 start_revision: from,
                 ..pb::WatchCreateRequest::default()
             };
-            let mut responses = self.pool.watch(RequestUnion::CreateRequest(create)).await?;
+            let mut responses = self.pool.watch(create, MetadataMap::new()).await?;
             while let Some(response) = responses.message().await? {
                 if response.canceled {
                     return Ok(Status::out_of_range(response.cancel_reason));

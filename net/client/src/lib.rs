@@ -1,22 +1,31 @@
-//! Cairn's client library: the protobuf types of etcd's API, and everything needed to connect to a cluster.
+//! Cairn's client library: the protobuf types of etcd's API, and everything needed to talk to a cluster.
+//!
+//! `cairnctl`, the proxies, the server's outgoing connections and the test tools use this crate. It contains no server
+//! logic, except for the accepting side of TLS, which shares its certificate handling with the connecting side.
+//!
+//! - [`proto`] has the generated messages and gRPC stubs. They decode through [`nesting`], which limits recursion.
+//! - [`dial::Dialer`] opens TCP and Unix socket connections, with [`tls`] if the URL's scheme requires it.
+//! - [`Pool`] is the gRPC client: it adds failover, retries and login. Its module, [`pool`], states the retry rules.
+//! - [`error`] converts a gRPC status to a typed error and classifies it.
+//! - [`http1`] is the HTTP/1.1 client, which [`peers`] uses to query peer ports.
+//! - [`srv`], [`registry`] and [`advertised`] find a cluster's endpoints, and [`follow`] mirrors a key prefix.
 
 pub mod advertised;
 pub mod codec;
 pub mod convert;
 pub mod dial;
+pub mod error;
 pub mod escape;
 pub mod follow;
 pub mod http1;
-mod login;
 pub mod name_servers;
 pub mod nesting;
 pub mod peers;
-mod pool;
+pub mod pool;
 pub mod prefixed;
 pub mod proto;
 pub mod registry;
 pub mod srv;
 pub mod tls;
 
-pub use self::login::needs_login;
-pub use self::pool::{Left, Pool, is_refusal};
+pub use self::pool::Pool;

@@ -6,20 +6,17 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use cairn_core::api::Member;
 use cairn_core::types::ClusterId;
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use http::{HeaderName, Request, header};
-use http_body_util::{BodyExt, Empty, Limited};
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
+use http::HeaderName;
+use http_body_util::{BodyExt, Limited};
 use serde::{Deserialize, Serialize};
 
-use crate::dial::{Dialer, Target};
-use crate::tls::Protocol;
+use crate::dial::Dialer;
+use crate::http1::{Reply, Request, send_once};
 
 /// Larger than any member list.
 const BODY_BYTES_MAX: usize = 4 << 20;
@@ -112,7 +109,7 @@ pub fn probe_peers<'a>(
 ) -> BoxFuture<'a, Vec<(&'a String, PeerKind)>> {
     let probe = move |url: &'a String| async move {
         let kind = match tokio::time::timeout(timeout, get(dialer, url, "/raft/probing")).await {
-            Ok(Ok(response)) if response.status().is_success() => PeerKind::Etcd,
+            Ok(Ok(response)) if response.status() / 100 == 2 => PeerKind::Etcd,
             Ok(Ok(_)) => PeerKind::Other,
             Ok(Err(reason)) => PeerKind::Silent(reason),
             Err(_) => PeerKind::Silent("no response in time".to_owned()),
@@ -122,24 +119,12 @@ pub fn probe_peers<'a>(
     Box::pin(futures::future::join_all(urls.iter().map(probe)))
 }
 
-async fn get(
-    dialer: &Dialer,
-    url: &str,
-    path: &str,
-) -> Result<http::Response<hyper::body::Incoming>, String> {
-    let target = Target::parse(url)?;
-    let request = Request::get(path).header(header::HOST, target.authority()).body(Empty::<Bytes>::new());
-    let request = request.map_err(|error| error.to_string())?;
-    let stream = dialer.connect(&target, Protocol::Http1).await.map_err(|error| error.to_string())?;
-    let (mut client, connection) =
-        http1::handshake(TokioIo::new(stream)).await.map_err(|error| error.to_string())?;
-    // It ends with the client.
-    tokio::spawn(connection);
-    client.send_request(request).await.map_err(|error| error.to_string())
+async fn get(dialer: &Dialer, url: &str, path: &str) -> Result<Reply, String> {
+    Ok(send_once(dialer, &Request::new("GET", &format!("{}{path}", url.trim_end_matches('/')))).await?)
 }
 
 async fn ask(dialer: &Dialer, url: &str) -> Result<(ClusterId, Vec<Member>), String> {
-    let response = get(dialer, url, "/members").await?;
+    let response = get(dialer, url, "/members").await?.into_response();
     if !response.status().is_success() {
         return Err(format!("unexpected status {}", response.status()));
     }

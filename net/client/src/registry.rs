@@ -10,8 +10,9 @@ use std::time::Duration;
 use cairn_core::types::prefix_end;
 use futures::future::LocalBoxFuture;
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Request, Status};
+use tonic::{Request, Status};
 
+use crate::error::is_refusal;
 use crate::pool::Pool;
 use crate::proto::etcdserverpb as pb;
 use pb::kv_client::KvClient;
@@ -148,8 +149,7 @@ impl Registry {
                 Ok(Err(status)) => status,
                 Err(_) => Status::deadline_exceeded("no answer in time"),
             };
-            if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied | Code::Unauthenticated)
-            {
+            if is_refusal(&status) {
                 return Err(RegistryError::Refused(status.message().to_owned()));
             }
             if failures % FAILURES_QUIET == 0 {

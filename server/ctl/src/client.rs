@@ -4,16 +4,18 @@
 //! arguments are reported first.
 
 use std::future::Future;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 
-use cairn_client::dial::with_scheme;
+use cairn_client::Pool;
+use cairn_client::dial::{Dialer, with_scheme};
+use cairn_client::pool::{DialEvent, WaitOptions};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Response, Status};
 
 use crate::cli::Global;
 use crate::error::{CtlError, EXIT_BAD_CONNECTION, EXIT_ERROR, Outcome};
-use crate::failover::{Connection, Dial};
+use crate::login;
 use crate::output::Format;
 
 /// A command's access to a cluster. Clones share the discovered endpoints and the credentials.
@@ -24,10 +26,13 @@ pub(crate) struct Client {
     /// The output format. An unknown format is reported at the first connection.
     pub(crate) format: Format,
     prepared: Arc<OnceCell<Prepared>>,
+    /// The error of the last failed connection attempt, across all of the command's pools.
+    dial_error: Arc<Mutex<Option<String>>>,
 }
 
 struct Prepared {
-    dial: Dial,
+    dialer: Dialer,
+    credentials: Option<(String, String)>,
     endpoints: Vec<String>,
 }
 
@@ -35,7 +40,7 @@ impl Client {
     /// Creates a client without connecting.
     pub(crate) fn new(global: Global) -> Self {
         let format = Format::named(&global.write_out).unwrap_or(Format::Simple);
-        Self { global, format, prepared: Arc::default() }
+        Self { global, format, prepared: Arc::default(), dial_error: Arc::default() }
     }
 
     /// Validates the flags once, in the order in which etcdctl reports their errors.
@@ -54,16 +59,7 @@ impl Client {
         let dialer = global.tls.dialer()?;
         let credentials = global.login.credentials()?;
         Format::named(&global.write_out)?;
-        let dial = Dial {
-            dialer,
-            dial_timeout: global.dial_timeout,
-            keepalive_time: global.keepalive_time,
-            keepalive_timeout: global.keepalive_timeout,
-            credentials,
-            debug: global.debug,
-            refused: Arc::new(Mutex::default()),
-        };
-        Ok(Prepared { dial, endpoints })
+        Ok(Prepared { dialer, credentials, endpoints })
     }
 
     /// Returns the endpoints from `--discovery-srv` if there are any, and otherwise from `--endpoints`.
@@ -91,7 +87,7 @@ impl Client {
     }
 
     /// Connects to the cluster, with failover between all endpoints.
-    pub(crate) async fn connect(&self) -> Outcome<Connection> {
+    pub(crate) async fn connect(&self) -> Outcome<Pool> {
         self.check().await?;
         if self.global.command_timeout.is_zero() {
             return Err(CtlError::deadline());
@@ -101,16 +97,12 @@ impl Client {
     }
 
     /// Connects to a single endpoint.
-    pub(crate) async fn connect_one(&self, endpoint: &str) -> Outcome<Connection> {
+    pub(crate) async fn connect_one(&self, endpoint: &str) -> Outcome<Pool> {
         self.connect_to(&[endpoint.to_owned()], Some(self.deadline())).await
     }
 
     /// Connects to any of `endpoints`. Without a deadline, keeps trying forever.
-    pub(crate) async fn connect_to(
-        &self,
-        endpoints: &[String],
-        deadline: Option<Instant>,
-    ) -> Outcome<Connection> {
+    pub(crate) async fn connect_to(&self, endpoints: &[String], deadline: Option<Instant>) -> Outcome<Pool> {
         let prepared = self.prepared().await?;
         let urls = urls(endpoints, self.global.is_secure());
         if urls.is_empty() {
@@ -124,11 +116,35 @@ impl Client {
                 )));
             }
         }
-        let opened = Connection::open(prepared.dial.clone(), urls);
+        let mut pool = Pool::waiting(prepared.dialer.clone(), urls, self.wait_options());
+        if let Some((name, password)) = prepared.credentials.clone() {
+            pool = pool.logged_in(name, password);
+        }
+        let opened = async {
+            pool.connect().await.map_err(|status| login::denied(&status))?;
+            Ok(pool)
+        };
         match deadline {
             None => opened.await,
             Some(deadline) => timeout_at(deadline, opened).await.unwrap_or_else(|_| Err(self.timed_out())),
         }
+    }
+
+    fn wait_options(&self) -> WaitOptions {
+        let Global { debug, dial_timeout, keepalive_time, keepalive_timeout, .. } = self.global;
+        let dial_error = self.dial_error.clone();
+        let on_dial = move |event: DialEvent<'_>| match event {
+            DialEvent::Started { url } if debug => eprintln!("connecting to {url}"),
+            DialEvent::Started { .. } => {}
+            DialEvent::Failed { url, reason } => {
+                let message = format!("cannot connect to {url}: {reason}");
+                if debug {
+                    eprintln!("{message}");
+                }
+                *dial_error.lock().unwrap_or_else(PoisonError::into_inner) = Some(message);
+            }
+        };
+        WaitOptions { dial_timeout, keepalive_time, keepalive_timeout, on_dial: Arc::new(on_dial) }
     }
 
     /// Awaits a call, limited by `--command-timeout`.
@@ -145,9 +161,8 @@ impl Client {
     /// Returns etcdctl's timeout error, after printing the last connection error, such as a rejected
     /// certificate.
     fn timed_out(&self) -> CtlError {
-        let refused = self.prepared.get().and_then(|prepared| prepared.dial.refused.lock().ok());
-        if let Some(refused) = refused.filter(|refused| !refused.is_empty()) {
-            eprintln!("{refused}");
+        if let Some(message) = &*self.dial_error.lock().unwrap_or_else(PoisonError::into_inner) {
+            eprintln!("{message}");
         }
         CtlError::deadline()
     }

@@ -8,6 +8,8 @@ use std::future::Future;
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
+use cairn_client::Pool;
+use cairn_client::error::is_endpoint_failure;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use cairn_client::proto::etcdserverpb::lease_client::LeaseClient;
@@ -23,8 +25,7 @@ use tonic::{Response, Status};
 
 use crate::cli::{Words, int64};
 use crate::client::Client;
-use crate::error::{CtlError, EXIT_ERROR, Outcome, is_of_endpoint};
-use crate::failover::Connection;
+use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::lease::{RETRY_PAUSE, keep};
 use crate::output::{self, Format};
 use crate::{kv, run};
@@ -55,23 +56,23 @@ pub(crate) struct ElectArgs {
 
 /// A lease that is renewed while [`Session::lost`] is being awaited.
 struct Session {
-    connection: Connection,
+    pool: Pool,
     lease: i64,
     ttl: Duration,
 }
 
 impl Session {
     async fn open(client: &Client, ttl: i64) -> Outcome<Self> {
-        let connection = client.connect().await?;
+        let pool = client.connect().await?;
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
-        let granted = client.call(LeaseClient::new(connection.clone()).lease_grant(request)).await?;
+        let granted = client.call(LeaseClient::new(pool.clone()).lease_grant(request)).await?;
         let ttl = Duration::from_secs(u64::try_from(granted.ttl).unwrap_or(1));
-        Ok(Self { connection, lease: granted.id, ttl })
+        Ok(Self { pool, lease: granted.id, ttl })
     }
 
     /// Renews the lease, and resolves when the lease is lost.
     async fn lost(&self) -> CtlError {
-        match keep(&self.connection, self.lease, self.ttl, |_| Ok(())).await {
+        match keep(&self.pool, self.lease, self.ttl, |_| Ok(())).await {
             Ok(()) => CtlError::new(EXIT_ERROR, "session expired"),
             Err(error) => error,
         }
@@ -79,31 +80,23 @@ impl Session {
 
     /// Makes a lock or campaign call, which may block indefinitely. The call is idempotent, because the
     /// server identifies the contender by its lease.
-    async fn ask<T, F>(&self, question: impl Fn(Connection) -> F) -> Outcome<T>
+    async fn ask<T, F>(&self, question: impl Fn(Pool) -> F) -> Outcome<T>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        loop {
-            match question(self.connection.clone()).await {
-                Err(status) if is_of_endpoint(&status) => {
-                    self.connection.leave().await;
-                    tokio::time::sleep(RETRY_PAUSE).await;
-                }
-                answer => return Ok(answer?.into_inner()),
-            }
-        }
+        Ok(self.pool.retry_idempotent(RETRY_PAUSE, is_endpoint_failure, question).await?)
     }
 
     /// Prints a key and its value.
     async fn show(&self, client: &Client, key: Bytes) -> Outcome {
         let request = pb::RangeRequest { key, ..Default::default() };
-        show(client, &client.call(KvClient::new(self.connection.clone()).range(request)).await?)
+        show(client, &client.call(KvClient::new(self.pool.clone()).range(request)).await?)
     }
 
     /// Revokes the lease, which releases the lock or the leadership.
     async fn close(&self, client: &Client) -> Outcome {
         let request = pb::LeaseRevokeRequest { id: self.lease };
-        client.call(LeaseClient::new(self.connection.clone()).lease_revoke(request)).await.map(drop)
+        client.call(LeaseClient::new(self.pool.clone()).lease_revoke(request)).await.map(drop)
     }
 }
 
@@ -144,9 +137,9 @@ pub(crate) async fn lock(client: &Client, args: LockArgs) -> Outcome {
 async fn hold(client: &Client, session: &Session, name: Bytes, command: &[OsString]) -> Outcome {
     let mut signals = Signals::new()?;
     let request = LockRequest { name, lease: session.lease };
-    let lock = session.ask(|connection| {
+    let lock = session.ask(|pool| {
         let request = request.clone();
-        async move { LockClient::new(connection).lock(request).await }
+        async move { LockClient::new(pool).lock(request).await }
     });
     let held = tokio::select! {
         held = lock => held?,
@@ -193,14 +186,14 @@ pub(crate) async fn elect(client: &Client, args: ElectArgs) -> Outcome {
 /// Prints each leader once, even across failovers.
 async fn observe(client: &Client, name: Bytes) -> Outcome {
     let mut signals = Signals::new()?;
-    let connection = client.connect().await?;
+    let pool = client.connect().await?;
     let follow = async {
         let mut shown = 0;
         loop {
             let request = LeaderRequest { name: name.clone() };
-            let mut leaders = match ElectionClient::new(connection.clone()).observe(request).await {
+            let mut leaders = match ElectionClient::new(pool.clone()).observe(request).await {
                 Ok(leaders) => Some(leaders.into_inner()),
-                Err(status) if is_of_endpoint(&status) => None,
+                Err(status) if is_endpoint_failure(&status) => None,
                 Err(status) => return Err(status.into()),
             };
             while let Some(Ok(Some(leader))) = match &mut leaders {
@@ -214,7 +207,7 @@ async fn observe(client: &Client, name: Bytes) -> Outcome {
                     show(client, &pb::RangeResponse { header: leader.header, kvs, ..Default::default() })?;
                 }
             }
-            connection.leave().await;
+            pool.fail_over();
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     };
@@ -229,9 +222,9 @@ async fn campaign(client: &Client, name: Bytes, value: Bytes) -> Outcome {
     let session = Session::open(client, ELECTION_TTL).await?;
     let request = CampaignRequest { name, lease: session.lease, value };
     let lead = async {
-        let elected = session.ask(|connection| {
+        let elected = session.ask(|pool| {
             let request = request.clone();
-            async move { ElectionClient::new(connection).campaign(request).await }
+            async move { ElectionClient::new(pool).campaign(request).await }
         });
         let leader = tokio::select! {
             elected = elected => elected?.leader.unwrap_or_default(),
@@ -240,7 +233,7 @@ async fn campaign(client: &Client, name: Bytes, value: Bytes) -> Outcome {
         session.show(client, leader.key.clone()).await?;
         signals.any().await;
         let resign = ResignRequest { leader: Some(leader) };
-        client.call(ElectionClient::new(session.connection.clone()).resign(resign)).await.map(drop)
+        client.call(ElectionClient::new(session.pool.clone()).resign(resign)).await.map(drop)
     };
     let led = tokio::select! {
         led = lead => led,

@@ -75,8 +75,8 @@ async fn hash(client: &Client, endpoints: &[String], revision: i64) -> Outcome {
     let (mut answers, mut failed) = (Vec::new(), Ok(()));
     for endpoint in endpoints {
         let answer = async {
-            let channel = client.connect_one(endpoint).await?;
-            client.call(MaintenanceClient::new(channel).hash_kv(pb::HashKvRequest { revision })).await
+            let pool = client.connect_one(endpoint).await?;
+            client.call(MaintenanceClient::new(pool).hash_kv(pb::HashKvRequest { revision })).await
         };
         match answer.await {
             Ok(hash) => answers.push((endpoint.clone(), hash)),
@@ -125,8 +125,8 @@ async fn status(client: &Client, endpoints: &[String]) -> Outcome {
     let mut failed = false;
     for endpoint in endpoints {
         let answer = async {
-            let channel = client.connect_one(endpoint).await?;
-            client.call(MaintenanceClient::new(channel).status(pb::StatusRequest {})).await
+            let pool = client.connect_one(endpoint).await?;
+            client.call(MaintenanceClient::new(pool).status(pb::StatusRequest {})).await
         };
         match answer.await {
             Ok(status) => answers.push((endpoint.clone(), status)),
@@ -262,9 +262,9 @@ async fn check(client: &Client, endpoint: String) -> Health {
     let start = Instant::now();
     let deadline = client.deadline();
     let answer = async {
-        let channel = client.connect_to(std::slice::from_ref(&endpoint), Some(deadline)).await?;
+        let pool = client.connect_to(std::slice::from_ref(&endpoint), Some(deadline)).await?;
         let request = pb::RangeRequest { key: "health".into(), ..Default::default() };
-        match timeout_at(deadline, KvClient::new(channel).range(request)).await {
+        match timeout_at(deadline, KvClient::new(pool).range(request)).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(status)) if status.code() == tonic::Code::PermissionDenied => Ok(()),
             Ok(Err(status)) => Err(CtlError::from(status)),

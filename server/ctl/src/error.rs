@@ -5,6 +5,7 @@
 
 use std::io::IsTerminal as _;
 
+use cairn_core::error::Error;
 use tonic::{Code, Status};
 
 /// A failure without a more specific code.
@@ -30,6 +31,8 @@ pub(crate) struct CtlError {
     pub(crate) text: String,
     /// Whether the message is printed without the `Error:` prefix.
     pub(crate) bare: bool,
+    /// The status of the failed request, if a request caused the error.
+    pub(crate) status: Option<Status>,
 }
 
 /// The result of a command.
@@ -38,7 +41,7 @@ pub(crate) type Outcome<T = ()> = Result<T, CtlError>;
 impl CtlError {
     /// Creates an error with one of the `EXIT_*` codes.
     pub(crate) fn new(code: u8, text: impl Into<String>) -> Self {
-        Self { code, text: text.into(), bare: false }
+        Self { code, text: text.into(), bare: false, status: None }
     }
 
     /// Creates an error that is printed without the `Error:` prefix.
@@ -58,11 +61,14 @@ impl CtlError {
 
     /// Creates the error for an expired command timeout.
     pub(crate) fn deadline() -> Self {
-        Self::new(EXIT_ERROR, "context deadline exceeded")
+        Status::deadline_exceeded("").into()
     }
-}
 
-impl CtlError {
+    /// Returns the error that the cluster returned, if a request failed.
+    pub(crate) fn cause(&self) -> Option<Error> {
+        self.status.as_ref().map(cairn_client::error::of)
+    }
+
     /// Prints the error and exits with its code. On a terminal, also prints a hint; scripts see only
     /// etcdctl's message.
     pub(crate) fn exit(&self) -> ! {
@@ -129,14 +135,10 @@ fn advice(text: &str) -> Option<&'static str> {
     ADVICE.iter().find(|(part, _)| text.contains(part)).map(|(_, advice)| *advice)
 }
 
-/// Whether an error is that of one endpoint, so that another one may answer.
-pub(crate) fn is_of_endpoint(status: &Status) -> bool {
-    matches!(status.code(), Code::Unavailable | Code::Internal | Code::Unknown | Code::Cancelled)
-}
-
 impl From<Status> for CtlError {
     fn from(status: Status) -> Self {
-        Self::new(EXIT_ERROR, status_text(&status))
+        let text = status_text(&status);
+        Self { status: Some(status), ..Self::new(EXIT_ERROR, text) }
     }
 }
 

@@ -3,18 +3,19 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use cairn_client::needs_login;
+use cairn_client::Pool;
+use cairn_client::error::is_endpoint_failure;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::lease_client::LeaseClient;
+use cairn_core::error::Error;
 use clap::{Args, Subcommand};
 use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
-use tonic::Status;
+use tonic::metadata::MetadataMap;
 
 use crate::cli::{Words, int64, parse_i64};
 use crate::client::Client;
-use crate::error::{CtlError, EXIT_BAD_CONNECTION, Outcome, is_of_endpoint};
-use crate::failover::Connection;
+use crate::error::{CtlError, EXIT_BAD_CONNECTION, Outcome};
 use crate::output::{self, Format, json, json::Object};
 
 /// The pause before the next endpoint is tried.
@@ -192,17 +193,17 @@ async fn keep_alive(client: &Client, args: &KeepAliveArgs) -> Outcome {
         return Err(CtlError::args("lease keep-alive command needs lease ID as argument"));
     }
     let id = lease_id(&args.words)?;
-    let connection = client.connect().await?;
+    let pool = client.connect().await?;
     if args.once {
-        let response = renew(&connection, id).await?;
+        let response = pool.renew_lease(id, MetadataMap::new()).await?;
         if response.ttl <= 0 {
-            return Err(CtlError::new(EXIT_BAD_CONNECTION, "etcdserver: requested lease not found"));
+            return Err(CtlError::new(EXIT_BAD_CONNECTION, Error::LeaseNotFound.to_string()));
         }
         return show_renewal(client, &response);
     }
     // The TTL is unknown until the first response.
     let patience = client.global.command_timeout;
-    keep(&connection, id, patience, |response| show_renewal(client, response)).await?;
+    keep(&pool, id, patience, |response| show_renewal(client, response)).await?;
     match client.format {
         Format::Simple => output::print_line(&format!("lease {id:016x} expired or revoked.")),
         _ => Ok(()),
@@ -221,7 +222,7 @@ fn show_renewal(client: &Client, response: &pb::LeaseKeepAliveResponse) -> Outco
 /// # Errors
 /// The server refused the renewal, or `on_renewal` failed.
 pub(crate) async fn keep(
-    connection: &Connection,
+    pool: &Pool,
     id: i64,
     mut ttl: Duration,
     mut told: impl FnMut(&pb::LeaseKeepAliveResponse) -> Outcome,
@@ -230,7 +231,7 @@ pub(crate) async fn keep(
     while Instant::now() < end {
         let pause = (ttl / 3).max(RETRY_PAUSE);
         // The timeout keeps a hung endpoint from letting the lease expire.
-        match timeout(pause, renew(connection, id)).await {
+        match timeout(pause, pool.renew_lease(id, MetadataMap::new())).await {
             Ok(Ok(answer)) if answer.ttl <= 0 => return Ok(()),
             Ok(Ok(answer)) => {
                 ttl = Duration::from_secs(u64::try_from(answer.ttl).unwrap_or(1));
@@ -238,31 +239,12 @@ pub(crate) async fn keep(
                 told(&answer)?;
                 sleep(ttl / 3).await;
             }
-            Ok(Err(status)) if !is_of_endpoint(&status) => return Err(status.into()),
+            Ok(Err(status)) if !is_endpoint_failure(&status) => return Err(status.into()),
             Ok(Err(_)) | Err(_) => {
-                connection.leave().await;
+                pool.fail_over();
                 sleep(RETRY_PAUSE).await;
             }
         }
     }
     Ok(())
-}
-
-/// Renews a lease once; a TTL of 0 or less says that it is gone.
-async fn renew(connection: &Connection, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
-    match send_renewal(connection, id).await {
-        // A lease can outlive its holder's token. The next connection logs in again.
-        Err(status) if needs_login(status.message()) => {
-            connection.leave().await;
-            send_renewal(connection, id).await
-        }
-        outcome => outcome,
-    }
-}
-
-async fn send_renewal(connection: &Connection, id: i64) -> Result<pb::LeaseKeepAliveResponse, Status> {
-    let request = tokio_stream::once(pb::LeaseKeepAliveRequest { id });
-    let mut answers = LeaseClient::new(connection.clone()).lease_keep_alive(request).await?.into_inner();
-    let answer = answers.message().await?;
-    answer.ok_or_else(|| Status::unavailable("the server ended the stream without an answer"))
 }

@@ -3,12 +3,8 @@
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::fd::AsFd;
 
-use cairn_client::proto::etcdserverpb as pb;
-use cairn_client::proto::etcdserverpb::auth_client::AuthClient;
 use clap::Args;
-use http::HeaderValue;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
-use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use crate::error::{CtlError, EXIT_BAD_CONNECTION, Outcome};
@@ -44,26 +40,6 @@ impl Login {
             Some((name, password)) => Ok(Some((name.to_owned(), password.to_owned()))),
             None => Ok(Some((self.user.clone(), read_password("Password: ")?))),
         }
-    }
-}
-
-/// Proves who asks, by a token for all further requests. A server without authentication needs no proof.
-///
-/// # Errors
-/// The server's; `denied` tells what they mean.
-pub(crate) async fn authenticate(
-    channel: Channel,
-    credentials: Option<&(String, String)>,
-) -> Result<Option<HeaderValue>, Status> {
-    let Some((name, password)) = credentials else { return Ok(None) };
-    let request = pb::AuthenticateRequest { name: name.clone(), password: password.clone() };
-    match AuthClient::new(channel).authenticate(request).await {
-        Ok(reply) => {
-            let token = HeaderValue::try_from(reply.into_inner().token);
-            token.map(Some).map_err(|_| Status::internal("the server sent a malformed token"))
-        }
-        Err(status) if status.message() == "etcdserver: authentication is not enabled" => Ok(None),
-        Err(status) => Err(status),
     }
 }
 

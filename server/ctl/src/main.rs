@@ -22,7 +22,6 @@ mod duration;
 mod endpoint;
 mod environment;
 mod error;
-mod failover;
 mod kv;
 mod lease;
 mod login;

@@ -65,8 +65,8 @@ pub(crate) async fn defrag(client: &Client, args: DefragArgs) -> Outcome {
     let mut failed = false;
     for endpoint in crate::endpoint::endpoints(client, args.cluster).await? {
         let defragmented = async {
-            let channel = client.connect_one(&endpoint).await?;
-            client.call(MaintenanceClient::new(channel).defragment(pb::DefragmentRequest {})).await
+            let pool = client.connect_one(&endpoint).await?;
+            client.call(MaintenanceClient::new(pool).defragment(pb::DefragmentRequest {})).await
         };
         match defragmented.await {
             Ok(_) => output::print_line(&format!("Finished defragmenting etcd member[{endpoint}]"))?,
@@ -146,8 +146,8 @@ pub(crate) async fn snapshot(client: &Client, command: SnapshotCommand) -> Outco
 
 /// Writes an endpoint's snapshot to a file.
 pub(crate) async fn save(client: &Client, endpoint: &str, mut file: File) -> Outcome {
-    let channel = client.connect_one(endpoint).await?;
-    let mut maintenance = MaintenanceClient::new(channel).max_decoding_message_size(usize::MAX);
+    let pool = client.connect_one(endpoint).await?;
+    let mut maintenance = MaintenanceClient::new(pool).max_decoding_message_size(usize::MAX);
     let mut parts = maintenance.snapshot(pb::SnapshotRequest {}).await?.into_inner();
     let (mut size, progress) = (0, Progress::bytes());
     while let Some(part) = parts.message().await? {

@@ -7,10 +7,12 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use cairn_client::Pool;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use cairn_client::proto::etcdserverpb::request_op::Request;
 use cairn_client::proto::mvccpb::event::EventType;
+use cairn_core::error::Error;
 use cairn_core::types::prefix_end;
 use clap::Args;
 use tonic::Code;
@@ -19,7 +21,6 @@ use tonic::codegen::Bytes;
 use crate::cli::{Global, Tls, Words, int64};
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
-use crate::failover::Connection;
 use crate::login::Login;
 use crate::output;
 use crate::usage::BEYOND_ETCDCTL;
@@ -126,8 +127,8 @@ pub(crate) async fn run(client: &Client, args: &MirrorArgs) -> Outcome {
 }
 
 struct Mirror<'a> {
-    source: Connection,
-    target: Connection,
+    source: Pool,
+    target: Pool,
     prefix: &'a [u8],
     /// The destination prefix, which replaces `prefix`.
     into: &'a [u8],
@@ -187,7 +188,7 @@ impl Mirror<'_> {
             if response.canceled {
                 let reason = match response.compact_revision {
                     0 => response.cancel_reason,
-                    _ => "etcdserver: mvcc: required revision has been compacted".to_owned(),
+                    _ => Error::Compacted.to_string(),
                 };
                 return Err(CtlError::new(EXIT_ERROR, reason));
             }
@@ -213,17 +214,8 @@ impl Mirror<'_> {
         }
         let written = success.len() as u64;
         let request = pb::TxnRequest { success, ..Default::default() };
-        let mut kv = KvClient::new(self.target.clone());
-        loop {
-            match kv.txn(request.clone()).await {
-                Ok(_) => break,
-                Err(status) if status.code() == Code::Unavailable => {
-                    self.target.leave().await;
-                    tokio::time::sleep(RETRY_PAUSE).await;
-                }
-                Err(status) => return Err(status.into()),
-            }
-        }
+        let txn = |pool| async { KvClient::new(pool).txn(request.clone()).await };
+        self.target.retry_idempotent(RETRY_PAUSE, |status| status.code() == Code::Unavailable, txn).await?;
         self.copied.set(self.copied.get() + written);
         Ok(())
     }

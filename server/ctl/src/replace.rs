@@ -7,13 +7,16 @@
 use std::time::Duration;
 
 use cairn_client::advertised;
+use cairn_client::error::is_transport_failure;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::Member;
 use cairn_core::cluster::replace::{Step, next_step};
+use cairn_core::error::Error;
 use clap::Args;
 use pb::cluster_client::ClusterClient;
 use pb::maintenance_client::MaintenanceClient;
 use tokio::time::{Instant, sleep};
+use tonic::Code;
 
 use crate::cli::Words;
 use crate::client::Client;
@@ -25,22 +28,6 @@ const PAUSE: Duration = Duration::from_secs(1);
 
 /// How long a step is retried after transient errors. Members refuse changes while their connections are new.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
-
-/// Refusals because a member is down or has just joined, or because the old member still has the address.
-const BLOCKED: [&str; 3] = ["unhealthy cluster", "not enough started members", "Peer URLs already exists"];
-
-/// Errors after which the member list decides the next step: the list was outdated, or the outcome is unknown.
-const TRANSIENT: [&str; 9] = [
-    "member not found",
-    "can only promote a learner member",
-    "no leader",
-    "leader changed",
-    "request timed out",
-    "deadline exceeded",
-    "server stopped",
-    "code = Unavailable",
-    "transport error",
-];
 
 /// The flags of `member replace`.
 #[derive(Debug, Args)]
@@ -92,13 +79,12 @@ pub(crate) async fn run(client: &Client, args: &ReplaceArgs) -> Outcome {
             }
             Ok(()) => failing_since = None,
             Err(error) => {
-                let is_any = |texts: &[&str]| texts.iter().any(|text| error.text.contains(text));
                 let is_late = failing_since.get_or_insert_with(Instant::now).elapsed() > RETRY_TIMEOUT;
-                if is_late || !(is_any(&BLOCKED) || is_any(&TRANSIENT)) {
+                if is_late || !(is_blocked(&error) || is_transient(&error)) {
                     return Err(error);
                 }
                 if step == Step::Add
-                    && is_any(&BLOCKED)
+                    && is_blocked(&error)
                     && let Some(old) = members.iter().find(|member| member.id == old)
                 {
                     refused = is_away(client, old).await;
@@ -114,6 +100,26 @@ pub(crate) async fn run(client: &Client, args: &ReplaceArgs) -> Outcome {
     }
 }
 
+/// Returns whether a change was refused because a member is down or has just joined, or because the old member still
+/// has the peer URLs.
+fn is_blocked(error: &CtlError) -> bool {
+    matches!(error.cause(), Some(Error::Unhealthy | Error::MemberNotEnoughStarted | Error::PeerUrlExists))
+}
+
+/// Returns whether the member list was outdated or the outcome is unknown, so that a new list decides the next step.
+fn is_transient(error: &CtlError) -> bool {
+    let Some(status) = &error.status else { return false };
+    // etcd sends some errors of a forwarded promotion with the code Unknown, so check the error's own code too.
+    let is_transient = match cairn_client::error::of(status) {
+        Error::MemberNotFound | Error::MemberNotLearner => true,
+        Error::Other(message) => message.contains("deadline exceeded"),
+        cause => cause.code() == cairn_core::error::Code::Unavailable,
+    };
+    is_transient
+        || matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded)
+        || is_transport_failure(status)
+}
+
 async fn add(client: &Client, urls: &[String]) -> Outcome {
     let mut cluster = ClusterClient::new(client.connect().await?);
     let request = pb::MemberAddRequest { peer_ur_ls: urls.to_vec(), is_learner: true };
@@ -126,7 +132,7 @@ async fn promote(client: &Client, id: u64) -> Outcome {
     let mut cluster = ClusterClient::new(client.connect().await?);
     match client.call(cluster.member_promote(pb::MemberPromoteRequest { id })).await {
         Ok(_) => output::print_line(&format!("Member {id:x} promoted"))?,
-        Err(error) if error.text.contains("in sync with leader") => sleep(PAUSE).await,
+        Err(error) if error.cause() == Some(Error::LearnerNotReady) => sleep(PAUSE).await,
         Err(error) => return Err(error),
     }
     Ok(())
@@ -136,8 +142,7 @@ async fn remove(client: &Client, members: &[Member], id: u64) -> Outcome {
     let mut cluster = ClusterClient::new(client.connect().await?);
     if let Err(error) = client.call(cluster.member_remove(pb::MemberRemoveRequest { id })).await {
         // A member that removes itself may stop before it responds.
-        let is_refused = BLOCKED.iter().any(|text| error.text.contains(text));
-        if is_refused || !is_removed(client, members, id).await.unwrap_or(false) {
+        if is_blocked(&error) || !is_removed(client, members, id).await.unwrap_or(false) {
             return Err(error);
         }
     }

@@ -1,15 +1,16 @@
 //! `user`, which manages users and their roles, and `auth`, which turns authentication on and off.
 
+use cairn_client::Pool;
 use cairn_client::proto::authpb::UserAddOptions;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::auth_client::AuthClient;
+use cairn_core::error::Error;
 use clap::{Args, Subcommand};
 use prost::Message;
 
 use crate::cli::Words;
 use crate::client::Client;
 use crate::error::{CtlError, Outcome};
-use crate::failover::Connection;
 use crate::login::{read_line, read_password};
 use crate::output::{self, Format, json::Object};
 use crate::role;
@@ -147,15 +148,15 @@ pub(crate) async fn auth(client: &Client, command: AuthCommand) -> Outcome {
 }
 
 /// Enables authentication. If the root user lacks the root role, grants that role first.
-async fn enable(client: &Client, auth: &mut AuthClient<Connection>) -> Outcome {
+async fn enable(client: &Client, auth: &mut AuthClient<Pool>) -> Outcome {
     let first = client.call(auth.auth_enable(pb::AuthEnableRequest {})).await;
     match first {
-        Err(error) if error.text == "etcdserver: root user does not have root role" => {}
+        Err(error) if error.cause() == Some(Error::RootRoleNotExist) => {}
         other => return other.map(drop),
     }
     let name = || "root".to_owned();
     match client.call(auth.role_add(pb::AuthRoleAddRequest { name: name() })).await {
-        Err(error) if error.text != "etcdserver: role name already exists" => return Err(error),
+        Err(error) if error.cause() != Some(Error::RoleExists) => return Err(error),
         _ => {}
     }
     let grant = pb::AuthUserGrantRoleRequest { user: name(), role: name() };

@@ -15,12 +15,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use cairn_client::is_refusal;
-use cairn_client::needs_login;
+use cairn_client::convert;
+use cairn_client::error::{self, is_refusal, needs_login};
 use cairn_client::proto::etcdserverpb::watch_request::RequestUnion;
 use cairn_client::proto::etcdserverpb::{
     ResponseHeader, WatchCancelRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
 };
+use cairn_core::error::Error;
 use prost::Message as _;
 use tokio::sync::mpsc::{self, UnboundedSender};
 use tokio::time::{MissedTickBehavior, interval};
@@ -436,12 +437,12 @@ impl Hub {
         self.member = None;
         let since = *self.leaderless_since.get_or_insert_with(Instant::now);
         let refused = is_refusal(status);
-        let no_leader = Status::unavailable("etcdserver: no leader");
+        let no_leader = convert::status(Error::NoLeader);
         let status = if refused { status } else { &no_leader };
         let waits_in_vain = |client: &Client| client.needs_leader && since.elapsed() > LEADERLESS_MAX;
         let failed = self.clients.iter().filter(|(_, client)| refused || waits_in_vain(client));
         for client in failed.map(|(id, _)| *id).collect::<Vec<_>>() {
-            let resumes = needs_login(status.message()) && !self.clients[&client].watchers.is_empty();
+            let resumes = needs_login(&error::of(status)) && !self.clients[&client].watchers.is_empty();
             self.fail(client, if resumes { resume_with_new_token() } else { status.clone() });
         }
     }
@@ -482,7 +483,7 @@ impl Hub {
             if let Some(client) = self.clients.get_mut(&watcher.client) {
                 client.watchers.remove(&watcher.id);
             }
-            if watcher.announced && response.created && needs_login(&response.cancel_reason) {
+            if watcher.announced && response.created && needs_login(&error::parse(&response.cancel_reason)) {
                 self.fail(watcher.client, resume_with_new_token());
                 continue;
             }

@@ -8,16 +8,16 @@ use std::time::{Duration, Instant};
 
 use axum::extract::Request;
 use cairn_client::codec::MessageCodec;
-use cairn_client::proto::etcdserverpb::lease_client::LeaseClient;
 use cairn_client::proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use futures::StreamExt as _;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
+use tonic::metadata::MetadataMap;
 use tonic::server::Grpc;
 use tonic::{Request as Incoming, Response as Answer, Status, Streaming};
 use tower::service_fn;
 
-use super::{CREDENTIALS, Pool, credentials};
+use super::{Pool, credentials, token_metadata};
 
 /// The maximum number of concurrent renewals per stream.
 const CONCURRENT: usize = 32;
@@ -56,13 +56,7 @@ impl Renewals {
                     let (renewals, pool, metadata) = (renewals.clone(), pool.clone(), metadata.clone());
                     async move {
                         let id = request?.id;
-                        let mut request = Incoming::new(tokio_stream::once(LeaseKeepAliveRequest { id }));
-                        for name in CREDENTIALS {
-                            if let Some(value) = metadata.get(name) {
-                                request.metadata_mut().insert(name, value.clone());
-                            }
-                        }
-                        renewals.renew((credentials(&metadata), id), pool, request).await
+                        renewals.renew((credentials(&metadata), id), pool, token_metadata(&metadata)).await
                     }
                 });
                 Ok::<_, Status>(Answer::new(answers.buffered(CONCURRENT)))
@@ -91,8 +85,9 @@ impl Renewals {
         &self,
         key: Key,
         pool: Pool,
-        request: Incoming<tokio_stream::Once<LeaseKeepAliveRequest>>,
+        metadata: MetadataMap,
     ) -> Result<LeaseKeepAliveResponse, Status> {
+        let id = key.1;
         let slot = self.slot(key);
         let mut last = slot.last.lock().await;
         if let Some((at, response)) = &*last
@@ -101,28 +96,10 @@ impl Renewals {
             return Ok(LeaseKeepAliveResponse { ttl, ..*response });
         }
         let asked = Instant::now();
-        let mut answers = LeaseClient::new(pool).lease_keep_alive(request).await?;
-        let ended = || Status::unavailable("the member ended the stream");
-        let response = answers.get_mut().message().await?.ok_or_else(ended)?;
+        let response = pool.renew_lease(id, metadata).await?;
         *last = (response.ttl > 0).then_some((asked, response));
         Ok(response)
     }
-}
-
-/// Renews a lease of the proxy itself; its seconds, 0 if it is gone.
-pub(crate) async fn renew(pool: &Pool, id: i64) -> Result<i64, Status> {
-    match renew_once(pool, id).await {
-        // A stream reports errors in its trailers, which the pool does not see.
-        Err(status) if pool.reset_login_after(&status).await => renew_once(pool, id).await,
-        outcome => outcome,
-    }
-}
-
-async fn renew_once(pool: &Pool, id: i64) -> Result<i64, Status> {
-    let request = tokio_stream::once(LeaseKeepAliveRequest { id });
-    let mut answers = LeaseClient::new(pool.clone()).lease_keep_alive(request).await?;
-    let answer = answers.get_mut().message().await?;
-    answer.map(|answer| answer.ttl).ok_or_else(|| Status::unavailable("the member ended the stream"))
 }
 
 /// Returns the remaining TTL of a response of this age, or `None` if the response is too old to reuse.

@@ -16,20 +16,18 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use cairn_client::proto::etcdserverpb as pb;
-use cairn_client::proto::mvccpb::KeyValue;
 use cairn_client::proto::mvccpb::event::EventType;
+use cairn_client::proto::mvccpb::{Event, KeyValue};
 use futures::{StreamExt as _, stream};
 use tokio::sync::Notify;
 use tonic::metadata::MetadataMap;
 use tonic::{Request as Incoming, Status};
 
-use super::GrpcProxy;
 use super::namespace::Namespace;
 use super::owned::Owned;
-use super::watch::to_member;
+use super::{GrpcProxy, token_metadata};
 use pb::request_op::Request as Op;
 use pb::response_op::Response as OpResponse;
-use pb::watch_request::RequestUnion;
 
 /// A write to more keys is treated as a write to all keys, because members limit the operations per
 /// transaction.
@@ -370,15 +368,13 @@ impl GrpcProxy {
         let mut create =
             pb::WatchCreateRequest { key: row.key, start_revision: revision + 1, ..Default::default() };
         self.namespace.enter(&mut create.key);
-        let create = RequestUnion::CreateRequest(create);
-        let mut responses = self.pool.watch_with(create, to_member(metadata)).await?;
+        let mut responses = self.pool.watch(create, token_metadata(metadata)).await?;
         // If the stream ends early, the write finds the leasing key again.
         while let Ok(Some(response)) = responses.message().await {
             if response.canceled && response.compact_revision == 0 {
                 return Err(Status::permission_denied(response.cancel_reason));
             }
-            let deleted =
-                |event: &cairn_client::proto::mvccpb::Event| event.r#type == EventType::Delete as i32;
+            let deleted = |event: &Event| event.r#type == EventType::Delete as i32;
             if response.canceled || response.events.iter().any(deleted) {
                 break;
             }

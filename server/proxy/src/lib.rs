@@ -34,9 +34,10 @@ use std::time::Duration;
 use axum::Router;
 use axum::extract::Request;
 use bytes::Bytes;
-use cairn_client::Pool;
 use cairn_client::proto::etcdserverpb::RangeRequest;
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
+use cairn_client::{Pool, error};
+use cairn_core::error::Error;
 use cairn_net::fair::Source;
 use tonic::Code;
 use tonic::metadata::MetadataMap;
@@ -143,7 +144,7 @@ impl GrpcProxy {
             Ok(Ok(_)) => Ok(()),
             // An authorization error still shows that the cluster works.
             Ok(Err(status)) if status.code() == Code::PermissionDenied => Ok(()),
-            Ok(Err(status)) if status.message().contains("user name is empty") => Ok(()),
+            Ok(Err(status)) if error::of(&status) == Error::UserEmpty => Ok(()),
             Ok(Err(status)) => Err(status.message().to_owned()),
             Err(_) => Err("no answer in time".to_owned()),
         }
@@ -192,6 +193,17 @@ fn credentials(metadata: &MetadataMap) -> Vec<u8> {
         }
     }
     found
+}
+
+/// Returns only the metadata that carries a client's credentials.
+fn token_metadata(metadata: &MetadataMap) -> MetadataMap {
+    let mut kept = MetadataMap::new();
+    for name in CREDENTIALS {
+        if let Some(value) = metadata.get(name) {
+            kept.insert(name, value.clone());
+        }
+    }
+    kept
 }
 
 /// The metadata keys in which clients send their tokens.

@@ -13,9 +13,9 @@ use cairn_core::types::prefix_end;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use tokio::time::sleep;
+use tonic::metadata::MetadataMap;
 use tonic::{Request as Incoming, Response as Answer, Status};
 
-use super::lease::renew;
 use super::{GrpcProxy, Pool};
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
@@ -105,7 +105,12 @@ impl Registration {
         loop {
             sleep(period.max(Duration::from_millis(300))).await;
             // Errors are ignored, because the lease may still be alive.
-            if let Ok(0) = renew(&self.pool, self.lease).await {
+            if self
+                .pool
+                .renew_lease(self.lease, MetadataMap::new())
+                .await
+                .is_ok_and(|renewed| renewed.ttl == 0)
+            {
                 return;
             }
         }

@@ -8,19 +8,19 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use cairn_client::error::is_refusal;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::mvccpb::event::EventType;
 use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use tokio::time::{sleep, timeout};
-use tonic::{Code, Request as Incoming, Status};
+use tonic::metadata::MetadataMap;
+use tonic::{Request as Incoming, Status};
 
 use super::GrpcProxy;
-use super::lease::renew;
 use super::leasing::{CONCURRENT, Leasing, REVOKE, delete, is_created};
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
-use pb::watch_request::RequestUnion;
 
 /// The TTL of the proxy's lease, in seconds. Writers wait this long for a proxy that was killed.
 const TTL: i64 = 10;
@@ -114,15 +114,16 @@ impl GrpcProxy {
             leasing.owned().tidy(Instant::now());
             leasing.released.notify_one();
             let begun = Instant::now();
-            match timeout(RENEWAL, renew(&self.pool, lease)).await {
-                Ok(Ok(0)) => return Status::not_found("the proxy's lease has ended"),
+            match timeout(RENEWAL, self.pool.renew_lease(lease, MetadataMap::new())).await {
+                Ok(Ok(renewed)) if renewed.ttl == 0 => {
+                    return Status::not_found("the proxy's lease has ended");
+                }
                 Ok(Ok(_)) => leasing.owned().renewed(begun + TRUST),
                 // The lease may still be alive. The proxy stops relying on it after `TRUST` in any case.
                 Ok(Err(_)) | Err(_) => continue,
             }
-            let refusals = [Code::InvalidArgument, Code::PermissionDenied, Code::Unauthenticated];
             if let Ok(Err(status)) = timeout(RENEWAL, self.look(leasing)).await
-                && refusals.contains(&status.code())
+                && is_refusal(&status)
             {
                 return status;
             }
@@ -135,7 +136,7 @@ impl GrpcProxy {
         loop {
             let (key, range_end, start_revision) = (key.clone(), range_end.clone(), revision + 1);
             let create = pb::WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
-            if let Ok(mut responses) = self.pool.watch(RequestUnion::CreateRequest(create)).await {
+            if let Ok(mut responses) = self.pool.watch(create, MetadataMap::new()).await {
                 while let Ok(Some(mut response)) = responses.message().await {
                     if response.canceled {
                         return Status::aborted(format!(

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use axum::extract::Request;
 use cairn_client::codec::MessageCodec;
-use cairn_client::is_refusal;
-use cairn_client::proto::etcdserverpb::watch_client::WatchClient;
+use cairn_client::error::is_refusal;
+use cairn_client::pool::Connection;
 use cairn_client::proto::etcdserverpb::watch_request::RequestUnion;
 use cairn_client::proto::etcdserverpb::{WatchRequest, WatchResponse};
 use cairn_net::fair::Source;
@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use tokio_stream::wrappers::{ReceiverStream, UnboundedReceiverStream};
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
-use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::metadata::MetadataMap;
 use tonic::server::Grpc;
 use tonic::{Request as Incoming, Response as Answer, Status, Streaming};
 use tower::service_fn;
@@ -28,7 +28,7 @@ use tower::service_fn;
 use super::hub::{Heard, Hub, Say};
 use super::namespace::Namespace;
 use super::watch_check::WatchCheck;
-use super::{CREDENTIALS, Pool, WatchCounts, credentials};
+use super::{Pool, WatchCounts, credentials, token_metadata};
 
 /// The capacity of a client's response queue. When it overflows, the client's watchers are detached from
 /// their feeds.
@@ -69,7 +69,7 @@ impl Watches {
             let check = WatchCheck {
                 pool: self.pool.clone(),
                 namespace: self.namespace.clone(),
-                metadata: to_member(&metadata),
+                metadata: token_metadata(&metadata),
             };
             async move {
                 let (out, responses) = mpsc::channel(RESPONSES_QUEUED);
@@ -104,7 +104,7 @@ impl Watches {
         let start = || {
             let (say, says) = mpsc::unbounded_channel();
             let (to_hub, heard) = mpsc::channel(HEARD_QUEUED);
-            tokio::spawn(ask(self.pool.clone(), to_member(metadata), to_hub));
+            tokio::spawn(ask(self.pool.clone(), token_metadata(metadata), to_hub));
             let hub = Hub::new(self.namespace.clone(), self.counts.clone(), say.clone());
             tokio::spawn(hub.run(says, heard));
             say
@@ -136,41 +136,25 @@ async fn read(
     }
 }
 
-/// Returns the metadata for a watch request on behalf of a client.
-pub(crate) fn to_member(metadata: &MetadataMap) -> MetadataMap {
-    let mut kept = MetadataMap::new();
-    for name in CREDENTIALS {
-        if let Some(value) = metadata.get(name) {
-            kept.insert(name, value.clone());
-        }
-    }
-    // A member that has lost its leader would delay events that another member may have.
-    kept.insert("hasleader", MetadataValue::from_static("true"));
-    kept
-}
-
 /// Keeps one stream to a member open for a hub, until the hub ends or a member refuses its credentials.
 async fn ask(pool: Pool, metadata: MetadataMap, to_hub: mpsc::Sender<Heard>) {
     let mut pause = RETRY_PAUSE;
     while !to_hub.is_closed() {
         let begun = Instant::now();
-        let status = match pool.channel().await {
+        let status = match pool.connect().await {
             Err(status) => status,
-            Ok((channel, member)) => {
+            Ok(connection) => {
                 let (requests, to_member) = mpsc::unbounded_channel();
-                let mut request = Incoming::new(UnboundedReceiverStream::new(to_member));
-                *request.metadata_mut() = metadata.clone();
                 // Notify the hub before the call, because etcd sends its headers only with the first
                 // response.
                 if to_hub.send(Heard::Up(requests)).await.is_err() {
                     return;
                 }
-                let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
                 let status = tokio::select! {
-                    status = listen(&mut client, request, &to_hub) => status,
+                    status = listen(&connection, to_member, metadata.clone(), &to_hub) => status,
                     () = to_hub.closed() => return,
                 };
-                member.stream_ended(&status).await;
+                connection.stream_failed(&status);
                 status
             }
         };
@@ -189,12 +173,13 @@ async fn ask(pool: Pool, metadata: MetadataMap, to_hub: mpsc::Sender<Heard>) {
 
 /// Passes responses to the hub until the stream ends, and returns the reason.
 async fn listen(
-    client: &mut WatchClient<tonic::transport::Channel>,
-    request: Incoming<UnboundedReceiverStream<WatchRequest>>,
+    connection: &Connection,
+    requests: mpsc::UnboundedReceiver<WatchRequest>,
+    metadata: MetadataMap,
     to_hub: &mpsc::Sender<Heard>,
 ) -> Status {
-    let mut responses = match client.watch(request).await {
-        Ok(responses) => responses.into_inner(),
+    let mut responses = match connection.watch(UnboundedReceiverStream::new(requests), metadata).await {
+        Ok(responses) => responses,
         Err(status) => return status,
     };
     loop {

@@ -6,10 +6,11 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use cairn_client::error;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::error::Error;
 use tokio::time::sleep;
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request};
 
 use super::Pool;
@@ -36,7 +37,7 @@ impl WatchCheck {
         mut request: pb::WatchCreateRequest,
     ) -> Result<pb::WatchCreateRequest, String> {
         if request.start_revision < 0 {
-            return Err("etcdserver: mvcc: required revision has been compacted".to_owned());
+            return Err(Error::Compacted.to_string());
         }
         if !matches!(&request.range_end[..], b"" | b"\0") && request.key >= request.range_end {
             return Err("mvcc: watcher range is empty".to_owned());
@@ -48,9 +49,10 @@ impl WatchCheck {
         loop {
             let mut check = Request::new(permission_check(&request));
             *check.metadata_mut() = self.metadata.clone();
+            check.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
             let Err(status) = KvClient::new(self.pool.clone()).txn(check).await else { return Ok(request) };
-            let is_lost = status.code() == Code::Unavailable || std::error::Error::source(&status).is_some();
-            if !is_lost && status.message() != Error::TooManyRequests.to_string() {
+            let is_lost = status.code() == Code::Unavailable || error::is_transport_failure(&status);
+            if !is_lost && error::of(&status) != Error::TooManyRequests {
                 return Err(format!("rpc error: code = {:?} desc = {}", status.code(), status.message()));
             }
             sleep(RETRY_PAUSE).await;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::hash::{BuildHasher as _, RandomState};
 use std::time::Duration;
 
+use cairn_client::Pool;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use tokio::sync::{Mutex, mpsc};
@@ -12,7 +13,6 @@ use tonic::codegen::Bytes;
 
 use crate::client::Client;
 use crate::error::Outcome;
-use crate::failover::Connection;
 use crate::progress::Progress;
 
 /// A workload.
@@ -65,16 +65,16 @@ impl Results {
 impl Load<'_> {
     /// Runs the workload, with one connection per client.
     pub(super) async fn run(self, client: &Client) -> Outcome<Results> {
-        let mut connections = Vec::new();
+        let mut pools = Vec::new();
         for _ in 0..self.clients {
-            connections.push(client.connect().await?);
+            pools.push(client.connect().await?);
         }
         let (keys, waiting) = mpsc::channel(self.clients);
         let waiting = std::sync::Arc::new(Mutex::new(waiting));
         let (done, mut finished) = mpsc::channel(self.clients);
         let value = Bytes::from(vec![0; self.value_bytes]);
-        for connection in connections {
-            tokio::spawn(work(connection, waiting.clone(), value.clone(), done.clone()));
+        for pool in pools {
+            tokio::spawn(work(pool, waiting.clone(), value.clone(), done.clone()));
         }
         drop(done);
         let start = Instant::now();
@@ -133,12 +133,12 @@ impl Load<'_> {
 }
 
 async fn work(
-    connection: Connection,
+    pool: Pool,
     keys: std::sync::Arc<Mutex<mpsc::Receiver<Bytes>>>,
     value: Bytes,
     done: mpsc::Sender<Result<Duration, String>>,
 ) {
-    let mut kv = KvClient::new(connection);
+    let mut kv = KvClient::new(pool);
     loop {
         let Some(key) = keys.lock().await.recv().await else { return };
         let start = Instant::now();

@@ -5,13 +5,15 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
+use cairn_client::Pool;
+use cairn_client::error::{self, is_endpoint_failure};
+use cairn_core::error::Error;
 use cairn_core::switch::{Failure, RETRY_PAUSE, RETRY_TIMEOUT};
 use cairn_core::time::Time;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::{Code, Response, Status};
 
-use crate::error::{CtlError, EXIT_ERROR, Outcome, is_of_endpoint, status_text};
-use crate::failover::Connection;
+use crate::error::{CtlError, EXIT_ERROR, Outcome, status_text};
 
 const CHECK_PERIOD: Duration = Duration::from_secs(5);
 
@@ -51,14 +53,9 @@ pub(super) async fn retry<T>(mut call: impl AsyncFnMut() -> Tried<T>) -> Outcome
 /// Makes a call with a timeout.
 pub(super) async fn within<T>(
     limit: Duration,
-    connection: &Connection,
     call: impl Future<Output = Result<Response<T>, Status>>,
-) -> Tried<T> {
-    let result = timeout(limit, call).await.unwrap_or_else(|_| Err(Status::deadline_exceeded("")));
-    match result {
-        Ok(response) => Ok(response.into_inner()),
-        Err(status) => Err(failure(connection, &status).await),
-    }
+) -> Result<T, Status> {
+    timeout(limit, call).await.map_err(|_| Status::deadline_exceeded(""))?.map(Response::into_inner)
 }
 
 /// Runs a call that may take any time, such as a hash, for as long as the cluster responds to `check`.
@@ -79,18 +76,17 @@ pub(super) async fn while_responding<T, U>(
 }
 
 /// Classifies an error. After a transient error, the pool moves to the next endpoint.
-pub(super) async fn failure(connection: &Connection, status: &Status) -> Failure {
-    let is_transient = is_of_endpoint(status)
-        || status.code() == Code::DeadlineExceeded
-        || ["too many requests", "future revision"].iter().any(|text| status.message().contains(text));
-    // etcd 3.4 sends some authentication errors with the code Unknown.
-    if !is_transient
-        || status.message().starts_with("auth:")
-        || status.message().contains("user name is empty")
-    {
+pub(super) fn failure(pool: &Pool, status: &Status) -> Failure {
+    let is_transient = match error::of(status) {
+        Error::TooManyRequests | Error::FutureRevision => true,
+        // etcd 3.4 sends some authentication errors with the code Unknown.
+        Error::UserEmpty => false,
+        Error::Other(message) if message.starts_with("auth:") => false,
+        _ => is_endpoint_failure(status) || status.code() == Code::DeadlineExceeded,
+    };
+    if !is_transient {
         return Failure::Permanent(status_text(status));
     }
-    // The watch may be reconnecting, which locks the connection until an endpoint accepts.
-    let _ = timeout(RETRY_PAUSE, connection.leave()).await;
+    pool.fail_over();
     Failure::Transient(status_text(status))
 }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
 
+use cairn_client::Pool;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::migrationpb as migration;
 use cairn_client::proto::mvccpb::KeyValue;
@@ -24,7 +25,6 @@ use tonic::Code;
 use super::retry::{Tried, failure, now, retry, while_responding, within};
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
-use crate::failover::Connection;
 use crate::maintenance;
 
 /// The number of changes per batch that is read from a snapshot, and the capacity of the queue of batches.
@@ -38,7 +38,7 @@ const EXPIRED_TTL: i64 = 1;
 /// A client of the source cluster.
 pub(super) struct Source {
     client: Client,
-    pub(super) connection: Connection,
+    pub(super) pool: Pool,
     pub(super) cluster_id: u64,
 }
 
@@ -59,8 +59,8 @@ impl Snapshot {
 
 impl Source {
     pub(super) async fn connect(client: Client) -> Outcome<Self> {
-        let connection = client.connect().await?;
-        let mut source = Self { client, connection, cluster_id: 0 };
+        let pool = client.connect().await?;
+        let mut source = Self { client, pool, cluster_id: 0 };
         source.cluster_id = retry(async || source.header().await).await?.cluster_id;
         Ok(source)
     }
@@ -69,18 +69,18 @@ impl Source {
         &self,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> Tried<T> {
-        within(self.client.global.command_timeout, &self.connection, call).await
+        within(self.client.global.command_timeout, call).await.map_err(|status| failure(&self.pool, &status))
     }
 
-    fn maintenance(&self) -> MaintenanceClient<Connection> {
-        MaintenanceClient::new(self.connection.clone())
+    fn maintenance(&self) -> MaintenanceClient<Pool> {
+        MaintenanceClient::new(self.pool.clone())
     }
 
     /// Returns the header of a linearizable read.
     pub(super) async fn header(&self) -> Tried<pb::ResponseHeader> {
         let read = pb::RangeRequest { key: vec![0].into(), count_only: true, ..Default::default() };
         let header =
-            self.call(KvClient::new(self.connection.clone()).range(read)).await?.header.unwrap_or_default();
+            self.call(KvClient::new(self.pool.clone()).range(read)).await?.header.unwrap_or_default();
         if ![0, header.cluster_id].contains(&self.cluster_id) {
             return Err(Failure::Permanent("the source's endpoints lead to another cluster".to_owned()));
         }
@@ -117,7 +117,7 @@ impl Source {
                     }
                 }
                 Err(status) if status.code() == Code::OutOfRange => {}
-                Err(status) => return Err(failure(&self.connection, &status).await),
+                Err(status) => return Err(failure(&self.pool, &status)),
             }
         }
         Ok(None)
@@ -154,7 +154,7 @@ impl Source {
     }
 
     pub(super) async fn lease_ids(&self) -> Tried<Vec<i64>> {
-        let mut client = LeaseClient::new(self.connection.clone()).max_decoding_message_size(usize::MAX);
+        let mut client = LeaseClient::new(self.pool.clone()).max_decoding_message_size(usize::MAX);
         let listed = self.confirmed(self.call(client.lease_leases(pb::LeaseLeasesRequest {}))).await?;
         Ok(listed.leases.iter().map(|lease| lease.id).collect())
     }
@@ -165,7 +165,7 @@ impl Source {
             for batch in ids.chunks(LEASES_AT_ONCE) {
                 let (mut calls, sent) = (JoinSet::new(), now());
                 for &id in batch {
-                    let mut client = LeaseClient::new(self.connection.clone());
+                    let mut client = LeaseClient::new(self.pool.clone());
                     let request = pb::LeaseTimeToLiveRequest { id, keys: false };
                     calls.spawn(async move { client.lease_time_to_live(request).await });
                 }
@@ -199,7 +199,7 @@ impl Source {
     /// Returns the users and roles, or `None` if there are none. `known` comes from an earlier snapshot and
     /// is reused if it is still current.
     pub(super) async fn auth(&self, known: &SourceAuth) -> Tried<Option<SourceAuth>> {
-        let mut client = AuthClient::new(self.connection.clone());
+        let mut client = AuthClient::new(self.pool.clone());
         let users = self.call(client.user_list(pb::AuthUserListRequest {})).await?.users;
         let roles = self.call(client.role_list(pb::AuthRoleListRequest {})).await?.roles;
         if users.is_empty() && roles.is_empty() {

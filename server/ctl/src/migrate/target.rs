@@ -5,12 +5,15 @@
 
 use std::time::Duration;
 
+use cairn_client::Pool;
 use cairn_client::convert::migration_status_of;
+use cairn_client::error;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::migrationpb as migration;
 use cairn_client::proto::mvccpb::event::EventType;
 use cairn_client::proto::mvccpb::{Event, KeyValue};
 use cairn_core::api::MigrationStatus;
+use cairn_core::error::Error;
 use cairn_core::switch::Failure;
 use migration::command::Step;
 use migration::migration_client::MigrationClient;
@@ -19,12 +22,12 @@ use pb::kv_client::KvClient;
 use pb::maintenance_client::MaintenanceClient;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
+use tonic::Code;
 
 use super::retry::{Tried, failure, retry, while_responding, within};
 use crate::cli::Global;
 use crate::client::Client;
 use crate::error::Outcome;
-use crate::failover::Connection;
 use crate::login::Login;
 
 /// The size limit of a command, which only a single large change may exceed.
@@ -43,7 +46,7 @@ const PROBE_PAUSE: Duration = Duration::from_millis(10);
 pub(super) struct Target {
     /// The flags for connecting to the target.
     pub(super) global: Global,
-    connection: Connection,
+    pool: Pool,
     /// The target has all changes up to this revision.
     pub(super) revision: i64,
     last: migration::Position,
@@ -56,7 +59,7 @@ pub(super) struct Target {
 impl Target {
     pub(super) async fn connect(global: Global) -> Outcome<Self> {
         Ok(Self {
-            connection: Client::new(global.clone()).connect().await?,
+            pool: Client::new(global.clone()).connect().await?,
             global,
             revision: 0,
             last: migration::Position::default(),
@@ -67,13 +70,13 @@ impl Target {
     }
 
     pub(super) async fn status(&self) -> Tried<MigrationStatus> {
-        let mut client = MigrationClient::new(self.connection.clone());
+        let mut client = MigrationClient::new(self.pool.clone());
         self.call(client.status(migration::StatusRequest {})).await.map(migration_status_of)
     }
 
     /// Sends a step once.
     pub(super) async fn apply(&self, step: Step) -> Tried<MigrationStatus> {
-        let mut client = MigrationClient::new(self.connection.clone());
+        let mut client = MigrationClient::new(self.pool.clone());
         self.call(client.apply(migration::Command { step: Some(step) })).await.map(migration_status_of)
     }
 
@@ -89,17 +92,24 @@ impl Target {
         &self,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     ) -> Tried<T> {
-        let result = within(self.global.command_timeout.max(REQUEST_TIMEOUT), &self.connection, call).await;
-        let Err(Failure::Permanent(text)) = result else { return result };
-        Err(Failure::Permanent(if text.contains("Unimplemented") {
-            format!("the target is no Cairn that can be migrated to: {text}")
-        } else if text.contains("the command has no step") {
-            "the target runs a version of Cairn that cannot switch safely: upgrade its members".to_owned()
-        } else if text.contains("user name is empty") {
-            format!("{text}: the target needs --to-user")
-        } else {
-            text
-        }))
+        within(self.global.command_timeout.max(REQUEST_TIMEOUT), call).await.map_err(|status| {
+            let text = match failure(&self.pool, &status) {
+                Failure::Permanent(text) => text,
+                transient => return transient,
+            };
+            Failure::Permanent(match (status.code(), error::of(&status)) {
+                (Code::Unimplemented, _) => {
+                    format!("the target is not a Cairn cluster that supports migration: {text}")
+                }
+                // Release 0.1.1 does not know the `Switch` step, and has no error code for that.
+                (_, Error::Other(message)) if message == "the command has no step" => {
+                    "the target runs a version of Cairn that cannot switch safely: upgrade its members"
+                        .to_owned()
+                }
+                (_, Error::UserEmpty) => format!("{text}: the target needs --to-user"),
+                _ => text,
+            })
+        })
     }
 
     /// Removes all copied data.
@@ -169,18 +179,18 @@ impl Target {
     pub(super) async fn hash(&self, revision: i64) -> Tried<pb::HashKvResponse> {
         // This linearizable read waits until a lagging member has applied the copy.
         self.status().await?;
-        let mut client = MaintenanceClient::new(self.connection.clone());
+        let mut client = MaintenanceClient::new(self.pool.clone());
         let hash = client.hash_kv(pb::HashKvRequest { revision });
         match while_responding(hash, async || self.status().await).await? {
             Ok(reply) => Ok(reply.into_inner()),
-            Err(status) => Err(failure(&self.connection, &status).await),
+            Err(status) => Err(failure(&self.pool, &status)),
         }
     }
 
     /// Returns the given endpoints. If the cluster has more members, adds one advertised client URL per
     /// member.
     pub(super) async fn member_urls(&self) -> Tried<Vec<String>> {
-        let mut client = ClusterClient::new(self.connection.clone());
+        let mut client = ClusterClient::new(self.pool.clone());
         let members = self.call(client.member_list(pb::MemberListRequest::default())).await?.members;
         let mut urls = self.global.endpoints.clone();
         if urls.len() < members.len() {
@@ -204,12 +214,12 @@ impl Target {
 }
 
 async fn probe(client: Client, url: String) {
-    let Ok(Ok(connection)) = timeout(PROBE_CONNECT_TIMEOUT, client.connect_to(&[url], None)).await else {
+    let Ok(Ok(pool)) = timeout(PROBE_CONNECT_TIMEOUT, client.connect_to(&[url], None)).await else {
         return;
     };
     let read = pb::RangeRequest { key: vec![0].into(), serializable: true, ..Default::default() };
-    let mut kv = KvClient::new(connection);
-    while kv.range(read.clone()).await.is_err_and(|status| status.code() == tonic::Code::Unavailable) {
+    let mut kv = KvClient::new(pool);
+    while kv.range(read.clone()).await.is_err_and(|status| status.code() == Code::Unavailable) {
         sleep(PROBE_PAUSE).await;
     }
 }

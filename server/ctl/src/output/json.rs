@@ -5,6 +5,8 @@
 
 use std::fmt::Write as _;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use cairn_client::proto::etcdserverpb::ResponseHeader;
 use cairn_client::proto::mvccpb::KeyValue;
 
@@ -130,20 +132,7 @@ pub(crate) fn string(text: &str) -> String {
 
 /// Formats bytes as a base64 string.
 pub(crate) fn bytes(input: &[u8]) -> String {
-    const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-    let mut out = String::from("\"");
-    for chunk in input.chunks(3) {
-        let word = (0..3).fold(0u32, |word, i| (word << 8) | u32::from(*chunk.get(i).unwrap_or(&0)));
-        for i in 0..4 {
-            if i <= chunk.len() {
-                out.push(char::from(ALPHABET[(word >> (18 - 6 * i)) as usize & 63]));
-            } else {
-                out.push('=');
-            }
-        }
-    }
-    out.push('"');
-    out
+    format!("\"{}\"", STANDARD.encode(input))
 }
 
 #[cfg(test)]

@@ -7,17 +7,18 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cairn_client::needs_login;
+use cairn_client::Pool;
+use cairn_client::error::{self, is_endpoint_failure};
+use cairn_client::pool::Connection;
 use cairn_client::proto::etcdserverpb as pb;
-use cairn_client::proto::etcdserverpb::watch_client::WatchClient;
 use cairn_client::proto::etcdserverpb::watch_request::RequestUnion;
+use cairn_core::error::Error;
 use tokio::sync::mpsc::{Sender, channel};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::metadata::MetadataValue;
-use tonic::{Request, Status, Streaming};
+use tonic::metadata::MetadataMap;
+use tonic::{Status, Streaming};
 
-use crate::error::{Outcome, is_of_endpoint};
-use crate::failover::Connection;
+use crate::error::Outcome;
 
 /// The pause before a stream is reopened.
 const RESUME_PAUSE: Duration = Duration::from_millis(100);
@@ -39,7 +40,9 @@ impl Asker {
 
 /// A watcher that resumes after failures.
 pub(crate) struct Follower {
-    connection: Connection,
+    pool: Pool,
+    /// The connection that carries `stream`.
+    connection: Option<Connection>,
     /// The create request, whose start revision advances as events arrive.
     create: pb::WatchCreateRequest,
     stream: Option<Streaming<pb::WatchResponse>>,
@@ -48,8 +51,8 @@ pub(crate) struct Follower {
 
 impl Follower {
     /// Creates a watcher. The stream is opened by the first call to [`Self::next`].
-    pub(crate) fn new(connection: Connection, create: pb::WatchCreateRequest) -> Self {
-        Self { connection, create, stream: None, asker: Asker::default() }
+    pub(crate) fn new(pool: Pool, create: pb::WatchCreateRequest) -> Self {
+        Self { pool, connection: None, create, stream: None, asker: Asker::default() }
     }
 
     /// Returns a handle for requesting progress notifications.
@@ -66,7 +69,7 @@ impl Follower {
         loop {
             let received = match &mut self.stream {
                 Some(stream) => stream.message().await,
-                None => match self.open().await {
+                None => match self.open(self.pool.connect().await?).await {
                     Ok(stream) => {
                         self.stream = Some(stream);
                         continue;
@@ -79,12 +82,11 @@ impl Follower {
                 Ok(None) => "",
                 Err(status) => status.message(),
             };
-            if may_log_in && needs_login(reason) {
+            if may_log_in && self.pool.reset_login_after(&error::parse(reason)).await {
                 // The token may have expired, for example during a long copy. Reopening the stream logs in
                 // again.
                 may_log_in = false;
                 self.stream = None;
-                self.connection.leave().await;
                 continue;
             }
             match received {
@@ -98,7 +100,7 @@ impl Follower {
                 Err(status) if !self.goes_on(&status) => return Err(status.into()),
                 Ok(None) | Err(_) => {
                     self.stream = None;
-                    self.connection.leave().await;
+                    self.connection.take().inspect(Connection::close);
                     tokio::time::sleep(RESUME_PAUSE).await;
                 }
             }
@@ -108,14 +110,13 @@ impl Follower {
     /// Returns whether the watch should resume after an error. As in etcdctl, "no leader" from the only
     /// endpoint is final.
     fn goes_on(&self, status: &Status) -> bool {
-        match status.message() {
-            "etcdserver: no leader" => self.connection.has_others(),
-            _ => is_of_endpoint(status),
+        match error::of(status) {
+            Error::NoLeader => self.pool.urls().len() > 1,
+            _ => is_endpoint_failure(status),
         }
     }
 
-    async fn open(&mut self) -> Result<Streaming<pb::WatchResponse>, Status> {
-        let mut watch = WatchClient::new(self.connection.clone()).max_decoding_message_size(usize::MAX);
+    async fn open(&mut self, connection: Connection) -> Result<Streaming<pb::WatchResponse>, Status> {
         let create = RequestUnion::CreateRequest(self.create.clone());
         // The request stream must stay open, because closing it ends the watcher.
         let (sender, receiver) = channel(1);
@@ -123,9 +124,7 @@ impl Follower {
         if let Ok(mut asker) = self.asker.0.lock() {
             *asker = Some(sender);
         }
-        let mut request = Request::new(ReceiverStream::new(receiver));
-        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-        Ok(watch.watch(request).await?.into_inner())
+        self.connection.insert(connection).watch(ReceiverStream::new(receiver), MetadataMap::new()).await
     }
 
     fn note(&mut self, response: &pb::WatchResponse) {

@@ -10,7 +10,9 @@ use std::ffi::OsString;
 use std::fmt::Write as _;
 
 use cairn_client::proto::etcdserverpb as pb;
+use cairn_client::proto::mvccpb::Event;
 use cairn_client::proto::mvccpb::event::EventType;
+use cairn_core::error::Error;
 use clap::{Args, Parser};
 use prost::Message as _;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -76,8 +78,8 @@ pub(crate) async fn watch(client: &Client, args: WatchArgs, line: &[OsString]) -
     let mut range = args.words.args;
     range.truncate(range.len() - run.len());
     let create = arguments::request(environment.range(range)?, &args.flags)?;
-    let connection = client.connect_to(client.endpoints().await?, None).await?;
-    follow(client, Follower::new(connection, create), run).await?;
+    let pool = client.connect_to(client.endpoints().await?, None).await?;
+    follow(client, Follower::new(pool, create), run).await?;
     Err(CtlError::new(EXIT_INTERRUPTED, "watch is canceled by the server"))
 }
 
@@ -107,8 +109,8 @@ async fn interactive(client: &Client, environment: Environment) -> Outcome {
                     }
                 };
                 let (client, run) = (client.clone(), run.to_vec());
-                let connection = client.connect_to(client.endpoints().await?, None).await?;
-                let follower = Follower::new(connection, create);
+                let pool = client.connect_to(client.endpoints().await?, None).await?;
+                let follower = Follower::new(pool, create);
                 askers.push(follower.asker());
                 tokio::spawn(async move {
                     if let Err(error) = follow(&client, follower, &run).await {
@@ -132,12 +134,12 @@ async fn follow(client: &Client, mut follower: Follower, run: &[OsString]) -> Ou
         let response = follower.next().await?;
         if response.canceled {
             let reason = match (response.compact_revision, response.cancel_reason.as_str()) {
-                (1.., _) => "etcdserver: mvcc: required revision has been compacted",
-                (_, "") => "etcdserver: mvcc: required revision is a future revision",
-                (_, reason) => reason,
+                (1.., _) => Error::Compacted.to_string(),
+                (_, "") => Error::FutureRevision.to_string(),
+                (_, reason) => reason.to_owned(),
             };
             // etcdctl prints no reason if the permission was revoked after the watcher was created.
-            if response.created || !reason.contains("code = PermissionDenied") {
+            if response.created || cairn_client::error::parse(&reason) != Error::PermissionDenied {
                 eprintln!("watch was canceled ({reason})");
             }
             return show(client, &response);
@@ -154,11 +156,7 @@ async fn follow(client: &Client, mut follower: Follower, run: &[OsString]) -> Ou
 }
 
 /// Runs the command for an event.
-async fn execute(
-    run: &[OsString],
-    response: &pb::WatchResponse,
-    event: &cairn_client::proto::mvccpb::Event,
-) -> Outcome {
+async fn execute(run: &[OsString], response: &pb::WatchResponse, event: &Event) -> Outcome {
     let Some((program, arguments)) = run.split_first() else { return Ok(()) };
     let kv = event.kv.clone().unwrap_or_default();
     let status = tokio::process::Command::new(program)

@@ -1,0 +1,59 @@
+//! Classifies the errors that a cluster returns.
+//!
+//! etcd identifies its errors by their message, because many of them share a gRPC code. [`parse`] is the only function
+//! that interprets such a message; callers match on the resulting [`Error`] or on the code.
+
+use cairn_core::error::Error;
+use tonic::{Code, Status};
+
+/// Returns the error that a status message or a watch's cancel reason describes, or [`Error::Other`].
+pub fn parse(message: &str) -> Error {
+    // A cancel reason starts with "rpc error: code = ... desc = ".
+    match message.rfind("etcdserver: ").map_or(message, |start| &message[start..]) {
+        // etcd 3.4 sends some errors of its auth store untranslated.
+        "auth: user name is empty" => Error::UserEmpty,
+        message => Error::from_message(message),
+    }
+}
+
+/// Returns the error that `status` carries, or [`Error::Other`].
+pub fn of(status: &Status) -> Error {
+    parse(status.message())
+}
+
+/// Returns whether the error means that the auth token is missing, expired or outdated.
+pub fn needs_login(error: &Error) -> bool {
+    matches!(error, Error::InvalidAuthToken | Error::AuthOldRevision | Error::UserEmpty)
+}
+
+/// Returns whether the caller or the request caused the error, so that every member would return it.
+pub fn is_refusal(status: &Status) -> bool {
+    matches!(status.code(), Code::Unauthenticated | Code::PermissionDenied | Code::InvalidArgument)
+}
+
+/// Returns whether the error may be specific to one endpoint, so that another endpoint may succeed.
+pub fn is_endpoint_failure(status: &Status) -> bool {
+    matches!(status.code(), Code::Unavailable | Code::Internal | Code::Unknown | Code::Cancelled)
+}
+
+/// Returns whether the status describes a local transport error rather than a response from the server.
+pub fn is_transport_failure(status: &Status) -> bool {
+    std::error::Error::source(status).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_and_cancel_reasons_parse_to_typed_errors() {
+        for error in
+            [Error::NoLeader, Error::InvalidAuthToken, Error::MemberNotLearner, Error::LearnerNotReady]
+        {
+            assert_eq!(parse(&error.to_string()), error);
+            assert_eq!(parse(&error.as_status()), error);
+        }
+        assert_eq!(parse("auth: user name is empty"), Error::UserEmpty);
+        assert_eq!(parse("transport error"), Error::Other("transport error".to_owned()));
+    }
+}

@@ -1,0 +1,383 @@
+//! The gRPC client of `cairnctl`, the proxies and discovery: endpoints, failover, retries and login.
+//!
+//! # Failover
+//!
+//! All requests go to one endpoint for as long as it works, so that a client's reads do not go back in time. An
+//! endpoint that fails moves to the end of the list.
+//!
+//! # Retry rules
+//!
+//! The pool sends a request again in three cases only:
+//!
+//! 1. The request was certainly not sent, because there was no connection.
+//! 2. The method is idempotent, and the request failed with `Unavailable`.
+//! 3. The server rejected the pool's auth token. The pool logs in again and retries once.
+//!
+//! So a write whose outcome is unknown is never repeated, unless the caller declares it idempotent by using
+//! [`Pool::retry_idempotent`]. A stream is not resumed after it has started, because only its caller knows the position
+//! to resume from.
+//!
+//! # Modes
+//!
+//! The rules are the same for all callers. The two constructors differ in how long the pool keeps trying:
+//!
+//! | | [`Pool::new`] fails fast | [`Pool::waiting`] waits |
+//! |---|---|---|
+//! | Used by | proxies, whose own clients retry | `cairnctl`, which sets a deadline |
+//! | Connecting | tries each endpoint once | cycles through the endpoints forever |
+//! | Retries | once per endpoint, at once | up to 100, 25 ms apart, as in etcd's client |
+//! | A broken connection yields | `Unavailable` | tonic's code, usually `Unknown` |
+//! | After an `Unavailable` response | keeps the connection and the token | reconnects and logs in again |
+
+mod endpoint;
+mod login;
+mod membership;
+mod mode;
+mod rules;
+mod streams;
+#[cfg(test)]
+mod tests;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use cairn_core::error::Error;
+use futures::future::BoxFuture;
+use http::{Request, Response};
+use http_body_util::{BodyExt as _, Full};
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+use tonic::body::Body;
+use tonic::metadata::AsciiMetadataValue;
+use tonic::{Code, Status, transport};
+use tower::{Service, ServiceExt as _};
+
+use self::endpoint::{Endpoint, Link};
+use self::login::Login;
+use self::mode::Mode;
+pub use self::mode::{DialEvent, WaitOptions};
+use self::rules::{Delivery, is_deadline, may_retry};
+use crate::dial::Dialer;
+use crate::error;
+
+/// A waiting pool's pause after every endpoint has failed to connect.
+const CONNECT_PAUSE: Duration = Duration::from_millis(100);
+/// A waiting pool's pause before a retry.
+const RETRY_PAUSE: Duration = Duration::from_millis(25);
+const RETRIES_MAX: u32 = 100;
+/// etcd's clients take this message to mean that a write was never sent, and retry the write.
+const NOT_SENT: &str = "there is no connection available";
+/// Streams that hold memory on the member until the client has read them.
+const BULK_STREAMS: [&str; 2] = ["/etcdserverpb.KV/RangeStream", "/etcdserverpb.Maintenance/Snapshot"];
+
+/// A client for a cluster. Pass it to a generated client, as in `KvClient::new(pool)`. Clones share the connections.
+///
+/// The pool buffers each request so that it can retry it. An open-ended request stream needs [`Pool::connect`] instead.
+#[derive(Clone, Debug)]
+pub struct Pool {
+    shared: Arc<Shared>,
+    login: Option<Arc<Login>>,
+    /// The proxy's client connection on whose behalf requests are sent.
+    caller: Option<u64>,
+}
+
+#[derive(Debug)]
+struct Shared {
+    dialer: Dialer,
+    mode: Mode,
+    /// The URLs that the operator configured, as opposed to those that members advertise.
+    configured: Vec<String>,
+    /// The endpoint in use comes first.
+    endpoints: Mutex<Vec<Arc<Endpoint>>>,
+    /// Signals that an endpoint has failed, so the member list may be out of date.
+    failed: Notify,
+}
+
+/// An open connection to one endpoint of a [`Pool`], with the pool's auth token.
+#[derive(Clone, Debug)]
+pub struct Connection {
+    pool: Pool,
+    endpoint: Arc<Endpoint>,
+    /// The owner of `link`: either `endpoint`, or a copy of it that is dedicated to one caller.
+    owner: Arc<Endpoint>,
+    link: Link,
+    token: Option<AsciiMetadataValue>,
+}
+
+/// The progress of one request through the endpoints.
+struct Search {
+    /// The endpoints that a fail-fast pool has yet to try.
+    untried: std::vec::IntoIter<Arc<Endpoint>>,
+    /// The last `Unavailable` status that a member returned.
+    unavailable: Option<Status>,
+}
+
+impl Pool {
+    /// Creates a fail-fast pool for `urls`.
+    pub fn new(dialer: Dialer, urls: Vec<String>) -> Self {
+        Self::with_mode(dialer, urls, Mode::FailFast)
+    }
+
+    /// Creates a pool that waits until one of `urls` is available.
+    pub fn waiting(dialer: Dialer, urls: Vec<String>, options: WaitOptions) -> Self {
+        Self::with_mode(dialer, urls, Mode::Waiting(options))
+    }
+
+    fn with_mode(dialer: Dialer, configured: Vec<String>, mode: Mode) -> Self {
+        let endpoints = Mutex::new(configured.iter().map(|url| Endpoint::new(url.clone(), None)).collect());
+        let shared = Arc::new(Shared { dialer, mode, configured, endpoints, failed: Notify::new() });
+        Self { shared, login: None, caller: None }
+    }
+
+    /// Returns a handle to the same connections that authenticates as a user.
+    #[must_use]
+    pub fn logged_in(&self, name: String, password: String) -> Self {
+        Self { login: Some(Arc::new(Login::new(name, password))), ..self.clone() }
+    }
+
+    /// Returns a handle whose bulk streams use connections dedicated to `caller`. A member limits response memory per
+    /// connection, so a caller that stops reading would otherwise use up the share of the whole proxy.
+    #[must_use]
+    pub fn on_behalf_of(&self, caller: Option<u64>) -> Self {
+        Self { caller, ..self.clone() }
+    }
+
+    /// Returns whether this handle authenticates as a user.
+    pub fn is_logged_in(&self) -> bool {
+        self.login.is_some()
+    }
+
+    /// Returns the dialer that opens the connections.
+    pub fn dialer(&self) -> &Dialer {
+        &self.shared.dialer
+    }
+
+    /// Returns the endpoints' URLs, starting with the endpoint in use.
+    pub fn urls(&self) -> Vec<String> {
+        self.endpoints().iter().map(|endpoint| endpoint.url.clone()).collect()
+    }
+
+    fn endpoints(&self) -> MutexGuard<'_, Vec<Arc<Endpoint>>> {
+        self.shared.endpoints.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn current(&self) -> Option<Arc<Endpoint>> {
+        self.endpoints().first().cloned()
+    }
+
+    /// Closes the current connection and moves on to the next endpoint, for example after a stream has failed.
+    pub fn fail_over(&self) {
+        if let Some(endpoint) = self.current() {
+            endpoint.disconnect(None);
+            self.demote(&endpoint);
+        }
+    }
+
+    /// Moves `failed` to the end of the list, unless another request has already moved on from it.
+    fn demote(&self, failed: &Arc<Endpoint>) {
+        let mut endpoints = self.endpoints();
+        if endpoints.first().is_some_and(|first| Arc::ptr_eq(first, failed)) {
+            endpoints.rotate_left(1);
+        }
+        drop(endpoints);
+        self.shared.failed.notify_one();
+    }
+
+    /// Discards the auth token if a new login may fix `error`. Returns whether the request is worth repeating.
+    pub async fn reset_login_after(&self, error: &Error) -> bool {
+        match &self.login {
+            Some(login) => login.reset_after(error).await,
+            None => false,
+        }
+    }
+
+    /// Repeats `call` at the next endpoint, after `pause`, for as long as it fails with a transient error.
+    ///
+    /// The caller guarantees that executing the request twice has the same effect as executing it once.
+    ///
+    /// # Errors
+    /// The first error that is not transient.
+    pub async fn retry_idempotent<T, F>(
+        &self,
+        pause: Duration,
+        is_transient: fn(&Status) -> bool,
+        call: impl Fn(Self) -> F,
+    ) -> Result<T, Status>
+    where
+        F: Future<Output = Result<tonic::Response<T>, Status>>,
+    {
+        loop {
+            match call(self.clone()).await {
+                Err(status) if is_transient(&status) => self.fail_over(),
+                result => return result.map(tonic::Response::into_inner),
+            }
+            sleep(pause).await;
+        }
+    }
+
+    /// Returns a connection to the first available endpoint, logged in if the pool has a user.
+    ///
+    /// # Errors
+    /// The login was rejected, or the pool fails fast and no endpoint is available.
+    pub async fn connect(&self) -> Result<Connection, Status> {
+        self.next_connection(&mut self.search(), None).await
+    }
+
+    fn search(&self) -> Search {
+        Search { untried: self.endpoints().clone().into_iter(), unavailable: None }
+    }
+
+    async fn next_connection(&self, search: &mut Search, caller: Option<u64>) -> Result<Connection, Status> {
+        let mode = &self.shared.mode;
+        let mut failures = 0;
+        while let Some(endpoint) = if mode.waits() { self.current() } else { search.untried.next() } {
+            match self.open(&endpoint, caller, search).await? {
+                Ok(connection) => return Ok(connection),
+                Err(reason) => mode.report(DialEvent::Failed { url: &endpoint.url, reason: &reason }),
+            }
+            failures += 1;
+            if mode.waits() && failures % self.endpoints().len() == 0 {
+                sleep(CONNECT_PAUSE).await;
+            }
+        }
+        Err(search.unavailable.take().unwrap_or_else(|| Status::unavailable(NOT_SENT)))
+    }
+
+    /// Connects to one endpoint and logs in. The inner error says why this endpoint was demoted; the outer error is a
+    /// failed login, which ends the search.
+    async fn open(
+        &self,
+        endpoint: &Arc<Endpoint>,
+        caller: Option<u64>,
+        search: &mut Search,
+    ) -> Result<Result<Connection, String>, Status> {
+        let Shared { dialer, mode, configured, .. } = &*self.shared;
+        let owner = caller.map_or_else(|| endpoint.clone(), |caller| endpoint.dedicated_to(caller));
+        let link = match owner.connect(dialer, mode, configured.len() > 1).await {
+            Ok(link) => link,
+            Err(reason) => {
+                self.demote(endpoint);
+                return Ok(Err(reason));
+            }
+        };
+        let connection =
+            Connection { pool: self.clone(), endpoint: endpoint.clone(), owner, link, token: None };
+        let Some(login) = &self.login else { return Ok(Ok(connection)) };
+
+        let token = timeout(mode.login_timeout(), login.token(&connection.link, mode.waits())).await;
+        match token.unwrap_or_else(|_| Err(Status::unavailable("no response to the login in time"))) {
+            Ok(token) => Ok(Ok(Connection { token, ..connection })),
+            Err(status) if !mode.waits() && error::is_transport_failure(&status) => {
+                connection.close();
+                Ok(Err(status.message().to_owned()))
+            }
+            Err(status) if status.code() == Code::Unavailable => {
+                connection.leave();
+                Ok(Err(search.unavailable.insert(status).message().to_owned()))
+            }
+            Err(status) => Err(status),
+        }
+    }
+
+    /// Sends a request, and retries it according to the module's rules.
+    async fn send(self, request: Request<Body>) -> Result<Response<Body>, Status> {
+        let mode = &self.shared.mode;
+        let (mut head, body) = request.into_parts();
+        head.extensions.clear();
+        (head.method, head.version) = (http::Method::POST, http::Version::HTTP_2);
+        let body = body.collect().await?.to_bytes();
+        let method = head.uri.path();
+        let caller = self.caller.filter(|_| BULK_STREAMS.contains(&method));
+        let (mut search, mut retries, mut may_log_in) = (self.search(), 0, true);
+        loop {
+            let connection = self.next_connection(&mut search, caller).await;
+            let connection = connection.map_err(|status| mode.login_status(status))?;
+            let request = Request::from_parts(head.clone(), Body::new(Full::new(body.clone())));
+            let failure = match connection.send(request).await {
+                Ok(response) => {
+                    // Only a response without messages has its status in the headers.
+                    let Some(status) = Status::from_header_map(response.headers()) else {
+                        return Ok(if caller.is_some() { connection.attach_to(response) } else { response });
+                    };
+                    if may_log_in && self.reset_login_after(&error::of(&status)).await {
+                        (search, may_log_in) = (self.search(), false);
+                        continue;
+                    }
+                    if !may_retry(method, Delivery::Possible, status.code()) {
+                        return Ok(response);
+                    }
+                    connection.leave();
+                    search.unavailable = Some(status);
+                    Ok(response)
+                }
+                // The caller chose the deadline, so its expiry says nothing about the endpoint.
+                Err(error) if is_deadline(&error) => {
+                    return Err(Status::deadline_exceeded("context deadline exceeded"));
+                }
+                Err(error) => {
+                    let (delivery, status) = (Delivery::after(&error), mode.transport_status(error));
+                    if delivery == Delivery::NotSent || status.code() == Code::Unavailable {
+                        connection.close();
+                    }
+                    if !may_retry(method, delivery, status.code()) {
+                        return Err(status);
+                    }
+                    Err(status)
+                }
+            };
+            if mode.waits() {
+                if retries == RETRIES_MAX {
+                    return failure;
+                }
+                retries += 1;
+                sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+impl Service<Request<Body>> for Pool {
+    type Response = Response<Body>;
+    type Error = Status;
+    type Future = BoxFuture<'static, Result<Response<Body>, Status>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        Box::pin(self.clone().send(request))
+    }
+}
+
+impl Connection {
+    /// Closes the connection and moves the pool on to the next endpoint. Does nothing if it is already closed.
+    pub fn close(&self) {
+        if self.owner.disconnect(Some(&self.link)) {
+            self.pool.demote(&self.endpoint);
+        }
+    }
+
+    /// Moves the pool on to the next endpoint after this endpoint has responded with `Unavailable`.
+    fn leave(&self) {
+        if self.pool.shared.mode.waits() { self.close() } else { self.pool.demote(&self.endpoint) }
+    }
+
+    async fn send(&self, mut request: Request<Body>) -> Result<Response<Body>, transport::Error> {
+        if let Some(token) = &self.token {
+            let value = http::HeaderValue::from_bytes(token.as_encoded_bytes());
+            request.headers_mut().insert("token", value.expect("metadata is a valid header value"));
+        }
+        self.link.channel.clone().oneshot(request).await
+    }
+
+    /// Keeps a dedicated connection registered until the response body is dropped.
+    fn attach_to(self, response: Response<Body>) -> Response<Body> {
+        let hold = move |frame| {
+            let _ = &self;
+            frame
+        };
+        response.map(|body| Body::new(body.map_frame(hold)))
+    }
+}

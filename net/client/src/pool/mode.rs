@@ -1,0 +1,104 @@
+//! The settings in which a fail-fast pool and a waiting pool differ. The parent module has the overview.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tonic::{Code, Status, transport};
+
+use crate::error::is_transport_failure;
+
+/// grpc-go's lower limit. Servers close a connection that pings too often, which would fail a slow defragmentation or
+/// snapshot.
+const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
+const FAIL_FAST_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
+const FAIL_FAST_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
+/// HTTP/2's largest window, so that one proxy client's unread stream does not block the others on its connection.
+const CONNECTION_WINDOW_BYTES: u32 = u32::MAX >> 1;
+
+/// The settings of a waiting pool.
+#[derive(Clone)]
+pub struct WaitOptions {
+    /// The timeout of each step of connecting: dialing, the health check and the login.
+    pub dial_timeout: Duration,
+    /// The interval between HTTP/2 pings; values below ten seconds are raised to ten.
+    pub keepalive_time: Duration,
+    /// The timeout of a ping.
+    pub keepalive_timeout: Duration,
+    /// Called when a connection attempt starts or fails.
+    pub on_dial: Arc<dyn Fn(DialEvent<'_>) + Send + Sync>,
+}
+
+impl fmt::Debug for WaitOptions {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("WaitOptions").field("dial_timeout", &self.dial_timeout).finish_non_exhaustive()
+    }
+}
+
+/// A step of a connection attempt.
+#[derive(Clone, Copy, Debug)]
+#[allow(missing_docs)]
+pub enum DialEvent<'a> {
+    Started { url: &'a str },
+    Failed { url: &'a str, reason: &'a str },
+}
+
+#[derive(Debug)]
+pub(super) enum Mode {
+    FailFast,
+    Waiting(WaitOptions),
+}
+
+impl Mode {
+    pub(super) fn waits(&self) -> bool {
+        matches!(self, Self::Waiting(_))
+    }
+
+    pub(super) fn configure(&self, endpoint: transport::Endpoint) -> transport::Endpoint {
+        match self {
+            Self::FailFast => endpoint
+                .connect_timeout(FAIL_FAST_DIAL_TIMEOUT)
+                .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+                .http2_keep_alive_interval(KEEPALIVE_TIME_MIN)
+                .keep_alive_timeout(FAIL_FAST_KEEPALIVE_TIMEOUT),
+            Self::Waiting(options) => endpoint
+                .connect_timeout(options.dial_timeout)
+                .http2_keep_alive_interval(options.keepalive_time.max(KEEPALIVE_TIME_MIN))
+                .keep_alive_timeout(options.keepalive_timeout),
+        }
+    }
+
+    pub(super) fn login_timeout(&self) -> Duration {
+        match self {
+            Self::FailFast => Duration::MAX,
+            Self::Waiting(options) => options.dial_timeout,
+        }
+    }
+
+    pub(super) fn report(&self, event: DialEvent<'_>) {
+        match (self, event) {
+            (Self::Waiting(options), _) => (options.on_dial)(event),
+            (Self::FailFast, DialEvent::Failed { url, reason }) => {
+                tracing::debug!(endpoint = url, why = reason, "cannot connect to a member");
+            }
+            (Self::FailFast, DialEvent::Started { .. }) => {}
+        }
+    }
+
+    /// Returns the status of a request whose connection failed.
+    pub(super) fn transport_status(&self, error: transport::Error) -> Status {
+        match self {
+            Self::FailFast => Status::unavailable(format!("the member's connection was lost: {error}")),
+            Self::Waiting(_) => Status::from_error(Box::new(error)),
+        }
+    }
+
+    /// Returns the status of a request whose login failed. etcd 3.4 rejects some logins with `Unknown`, which a
+    /// command would take for an endpoint failure and retry forever.
+    pub(super) fn login_status(&self, status: Status) -> Status {
+        if self.waits() && status.code() != Code::Unavailable && !is_transport_failure(&status) {
+            return Status::unauthenticated(status.message());
+        }
+        status
+    }
+}

@@ -1,0 +1,56 @@
+//! Decides whether a failed request may be sent again. The parent module states the rules.
+
+use std::error::Error as _;
+
+use tonic::{Code, transport};
+
+/// Methods that change nothing, or that have the same effect however often they are called.
+const IDEMPOTENT: [&str; 19] = [
+    "/etcdserverpb.KV/Range",
+    "/etcdserverpb.KV/RangeStream",
+    "/etcdserverpb.Lease/LeaseKeepAlive",
+    "/etcdserverpb.Lease/LeaseTimeToLive",
+    "/etcdserverpb.Lease/LeaseLeases",
+    "/etcdserverpb.Cluster/MemberList",
+    "/etcdserverpb.Maintenance/Status",
+    "/etcdserverpb.Maintenance/Hash",
+    "/etcdserverpb.Maintenance/HashKV",
+    "/etcdserverpb.Maintenance/Snapshot",
+    "/etcdserverpb.Auth/Authenticate",
+    "/etcdserverpb.Auth/AuthStatus",
+    "/etcdserverpb.Auth/UserGet",
+    "/etcdserverpb.Auth/UserList",
+    "/etcdserverpb.Auth/RoleGet",
+    "/etcdserverpb.Auth/RoleList",
+    "/v3electionpb.Election/Leader",
+    "/v3electionpb.Election/Observe",
+    "/grpc.health.v1.Health/Check",
+];
+
+/// Whether a server may have received a failed request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Delivery {
+    NotSent,
+    Possible,
+}
+
+impl Delivery {
+    /// Classifies a transport error. hyper reports a request as canceled only if it was still queued when the
+    /// connection closed.
+    pub(super) fn after(error: &transport::Error) -> Self {
+        let is_unsent = std::iter::successors(error.source(), |&error| error.source()).any(|error| {
+            error.is::<tonic::ConnectError>() || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
+        });
+        if is_unsent { Self::NotSent } else { Self::Possible }
+    }
+}
+
+/// Returns whether a call of `method` that failed with `code` may be sent again.
+pub(super) fn may_retry(method: &str, delivery: Delivery, code: Code) -> bool {
+    delivery == Delivery::NotSent || (code == Code::Unavailable && IDEMPOTENT.contains(&method))
+}
+
+/// Returns whether the error is the expiry of the request's own `grpc-timeout`.
+pub(super) fn is_deadline(error: &transport::Error) -> bool {
+    error.source().is_some_and(|source| source.is::<tonic::TimeoutExpired>())
+}

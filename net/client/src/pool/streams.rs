@@ -1,0 +1,87 @@
+//! The two methods with request streams: watches and lease renewals.
+
+use futures::{Stream, StreamExt as _, stream};
+use tonic::metadata::{MetadataMap, MetadataValue};
+use tonic::{Code, Extensions, Request, Status, Streaming};
+
+use super::{Connection, Pool};
+use crate::error::{self, is_refusal};
+use crate::proto::etcdserverpb::lease_client::LeaseClient;
+use crate::proto::etcdserverpb::watch_client::WatchClient;
+use crate::proto::etcdserverpb::watch_request::RequestUnion;
+use crate::proto::etcdserverpb::{
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+};
+
+impl Connection {
+    /// Opens a watch stream. `credentials` are a proxy client's; the pool's own token takes precedence.
+    ///
+    /// The stream requires a leader, because a member without a leader would delay events that other members have.
+    ///
+    /// # Errors
+    /// The connection failed, or the member refused the stream.
+    pub async fn watch(
+        &self,
+        requests: impl Stream<Item = WatchRequest> + Send + 'static,
+        mut credentials: MetadataMap,
+    ) -> Result<Streaming<WatchResponse>, Status> {
+        if let Some(token) = &self.token {
+            credentials.insert("token", token.clone());
+        }
+        credentials.insert("hasleader", MetadataValue::from_static("true"));
+        let mut client = WatchClient::new(self.link.channel.clone()).max_decoding_message_size(usize::MAX);
+        let request = Request::from_parts(credentials, Extensions::new(), requests);
+        Ok(client.watch(request).await?.into_inner())
+    }
+
+    /// Closes the connection after a stream has failed with `status`, unless the caller caused the error.
+    pub fn stream_failed(&self, status: &Status) {
+        if !is_refusal(status) && !matches!(status.code(), Code::ResourceExhausted | Code::OutOfRange) {
+            self.close();
+        }
+    }
+}
+
+impl Pool {
+    /// Opens a watch stream with a single watcher. `credentials` are as for [`Connection::watch`].
+    ///
+    /// # Errors
+    /// No endpoint is available, or the member refused the stream.
+    pub async fn watch(
+        &self,
+        create: WatchCreateRequest,
+        credentials: MetadataMap,
+    ) -> Result<Streaming<WatchResponse>, Status> {
+        let connection = self.connect().await?;
+        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        // The request stream stays open, because a member may cancel the watcher when the stream ends.
+        let result = connection.watch(stream::iter([request]).chain(stream::pending()), credentials).await;
+        if let Err(status) = &result {
+            connection.stream_failed(status);
+            self.reset_login_after(&error::of(status)).await;
+        }
+        result
+    }
+
+    /// Renews a lease once. A TTL of 0 or less in the response means that the lease no longer exists.
+    ///
+    /// # Errors
+    /// No endpoint is available, or the member refused the renewal.
+    pub async fn renew_lease(
+        &self,
+        id: i64,
+        credentials: MetadataMap,
+    ) -> Result<LeaseKeepAliveResponse, Status> {
+        let renew = async || {
+            let requests = stream::iter([LeaseKeepAliveRequest { id }]);
+            let request = Request::from_parts(credentials.clone(), Extensions::new(), requests);
+            let mut responses = LeaseClient::new(self.clone()).lease_keep_alive(request).await?.into_inner();
+            responses.message().await?.ok_or_else(|| Status::unavailable("the member ended the stream"))
+        };
+        match renew().await {
+            // A lease can outlive the token. A stream reports that in its trailers, which `Pool::send` does not see.
+            Err(status) if self.reset_login_after(&error::of(&status)).await => renew().await,
+            result => result,
+        }
+    }
+}

@@ -1,0 +1,271 @@
+//! The retry rules, checked against scripted servers in both modes.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+
+use bytes::Bytes;
+use hyper::body::Frame;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::Message as _;
+use tokio::net::TcpListener;
+use tonic::metadata::MetadataMap;
+
+use super::*;
+use crate::convert::status;
+use crate::proto::etcdserverpb::kv_client::KvClient;
+use crate::proto::etcdserverpb::{AuthenticateResponse, PutRequest, RangeRequest};
+
+/// A server's reaction to one request.
+#[derive(Clone)]
+enum Step {
+    Succeed,
+    Token(&'static str),
+    /// Responds with the error in the headers.
+    Fail(Error),
+    /// Responds with the error in the trailers, as a stream does.
+    FailLate(Error),
+    /// Closes the connection after it has received the request.
+    HangUp,
+}
+
+/// A gRPC server that follows a script, and succeeds once the script has ended.
+struct Server {
+    url: String,
+    log: Arc<Mutex<Vec<String>>>,
+}
+
+impl Server {
+    async fn start(script: impl IntoIterator<Item = Step>) -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = Self { url: format!("http://{}", listener.local_addr().unwrap()), log: Arc::default() };
+        let (script, log) = (Arc::new(Mutex::new(VecDeque::from_iter(script))), server.log.clone());
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(serve(stream, script.clone(), log.clone()));
+            }
+        });
+        server
+    }
+
+    /// Returns the methods that were called, each followed by its token.
+    fn calls(&self) -> String {
+        self.log.lock().unwrap().join(" ")
+    }
+}
+
+async fn serve(
+    stream: tokio::net::TcpStream,
+    script: Arc<Mutex<VecDeque<Step>>>,
+    log: Arc<Mutex<Vec<String>>>,
+) {
+    let hang_up = Arc::new(Notify::new());
+    let service = hyper::service::service_fn(|request: Request<hyper::body::Incoming>| {
+        let method = request.uri().path().rsplit('/').next().unwrap();
+        let mut step = Step::Succeed;
+        if method != "Check" {
+            let token = request.headers().get("token").map(|token| format!(":{}", token.to_str().unwrap()));
+            log.lock().unwrap().push(format!("{method}{}", token.unwrap_or_default()));
+            step = script.lock().unwrap().pop_front().unwrap_or(step);
+        }
+        let hang_up = hang_up.clone();
+        async move {
+            let _ = request.into_body().collect().await;
+            Ok::<_, Infallible>(match step {
+                Step::Succeed => response(Some(Vec::new()), &Status::ok("")),
+                Step::Token(token) => {
+                    let message = AuthenticateResponse { header: None, token: token.to_owned() };
+                    response(Some(message.encode_to_vec()), &Status::ok(""))
+                }
+                Step::Fail(error) => status(error).into_http(),
+                Step::FailLate(error) => response(None, &status(error)),
+                Step::HangUp => {
+                    hang_up.notify_one();
+                    std::future::pending().await
+                }
+            })
+        }
+    });
+    let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+    tokio::select! {
+        _ = builder.serve_connection(TokioIo::new(stream), service) => {}
+        () = hang_up.notified() => {}
+    }
+}
+
+fn response(message: Option<Vec<u8>>, status: &Status) -> Response<Body> {
+    let mut trailers = http::HeaderMap::new();
+    status.add_header(&mut trailers).unwrap();
+    let framed =
+        |message: Vec<u8>| [&[0, 0, 0, 0, u8::try_from(message.len()).unwrap()], &message[..]].concat();
+    let data = message.map(|message| Frame::data(Bytes::from(framed(message))));
+    let frames = data.into_iter().chain([Frame::trailers(trailers)]).map(Ok::<_, Status>);
+    Response::new(Body::new(http_body_util::StreamBody::new(futures::stream::iter(frames))))
+}
+
+const MODES: [bool; 2] = [false, true];
+
+fn pool(waits: bool, urls: &[&String]) -> Pool {
+    let urls = urls.iter().map(|url| (*url).clone()).collect();
+    if !waits {
+        return Pool::new(Dialer::default(), urls);
+    }
+    let limit = Duration::from_secs(60);
+    let on_dial = Arc::new(|_: DialEvent<'_>| {});
+    let options =
+        WaitOptions { dial_timeout: limit, keepalive_time: limit, keepalive_timeout: limit, on_dial };
+    Pool::waiting(Dialer::default(), urls, options)
+}
+
+fn logged_in(waits: bool, urls: &[&String]) -> Pool {
+    pool(waits, urls).logged_in("ann".to_owned(), "secret".to_owned())
+}
+
+/// Returns the URL of a socket that does not exist.
+fn unreachable() -> String {
+    format!("unix://{}/missing", tempfile::tempdir().unwrap().path().display())
+}
+
+async fn put(pool: &Pool) -> Result<(), Status> {
+    KvClient::new(pool.clone()).put(PutRequest::default()).await.map(drop)
+}
+
+async fn get(pool: &Pool) -> Result<(), Status> {
+    KvClient::new(pool.clone()).range(RangeRequest::default()).await.map(drop)
+}
+
+#[tokio::test]
+async fn a_write_that_was_not_sent_goes_to_the_next_endpoint() {
+    for waits in MODES {
+        let server = Server::start([]).await;
+        let pool = pool(waits, &[&unreachable(), &server.url]);
+        put(&pool).await.unwrap();
+        assert_eq!((server.calls().as_str(), &pool.urls()[0]), ("Put", &server.url));
+    }
+}
+
+#[tokio::test]
+async fn a_write_with_an_unknown_outcome_is_not_retried() {
+    for waits in MODES {
+        for step in [Step::HangUp, Step::Fail(Error::Timeout), Step::Fail(Error::NoLeader)] {
+            let (first, second) = (Server::start([step]).await, Server::start([]).await);
+            let status = put(&pool(waits, &[&first.url, &second.url])).await.unwrap_err();
+            assert!(error::is_endpoint_failure(&status), "{status}");
+            assert_ne!(status.message(), NOT_SENT);
+            assert_eq!([first.calls(), second.calls()], ["Put", ""]);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_write_that_is_declared_idempotent_is_retried() {
+    for waits in MODES {
+        let (first, second) = (Server::start([Step::Fail(Error::Timeout)]).await, Server::start([]).await);
+        let call = |pool| async { KvClient::new(pool).put(PutRequest::default()).await };
+        let pool = pool(waits, &[&first.url, &second.url]);
+        pool.retry_idempotent(Duration::ZERO, error::is_endpoint_failure, call).await.unwrap();
+        assert_eq!([first.calls(), second.calls()], ["Put", "Put"]);
+    }
+}
+
+#[tokio::test]
+async fn a_read_fails_over_only_if_the_endpoint_is_unavailable() {
+    for waits in MODES {
+        let first = Server::start([Step::Fail(Error::Compacted), Step::Fail(Error::NoLeader)]).await;
+        let second = Server::start([]).await;
+        let pool = pool(waits, &[&first.url, &second.url]);
+        assert_eq!(error::of(&get(&pool).await.unwrap_err()), Error::Compacted);
+        get(&pool).await.unwrap();
+        get(&pool).await.unwrap();
+        assert_eq!([first.calls(), second.calls()], ["Range Range", "Range Range"]);
+    }
+}
+
+#[tokio::test]
+async fn a_fail_fast_pool_tries_each_endpoint_once() {
+    let (first, second) =
+        (Server::start([Step::Fail(Error::NoLeader)]).await, Server::start([Step::HangUp]).await);
+    let status = get(&pool(false, &[&first.url, &second.url, &unreachable()])).await.unwrap_err();
+    assert_eq!(error::of(&status), Error::NoLeader);
+    assert_eq!([first.calls(), second.calls()], ["Range", "Range"]);
+
+    let status = put(&pool(false, &[&unreachable()])).await.unwrap_err();
+    assert_eq!((status.code(), status.message()), (Code::Unavailable, NOT_SENT));
+}
+
+#[tokio::test]
+async fn a_waiting_pool_retries_a_read_a_limited_number_of_times() {
+    let server = Server::start(vec![Step::Fail(Error::NoLeader); 200]).await;
+    assert_eq!(error::of(&get(&pool(true, &[&server.url])).await.unwrap_err()), Error::NoLeader);
+    assert_eq!(server.log.lock().unwrap().len(), 1 + RETRIES_MAX as usize);
+}
+
+#[tokio::test]
+async fn a_rejected_token_is_replaced_once_per_request() {
+    for waits in MODES {
+        let expired = || Step::Fail(Error::InvalidAuthToken);
+        let server = Server::start([Step::Token("a"), expired(), Step::Token("b"), expired()]).await;
+        let status = put(&logged_in(waits, &[&server.url])).await.unwrap_err();
+        assert_eq!(error::of(&status), Error::InvalidAuthToken);
+        assert_eq!(server.calls(), "Authenticate Put:a Authenticate Put:b");
+    }
+}
+
+#[tokio::test]
+async fn a_lease_renewal_replaces_a_rejected_token() {
+    for waits in MODES {
+        let server =
+            Server::start([Step::Token("a"), Step::FailLate(Error::InvalidAuthToken), Step::Token("b")])
+                .await;
+        logged_in(waits, &[&server.url]).renew_lease(1, MetadataMap::new()).await.unwrap();
+        assert_eq!(server.calls(), "Authenticate LeaseKeepAlive:a Authenticate LeaseKeepAlive:b");
+    }
+}
+
+#[tokio::test]
+async fn the_pool_logs_in_after_authentication_is_enabled() {
+    for waits in MODES {
+        let denied = || Step::Fail(Error::PermissionDenied);
+        let script = [Step::Fail(Error::AuthNotEnabled), denied(), Step::Token("a"), Step::Succeed, denied()];
+        let server = Server::start(script).await;
+        let pool = logged_in(waits, &[&server.url]);
+        put(&pool).await.unwrap();
+        assert_eq!(put(&pool).await.unwrap_err().code(), Code::PermissionDenied);
+        assert_eq!(server.calls(), "Authenticate Put Authenticate Put:a Put:a");
+    }
+}
+
+#[tokio::test]
+async fn a_login_fails_over_unless_it_is_rejected() {
+    for waits in MODES {
+        let first = Server::start([Step::Fail(Error::NoLeader)]).await;
+        let (second, third) = (Server::start([Step::Fail(Error::AuthFailed)]).await, Server::start([]).await);
+        let status = put(&logged_in(waits, &[&first.url, &second.url, &third.url])).await.unwrap_err();
+        assert!(error::is_refusal(&status) && error::of(&status) == Error::AuthFailed, "{status}");
+        assert_eq!([first.calls(), second.calls(), third.calls()], ["Authenticate", "Authenticate", ""]);
+    }
+}
+
+#[tokio::test]
+async fn a_stream_error_caused_by_the_caller_does_not_fail_over() {
+    let (first, second) = (Server::start([]).await, Server::start([]).await);
+    let pool = pool(false, &[&first.url, &second.url]);
+    let connection = pool.connect().await.unwrap();
+    // The second `Unavailable` concerns a connection that is already closed.
+    for (code, current) in
+        [(Code::Unauthenticated, &first), (Code::Unavailable, &second), (Code::Unavailable, &second)]
+    {
+        connection.stream_failed(&Status::new(code, ""));
+        assert_eq!(pool.urls()[0], current.url);
+    }
+}
+
+#[test]
+fn configured_endpoints_stay_and_advertised_endpoints_follow_the_cluster() {
+    let pool = Pool::new(Dialer::default(), vec!["http://a:1".into()]);
+    pool.learn(1, &["http://b:1".into(), "http://c:1".into()]);
+    assert_eq!(pool.urls(), ["http://a:1", "http://b:1", "http://c:1"]);
+    pool.fail_over();
+    assert_eq!(pool.urls(), ["http://b:1", "http://c:1", "http://a:1"]);
+    pool.learn(1, &["http://c:1".into()]);
+    assert_eq!(pool.urls(), ["http://c:1", "http://a:1"]);
+}

@@ -8,7 +8,7 @@ use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use clap::Subcommand;
 use prost::Message as _;
 
-use crate::cli::Words;
+use crate::args::Words;
 use crate::client::Client;
 use crate::error::{CtlError, Outcome};
 use crate::output::{self, Format, json::Object};

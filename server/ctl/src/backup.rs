@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use cairn_datadir::backups::{self, Backup, Position};
 use clap::Subcommand;
 
-use crate::cli::Words;
+use crate::args::Words;
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::output::{self, Format, json::Object, table};

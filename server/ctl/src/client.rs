@@ -13,7 +13,7 @@ use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Response, Status};
 
-use crate::cli::Global;
+use crate::args::Global;
 use crate::error::{CtlError, EXIT_BAD_CONNECTION, EXIT_ERROR, Outcome};
 use crate::login;
 use crate::output::Format;

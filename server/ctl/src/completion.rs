@@ -3,7 +3,7 @@
 use clap::{Command, Subcommand};
 use clap_complete::{Shell, generate};
 
-use crate::cli::Words;
+use crate::args::Words;
 use crate::error::Outcome;
 use crate::output;
 use crate::usage::{BEYOND_ETCDCTL, Tool};

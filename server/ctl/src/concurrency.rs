@@ -23,12 +23,13 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use tonic::codegen::Bytes;
 use tonic::{Response, Status};
 
-use crate::cli::{Words, int64};
+use crate::args::Words;
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::lease::{RETRY_PAUSE, keep};
 use crate::output::{self, Format};
-use crate::{kv, run};
+use crate::parse::int64;
+use crate::{child, kv};
 
 /// The TTL of an election's lease in seconds, as in etcd's concurrency package.
 const ELECTION_TTL: i64 = 60;
@@ -158,7 +159,7 @@ async fn hold(client: &Client, session: &Session, name: Bytes, command: &[OsStri
         .env("ETCD_LOCK_KEY", OsStr::from_bytes(&held.key))
         .env("ETCD_LOCK_REV", held.header.unwrap_or_default().revision.to_string())
         .spawn()
-        .map_err(|error| CtlError::new(EXIT_ERROR, run::not_started(program, &error)))?;
+        .map_err(|error| CtlError::new(EXIT_ERROR, child::not_started(program, &error)))?;
     // A signal from the terminal also reaches the child process, which decides how to handle it.
     let status = tokio::select! {
         status = child.wait() => status?,
@@ -168,7 +169,7 @@ async fn hold(client: &Client, session: &Session, name: Bytes, command: &[OsStri
             child.wait().await?
         }
     };
-    if status.success() { Ok(()) } else { Err(CtlError::new(EXIT_ERROR, run::describe(status))) }
+    if status.success() { Ok(()) } else { Err(CtlError::new(EXIT_ERROR, child::describe(status))) }
 }
 
 /// Runs `elect`.

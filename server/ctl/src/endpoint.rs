@@ -8,13 +8,15 @@ use std::fmt::Write as _;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use cairn_core::go::format_duration;
 use clap::{Args, Subcommand};
 use tokio::time::{Instant, timeout_at};
 
-use crate::cli::{Words, int64};
+use crate::args::Words;
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::output::{self, Format, json, json::Object, table};
+use crate::parse::int64;
 
 /// The flags and subcommands of `endpoint`.
 #[derive(Debug, Args)]
@@ -272,7 +274,7 @@ async fn check(client: &Client, endpoint: String) -> Health {
         }
     };
     let error = answer.await.err().map(|error| error.text).unwrap_or_default();
-    Health { endpoint, took: crate::duration::show(start.elapsed()), error }
+    Health { endpoint, took: format_duration(start.elapsed()), error }
 }
 
 fn show_health(format: Format, answers: &[Health]) -> Outcome {

@@ -162,12 +162,6 @@ pub(crate) fn status_text(status: &Status) -> String {
     }
 }
 
-/// Returns Go's message for a number that cannot be parsed.
-pub(crate) fn number_error(function: &str, input: &str, overflow: bool) -> String {
-    let why = if overflow { "value out of range" } else { "invalid syntax" };
-    format!("strconv.{function}: parsing {}: {why}", crate::output::quote(input.as_bytes()))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

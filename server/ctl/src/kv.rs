@@ -13,10 +13,11 @@ use cairn_core::types::prefix_end;
 use clap::Args;
 use prost::Message as _;
 
-use crate::cli::{Words, int64, parse_i64};
+use crate::args::Words;
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_BAD_FEATURE, EXIT_ERROR, Outcome};
 use crate::output::{self, Format, json, json::Object};
+use crate::parse::{int64, parse_i64};
 use crate::usage::BEYOND_ETCDCTL;
 
 /// The flags of `put`.

@@ -13,10 +13,11 @@ use prost::Message;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::MetadataMap;
 
-use crate::cli::{Words, int64, parse_i64};
+use crate::args::Words;
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_BAD_CONNECTION, Outcome};
 use crate::output::{self, Format, json, json::Object};
+use crate::parse::{int64, parse_i64};
 
 /// The pause before the next endpoint is tried.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(100);

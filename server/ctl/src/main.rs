@@ -11,14 +11,15 @@
 //! - [`v2`] is the separate command line of `ETCDCTL_API=2`.
 
 mod alarm;
+mod args;
 mod backup;
 mod check;
+mod child;
 mod cli;
 mod client;
 mod completion;
 mod concurrency;
 mod downgrade;
-mod duration;
 mod endpoint;
 mod environment;
 mod error;
@@ -30,10 +31,9 @@ mod member;
 mod migrate;
 mod mirror;
 mod output;
+mod parse;
 mod progress;
-mod replace;
 mod role;
-mod run;
 mod snapshot;
 mod takeover;
 mod txn;

@@ -10,10 +10,11 @@ use cairn_datadir::data_dir::{new_private_file, sync_parent};
 use clap::{Args, Subcommand};
 use prost::Message as _;
 
-use crate::cli::Words;
+use crate::args::Words;
 use crate::client::Client;
-use crate::error::{CtlError, EXIT_ERROR, EXIT_INTERRUPTED, Outcome, number_error};
+use crate::error::{CtlError, EXIT_ERROR, EXIT_INTERRUPTED, Outcome};
 use crate::output::{self, Format, json::Object};
+use crate::parse::member_id;
 use crate::progress::Progress;
 
 /// A snapshot consists of whole database pages followed by a SHA-256 digest.
@@ -84,10 +85,7 @@ pub(crate) async fn move_leader(client: &Client, words: Words) -> Outcome {
     if words.args.len() != 1 {
         return Err(CtlError::args("move-leader command needs 1 argument"));
     }
-    let target = u64::from_str_radix(&words.text(0), 16).map_err(|error| {
-        let overflow = *error.kind() == std::num::IntErrorKind::PosOverflow;
-        CtlError::args(number_error("ParseUint", &words.text(0), overflow))
-    })?;
+    let target = member_id(&words.text(0)).map_err(CtlError::args)?;
     let endpoints = client.endpoints().await?;
     for endpoint in endpoints {
         let mut maintenance = MaintenanceClient::new(client.connect_one(endpoint).await?);

@@ -18,11 +18,12 @@ use clap::Args;
 use tonic::Code;
 use tonic::codegen::Bytes;
 
-use crate::cli::{Global, Tls, Words, int64};
+use crate::args::{Global, Tls, Words};
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::login::Login;
 use crate::output;
+use crate::parse::int64;
 use crate::usage::BEYOND_ETCDCTL;
 use crate::watch::Follower;
 

@@ -9,11 +9,10 @@ use cairn_core::types::prefix_end;
 use clap::{Args, Subcommand};
 use prost::Message as _;
 
-use crate::cli::Words;
+use crate::args::Words;
 use crate::client::Client;
 use crate::error::{CtlError, Outcome};
 use crate::output::{self, Format, json, json::Object};
-use crate::user::done;
 
 const FROM_KEY: &str =
     "a permission of keys that are greater than or equal to the given key using byte compare";
@@ -82,25 +81,21 @@ impl KeyArgs {
     }
 }
 
-fn only(words: &Words, complaint: &str) -> Outcome<String> {
-    if words.args.len() == 1 { Ok(words.text(0)) } else { Err(CtlError::args(complaint)) }
-}
-
 /// Runs a subcommand.
 pub(crate) async fn run(client: &Client, command: RoleCommand) -> Outcome {
     match command {
         RoleCommand::Add(words) => {
-            let name = only(&words, "role add command requires role name as its argument")?;
+            let name = words.only("role add command requires role name as its argument")?;
             let mut auth = AuthClient::new(client.connect().await?);
             let reply = client.call(auth.role_add(pb::AuthRoleAddRequest { name: name.clone() })).await?;
-            done(client, &reply.header, &reply, &format!("Role {name} created"))
+            output::print_done(client.format, &reply.header, &reply, &format!("Role {name} created"))
         }
         RoleCommand::Delete(words) => {
-            let role = only(&words, "role delete command requires role name as its argument")?;
+            let role = words.only("role delete command requires role name as its argument")?;
             let mut auth = AuthClient::new(client.connect().await?);
             let reply =
                 client.call(auth.role_delete(pb::AuthRoleDeleteRequest { role: role.clone() })).await?;
-            done(client, &reply.header, &reply, &format!("Role {role} deleted"))
+            output::print_done(client.format, &reply.header, &reply, &format!("Role {role} deleted"))
         }
         RoleCommand::Get(words) => get(client, &words).await,
         RoleCommand::List(words) => list(client, &words).await,
@@ -126,7 +121,7 @@ async fn grant(client: &Client, args: KeyArgs) -> Outcome {
     let mut auth = AuthClient::new(client.connect().await?);
     let request = pb::AuthRoleGrantPermissionRequest { name: name.clone(), perm: Some(perm) };
     let reply = client.call(auth.role_grant_permission(request)).await?;
-    done(client, &reply.header, &reply, &format!("Role {name} updated"))
+    output::print_done(client.format, &reply.header, &reply, &format!("Role {name} updated"))
 }
 
 async fn revoke(client: &Client, args: KeyArgs) -> Outcome {
@@ -146,11 +141,11 @@ async fn revoke(client: &Client, args: KeyArgs) -> Outcome {
     let mut auth = AuthClient::new(client.connect().await?);
     let request = pb::AuthRoleRevokePermissionRequest { role, key: key.into(), range_end: end.into() };
     let reply = client.call(auth.role_revoke_permission(request)).await?;
-    done(client, &reply.header, &reply, &line)
+    output::print_done(client.format, &reply.header, &reply, &line)
 }
 
 async fn get(client: &Client, words: &Words) -> Outcome {
-    let role = only(words, "role get command requires role name as its argument")?;
+    let role = words.only("role get command requires role name as its argument")?;
     let mut auth = AuthClient::new(client.connect().await?);
     let reply = client.call(auth.role_get(pb::AuthRoleGetRequest { role: role.clone() })).await?;
     show(client, &role, &reply)

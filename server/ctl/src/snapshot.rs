@@ -9,7 +9,7 @@ use cairn_datadir::restore::{RestoreOptions, restore as restore_file};
 use cairn_datadir::snapshot::{SnapshotFile, is_cairn_database};
 use clap::Args;
 
-use crate::cli::Words;
+use crate::args::Words;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::output::{self, Format, json::Object, table};
 use crate::progress::Progress;

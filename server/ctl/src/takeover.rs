@@ -12,7 +12,7 @@ use cairn_datadir::takeover::undo::{Loss, Undo};
 use clap::{Args, Subcommand};
 use tokio::net::TcpStream;
 
-use crate::cli::Words;
+use crate::args::Words;
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::output::{print, print_line};

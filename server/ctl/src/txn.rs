@@ -14,10 +14,11 @@ use cairn_client::proto::etcdserverpb::response_op::Response;
 use clap::{Args, Parser};
 use prost::Message as _;
 
-use crate::cli::{Words, int64, parse_i64};
+use crate::args::Words;
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_INVALID_INPUT, Outcome};
 use crate::output::{self, Format, json::Object};
+use crate::parse::{int64, parse_i64};
 use crate::words::{self, quoted};
 use crate::{kv, usage};
 

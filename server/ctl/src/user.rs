@@ -6,9 +6,9 @@ use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::auth_client::AuthClient;
 use cairn_core::error::Error;
 use clap::{Args, Subcommand};
-use prost::Message;
+use prost::Message as _;
 
-use crate::cli::Words;
+use crate::args::Words;
 use crate::client::Client;
 use crate::error::{CtlError, Outcome};
 use crate::login::{read_line, read_password};
@@ -164,21 +164,16 @@ async fn enable(client: &Client, auth: &mut AuthClient<Pool>) -> Outcome {
     client.call(auth.auth_enable(pb::AuthEnableRequest {})).await.map(drop)
 }
 
-/// Returns the only argument, or fails with `message`.
-fn only(words: &Words, complaint: &str) -> Outcome<String> {
-    if words.args.len() == 1 { Ok(words.text(0)) } else { Err(CtlError::args(complaint)) }
-}
-
 /// Runs a subcommand of `user`.
 pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
     match command {
         UserCommand::Add(args) => add(client, args).await,
         UserCommand::Delete(words) => {
-            let name = only(&words, "user delete command requires user name as its argument")?;
+            let name = words.only("user delete command requires user name as its argument")?;
             let mut auth = AuthClient::new(client.connect().await?);
             let reply =
                 client.call(auth.user_delete(pb::AuthUserDeleteRequest { name: name.clone() })).await?;
-            done(client, &reply.header, &reply, &format!("User {name} deleted"))
+            output::print_done(client.format, &reply.header, &reply, &format!("User {name} deleted"))
         }
         UserCommand::Get(args) => get(client, args).await,
         UserCommand::List(words) => {
@@ -203,12 +198,12 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
             }
         }
         UserCommand::Passwd(args) => {
-            let name = only(&args.words, "user passwd command requires user name as its argument")?;
+            let name = args.words.only("user passwd command requires user name as its argument")?;
             let password = new_password(&name, &args.interactive)?;
             let mut auth = AuthClient::new(client.connect().await?);
             let change = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
             let reply = client.call(auth.user_change_password(change)).await?;
-            done(client, &reply.header, &reply, "Password updated")
+            output::print_done(client.format, &reply.header, &reply, "Password updated")
         }
         UserCommand::GrantRole(words) => {
             let complaint = "user grant command requires user name and role name as its argument";
@@ -216,7 +211,12 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
             let mut auth = AuthClient::new(client.connect().await?);
             let grant = pb::AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
             let reply = client.call(auth.user_grant_role(grant)).await?;
-            done(client, &reply.header, &reply, &format!("Role {role} is granted to user {user}"))
+            output::print_done(
+                client.format,
+                &reply.header,
+                &reply,
+                &format!("Role {role} is granted to user {user}"),
+            )
         }
         UserCommand::RevokeRole(words) => {
             let complaint = "user revoke-role requires user name and role name as its argument";
@@ -224,7 +224,12 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
             let mut auth = AuthClient::new(client.connect().await?);
             let revoke = pb::AuthUserRevokeRoleRequest { name: name.clone(), role: role.clone() };
             let reply = client.call(auth.user_revoke_role(revoke)).await?;
-            done(client, &reply.header, &reply, &format!("Role {role} is revoked from user {name}"))
+            output::print_done(
+                client.format,
+                &reply.header,
+                &reply,
+                &format!("Role {role} is revoked from user {name}"),
+            )
         }
     }
 }
@@ -233,28 +238,8 @@ fn pair(words: &Words, complaint: &str) -> Outcome<(String, String)> {
     if words.args.len() == 2 { Ok((words.text(0), words.text(1))) } else { Err(CtlError::args(complaint)) }
 }
 
-/// Prints a response that contains only a header; the `simple` format prints `line` instead.
-pub(crate) fn done(
-    client: &Client,
-    header: &Option<pb::ResponseHeader>,
-    reply: &impl Message,
-    line: &str,
-) -> Outcome {
-    match client.format {
-        Format::Simple => output::print_line(line),
-        Format::Json => output::print_line(&Object::new().header(header).end()),
-        Format::Fields => {
-            let mut out = String::new();
-            output::push_header(&mut out, &header.unwrap_or_default());
-            output::print(out.as_bytes())
-        }
-        Format::Protobuf => output::print(&reply.encode_to_vec()),
-        Format::Table => Err(client.format.unsupported()),
-    }
-}
-
 async fn add(client: &Client, args: AddArgs) -> Outcome {
-    let given = only(&args.words, "user add command requires user name as its argument")?;
+    let given = args.words.only("user add command requires user name as its argument")?;
     let mut options = UserAddOptions::default();
     let (name, password) = if args.no_password {
         options.no_password = true;
@@ -275,7 +260,7 @@ async fn add(client: &Client, args: AddArgs) -> Outcome {
     let request =
         pb::AuthUserAddRequest { name: name.clone(), password, options: Some(options), ..Default::default() };
     let reply = client.call(auth.user_add(request)).await?;
-    done(client, &reply.header, &reply, &format!("User {name} created"))
+    output::print_done(client.format, &reply.header, &reply, &format!("User {name} created"))
 }
 
 fn new_password(name: &str, how: &Interactive) -> Outcome<String> {
@@ -291,7 +276,7 @@ fn new_password(name: &str, how: &Interactive) -> Outcome<String> {
 }
 
 async fn get(client: &Client, args: GetArgs) -> Outcome {
-    let name = only(&args.words, "user get command requires user name as its argument")?;
+    let name = args.words.only("user get command requires user name as its argument")?;
     let mut auth = AuthClient::new(client.connect().await?);
     let reply = client.call(auth.user_get(pb::AuthUserGetRequest { name: name.clone() })).await?;
     if args.detail {

@@ -17,9 +17,10 @@ use cairn_datadir::snapshot::SnapshotFile;
 use cairn_datadir::{copy, verify};
 use clap::{Args, Parser, Subcommand};
 
-use crate::cli::{Words, int64};
+use crate::args::Words;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::output::{self, Format, json::Object, table};
+use crate::parse::int64;
 use crate::snapshot::{self, RestoreArgs};
 use crate::usage::{self, Asked, Tool};
 

@@ -10,6 +10,11 @@ use x509_parser::asn1_rs::Tag;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{ASN1Time, AttributeTypeAndValue, FromDer, X509Certificate};
 
+// The object identifiers of the extended key usages.
+pub(super) const ANY_USAGE: &str = "2.5.29.37.0";
+pub(super) const SERVER_AUTH: &str = "1.3.6.1.5.5.7.3.1";
+pub(super) const CLIENT_AUTH: &str = "1.3.6.1.5.5.7.3.2";
+
 const SECONDS_A_DAY: i64 = 24 * 60 * 60;
 
 /// A parsed certificate.
@@ -104,11 +109,9 @@ fn usages(parsed: &X509Certificate<'_>) -> Vec<String> {
     let Ok(Some(usage)) = parsed.extended_key_usage() else { return Vec::new() };
     let usage = usage.value;
     let mut found: Vec<String> = usage.other.iter().map(|other| other.to_id_string()).collect();
-    for (set, name) in [
-        (usage.any, super::verify::ANY_USAGE),
-        (usage.server_auth, super::verify::SERVER_AUTH),
-        (usage.client_auth, super::verify::CLIENT_AUTH),
-    ] {
+    for (set, name) in
+        [(usage.any, ANY_USAGE), (usage.server_auth, SERVER_AUTH), (usage.client_auth, CLIENT_AUTH)]
+    {
         if set {
             found.push(name.to_owned());
         }

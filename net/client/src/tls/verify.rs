@@ -19,16 +19,12 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage};
 
-use super::certificate::Certificate;
+use super::certificate::{ANY_USAGE, CLIENT_AUTH, Certificate, SERVER_AUTH};
 use super::files::{Authorities, Revocations, authorities, revocations, system_authorities};
 use super::issued::is_issued_by;
 use super::reject::{Fault, Rejection};
 use super::reload::Reloaded;
 use super::{TlsError, TlsOptions};
-
-pub(super) const ANY_USAGE: &str = "2.5.29.37.0";
-pub(super) const SERVER_AUTH: &str = "1.3.6.1.5.5.7.3.1";
-pub(super) const CLIENT_AUTH: &str = "1.3.6.1.5.5.7.3.2";
 
 tokio::task_local! {
     /// The details of the current task's handshake.

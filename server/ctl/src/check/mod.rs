@@ -15,13 +15,12 @@ use clap::{Args, Subcommand};
 use tokio::time::timeout;
 
 use self::load::{Load, Results, Until};
-use crate::cli::Words;
+use crate::args::Words;
 use crate::client::{Client, urls};
-use crate::error::{CtlError, EXIT_BAD_FEATURE, EXIT_ERROR, Outcome};
+use crate::error::{CtlError, EXIT_BAD_FEATURE, EXIT_ERROR, EXIT_INVALID_INPUT, Outcome};
 use crate::output::{self, print_line};
 use crate::usage::BEYOND_ETCDCTL;
 
-const EXIT_INVALID_INPUT: u8 = 3;
 /// The timeout of each cleanup request: the deletion, the compaction and the defragmentation.
 const CLEAN_TIMEOUT: Duration = Duration::from_secs(30);
 const METRIC: &str = "process_resident_memory_bytes";
@@ -57,7 +56,7 @@ pub(crate) struct PerfArgs {
     )]
     prefix: String,
     /// How long to write
-    #[arg(long, default_value = "1m0s", value_parser = crate::duration::parse, display_order = BEYOND_ETCDCTL)]
+    #[arg(long, default_value = "1m0s", value_parser = crate::parse::duration, display_order = BEYOND_ETCDCTL)]
     duration: Duration,
     #[command(flatten)]
     after: After,

@@ -29,7 +29,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval};
 use self::retry::{Tried, retry};
 use self::source::Source;
 use self::target::Target;
-use crate::cli::{Global, Tls, Words};
+use crate::args::{Global, Tls, Words};
 use crate::client::Client;
 use crate::concurrency::Signals;
 use crate::error::{CtlError, EXIT_ERROR, EXIT_INTERRUPTED, Outcome};

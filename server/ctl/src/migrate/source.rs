@@ -218,7 +218,7 @@ impl Source {
     }
 
     /// Returns the flags for connecting to the source.
-    pub(super) fn global(&self) -> &crate::cli::Global {
+    pub(super) fn global(&self) -> &crate::args::Global {
         &self.client.global
     }
 }

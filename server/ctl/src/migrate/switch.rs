@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 use super::retry::{Tried, now, retry};
 use super::target::{COMMAND_BYTES, Target};
 use super::{Changes, Migration, lost, release};
-use crate::cli::Global;
+use crate::args::Global;
 use crate::concurrency::Signals;
 use crate::error::{CtlError, EXIT_ERROR, EXIT_INTERRUPTED, Outcome};
 use crate::output::print_line;

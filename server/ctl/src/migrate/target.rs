@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 use tonic::Code;
 
 use super::retry::{Tried, failure, retry, while_responding, within};
-use crate::cli::Global;
+use crate::args::Global;
 use crate::client::Client;
 use crate::error::Outcome;
 use crate::login::Login;

@@ -11,6 +11,7 @@ use std::io::Write as _;
 use cairn_client::proto::etcdserverpb::ResponseHeader;
 use cairn_client::proto::mvccpb::KeyValue;
 pub(crate) use cairn_core::go::quote;
+use prost::Message;
 
 use crate::error::{CtlError, EXIT_BAD_FEATURE, Outcome};
 
@@ -66,6 +67,26 @@ pub(crate) fn print(bytes: &[u8]) -> Outcome {
 /// Prints a string and a newline.
 pub(crate) fn print_line(line: &str) -> Outcome {
     print(format!("{line}\n").as_bytes())
+}
+
+/// Prints a response that contains only a header; the `simple` format prints `line` instead.
+pub(crate) fn print_done(
+    format: Format,
+    header: &Option<ResponseHeader>,
+    reply: &impl Message,
+    line: &str,
+) -> Outcome {
+    match format {
+        Format::Simple => print_line(line),
+        Format::Json => print_line(&json::Object::new().header(header).end()),
+        Format::Fields => {
+            let mut out = String::new();
+            push_header(&mut out, &header.unwrap_or_default());
+            print(out.as_bytes())
+        }
+        Format::Protobuf => print(&reply.encode_to_vec()),
+        Format::Table => Err(format.unsupported()),
+    }
 }
 
 /// Appends a key or value in the `simple` format: raw, or each byte as `\xNN` with `--hex`.

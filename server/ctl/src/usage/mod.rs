@@ -17,9 +17,9 @@ use std::ffi::OsString;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 
 pub(crate) use self::help::{options, render};
-use crate::cli::boolean;
 use crate::environment::{self, Notes};
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
+use crate::parse::boolean;
 
 /// The `display_order` that marks commands and flags that etcdctl 3.4 does not have.
 pub(crate) const BEYOND_ETCDCTL: usize = 2000;

@@ -67,7 +67,7 @@ async fn ask(client: &Client, method: &str, path: String, document: Option<Value
 }
 
 fn read<T: for<'a> Deserialize<'a>>(answer: &Answer) -> Outcome<T> {
-    serde_json::from_slice(&answer.body).map_err(|_| failed(Failure::response(answer)))
+    serde_json::from_slice(&answer.body).map_err(|_| failed(answer.unparsable()))
 }
 
 fn only(args: &Parsed, what: &str) -> Outcome<String> {

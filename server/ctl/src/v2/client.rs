@@ -39,6 +39,20 @@ pub(crate) struct Answer {
     pub(crate) body: Vec<u8>,
 }
 
+impl Answer {
+    /// Returns the failure for a response whose body cannot be parsed.
+    pub(crate) fn unparsable(&self) -> Failure {
+        let body = String::from_utf8_lossy(&self.body);
+        Failure::Refused(match body.trim() {
+            "" => format!(
+                "client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint (status {}).",
+                self.status
+            ),
+            body => body.to_owned(),
+        })
+    }
+}
+
 /// The error body of the keys API.
 #[derive(Debug, Deserialize)]
 struct KeysError {
@@ -150,7 +164,7 @@ impl Client {
             return Ok(answer);
         }
         let KeysError { code, message, cause, index } =
-            serde_json::from_slice(&answer.body).map_err(|_| Failure::response(&answer))?;
+            serde_json::from_slice(&answer.body).map_err(|_| answer.unparsable())?;
         Err(Failure::Keys { code, text: format!("{code}: {message} ({cause}) [{index}]") })
     }
 
@@ -162,7 +176,7 @@ impl Client {
         }
         match serde_json::from_slice::<PlainError>(&answer.body) {
             Ok(error) => Err(Failure::Refused(error.message)),
-            Err(_) => Err(Failure::response(&answer)),
+            Err(_) => Err(answer.unparsable()),
         }
     }
 

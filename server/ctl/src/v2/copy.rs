@@ -7,7 +7,7 @@ use cairn_core::v2::{CopiedNode, Path};
 
 use super::client::{Answer, Ask, Client};
 use super::keys::{Event, Node};
-use crate::cli::Global;
+use crate::args::Global;
 use crate::client::urls;
 
 const ROOT: &str = "/v2/keys/?recursive=true&quorum=true";

@@ -1,7 +1,5 @@
 //! The errors and exit codes of v2 commands, which match etcdctl's.
 
-use super::client::Answer;
-
 /// Invalid arguments, or a failure without a more specific code.
 pub(crate) const EXIT_ARGS: u8 = 1;
 /// No endpoint accepted a connection.
@@ -27,20 +25,6 @@ pub(crate) enum Failure {
     },
     /// An error from another API.
     Refused(String),
-}
-
-impl Failure {
-    /// Creates the failure for a response whose body cannot be parsed.
-    pub(crate) fn response(answer: &Answer) -> Self {
-        let body = String::from_utf8_lossy(&answer.body);
-        Self::Refused(match body.trim() {
-            "" => format!(
-                "client: response is invalid json. The endpoint is probably not valid etcd cluster endpoint (status {}).",
-                answer.status
-            ),
-            body => body.to_owned(),
-        })
-    }
 }
 
 impl Failure {

@@ -100,7 +100,7 @@ pub(crate) fn leading(known: &[Flag], words: &[String]) -> Result<Parsed, String
             (Some(value), true) => value.to_owned(),
             (None, true) => rest.next().cloned().ok_or_else(|| format!("flag needs an argument: -{name}"))?,
             (None, false) => "true".to_owned(),
-            (Some(value), false) => match crate::cli::boolean(value) {
+            (Some(value), false) => match crate::parse::boolean(value) {
                 Ok(on) => on.to_string(),
                 Err(_) => {
                     let quoted = crate::output::quote(value.as_bytes());

@@ -34,7 +34,7 @@ struct Members {
 pub(super) async fn fetch(client: &Client) -> Result<Vec<Member>, Failure> {
     let answer = client.plain(&Ask::new("GET", "/v2/members")).await?;
     let list: Result<Members, _> = serde_json::from_slice(&answer.body);
-    list.map(|list| list.members).map_err(|_| Failure::response(&answer))
+    list.map(|list| list.members).map_err(|_| answer.unparsable())
 }
 
 fn failed(failure: Failure) -> CtlError {
@@ -80,8 +80,7 @@ async fn add(client: &Client, args: &[String]) -> Outcome {
     };
     let ask = Ask::new("POST", "/v2/members").json(&json!({ "peerURLs": [url] }));
     let answer = client.plain(&ask).await.map_err(failed)?;
-    let member: Member =
-        serde_json::from_slice(&answer.body).map_err(|_| failed(Failure::response(&answer)))?;
+    let member: Member = serde_json::from_slice(&answer.body).map_err(|_| failed(answer.unparsable()))?;
     let mut cluster = Vec::new();
     for other in fetch(client).await.map_err(failed)? {
         let name = if other.id == member.id { name } else { &other.name };

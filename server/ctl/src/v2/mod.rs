@@ -24,7 +24,7 @@ use self::client::Client;
 use self::error::{EXIT_ARGS, EXIT_COMMAND, EXIT_CONNECTION, EXIT_SERVER};
 use self::flags::{Flag, Parsed, switch, value};
 use self::keys::Format;
-use crate::cli::Discovery;
+use crate::args::Discovery;
 use crate::error::{CtlError, Outcome};
 use crate::login::read_password;
 use crate::output::{print, print_line};
@@ -245,7 +245,7 @@ async fn limited(global: &Parsed, command: impl Future<Output = Outcome>) -> Out
 fn duration(global: &Parsed, name: &str, default: Duration) -> Outcome<Duration> {
     match global.text(name) {
         "" => Ok(default),
-        text => crate::duration::parse(text).map_err(|_| {
+        text => crate::parse::duration(text).map_err(|_| {
             let value = crate::output::quote(text.as_bytes());
             CtlError::plain(EXIT_ARGS, format!("invalid value {value} for flag -{name}: parse error"))
         }),

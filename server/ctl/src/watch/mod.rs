@@ -4,7 +4,7 @@
 //! sequentially, with the event in its environment.
 
 mod arguments;
-mod follower;
+mod resuming;
 
 use std::ffi::OsString;
 use std::fmt::Write as _;
@@ -18,11 +18,12 @@ use prost::Message as _;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use self::arguments::Environment;
-pub(crate) use self::follower::Follower;
-use crate::cli::{Words, int64};
+pub(crate) use self::resuming::Follower;
+use crate::args::Words;
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, EXIT_INTERRUPTED, EXIT_INVALID_INPUT, Outcome};
 use crate::output::{self, Format, json, json::Object};
+use crate::parse::int64;
 use crate::usage::{self, BEYOND_ETCDCTL};
 use crate::words;
 
@@ -170,8 +171,8 @@ async fn execute(run: &[OsString], response: &pb::WatchResponse, event: &Event) 
         .await;
     let why = match status {
         Ok(status) if status.success() => return Ok(()),
-        Ok(status) => crate::run::describe(status),
-        Err(error) => crate::run::not_started(program, &error),
+        Ok(status) => crate::child::describe(status),
+        Err(error) => crate::child::not_started(program, &error),
     };
     let words: Vec<_> = run.iter().map(|word| output::quote(word.as_encoded_bytes())).collect();
     eprintln!("command [{}] error ({why})", words.join(" "));

@@ -1,4 +1,6 @@
-//! `member list`, `add`, `remove`, `update` and `promote`.
+//! `member list`, `add`, `remove`, `update`, `promote` and `replace`.
+
+mod replace;
 
 use std::fmt::Write as _;
 
@@ -7,11 +9,12 @@ use cairn_client::proto::etcdserverpb::cluster_client::ClusterClient;
 use clap::{Args, Subcommand};
 use prost::Message as _;
 
-use crate::cli::Words;
+use self::replace::ReplaceArgs;
+use crate::args::Words;
 use crate::client::Client;
-use crate::error::{CtlError, EXIT_ERROR, Outcome, number_error};
+use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::output::{self, Format, json::Object, table};
-use crate::replace::{self, ReplaceArgs};
+use crate::parse::member_id;
 use crate::usage::BEYOND_ETCDCTL;
 
 /// The subcommands of `member`.
@@ -80,12 +83,8 @@ fn id(words: &Words) -> Outcome<u64> {
     if words.args.len() != 1 {
         return Err(CtlError::args("member ID is not provided"));
     }
-    let text = words.text(0);
-    u64::from_str_radix(&text, 16).map_err(|error| {
-        let overflow = *error.kind() == std::num::IntErrorKind::PosOverflow;
-        let error = number_error("ParseUint", &text, overflow);
-        CtlError::args(format!("bad member ID arg ({error}), expecting ID in Hex"))
-    })
+    member_id(&words.text(0))
+        .map_err(|error| CtlError::args(format!("bad member ID arg ({error}), expecting ID in Hex")))
 }
 
 fn urls(list: &str) -> Outcome<Vec<String>> {

@@ -18,10 +18,10 @@ use pb::maintenance_client::MaintenanceClient;
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
-use crate::cli::Words;
+use crate::args::Words;
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
-use crate::{member, output};
+use crate::output;
 
 /// The pause between attempts to promote the learner, and after an error.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -161,7 +161,7 @@ async fn is_removed(client: &Client, members: &[Member], old: u64) -> Outcome<bo
 }
 
 async fn list(client: &Client) -> Outcome<Vec<Member>> {
-    Ok(member::list(client).await?.members.into_iter().map(Member::from).collect())
+    Ok(super::list(client).await?.members.into_iter().map(Member::from).collect())
 }
 
 /// Returns the old member's ID. A member that is not in the list must be given by ID: an interrupted command

@@ -1,6 +1,6 @@
 //! Compiles every definition in `proto/` into Rust with protox, so that no protoc is needed.
 //!
-//! A new file in the folder is picked up without a change here; `src/proto.rs` includes its package.
+//! A new file in that directory is compiled automatically; add its package to `src/proto.rs`.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -9,10 +9,10 @@ use protox::prost::Message as _;
 use protox::prost_reflect::{DescriptorPool, MessageDescriptor};
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let folder = Path::new("proto");
-    println!("cargo:rerun-if-changed={}", folder.display());
+    let directory = Path::new("proto");
+    println!("cargo:rerun-if-changed={}", directory.display());
     let mut files = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
+    for entry in std::fs::read_dir(directory)? {
         let path: PathBuf = entry?.path();
         if path.extension().is_some_and(|extension| extension == "proto") {
             println!("cargo:rerun-if-changed={}", path.display());
@@ -20,7 +20,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         }
     }
     files.sort();
-    let descriptors = protox::compile(&files, [folder])?;
+    let descriptors = protox::compile(&files, [directory])?;
     // For the JSON gateway, which finds messages and their fields at run time.
     let out = PathBuf::from(std::env::var_os("OUT_DIR").ok_or("cargo sets OUT_DIR")?);
     std::fs::write(out.join("descriptors.bin"), descriptors.encode_to_vec())?;
@@ -37,7 +37,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-/// The table of message types for `src/nesting.rs`.
+/// Generates the table of message types for `src/nesting.rs`.
 fn schemas(pool: &DescriptorPool) -> String {
     let types: Vec<MessageDescriptor> = pool.all_messages().collect();
     let message_fields = |of: &MessageDescriptor| -> Vec<(u32, usize)> {

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn an_only_member_keeps_the_url_in_use() {
+    fn a_sole_member_keeps_the_url_in_use() {
         let (a, b) = (vec!["http://a:1".to_owned()], vec!["http://b:1".to_owned()]);
         assert!(select(vec![b.clone(), Vec::new()], &a, &a).is_empty());
         assert_eq!(select(vec![b.clone()], &a, &b), b);

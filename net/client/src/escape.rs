@@ -34,7 +34,7 @@ pub fn path(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn urls_survive_a_form_and_slashes_a_path() {
+    fn components_escape_slashes_and_paths_keep_them() {
         assert_eq!(super::component("a=http://b:1,c"), "a%3Dhttp%3A%2F%2Fb%3A1%2Cc");
         assert_eq!(super::path("/a b/\u{e9}?x"), "/a%20b/%C3%A9%3Fx");
     }

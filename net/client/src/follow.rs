@@ -50,7 +50,7 @@ pub enum Change {
 }
 
 /// The receiver has been dropped.
-struct Unheard;
+struct ReceiverGone;
 
 /// A store that can be followed.
 pub trait Source {
@@ -71,15 +71,15 @@ pub fn cluster(pool: Pool, prefix: Bytes, changes: mpsc::Sender<Change>) -> BoxF
 
 /// Follows `source` and sends its changes to `out`. Returns when the receiver is dropped.
 pub async fn follow(source: &impl Source, out: &mpsc::Sender<Change>) {
-    let mut told = String::new();
+    let mut last_warning = String::new();
     while !out.is_closed() {
-        match once(source, out).await {
-            Err(Unheard) => return,
+        match follow_once(source, out).await {
+            Err(ReceiverGone) => return,
             Ok(status) => {
                 let refused = matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied);
-                if refused && told != status.message() {
-                    status.message().clone_into(&mut told);
-                    tracing::warn!(reason = told, "members refuse to tell the followed keys");
+                if refused && last_warning != status.message() {
+                    status.message().clone_into(&mut last_warning);
+                    tracing::warn!(reason = last_warning, "the members refused to list the followed keys");
                 }
                 tracing::debug!(reason = status.message(), "reading the followed keys again");
                 sleep(RETRY_PAUSE).await;
@@ -89,7 +89,7 @@ pub async fn follow(source: &impl Source, out: &mpsc::Sender<Change>) {
 }
 
 /// Lists all keys and follows their changes. Returns the error that stopped the source.
-async fn once(source: &impl Source, out: &mpsc::Sender<Change>) -> Result<Status, Unheard> {
+async fn follow_once(source: &impl Source, out: &mpsc::Sender<Change>) -> Result<Status, ReceiverGone> {
     let (rows, revision) = match source.all().await {
         Ok(all) => all,
         Err(status) => return Ok(status),
@@ -100,8 +100,8 @@ async fn once(source: &impl Source, out: &mpsc::Sender<Change>) -> Result<Status
     send(out, Change::All(rows)).await?;
     let (to_us, mut batches) = mpsc::channel(64);
     let changes = source.changes(revision + 1, &to_us);
-    let told = async {
-        tell_leases(source, leases, out).await?;
+    let forwarding = async {
+        send_leases(source, leases, out).await?;
         while let Some(batch) = batches.recv().await {
             let mut new = Vec::new();
             for change in batch {
@@ -113,25 +113,25 @@ async fn once(source: &impl Source, out: &mpsc::Sender<Change>) -> Result<Status
                 }
                 send(out, change).await?;
             }
-            tell_leases(source, new, out).await?;
+            send_leases(source, new, out).await?;
         }
         Ok(())
     };
     tokio::select! {
         status = changes => Ok(status),
-        told = told => told.map(|()| Status::unavailable("the source has ended")),
-        () = out.closed() => Err(Unheard),
+        result = forwarding => result.map(|()| Status::unavailable("the source has ended")),
+        () = out.closed() => Err(ReceiverGone),
     }
 }
 
-async fn tell_leases(
+async fn send_leases(
     source: &impl Source,
     leases: Vec<i64>,
     out: &mpsc::Sender<Change>,
-) -> Result<(), Unheard> {
-    let asked = leases.into_iter().map(|id| async move { (id, source.lease(id).await) });
-    let mut answers = stream::iter(asked).buffer_unordered(LEASES_CONCURRENT);
-    while let Some((id, ttl)) = answers.next().await {
+) -> Result<(), ReceiverGone> {
+    let lookups = leases.into_iter().map(|id| async move { (id, source.lease(id).await) });
+    let mut results = stream::iter(lookups).buffer_unordered(LEASES_CONCURRENT);
+    while let Some((id, ttl)) = results.next().await {
         if let Some(ttl) = ttl {
             send(out, Change::Lease(id, ttl)).await?;
         }
@@ -139,8 +139,8 @@ async fn tell_leases(
     Ok(())
 }
 
-async fn send(out: &mpsc::Sender<Change>, change: Change) -> Result<(), Unheard> {
-    out.send(change).await.map_err(|_| Unheard)
+async fn send(out: &mpsc::Sender<Change>, change: Change) -> Result<(), ReceiverGone> {
+    out.send(change).await.map_err(|_| ReceiverGone)
 }
 
 /// A remote cluster.
@@ -166,8 +166,8 @@ impl Source for Remote {
     async fn lease(&self, id: i64) -> Option<i64> {
         let request = pb::LeaseTimeToLiveRequest { id, keys: false };
         let mut client = pb::lease_client::LeaseClient::new(self.pool.clone());
-        let answer = client.lease_time_to_live(request).await.ok()?.into_inner();
-        (answer.ttl > 0).then_some(answer.granted_ttl)
+        let response = client.lease_time_to_live(request).await.ok()?.into_inner();
+        (response.ttl > 0).then_some(response.granted_ttl)
     }
 
     async fn changes(&self, from: i64, out: &mpsc::Sender<Vec<Change>>) -> Status {
@@ -191,7 +191,7 @@ impl Source for Remote {
                     })
                 };
                 if out.send(response.events.into_iter().filter_map(change).collect()).await.is_err() {
-                    return Ok(Status::cancelled("nobody listens"));
+                    return Ok(Status::cancelled("the receiver was dropped"));
                 }
             }
             Ok(Status::unavailable("the member has ended the stream"))

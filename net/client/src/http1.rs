@@ -35,7 +35,7 @@ pub struct SendError {
 impl SendError {
     /// Returns the error for a request whose caller stopped waiting for the response.
     pub fn timed_out() -> Self {
-        Self { why: "no answer in time".to_owned(), sent: true }
+        Self { why: "no response in time".to_owned(), sent: true }
     }
 }
 
@@ -161,7 +161,7 @@ impl Reply {
         let mut body = Vec::new();
         while let Some(part) = self.part().await? {
             if body.len() + part.len() > bytes_max {
-                return Err(format!("the answer is longer than {bytes_max} bytes"));
+                return Err(format!("the response is larger than {bytes_max} bytes"));
             }
             body.extend_from_slice(&part);
         }
@@ -225,7 +225,9 @@ pub fn send_once<'a>(dialer: &'a Dialer, request: &'a Request) -> BoxFuture<'a, 
         let (target, path) = Target::parse_request(&request.url).map_err(unsent)?;
         let host = target.authority().to_owned();
         let (target, path) = match &request.proxy {
-            Some(_) if target.is_tls() => return Err(unsent("an https URL cannot be asked through a proxy")),
+            Some(_) if target.is_tls() => {
+                return Err(unsent("an https URL cannot be requested through a proxy"));
+            }
             // A request to a proxy contains the absolute URL.
             Some(proxy) => (Target::parse(proxy).map_err(unsent)?, request.url.clone()),
             None => (target, path),

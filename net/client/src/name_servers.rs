@@ -14,7 +14,7 @@ use tokio::net::{TcpStream, UdpSocket};
 use tokio::time::timeout;
 
 /// The timeout for one name server, after which the next server is tried.
-const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A list of name servers, which are tried in order until one responds.
 #[derive(Debug)]
@@ -44,13 +44,13 @@ impl NameServers {
     pub fn pass<'a>(&'a self, query: &'a [u8], over_tcp: bool) -> BoxFuture<'a, Option<Vec<u8>>> {
         Box::pin(async move {
             for server in &self.servers {
-                let answer = async {
-                    if over_tcp { ask_tcp(*server, query).await } else { ask_udp(*server, query).await }
+                let response = async {
+                    if over_tcp { query_tcp(*server, query).await } else { query_udp(*server, query).await }
                 };
-                match timeout(ANSWER_TIMEOUT, answer).await {
-                    Ok(Ok(answer)) => return Some(answer),
-                    Ok(Err(error)) => tracing::debug!(%server, %error, "a name server does not answer"),
-                    Err(_) => tracing::debug!(%server, "a name server does not answer in time"),
+                match timeout(RESPONSE_TIMEOUT, response).await {
+                    Ok(Ok(response)) => return Some(response),
+                    Ok(Err(error)) => tracing::debug!(%server, %error, "a name server did not respond"),
+                    Err(_) => tracing::debug!(%server, "a name server timed out"),
                 }
             }
             None
@@ -63,11 +63,11 @@ impl NameServers {
         query.metadata.recursion_desired = true;
         query.add_query(Query::query(name.clone(), kind));
         let query = query.to_vec().ok()?;
-        let mut answer = Message::from_vec(&self.pass(&query, false).await?).ok()?;
-        if answer.metadata.truncation {
-            answer = Message::from_vec(&self.pass(&query, true).await?).ok()?;
+        let mut response = Message::from_vec(&self.pass(&query, false).await?).ok()?;
+        if response.metadata.truncation {
+            response = Message::from_vec(&self.pass(&query, true).await?).ok()?;
         }
-        Some(answer.answers)
+        Some(response.answers)
     }
 }
 
@@ -87,11 +87,11 @@ fn configured(text: &str) -> Vec<SocketAddr> {
 }
 
 /// Returns whether `response` is a DNS response with the ID of `query`.
-fn answers(response: &[u8], query: &[u8]) -> bool {
+fn is_response_to(response: &[u8], query: &[u8]) -> bool {
     response.len() >= 12 && response[..2] == query[..2] && response[2] & 0x80 != 0
 }
 
-async fn ask_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     // Each query uses a new source port, which a spoofed response would have to guess.
     let own: SocketAddr = match server.is_ipv4() {
         true => (Ipv4Addr::UNSPECIFIED, 0).into(),
@@ -103,20 +103,24 @@ async fn ask_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut buffer = vec![0; 65_535];
     loop {
         let len = socket.recv(&mut buffer).await?;
-        if answers(&buffer[..len], query) {
+        if is_response_to(&buffer[..len], query) {
             buffer.truncate(len);
             return Ok(buffer);
         }
     }
 }
 
-async fn ask_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
     let len = u16::try_from(query.len()).map_err(io::Error::other)?;
     stream.write_all(&[&len.to_be_bytes(), query].concat()).await?;
-    let mut answer = vec![0; stream.read_u16().await?.into()];
-    stream.read_exact(&mut answer).await?;
-    if answers(&answer, query) { Ok(answer) } else { Err(io::Error::other("it answers something else")) }
+    let mut response = vec![0; stream.read_u16().await?.into()];
+    stream.read_exact(&mut response).await?;
+    if is_response_to(&response, query) {
+        Ok(response)
+    } else {
+        Err(io::Error::other("the response does not match the query"))
+    }
 }
 
 #[cfg(test)]
@@ -124,7 +128,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_machines_name_servers_are_found() {
+    fn name_servers_are_read_from_resolv_conf() {
         let text =
             "# nameserver 10.0.0.9\nsearch example.com\nnameserver 10.0.0.1\n nameserver\tfe80::1%2 # x\n";
         let found: Vec<String> = configured(text).iter().map(ToString::to_string).collect();

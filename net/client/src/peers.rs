@@ -70,14 +70,14 @@ pub fn fetch_members<'a>(
     timeout: Duration,
 ) -> BoxFuture<'a, Result<(ClusterId, Vec<Member>), FetchError>> {
     Box::pin(async move {
-        let asked = peer_urls.iter().map(|url| async move {
-            let answer = tokio::time::timeout(timeout, ask(dialer, url)).await;
-            (url, answer.unwrap_or_else(|_| Err("no answer in time".to_owned())))
+        let requests = peer_urls.iter().map(|url| async move {
+            let result = tokio::time::timeout(timeout, members_at(dialer, url)).await;
+            (url, result.unwrap_or_else(|_| Err("no response in time".to_owned())))
         });
-        let mut answers: FuturesUnordered<_> = asked.collect();
+        let mut results: FuturesUnordered<_> = requests.collect();
         let mut reasons = Vec::new();
-        while let Some((url, answer)) = answers.next().await {
-            match answer {
+        while let Some((url, result)) = results.next().await {
+            match result {
                 Ok(found) => return Ok(found),
                 Err(reason) => {
                     tracing::warn!(url, reason, "cannot get the cluster's members from a peer");
@@ -123,14 +123,15 @@ async fn get(dialer: &Dialer, url: &str, path: &str) -> Result<Reply, String> {
     Ok(send_once(dialer, &Request::new("GET", &format!("{}{path}", url.trim_end_matches('/')))).await?)
 }
 
-async fn ask(dialer: &Dialer, url: &str) -> Result<(ClusterId, Vec<Member>), String> {
+async fn members_at(dialer: &Dialer, url: &str) -> Result<(ClusterId, Vec<Member>), String> {
     let response = get(dialer, url, "/members").await?.into_response();
     if !response.status().is_success() {
         return Err(format!("unexpected status {}", response.status()));
     }
     let cluster = response.headers().get(CLUSTER_ID).and_then(|value| value.to_str().ok());
-    let cluster =
-        cluster.and_then(|text| u64::from_str_radix(text, 16).ok()).ok_or("the answer names no cluster")?;
+    let cluster = cluster
+        .and_then(|text| u64::from_str_radix(text, 16).ok())
+        .ok_or("the response has no cluster ID")?;
     let body = Limited::new(response.into_body(), BODY_BYTES_MAX).collect().await;
     let body = body.map_err(|error| error.to_string())?.to_bytes();
     let members: Vec<MemberJson> = serde_json::from_slice(&body).map_err(|error| error.to_string())?;

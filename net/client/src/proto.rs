@@ -37,7 +37,7 @@ pub mod health {
     tonic::include_proto!("grpc.health.v1");
 }
 
-/// Cairn's own: live migration.
+/// Cairn's own protocol for live migration.
 pub mod migrationpb {
     tonic::include_proto!("migrationpb");
 }
@@ -47,7 +47,7 @@ pub mod peerpb {
     tonic::include_proto!("cairn.peer");
 }
 
-/// OpenTelemetry's, for traces.
+/// OpenTelemetry's trace export protocol.
 pub mod otlp {
     tonic::include_proto!("opentelemetry.proto.collector.trace.v1");
 }

@@ -79,7 +79,7 @@ impl Registry {
                 value: member.to_owned().into(),
                 ..Default::default()
             };
-            self.ask(async |request| KvClient::new(self.pool.clone()).put(request).await, &put).await?;
+            self.retry(async |request| KvClient::new(self.pool.clone()).put(request).await, &put).await?;
             tracing::info!(key = own, member, "registered with the discovery service");
             loop {
                 let registered = self.registered().await?;
@@ -131,23 +131,23 @@ impl Registry {
         &self,
         range: &pb::RangeRequest,
     ) -> Result<Vec<crate::proto::mvccpb::KeyValue>, RegistryError> {
-        let ask = async |request| KvClient::new(self.pool.clone()).range(request).await;
-        Ok(self.ask(ask, range).await?.kvs)
+        let call = async |request| KvClient::new(self.pool.clone()).range(request).await;
+        Ok(self.retry(call, range).await?.kvs)
     }
 
     /// Retries a request until it succeeds or is refused. All registry requests are idempotent.
-    async fn ask<Q: Clone, P>(
+    async fn retry<Q: Clone, P>(
         &self,
         call: impl AsyncFn(Request<Q>) -> Result<tonic::Response<P>, Status>,
         message: &Q,
     ) -> Result<P, RegistryError> {
         let mut failures = 0;
         loop {
-            let answer = call(Request::new(message.clone()));
-            let status = match timeout(self.request_timeout, answer).await {
-                Ok(Ok(answer)) => return Ok(answer.into_inner()),
+            let response = call(Request::new(message.clone()));
+            let status = match timeout(self.request_timeout, response).await {
+                Ok(Ok(response)) => return Ok(response.into_inner()),
                 Ok(Err(status)) => status,
-                Err(_) => Status::deadline_exceeded("no answer in time"),
+                Err(_) => Status::deadline_exceeded("no response in time"),
             };
             if is_refusal(&status) {
                 return Err(RegistryError::Refused(status.message().to_owned()));

@@ -28,18 +28,18 @@ pub struct Record {
 pub fn lookup<'a>(service: &'a str, domain: &'a str) -> BoxFuture<'a, Result<Vec<Record>, String>> {
     Box::pin(async move {
         let name = format!("_{service}._tcp.{}.", domain.trim_end_matches('.'));
-        let asked = Name::from_ascii(&name).map_err(|error| format!("lookup {name}: {error}"))?;
+        let query_name = Name::from_ascii(&name).map_err(|error| format!("lookup {name}: {error}"))?;
         let failed = |why: &str| format!("lookup {}: {why}", name.trim_end_matches('.'));
         let servers = NameServers::of_this_machine();
         let mut found = None;
         for _ in 0..ATTEMPTS {
             // A UDP packet may be lost.
-            found = servers.look_up(&asked, RecordType::SRV).await;
+            found = servers.look_up(&query_name, RecordType::SRV).await;
             if found.is_some() {
                 break;
             }
         }
-        let found = found.ok_or_else(|| failed("no name server answers"))?;
+        let found = found.ok_or_else(|| failed("no name server responded"))?;
         let mut records: Vec<Record> = found
             .iter()
             .filter_map(|record| match &record.data {

@@ -75,7 +75,7 @@ impl Global {
     }
 
     /// Prints the flags as environment variables, for `--debug`. Passwords are hidden.
-    pub(crate) fn tell(&self) {
+    pub(crate) fn print_debug(&self) {
         let hidden = |text: &str| if text.is_empty() { "" } else { "<hidden>" }.to_owned();
         let (tls, discovery) = (&self.tls, &self.discovery);
         let user = self.login.user.split(':').next().unwrap_or_default();

@@ -68,7 +68,7 @@ fn list(client: &Client, words: &Words) -> Outcome {
 }
 
 /// Returns the path itself if it is a file, and otherwise the backups in the directory.
-fn meant(path: &Path) -> Outcome<Vec<PathBuf>> {
+fn backups_at(path: &Path) -> Outcome<Vec<PathBuf>> {
     let metadata = path.metadata().map_err(|error| failed(format!("{}: {error}", path.display())))?;
     if !metadata.is_dir() {
         return Ok(vec![path.to_owned()]);
@@ -85,7 +85,7 @@ fn verify(client: &Client, words: &Words) -> Outcome {
         return Err(client.format.unsupported());
     }
     let (mut report, mut damaged) = (String::new(), 0);
-    for path in meant(&path(words, "verify")?)? {
+    for path in backups_at(&path(words, "verify")?)? {
         let line = match backups::verify(&path) {
             Ok(status) => format!(
                 "{}: whole, revision {}, {}",
@@ -116,10 +116,10 @@ fn restore(mut args: RestoreArgs) -> Outcome {
 
 /// Returns the newest intact backup in a directory. Empty backups and backups dated in the future are the
 /// last choice.
-fn choose(folder: &Path) -> Result<PathBuf, String> {
-    let all = backups::list(folder)?;
+fn choose(directory: &Path) -> Result<PathBuf, String> {
+    let all = backups::list(directory)?;
     if all.is_empty() {
-        return Err(format!("{} has no backup", folder.display()));
+        return Err(format!("{} has no backup", directory.display()));
     }
     let now = backups::name(SystemTime::now() + CLOCK_SKEW_MAX);
     let mut ranked: Vec<_> = all.iter().rev().map(|backup| (backup, Position::of(&backup.path))).collect();
@@ -129,10 +129,10 @@ fn choose(folder: &Path) -> Result<PathBuf, String> {
     let mut rest = ranked.into_iter();
     let intact = rest.find_map(|(backup, position)| {
         let position = backups::verify(&backup.path).and(position);
-        let position = position.inspect_err(|error| eprintln!("left out {}: {error}", backup.path.display()));
+        let position = position.inspect_err(|error| eprintln!("skipped {}: {error}", backup.path.display()));
         Some((backup, position.ok()?))
     });
-    let (chosen, position) = intact.ok_or_else(|| format!("{} has no whole backup", folder.display()))?;
+    let (chosen, position) = intact.ok_or_else(|| format!("{} has no intact backup", directory.display()))?;
     for (other, at) in rest.filter_map(|(backup, position)| Some((backup, position.ok()?))) {
         if at.is_ahead_of(position) && backups::verify(&other.path).is_ok() {
             return Err(format!(
@@ -145,7 +145,7 @@ fn choose(folder: &Path) -> Result<PathBuf, String> {
         }
         if other.name > chosen.name {
             let why = if at.is_empty() { "empty" } else { "dated in the future" };
-            eprintln!("left out {}: the backup is {why}", other.path.display());
+            eprintln!("skipped {}: the backup is {why}", other.path.display());
         } else if other.is_protected() && !chosen.is_protected() {
             eprintln!("note: {} was kept, and may have data that newer backups lack", other.path.display());
         }

@@ -50,9 +50,9 @@ impl Client {
 
     async fn prepare(&self) -> Outcome<Prepared> {
         let global = &self.global;
-        global.environment.tell()?;
+        global.environment.report()?;
         if global.debug {
-            global.tell();
+            global.print_debug();
         }
         let endpoints = self.discover().await?;
         global.environment.refuse_empty_files()?;

@@ -81,11 +81,11 @@ impl Session {
 
     /// Makes a lock or campaign call, which may block indefinitely. The call is idempotent, because the
     /// server identifies the contender by its lease.
-    async fn ask<T, F>(&self, question: impl Fn(Pool) -> F) -> Outcome<T>
+    async fn call_blocking<T, F>(&self, call: impl Fn(Pool) -> F) -> Outcome<T>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
-        Ok(self.pool.retry_idempotent(RETRY_PAUSE, is_endpoint_failure, question).await?)
+        Ok(self.pool.retry_idempotent(RETRY_PAUSE, is_endpoint_failure, call).await?)
     }
 
     /// Prints a key and its value.
@@ -138,7 +138,7 @@ pub(crate) async fn lock(client: &Client, args: LockArgs) -> Outcome {
 async fn hold(client: &Client, session: &Session, name: Bytes, command: &[OsString]) -> Outcome {
     let mut signals = Signals::new()?;
     let request = LockRequest { name, lease: session.lease };
-    let lock = session.ask(|pool| {
+    let lock = session.call_blocking(|pool| {
         let request = request.clone();
         async move { LockClient::new(pool).lock(request).await }
     });
@@ -165,7 +165,7 @@ async fn hold(client: &Client, session: &Session, name: Bytes, command: &[OsStri
         status = child.wait() => status?,
         // As with etcdctl, the child process keeps running although the lock no longer protects it.
         lost = session.lost() => {
-            eprintln!("the lock is lost while the command runs ({lost})");
+            eprintln!("the lock was lost while the command was running ({lost})");
             child.wait().await?
         }
     };
@@ -223,7 +223,7 @@ async fn campaign(client: &Client, name: Bytes, value: Bytes) -> Outcome {
     let session = Session::open(client, ELECTION_TTL).await?;
     let request = CampaignRequest { name, lease: session.lease, value };
     let lead = async {
-        let elected = session.ask(|pool| {
+        let elected = session.call_blocking(|pool| {
             let request = request.clone();
             async move { ElectionClient::new(pool).campaign(request).await }
         });

@@ -74,34 +74,34 @@ pub(crate) async fn run(client: &Client, args: EndpointArgs) -> Outcome {
 }
 
 async fn hash(client: &Client, endpoints: &[String], revision: i64) -> Outcome {
-    let (mut answers, mut failed) = (Vec::new(), Ok(()));
+    let (mut results, mut failed) = (Vec::new(), Ok(()));
     for endpoint in endpoints {
-        let answer = async {
+        let result = async {
             let pool = client.connect_one(endpoint).await?;
             client.call(MaintenanceClient::new(pool).hash_kv(pb::HashKvRequest { revision })).await
         };
-        match answer.await {
-            Ok(hash) => answers.push((endpoint.clone(), hash)),
+        match result.await {
+            Ok(hash) => results.push((endpoint.clone(), hash)),
             Err(error) => {
                 eprintln!("Failed to get the hash of endpoint {endpoint} ({error})");
                 failed = Err(error);
             }
         }
     }
-    show_hash(client.format, &answers)?;
+    show_hash(client.format, &results)?;
     failed
 }
 
-fn show_hash(format: Format, answers: &[(String, pb::HashKvResponse)]) -> Outcome {
+fn show_hash(format: Format, results: &[(String, pb::HashKvResponse)]) -> Outcome {
     let rows: Vec<Vec<String>> =
-        answers.iter().map(|(endpoint, hash)| vec![endpoint.clone(), hash.hash.to_string()]).collect();
+        results.iter().map(|(endpoint, hash)| vec![endpoint.clone(), hash.hash.to_string()]).collect();
     match format {
         Format::Simple => {
             let lines: String = rows.iter().map(|row| format!("{}\n", row.join(", "))).collect();
             output::print(lines.as_bytes())
         }
         Format::Table => output::print(table::draw(&["ENDPOINT", "HASH"], &rows).as_bytes()),
-        Format::Json => output::print_line(&json::list(answers, |(endpoint, hash)| {
+        Format::Json => output::print_line(&json::list(results, |(endpoint, hash)| {
             let body = Object::new()
                 .header(&hash.header)
                 .opt_number("hash", hash.hash)
@@ -111,7 +111,7 @@ fn show_hash(format: Format, answers: &[(String, pb::HashKvResponse)]) -> Outcom
         })),
         Format::Fields => {
             let mut out = String::new();
-            for (endpoint, hash) in answers {
+            for (endpoint, hash) in results {
                 output::push_header(&mut out, &hash.header.unwrap_or_default());
                 let endpoint = output::quote(endpoint.as_bytes());
                 let _ = writeln!(out, "\"Endpoint\" : {endpoint}\n\"Hash\" : {}\n", hash.hash);
@@ -123,27 +123,27 @@ fn show_hash(format: Format, answers: &[(String, pb::HashKvResponse)]) -> Outcom
 }
 
 async fn status(client: &Client, endpoints: &[String]) -> Outcome {
-    let mut answers = Vec::new();
+    let mut results = Vec::new();
     let mut failed = false;
     for endpoint in endpoints {
-        let answer = async {
+        let result = async {
             let pool = client.connect_one(endpoint).await?;
             client.call(MaintenanceClient::new(pool).status(pb::StatusRequest {})).await
         };
-        match answer.await {
-            Ok(status) => answers.push((endpoint.clone(), status)),
+        match result.await {
+            Ok(status) => results.push((endpoint.clone(), status)),
             Err(error) => {
                 eprintln!("Failed to get the status of endpoint {endpoint} ({error})");
                 failed = true;
             }
         }
     }
-    show_status(client.format, &answers)?;
+    show_status(client.format, &results)?;
     if failed { Err(CtlError::silent(EXIT_ERROR)) } else { Ok(()) }
 }
 
-fn show_status(format: Format, answers: &[(String, pb::StatusResponse)]) -> Outcome {
-    let rows: Vec<Vec<String>> = answers
+fn show_status(format: Format, results: &[(String, pb::StatusResponse)]) -> Outcome {
+    let rows: Vec<Vec<String>> = results
         .iter()
         .map(|(endpoint, s)| {
             let header = s.header.unwrap_or_default();
@@ -181,12 +181,12 @@ fn show_status(format: Format, answers: &[(String, pb::StatusResponse)]) -> Outc
             ];
             output::print(table::draw(&titles, &rows).as_bytes())
         }
-        Format::Json => output::print_line(&json::list(answers, |(endpoint, status)| {
+        Format::Json => output::print_line(&json::list(results, |(endpoint, status)| {
             Object::new().text("Endpoint", endpoint).raw("Status", json_status(status)).end()
         })),
         Format::Fields => {
             let mut out = String::new();
-            for (endpoint, s) in answers {
+            for (endpoint, s) in results {
                 output::push_header(&mut out, &s.header.unwrap_or_default());
                 let quote = |text: &str| output::quote(text.as_bytes());
                 let errors: Vec<_> = s.errors.iter().map(|error| quote(error)).collect();
@@ -247,12 +247,12 @@ async fn health(client: &Client, endpoints: Vec<String>) -> Outcome {
     }
     drop(sender);
     // Results are printed in order of completion, as in etcdctl.
-    let mut answers = Vec::new();
-    while let Some(answer) = receiver.recv().await {
-        answers.push(answer);
+    let mut results = Vec::new();
+    while let Some(result) = receiver.recv().await {
+        results.push(result);
     }
-    show_health(client.format, &answers)?;
-    if answers.iter().all(|answer| answer.error.is_empty()) {
+    show_health(client.format, &results)?;
+    if results.iter().all(|result| result.error.is_empty()) {
         Ok(())
     } else {
         Err(CtlError::new(EXIT_ERROR, "unhealthy cluster"))
@@ -263,7 +263,7 @@ async fn health(client: &Client, endpoints: Vec<String>) -> Outcome {
 async fn check(client: &Client, endpoint: String) -> Health {
     let start = Instant::now();
     let deadline = client.deadline();
-    let answer = async {
+    let result = async {
         let pool = client.connect_to(std::slice::from_ref(&endpoint), Some(deadline)).await?;
         let request = pb::RangeRequest { key: "health".into(), ..Default::default() };
         match timeout_at(deadline, KvClient::new(pool).range(request)).await {
@@ -273,15 +273,15 @@ async fn check(client: &Client, endpoint: String) -> Health {
             Err(_) => Err(CtlError::deadline()),
         }
     };
-    let error = answer.await.err().map(|error| error.text).unwrap_or_default();
+    let error = result.await.err().map(|error| error.text).unwrap_or_default();
     Health { endpoint, took: format_duration(start.elapsed()), error }
 }
 
-fn show_health(format: Format, answers: &[Health]) -> Outcome {
+fn show_health(format: Format, results: &[Health]) -> Outcome {
     match format {
         Format::Simple => {
             // etcdctl 3.4 prints all results on stderr, including the healthy endpoints.
-            for Health { endpoint, took, error } in answers {
+            for Health { endpoint, took, error } in results {
                 if error.is_empty() {
                     eprintln!("{endpoint} is healthy: successfully committed proposal: took = {took}");
                 } else {
@@ -291,7 +291,7 @@ fn show_health(format: Format, answers: &[Health]) -> Outcome {
             Ok(())
         }
         Format::Table => {
-            let rows: Vec<_> = answers
+            let rows: Vec<_> = results
                 .iter()
                 .map(|h| {
                     vec![h.endpoint.clone(), h.error.is_empty().to_string(), h.took.clone(), h.error.clone()]
@@ -299,7 +299,7 @@ fn show_health(format: Format, answers: &[Health]) -> Outcome {
                 .collect();
             output::print(table::draw(&["ENDPOINT", "HEALTH", "TOOK", "ERROR"], &rows).as_bytes())
         }
-        Format::Json => output::print_line(&json::list(answers, |h| {
+        Format::Json => output::print_line(&json::list(results, |h| {
             Object::new()
                 .text("endpoint", &h.endpoint)
                 .raw("health", h.error.is_empty())
@@ -309,7 +309,7 @@ fn show_health(format: Format, answers: &[Health]) -> Outcome {
         })),
         Format::Fields => {
             let mut out = String::new();
-            for h in answers {
+            for h in results {
                 let endpoint = output::quote(h.endpoint.as_bytes());
                 let _ = writeln!(out, "\"Endpoint\" : {endpoint}\n\"Health\" : {}", h.error.is_empty());
                 let _ = writeln!(out, "\"Took\" : {}\n\"Error\" : {}\n", h.took, h.error);

@@ -38,7 +38,7 @@ impl Notes {
     ///
     /// # Errors
     /// A flag and its variable are both set.
-    pub(crate) fn tell(&self) -> Outcome {
+    pub(crate) fn report(&self) -> Outcome {
         for warning in &self.warnings {
             eprintln!("pkg/flags: {warning}");
         }
@@ -133,17 +133,17 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_is_a_flag() {
+    fn a_variable_sets_its_flag() {
         let (flags, notes) =
             found(&["ctl", "get", "a"], &[("ETCDCTL_WRITE_OUT", "json"), ("ETCDCTL_HEX", "x")]);
         assert_eq!(flags, ["--write-out=json"]);
         assert_eq!(notes.warnings.len(), 1, "{notes:?}");
-        notes.tell().unwrap();
+        notes.report().unwrap();
     }
 
     #[test]
     fn a_flag_and_its_variable_are_refused() {
         let (flags, notes) = found(&["ctl", "get", "a", "--hex"], &[("ETCDCTL_HEX", "true")]);
-        assert!(flags.is_empty() && notes.tell().is_err());
+        assert!(flags.is_empty() && notes.report().is_err());
     }
 }

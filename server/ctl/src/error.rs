@@ -90,35 +90,38 @@ fn advice(text: &str) -> Option<&'static str> {
     const ADVICE: [(&str, &str); 17] = [
         (
             "context deadline exceeded",
-            "No endpoint has answered in time. Check --endpoints (or ETCDCTL_ENDPOINTS), and ask each member with \
-             `endpoint health --cluster`; --command-timeout waits longer.",
+            "No endpoint responded in time. Check --endpoints (or ETCDCTL_ENDPOINTS), and test each member with \
+             `endpoint health --cluster`; raise --command-timeout to wait longer.",
         ),
         (
             "no leader",
-            "Most members must be up: look for those that are missing with `endpoint status --cluster`.",
+            "A majority of the members must be up: find the missing members with `endpoint status --cluster`.",
         ),
         (
             "database space exceeded",
-            "Make space: `compaction` an old revision, `defrag` each member, then `alarm disarm`; or raise \
+            "Free space: run `compaction`, then `defrag` on each member, then `alarm disarm`; or raise \
              --quota-backend-bytes.",
         ),
         (
             "has been compacted",
-            "Older revisions are gone: read the keys again, and go on from that answer's revision.",
+            "That revision is no longer available: read the keys again, and continue from the response's revision.",
         ),
-        ("is a future revision", "The header of `get -w json` tells the current revision."),
-        ("user name is empty", "The cluster wants to know who asks: add --user NAME."),
+        ("is a future revision", "The header of `get -w json` shows the current revision."),
+        ("user name is empty", "The cluster requires authentication: add --user NAME."),
         (
             "permission denied",
-            "`user get --detail NAME` shows what a user may do; only root may change that.",
+            "`user get --detail NAME` shows a user's permissions; only root can change them.",
         ),
         (
             "invalid user ID or password",
-            "Check --user and --password; root can set a new one with `user passwd`.",
+            "Check --user and --password; root can set a new password with `user passwd`.",
         ),
-        ("root user does not exist", "Create it first: `user add root`."),
-        ("requested lease not found", "It has expired or was revoked: `lease list` shows those that live."),
-        ("member not found", "`member list` shows the ids."),
+        ("root user does not exist", "Create the root user first: `user add root`."),
+        (
+            "requested lease not found",
+            "The lease has expired or was revoked: `lease list` shows the active leases.",
+        ),
+        ("member not found", "`member list` shows the member IDs."),
         (
             "re-configuration failed",
             "Start or remove the members that are down first: see `endpoint health --cluster`.",
@@ -127,10 +130,13 @@ fn advice(text: &str) -> Option<&'static str> {
             "can only promote a learner member which is in sync",
             "Wait until the learner has caught up, and try again.",
         ),
-        ("request is too large", "Split it, or raise --max-request-bytes of the servers."),
-        ("too many operations", "Split the transaction, or raise --max-txn-ops of the servers."),
-        ("no leader endpoint given", "Name all members with --endpoints: the one that leads must be asked."),
-        ("unhealthy cluster", "`endpoint status --cluster` shows which members answer and who leads."),
+        ("request is too large", "Split the request, or raise --max-request-bytes on the servers."),
+        ("too many operations", "Split the transaction, or raise --max-txn-ops on the servers."),
+        ("no leader endpoint given", "List all members in --endpoints: the request must go to the leader."),
+        (
+            "unhealthy cluster",
+            "`endpoint status --cluster` shows which members respond and which is the leader.",
+        ),
     ];
     ADVICE.iter().find(|(part, _)| text.contains(part)).map(|(_, advice)| *advice)
 }
@@ -167,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_error_says_what_to_do_next() {
+    fn known_errors_have_a_hint() {
         let error = CtlError::from(Status::resource_exhausted("etcdserver: mvcc: database space exceeded"));
         assert!(advice(&error.text).is_some_and(|advice| advice.contains("alarm disarm")), "{error}");
         assert_eq!(advice("exit status 3"), None);

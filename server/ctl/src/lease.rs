@@ -203,8 +203,8 @@ async fn keep_alive(client: &Client, args: &KeepAliveArgs) -> Outcome {
         return show_renewal(client, &response);
     }
     // The TTL is unknown until the first response.
-    let patience = client.global.command_timeout;
-    keep(&pool, id, patience, |response| show_renewal(client, response)).await?;
+    let initial_ttl = client.global.command_timeout;
+    keep(&pool, id, initial_ttl, |response| show_renewal(client, response)).await?;
     match client.format {
         Format::Simple => output::print_line(&format!("lease {id:016x} expired or revoked.")),
         _ => Ok(()),
@@ -226,18 +226,18 @@ pub(crate) async fn keep(
     pool: &Pool,
     id: i64,
     mut ttl: Duration,
-    mut told: impl FnMut(&pb::LeaseKeepAliveResponse) -> Outcome,
+    mut on_renewal: impl FnMut(&pb::LeaseKeepAliveResponse) -> Outcome,
 ) -> Outcome {
     let mut end = Instant::now() + ttl;
     while Instant::now() < end {
         let pause = (ttl / 3).max(RETRY_PAUSE);
         // The timeout keeps a hung endpoint from letting the lease expire.
         match timeout(pause, pool.renew_lease(id, MetadataMap::new())).await {
-            Ok(Ok(answer)) if answer.ttl <= 0 => return Ok(()),
-            Ok(Ok(answer)) => {
-                ttl = Duration::from_secs(u64::try_from(answer.ttl).unwrap_or(1));
+            Ok(Ok(result)) if result.ttl <= 0 => return Ok(()),
+            Ok(Ok(result)) => {
+                ttl = Duration::from_secs(u64::try_from(result.ttl).unwrap_or(1));
                 end = Instant::now() + ttl;
-                told(&answer)?;
+                on_renewal(&result)?;
                 sleep(ttl / 3).await;
             }
             Ok(Err(status)) if !is_endpoint_failure(&status) => return Err(status.into()),

@@ -54,14 +54,14 @@ pub(crate) fn denied(status: &Status) -> CtlError {
 
 /// Prompts for a password, without echo on a terminal.
 pub(crate) fn read_password(prompt: &str) -> Outcome<String> {
-    let ask = || {
+    let read = || {
         print(prompt.as_bytes())?;
         io::stdout().flush()?;
         let line = read_line();
         print(b"\n")?;
         line
     };
-    if io::stdin().is_terminal() { without_echo(io::stdin(), ask)? } else { ask() }
+    if io::stdin().is_terminal() { without_echo(io::stdin(), read)? } else { read() }
 }
 
 /// Runs `read` while the terminal does not echo. Input that was typed ahead is kept, for scripts.

@@ -53,7 +53,7 @@ use crate::cli::{Cli, Command};
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::output::Format;
-use crate::usage::{Asked, Tool};
+use crate::usage::{Parsed, Tool};
 
 /// The etcdctl release that `cairnctl` is compatible with.
 const ETCDCTL_VERSION: &str = "3.4.23";
@@ -73,12 +73,12 @@ fn run() -> Outcome {
     }
     let words: Vec<String> = line.iter().map(|word| word.to_string_lossy().into_owned()).collect();
     let command = usage::command::<Cli>();
-    if v2::is_meant(&words, || usage::is_valid(&command, &line))? {
+    if v2::is_selected(&words, || usage::is_valid(&command, &line))? {
         return runtime()?.block_on(v2::run(&words));
     }
     match usage::parse(tool, &command, &line)? {
-        Asked::Text(text) => output::print(text.as_bytes()),
-        Asked::Run(matches, notes) => {
+        Parsed::Text(text) => output::print(text.as_bytes()),
+        Parsed::Run(matches, notes) => {
             let mut cli = parsed::<Cli>(&matches)?;
             cli.global.environment = notes;
             match cli.command {

@@ -25,7 +25,7 @@ use crate::login::Login;
 use crate::output;
 use crate::parse::int64;
 use crate::usage::BEYOND_ETCDCTL;
-use crate::watch::Follower;
+use crate::watch::ResumingWatcher;
 
 /// The number of keys per range request.
 const PAGE: i64 = 1000;
@@ -183,7 +183,7 @@ impl Mirror<'_> {
         let (key, range_end) = self.range();
         let create =
             pb::WatchCreateRequest { key, range_end, start_revision: revision, ..Default::default() };
-        let mut changes = Follower::new(self.source.clone(), create);
+        let mut changes = ResumingWatcher::new(self.source.clone(), create);
         loop {
             let response = changes.next().await?;
             if response.canceled {

@@ -21,7 +21,7 @@ impl Progress {
     }
 
     /// Creates a spinner for an unknown number of items.
-    pub(crate) fn endless(what: &str) -> Self {
+    pub(crate) fn spinner(what: &str) -> Self {
         Self::styled(ProgressBar::no_length(), &format!("{{spinner}} {{human_pos}} {what} ({{per_sec}})"))
     }
 

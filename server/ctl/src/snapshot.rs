@@ -90,7 +90,7 @@ pub(crate) fn export(args: &ExportArgs) -> Outcome {
         let view = SnapshotFile::open(Path::new(&args.database))
             .and_then(|file| file.cairn_view())
             .map_err(failed)?;
-        let view = view.ok_or_else(|| failed(format!("{} is not a database of Cairn", args.database)))?;
+        let view = view.ok_or_else(|| failed(format!("{} is not a Cairn database", args.database)))?;
         export::from_view(view, path).map_err(failed)?;
         eprintln!("{WITHOUT_LOG}");
     }
@@ -156,7 +156,7 @@ pub(crate) fn restore(args: RestoreArgs) -> Outcome {
         bump_revision: args.bump_revision,
         mark_compacted: args.mark_compacted,
     };
-    let progress = Progress::endless("rows");
+    let progress = Progress::spinner("rows");
     let restored =
         restore_file(&options, &mut |done, total| progress.set(done, (total > 0).then_some(total)));
     drop(progress);

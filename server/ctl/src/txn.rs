@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_lines_are_named() {
+    fn errors_quote_the_invalid_line() {
         let text = |input: &str| read(&mut input.as_bytes(), false).unwrap_err().text;
         assert_eq!(text("xyz\n\n"), "malformed comparison: xyz");
         assert_eq!(

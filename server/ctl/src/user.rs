@@ -206,8 +206,8 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
             output::print_done(client.format, &reply.header, &reply, "Password updated")
         }
         UserCommand::GrantRole(words) => {
-            let complaint = "user grant command requires user name and role name as its argument";
-            let (user, role) = pair(&words, complaint)?;
+            let message = "user grant command requires user name and role name as its argument";
+            let (user, role) = pair(&words, message)?;
             let mut auth = AuthClient::new(client.connect().await?);
             let grant = pb::AuthUserGrantRoleRequest { user: user.clone(), role: role.clone() };
             let reply = client.call(auth.user_grant_role(grant)).await?;
@@ -219,8 +219,8 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
             )
         }
         UserCommand::RevokeRole(words) => {
-            let complaint = "user revoke-role requires user name and role name as its argument";
-            let (name, role) = pair(&words, complaint)?;
+            let message = "user revoke-role requires user name and role name as its argument";
+            let (name, role) = pair(&words, message)?;
             let mut auth = AuthClient::new(client.connect().await?);
             let revoke = pb::AuthUserRevokeRoleRequest { name: name.clone(), role: role.clone() };
             let reply = client.call(auth.user_revoke_role(revoke)).await?;
@@ -234,8 +234,8 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
     }
 }
 
-fn pair(words: &Words, complaint: &str) -> Outcome<(String, String)> {
-    if words.args.len() == 2 { Ok((words.text(0), words.text(1))) } else { Err(CtlError::args(complaint)) }
+fn pair(words: &Words, message: &str) -> Outcome<(String, String)> {
+    if words.args.len() == 2 { Ok((words.text(0), words.text(1))) } else { Err(CtlError::args(message)) }
 }
 
 async fn add(client: &Client, args: AddArgs) -> Outcome {

@@ -22,7 +22,7 @@ use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::output::{self, Format, json::Object, table};
 use crate::parse::int64;
 use crate::snapshot::{self, RestoreArgs};
-use crate::usage::{self, Asked, Tool};
+use crate::usage::{self, Parsed, Tool};
 
 /// The command line of `etcdutl`.
 #[derive(Debug, Parser)]
@@ -135,8 +135,8 @@ pub(crate) struct VerifyArgs {
 pub(crate) fn main(line: &[OsString]) -> Outcome {
     let command = usage::command::<Utl>();
     let matches = match usage::parse(Tool::Etcdutl, &command, line)? {
-        Asked::Text(text) => return output::print(text.as_bytes()),
-        Asked::Run(matches, _) => matches,
+        Parsed::Text(text) => return output::print(text.as_bytes()),
+        Parsed::Run(matches, _) => matches,
     };
     let utl: Utl = crate::parsed(&matches)?;
     match utl.command {
@@ -177,7 +177,7 @@ pub(crate) fn backup(args: &BackupArgs) -> Outcome {
     }
     if !args.with_v3 {
         return Err(failed(
-            "--with-v3=false is not supported: a backup has the keys of both APIs".to_owned(),
+            "--with-v3=false is not supported: a backup always contains the keys of both APIs".to_owned(),
         ));
     }
     let from = DataDir::new(&args.data_dir, optional(&args.wal_dir));
@@ -246,9 +246,9 @@ fn hash_of(path: &Path, revision: i64) -> Result<HashKv, String> {
         let root = if root.as_os_str().is_empty() { Path::new(".") } else { root };
         return hash_of_member(&DataDir::new(&text(root)?, None), revision);
     }
-    let folder =
-        tempfile::tempdir().map_err(|error| format!("cannot make a temporary directory: {error}"))?;
-    let data_dir = folder.path().join("restored");
+    let directory =
+        tempfile::tempdir().map_err(|error| format!("cannot create a temporary directory: {error}"))?;
+    let data_dir = directory.path().join("restored");
     let options = RestoreOptions {
         snapshot: path.to_owned(),
         skip_hash_check: true,
@@ -272,9 +272,7 @@ fn hash_of_member(dir: &DataDir, revision: i64) -> Result<HashKv, String> {
     let applied = applied_position(&view).map_err(|fatal| fatal.0)?.index;
     let waiting = verify::read_log(dir)?.hard_state.commit.saturating_sub(applied);
     if waiting > 0 {
-        eprintln!(
-            "{waiting} entries of the log are not in the database yet, start the member once to apply them"
-        );
+        eprintln!("{waiting} log entries are not in the database yet; start the member once to apply them");
     }
     view.hash_kv(revision).map_err(|fatal| fatal.0)?.map_err(|error| error.to_string())
 }

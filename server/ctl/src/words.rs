@@ -107,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quotes_group() {
+    fn quotes_group_words() {
         let words = |line| {
             split(line).unwrap().into_iter().map(|word| word.into_string().unwrap()).collect::<Vec<_>>()
         };
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn escapes_are_those_of_go() {
+    fn go_escapes_are_interpreted() {
         let (text, rest) = quoted(r#""\x01\303\251\u00e9\n\"") = 1"#).unwrap();
         assert_eq!((text.as_slice(), rest), (&b"\x01\xc3\xa9\xc3\xa9\n\""[..], ") = 1"));
         assert_eq!(quoted(r#""\q""#), None);

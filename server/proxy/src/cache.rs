@@ -139,34 +139,40 @@ pub(crate) fn is_before(key: &[u8], end: &[u8], start: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    fn ask(key: &'static str, end: &'static str) -> RangeRequest {
+    fn range(key: &'static str, end: &'static str) -> RangeRequest {
         RangeRequest { key: key.into(), range_end: end.into(), ..RangeRequest::default() }
     }
 
     #[test]
-    fn an_answer_is_given_to_the_same_question_of_the_same_user_for_a_second() {
+    fn an_entry_serves_the_same_request_and_user_until_it_expires() {
         let (mut cache, now) = (Cache::default(), Instant::now());
         let response = RangeResponse { count: 3, ..RangeResponse::default() };
-        cache.keep(b"ann", &ask("a", "c"), &response, now);
-        let serializable = RangeRequest { serializable: true, ..ask("a", "c") };
+        cache.keep(b"ann", &range("a", "c"), &response, now);
+        let serializable = RangeRequest { serializable: true, ..range("a", "c") };
         assert_eq!(cache.find(b"ann", &serializable, now), Some(response));
         assert_eq!(cache.find(b"bob", &serializable, now), None);
-        assert_eq!(cache.find(b"ann", &ask("a", "d"), now), None);
+        assert_eq!(cache.find(b"ann", &range("a", "d"), now), None);
         assert_eq!(cache.find(b"ann", &serializable, now + AGE_MAX), None);
         assert_eq!((cache.hits, cache.misses, cache.len(), cache.bytes), (1, 3, 0, 0));
     }
 
     #[test]
-    fn a_change_removes_the_answers_that_it_touches() {
+    fn a_write_invalidates_overlapping_entries() {
         let now = Instant::now();
-        let questions =
-            [ask("a", ""), ask("b", ""), ask("a", "b"), ask("b", "d"), ask("a", "\0"), ask("c", "\0")];
+        let requests = [
+            range("a", ""),
+            range("b", ""),
+            range("a", "b"),
+            range("b", "d"),
+            range("a", "\0"),
+            range("c", "\0"),
+        ];
         let left = |key: &str, end: &str| {
             let mut cache = Cache::default();
-            questions.iter().for_each(|question| cache.keep(b"", question, &RangeResponse::default(), now));
+            requests.iter().for_each(|request| cache.keep(b"", request, &RangeResponse::default(), now));
             cache.changed(key.as_bytes(), end.as_bytes());
-            let mut has = |question| cache.find(b"", question, now).is_some();
-            questions.iter().map(|question| if has(question) { '+' } else { '-' }).collect::<String>()
+            let mut has = |request| cache.find(b"", request, now).is_some();
+            requests.iter().map(|request| if has(request) { '+' } else { '-' }).collect::<String>()
         };
         assert_eq!(left("b", ""), "+-+--+");
         assert_eq!(left("b", "c"), "+-+--+");

@@ -7,8 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use axum::extract::Request;
-use axum::response::Response;
+use axum::extract::Request as HttpRequest;
 use cairn_client::codec::MessageCodec;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::{v3electionpb as election, v3lockpb as lock};
@@ -19,7 +18,7 @@ use prost::Message;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
 use tonic::server::Grpc;
-use tonic::{Request as Incoming, Response as Answer, Status};
+use tonic::{Request, Response, Status};
 use tower::{Service as _, service_fn};
 
 use super::{GrpcProxy, credentials};
@@ -30,12 +29,12 @@ use pb::response_op::Response as OpResponse;
 /// The compression flag and the length before each gRPC message.
 const MESSAGE_PREFIX_BYTES: usize = 5;
 
-type Reply<T> = Result<Answer<T>, Status>;
-type Answers<T> = BoxStream<'static, Result<T, Status>>;
+type Reply<T> = Result<Response<T>, Status>;
+type Responses<T> = BoxStream<'static, Result<T, Status>>;
 
 impl GrpcProxy {
     /// Handles a request of any method.
-    pub(crate) async fn answer(self: Arc<Self>, request: Request) -> Response {
+    pub(crate) async fn handle(self: Arc<Self>, request: HttpRequest) -> axum::response::Response {
         let method = request.uri().path().to_owned();
         let response = match method.as_str() {
             "/etcdserverpb.KV/Range" => self.unary(request, Self::range).await,
@@ -63,7 +62,7 @@ impl GrpcProxy {
     }
 
     /// Forwards a request without decoding it.
-    async fn pass(&self, request: Request) -> http::Response<Body> {
+    async fn pass(&self, request: HttpRequest) -> http::Response<Body> {
         let mut pool = self.upstream();
         let bytes_max = self.options.receive_bytes_max;
         // The pool buffers the body for retries, so its size must be limited.
@@ -85,19 +84,19 @@ impl GrpcProxy {
     /// Decodes a unary request, calls `handler` and encodes its response.
     async fn unary<Q, P, F>(
         self: &Arc<Self>,
-        request: Request,
-        answer: fn(Arc<Self>, Incoming<Q>) -> F,
+        request: HttpRequest,
+        handler: fn(Arc<Self>, Request<Q>) -> F,
     ) -> http::Response<Body>
     where
         Q: prost::Name + Default + Send + 'static,
         P: Message + Default + Send + 'static,
         F: Future<Output = Reply<P>> + Send,
     {
-        let service = service_fn(|mut request: Incoming<Q>| {
+        let service = service_fn(|mut request: Request<Q>| {
             // These headers apply only to the connection between the client and the proxy.
             request.metadata_mut().remove("grpc-encoding");
             request.metadata_mut().remove("grpc-accept-encoding");
-            answer(self.clone(), request)
+            handler(self.clone(), request)
         });
         Grpc::new(MessageCodec::<P, Q>::default())
             .accept_compressed(CompressionEncoding::Gzip)
@@ -110,18 +109,18 @@ impl GrpcProxy {
     /// Like [`Self::unary`], for a server-streaming method.
     async fn stream<Q, P, F>(
         self: &Arc<Self>,
-        request: Request,
-        answer: fn(Arc<Self>, Incoming<Q>) -> F,
+        request: HttpRequest,
+        handler: fn(Arc<Self>, Request<Q>) -> F,
     ) -> http::Response<Body>
     where
         Q: prost::Name + Default + Send + 'static,
         P: Message + Default + Send + 'static,
-        F: Future<Output = Reply<Answers<P>>> + Send,
+        F: Future<Output = Reply<Responses<P>>> + Send,
     {
-        let service = service_fn(|mut request: Incoming<Q>| {
+        let service = service_fn(|mut request: Request<Q>| {
             request.metadata_mut().remove("grpc-encoding");
             request.metadata_mut().remove("grpc-accept-encoding");
-            answer(self.clone(), request)
+            handler(self.clone(), request)
         });
         Grpc::new(MessageCodec::<P, Q>::default())
             .accept_compressed(CompressionEncoding::Gzip)
@@ -139,27 +138,27 @@ impl GrpcProxy {
 
     pub(crate) async fn range(
         self: Arc<Self>,
-        mut request: Incoming<pb::RangeRequest>,
+        mut request: Request<pb::RangeRequest>,
     ) -> Reply<pb::RangeResponse> {
-        let who = credentials(request.metadata());
-        if let Some(found) = self.held(&who, request.get_ref()) {
-            return Ok(Answer::new(found));
+        let user = credentials(request.metadata());
+        if let Some(found) = self.held(&user, request.get_ref()) {
+            return Ok(Response::new(found));
         }
-        let asked = request.get_ref().clone();
+        let original = request.get_ref().clone();
         let range = request.get_mut();
-        self.namespace.enter_range(&mut range.key, &mut range.range_end);
+        self.namespace.prefix_range(&mut range.key, &mut range.range_end);
         let range = range.clone();
-        let begun = Instant::now();
+        let start = Instant::now();
         if range.serializable
-            && let Some(found) = self.cache().find(&who, &range, begun)
+            && let Some(found) = self.cache().find(&user, &range, start)
         {
-            return Ok(Answer::new(found));
+            return Ok(Response::new(found));
         }
-        if let Some(found) = self.acquire(&who, &asked).await {
-            return Ok(Answer::new(found));
+        if let Some(found) = self.acquire(&user, &original).await {
+            return Ok(Response::new(found));
         }
         let again = self.options.serializable_ordering.then(|| {
-            let mut again = Incoming::new(pb::RangeRequest { serializable: false, ..range.clone() });
+            let mut again = Request::new(pb::RangeRequest { serializable: false, ..range.clone() });
             *again.metadata_mut() = request.metadata().clone();
             again
         });
@@ -171,68 +170,70 @@ impl GrpcProxy {
             reply = self.kv().range(again).await?;
         }
         self.seen_revision.fetch_max(revision(&reply), Relaxed);
-        self.namespace.leave_range(reply.get_mut());
-        self.cache().keep(&who, &range, reply.get_ref(), begun);
+        self.namespace.strip_range(reply.get_mut());
+        self.cache().keep(&user, &range, reply.get_ref(), start);
         Ok(reply)
     }
 
-    async fn put(self: Arc<Self>, mut request: Incoming<pb::PutRequest>) -> Reply<pb::PutResponse> {
+    async fn put(self: Arc<Self>, mut request: Request<pb::PutRequest>) -> Reply<pb::PutResponse> {
         if let Some(leasing) = &self.leasing {
             let (metadata, _, put) = request.into_parts();
             return match self.write(leasing, &metadata, Op::RequestPut(put)).await? {
-                (header, OpResponse::ResponsePut(put)) => Ok(Answer::new(pb::PutResponse { header, ..put })),
-                _ => Err(other_answer()),
+                (header, OpResponse::ResponsePut(put)) => {
+                    Ok(Response::new(pb::PutResponse { header, ..put }))
+                }
+                _ => Err(unexpected_response()),
             };
         }
-        self.namespace.enter(&mut request.get_mut().key);
+        self.namespace.prefix_key(&mut request.get_mut().key);
         let key = request.get_ref().key.clone();
         let reply = self.kv().put(request).await;
         self.cache().changed(&key, b"");
         let mut reply = reply?;
-        self.namespace.leave_put(reply.get_mut());
+        self.namespace.strip_put(reply.get_mut());
         Ok(reply)
     }
 
     async fn delete(
         self: Arc<Self>,
-        mut request: Incoming<pb::DeleteRangeRequest>,
+        mut request: Request<pb::DeleteRangeRequest>,
     ) -> Reply<pb::DeleteRangeResponse> {
         if let Some(leasing) = &self.leasing {
             let (metadata, _, delete) = request.into_parts();
             return match self.write(leasing, &metadata, Op::RequestDeleteRange(delete)).await? {
                 (header, OpResponse::ResponseDeleteRange(deleted)) => {
-                    Ok(Answer::new(pb::DeleteRangeResponse { header, ..deleted }))
+                    Ok(Response::new(pb::DeleteRangeResponse { header, ..deleted }))
                 }
-                _ => Err(other_answer()),
+                _ => Err(unexpected_response()),
             };
         }
         let delete = request.get_mut();
-        self.namespace.enter_range(&mut delete.key, &mut delete.range_end);
+        self.namespace.prefix_range(&mut delete.key, &mut delete.range_end);
         let (key, end) = (delete.key.clone(), delete.range_end.clone());
         let reply = self.kv().delete_range(request).await;
         self.cache().changed(&key, &end);
         let mut reply = reply?;
-        self.namespace.leave_delete(reply.get_mut());
+        self.namespace.strip_delete(reply.get_mut());
         Ok(reply)
     }
 
-    async fn txn(self: Arc<Self>, request: Incoming<pb::TxnRequest>) -> Reply<pb::TxnResponse> {
+    async fn txn(self: Arc<Self>, request: Request<pb::TxnRequest>) -> Reply<pb::TxnResponse> {
         let Some(leasing) = self.leasing_for(request.get_ref()) else { return self.transact(request).await };
         let (metadata, _, txn) = request.into_parts();
         match self.write(leasing, &metadata, Op::RequestTxn(txn)).await? {
-            (header, OpResponse::ResponseTxn(txn)) => Ok(Answer::new(pb::TxnResponse { header, ..txn })),
-            _ => Err(other_answer()),
+            (header, OpResponse::ResponseTxn(txn)) => Ok(Response::new(pb::TxnResponse { header, ..txn })),
+            _ => Err(unexpected_response()),
         }
     }
 
     /// Sends a transaction to a member, without the leasing protocol.
-    pub(crate) async fn transact(&self, mut request: Incoming<pb::TxnRequest>) -> Reply<pb::TxnResponse> {
-        self.namespace.enter_txn(request.get_mut());
+    pub(crate) async fn transact(&self, mut request: Request<pb::TxnRequest>) -> Reply<pb::TxnResponse> {
+        self.namespace.prefix_txn(request.get_mut());
         let txn = request.get_ref().clone();
         let reply = self.kv().txn(request).await;
         self.cache().transacted(&txn);
         let mut reply = reply?;
-        self.namespace.leave_txn(reply.get_mut());
+        self.namespace.strip_txn(reply.get_mut());
         if let (Some(_), Some(header)) = (&self.leasing, &reply.get_ref().header) {
             self.seen_revision.fetch_max(header.revision, Relaxed);
         }
@@ -241,26 +242,26 @@ impl GrpcProxy {
 
     async fn time_to_live(
         self: Arc<Self>,
-        request: Incoming<pb::LeaseTimeToLiveRequest>,
+        request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Reply<pb::LeaseTimeToLiveResponse> {
         let mut client = pb::lease_client::LeaseClient::new(self.pool.clone());
         let mut reply = client.lease_time_to_live(request).await?;
-        self.namespace.leave_keys(&mut reply.get_mut().keys);
+        self.namespace.strip_keys(&mut reply.get_mut().keys);
         Ok(reply)
     }
 
-    async fn lock(self: Arc<Self>, mut request: Incoming<lock::LockRequest>) -> Reply<lock::LockResponse> {
-        self.namespace.enter_name(&mut request.get_mut().name);
+    async fn lock(self: Arc<Self>, mut request: Request<lock::LockRequest>) -> Reply<lock::LockResponse> {
+        self.namespace.prefix_name(&mut request.get_mut().name);
         let mut reply = lock::lock_client::LockClient::new(self.pool.clone()).lock(request).await?;
-        self.namespace.leave_lock(reply.get_mut());
+        self.namespace.strip_lock(reply.get_mut());
         Ok(reply)
     }
 
     async fn unlock(
         self: Arc<Self>,
-        mut request: Incoming<lock::UnlockRequest>,
+        mut request: Request<lock::UnlockRequest>,
     ) -> Reply<lock::UnlockResponse> {
-        self.namespace.enter(&mut request.get_mut().key);
+        self.namespace.prefix_key(&mut request.get_mut().key);
         lock::lock_client::LockClient::new(self.pool.clone()).unlock(request).await
     }
 
@@ -270,43 +271,43 @@ impl GrpcProxy {
 
     async fn campaign(
         self: Arc<Self>,
-        mut request: Incoming<election::CampaignRequest>,
+        mut request: Request<election::CampaignRequest>,
     ) -> Reply<election::CampaignResponse> {
-        self.namespace.enter_name(&mut request.get_mut().name);
+        self.namespace.prefix_name(&mut request.get_mut().name);
         let mut reply = self.elections().campaign(request).await?;
-        self.namespace.leave_leader(&mut reply.get_mut().leader);
+        self.namespace.strip_leader(&mut reply.get_mut().leader);
         Ok(reply)
     }
 
     async fn proclaim(
         self: Arc<Self>,
-        mut request: Incoming<election::ProclaimRequest>,
+        mut request: Request<election::ProclaimRequest>,
     ) -> Reply<election::ProclaimResponse> {
-        self.namespace.enter_leader(&mut request.get_mut().leader);
+        self.namespace.prefix_leader(&mut request.get_mut().leader);
         self.elections().proclaim(request).await
     }
 
     async fn leader(
         self: Arc<Self>,
-        mut request: Incoming<election::LeaderRequest>,
+        mut request: Request<election::LeaderRequest>,
     ) -> Reply<election::LeaderResponse> {
-        self.namespace.enter_name(&mut request.get_mut().name);
+        self.namespace.prefix_name(&mut request.get_mut().name);
         let mut reply = self.elections().leader(request).await?;
-        self.namespace.leave_led(reply.get_mut());
+        self.namespace.strip_leader_response(reply.get_mut());
         Ok(reply)
     }
 
     async fn observe(
         self: Arc<Self>,
-        mut request: Incoming<election::LeaderRequest>,
-    ) -> Reply<Answers<election::LeaderResponse>> {
-        self.namespace.enter_name(&mut request.get_mut().name);
+        mut request: Request<election::LeaderRequest>,
+    ) -> Reply<Responses<election::LeaderResponse>> {
+        self.namespace.prefix_name(&mut request.get_mut().name);
         let leaders = self.elections().observe(request).await?;
         Ok(leaders.map(|leaders| {
             leaders
-                .map_ok(move |mut led| {
-                    self.namespace.leave_led(&mut led);
-                    led
+                .map_ok(move |mut leader| {
+                    self.namespace.strip_leader_response(&mut leader);
+                    leader
                 })
                 .boxed()
         }))
@@ -314,15 +315,15 @@ impl GrpcProxy {
 
     async fn range_stream(
         self: Arc<Self>,
-        mut request: Incoming<pb::RangeRequest>,
-    ) -> Reply<Answers<pb::RangeStreamResponse>> {
+        mut request: Request<pb::RangeRequest>,
+    ) -> Reply<Responses<pb::RangeStreamResponse>> {
         let range = request.get_mut();
-        self.namespace.enter_range(&mut range.key, &mut range.range_end);
+        self.namespace.prefix_range(&mut range.key, &mut range.range_end);
         let parts = self.kv().range_stream(request).await?;
         Ok(parts.map(|parts| {
             parts
                 .map_ok(move |mut part| {
-                    part.range_response.iter_mut().for_each(|range| self.namespace.leave_range(range));
+                    part.range_response.iter_mut().for_each(|range| self.namespace.strip_range(range));
                     part
                 })
                 .boxed()
@@ -331,17 +332,17 @@ impl GrpcProxy {
 
     async fn resign(
         self: Arc<Self>,
-        mut request: Incoming<election::ResignRequest>,
+        mut request: Request<election::ResignRequest>,
     ) -> Reply<election::ResignResponse> {
-        self.namespace.enter_leader(&mut request.get_mut().leader);
+        self.namespace.prefix_leader(&mut request.get_mut().leader);
         self.elections().resign(request).await
     }
 }
 
-fn other_answer() -> Status {
-    Status::internal("the member answered another question")
+fn unexpected_response() -> Status {
+    Status::internal("the member's response does not match the request")
 }
 
-fn revision(reply: &Answer<pb::RangeResponse>) -> i64 {
+fn revision(reply: &Response<pb::RangeResponse>) -> i64 {
     reply.get_ref().header.as_ref().map_or(0, |header| header.revision)
 }

@@ -20,7 +20,7 @@ pub(crate) struct Watcher {
 
 impl Watcher {
     /// Returns the events that this watcher has not received yet.
-    pub(crate) fn news(&self, events: &[Event]) -> Vec<Event> {
+    pub(crate) fn new_events(&self, events: &[Event]) -> Vec<Event> {
         events[events.partition_point(|event| revision(event) < self.next)..].to_vec()
     }
 }
@@ -29,7 +29,7 @@ impl Watcher {
 #[derive(Debug)]
 pub(crate) struct Feed {
     /// The request that all the watchers share, without a start revision or watch ID.
-    pub(crate) question: WatchCreateRequest,
+    pub(crate) watch_spec: WatchCreateRequest,
     /// All events up to this revision have been delivered. `None` until the member reports the start
     /// revision.
     pub(crate) done: Option<i64>,
@@ -47,7 +47,7 @@ impl Feed {
     }
 
     /// Returns whether a watcher that starts at revision `next` can join without missing events.
-    pub(crate) fn reaches(&self, next: i64) -> bool {
+    pub(crate) fn can_serve(&self, next: i64) -> bool {
         self.done.is_some_and(|done| done < next)
     }
 

@@ -35,7 +35,7 @@ use super::namespace::Namespace;
 /// The interval between progress requests, which keep idle feeds from falling behind a compaction.
 const PROGRESS_PERIOD: Duration = Duration::from_secs(60);
 /// A progress request is repeated after this time, because etcd ignores it while a watcher is behind.
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long clients that require a leader wait for a member that has a leader.
 const LEADERLESS_MAX: Duration = Duration::from_secs(5);
 /// How long a hub without clients keeps running.
@@ -45,7 +45,7 @@ const NO_WATCHER: i64 = -1;
 
 /// A message from a client's stream to the hub.
 #[derive(Debug)]
-pub(crate) enum Say {
+pub(crate) enum Command {
     Open {
         client: u64,
         out: mpsc::Sender<Result<WatchResponse, Status>>,
@@ -69,7 +69,7 @@ pub(crate) enum Say {
         client: u64,
     },
     /// A blocked client is reading again.
-    Room {
+    Unblocked {
         client: u64,
     },
     Close {
@@ -79,7 +79,7 @@ pub(crate) enum Say {
 
 /// An event of the stream to the member.
 #[derive(Debug)]
-pub(crate) enum Heard {
+pub(crate) enum Upstream {
     /// A stream is being opened; requests go to this sender.
     Up(UnboundedSender<WatchRequest>),
     Message(WatchResponse),
@@ -88,7 +88,7 @@ pub(crate) enum Heard {
 
 /// An action that waits for the member's next progress notification.
 #[derive(Debug)]
-enum Wish {
+enum Waiter {
     Join(WatchCreateRequest, Watcher),
     Progress(u64),
 }
@@ -98,41 +98,45 @@ enum Wish {
 pub(crate) struct Hub {
     namespace: Namespace,
     counts: Arc<WatchCounts>,
-    say: UnboundedSender<Say>,
+    commands: UnboundedSender<Command>,
     clients: HashMap<u64, Client>,
     feeds: BTreeMap<i64, Feed>,
     /// Feed IDs, by their encoded request.
-    questions: HashMap<Vec<u8>, Vec<i64>>,
+    feeds_by_request: HashMap<Vec<u8>, Vec<i64>>,
     next_feed: i64,
     member: Option<UnboundedSender<WatchRequest>>,
     /// Feeds whose create requests await a response, in request order.
     creating: VecDeque<i64>,
     header: ResponseHeader,
-    waiting: Vec<Wish>,
+    waiting: Vec<Waiter>,
     /// The waiters for the outstanding progress request, and the time when it was sent.
-    asked: Option<(Vec<Wish>, Instant)>,
+    pending: Option<(Vec<Waiter>, Instant)>,
     leaderless_since: Option<Instant>,
-    seated: i64,
+    attached: i64,
     counted: i64,
 }
 
 impl Hub {
-    pub(crate) fn new(namespace: Namespace, counts: Arc<WatchCounts>, say: UnboundedSender<Say>) -> Self {
+    pub(crate) fn new(
+        namespace: Namespace,
+        counts: Arc<WatchCounts>,
+        commands: UnboundedSender<Command>,
+    ) -> Self {
         Self {
             namespace,
             counts,
-            say,
+            commands,
             clients: HashMap::new(),
             feeds: BTreeMap::new(),
-            questions: HashMap::new(),
+            feeds_by_request: HashMap::new(),
             next_feed: 1,
             member: None,
             creating: VecDeque::new(),
             header: ResponseHeader::default(),
             waiting: Vec::new(),
-            asked: None,
+            pending: None,
             leaderless_since: None,
-            seated: 0,
+            attached: 0,
             counted: 0,
         }
     }
@@ -140,29 +144,29 @@ impl Hub {
     /// Runs until the hub has been idle for [`IDLE_MAX`], or a member has refused its credentials.
     pub(crate) async fn run(
         mut self,
-        mut says: mpsc::UnboundedReceiver<Say>,
-        mut heard: mpsc::Receiver<Heard>,
+        mut command_rx: mpsc::UnboundedReceiver<Command>,
+        mut events: mpsc::Receiver<Upstream>,
     ) {
-        let (mut clock, mut progress_at) = (interval(ANSWER_MAX), Instant::now());
+        let (mut clock, mut progress_at) = (interval(PROGRESS_TIMEOUT), Instant::now());
         clock.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let mut used = Instant::now();
         loop {
             tokio::select! {
-                Some(say) = says.recv() => self.take(say),
-                heard = heard.recv() => match heard {
-                    Some(heard) => self.hear(heard),
+                Some(command) = command_rx.recv() => self.handle_command(command),
+                event = events.recv() => match event {
+                    Some(event) => self.handle_upstream(event),
                     None => break,
                 },
                 _ = clock.tick() => {
-                    if self.asked.as_ref().is_some_and(|(_, since)| since.elapsed() >= ANSWER_MAX) {
-                        self.ask_again();
+                    if self.pending.as_ref().is_some_and(|(_, since)| since.elapsed() >= PROGRESS_TIMEOUT) {
+                        self.repeat_progress_request();
                     } else if progress_at.elapsed() >= PROGRESS_PERIOD {
                         progress_at = Instant::now();
-                        self.ask_progress();
+                        self.request_progress();
                     }
                 }
             }
-            let coalesced = self.seated - self.feeds.len() as i64;
+            let coalesced = self.attached - self.feeds.len() as i64;
             self.counts.coalesced.fetch_add(coalesced - mem::replace(&mut self.counted, coalesced), Relaxed);
             if !self.clients.is_empty() {
                 used = Instant::now();
@@ -172,9 +176,9 @@ impl Hub {
         }
         self.counts.coalesced.fetch_sub(self.counted, Relaxed);
         // A client that opens a stream at this moment is told to retry.
-        says.close();
-        while let Some(say) = says.recv().await {
-            self.take(say);
+        command_rx.close();
+        while let Some(command) = command_rx.recv().await {
+            self.handle_command(command);
         }
         for client in self.clients.keys().copied().collect::<Vec<_>>() {
             self.fail(client, Status::unavailable("the proxy is busy, try again"));
@@ -182,15 +186,15 @@ impl Hub {
     }
 
     /// Handles a message from a client.
-    pub(crate) fn take(&mut self, say: Say) {
-        match say {
-            Say::Open { client, out, needs_leader } => {
+    pub(crate) fn handle_command(&mut self, command: Command) {
+        match command {
+            Command::Open { client, out, needs_leader } => {
                 let new = Client::new(out, needs_leader);
                 self.clients.insert(client, new);
             }
-            Say::Create { client, request } => self.create(client, request),
-            Say::Refuse { client, reason } => self.refuse(client, reason),
-            Say::Cancel { client, id } => {
+            Command::Create { client, request } => self.create(client, request),
+            Command::Refuse { client, reason } => self.refuse(client, reason),
+            Command::Cancel { client, id } => {
                 if self.remove(client, id) {
                     let header = Some(self.header);
                     let response =
@@ -198,12 +202,12 @@ impl Hub {
                     self.send(client, response);
                 }
             }
-            Say::Progress { client } => {
-                self.waiting.push(Wish::Progress(client));
-                self.ask_progress();
+            Command::Progress { client } => {
+                self.waiting.push(Waiter::Progress(client));
+                self.request_progress();
             }
-            Say::Room { client } => self.resume(client),
-            Say::Close { client } => {
+            Command::Unblocked { client } => self.resume(client),
+            Command::Close { client } => {
                 let ids: Option<Vec<i64>> =
                     self.clients.get(&client).map(|client| client.watchers.keys().copied().collect());
                 for id in ids.unwrap_or_default() {
@@ -216,11 +220,11 @@ impl Hub {
 
     fn create(&mut self, client: u64, request: WatchCreateRequest) {
         let Some(state) = self.clients.get_mut(&client) else { return };
-        let (start, asked_id) = (request.start_revision, request.watch_id);
-        if asked_id != 0 && state.watchers.contains_key(&asked_id) {
+        let (start, requested_id) = (request.start_revision, request.watch_id);
+        if requested_id != 0 && state.watchers.contains_key(&requested_id) {
             return self.refuse(client, "mvcc: duplicate watch ID provided on the WatchStream".to_owned());
         }
-        let id = if asked_id != 0 { asked_id } else { state.free_id() };
+        let id = if requested_id != 0 { requested_id } else { state.free_id() };
         state.watchers.insert(id, 0);
         let watcher = Watcher {
             client,
@@ -230,15 +234,15 @@ impl Hub {
             progress_notify: request.progress_notify,
             in_fragments: false,
         };
-        let question =
+        let watch_spec =
             WatchCreateRequest { start_revision: 0, watch_id: 0, progress_notify: true, ..request };
-        if start == 0 && self.questions.contains_key(&question.encode_to_vec()) {
+        if start == 0 && self.feeds_by_request.contains_key(&watch_spec.encode_to_vec()) {
             // The watcher must start at the member's current revision, which the feed may not have reached
             // yet.
-            self.waiting.push(Wish::Join(question, watcher));
-            self.ask_progress();
+            self.waiting.push(Waiter::Join(watch_spec, watcher));
+            self.request_progress();
         } else {
-            self.join(question, watcher);
+            self.join(watch_spec, watcher);
         }
     }
 
@@ -251,27 +255,27 @@ impl Hub {
     }
 
     /// Attaches a watcher to a feed on which it misses no events, and creates such a feed if necessary.
-    fn join(&mut self, question: WatchCreateRequest, watcher: Watcher) {
-        let name = question.encode_to_vec();
-        let feeds = self.questions.get(&name).into_iter().flatten();
-        let reaching = feeds.filter(|id| watcher.next > 0 && self.feeds[id].reaches(watcher.next));
+    fn join(&mut self, watch_spec: WatchCreateRequest, watcher: Watcher) {
+        let name = watch_spec.encode_to_vec();
+        let feeds = self.feeds_by_request.get(&name).into_iter().flatten();
+        let reaching = feeds.filter(|id| watcher.next > 0 && self.feeds[id].can_serve(watcher.next));
         let id = match reaching.max_by_key(|id| self.feeds[id].done) {
             Some(id) => *id,
             None => {
                 let id = self.next_feed;
                 self.next_feed += 1;
                 let done = (watcher.next > 0).then_some(watcher.next - 1);
-                let feed = Feed { question, done, created: false, live: false, watchers: Vec::new() };
-                self.questions.entry(name).or_default().push(id);
+                let feed = Feed { watch_spec, done, created: false, live: false, watchers: Vec::new() };
+                self.feeds_by_request.entry(name).or_default().push(id);
                 self.feeds.insert(id, feed);
-                self.ask_for(id);
+                self.create_upstream(id);
                 id
             }
         };
-        self.seat(id, watcher);
+        self.attach(id, watcher);
     }
 
-    fn seat(&mut self, id: i64, mut watcher: Watcher) {
+    fn attach(&mut self, id: i64, mut watcher: Watcher) {
         let Some(client) = self.clients.get_mut(&watcher.client) else { return };
         client.watchers.insert(watcher.id, id);
         let Some(feed) = self.feeds.get_mut(&id) else { return };
@@ -279,7 +283,7 @@ impl Hub {
         watcher.announced |= announce;
         let (client, watch_id) = (watcher.client, watcher.id);
         feed.watchers.push(watcher);
-        self.seated += 1;
+        self.attached += 1;
         if announce {
             self.announce(client, watch_id);
         }
@@ -291,42 +295,42 @@ impl Hub {
     }
 
     /// Creates a feed's watcher on the member.
-    fn ask_for(&mut self, id: i64) {
+    fn create_upstream(&mut self, id: i64) {
         let Some(member) = &self.member else { return };
         let feed = &self.feeds[&id];
         let create =
-            WatchCreateRequest { watch_id: id, start_revision: feed.start(), ..feed.question.clone() };
+            WatchCreateRequest { watch_id: id, start_revision: feed.start(), ..feed.watch_spec.clone() };
         // A closed stream is reported separately, by `Upstream::Down`.
         let _ = member.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
         self.creating.push_back(id);
     }
 
-    fn ask_progress(&mut self) {
-        if self.member.is_none() || self.asked.is_some() {
+    fn request_progress(&mut self) {
+        if self.member.is_none() || self.pending.is_some() {
             return;
         }
-        let wishes = mem::take(&mut self.waiting);
+        let waiters = mem::take(&mut self.waiting);
         if self.feeds.is_empty() {
             // Members do not respond to a progress request on a stream without watchers. A watcher that was
             // waiting to join a feed creates a new feed.
-            for wish in wishes {
-                if let Wish::Join(question, watcher) = wish {
-                    self.join(question, watcher);
+            for waiter in waiters {
+                if let Waiter::Join(watch_spec, watcher) = waiter {
+                    self.join(watch_spec, watcher);
                 }
             }
         } else if let Some(member) = &self.member {
             let request = RequestUnion::ProgressRequest(WatchProgressRequest {});
             let _ = member.send(WatchRequest { request_union: Some(request) });
-            self.asked = Some((wishes, Instant::now()));
+            self.pending = Some((waiters, Instant::now()));
         }
     }
 
     /// Repeats the progress request for all remaining waiters.
-    fn ask_again(&mut self) {
-        let (wishes, _) = self.asked.take().unwrap_or_else(|| (Vec::new(), Instant::now()));
-        self.waiting.splice(0..0, wishes);
+    fn repeat_progress_request(&mut self) {
+        let (waiters, _) = self.pending.take().unwrap_or_else(|| (Vec::new(), Instant::now()));
+        self.waiting.splice(0..0, waiters);
         if !self.waiting.is_empty() {
-            self.ask_progress();
+            self.request_progress();
         }
     }
 
@@ -336,13 +340,13 @@ impl Hub {
         let Some(feed) = state.watchers.remove(&id) else { return false };
         let is_it = |watcher: &Watcher| watcher.client == client && watcher.id == id;
         state.parked.retain(|(_, watcher)| !is_it(watcher));
-        let asked = self.asked.as_mut().map(|(wishes, _)| wishes);
-        for wishes in [Some(&mut self.waiting), asked].into_iter().flatten() {
-            wishes.retain(|wish| !matches!(wish, Wish::Join(_, watcher) if is_it(watcher)));
+        let requested = self.pending.as_mut().map(|(waiters, _)| waiters);
+        for waiters in [Some(&mut self.waiting), requested].into_iter().flatten() {
+            waiters.retain(|waiter| !matches!(waiter, Waiter::Join(_, watcher) if is_it(watcher)));
         }
         if let Some(feed) = self.feeds.get_mut(&feed) {
             feed.watchers.retain(|watcher| !is_it(watcher));
-            self.seated -= 1;
+            self.attached -= 1;
         }
         self.drop_if_empty(feed);
         true
@@ -361,12 +365,12 @@ impl Hub {
     /// Removes a feed and returns its watchers.
     fn drop_feed(&mut self, id: i64) -> Vec<Watcher> {
         let Some(feed) = self.feeds.remove(&id) else { return Vec::new() };
-        self.seated -= feed.watchers.len() as i64;
-        let name = feed.question.encode_to_vec();
-        if let Some(feeds) = self.questions.get_mut(&name) {
+        self.attached -= feed.watchers.len() as i64;
+        let name = feed.watch_spec.encode_to_vec();
+        if let Some(feeds) = self.feeds_by_request.get_mut(&name) {
             feeds.retain(|other| *other != id);
             if feeds.is_empty() {
-                self.questions.remove(&name);
+                self.feeds_by_request.remove(&name);
             }
         }
         feed.watchers
@@ -376,16 +380,16 @@ impl Hub {
     fn send(&mut self, client: u64, response: WatchResponse) {
         let Some(state) = self.clients.get_mut(&client) else { return };
         if state.send(response) {
-            self.await_room(client);
+            self.await_capacity(client);
         }
     }
 
-    fn await_room(&self, client: u64) {
+    fn await_capacity(&self, client: u64) {
         let Some(out) = self.clients.get(&client).map(|client| client.out.clone()) else { return };
-        let say = self.say.clone();
+        let commands = self.commands.clone();
         tokio::spawn(async move {
             if out.reserve().await.is_ok() {
-                let _ = say.send(Say::Room { client });
+                let _ = commands.send(Command::Unblocked { client });
             }
         });
     }
@@ -394,26 +398,26 @@ impl Hub {
     fn resume(&mut self, client: u64) {
         let Some(state) = self.clients.get_mut(&client) else { return };
         if !state.catch_up() {
-            return self.await_room(client);
+            return self.await_capacity(client);
         }
-        for (question, watcher) in mem::take(&mut state.parked) {
-            self.join(question, watcher);
+        for (watch_spec, watcher) in mem::take(&mut state.parked) {
+            self.join(watch_spec, watcher);
         }
     }
 
     /// Handles an event of the stream to the member.
-    pub(crate) fn hear(&mut self, heard: Heard) {
-        match heard {
-            Heard::Up(member) => {
+    pub(crate) fn handle_upstream(&mut self, event: Upstream) {
+        match event {
+            Upstream::Up(member) => {
                 self.member = Some(member);
                 self.creating.clear();
                 for id in self.feeds.keys().copied().collect::<Vec<_>>() {
-                    self.ask_for(id);
+                    self.create_upstream(id);
                 }
-                self.ask_again();
+                self.repeat_progress_request();
             }
-            Heard::Down(status) => self.lost(&status),
-            Heard::Message(response) => {
+            Upstream::Down(status) => self.lost(&status),
+            Upstream::Message(response) => {
                 self.leaderless_since = None;
                 if let Some(header) = &response.header {
                     self.header = *header;
@@ -439,8 +443,8 @@ impl Hub {
         let refused = is_refusal(status);
         let no_leader = convert::status(Error::NoLeader);
         let status = if refused { status } else { &no_leader };
-        let waits_in_vain = |client: &Client| client.needs_leader && since.elapsed() > LEADERLESS_MAX;
-        let failed = self.clients.iter().filter(|(_, client)| refused || waits_in_vain(client));
+        let has_timed_out = |client: &Client| client.needs_leader && since.elapsed() > LEADERLESS_MAX;
+        let failed = self.clients.iter().filter(|(_, client)| refused || has_timed_out(client));
         for client in failed.map(|(id, _)| *id).collect::<Vec<_>>() {
             let resumes = needs_login(&error::of(status)) && !self.clients[&client].watchers.is_empty();
             self.fail(client, if resumes { resume_with_new_token() } else { status.clone() });
@@ -451,7 +455,7 @@ impl Hub {
     fn fail(&mut self, client: u64, status: Status) {
         let Some(out) = self.clients.get(&client).map(|client| client.out.clone()) else { return };
         tokio::spawn(async move { out.send(Err(status)).await });
-        self.take(Say::Close { client });
+        self.handle_command(Command::Close { client });
     }
 
     /// Handles the member's response to a feed's create request.
@@ -500,12 +504,12 @@ impl Hub {
     fn progressed(&mut self) {
         let revision = self.header.revision;
         self.feeds.values_mut().filter(|feed| feed.live).for_each(|feed| feed.advance(revision));
-        for wish in self.asked.take().map(|(wishes, _)| wishes).unwrap_or_default() {
-            match wish {
-                Wish::Join(question, watcher) => {
-                    self.join(question, Watcher { next: revision + 1, ..watcher });
+        for waiter in self.pending.take().map(|(waiters, _)| waiters).unwrap_or_default() {
+            match waiter {
+                Waiter::Join(watch_spec, watcher) => {
+                    self.join(watch_spec, Watcher { next: revision + 1, ..watcher });
                 }
-                Wish::Progress(client) => {
+                Waiter::Progress(client) => {
                     let header = Some(self.header);
                     let caught_up = self.clients.get(&client).is_some_and(|client| client.parked.is_empty());
                     if caught_up {
@@ -516,7 +520,7 @@ impl Hub {
             }
         }
         if !self.waiting.is_empty() {
-            self.ask_progress();
+            self.request_progress();
         }
     }
 
@@ -525,7 +529,7 @@ impl Hub {
         let id = response.watch_id;
         let Some(feed) = self.feeds.get_mut(&id) else { return };
         let watchers = mem::take(&mut feed.watchers);
-        let question = feed.question.clone();
+        let watch_spec = feed.watch_spec.clone();
         let Some(last) = response.events.last().map(revision) else {
             feed.live = true;
             feed.advance(self.header.revision);
@@ -536,23 +540,23 @@ impl Hub {
             }
             return;
         };
-        self.namespace.leave_events(&mut response.events);
+        self.namespace.strip_events(&mut response.events);
         self.counts.events.fetch_add(watchers.len().saturating_sub(1) as u64, Relaxed);
         let mut stay = Vec::with_capacity(watchers.len());
         for mut watcher in watchers {
             let Some(client) = self.clients.get_mut(&watcher.client) else { continue };
             if !client.backlog.is_empty() && !watcher.in_fragments {
                 client.watchers.insert(watcher.id, 0);
-                client.parked.push((question.clone(), watcher));
-                self.seated -= 1;
+                client.parked.push((watch_spec.clone(), watcher));
+                self.attached -= 1;
                 continue;
             }
-            let events = watcher.news(&response.events);
+            let events = watcher.new_events(&response.events);
             if !events.is_empty() || watcher.in_fragments {
                 let header = response.header;
                 let (watch_id, fragment) = (watcher.id, response.fragment);
-                let news = WatchResponse { header, watch_id, events, fragment, ..Default::default() };
-                self.send(watcher.client, news);
+                let update = WatchResponse { header, watch_id, events, fragment, ..Default::default() };
+                self.send(watcher.client, update);
                 watcher.in_fragments = fragment;
             }
             if !response.fragment {
@@ -564,14 +568,15 @@ impl Hub {
         feed.watchers = stay;
         if !response.fragment {
             feed.advance(last);
-            self.merge(&question);
+            self.merge(&watch_spec);
         }
         self.drop_if_empty(id);
     }
 
     /// Merges feeds that have the same request and have reached the same revision.
-    fn merge(&mut self, question: &WatchCreateRequest) {
-        let Some(ids) = self.questions.get(&question.encode_to_vec()).filter(|ids| ids.len() > 1) else {
+    fn merge(&mut self, watch_spec: &WatchCreateRequest) {
+        let Some(ids) = self.feeds_by_request.get(&watch_spec.encode_to_vec()).filter(|ids| ids.len() > 1)
+        else {
             return;
         };
         let created = ids.iter().filter(|id| self.feeds[id].created);
@@ -582,8 +587,8 @@ impl Hub {
         let same = |id: &i64| *id != main && self.feeds[id].created && self.feeds[id].done == done;
         for id in ids.iter().copied().filter(same).collect::<Vec<_>>() {
             for watcher in mem::take(&mut self.feeds.get_mut(&id).expect("it was just found").watchers) {
-                self.seated -= 1;
-                self.seat(main, watcher);
+                self.attached -= 1;
+                self.attach(main, watcher);
             }
             self.drop_if_empty(id);
         }

@@ -6,7 +6,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use axum::extract::Request;
+use axum::extract::Request as HttpRequest;
 use cairn_client::codec::MessageCodec;
 use cairn_client::proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use futures::StreamExt as _;
@@ -14,7 +14,7 @@ use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
 use tonic::metadata::MetadataMap;
 use tonic::server::Grpc;
-use tonic::{Request as Incoming, Response as Answer, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 use tower::service_fn;
 
 use super::{Pool, credentials, token_metadata};
@@ -45,21 +45,21 @@ impl Renewals {
     pub(crate) async fn serve(
         &self,
         pool: &Pool,
-        request: Request,
+        request: HttpRequest,
         bytes_max: usize,
     ) -> http::Response<Body> {
-        let service = service_fn(|request: Incoming<Streaming<LeaseKeepAliveRequest>>| {
+        let service = service_fn(|request: Request<Streaming<LeaseKeepAliveRequest>>| {
             let (renewals, pool) = (self.clone(), pool.clone());
             async move {
                 let (metadata, _, requests) = request.into_parts();
-                let answers = requests.map(move |request| {
+                let responses = requests.map(move |request| {
                     let (renewals, pool, metadata) = (renewals.clone(), pool.clone(), metadata.clone());
                     async move {
                         let id = request?.id;
                         renewals.renew((credentials(&metadata), id), pool, token_metadata(&metadata)).await
                     }
                 });
-                Ok::<_, Status>(Answer::new(answers.buffered(CONCURRENT)))
+                Ok::<_, Status>(Response::new(responses.buffered(CONCURRENT)))
             }
         });
         Grpc::new(MessageCodec::<LeaseKeepAliveResponse, LeaseKeepAliveRequest>::default())
@@ -91,19 +91,19 @@ impl Renewals {
         let slot = self.slot(key);
         let mut last = slot.last.lock().await;
         if let Some((at, response)) = &*last
-            && let Some(ttl) = left(response.ttl, at.elapsed())
+            && let Some(ttl) = remaining_ttl(response.ttl, at.elapsed())
         {
             return Ok(LeaseKeepAliveResponse { ttl, ..*response });
         }
-        let asked = Instant::now();
+        let sent = Instant::now();
         let response = pool.renew_lease(id, metadata).await?;
-        *last = (response.ttl > 0).then_some((asked, response));
+        *last = (response.ttl > 0).then_some((sent, response));
         Ok(response)
     }
 }
 
 /// Returns the remaining TTL of a response of this age, or `None` if the response is too old to reuse.
-fn left(ttl: i64, age: Duration) -> Option<i64> {
+fn remaining_ttl(ttl: i64, age: Duration) -> Option<i64> {
     let lifetime = Duration::from_secs(u64::try_from(ttl).ok()?);
     // Members also count in whole seconds.
     let older = i64::try_from(age.as_secs()).ok()?;
@@ -115,11 +115,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_is_used_again_for_a_short_while_and_says_less() {
-        assert_eq!(left(60, Duration::ZERO), Some(60));
-        assert_eq!(left(60, Duration::from_millis(2500)), Some(58));
-        assert_eq!(left(60, Duration::from_secs(3)), None);
-        assert_eq!(left(5, Duration::from_millis(249)), Some(5));
-        assert_eq!(left(0, Duration::ZERO), None);
+    fn a_response_is_reused_briefly_with_a_reduced_ttl() {
+        assert_eq!(remaining_ttl(60, Duration::ZERO), Some(60));
+        assert_eq!(remaining_ttl(60, Duration::from_millis(2500)), Some(58));
+        assert_eq!(remaining_ttl(60, Duration::from_secs(3)), None);
+        assert_eq!(remaining_ttl(5, Duration::from_millis(249)), Some(5));
+        assert_eq!(remaining_ttl(0, Duration::ZERO), None);
     }
 }

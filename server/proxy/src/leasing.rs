@@ -21,7 +21,7 @@ use cairn_client::proto::mvccpb::{Event, KeyValue};
 use futures::{StreamExt as _, stream};
 use tokio::sync::Notify;
 use tonic::metadata::MetadataMap;
-use tonic::{Request as Incoming, Status};
+use tonic::{Request, Status};
 
 use super::namespace::Namespace;
 use super::owned::Owned;
@@ -65,14 +65,14 @@ impl Leasing {
     /// Returns the leasing key for a key.
     pub(crate) fn name(&self, key: &Bytes) -> Bytes {
         let mut name = key.clone();
-        self.names.enter(&mut name);
+        self.names.prefix_key(&mut name);
         name
     }
 
     /// Returns the key that a leasing key refers to.
     pub(crate) fn key(&self, name: &Bytes) -> Bytes {
         let mut key = name.clone();
-        self.names.leave(&mut key);
+        self.names.strip_key(&mut key);
         key
     }
 }
@@ -139,7 +139,7 @@ impl<'a> Write<'a> {
         drop(owned);
         for (key, end, _) in &self.ranges {
             let (mut name, mut end) = (key.clone(), end.clone());
-            self.leasing.names.enter_range(&mut name, &mut end);
+            self.leasing.names.prefix_range(&mut name, &mut end);
             txn.compare.push(is_created(name.clone(), end.clone(), 0));
             txn.failure.push(range(name, end));
         }
@@ -254,9 +254,13 @@ fn is_plain(range: &pb::RangeRequest) -> bool {
 
 impl GrpcProxy {
     /// Serves a read from memory if possible.
-    pub(crate) fn held(&self, credentials: &[u8], asked: &pb::RangeRequest) -> Option<pb::RangeResponse> {
-        let leasing = self.leasing.as_ref().filter(|_| credentials.is_empty() && is_plain(asked))?;
-        leasing.owned().find(&asked.key, self.seen_revision.load(Relaxed), Instant::now())
+    pub(crate) fn held(
+        &self,
+        credentials: &[u8],
+        range_request: &pb::RangeRequest,
+    ) -> Option<pb::RangeResponse> {
+        let leasing = self.leasing.as_ref().filter(|_| credentials.is_empty() && is_plain(range_request))?;
+        leasing.owned().find(&range_request.key, self.seen_revision.load(Relaxed), Instant::now())
     }
 
     /// Reads a key and takes ownership of it in one transaction. On `None`, the caller sends an ordinary
@@ -264,11 +268,11 @@ impl GrpcProxy {
     pub(crate) async fn acquire(
         &self,
         credentials: &[u8],
-        asked: &pb::RangeRequest,
+        range_request: &pb::RangeRequest,
     ) -> Option<pb::RangeResponse> {
-        let wanted = credentials.is_empty() && is_plain(asked) && !asked.serializable;
+        let wanted = credentials.is_empty() && is_plain(range_request) && !range_request.serializable;
         let leasing = self.leasing.as_ref().filter(|_| wanted)?;
-        let key = &asked.key;
+        let key = &range_request.key;
         let (attempt, lease) = {
             let mut owned = leasing.owned();
             let ticket = owned.attempt(key, Instant::now())?;
@@ -292,7 +296,7 @@ impl GrpcProxy {
             success: vec![range(key.clone(), Bytes::new()), operation(Op::RequestPut(put))],
             failure: vec![range(key.clone(), Bytes::new()), range(name, Bytes::new())],
         };
-        let reply = self.transact(Incoming::new(txn)).await.ok()?.into_inner();
+        let reply = self.transact(Request::new(txn)).await.ok()?.into_inner();
         let header = reply.header?;
         let mut ops = reply.responses.into_iter();
         let kvs = ops.next().map(rows_of)?;
@@ -317,19 +321,20 @@ impl GrpcProxy {
     ) -> Result<(Option<pb::ResponseHeader>, OpResponse), Status> {
         let mut write = Write::begin(leasing, &op);
         loop {
-            let mut request = Incoming::new(write.request(op.clone()));
+            let mut request = Request::new(write.request(op.clone()));
             *request.metadata_mut() = metadata.clone();
             let reply = self.transact(request).await?.into_inner();
             let header = reply.header.unwrap_or_default();
             let mut ops = reply.responses.into_iter();
             if reply.succeeded {
-                let answer = ops.next().and_then(|op| op.response);
-                let answer = answer.ok_or_else(|| Status::internal("a write has no answer"))?;
+                let result = ops.next().and_then(|op| op.response);
+                let result = result
+                    .ok_or_else(|| Status::internal("the member's response lacks the result of the write"))?;
                 write.succeeded(header, ops);
-                return Ok((reply.header, answer));
+                return Ok((reply.header, result));
             }
-            let in_the_way = write.refused(ops);
-            let removals = in_the_way.into_iter().map(|row| self.remove(leasing, metadata, row));
+            let blockers = write.refused(ops);
+            let removals = blockers.into_iter().map(|row| self.remove(leasing, metadata, row));
             let mut removals = stream::iter(removals).buffer_unordered(CONCURRENT);
             while let Some(removed) = removals.next().await {
                 removed?;
@@ -358,7 +363,7 @@ impl GrpcProxy {
             }))
         };
         let compare = vec![is_created(row.key.clone(), Bytes::new(), row.create_revision)];
-        let mut request = Incoming::new(pb::TxnRequest { compare, success: vec![op], failure: Vec::new() });
+        let mut request = Request::new(pb::TxnRequest { compare, success: vec![op], failure: Vec::new() });
         *request.metadata_mut() = metadata.clone();
         let reply = self.transact(request).await?.into_inner();
         if own || !reply.succeeded {
@@ -367,7 +372,7 @@ impl GrpcProxy {
         let revision = reply.header.map_or(0, |header| header.revision);
         let mut create =
             pb::WatchCreateRequest { key: row.key, start_revision: revision + 1, ..Default::default() };
-        self.namespace.enter(&mut create.key);
+        self.namespace.prefix_key(&mut create.key);
         let mut responses = self.pool.watch(create, token_metadata(metadata)).await?;
         // If the stream ends early, the write finds the leasing key again.
         while let Ok(Some(response)) = responses.message().await {

@@ -117,11 +117,11 @@ impl GrpcProxy {
     /// Returns the gRPC routes to serve.
     pub fn routes(self: &Arc<Self>) -> Routes {
         let proxy = self.clone();
-        let answer = move |request: Request| {
+        let handler = move |request: Request| {
             let proxy = proxy.clone();
-            async move { proxy.answer(request).await }
+            async move { proxy.handle(request).await }
         };
-        Router::new().fallback(answer).into()
+        Router::new().fallback(handler).into()
     }
 
     /// Returns the pool for a request of the current client connection.
@@ -139,14 +139,14 @@ impl GrpcProxy {
     /// The read failed or timed out.
     pub async fn check_health(&self) -> Result<(), String> {
         let request = RangeRequest { key: "health".into(), ..RangeRequest::default() };
-        let answer = async { KvClient::new(self.own.clone()).range(request).await };
-        match tokio::time::timeout(HEALTH_TIMEOUT, answer).await {
+        let response = async { KvClient::new(self.own.clone()).range(request).await };
+        match tokio::time::timeout(HEALTH_TIMEOUT, response).await {
             Ok(Ok(_)) => Ok(()),
             // An authorization error still shows that the cluster works.
             Ok(Err(status)) if status.code() == Code::PermissionDenied => Ok(()),
             Ok(Err(status)) if error::of(&status) == Error::UserEmpty => Ok(()),
             Ok(Err(status)) => Err(status.message().to_owned()),
-            Err(_) => Err("no answer in time".to_owned()),
+            Err(_) => Err("no response in time".to_owned()),
         }
     }
 

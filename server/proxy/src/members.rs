@@ -14,7 +14,7 @@ use futures::future::BoxFuture;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use tonic::metadata::MetadataMap;
-use tonic::{Request as Incoming, Response as Answer, Status};
+use tonic::{Request, Response, Status};
 
 use super::{GrpcProxy, Pool};
 use pb::kv_client::KvClient;
@@ -33,11 +33,11 @@ struct Registration {
 impl GrpcProxy {
     pub(crate) async fn member_list(
         self: Arc<Self>,
-        request: Incoming<pb::MemberListRequest>,
-    ) -> Result<Answer<pb::MemberListResponse>, Status> {
+        request: Request<pb::MemberListRequest>,
+    ) -> Result<Response<pb::MemberListResponse>, Status> {
         let own = || vec![member(&self.options.name, &self.options.advertise_client_url)];
         if self.options.resolver_prefix.is_empty() {
-            return Ok(Answer::new(pb::MemberListResponse { members: own(), ..Default::default() }));
+            return Ok(Response::new(pb::MemberListResponse { members: own(), ..Default::default() }));
         }
         let prefix = Bytes::from(format!("{}/", self.options.resolver_prefix));
         let mut range = pb::RangeRequest {
@@ -46,15 +46,15 @@ impl GrpcProxy {
             serializable: true,
             ..Default::default()
         };
-        self.namespace.enter_range(&mut range.key, &mut range.range_end);
-        let mut list = Incoming::new(range);
+        self.namespace.prefix_range(&mut range.key, &mut range.range_end);
+        let mut list = Request::new(range);
         if !self.own.is_logged_in() {
             // The proxy has no user of its own, so use the client's credentials.
             *list.metadata_mut() = request.metadata().clone();
         }
         let found = KvClient::new(self.own.clone()).range(list).await?.into_inner();
         let members = found.kvs.iter().filter_map(|row| registered(&row.value)).collect();
-        Ok(Answer::new(pb::MemberListResponse { members, ..Default::default() }))
+        Ok(Response::new(pb::MemberListResponse { members, ..Default::default() }))
     }
 
     /// Registers the proxy with a lease of `ttl` seconds, and keeps the registration alive forever.
@@ -91,7 +91,7 @@ impl GrpcProxy {
             Value::from(metadata)
         );
         let mut key = Bytes::from(format!("{}/{url}", options.resolver_prefix));
-        self.namespace.enter(&mut key);
+        self.namespace.prefix_key(&mut key);
         let put = pb::PutRequest { key, value: value.into(), lease, ..Default::default() };
         KvClient::new(pool).put(put).await?;
         Ok(registration)

@@ -17,45 +17,45 @@ pub(crate) struct Namespace(pub(crate) Bytes);
 
 impl Namespace {
     /// Adds the prefix to a key. An empty key stays empty, so that the member rejects it.
-    pub(crate) fn enter(&self, key: &mut Bytes) {
+    pub(crate) fn prefix_key(&self, key: &mut Bytes) {
         if !key.is_empty() {
-            self.enter_name(key);
+            self.prefix_name(key);
         }
     }
 
     /// Adds the prefix to the name of a lock or an election, which may be empty.
-    pub(crate) fn enter_name(&self, name: &mut Bytes) {
+    pub(crate) fn prefix_name(&self, name: &mut Bytes) {
         if !self.0.is_empty() {
             *name = [&self.0[..], name].concat().into();
         }
     }
 
     /// Adds the prefix to a watch range, in which an empty key means the first key.
-    pub(crate) fn enter_watch(&self, key: &mut Bytes, end: &mut Bytes) {
-        self.enter_name(key);
-        self.enter_end(end);
+    pub(crate) fn prefix_watch(&self, key: &mut Bytes, end: &mut Bytes) {
+        self.prefix_name(key);
+        self.prefix_range_end(end);
     }
 
-    fn enter_end(&self, end: &mut Bytes) {
+    fn prefix_range_end(&self, end: &mut Bytes) {
         if !self.0.is_empty() && &end[..] == b"\0" {
             *end = prefix_end(&self.0).into();
         } else {
-            self.enter(end);
+            self.prefix_key(end);
         }
     }
 
     /// Adds the prefix to a key range.
-    pub(crate) fn enter_range(&self, key: &mut Bytes, end: &mut Bytes) {
+    pub(crate) fn prefix_range(&self, key: &mut Bytes, end: &mut Bytes) {
         // Isolation does not depend on the member refusing a range that starts at the empty key.
         if key.is_empty() && !self.0.is_empty() {
             end.clear();
         }
-        self.enter(key);
-        self.enter_end(end);
+        self.prefix_key(key);
+        self.prefix_range_end(end);
     }
 
     /// Removes the prefix from a key.
-    pub(crate) fn leave(&self, key: &mut Bytes) {
+    pub(crate) fn strip_key(&self, key: &mut Bytes) {
         if key.starts_with(&self.0) {
             *key = key.slice(self.0.len()..);
         }
@@ -63,82 +63,82 @@ impl Namespace {
 
     /// Keeps only the keys in this namespace, and removes their prefix. A lease may also have keys in other
     /// namespaces.
-    pub(crate) fn leave_keys(&self, keys: &mut Vec<Bytes>) {
+    pub(crate) fn strip_keys(&self, keys: &mut Vec<Bytes>) {
         keys.retain(|key| key.starts_with(&self.0));
-        keys.iter_mut().for_each(|key| self.leave(key));
+        keys.iter_mut().for_each(|key| self.strip_key(key));
     }
 
-    fn leave_rows<'a>(&self, rows: impl IntoIterator<Item = &'a mut KeyValue>) {
-        rows.into_iter().for_each(|row| self.leave(&mut row.key));
+    fn strip_rows<'a>(&self, rows: impl IntoIterator<Item = &'a mut KeyValue>) {
+        rows.into_iter().for_each(|row| self.strip_key(&mut row.key));
     }
 
-    pub(crate) fn enter_txn(&self, txn: &mut pb::TxnRequest) {
+    pub(crate) fn prefix_txn(&self, txn: &mut pb::TxnRequest) {
         for compare in &mut txn.compare {
-            self.enter_range(&mut compare.key, &mut compare.range_end);
+            self.prefix_range(&mut compare.key, &mut compare.range_end);
         }
         for op in txn.success.iter_mut().chain(&mut txn.failure) {
             match &mut op.request {
-                Some(Op::RequestRange(range)) => self.enter_range(&mut range.key, &mut range.range_end),
-                Some(Op::RequestPut(put)) => self.enter(&mut put.key),
+                Some(Op::RequestRange(range)) => self.prefix_range(&mut range.key, &mut range.range_end),
+                Some(Op::RequestPut(put)) => self.prefix_key(&mut put.key),
                 Some(Op::RequestDeleteRange(delete)) => {
-                    self.enter_range(&mut delete.key, &mut delete.range_end);
+                    self.prefix_range(&mut delete.key, &mut delete.range_end);
                 }
-                Some(Op::RequestTxn(txn)) => self.enter_txn(txn),
+                Some(Op::RequestTxn(txn)) => self.prefix_txn(txn),
                 None => {}
             }
         }
     }
 
-    pub(crate) fn leave_txn(&self, txn: &mut pb::TxnResponse) {
+    pub(crate) fn strip_txn(&self, txn: &mut pb::TxnResponse) {
         for op in &mut txn.responses {
             match &mut op.response {
-                Some(OpResponse::ResponseRange(range)) => self.leave_rows(&mut range.kvs),
-                Some(OpResponse::ResponsePut(put)) => self.leave_rows(&mut put.prev_kv),
-                Some(OpResponse::ResponseDeleteRange(delete)) => self.leave_rows(&mut delete.prev_kvs),
-                Some(OpResponse::ResponseTxn(txn)) => self.leave_txn(txn),
+                Some(OpResponse::ResponseRange(range)) => self.strip_rows(&mut range.kvs),
+                Some(OpResponse::ResponsePut(put)) => self.strip_rows(&mut put.prev_kv),
+                Some(OpResponse::ResponseDeleteRange(delete)) => self.strip_rows(&mut delete.prev_kvs),
+                Some(OpResponse::ResponseTxn(txn)) => self.strip_txn(txn),
                 None => {}
             }
         }
     }
 
-    pub(crate) fn leave_range(&self, range: &mut pb::RangeResponse) {
-        self.leave_rows(&mut range.kvs);
+    pub(crate) fn strip_range(&self, range: &mut pb::RangeResponse) {
+        self.strip_rows(&mut range.kvs);
     }
 
-    pub(crate) fn leave_put(&self, put: &mut pb::PutResponse) {
-        self.leave_rows(&mut put.prev_kv);
+    pub(crate) fn strip_put(&self, put: &mut pb::PutResponse) {
+        self.strip_rows(&mut put.prev_kv);
     }
 
-    pub(crate) fn leave_delete(&self, delete: &mut pb::DeleteRangeResponse) {
-        self.leave_rows(&mut delete.prev_kvs);
+    pub(crate) fn strip_delete(&self, delete: &mut pb::DeleteRangeResponse) {
+        self.strip_rows(&mut delete.prev_kvs);
     }
 
-    pub(crate) fn leave_events(&self, events: &mut [Event]) {
+    pub(crate) fn strip_events(&self, events: &mut [Event]) {
         for event in events {
-            self.leave_rows(event.kv.iter_mut().chain(&mut event.prev_kv));
+            self.strip_rows(event.kv.iter_mut().chain(&mut event.prev_kv));
         }
     }
 
-    pub(crate) fn leave_lock(&self, lock: &mut lock::LockResponse) {
-        self.leave(&mut lock.key);
+    pub(crate) fn strip_lock(&self, lock: &mut lock::LockResponse) {
+        self.strip_key(&mut lock.key);
     }
 
-    pub(crate) fn enter_leader(&self, leader: &mut Option<election::LeaderKey>) {
+    pub(crate) fn prefix_leader(&self, leader: &mut Option<election::LeaderKey>) {
         if let Some(leader) = leader {
-            self.enter_name(&mut leader.name);
-            self.enter(&mut leader.key);
+            self.prefix_name(&mut leader.name);
+            self.prefix_key(&mut leader.key);
         }
     }
 
-    pub(crate) fn leave_leader(&self, leader: &mut Option<election::LeaderKey>) {
+    pub(crate) fn strip_leader(&self, leader: &mut Option<election::LeaderKey>) {
         if let Some(leader) = leader {
-            self.leave(&mut leader.name);
-            self.leave(&mut leader.key);
+            self.strip_key(&mut leader.name);
+            self.strip_key(&mut leader.key);
         }
     }
 
-    pub(crate) fn leave_led(&self, led: &mut election::LeaderResponse) {
-        self.leave_rows(&mut led.kv);
+    pub(crate) fn strip_leader_response(&self, leader: &mut election::LeaderResponse) {
+        self.strip_rows(&mut leader.kv);
     }
 }
 
@@ -147,11 +147,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_stay_inside() {
+    fn ranges_stay_inside_the_namespace() {
         let namespace = Namespace("ns/".into());
         let range = |key: &'static str, end: &'static str| {
             let (mut key, mut end) = (Bytes::from(key), Bytes::from(end));
-            namespace.enter_range(&mut key, &mut end);
+            namespace.prefix_range(&mut key, &mut end);
             (String::from_utf8(key.to_vec()).unwrap(), String::from_utf8(end.to_vec()).unwrap())
         };
         let text = |key: &str, end: &str| (key.to_owned(), end.to_owned());
@@ -161,7 +161,7 @@ mod tests {
         assert_eq!(range("", ""), text("", ""));
         assert_eq!(range("", "z"), text("", ""));
         let mut key = Bytes::from("ns/ns/x");
-        namespace.leave(&mut key);
+        namespace.strip_key(&mut key);
         assert_eq!(key, "ns/x");
     }
 }

@@ -23,7 +23,7 @@ const KEYS_MAX: usize = 65_536;
 const BYTES_MAX: usize = 64 << 20;
 /// How long the proxy does not try to own a key that was revoked or could not be owned. etcd uses the same
 /// time.
-const REST: Duration = Duration::from_secs(2);
+const BACKOFF: Duration = Duration::from_secs(2);
 /// A key that has not been read for this long is released.
 const IDLE: Duration = Duration::from_secs(60);
 
@@ -56,7 +56,7 @@ struct Key {
     /// Leasing keys that were created before this revision have been revoked or deleted.
     gone: i64,
     /// No attempt starts before this time.
-    rests_until: Option<Instant>,
+    backoff_until: Option<Instant>,
 }
 
 #[derive(Debug)]
@@ -133,7 +133,7 @@ impl Owned {
         }
         let state = self.keys.entry(key.clone()).or_default();
         let busy = state.writes > 0 || state.attempt != 0 || state.created != 0;
-        if busy || state.rests_until.is_some_and(|until| now < until) {
+        if busy || state.backoff_until.is_some_and(|until| now < until) {
             return None;
         }
         self.tickets += 1;
@@ -165,7 +165,7 @@ impl Owned {
     /// Records a failed attempt.
     pub(crate) fn failed(&mut self, key: &Bytes, ticket: u64, now: Instant) {
         if let Some(state) = self.keys.get_mut(key).filter(|state| state.attempt == ticket) {
-            (state.attempt, state.rests_until) = (0, Some(now + REST));
+            (state.attempt, state.backoff_until) = (0, Some(now + BACKOFF));
         }
     }
 
@@ -230,7 +230,8 @@ impl Owned {
         }
         if let Some(state) = self.keys.get_mut(key) {
             state.writes = state.writes.saturating_sub(1);
-            if state.writes == 0 && state.created == 0 && state.attempt == 0 && state.rests_until.is_none() {
+            if state.writes == 0 && state.created == 0 && state.attempt == 0 && state.backoff_until.is_none()
+            {
                 self.keys.remove(key);
             }
         }
@@ -260,7 +261,7 @@ impl Owned {
     pub(crate) fn revoked(&mut self, key: &Bytes, created: i64, at: i64, now: Instant) {
         let state = self.keys.entry(key.clone()).or_default();
         state.gone = state.gone.max(at);
-        state.rests_until = Some(now + REST);
+        state.backoff_until = Some(now + BACKOFF);
         self.give_up(key, created);
     }
 
@@ -275,7 +276,7 @@ impl Owned {
     }
 
     /// Releases idle keys, and removes entries that hold no state.
-    pub(crate) fn tidy(&mut self, now: Instant) {
+    pub(crate) fn remove_idle(&mut self, now: Instant) {
         let idle =
             |state: &Key| state.writes == 0 && state.row.as_ref().is_some_and(|row| row.used + IDLE < now);
         let idle: Vec<_> = self.keys.iter().filter(|(_, state)| idle(state)).collect();
@@ -284,7 +285,7 @@ impl Owned {
         idle.iter().for_each(|(key, created)| self.give_up(key, *created));
         self.keys.retain(|_, state| {
             let busy = state.writes > 0 || state.attempt != 0 || state.created != 0;
-            busy || state.rests_until.is_some_and(|until| now < until)
+            busy || state.backoff_until.is_some_and(|until| now < until)
         });
     }
 
@@ -321,7 +322,7 @@ mod tests {
     fn owner(now: Instant) -> (Owned, Bytes) {
         let (mut owned, key) = (Owned::default(), Bytes::from("k"));
         owned.open(LEASE, now + Duration::from_secs(5));
-        let ticket = owned.attempt(&key, now).expect("nothing is in the way");
+        let ticket = owned.attempt(&key, now).expect("the key can be owned");
         owned.acquired(&key, ticket, at(5), row("1"), now);
         (owned, key)
     }
@@ -332,11 +333,11 @@ mod tests {
     }
 
     #[test]
-    fn an_owned_key_is_answered_while_the_lease_lives() {
+    fn an_owned_key_is_served_while_the_lease_is_alive() {
         let now = Instant::now();
         let (mut owned, key) = owner(now);
         assert_eq!(read(&mut owned, now), Some(("1".into(), 5)));
-        assert_eq!(owned.attempt(&key, now), None, "it is owned");
+        assert_eq!(owned.attempt(&key, now), None, "the key is already owned");
         let later = now + Duration::from_secs(5);
         assert_eq!(read(&mut owned, later), None);
         owned.renewed(later + Duration::from_secs(5));
@@ -347,14 +348,14 @@ mod tests {
     }
 
     #[test]
-    fn the_last_of_several_writes_counts_once_all_have_ended() {
+    fn the_newest_of_concurrent_writes_is_served_after_all_have_ended() {
         let now = Instant::now();
         let (mut owned, key) = owner(now);
         owned.write(&key);
         owned.write(&key);
         owned.changed(&key, 5, at(8), Some(row("3")), now);
         owned.written(&key, 0);
-        assert_eq!(read(&mut owned, now), None, "one is under way");
+        assert_eq!(read(&mut owned, now), None, "a write is still in progress");
         owned.changed(&key, 5, at(7), Some(row("2")), now);
         owned.written(&key, 0);
         assert_eq!(read(&mut owned, now), Some(("3".into(), 8)));
@@ -370,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_goes_with_a_lease_is_not_owned() {
+    fn a_deleted_or_leased_key_is_released() {
         let now = Instant::now();
         for left in [None, Some(KeyValue { lease: 9, ..row("2") })] {
             let (mut owned, key) = owner(now);
@@ -382,12 +383,12 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_late_does_not_bring_an_ownership_back() {
+    fn a_late_acquisition_does_not_restore_ownership() {
         let now = Instant::now();
         let begin = || {
             let mut owned = Owned::default();
             owned.open(LEASE, now + Duration::from_secs(5));
-            let ticket = owned.attempt(&"k".into(), now).expect("nothing is in the way");
+            let ticket = owned.attempt(&"k".into(), now).expect("the key can be owned");
             (owned, ticket)
         };
         let late = |mut owned: Owned, ticket| {
@@ -417,17 +418,17 @@ mod tests {
     }
 
     #[test]
-    fn revoked_keys_rest_and_idle_keys_are_given_up() {
+    fn revoked_keys_back_off_and_idle_keys_are_released() {
         let now = Instant::now();
         let (mut owned, key) = owner(now);
         owned.revoked(&key, 5, 6, now);
         assert_eq!((read(&mut owned, now), owned.take_released()), (None, vec![(key.clone(), 5)]));
         assert_eq!(owned.attempt(&key, now), None);
-        assert!(owned.attempt(&key, now + REST).is_some());
+        assert!(owned.attempt(&key, now + BACKOFF).is_some());
         let (mut owned, key) = owner(now);
-        owned.tidy(now + IDLE);
+        owned.remove_idle(now + IDLE);
         assert_eq!(owned.take_released(), []);
-        owned.tidy(now + 2 * IDLE);
+        owned.remove_idle(now + 2 * IDLE);
         assert_eq!((owned.take_released(), owned.keys.len(), owned.bytes), (vec![(key, 5)], 0, 0));
     }
 }

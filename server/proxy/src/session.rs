@@ -15,7 +15,7 @@ use futures::future::BoxFuture;
 use futures::{StreamExt as _, stream};
 use tokio::time::{sleep, timeout};
 use tonic::metadata::MetadataMap;
-use tonic::{Request as Incoming, Status};
+use tonic::{Request, Status};
 
 use super::GrpcProxy;
 use super::leasing::{CONCURRENT, Leasing, REVOKE, delete, is_created};
@@ -39,16 +39,16 @@ impl GrpcProxy {
     pub fn own_keys(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let Some(leasing) = &self.leasing else { return };
-            let mut told = String::new();
+            let mut last_warning = String::new();
             loop {
                 let status = match self.open_session(leasing).await {
                     Err(status) => status,
                     Ok((lease, revision)) => {
                         tracing::info!(
                             lease = format!("{lease:x}"),
-                            "reads of owned keys are answered from memory"
+                            "reads of owned keys are served from memory"
                         );
-                        told.clear();
+                        last_warning.clear();
                         tokio::select! {
                             status = self.keep_session(leasing, lease) => status,
                             status = self.listen(leasing, lease, revision) => status,
@@ -56,10 +56,10 @@ impl GrpcProxy {
                         }
                     }
                 };
-                if told != status.message() {
-                    status.message().clone_into(&mut told);
+                if last_warning != status.message() {
+                    status.message().clone_into(&mut last_warning);
                     tracing::warn!(
-                        reason = told,
+                        reason = last_warning,
                         "all reads go to members until the proxy can own keys again"
                     );
                 }
@@ -82,17 +82,17 @@ impl GrpcProxy {
 
     /// Grants the session's lease. Returns its ID and a revision from before the grant.
     async fn open_session(&self, leasing: &Leasing) -> Result<(i64, i64), Status> {
-        let revision = self.look(leasing).await?;
-        let begun = Instant::now();
+        let revision = self.read_revision(leasing).await?;
+        let start = Instant::now();
         let grant = pb::LeaseGrantRequest { id: 0, ttl: TTL };
         let lease = LeaseClient::new(self.pool.clone()).lease_grant(grant).await?.into_inner().id;
-        leasing.owned().open(lease, begun + TRUST);
+        leasing.owned().open(lease, start + TRUST);
         Ok((lease, revision))
     }
 
     /// Reads the leasing keys without credentials and returns the revision. Fails once authentication is
     /// enabled.
-    async fn look(&self, leasing: &Leasing) -> Result<i64, Status> {
+    async fn read_revision(&self, leasing: &Leasing) -> Result<i64, Status> {
         let (key, range_end) = self.leasing_keys(leasing);
         let range = pb::RangeRequest { key, range_end, limit: 1, keys_only: true, ..Default::default() };
         let found = KvClient::new(self.pool.clone()).range(range).await?.into_inner();
@@ -102,8 +102,8 @@ impl GrpcProxy {
     /// Returns the range of all leasing keys, including the namespace prefix.
     fn leasing_keys(&self, leasing: &Leasing) -> (Bytes, Bytes) {
         let (mut key, mut end) = (Bytes::from_static(b"\0"), Bytes::from_static(b"\0"));
-        leasing.names.enter_range(&mut key, &mut end);
-        self.namespace.enter_range(&mut key, &mut end);
+        leasing.names.prefix_range(&mut key, &mut end);
+        self.namespace.prefix_range(&mut key, &mut end);
         (key, end)
     }
 
@@ -111,18 +111,18 @@ impl GrpcProxy {
     async fn keep_session(&self, leasing: &Leasing, lease: i64) -> Status {
         loop {
             sleep(RENEWAL).await;
-            leasing.owned().tidy(Instant::now());
+            leasing.owned().remove_idle(Instant::now());
             leasing.released.notify_one();
-            let begun = Instant::now();
+            let start = Instant::now();
             match timeout(RENEWAL, self.pool.renew_lease(lease, MetadataMap::new())).await {
                 Ok(Ok(renewed)) if renewed.ttl == 0 => {
                     return Status::not_found("the proxy's lease has ended");
                 }
-                Ok(Ok(_)) => leasing.owned().renewed(begun + TRUST),
+                Ok(Ok(_)) => leasing.owned().renewed(start + TRUST),
                 // The lease may still be alive. The proxy stops relying on it after `TRUST` in any case.
                 Ok(Err(_)) | Err(_) => continue,
             }
-            if let Ok(Err(status)) = timeout(RENEWAL, self.look(leasing)).await
+            if let Ok(Err(status)) = timeout(RENEWAL, self.read_revision(leasing)).await
                 && is_refusal(&status)
             {
                 return status;
@@ -144,7 +144,7 @@ impl GrpcProxy {
                             response.cancel_reason
                         ));
                     }
-                    self.namespace.leave_events(&mut response.events);
+                    self.namespace.strip_events(&mut response.events);
                     let mut owned = leasing.owned();
                     for event in response.events {
                         let Some(row) = event.kv else { continue };
@@ -176,7 +176,7 @@ impl GrpcProxy {
                 let name = leasing.name(&key);
                 let compare = vec![is_created(name.clone(), Bytes::new(), created)];
                 let txn = pb::TxnRequest { compare, success: vec![delete(name)], failure: Vec::new() };
-                if self.transact(Incoming::new(txn)).await.is_err() {
+                if self.transact(Request::new(txn)).await.is_err() {
                     sleep(RETRY_PAUSE).await;
                     leasing.owned().release(key, created);
                 }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use axum::extract::Request;
+use axum::extract::Request as HttpRequest;
 use cairn_client::codec::MessageCodec;
 use cairn_client::error::is_refusal;
 use cairn_client::pool::Connection;
@@ -22,10 +22,10 @@ use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
 use tonic::metadata::MetadataMap;
 use tonic::server::Grpc;
-use tonic::{Request as Incoming, Response as Answer, Status, Streaming};
+use tonic::{Request, Response, Status, Streaming};
 use tower::service_fn;
 
-use super::hub::{Heard, Hub, Say};
+use super::hub::{Command, Hub, Upstream};
 use super::namespace::Namespace;
 use super::watch_check::WatchCheck;
 use super::{Pool, WatchCounts, credentials, token_metadata};
@@ -34,7 +34,7 @@ use super::{Pool, WatchCounts, credentials, token_metadata};
 /// their feeds.
 const RESPONSES_QUEUED: usize = 256;
 /// The capacity of the queue from the member to the hub.
-const HEARD_QUEUED: usize = 64;
+const UPSTREAM_QUEUED: usize = 64;
 /// The pause before a new stream is opened after a stream has ended.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// The pause doubles up to this limit while streams keep failing.
@@ -46,7 +46,7 @@ pub(crate) struct Watches {
     pool: Pool,
     namespace: Namespace,
     counts: Arc<WatchCounts>,
-    hubs: Mutex<HashMap<Vec<u8>, mpsc::UnboundedSender<Say>>>,
+    hubs: Mutex<HashMap<Vec<u8>, mpsc::UnboundedSender<Command>>>,
     next_client: AtomicU64,
 }
 
@@ -61,8 +61,8 @@ impl Watches {
     }
 
     /// Serves one stream.
-    pub(crate) async fn serve(&self, request: Request, bytes_max: usize) -> http::Response<Body> {
-        let service = service_fn(|request: Incoming<Streaming<WatchRequest>>| {
+    pub(crate) async fn serve(&self, request: HttpRequest, bytes_max: usize) -> http::Response<Body> {
+        let service = service_fn(|request: Request<Streaming<WatchRequest>>| {
             let (metadata, _, requests) = request.into_parts();
             let hub = self.hub(&metadata);
             let client = self.next_client.fetch_add(1, Relaxed);
@@ -74,7 +74,7 @@ impl Watches {
             async move {
                 let (out, responses) = mpsc::channel(RESPONSES_QUEUED);
                 let needs_leader = metadata.get("hasleader").is_some_and(|value| value == "true");
-                let open = Say::Open { client, out: out.clone(), needs_leader };
+                let open = Command::Open { client, out: out.clone(), needs_leader };
                 hub.send(open).map_err(|_| Status::unavailable("the proxy is busy, try again"))?;
                 let to_hub = hub.clone();
                 let reading = Source::inherited(async move { read(requests, client, &check, &to_hub).await });
@@ -84,9 +84,9 @@ impl Watches {
                         _ = AssertUnwindSafe(reading).catch_unwind() => out.closed().await,
                         () = out.closed() => {}
                     }
-                    let _ = hub.send(Say::Close { client });
+                    let _ = hub.send(Command::Close { client });
                 });
-                Ok::<_, Status>(Answer::new(ReceiverStream::new(responses)))
+                Ok::<_, Status>(Response::new(ReceiverStream::new(responses)))
             }
         });
         Grpc::new(MessageCodec::<WatchResponse, WatchRequest>::default())
@@ -98,16 +98,16 @@ impl Watches {
     }
 
     /// Returns the hub for these credentials, and starts it if necessary.
-    fn hub(&self, metadata: &MetadataMap) -> mpsc::UnboundedSender<Say> {
+    fn hub(&self, metadata: &MetadataMap) -> mpsc::UnboundedSender<Command> {
         let mut hubs = self.hubs.lock().unwrap_or_else(PoisonError::into_inner);
         hubs.retain(|_, hub| !hub.is_closed());
         let start = || {
-            let (say, says) = mpsc::unbounded_channel();
-            let (to_hub, heard) = mpsc::channel(HEARD_QUEUED);
-            tokio::spawn(ask(self.pool.clone(), token_metadata(metadata), to_hub));
-            let hub = Hub::new(self.namespace.clone(), self.counts.clone(), say.clone());
-            tokio::spawn(hub.run(says, heard));
-            say
+            let (commands, command_rx) = mpsc::unbounded_channel();
+            let (to_hub, events) = mpsc::channel(UPSTREAM_QUEUED);
+            tokio::spawn(run_upstream(self.pool.clone(), token_metadata(metadata), to_hub));
+            let hub = Hub::new(self.namespace.clone(), self.counts.clone(), commands.clone());
+            tokio::spawn(hub.run(command_rx, events));
+            commands
         };
         hubs.entry(credentials(metadata)).or_insert_with(start).clone()
     }
@@ -118,36 +118,36 @@ async fn read(
     mut requests: Streaming<WatchRequest>,
     client: u64,
     check: &WatchCheck,
-    hub: &mpsc::UnboundedSender<Say>,
+    hub: &mpsc::UnboundedSender<Command>,
 ) {
     while let Ok(Some(request)) = requests.message().await {
-        let say = match request.request_union {
+        let command = match request.request_union {
             Some(RequestUnion::CreateRequest(request)) => match check.admit(request).await {
-                Ok(request) => Say::Create { client, request },
-                Err(reason) => Say::Refuse { client, reason },
+                Ok(request) => Command::Create { client, request },
+                Err(reason) => Command::Refuse { client, reason },
             },
-            Some(RequestUnion::CancelRequest(cancel)) => Say::Cancel { client, id: cancel.watch_id },
-            Some(RequestUnion::ProgressRequest(_)) => Say::Progress { client },
+            Some(RequestUnion::CancelRequest(cancel)) => Command::Cancel { client, id: cancel.watch_id },
+            Some(RequestUnion::ProgressRequest(_)) => Command::Progress { client },
             None => continue,
         };
-        if hub.send(say).is_err() {
+        if hub.send(command).is_err() {
             return;
         }
     }
 }
 
 /// Keeps one stream to a member open for a hub, until the hub ends or a member refuses its credentials.
-async fn ask(pool: Pool, metadata: MetadataMap, to_hub: mpsc::Sender<Heard>) {
+async fn run_upstream(pool: Pool, metadata: MetadataMap, to_hub: mpsc::Sender<Upstream>) {
     let mut pause = RETRY_PAUSE;
     while !to_hub.is_closed() {
-        let begun = Instant::now();
+        let start = Instant::now();
         let status = match pool.connect().await {
             Err(status) => status,
             Ok(connection) => {
                 let (requests, to_member) = mpsc::unbounded_channel();
                 // Notify the hub before the call, because etcd sends its headers only with the first
                 // response.
-                if to_hub.send(Heard::Up(requests)).await.is_err() {
+                if to_hub.send(Upstream::Up(requests)).await.is_err() {
                     return;
                 }
                 let status = tokio::select! {
@@ -160,10 +160,10 @@ async fn ask(pool: Pool, metadata: MetadataMap, to_hub: mpsc::Sender<Heard>) {
         };
         tracing::debug!(status = status.message(), "a watch stream to a member has ended");
         let is_refused = is_refusal(&status);
-        if to_hub.send(Heard::Down(status)).await.is_err() || is_refused {
+        if to_hub.send(Upstream::Down(status)).await.is_err() || is_refused {
             return;
         }
-        if begun.elapsed() > RETRY_PAUSE_MAX {
+        if start.elapsed() > RETRY_PAUSE_MAX {
             pause = RETRY_PAUSE;
         }
         sleep(pause).await;
@@ -176,7 +176,7 @@ async fn listen(
     connection: &Connection,
     requests: mpsc::UnboundedReceiver<WatchRequest>,
     metadata: MetadataMap,
-    to_hub: &mpsc::Sender<Heard>,
+    to_hub: &mpsc::Sender<Upstream>,
 ) -> Status {
     let mut responses = match connection.watch(UnboundedReceiverStream::new(requests), metadata).await {
         Ok(responses) => responses,
@@ -185,8 +185,8 @@ async fn listen(
     loop {
         match responses.message().await {
             Ok(Some(response)) => {
-                if to_hub.send(Heard::Message(response)).await.is_err() {
-                    return Status::cancelled("nobody listens");
+                if to_hub.send(Upstream::Message(response)).await.is_err() {
+                    return Status::cancelled("the hub has stopped");
                 }
             }
             Ok(None) => return Status::unavailable("the member ended the stream"),

@@ -42,7 +42,7 @@ impl WatchCheck {
         if !matches!(&request.range_end[..], b"" | b"\0") && request.key >= request.range_end {
             return Err("mvcc: watcher range is empty".to_owned());
         }
-        self.namespace.enter_watch(&mut request.key, &mut request.range_end);
+        self.namespace.prefix_watch(&mut request.key, &mut request.range_end);
         // An oversized request would end the stream that other clients share.
         let filters = [FilterType::Noput as i32, FilterType::Nodelete as i32];
         request.filters = filters.into_iter().filter(|filter| request.filters.contains(filter)).collect();

@@ -134,8 +134,8 @@ mod tests {
 
     #[test]
     fn a_request_path_begins_after_the_socket() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("socket");
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("socket");
         let _listener = std::os::unix::net::UnixListener::bind(&path).unwrap();
         let url = format!("unix://{}", path.display());
         let expected = (Target::parse(&url).unwrap(), "/v2/keys?a=b".to_owned());

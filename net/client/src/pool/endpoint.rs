@@ -103,7 +103,7 @@ impl Endpoint {
         Ok(channel)
     }
 
-    /// Drops the connection, provided that it is still `expected` if that is given. Returns whether one was dropped.
+    /// Drops the connection, provided that it is still `expected` if that is given. Returns whether it did.
     pub(super) fn disconnect(&self, expected: Option<&Link>) -> bool {
         self.link().take_if(|link| expected.is_none_or(|expected| expected.id == link.id)).is_some()
     }

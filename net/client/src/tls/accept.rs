@@ -24,7 +24,7 @@ use super::files::{Identity, identity, pair};
 use super::pending::Pending;
 use super::reject::{Fault, NOT_TLS, Rejection};
 use super::reload::Reloaded;
-use super::verify::{ClientVerifier, Judge, Role, saw, watched, wrong_host};
+use super::verify::{ClientVerifier, Policy, Role, record, with_details, wrong_host};
 use super::{PeerCertificate, TlsError, TlsOptions};
 use crate::prefixed::Prefixed;
 
@@ -39,7 +39,7 @@ pub struct Acceptor(Arc<Shared>);
 struct Shared {
     config: Arc<ServerConfig>,
     identity: Arc<Reloaded<Identity>>,
-    judge: Option<Arc<Judge>>,
+    policy: Option<Arc<Policy>>,
     check_address: bool,
     pending: Arc<Pending>,
 }
@@ -58,7 +58,7 @@ struct Presented(Arc<Reloaded<Identity>>);
 
 impl ResolvesServerCert for Presented {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        saw(|seen| seen.server_name = hello.server_name().unwrap_or_default().to_owned());
+        record(|details| details.server_name = hello.server_name().unwrap_or_default().to_owned());
         Some(self.0.current().key.clone())
     }
 }
@@ -75,15 +75,15 @@ impl Acceptor {
         };
         let files = vec![cert.clone(), key.clone()];
         let identity = Reloaded::open(files, move || identity(&cert, &key))?;
-        let judge = match options.demands_certificate() {
-            true => Some(Judge::open(Role::Client, options)?),
+        let policy = match options.demands_certificate() {
+            true => Some(Policy::open(Role::Client, options)?),
             false => None,
         };
         let builder = ServerConfig::builder_with_provider(options.provider())
             .with_protocol_versions(&options.versions())
             .map_err(|error| TlsError(format!("tls: {error}")))?;
-        let verifier = match &judge {
-            Some(judge) => Arc::new(ClientVerifier(judge.clone())),
+        let verifier = match &policy {
+            Some(policy) => Arc::new(ClientVerifier(policy.clone())),
             None => WebPkiClientVerifier::no_client_auth(),
         };
         let resolver = Arc::new(Presented(identity.clone()));
@@ -93,7 +93,7 @@ impl Acceptor {
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         let (config, pending) = (Arc::new(config), Arc::default());
-        Ok(Self(Arc::new(Shared { config, identity, judge, check_address, pending })))
+        Ok(Self(Arc::new(Shared { config, identity, policy, check_address, pending })))
     }
 
     /// Returns the current certificate and the trusted CAs, for the metrics. Also starts a reload, whose
@@ -103,8 +103,8 @@ impl Acceptor {
             let shared = self.0.clone();
             runtime.spawn(async move { shared.refresh().await });
         }
-        let authorities = self.0.judge.as_ref().map(|judge| judge.authorities()).unwrap_or_default();
-        (self.0.identity.current().certificate.clone(), authorities)
+        let cas = self.0.policy.as_ref().map(|policy| policy.cas()).unwrap_or_default();
+        (self.0.identity.current().certificate.clone(), cas)
     }
 
     /// Performs the handshake within `timeout`. At most `max` handshakes run concurrently.
@@ -118,13 +118,13 @@ impl Acceptor {
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
-        let mut place = self.0.pending.enter(max);
+        let mut slot = self.0.pending.enter(max);
         let accepted = tokio::time::timeout(timeout, self.0.handshake(stream, remote.map(|addr| addr.ip())));
         tokio::select! {
             accepted = accepted => {
                 accepted.unwrap_or_else(|_| Err(Rejection::new("tls: the handshake took too long")))
             }
-            () = place.displaced() => Err(Rejection::new("tls: too many handshakes in progress")),
+            () = slot.evicted() => Err(Rejection::new("tls: too many handshakes in progress")),
         }
     }
 }
@@ -132,8 +132,8 @@ impl Acceptor {
 impl Shared {
     async fn refresh(&self) {
         self.identity.refresh().await;
-        if let Some(judge) = &self.judge {
-            judge.refresh().await;
+        if let Some(policy) = &self.policy {
+            policy.refresh().await;
         }
     }
 
@@ -150,18 +150,18 @@ impl Shared {
         }
         self.refresh().await;
         let accept = TlsAcceptor::from(self.config.clone()).accept(stream);
-        let (accepted, seen) = watched(accept).await;
+        let (accepted, details) = with_details(accept).await;
         let stream = match accepted {
             Ok(stream) => stream,
-            Err(error) => return Err(seen.reject("tls: failed to verify client certificate: ", &error)),
+            Err(error) => return Err(details.reject("tls: failed to verify client certificate: ", &error)),
         };
-        let certificate = seen.certificate;
+        let certificate = details.certificate;
         if let (true, Some(presented), Some(remote)) = (self.check_address, &certificate, remote) {
             let checked =
                 check_address(presented, remote.to_canonical(), look_up_name, look_up_address).await;
             checked.map_err(|fault| Rejection {
                 certificate: Some(presented.clone()),
-                server_name: seen.server_name,
+                server_name: details.server_name,
                 ..Rejection::new(fault.to_string())
             })?;
         }

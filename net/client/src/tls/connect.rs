@@ -15,7 +15,7 @@ use super::certificate::Certificate;
 use super::files::{Identity, identity, pair};
 use super::reject::Rejection;
 use super::reload::Reloaded;
-use super::verify::{Judge, Role, ServerVerifier, watched};
+use super::verify::{Policy, Role, ServerVerifier, with_details};
 use super::{TlsError, TlsOptions};
 
 /// The application protocol to negotiate.
@@ -34,7 +34,7 @@ struct Shared {
     http1: Arc<ClientConfig>,
     http2: Arc<ClientConfig>,
     identity: Option<Arc<Reloaded<Identity>>>,
-    judge: Option<Arc<Judge>>,
+    policy: Option<Arc<Policy>>,
 }
 
 /// Presents the most recently loaded certificate.
@@ -42,7 +42,7 @@ struct Shared {
 struct Presented(Option<Arc<Reloaded<Identity>>>);
 
 impl ResolvesClientCert for Presented {
-    fn resolve(&self, _authorities: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
+    fn resolve(&self, _hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         self.0.as_ref().map(|identity| identity.current().key.clone())
     }
 
@@ -68,15 +68,15 @@ impl Connector {
             }
             None => None,
         };
-        let judge = match options.skip_verification {
+        let policy = match options.skip_verification {
             true => None,
-            false => Some(Judge::open(Role::Server, options)?),
+            false => Some(Policy::open(Role::Server, options)?),
         };
         let mut config = ClientConfig::builder_with_provider(options.provider())
             .with_protocol_versions(&options.versions())
             .map_err(|error| TlsError(format!("tls: {error}")))?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(ServerVerifier(judge.clone())))
+            .with_custom_certificate_verifier(Arc::new(ServerVerifier(policy.clone())))
             .with_client_cert_resolver(Arc::new(Presented(identity.clone())));
         // A resumed session would bypass later changes to the CAs and the revocation list.
         config.resumption = Resumption::disabled();
@@ -84,7 +84,7 @@ impl Connector {
         http1.alpn_protocols = vec![b"http/1.1".to_vec()];
         let mut http2 = config;
         http2.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Self(Arc::new(Shared { http1: Arc::new(http1), http2: Arc::new(http2), identity, judge })))
+        Ok(Self(Arc::new(Shared { http1: Arc::new(http1), http2: Arc::new(http2), identity, policy })))
     }
 
     /// Returns a connector that trusts the system's CAs and presents no certificate.
@@ -111,13 +111,14 @@ impl Connector {
         if let Some(identity) = &self.0.identity {
             identity.refresh().await;
         }
-        if let Some(judge) = &self.0.judge {
-            judge.refresh().await;
+        if let Some(policy) = &self.0.policy {
+            policy.refresh().await;
         }
         let name = ServerName::try_from(host.to_owned())
-            .map_err(|_| Rejection::new(format!("tls: {host:?} is no host name")))?;
+            .map_err(|_| Rejection::new(format!("tls: {host:?} is not a valid host name")))?;
         let config = if protocol == Protocol::Http2 { &self.0.http2 } else { &self.0.http1 };
-        let (connected, seen) = watched(TlsConnector::from(config.clone()).connect(name, stream)).await;
-        connected.map_err(|error| seen.reject("", &error))
+        let (connected, details) =
+            with_details(TlsConnector::from(config.clone()).connect(name, stream)).await;
+        connected.map_err(|error| details.reject("", &error))
     }
 }

@@ -26,7 +26,7 @@ pub(super) struct Identity {
 
 /// The trusted CAs.
 #[derive(Debug, Default)]
-pub(super) struct Authorities {
+pub(super) struct TrustStore {
     pub(super) anchors: Vec<TrustAnchor<'static>>,
     /// The certificates of `anchors`, in the same order.
     pub(super) certificates: Vec<Certificate>,
@@ -97,21 +97,21 @@ pub(super) fn identity(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
 }
 
 /// Reads a CA bundle.
-pub(super) fn authorities(path: &Path) -> Result<Authorities, TlsError> {
+pub(super) fn trust_store(path: &Path) -> Result<TrustStore, TlsError> {
     let listed = certificates(&read(path)?);
     if listed.is_empty() {
-        return Err(TlsError(format!("no certificate of an authority in {}", path.display())));
+        return Err(TlsError(format!("no CA certificate in {}", path.display())));
     }
     Ok(trusting(listed))
 }
 
 /// Loads the system's CAs. An empty store is not an error, but then every certificate is rejected.
-pub(super) fn system_authorities() -> Authorities {
+pub(super) fn system_trust_store() -> TrustStore {
     trusting(rustls_native_certs::load_native_certs().certs)
 }
 
-fn trusting(listed: Vec<CertificateDer<'static>>) -> Authorities {
-    let mut found = Authorities::default();
+fn trusting(listed: Vec<CertificateDer<'static>>) -> TrustStore {
+    let mut found = TrustStore::default();
     for der in &listed {
         if let (Ok(anchor), Some(certificate)) =
             (webpki::anchor_from_trusted_cert(der), Certificate::parse(der))

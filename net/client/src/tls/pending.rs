@@ -22,16 +22,16 @@ struct Waiting {
 
 /// One handshake's slot, which is freed on drop.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(super) struct Slot {
     number: u64,
     pending: Arc<Pending>,
-    displaced: oneshot::Receiver<()>,
+    evicted: oneshot::Receiver<()>,
 }
 
 impl Pending {
     /// Takes one of `max` slots, evicting the oldest handshake if none is free.
-    pub(super) fn enter(self: &Arc<Self>, max: usize) -> Place {
-        let (hold, displaced) = oneshot::channel();
+    pub(super) fn enter(self: &Arc<Self>, max: usize) -> Slot {
+        let (hold, evicted) = oneshot::channel();
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
         let number = waiting.next;
         waiting.next += 1;
@@ -39,19 +39,19 @@ impl Pending {
         if waiting.open.len() > max.max(1) {
             waiting.open.pop_first();
         }
-        Place { number, pending: self.clone(), displaced }
+        Slot { number, pending: self.clone(), evicted }
     }
 }
 
-impl Place {
+impl Slot {
     /// Resolves when a newer handshake has evicted this handshake.
-    pub(super) async fn displaced(&mut self) {
+    pub(super) async fn evicted(&mut self) {
         // No value is ever sent; eviction drops the sender.
-        let _ = (&mut self.displaced).await;
+        let _ = (&mut self.evicted).await;
     }
 }
 
-impl Drop for Place {
+impl Drop for Slot {
     fn drop(&mut self) {
         self.pending.waiting.lock().unwrap_or_else(PoisonError::into_inner).open.remove(&self.number);
     }
@@ -64,15 +64,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_oldest_gives_way() {
+    fn the_oldest_handshake_is_evicted_at_the_limit() {
         let pending = Arc::new(Pending::default());
         let (mut first, mut second) = (pending.enter(2), pending.enter(2));
-        assert!(first.displaced().now_or_never().is_none());
+        assert!(first.evicted().now_or_never().is_none());
         let third = pending.enter(2);
-        assert!(first.displaced().now_or_never().is_some());
-        assert!(second.displaced().now_or_never().is_none());
+        assert!(first.evicted().now_or_never().is_some());
+        assert!(second.evicted().now_or_never().is_none());
         drop((first, third));
         let _fourth = pending.enter(2);
-        assert!(second.displaced().now_or_never().is_none(), "there was room again");
+        assert!(second.evicted().now_or_never().is_none(), "the dropped slot was reused");
     }
 }

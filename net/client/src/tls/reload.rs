@@ -19,7 +19,7 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const WAIT: Duration = Duration::from_secs(1);
 
 /// Identifies a version of a file. A replaced file has a new inode; an edited file has a new mtime or length.
-type Mark = Option<(u64, u64, i64, i64, u64)>;
+type Fingerprint = Option<(u64, u64, i64, i64, u64)>;
 
 type Load<T> = Box<dyn Fn() -> Result<T, TlsError> + Send + Sync>;
 
@@ -28,12 +28,12 @@ pub(super) struct Reloaded<T> {
     files: Vec<PathBuf>,
     load: Load<T>,
     current: RwLock<Arc<T>>,
-    looked: Mutex<Instant>,
-    seen: Mutex<Seen>,
+    last_check: Mutex<Instant>,
+    state: Mutex<State>,
 }
 
-struct Seen {
-    marks: Vec<Mark>,
+struct State {
+    fingerprints: Vec<Fingerprint>,
     error: Option<TlsError>,
 }
 
@@ -52,11 +52,11 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
         files: Vec<PathBuf>,
         load: impl Fn() -> Result<T, TlsError> + Send + Sync + 'static,
     ) -> Result<Arc<Self>, TlsError> {
-        let marks = marks(&files);
+        let fingerprints = fingerprints(&files);
         let current = RwLock::new(Arc::new(load()?));
-        let seen = Mutex::new(Seen { marks, error: None });
-        let looked = Mutex::new(Instant::now());
-        Ok(Arc::new(Self { files, load: Box::new(load), current, looked, seen }))
+        let state = Mutex::new(State { fingerprints, error: None });
+        let last_check = Mutex::new(Instant::now());
+        Ok(Arc::new(Self { files, load: Box::new(load), current, last_check, state }))
     }
 
     /// Returns the most recently loaded value.
@@ -67,23 +67,23 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
     /// Reads the files again if they have changed.
     pub(super) async fn refresh(self: &Arc<Self>) {
         {
-            let mut looked = self.looked.lock().unwrap_or_else(PoisonError::into_inner);
-            if self.files.is_empty() || looked.elapsed() < INTERVAL {
+            let mut last_check = self.last_check.lock().unwrap_or_else(PoisonError::into_inner);
+            if self.files.is_empty() || last_check.elapsed() < INTERVAL {
                 return;
             }
-            *looked = Instant::now();
+            *last_check = Instant::now();
         }
         let this = self.clone();
-        let look = tokio::task::spawn_blocking(move || this.look());
+        let check = tokio::task::spawn_blocking(move || this.reload_if_changed());
         // A slower reload takes effect when it finishes.
-        let _ = tokio::time::timeout(WAIT, look).await;
+        let _ = tokio::time::timeout(WAIT, check).await;
     }
 
-    fn look(&self) {
-        let mut seen = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+    fn reload_if_changed(&self) {
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         // Take the fingerprints before loading, so that the next check notices a concurrent change.
-        let marks = marks(&self.files);
-        if marks == seen.marks && seen.error.is_none() {
+        let fingerprints = fingerprints(&self.files);
+        if fingerprints == state.fingerprints && state.error.is_none() {
             return;
         }
         let files =
@@ -91,24 +91,24 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
         match (self.load)() {
             Ok(value) => {
                 *self.current.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(value);
-                seen.error = None;
+                state.error = None;
                 tracing::info!(files = files(), "reloaded TLS files");
             }
             Err(error) => {
-                if seen.error.as_ref() != Some(&error) {
+                if state.error.as_ref() != Some(&error) {
                     tracing::warn!(files = files(), %error, "cannot reload TLS files; the last ones stay in use");
                 }
-                seen.error = Some(error);
+                state.error = Some(error);
             }
         }
-        seen.marks = marks;
+        state.fingerprints = fingerprints;
     }
 }
 
-fn marks(files: &[PathBuf]) -> Vec<Mark> {
-    let mark = |file: &PathBuf| {
+fn fingerprints(files: &[PathBuf]) -> Vec<Fingerprint> {
+    let fingerprint = |file: &PathBuf| {
         let metadata: Metadata = Path::new(file).metadata().ok()?;
         Some((metadata.dev(), metadata.ino(), metadata.mtime(), metadata.mtime_nsec(), metadata.len()))
     };
-    files.iter().map(mark).collect()
+    files.iter().map(fingerprint).collect()
 }

@@ -19,16 +19,16 @@ use super::{TlsError, files};
 ///
 /// # Errors
 /// The directory is not writable, or its files are damaged.
-pub fn create(folder: &Path, hosts: &[String], years: u64) -> Result<(PathBuf, PathBuf), TlsError> {
-    let (cert, key) = (folder.join("cert.pem"), folder.join("key.pem"));
+pub fn create(directory: &Path, hosts: &[String], years: u64) -> Result<(PathBuf, PathBuf), TlsError> {
+    let (cert, key) = (directory.join("cert.pem"), directory.join("key.pem"));
     if cert.exists() && key.exists() {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         if files::identity(&cert, &key)?.certificate.days_left(now as i64) >= 0 {
             return Ok((cert, key));
         }
-        tracing::warn!(path = %cert.display(), "the generated certificate has expired, making a new one");
+        tracing::warn!(path = %cert.display(), "the generated certificate has expired, generating a new one");
     }
-    let failed = |error: rcgen::Error| TlsError(format!("cannot make a certificate: {error}"));
+    let failed = |error: rcgen::Error| TlsError(format!("cannot generate a certificate: {error}"));
     let mut params = CertificateParams::new(hosts.to_vec()).map_err(failed)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, "etcd");
@@ -41,7 +41,7 @@ pub fn create(folder: &Path, hosts: &[String], years: u64) -> Result<(PathBuf, P
     // etcd uses P-521, but Chromium does not support that curve and could not show the status page.
     let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let made = params.self_signed(&pair).map_err(failed)?;
-    fs::create_dir_all(folder).map_err(|error| TlsError(format!("{}: {error}", folder.display())))?;
+    fs::create_dir_all(directory).map_err(|error| TlsError(format!("{}: {error}", directory.display())))?;
     write(&key, 0o600, &pair.serialize_pem())?;
     write(&cert, 0o644, &made.pem())?;
     tracing::info!(path = %cert.display(), "created cert file");

@@ -12,12 +12,12 @@ use super::*;
 const LIMIT: Duration = Duration::from_secs(60);
 
 /// A CA that issues certificates without usage restrictions.
-struct Authority {
+struct TestCa {
     issuer: Issuer<'static, KeyPair>,
     pem: String,
 }
 
-impl Authority {
+impl TestCa {
     fn new(name: &str) -> Self {
         let mut params = CertificateParams::default();
         params.distinguished_name.push(DnType::CommonName, name);
@@ -29,11 +29,11 @@ impl Authority {
 
     /// Returns options with a certificate for `hosts` that is valid for `days`, and with this CA as the
     /// trusted CA.
-    fn options(&self, folder: &Path, name: &str, hosts: &[&str], days: i64) -> TlsOptions {
-        self.marked(IsCa::NoCa, folder, name, hosts, days)
+    fn options(&self, directory: &Path, name: &str, hosts: &[&str], days: i64) -> TlsOptions {
+        self.issue(IsCa::NoCa, directory, name, hosts, days)
     }
 
-    fn marked(&self, is_ca: IsCa, folder: &Path, name: &str, hosts: &[&str], days: i64) -> TlsOptions {
+    fn issue(&self, is_ca: IsCa, directory: &Path, name: &str, hosts: &[&str], days: i64) -> TlsOptions {
         let hosts: Vec<String> = hosts.iter().map(ToString::to_string).collect();
         let mut params = CertificateParams::new(hosts).unwrap();
         params.is_ca = is_ca;
@@ -46,7 +46,7 @@ impl Authority {
         let key = KeyPair::generate().unwrap();
         let made = params.signed_by(&key, &self.issuer).unwrap();
         let file = |suffix: &str, text: String| {
-            let path = folder.join(format!("{name}{suffix}"));
+            let path = directory.join(format!("{name}{suffix}"));
             std::fs::write(&path, text).unwrap();
             Some(path)
         };
@@ -63,7 +63,11 @@ impl Authority {
 type Served = Result<(Option<PeerCertificate>, String), Rejection>;
 
 /// Connects to `host` and sends `hello`. Returns the server's result and the client's result.
-async fn shake(acceptor: &Acceptor, connector: &Connector, host: &str) -> (Served, Result<(), Rejection>) {
+async fn handshake(
+    acceptor: &Acceptor,
+    connector: &Connector,
+    host: &str,
+) -> (Served, Result<(), Rejection>) {
     let (near, far) = tokio::io::duplex(1 << 16);
     let server = serve(acceptor, far);
     let client = async {
@@ -79,9 +83,9 @@ async fn serve(acceptor: &Acceptor, stream: DuplexStream) -> Served {
     let remote = SocketAddr::from(([127, 0, 0, 1], 5));
     match acceptor.accept(stream, Some(remote), LIMIT, 9).await? {
         Accepted::Tls(mut stream, certificate) => {
-            let mut said = String::new();
-            stream.read_to_string(&mut said).await.map_err(|error| Rejection::new(error.to_string()))?;
-            Ok((certificate, said))
+            let mut received = String::new();
+            stream.read_to_string(&mut received).await.map_err(|error| Rejection::new(error.to_string()))?;
+            Ok((certificate, received))
         }
         Accepted::Plain(_) => Err(plain_text()),
     }
@@ -89,66 +93,66 @@ async fn serve(acceptor: &Acceptor, stream: DuplexStream) -> Served {
 
 /// `openssl req -x509 -CA` creates such certificates.
 #[tokio::test]
-async fn a_certificate_that_is_marked_as_an_authority_may_be_used() {
-    let folder = tempfile::tempdir().unwrap();
-    let [authority, stranger] = ["authority", "authority"].map(Authority::new);
-    let make = |by: &Authority, name: &str, days| {
+async fn a_leaf_certificate_marked_as_a_ca_is_accepted() {
+    let directory = tempfile::tempdir().unwrap();
+    let [ca, other_ca] = ["ca", "ca"].map(TestCa::new);
+    let make = |by: &TestCa, name: &str, days| {
         let is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let made = by.marked(is_ca, folder.path(), name, &["127.0.0.1"], days);
-        std::fs::write(made.trusted_ca_file.as_ref().unwrap(), &authority.pem).unwrap();
+        let made = by.issue(is_ca, directory.path(), name, &["127.0.0.1"], days);
+        std::fs::write(made.trusted_ca_file.as_ref().unwrap(), &ca.pem).unwrap();
         made
     };
-    let server = Acceptor::open(&make(&authority, "server", 9), true).unwrap();
-    let alice = Connector::open(&make(&authority, "alice", 9)).unwrap();
-    assert_eq!(shake(&server, &alice, "127.0.0.1").await.0.unwrap().1, "hello");
-    let late = Connector::open(&make(&authority, "late", -1)).unwrap();
-    let refused = shake(&server, &late, "127.0.0.1").await.0.unwrap_err();
+    let server = Acceptor::open(&make(&ca, "server", 9), true).unwrap();
+    let alice = Connector::open(&make(&ca, "alice", 9)).unwrap();
+    assert_eq!(handshake(&server, &alice, "127.0.0.1").await.0.unwrap().1, "hello");
+    let late = Connector::open(&make(&ca, "late", -1)).unwrap();
+    let refused = handshake(&server, &late, "127.0.0.1").await.0.unwrap_err();
     assert!(refused.reason.contains("certificate has expired"), "{refused}");
     // The issuer name matches the trusted CA, but the signature does not.
-    let forger = Connector::open(&make(&stranger, "forger", 9)).unwrap();
-    let refused = shake(&server, &forger, "127.0.0.1").await.0.unwrap_err();
+    let forger = Connector::open(&make(&other_ca, "forger", 9)).unwrap();
+    let refused = handshake(&server, &forger, "127.0.0.1").await.0.unwrap_err();
     assert!(refused.reason.contains("unknown authority"), "{refused}");
 }
 
 #[tokio::test]
 async fn both_sides_verify_each_other() {
-    let folder = tempfile::tempdir().unwrap();
-    let authority = Authority::new("authority");
-    let make = |name: &str, hosts: &[&str], days| authority.options(folder.path(), name, hosts, days);
+    let directory = tempfile::tempdir().unwrap();
+    let ca = TestCa::new("ca");
+    let make = |name: &str, hosts: &[&str], days| ca.options(directory.path(), name, hosts, days);
     let alice = Connector::open(&make("alice", &[], 9)).unwrap();
     let server = Acceptor::open(&make("server", &["127.0.0.1", "*.etcd.local"], 9), true).unwrap();
 
-    let (served, seen) = shake(&server, &alice, "127.0.0.1").await;
-    let (certificate, said) = served.unwrap();
-    assert_eq!((certificate.unwrap().common_name(), said.as_str()), ("alice", "hello"));
-    seen.unwrap();
-    assert!(shake(&server, &alice, "m1.etcd.local").await.1.is_ok());
+    let (served, connected) = handshake(&server, &alice, "127.0.0.1").await;
+    let (certificate, received) = served.unwrap();
+    assert_eq!((certificate.unwrap().common_name(), received.as_str()), ("alice", "hello"));
+    connected.unwrap();
+    assert!(handshake(&server, &alice, "m1.etcd.local").await.1.is_ok());
 
     for (host, reason) in [
         ("127.0.0.2", "x509: certificate is valid for 127.0.0.1, not 127.0.0.2"),
         ("a.b.etcd.local", "x509: certificate is valid for *.etcd.local, not a.b.etcd.local"),
     ] {
-        let (served, seen) = shake(&server, &alice, host).await;
-        assert_eq!(seen.unwrap_err().reason, reason);
+        let (served, connected) = handshake(&server, &alice, host).await;
+        assert_eq!(connected.unwrap_err().reason, reason);
         assert_eq!(served.unwrap_err().reason, "remote error: tls: bad certificate");
     }
     let late = Acceptor::open(&make("late", &["127.0.0.1"], -1), true).unwrap();
-    let seen = shake(&late, &alice, "127.0.0.1").await.1.unwrap_err();
-    assert!(seen.reason.starts_with("x509: certificate has expired"), "{seen}");
-    assert!(seen.to_string().contains("CN=late"), "{seen}");
-    let stranger = Authority::new("stranger").options(folder.path(), "stranger", &["127.0.0.1"], 9);
-    let stranger = Acceptor::open(&stranger, true).unwrap();
-    let seen = shake(&stranger, &alice, "127.0.0.1").await.1.unwrap_err();
-    assert_eq!(seen.reason, "x509: certificate signed by unknown authority");
+    let connected = handshake(&late, &alice, "127.0.0.1").await.1.unwrap_err();
+    assert!(connected.reason.starts_with("x509: certificate has expired"), "{connected}");
+    assert!(connected.to_string().contains("CN=late"), "{connected}");
+    let other_ca = TestCa::new("other").options(directory.path(), "other", &["127.0.0.1"], 9);
+    let other_ca = Acceptor::open(&other_ca, true).unwrap();
+    let connected = handshake(&other_ca, &alice, "127.0.0.1").await.1.unwrap_err();
+    assert_eq!(connected.reason, "x509: certificate signed by unknown authority");
     let trusting = TlsOptions { skip_verification: true, ..make("bob", &[], 9) };
-    assert!(shake(&late, &Connector::open(&trusting).unwrap(), "127.0.0.1").await.0.is_ok());
+    assert!(handshake(&late, &Connector::open(&trusting).unwrap(), "127.0.0.1").await.0.is_ok());
 }
 
 #[tokio::test]
 async fn only_listed_names_are_allowed() {
-    let folder = tempfile::tempdir().unwrap();
-    let authority = Authority::new("authority");
-    let make = |name: &str, hosts: &[&str]| authority.options(folder.path(), name, hosts, 9);
+    let directory = tempfile::tempdir().unwrap();
+    let ca = TestCa::new("ca");
+    let make = |name: &str, hosts: &[&str]| ca.options(directory.path(), name, hosts, 9);
     let base = make("server", &["127.0.0.1"]);
     let words = |words: &[&str]| words.iter().map(ToString::to_string).collect();
     let by_name = TlsOptions { allowed_common_names: words(&["alice", "bob"]), ..base.clone() };
@@ -161,7 +165,7 @@ async fn only_listed_names_are_allowed() {
     ] {
         let acceptor = Acceptor::open(options, false).unwrap();
         let client = Connector::open(&make(name, &hosts)).unwrap();
-        match shake(&acceptor, &client, "127.0.0.1").await.0 {
+        match handshake(&acceptor, &client, "127.0.0.1").await.0 {
             Ok(_) => assert!(allowed, "{name}"),
             Err(rejection) => {
                 assert!(!allowed, "{name}: {rejection}");
@@ -174,8 +178,8 @@ async fn only_listed_names_are_allowed() {
 
 #[tokio::test]
 async fn suites_and_versions_are_limited() {
-    let folder = tempfile::tempdir().unwrap();
-    let options = Authority::new("authority").options(folder.path(), "server", &["127.0.0.1"], 9);
+    let directory = tempfile::tempdir().unwrap();
+    let options = TestCa::new("ca").options(directory.path(), "server", &["127.0.0.1"], 9);
     let with = |min, max, suites: &[&str]| TlsOptions {
         version_min: min,
         version_max: max,
@@ -184,11 +188,11 @@ async fn suites_and_versions_are_limited() {
     };
     let old = Connector::open(&with(Version::Tls12, Some(Version::Tls12), &[])).unwrap();
     let (served, _) =
-        shake(&Acceptor::open(&with(Version::Tls13, None, &[]), true).unwrap(), &old, "127.0.0.1").await;
+        handshake(&Acceptor::open(&with(Version::Tls13, None, &[]), true).unwrap(), &old, "127.0.0.1").await;
     assert_eq!(served.unwrap_err().reason, "tls: client offered only unsupported versions");
     let chosen = with(Version::Tls12, None, &["TLS_ECDHE_RSA_WITH_AES_128_GCM_SHA256"]);
     // The certificate has an ECDSA key, so the RSA suite is unusable.
-    let (served, _) = shake(&Acceptor::open(&chosen, true).unwrap(), &old, "127.0.0.1").await;
+    let (served, _) = handshake(&Acceptor::open(&chosen, true).unwrap(), &old, "127.0.0.1").await;
     assert_eq!(served.unwrap_err().reason, "tls: no cipher suite supported by both client and server");
 
     let text = |options: TlsOptions| options.check().unwrap_err().0;
@@ -203,11 +207,11 @@ async fn suites_and_versions_are_limited() {
 
 #[tokio::test]
 async fn a_generated_certificate_is_kept_until_it_expires() {
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     let hosts = ["127.0.0.1".to_owned(), "localhost".to_owned()];
-    let (cert, key) = create_self_signed(folder.path(), &hosts, 1).unwrap();
+    let (cert, key) = create_self_signed(directory.path(), &hosts, 1).unwrap();
     let made = std::fs::read(&cert).unwrap();
-    assert_eq!(create_self_signed(folder.path(), &hosts, 1).unwrap(), (cert.clone(), key.clone()));
+    assert_eq!(create_self_signed(directory.path(), &hosts, 1).unwrap(), (cert.clone(), key.clone()));
     assert_eq!(std::fs::read(&cert).unwrap(), made);
     let options = TlsOptions { cert_file: Some(cert.clone()), key_file: Some(key), ..TlsOptions::default() };
     let acceptor = Acceptor::open(&options, false).unwrap();
@@ -215,18 +219,18 @@ async fn a_generated_certificate_is_kept_until_it_expires() {
     assert_eq!((known.days_left(known.not_before), known.dns_names.len()), (365, 1));
     // A client that trusts the certificate directly can verify it.
     let client = TlsOptions { trusted_ca_file: Some(cert), ..TlsOptions::default() };
-    let (served, seen) = shake(&acceptor, &Connector::open(&client).unwrap(), "localhost").await;
+    let (served, connected) = handshake(&acceptor, &Connector::open(&client).unwrap(), "localhost").await;
     assert_eq!(served.unwrap(), (None, "hello".to_owned()));
-    seen.unwrap();
+    connected.unwrap();
 }
 
 #[test]
 fn errors_name_the_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let authority = Authority::new("authority");
-    let good = authority.options(folder.path(), "good", &[], 9);
-    let other = authority.options(folder.path(), "other", &[], 9);
-    let missing = Some(folder.path().join("none.pem"));
+    let directory = tempfile::tempdir().unwrap();
+    let ca = TestCa::new("ca");
+    let good = ca.options(directory.path(), "good", &[], 9);
+    let other = ca.options(directory.path(), "other", &[], 9);
+    let missing = Some(directory.path().join("none.pem"));
     let cases = [
         (
             TlsOptions { key_file: None, ..good.clone() },
@@ -249,10 +253,7 @@ fn errors_name_the_file() {
             TlsOptions { trusted_ca_file: missing.clone(), ..good.clone() },
             "none.pem: no such file or directory",
         ),
-        (
-            TlsOptions { trusted_ca_file: good.key_file.clone(), ..good.clone() },
-            "no certificate of an authority in",
-        ),
+        (TlsOptions { trusted_ca_file: good.key_file.clone(), ..good.clone() }, "no CA certificate in"),
         (TlsOptions { crl_file: good.cert_file.clone(), ..good.clone() }, "malformed revocation list in"),
     ];
     for (options, text) in cases {
@@ -262,10 +263,10 @@ fn errors_name_the_file() {
 }
 
 #[tokio::test]
-async fn addresses_and_names_belong_together() {
+async fn a_peer_certificate_must_match_the_remote_address() {
     let certificate = |hosts: &[&str]| {
-        let folder = tempfile::tempdir().unwrap();
-        let options = Authority::new("authority").options(folder.path(), "m", hosts, 9);
+        let directory = tempfile::tempdir().unwrap();
+        let options = TestCa::new("ca").options(directory.path(), "m", hosts, 9);
         Acceptor::open(&options, true).unwrap().certificates().0
     };
     let remote = IpAddr::from([10, 0, 0, 1]);

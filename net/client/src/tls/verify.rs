@@ -7,7 +7,7 @@
 //! - A revocation list whose issuer is not in the bundle applies to all certificates.
 //!
 //! All connections share the verifiers, so details of a single handshake are stored in the task-local
-//! [`SEEN`].
+//! [`DETAILS`].
 
 use std::cell::RefCell;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage};
 
 use super::certificate::{ANY_USAGE, CLIENT_AUTH, Certificate, SERVER_AUTH};
-use super::files::{Authorities, Revocations, authorities, revocations, system_authorities};
+use super::files::{Revocations, TrustStore, revocations, system_trust_store, trust_store};
 use super::issued::is_issued_by;
 use super::reject::{Fault, Rejection};
 use super::reload::Reloaded;
@@ -28,18 +28,18 @@ use super::{TlsError, TlsOptions};
 
 tokio::task_local! {
     /// The details of the current task's handshake.
-    static SEEN: RefCell<Seen>;
+    static DETAILS: RefCell<Details>;
 }
 
 /// Details that the verifiers record during a handshake, for error messages and the client's identity.
 #[derive(Debug, Default)]
-pub(super) struct Seen {
+pub(super) struct Details {
     pub(super) certificate: Option<Arc<Certificate>>,
     pub(super) fault: Option<Fault>,
     pub(super) server_name: String,
 }
 
-impl Seen {
+impl Details {
     /// Builds the rejection for a handshake that failed with `error`.
     pub(super) fn reject(self, prefix: &str, error: &std::io::Error) -> Rejection {
         let reason = match &self.fault {
@@ -53,17 +53,18 @@ impl Seen {
 }
 
 /// Runs a handshake, and returns its result with the recorded details.
-pub(super) async fn watched<T>(handshake: impl Future<Output = T>) -> (T, Seen) {
-    SEEN.scope(RefCell::default(), async {
-        let result = handshake.await;
-        (result, SEEN.with(|seen| seen.take()))
-    })
-    .await
+pub(super) async fn with_details<T>(handshake: impl Future<Output = T>) -> (T, Details) {
+    DETAILS
+        .scope(RefCell::default(), async {
+            let result = handshake.await;
+            (result, DETAILS.with(|details| details.take()))
+        })
+        .await
 }
 
-pub(super) fn saw(what: impl FnOnce(&mut Seen)) {
+pub(super) fn record(what: impl FnOnce(&mut Details)) {
     // Outside a handshake there is nowhere to record the details.
-    let _ = SEEN.try_with(|seen| what(&mut seen.borrow_mut()));
+    let _ = DETAILS.try_with(|details| what(&mut details.borrow_mut()));
 }
 
 /// The role of the remote side.
@@ -97,19 +98,19 @@ impl ExtendedKeyUsageValidator for Role {
 
 /// The rules that the remote side's certificate must satisfy.
 #[derive(Debug)]
-pub(super) struct Judge {
+pub(super) struct Policy {
     role: Role,
-    authorities: Arc<Reloaded<Authorities>>,
+    trust_store: Arc<Reloaded<TrustStore>>,
     revocations: Option<Arc<Reloaded<Revocations>>>,
     allowed_common_names: Vec<String>,
     allowed_hostnames: Vec<String>,
 }
 
-impl Judge {
+impl Policy {
     pub(super) fn open(role: Role, options: &TlsOptions) -> Result<Arc<Self>, TlsError> {
-        let authorities = match options.trusted_ca_file.clone() {
-            Some(path) => Reloaded::open(vec![path.clone()], move || authorities(&path))?,
-            None => Reloaded::open(Vec::new(), || Ok(system_authorities()))?,
+        let trust_store = match options.trusted_ca_file.clone() {
+            Some(path) => Reloaded::open(vec![path.clone()], move || trust_store(&path))?,
+            None => Reloaded::open(Vec::new(), || Ok(system_trust_store()))?,
         };
         let revocations = match options.crl_file.clone() {
             Some(path) => Some(Reloaded::open(vec![path.clone()], move || revocations(&path))?),
@@ -117,7 +118,7 @@ impl Judge {
         };
         Ok(Arc::new(Self {
             role,
-            authorities,
+            trust_store,
             revocations,
             allowed_common_names: options.allowed_common_names.clone(),
             allowed_hostnames: options.allowed_hostnames.clone(),
@@ -126,18 +127,18 @@ impl Judge {
 
     /// Reloads files that have changed.
     pub(super) async fn refresh(&self) {
-        self.authorities.refresh().await;
+        self.trust_store.refresh().await;
         if let Some(revocations) = &self.revocations {
             revocations.refresh().await;
         }
     }
 
     /// Returns the trusted CA certificates.
-    pub(super) fn authorities(&self) -> Vec<Certificate> {
-        self.authorities.current().certificates.clone()
+    pub(super) fn cas(&self) -> Vec<Certificate> {
+        self.trust_store.current().certificates.clone()
     }
 
-    fn judge(
+    fn check(
         &self,
         leaf: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
@@ -145,14 +146,14 @@ impl Judge {
     ) -> Result<(), Fault> {
         let certificate = Certificate::parse(leaf).ok_or(Fault::Malformed)?;
         let certificate = Arc::new(certificate);
-        saw(|seen| seen.certificate = Some(certificate.clone()));
-        let authorities = self.authorities.current();
-        self.check_chain(leaf, chain, &certificate, &authorities, now)?;
+        record(|details| details.certificate = Some(certificate.clone()));
+        let trust_store = self.trust_store.current();
+        self.check_chain(leaf, chain, &certificate, &trust_store, now)?;
         if let Some(revocations) = &self.revocations {
             let revocations = revocations.current();
-            check_revoked(&certificate, &authorities, &revocations)?;
+            check_revoked(&certificate, &trust_store, &revocations)?;
             for issuer in chain.iter().filter_map(Certificate::parse) {
-                check_revoked(&issuer, &authorities, &revocations)?;
+                check_revoked(&issuer, &trust_store, &revocations)?;
             }
         }
         self.check_allowed(&certificate)
@@ -163,21 +164,21 @@ impl Judge {
         leaf: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         certificate: &Certificate,
-        authorities: &Authorities,
+        trust_store: &TrustStore,
         now: UnixTime,
     ) -> Result<(), Fault> {
         let seconds = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        if authorities.listed.contains(leaf) {
+        if trust_store.listed.contains(leaf) {
             return check_listed(certificate, self.role, seconds);
         }
         let parsed = EndEntityCert::try_from(leaf).map_err(|error| fault(&error))?;
         let in_time = |path: &webpki::VerifiedPath<'_>| {
-            let at = authorities.anchors.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()));
-            match at.map(|at| &authorities.certificates[at]) {
-                Some(authority) if seconds > authority.not_after => Err(webpki::Error::CertExpired {
+            let at = trust_store.anchors.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()));
+            match at.map(|at| &trust_store.certificates[at]) {
+                Some(ca) if seconds > ca.not_after => Err(webpki::Error::CertExpired {
                     time: now,
                     not_after: UnixTime::since_unix_epoch(std::time::Duration::from_secs(
-                        u64::try_from(authority.not_after).unwrap_or_default(),
+                        u64::try_from(ca.not_after).unwrap_or_default(),
                     )),
                 }),
                 _ => Ok(()),
@@ -186,7 +187,7 @@ impl Judge {
         let algorithms = super::suites::provider().signature_verification_algorithms.all;
         let verified = parsed.verify_for_usage(
             algorithms,
-            &authorities.anchors,
+            &trust_store.anchors,
             chain,
             now,
             self.role,
@@ -196,7 +197,7 @@ impl Judge {
         match verified {
             Ok(_) => Ok(()),
             Err(webpki::Error::CaUsedAsEndEntity) => {
-                if authorities.listed.iter().any(|authority| is_issued_by(leaf, authority, seconds)) {
+                if trust_store.listed.iter().any(|ca| is_issued_by(leaf, ca, seconds)) {
                     return check_listed(certificate, self.role, seconds);
                 }
                 Err(Fault::UnknownIssuer)
@@ -237,10 +238,10 @@ fn check_listed(certificate: &Certificate, role: Role, now: i64) -> Result<(), F
 
 fn check_revoked(
     certificate: &Certificate,
-    authorities: &Authorities,
+    trust_store: &TrustStore,
     revocations: &Revocations,
 ) -> Result<(), Fault> {
-    let is_known = |issuer: &Vec<u8>| authorities.certificates.iter().any(|ca| ca.subject_der == *issuer);
+    let is_known = |issuer: &Vec<u8>| trust_store.certificates.iter().any(|ca| ca.subject_der == *issuer);
     let revoked = revocations.lists.iter().any(|(issuer, serials)| {
         serials.contains(&certificate.serial) && (*issuer == certificate.issuer || !is_known(issuer))
     });
@@ -268,7 +269,7 @@ fn fault(error: &webpki::Error) -> Fault {
 fn report(result: Result<(), Fault>) -> Result<(), Error> {
     result.map_err(|fault| {
         let alert = fault.alert();
-        saw(|seen| seen.fault = Some(fault));
+        record(|details| details.fault = Some(fault));
         alert
     })
 }
@@ -320,7 +321,7 @@ macro_rules! signatures {
 
 /// Verifies client certificates.
 #[derive(Debug)]
-pub(super) struct ClientVerifier(pub(super) Arc<Judge>);
+pub(super) struct ClientVerifier(pub(super) Arc<Policy>);
 
 impl ClientCertVerifier for ClientVerifier {
     /// Sends no CA hints. A client whose certificate matches no hint would send no certificate, and the log
@@ -335,7 +336,7 @@ impl ClientCertVerifier for ClientVerifier {
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        report(self.0.judge(leaf, chain, now)).map(|()| ClientCertVerified::assertion())
+        report(self.0.check(leaf, chain, now)).map(|()| ClientCertVerified::assertion())
     }
 
     signatures!();
@@ -343,7 +344,7 @@ impl ClientCertVerifier for ClientVerifier {
 
 /// Verifies server certificates. Without a policy, accepts any certificate.
 #[derive(Debug)]
-pub(super) struct ServerVerifier(pub(super) Option<Arc<Judge>>);
+pub(super) struct ServerVerifier(pub(super) Option<Arc<Policy>>);
 
 impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
@@ -354,15 +355,15 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let Some(judge) = &self.0 else { return Ok(ServerCertVerified::assertion()) };
-        let judged = judge.judge(leaf, chain, now).and_then(|()| {
+        let Some(policy) = &self.0 else { return Ok(ServerCertVerified::assertion()) };
+        let checked = policy.check(leaf, chain, now).and_then(|()| {
             let parsed = EndEntityCert::try_from(leaf).map_err(|error| fault(&error))?;
             parsed.verify_is_valid_for_subject_name(server_name).map_err(|_| {
                 let certificate = Certificate::parse(leaf);
-                certificate.map_or(Fault::Malformed, |seen| wrong_host(&seen, &server_name.to_str()))
+                certificate.map_or(Fault::Malformed, |parsed| wrong_host(&parsed, &server_name.to_str()))
             })
         });
-        report(judged).map(|()| ServerCertVerified::assertion())
+        report(checked).map(|()| ServerCertVerified::assertion())
     }
 
     signatures!();

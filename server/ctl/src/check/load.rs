@@ -155,7 +155,7 @@ mod tests {
     use super::Results;
 
     #[test]
-    fn the_deviation_is_that_of_all_requests() {
+    fn statistics_cover_all_requests() {
         let results = Results { seconds: vec![1.0, 2.0, 3.0, 2.0], total: 2.0, ..Results::default() };
         assert_eq!((results.rate(), results.slowest()), (2.0, 3.0));
         assert!((results.deviation() - 0.5f64.sqrt()).abs() < 1e-9);

@@ -119,23 +119,23 @@ async fn perf(client: &Client, args: &PerfArgs) -> Outcome {
     let results = load.run(client).await?;
     clean(client, &args.prefix, &args.after).await?;
     let mut passed = report_errors(&results)?;
-    let mut judge = |good: bool, pass: String, fail: String| {
+    let mut check = |good: bool, pass: String, fail: String| {
         passed &= good;
         print_line(if good { &pass } else { &fail })
     };
     let per_second = results.rate() as u64 + 1;
-    judge(
+    check(
         results.rate() / f64::from(rate) > 0.9,
         format!("PASS: Throughput is {per_second} writes/s"),
         format!("FAIL: Throughput too low: {per_second} writes/s"),
     )?;
     let (slowest, deviation) = (results.slowest(), results.deviation());
-    judge(
+    check(
         slowest <= 0.5,
         format!("PASS: Slowest request took {slowest:.6}s"),
         format!("Slowest request took too long: {slowest:.6}s"),
     )?;
-    judge(
+    check(
         deviation <= 0.1,
         format!("PASS: Stddev is {deviation:.6}s"),
         format!("Stddev too high: {deviation:.6}s"),
@@ -238,7 +238,7 @@ async fn memory(client: &Client, moment: &str) -> Outcome<f64> {
     };
     let found: Result<f64, String> = timeout(client.global.command_timeout, fetch)
         .await
-        .unwrap_or_else(|_| Err("no answer in time".to_owned()));
+        .unwrap_or_else(|_| Err("no response in time".to_owned()));
     match found {
         Ok(bytes) => Ok(bytes),
         Err(why) => {

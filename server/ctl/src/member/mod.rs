@@ -119,10 +119,10 @@ async fn add(client: &Client, args: &AddArgs) -> Outcome {
         return Err(CtlError::args("member name not provided"));
     }
     if names.len() > 1 {
-        let meant = names.iter().map(|name| name.to_string_lossy());
-        let meant = meant.filter(|name| name.to_lowercase().starts_with("http"));
-        let meant: String = meant.map(|name| format!(", did you mean --peer-urls={name}")).collect();
-        return Err(CtlError::args(format!("too many arguments{meant}")));
+        let hints = names.iter().map(|name| name.to_string_lossy());
+        let hints = hints.filter(|name| name.to_lowercase().starts_with("http"));
+        let hints: String = hints.map(|name| format!(", did you mean --peer-urls={name}")).collect();
+        return Err(CtlError::args(format!("too many arguments{hints}")));
     }
     let peer_ur_ls = urls(&args.peer_urls)?;
     let mut cluster = ClusterClient::new(client.connect().await?);

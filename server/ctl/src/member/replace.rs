@@ -55,14 +55,14 @@ pub(crate) async fn run(client: &Client, args: &ReplaceArgs) -> Outcome {
     let mut members = list(client).await?;
     let old = find(&members, &old)?;
     check_urls(&members, old, &name, &urls)?;
-    let (mut refused, mut told) = (false, false);
+    let (mut refused, mut explained) = (false, false);
     let mut failing_since = None;
     loop {
         let step = next_step(&members, old, &urls, refused);
         let outcome = match step {
             Step::Add => add(client, &urls).await,
             Step::Promote(id) => {
-                if !std::mem::replace(&mut told, true) {
+                if !std::mem::replace(&mut explained, true) {
                     explain(&members, id, &name)?;
                 }
                 promote(client, id).await
@@ -87,9 +87,9 @@ pub(crate) async fn run(client: &Client, args: &ReplaceArgs) -> Outcome {
                     && is_blocked(&error)
                     && let Some(old) = members.iter().find(|member| member.id == old)
                 {
-                    refused = is_away(client, old).await;
+                    refused = is_down(client, old).await;
                     if !refused && old.peer_urls.iter().any(|url| urls.contains(url)) {
-                        let advice = "they are those of the old member: stop it first, or give others";
+                        let advice = "the old member still has these URLs: stop it first, or use other URLs";
                         return Err(CtlError::new(EXIT_ERROR, format!("{}; {advice}", error.text)));
                     }
                 }
@@ -172,7 +172,7 @@ fn find(members: &[Member], old: &str) -> Outcome<u64> {
     match (named, id) {
         (Some(member), _) => Ok(member.id),
         (None, Some(id)) if old.len() >= 15 => {
-            eprintln!("member {old} is not in the cluster any more: going on with its replacement");
+            eprintln!("member {old} is not in the cluster any more: continuing with its replacement");
             Ok(id)
         }
         _ => Err(CtlError::new(
@@ -188,7 +188,7 @@ fn check_urls(members: &[Member], old: u64, name: &str, urls: &[String]) -> Outc
     let voters = members.iter().filter(|member| member.id != old && !member.is_learner);
     for other in voters.filter(|member| !member.name.is_empty() && member.name != name) {
         if let Some(url) = other.peer_urls.iter().find(|url| urls.contains(url)) {
-            let advice = "give other peer URLs, or that name if it is the new member";
+            let advice = "use other peer URLs, or that member's name if it is the new member";
             return Err(CtlError::new(
                 EXIT_ERROR,
                 format!("{url} belongs to member {}: {advice}", other.name),
@@ -199,7 +199,7 @@ fn check_urls(members: &[Member], old: u64, name: &str, urls: &[String]) -> Outc
 }
 
 /// Returns whether none of a member's client URLs responds.
-async fn is_away(client: &Client, member: &Member) -> bool {
+async fn is_down(client: &Client, member: &Member) -> bool {
     if member.client_urls.is_empty() {
         return true;
     }

@@ -36,16 +36,16 @@ use crate::error::{CtlError, EXIT_ERROR, EXIT_INTERRUPTED, Outcome};
 use crate::login::Login;
 use crate::output::print_line;
 use crate::progress::Progress;
-use crate::watch::Follower;
+use crate::watch::ResumingWatcher;
 
 /// The interval between reads of the source's revision.
-const LOOK_PERIOD: Duration = Duration::from_secs(1);
+const POLL_PERIOD: Duration = Duration::from_secs(1);
 /// The interval between progress lines.
 const REPORT_PERIOD: Duration = Duration::from_secs(10);
 /// The interval between hash comparisons, which read both databases.
 const COMPARE_PERIOD: Duration = Duration::from_secs(600);
 /// The largest lag, in revisions, at which the hashes are compared and the cutover may start.
-const CLOSE: i64 = 1000;
+const LAG_MAX: i64 = 1000;
 /// The capacity of the queue of watch responses.
 const RESPONSES_MAX: usize = 64;
 
@@ -110,7 +110,7 @@ impl MigrateArgs {
             || self.no_ttl
         {
             return Err(CtlError::args(
-                "migrate copies a running cluster, --from one --to another; it does not turn v2 keys into v3 keys as \
+                "migrate copies the running cluster --from into the cluster --to; it does not convert v2 keys to v3 as \
                  etcdctl 3.4 does. Cairn takes over a data directory with its v2 keys: start `cairn --enable-v2` on it",
             ));
         }
@@ -218,7 +218,7 @@ pub(crate) async fn run(client: &Client, args: &MigrateArgs) -> Outcome {
     let driver = tokio::select! {
         driver = prepare => driver?,
         () = signals.any() => {
-            let text = "interrupted: the target stays closed to clients; give the command again to go on";
+            let text = "interrupted: the target stays closed to clients; run the command again to continue";
             return Err(CtlError::new(EXIT_INTERRUPTED, text));
         }
     };
@@ -260,7 +260,7 @@ impl Migration {
         target.clear().await?;
         print_line("Copying a snapshot of the source")?;
         let mut snapshot = self.source.snapshot().await?;
-        let (progress, mut copied) = (Progress::endless("changes"), 0);
+        let (progress, mut copied) = (Progress::spinner("changes"), 0);
         while let Some(changes) = snapshot.changes.recv().await {
             copied += changes.len() as u64;
             for change in changes {
@@ -283,20 +283,20 @@ impl Migration {
         let start_revision = target.revision;
         let create =
             pb::WatchCreateRequest { key: all(), range_end: all(), start_revision, ..Default::default() };
-        let mut follower = Follower::new(self.source.connection.clone(), create);
+        let mut watcher = ResumingWatcher::new(self.source.pool.clone(), create);
         let (sender, mut responses) = channel(RESPONSES_MAX);
         let mut reader = JoinSet::new();
         reader.spawn(async move {
             loop {
-                let response = follower.next().await;
+                let response = watcher.next().await;
                 let is_last = response.as_ref().map_or(true, |response| response.canceled);
                 if sender.send(response).await.is_err() || is_last {
                     return;
                 }
             }
         });
-        let mut looks = interval(LOOK_PERIOD);
-        looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut polls = interval(POLL_PERIOD);
+        polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let (mut reported, mut compared) = (None::<Instant>, None::<Instant>);
         let is_due = |at: Option<Instant>, period| at.is_none_or(|at| at.elapsed() >= period);
         loop {
@@ -307,14 +307,14 @@ impl Migration {
                         return Ok(Followed::Compacted);
                     }
                 }
-                _ = looks.tick() => {
+                _ = polls.tick() => {
                     let last = retry(async || self.source.header().await).await?.revision;
                     let behind = (last - target.revision).max(0);
                     if is_due(reported, REPORT_PERIOD) {
                         reported = Some(Instant::now());
                         print_line(&format!("Following: revision {}, {behind} behind", target.revision))?;
                     }
-                    if behind > CLOSE {
+                    if behind > LAG_MAX {
                         continue;
                     }
                     if is_due(compared, COMPARE_PERIOD) && retry(async || self.compare(target.revision, target).await).await? {
@@ -353,24 +353,24 @@ impl Migration {
 
     /// Compares the hashes of both histories. Returns false if they cannot be compared right now.
     async fn compare(&self, revision: i64, target: &mut Target) -> Tried<bool> {
-        let Some(theirs) = self.source.hash(revision).await? else { return Ok(false) };
-        if theirs.compact_revision > 0 {
-            target.reach(revision, theirs.compact_revision).await?;
+        let Some(source_hash) = self.source.hash(revision).await? else { return Ok(false) };
+        if source_hash.compact_revision > 0 {
+            target.reach(revision, source_hash.compact_revision).await?;
         }
-        let ours = target.hash(revision).await?;
-        if ours.compact_revision.max(0) != theirs.compact_revision.max(0) {
+        let target_hash = target.hash(revision).await?;
+        if target_hash.compact_revision.max(0) != source_hash.compact_revision.max(0) {
             return Ok(false);
         }
-        if ours.hash != theirs.hash {
+        if target_hash.hash != source_hash.hash {
             target.clear().await?;
             let text = format!(
-                "HashKV at revision {revision} is {} at the source and {} at the target: what was copied is discarded; give \
-                 the command again to begin anew",
-                theirs.hash, ours.hash
+                "HashKV at revision {revision} is {} at the source and {} at the target: the copy was discarded; run \
+                 the command again to start over",
+                source_hash.hash, target_hash.hash
             );
             return Err(Failure::Permanent(text));
         }
-        print_line(&format!("HashKV at revision {revision} is {} on both sides", ours.hash))?;
+        print_line(&format!("HashKV at revision {revision} is {} on both sides", target_hash.hash))?;
         Ok(true)
     }
 }

@@ -106,13 +106,13 @@ impl Source {
         // named, etcd 3.4 would refuse it, and later releases would return the hash of a history that the
         // target never received.
         let last = self.header().await?.revision;
-        for asked in if last == revision { [0, revision] } else { [revision, 0] } {
-            let hash = async { self.maintenance().hash_kv(pb::HashKvRequest { revision: asked }).await };
+        for requested in if last == revision { [0, revision] } else { [revision, 0] } {
+            let hash = async { self.maintenance().hash_kv(pb::HashKvRequest { revision: requested }).await };
             match while_responding(hash, async || self.header().await).await? {
                 Ok(reply) => {
                     let found = reply.into_inner();
                     let last = found.header.unwrap_or_default().revision;
-                    if (asked == revision || last == revision) && found.compact_revision <= revision {
+                    if (requested == revision || last == revision) && found.compact_revision <= revision {
                         return Ok(Some(found));
                     }
                 }
@@ -241,11 +241,11 @@ fn read(path: &Path, changes: &Sender<Vec<migration::Change>>) -> Result<(i64, S
         part.push(migration::Change { sub: at.sub, deleted, kv: Some(kv) });
         if part.len() == PART_CHANGES {
             let sent = changes.blocking_send(std::mem::take(&mut part));
-            return sent.map_err(|_| "nobody wants the snapshot any more".to_owned());
+            return sent.map_err(|_| "reading the snapshot was canceled".to_owned());
         }
         Ok(())
     })?;
-    changes.blocking_send(part).map_err(|_| "nobody wants the snapshot any more".to_owned())?;
+    changes.blocking_send(part).map_err(|_| "reading the snapshot was canceled".to_owned())?;
     let auth = database.auth()?;
     let auth = SourceAuth {
         enabled: auth.is_enabled(),

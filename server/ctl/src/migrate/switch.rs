@@ -122,7 +122,7 @@ impl<'a> Driver<'a> {
             Call::Compare(revision) => match self.migration.compare(revision, &mut self.target).await? {
                 true => Ok(Reply::Done),
                 false => Err(Failure::Transient(
-                    "the histories cannot be compared: the source goes on compacting".to_owned(),
+                    "the histories cannot be compared: the source keeps compacting".to_owned(),
                 )),
             },
             Call::ReadUnwatched => self.read_unwatched().await.map(Reply::Unwatched),
@@ -153,14 +153,19 @@ impl<'a> Driver<'a> {
             if let Ok(response) = timeout(IDLE_TIMEOUT, responses.recv()).await {
                 if !migration.take(response.ok_or_else(lost)??, responses, target).await? {
                     return Err(Failure::Permanent(
-                        "the source has compacted changes that are missing".to_owned(),
+                        "the source has compacted changes that the target lacks".to_owned(),
                     ));
                 }
                 continue;
             }
             // Either the watch has lost its member, or the last revisions have no changes, as after a restore.
-            let ours = target.hash(target.revision).await?.hash;
-            if migration.source.hash(revision).await?.is_none_or(|theirs| theirs.hash != ours) {
+            let target_hash = target.hash(target.revision).await?.hash;
+            if migration
+                .source
+                .hash(revision)
+                .await?
+                .is_none_or(|source_hash| source_hash.hash != target_hash)
+            {
                 return Err(Failure::Transient("the source has not sent its last changes".to_owned()));
             }
             target.reach(revision, 0).await?;

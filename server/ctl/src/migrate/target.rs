@@ -50,10 +50,10 @@ pub(super) struct Target {
     /// The target has all changes up to this revision.
     pub(super) revision: i64,
     last: migration::Position,
-    waiting: Vec<migration::Change>,
-    waiting_bytes: usize,
+    batch: Vec<migration::Change>,
+    batch_bytes: usize,
     /// All changes up to this revision have been sent or are in the batch.
-    whole: i64,
+    complete: i64,
 }
 
 impl Target {
@@ -63,9 +63,9 @@ impl Target {
             global,
             revision: 0,
             last: migration::Position::default(),
-            waiting: Vec::new(),
-            waiting_bytes: 0,
-            whole: 0,
+            batch: Vec::new(),
+            batch_bytes: 0,
+            complete: 0,
         })
     }
 
@@ -114,29 +114,29 @@ impl Target {
 
     /// Removes all copied data.
     pub(super) async fn clear(&mut self) -> Outcome {
-        self.waiting.clear();
-        (self.waiting_bytes, self.whole) = (0, 0);
+        self.batch.clear();
+        (self.batch_bytes, self.complete) = (0, 0);
         while !self.send(Step::Clear(migration::Clear { rows_max: CLEARED_ROWS })).await?.is_empty {}
         Ok(())
     }
 
     /// Returns the revision of the last change that was sent or batched.
     pub(super) fn last_main(&self) -> i64 {
-        self.waiting.last().map_or(self.last.main, main)
+        self.batch.last().map_or(self.last.main, main)
     }
 
     /// Adds the next change to the batch, and sends the batch first if it is full.
     pub(super) async fn add(&mut self, change: migration::Change) -> Outcome {
         let bytes = change.kv.as_ref().map_or(0, |kv| kv.key.len() + kv.value.len() + 40);
         if main(&change) > self.last_main() {
-            self.whole = self.last_main();
+            self.complete = self.last_main();
         }
-        let is_full = self.waiting_bytes + bytes > COMMAND_BYTES || self.waiting.len() == COMMAND_CHANGES;
-        if is_full && !self.waiting.is_empty() {
+        let is_full = self.batch_bytes + bytes > COMMAND_BYTES || self.batch.len() == COMMAND_CHANGES;
+        if is_full && !self.batch.is_empty() {
             self.flush(0).await?;
         }
-        self.waiting_bytes += bytes;
-        self.waiting.push(change);
+        self.batch_bytes += bytes;
+        self.batch.push(change);
         Ok(())
     }
 
@@ -157,20 +157,20 @@ impl Target {
 
     /// Sends the batch, whose last revision must be complete.
     pub(super) async fn finish_revision(&mut self) -> Outcome {
-        self.whole = self.last_main();
-        if self.waiting.is_empty() { Ok(()) } else { self.flush(0).await }
+        self.complete = self.last_main();
+        if self.batch.is_empty() { Ok(()) } else { self.flush(0).await }
     }
 
     /// Sends the batch, and declares the copy complete up to `revision` and compacted at `compacted`.
     pub(super) async fn reach(&mut self, revision: i64, compacted: i64) -> Outcome {
-        self.whole = revision;
+        self.complete = revision;
         self.flush(compacted).await
     }
 
     async fn flush(&mut self, compacted: i64) -> Outcome {
-        self.waiting_bytes = 0;
-        let changes = std::mem::take(&mut self.waiting);
-        let (after, revision) = (Some(self.last), self.whole);
+        self.batch_bytes = 0;
+        let changes = std::mem::take(&mut self.batch);
+        let (after, revision) = (Some(self.last), self.complete);
         self.send(Step::Copy(migration::Copy { after, changes, revision, compacted })).await.map(drop)
     }
 

@@ -56,7 +56,7 @@ impl Tool {
 }
 
 /// The result of parsing a command line.
-pub(crate) enum Asked {
+pub(crate) enum Parsed {
     /// A command to run, with the deferred warnings about the environment.
     Run(Box<ArgMatches>, Notes),
     /// Help text for stdout.
@@ -66,11 +66,11 @@ pub(crate) enum Asked {
 /// Builds the clap command for `C`, with Go's flag syntax.
 pub(crate) fn command<C: CommandFactory>() -> Command {
     let help = Arg::new("help").short('h').long("help").global(true).action(ArgAction::SetTrue);
-    as_go_does(C::command().arg(help))
+    with_go_syntax(C::command().arg(help))
 }
 
-fn as_go_does(command: Command) -> Command {
-    let is_family = command.get_subcommands().next().is_some();
+fn with_go_syntax(command: Command) -> Command {
+    let is_group = command.get_subcommands().next().is_some();
     let command = command
         .disable_help_flag(true)
         .disable_help_subcommand(true)
@@ -88,18 +88,18 @@ fn as_go_does(command: Command) -> Command {
             _ if flag.is_positional() => flag,
             _ => flag.allow_hyphen_values(true),
         });
-    if !is_family {
+    if !is_group {
         return command;
     }
     command
         .subcommand_required(false)
         .arg_required_else_help(false)
         .allow_external_subcommands(true)
-        .mut_subcommands(as_go_does)
+        .mut_subcommands(with_go_syntax)
 }
 
 /// Parses the arguments that follow the binary's name.
-pub(crate) fn parse(tool: Tool, command: &Command, words: &[OsString]) -> Outcome<Asked> {
+pub(crate) fn parse(tool: Tool, command: &Command, words: &[OsString]) -> Outcome<Parsed> {
     let words = &expand(command, words);
     let line = std::iter::once(OsString::from(tool.name())).chain(words.iter().cloned());
     let matches = match command.clone().try_get_matches_from(line) {
@@ -126,20 +126,20 @@ pub(crate) fn parse(tool: Tool, command: &Command, words: &[OsString]) -> Outcom
         path.push(found);
         at = inner;
     }
-    let is_family = path[path.len() - 1].get_subcommands().next().is_some();
-    if is_family || at.get_one("help") == Some(&true) {
-        return Ok(Asked::Text(render(tool, &path)));
+    let is_group = path[path.len() - 1].get_subcommands().next().is_some();
+    if is_group || at.get_one("help") == Some(&true) {
+        return Ok(Parsed::Text(render(tool, &path)));
     }
     let (flags, notes) = environment::flags(&path, &matches);
     if flags.is_empty() {
-        return Ok(Asked::Run(Box::new(matches), notes));
+        return Ok(Parsed::Run(Box::new(matches), notes));
     }
     let (before, after) = words.split_at(locate(command, words).1);
     let line = std::iter::once(OsString::from(tool.name())).chain(before.iter().cloned()).chain(flags);
     let matches = command.clone().try_get_matches_from(line.chain(after.iter().cloned()));
     let matches =
         matches.map_err(|error| CtlError::new(EXIT_ERROR, errors::explain(&error, &path, words)))?;
-    Ok(Asked::Run(Box::new(matches), notes))
+    Ok(Parsed::Run(Box::new(matches), notes))
 }
 
 fn unknown(tool: Tool, root: &Command, name: &str) -> CtlError {
@@ -226,7 +226,7 @@ fn child<'c>(command: &'c Command, name: &str) -> Option<&'c Command> {
 
 /// Parses one command that `txn` or `watch -i` has read from stdin.
 pub(crate) fn parse_line<C: CommandFactory + FromArgMatches>(words: Vec<OsString>) -> Result<C, String> {
-    let command = as_go_does(C::command()).no_binary_name(true);
+    let command = with_go_syntax(C::command()).no_binary_name(true);
     let matches = command.clone().try_get_matches_from(words);
     let matches = matches.map_err(|error| errors::explain(&error, &[&command], &[]))?;
     C::from_arg_matches(&matches).map_err(|error| error.to_string())

@@ -4,7 +4,7 @@ use cairn_client::escape::component;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::client::{Answer, Ask, Client};
+use super::client::{Client, Request, Response};
 use super::error::{EXIT_ARGS, Failure};
 use super::flags::{Flag, Parsed, switch, value};
 use crate::error::{CtlError, Outcome};
@@ -40,8 +40,8 @@ struct Access {
 }
 
 /// Returns the flags of a subcommand of `user` or `role`.
-pub(super) fn flags(family: &str, command: &str) -> &'static [Flag] {
-    match (family, command) {
+pub(super) fn flags(group: &str, command: &str) -> &'static [Flag] {
+    match (group, command) {
         ("user", "grant" | "revoke") => const { &[value(&["roles"])] },
         ("role", "grant" | "revoke") => {
             const { &[value(&["path"]), switch(&["read"]), switch(&["write"]), switch(&["readwrite", "rw"])] }
@@ -58,16 +58,16 @@ fn failed(failure: Failure) -> CtlError {
     CtlError::plain(EXIT_ARGS, failure.to_string())
 }
 
-async fn ask(client: &Client, method: &str, path: String, document: Option<Value>) -> Outcome<Answer> {
-    let mut ask = Ask::new(method, path);
+async fn send(client: &Client, method: &str, path: String, document: Option<Value>) -> Outcome<Response> {
+    let mut request = Request::new(method, path);
     if let Some(document) = document {
-        ask = ask.json(&document);
+        request = request.json(&document);
     }
-    client.plain(&ask).await.map_err(failed)
+    client.plain(&request).await.map_err(failed)
 }
 
-fn read<T: for<'a> Deserialize<'a>>(answer: &Answer) -> Outcome<T> {
-    serde_json::from_slice(&answer.body).map_err(|_| failed(answer.unparsable()))
+fn read<T: for<'a> Deserialize<'a>>(response: &Response) -> Outcome<T> {
+    serde_json::from_slice(&response.body).map_err(|_| failed(response.unparsable()))
 }
 
 fn only(args: &Parsed, what: &str) -> Outcome<String> {
@@ -83,7 +83,7 @@ pub(super) async fn auth(client: &Client, enable: bool, args: &Parsed) -> Outcom
         return Err(usage("No arguments accepted"));
     }
     let method = if enable { "PUT" } else { "DELETE" };
-    ask(client, method, "/v2/auth/enable".to_owned(), None).await?;
+    send(client, method, "/v2/auth/enable".to_owned(), None).await?;
     print_line(if enable { "Authentication Enabled" } else { "Authentication Disabled" })
 }
 
@@ -100,14 +100,14 @@ pub(super) async fn user(client: &Client, command: &str, args: &Parsed) -> Outco
     let path = format!("/v2/auth/users/{}", component(&name));
     match command {
         "get" => {
-            let user: User = read(&ask(client, "GET", path, None).await?)?;
+            let user: User = read(&send(client, "GET", path, None).await?)?;
             // etcdctl reads the roles twice, as names and then as objects, and prints an empty name for each object.
             let names: Vec<_> = user.roles.unwrap_or_default().into_iter().map(|role| role.role).collect();
             let roles = [vec![String::new(); names.len()], names].concat();
             return print_line(&format!("User: {}\nRoles: {}", user.user, roles.join(" ")));
         }
         "remove" => {
-            ask(client, "DELETE", path, None).await?;
+            send(client, "DELETE", path, None).await?;
             return print_line(&format!("User {name} removed"));
         }
         "add" => {
@@ -115,13 +115,13 @@ pub(super) async fn user(client: &Client, command: &str, args: &Parsed) -> Outco
                 Some(password) => password,
                 None => read_password("New password: ")?,
             };
-            ask(client, "PUT", path, Some(json!({ "user": name, "password": password }))).await?;
+            send(client, "PUT", path, Some(json!({ "user": name, "password": password }))).await?;
             return print_line(&format!("User {name} created"));
         }
         "passwd" => {
-            ask(client, "GET", path.clone(), None).await?;
+            send(client, "GET", path.clone(), None).await?;
             let password = read_password("New password: ")?;
-            ask(client, "PUT", path, Some(json!({ "user": name, "password": password }))).await?;
+            send(client, "PUT", path, Some(json!({ "user": name, "password": password }))).await?;
             return print_line("Password updated");
         }
         _ => {}
@@ -130,8 +130,8 @@ pub(super) async fn user(client: &Client, command: &str, args: &Parsed) -> Outco
     if roles.is_empty() {
         return Err(usage("No roles specified; please use `--roles`"));
     }
-    ask(client, "GET", path.clone(), None).await?;
-    ask(client, "PUT", path, Some(json!({ "user": name, command: roles }))).await?;
+    send(client, "GET", path.clone(), None).await?;
+    send(client, "PUT", path, Some(json!({ "user": name, command: roles }))).await?;
     print_line(&format!("User {name} updated"))
 }
 
@@ -144,7 +144,7 @@ async fn users(client: &Client, args: &Parsed) -> Outcome {
     if !args.words.is_empty() {
         return Err(usage("No arguments accepted"));
     }
-    let list: Users = read(&ask(client, "GET", "/v2/auth/users".to_owned(), None).await?)?;
+    let list: Users = read(&send(client, "GET", "/v2/auth/users".to_owned(), None).await?)?;
     let names = list.users.into_iter().flatten().map(|user| format!("{}\n", user.user));
     print(names.collect::<String>().as_bytes())
 }
@@ -158,15 +158,15 @@ pub(super) async fn role(client: &Client, command: &str, args: &Parsed) -> Outco
     match command {
         "add" => {
             let name = only(args, "Please provide a role name")?;
-            if client.plain(&Ask::new("GET", path_of(&name))).await.is_ok() {
+            if client.plain(&Request::new("GET", path_of(&name))).await.is_ok() {
                 return Err(usage(&format!("Role {name} already exists")));
             }
-            ask(client, "PUT", path_of(&name), Some(json!({ "role": name }))).await?;
+            send(client, "PUT", path_of(&name), Some(json!({ "role": name }))).await?;
             print_line(&format!("Role {name} created"))
         }
         "get" => {
             let name = only(args, "Please provide a role name")?;
-            let role: Role = read(&ask(client, "GET", path_of(&name), None).await?)?;
+            let role: Role = read(&send(client, "GET", path_of(&name), None).await?)?;
             let list = |paths: Option<Vec<String>>| {
                 paths.into_iter().flatten().map(|path| format!("\t{path}\n")).collect::<String>()
             };
@@ -177,7 +177,7 @@ pub(super) async fn role(client: &Client, command: &str, args: &Parsed) -> Outco
         }
         "remove" => {
             let name = only(args, "Please provide a role name")?;
-            ask(client, "DELETE", path_of(&name), None).await?;
+            send(client, "DELETE", path_of(&name), None).await?;
             print_line(&format!("Role {name} removed"))
         }
         _ => permissions(client, command, args).await,
@@ -193,7 +193,7 @@ async fn roles(client: &Client, args: &Parsed) -> Outcome {
     if !args.words.is_empty() {
         return Err(usage("No arguments accepted"));
     }
-    let list: Roles = read(&ask(client, "GET", "/v2/auth/roles".to_owned(), None).await?)?;
+    let list: Roles = read(&send(client, "GET", "/v2/auth/roles".to_owned(), None).await?)?;
     let names = list.roles.into_iter().flatten().map(|role| format!("{}\n", role.role));
     print(names.collect::<String>().as_bytes())
 }
@@ -213,7 +213,7 @@ async fn permissions(client: &Client, command: &str, args: &Parsed) -> Outcome {
     };
     let name = only(args, "Please provide a role name")?;
     let url = format!("/v2/auth/roles/{}", component(&name));
-    ask(client, "GET", url.clone(), None).await?;
-    ask(client, "PUT", url, Some(json!({ "role": name, command: { "kv": kv } }))).await?;
+    send(client, "GET", url.clone(), None).await?;
+    send(client, "PUT", url, Some(json!({ "role": name, command: { "kv": kv } }))).await?;
     print_line(&format!("Role {name} updated"))
 }

@@ -32,14 +32,14 @@ pub(crate) struct Client {
 
 /// A complete response.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct Response {
     pub(crate) status: u16,
     /// `X-Etcd-Index`.
     pub(crate) index: u64,
     pub(crate) body: Vec<u8>,
 }
 
-impl Answer {
+impl Response {
     /// Returns the failure for a response whose body cannot be parsed.
     pub(crate) fn unparsable(&self) -> Failure {
         let body = String::from_utf8_lossy(&self.body);
@@ -73,19 +73,19 @@ struct PlainError {
 
 /// A v2 request.
 #[derive(Clone, Debug)]
-pub(crate) struct Ask<'a> {
+pub(crate) struct Request<'a> {
     pub(crate) method: &'a str,
     /// Path and query.
     pub(crate) path: String,
     pub(crate) body: Option<(&'static str, String)>,
     /// Whether the request is a long poll, which has no timeout.
-    pub(crate) endless: bool,
+    pub(crate) is_long_poll: bool,
 }
 
-impl<'a> Ask<'a> {
+impl<'a> Request<'a> {
     /// Creates a request without a body.
     pub(crate) fn new(method: &'a str, path: impl Into<String>) -> Self {
-        Self { method, path: path.into(), body: None, endless: false }
+        Self { method, path: path.into(), body: None, is_long_poll: false }
     }
 
     /// Sets a form as the body.
@@ -106,21 +106,21 @@ impl Client {
     ///
     /// # Errors
     /// All endpoints failed.
-    pub(crate) async fn ask(&self, ask: &Ask<'_>) -> Result<Answer, Failure> {
+    pub(crate) async fn send(&self, request: &Request<'_>) -> Result<Response, Failure> {
         let mut reasons = Vec::new();
         for endpoint in &self.endpoints {
             if self.debug {
-                eprintln!("{}", self.curl(endpoint, ask));
+                eprintln!("{}", self.curl(endpoint, request));
             }
-            match self.ask_one(endpoint, ask).await {
-                Ok(answer) if answer.status / 100 == 5 => reasons.push(match answer.status {
+            match self.send_to(endpoint, request).await {
+                Ok(response) if response.status / 100 == 5 => reasons.push(match response.status {
                     503 => format!("client: etcd member {endpoint} has no leader"),
                     500 => {
                         format!("client: etcd member {endpoint} returns server error [Internal Server Error]")
                     }
                     status => format!("client: etcd member {endpoint} returns server error [{status}]"),
                 }),
-                Ok(answer) => return Ok(answer),
+                Ok(response) => return Ok(response),
                 Err(reason) => reasons.push(reason),
             }
         }
@@ -131,67 +131,67 @@ impl Client {
     ///
     /// # Errors
     /// No response arrived.
-    pub(crate) async fn any(&self, ask: &Ask<'_>) -> Result<Answer, String> {
+    pub(crate) async fn any(&self, request: &Request<'_>) -> Result<Response, String> {
         let endpoint = self.endpoints.first().ok_or("client: no endpoints available")?;
-        self.ask_one(endpoint, ask).await
+        self.send_to(endpoint, request).await
     }
 
-    async fn ask_one(&self, endpoint: &str, ask: &Ask<'_>) -> Result<Answer, String> {
-        let url = format!("{}{}", endpoint.trim_end_matches('/'), ask.path);
-        let mut request = http1::Request::new(ask.method, &url);
-        if let Some((kind, body)) = &ask.body {
-            request = request.body(kind, body.clone().into_bytes());
+    async fn send_to(&self, endpoint: &str, request: &Request<'_>) -> Result<Response, String> {
+        let url = format!("{}{}", endpoint.trim_end_matches('/'), request.path);
+        let mut message = http1::Request::new(request.method, &url);
+        if let Some((kind, body)) = &request.body {
+            message = message.body(kind, body.clone().into_bytes());
         }
         if let Some(credentials) = &self.credentials {
-            request = request.basic_auth(credentials);
+            message = message.basic_auth(credentials);
         }
-        let answer = async {
-            let reply = http1::send(&self.dialer, request).await?;
+        let response = async {
+            let reply = http1::send(&self.dialer, message).await?;
             read(reply).await
         };
-        if ask.endless {
-            return answer.await;
+        if request.is_long_poll {
+            return response.await;
         }
-        timeout(self.timeout, answer)
+        timeout(self.timeout, response)
             .await
             .unwrap_or_else(|_| Err(format!("client: endpoint {endpoint} exceeded header timeout")))
     }
 
     /// Sends a request to the keys API, and converts an error response to a failure.
-    pub(crate) async fn keys(&self, ask: &Ask<'_>) -> Result<Answer, Failure> {
-        let answer = self.ask(ask).await?;
-        if answer.status < 300 {
-            return Ok(answer);
+    pub(crate) async fn keys(&self, request: &Request<'_>) -> Result<Response, Failure> {
+        let response = self.send(request).await?;
+        if response.status < 300 {
+            return Ok(response);
         }
         let KeysError { code, message, cause, index } =
-            serde_json::from_slice(&answer.body).map_err(|_| answer.unparsable())?;
+            serde_json::from_slice(&response.body).map_err(|_| response.unparsable())?;
         Err(Failure::Keys { code, text: format!("{code}: {message} ({cause}) [{index}]") })
     }
 
     /// Sends a request to the members or auth API, whose errors consist of a message.
-    pub(crate) async fn plain(&self, ask: &Ask<'_>) -> Result<Answer, Failure> {
-        let answer = self.ask(ask).await?;
-        if answer.status < 300 {
-            return Ok(answer);
+    pub(crate) async fn plain(&self, request: &Request<'_>) -> Result<Response, Failure> {
+        let response = self.send(request).await?;
+        if response.status < 300 {
+            return Ok(response);
         }
-        match serde_json::from_slice::<PlainError>(&answer.body) {
+        match serde_json::from_slice::<PlainError>(&response.body) {
             Ok(error) => Err(Failure::Refused(error.message)),
-            Err(_) => Err(answer.unparsable()),
+            Err(_) => Err(response.unparsable()),
         }
     }
 
-    fn curl(&self, endpoint: &str, ask: &Ask<'_>) -> String {
+    fn curl(&self, endpoint: &str, request: &Request<'_>) -> String {
         let body =
-            ask.body.as_ref().map(|(_, body)| format!(" -d {}", crate::output::quote(body.as_bytes())));
+            request.body.as_ref().map(|(_, body)| format!(" -d {}", crate::output::quote(body.as_bytes())));
         let body = body.unwrap_or_default();
-        format!("cURL Command: curl -X {} {endpoint}{}{body}", ask.method, ask.path)
+        format!("cURL Command: curl -X {} {endpoint}{}{body}", request.method, request.path)
     }
 }
 
-async fn read(mut reply: Reply) -> Result<Answer, String> {
+async fn read(mut reply: Reply) -> Result<Response, String> {
     let index = reply.header("x-etcd-index").and_then(|text| text.parse().ok()).unwrap_or(0);
     let body = reply.read(BODY_BYTES_MAX).await?;
-    Ok(Answer { status: reply.status(), index, body })
+    Ok(Response { status: reply.status(), index, body })
 }
 
 /// Encodes fields as a query string or a form.

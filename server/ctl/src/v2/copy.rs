@@ -5,7 +5,7 @@
 use cairn_core::switch::Failure;
 use cairn_core::v2::{CopiedNode, Path};
 
-use super::client::{Answer, Ask, Client};
+use super::client::{Client, Request, Response};
 use super::keys::{Event, Node};
 use crate::args::Global;
 use crate::client::urls;
@@ -13,7 +13,7 @@ use crate::client::urls;
 const ROOT: &str = "/v2/keys/?recursive=true&quorum=true";
 
 /// Returns the first response that is not a server error, or else the last server error.
-async fn get(global: &Global, path: &str) -> Result<Answer, Failure> {
+async fn get(global: &Global, path: &str) -> Result<Response, Failure> {
     let dialer = global.tls.dialer()?;
     let mut last = Err(String::new());
     for endpoint in urls(&global.endpoints, global.is_secure()) {
@@ -24,8 +24,8 @@ async fn get(global: &Global, path: &str) -> Result<Answer, Failure> {
             credentials: None,
             debug: global.debug,
         };
-        match client.any(&Ask::new("GET", path)).await {
-            Ok(answer) if answer.status < 500 => return Ok(answer),
+        match client.any(&Request::new("GET", path)).await {
+            Ok(response) if response.status < 500 => return Ok(response),
             Err(_) if last.is_ok() => {}
             other => last = other,
         }
@@ -35,24 +35,24 @@ async fn get(global: &Global, path: &str) -> Result<Answer, Failure> {
 
 /// Returns whether a cluster serves the v2 keys API, even if it currently responds with errors.
 pub(crate) async fn is_served(global: &Global) -> bool {
-    get(global, "/v2/keys/").await.is_ok_and(|answer| answer.status != 404)
+    get(global, "/v2/keys/").await.is_ok_and(|response| response.status != 404)
 }
 
 /// Returns whether the v2 API has users. With authentication enabled, it refuses to list them.
 pub(crate) async fn has_users(global: &Global) -> bool {
-    get(global, "/v2/auth/users").await.is_ok_and(|answer| {
-        let listed: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
-        answer.status == 401 || listed["users"].get(0).is_some()
+    get(global, "/v2/auth/users").await.is_ok_and(|response| {
+        let listed: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
+        response.status == 401 || listed["users"].get(0).is_some()
     })
 }
 
 /// Returns the v2 index and all nodes, parents first, or `None` if the cluster does not serve the v2 API.
 pub(crate) async fn keys(global: &Global) -> Result<Option<(u64, Vec<CopiedNode>)>, Failure> {
-    let answer = get(global, ROOT).await?;
+    let response = get(global, ROOT).await?;
     let unreadable =
-        || format!("the v2 keys cannot be read: {}", String::from_utf8_lossy(&answer.body).trim());
-    let listed: Event = match answer.status {
-        200 => serde_json::from_slice(&answer.body)
+        || format!("the v2 keys cannot be read: {}", String::from_utf8_lossy(&response.body).trim());
+    let listed: Event = match response.status {
+        200 => serde_json::from_slice(&response.body)
             .map_err(|error| Failure::Permanent(format!("the v2 keys cannot be read: {error}")))?,
         404 => return Ok(None),
         500.. => return Err(Failure::Transient(unreadable())),
@@ -74,5 +74,5 @@ pub(crate) async fn keys(global: &Global) -> Result<Option<(u64, Vec<CopiedNode>
         });
         left.extend(nodes.unwrap_or_default());
     }
-    Ok(Some((answer.index, copied)))
+    Ok(Some((response.index, copied)))
 }

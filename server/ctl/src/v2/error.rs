@@ -36,7 +36,7 @@ impl Failure {
     }
 
     /// Returns whether no endpoint accepted a connection.
-    pub(crate) fn is_of_connection(&self) -> bool {
+    pub(crate) fn is_connection_failure(&self) -> bool {
         matches!(self, Self::Cluster(reasons) if reasons.iter().all(|reason| reason.starts_with("dial ")))
     }
 }

@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_are_found_behind_arguments() {
+    fn flags_may_follow_positional_arguments() {
         let parsed = anywhere(KNOWN, &words("/a value --ttl 5 -r")).expect("known flags");
         assert_eq!((parsed.text("ttl"), parsed.is_on("recursive")), ("5", true));
         assert_eq!(parsed.words, words("/a value"));
@@ -167,13 +167,13 @@ mod tests {
     }
 
     #[test]
-    fn what_follows_a_terminator_is_no_flag() {
+    fn arguments_after_a_terminator_are_not_flags() {
         assert_eq!(anywhere(KNOWN, &words("-- /a -r")).expect("arguments").words, words("/a -r"));
         assert_eq!(anywhere(KNOWN, &words("/a -- -r")).expect("arguments").words, words("/a -r"));
     }
 
     #[test]
-    fn an_unknown_flag_is_refused_only_in_front() {
+    fn an_unknown_flag_is_rejected_only_before_positional_arguments() {
         let error = anywhere(KNOWN, &words("--nope /a")).expect_err("not a flag");
         assert_eq!(error, "flag provided but not defined: -nope");
         assert_eq!(anywhere(KNOWN, &words("/a -o json")).expect("arguments").words, words("/a -o json"));

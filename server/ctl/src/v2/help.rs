@@ -4,29 +4,29 @@
 type Entry = (&'static str, &'static str, &'static str, &'static [(&'static str, &'static str)]);
 
 const TTL: (&str, &str) = ("--ttl value", "seconds until the key expires");
-const QUORUM: (&str, &str) = ("--quorum, -q", "read through the leader, so that the answer is up to date");
-const SORT: (&str, &str) = ("--sort", "sort the answer by key");
-const RECURSIVE: (&str, &str) = ("--recursive, -r", "everything below the key as well");
-const AFTER: (&str, &str) = ("--after-index value", "begin with the first event behind this index");
+const QUORUM: (&str, &str) = ("--quorum, -q", "read through the leader, so that the result is up to date");
+const SORT: (&str, &str) = ("--sort", "sort the result by key");
+const RECURSIVE: (&str, &str) = ("--recursive, -r", "include all keys below the key");
+const AFTER: (&str, &str) = ("--after-index value", "start with the first event after this index");
 
 const COMMANDS: &[Entry] = &[
     (
         "backup",
         "",
-        "copy a member's data directory, while the member does not run",
+        "copy a member's data directory",
         &[
             ("--data-dir value", "the data directory"),
-            ("--wal-dir value", "the log's directory, if it is elsewhere"),
-            ("--backup-dir value", "the new directory"),
-            ("--backup-wal-dir value", "the new log's directory, if it shall be elsewhere"),
-            ("--with-v3", "with the keys of the v3 API, which are always copied"),
+            ("--wal-dir value", "the WAL directory, if it is separate"),
+            ("--backup-dir value", "the backup directory"),
+            ("--backup-wal-dir value", "the backup's WAL directory, if it is to be separate"),
+            ("--with-v3", "accepted for compatibility; v3 keys are always copied"),
         ],
     ),
     (
         "cluster-health",
         "",
-        "ask every member whether it is healthy",
-        &[("--forever, -f", "repeat it every 10 seconds")],
+        "check the health of every member",
+        &[("--forever, -f", "repeat the check every 10 seconds")],
     ),
     (
         "mk",
@@ -42,8 +42,8 @@ const COMMANDS: &[Entry] = &[
         &[
             ("--dir", "delete an empty directory"),
             RECURSIVE,
-            ("--with-value value", "only if this is the value"),
-            ("--with-index value", "only if this is the modified index"),
+            ("--with-value value", "only if the key has this value"),
+            ("--with-index value", "only if the key has this modified index"),
         ],
     ),
     ("rmdir", "<key>", "delete an empty directory or a key", &[]),
@@ -55,8 +55,8 @@ const COMMANDS: &[Entry] = &[
         "write a key; a value that begins with '-' needs '--' before it",
         &[
             TTL,
-            ("--swap-with-value value", "only if this is the value"),
-            ("--swap-with-index value", "only if this is the modified index"),
+            ("--swap-with-value value", "only if the key has this value"),
+            ("--swap-with-index value", "only if the key has this modified index"),
         ],
     ),
     ("setdir", "<key>", "create a directory", &[TTL]),
@@ -82,11 +82,11 @@ const COMMANDS: &[Entry] = &[
     ("user get", "<user>", "print a user's roles", &[]),
     ("user list", "", "list the users", &[]),
     ("user remove", "<user>", "delete a user", &[]),
-    ("user grant", "<user>", "give roles to a user", &[("--roles value", "the roles, separated by commas")]),
+    ("user grant", "<user>", "grant roles to a user", &[("--roles value", "the roles, separated by commas")]),
     (
         "user revoke",
         "<user>",
-        "take roles from a user",
+        "revoke roles from a user",
         &[("--roles value", "the roles, separated by commas")],
     ),
     ("user passwd", "<user>", "change a user's password", &[]),
@@ -94,17 +94,17 @@ const COMMANDS: &[Entry] = &[
     ("role get", "<role>", "print a role's permissions", &[]),
     ("role list", "", "list the roles", &[]),
     ("role remove", "<role>", "delete a role", &[]),
-    ("role grant", "<role>", "allow a role to use a path", PERMISSION),
-    ("role revoke", "<role>", "forbid a role to use a path", PERMISSION),
+    ("role grant", "<role>", "grant a role access to a path", PERMISSION),
+    ("role revoke", "<role>", "revoke a role's access to a path", PERMISSION),
     ("auth enable", "", "require users to authenticate", &[]),
-    ("auth disable", "", "let everybody do everything", &[]),
+    ("auth disable", "", "turn off authentication", &[]),
 ];
 
 const PERMISSION: &[(&str, &str)] = &[
-    ("--path value", "the path; a '*' at its end stands for anything"),
-    ("--read", "reading"),
-    ("--write", "writing"),
-    ("--readwrite, --rw", "both"),
+    ("--path value", "the path; a trailing '*' matches any suffix"),
+    ("--read", "read access"),
+    ("--write", "write access"),
+    ("--readwrite, --rw", "read and write access"),
 ];
 
 const GLOBAL: &[(&str, &str)] = &[
@@ -114,16 +114,16 @@ const GLOBAL: &[(&str, &str)] = &[
     ("--endpoints value", "the members' client URLs, separated by commas"),
     ("--cert-file value", "the client's certificate"),
     ("--key-file value", "the key of the client's certificate"),
-    ("--ca-file value", "the authorities that servers' certificates are checked with"),
-    ("--username value, -u value", "user[:password]; a missing password is asked for"),
-    ("--timeout value", "the longest wait for one request (default: 2s)"),
-    ("--total-timeout value", "the longest wait for a command other than watch (default: 5s)"),
-    ("--help, -h", "print this text"),
+    ("--ca-file value", "the CA bundle for verifying server certificates"),
+    ("--username value, -u value", "user[:password]; prompts for a missing password"),
+    ("--timeout value", "the timeout of one request (default: 2s)"),
+    ("--total-timeout value", "the timeout of a command, except for watches (default: 5s)"),
+    ("--help, -h", "print this help"),
     ("--version, -v", "print the version"),
 ];
 
 /// Commands that exist only in the v2 command line.
-pub(super) const ONLY_HERE: [&str; 11] = [
+pub(super) const V2_ONLY: [&str; 11] = [
     "cluster-health",
     "mk",
     "mkdir",
@@ -138,9 +138,9 @@ pub(super) const ONLY_HERE: [&str; 11] = [
 ];
 
 /// Returns the subcommands of `member`, `user`, `role` or `auth`.
-pub(super) fn subcommands(family: &str) -> Vec<&'static str> {
+pub(super) fn subcommands(group: &str) -> Vec<&'static str> {
     let split = COMMANDS.iter().filter_map(|(path, ..)| path.split_once(' '));
-    split.filter(|(first, _)| *first == family).map(|(_, command)| command).collect()
+    split.filter(|(first, _)| *first == group).map(|(_, command)| command).collect()
 }
 
 fn columns(rows: &[(&str, &str)]) -> String {
@@ -150,14 +150,14 @@ fn columns(rows: &[(&str, &str)]) -> String {
 
 /// Returns the output of `--help`.
 pub(super) fn general() -> String {
-    let families = [
+    let groups = [
         ("member", "members of the cluster"),
         ("user", "users"),
         ("role", "roles"),
         ("auth", "authentication"),
     ];
     let single = COMMANDS.iter().filter(|(path, ..)| !path.contains(' '));
-    let rows: Vec<_> = single.map(|(path, _, what, _)| (*path, *what)).chain(families).collect();
+    let rows: Vec<_> = single.map(|(path, _, what, _)| (*path, *what)).chain(groups).collect();
     format!(
         "NAME:\n   etcdctl - A simple command line client for etcd.\n\nUSAGE:\n   etcdctl [global options] command \
          [command options] [arguments...]\n\nVERSION:\n   {}\n\nCOMMANDS:\n{}\nGLOBAL OPTIONS:\n{}",
@@ -177,8 +177,8 @@ pub(super) fn command(path: &str) -> String {
             "NAME:\n   etcdctl {path} - {what}\n\nUSAGE:\n   etcdctl {path} {mark}{arguments}\n{options}"
         );
     }
-    let family = subcommands(path);
-    if family.is_empty() {
+    let group = subcommands(path);
+    if group.is_empty() {
         return format!("No help topic for '{path}'\n");
     }
     let rows: Vec<_> = COMMANDS

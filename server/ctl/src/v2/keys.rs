@@ -5,7 +5,7 @@ use std::io::Read as _;
 use cairn_client::escape;
 use serde::{Deserialize, Serialize};
 
-use super::client::{Answer, Ask, Client, query};
+use super::client::{Client, Request, Response, query};
 use super::error::{EXIT_ARGS, EXIT_SERVER, Failure};
 use super::flags::{Flag, Parsed, switch, value};
 use crate::error::{CtlError, Outcome};
@@ -70,8 +70,8 @@ impl Format {
 
 impl Event {
     /// Parses a response of the keys API.
-    pub(super) fn read(answer: &Answer) -> Outcome<Self> {
-        serde_json::from_slice(&answer.body).map_err(|error| {
+    pub(super) fn read(response: &Response) -> Outcome<Self> {
+        serde_json::from_slice(&response.body).map_err(|error| {
             CtlError::new(EXIT_SERVER, format!(" client: response is invalid json: {error}"))
         })
     }
@@ -147,9 +147,9 @@ pub(super) async fn run(client: &Client, command: &str, args: &Parsed, format: F
     }
 }
 
-async fn ask(client: &Client, ask: &Ask<'_>) -> Outcome<(Event, u64)> {
-    let answer = client.keys(ask).await.map_err(refused)?;
-    Ok((Event::read(&answer)?, answer.index))
+async fn send(client: &Client, request: &Request<'_>) -> Outcome<(Event, u64)> {
+    let response = client.keys(request).await.map_err(refused)?;
+    Ok((Event::read(&response)?, response.index))
 }
 
 fn reading(args: &Parsed) -> Vec<(&'static str, String)> {
@@ -162,7 +162,7 @@ fn reading(args: &Parsed) -> Vec<(&'static str, String)> {
 
 async fn get(client: &Client, args: &Parsed, format: Format) -> Outcome {
     let key = args.words.first().ok_or_else(|| missing("key"))?;
-    let (event, index) = ask(client, &Ask::new("GET", path(key, &reading(args)))).await?;
+    let (event, index) = send(client, &Request::new("GET", path(key, &reading(args)))).await?;
     if event.node.dir {
         return Err(CtlError::plain(EXIT_ARGS, format!("{}: is a directory", event.node.key)));
     }
@@ -171,7 +171,7 @@ async fn get(client: &Client, args: &Parsed, format: Format) -> Outcome {
 
 async fn list(client: &Client, args: &Parsed, format: Format) -> Outcome {
     let key = args.words.first().map_or("/", String::as_str);
-    let (event, index) = ask(client, &Ask::new("GET", path(key, &reading(args)))).await?;
+    let (event, index) = send(client, &Request::new("GET", path(key, &reading(args)))).await?;
     if format != Format::Simple {
         return event.print(format, index);
     }
@@ -213,7 +213,7 @@ async fn remove(client: &Client, command: &str, args: &Parsed, format: Format) -
     if args.is_on("dir") || command == "rmdir" {
         fields.push(("dir", "true".to_owned()));
     }
-    let (event, index) = ask(client, &Ask::new("DELETE", path(key, &fields))).await?;
+    let (event, index) = send(client, &Request::new("DELETE", path(key, &fields))).await?;
     if event.node.dir && format == Format::Simple { Ok(()) } else { event.print(format, index) }
 }
 
@@ -235,7 +235,7 @@ async fn directory(client: &Client, command: &str, args: &Parsed, format: Format
         "updatedir" => conditions.push(("prevExist", "true".to_owned())),
         _ => {}
     }
-    let (event, index) = ask(client, &Ask::new("PUT", path(key, &conditions)).form(&fields)).await?;
+    let (event, index) = send(client, &Request::new("PUT", path(key, &conditions)).form(&fields)).await?;
     if format == Format::Simple { Ok(()) } else { event.print(format, index) }
 }
 
@@ -260,7 +260,7 @@ async fn write(client: &Client, command: &str, args: &Parsed, format: Format) ->
         _ => {}
     }
     let method = if args.is_on("in-order") { "POST" } else { "PUT" };
-    let (event, index) = ask(client, &Ask::new(method, path(key, &conditions)).form(&fields)).await?;
+    let (event, index) = send(client, &Request::new(method, path(key, &conditions)).form(&fields)).await?;
     event.print(format, index)
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde_json::json;
 
-use super::client::{Ask, Client};
+use super::client::{Client, Request};
 use super::error::{EXIT_ARGS, EXIT_SERVER, EXIT_UNHEALTHY, Failure};
 use crate::error::{CtlError, Outcome};
 use crate::output::{print, print_line};
@@ -32,9 +32,9 @@ struct Members {
 
 /// Fetches the member list.
 pub(super) async fn fetch(client: &Client) -> Result<Vec<Member>, Failure> {
-    let answer = client.plain(&Ask::new("GET", "/v2/members")).await?;
-    let list: Result<Members, _> = serde_json::from_slice(&answer.body);
-    list.map(|list| list.members).map_err(|_| answer.unparsable())
+    let response = client.plain(&Request::new("GET", "/v2/members")).await?;
+    let list: Result<Members, _> = serde_json::from_slice(&response.body);
+    list.map(|list| list.members).map_err(|_| response.unparsable())
 }
 
 fn failed(failure: Failure) -> CtlError {
@@ -58,8 +58,8 @@ pub(super) async fn run(client: &Client, command: &str, args: &[String]) -> Outc
 
 async fn list(client: &Client) -> Outcome {
     let members = fetch(client).await.map_err(failed)?;
-    let leader = client.plain(&Ask::new("GET", "/v2/members/leader")).await;
-    let leader = leader.ok().and_then(|answer| serde_json::from_slice::<Member>(&answer.body).ok());
+    let leader = client.plain(&Request::new("GET", "/v2/members/leader")).await;
+    let leader = leader.ok().and_then(|response| serde_json::from_slice::<Member>(&response.body).ok());
     let leader = leader.map(|member| member.id).unwrap_or_default();
     let mut lines = String::new();
     for Member { id, name, peer_urls, client_urls } in &members {
@@ -78,9 +78,9 @@ async fn add(client: &Client, args: &[String]) -> Outcome {
     let [name, url] = args else {
         return Err(CtlError::plain(EXIT_ARGS, "Provide a name and a single member peerURL"));
     };
-    let ask = Ask::new("POST", "/v2/members").json(&json!({ "peerURLs": [url] }));
-    let answer = client.plain(&ask).await.map_err(failed)?;
-    let member: Member = serde_json::from_slice(&answer.body).map_err(|_| failed(answer.unparsable()))?;
+    let request = Request::new("POST", "/v2/members").json(&json!({ "peerURLs": [url] }));
+    let response = client.plain(&request).await.map_err(failed)?;
+    let member: Member = serde_json::from_slice(&response.body).map_err(|_| failed(response.unparsable()))?;
     let mut cluster = Vec::new();
     for other in fetch(client).await.map_err(failed)? {
         let name = if other.id == member.id { name } else { &other.name };
@@ -106,7 +106,7 @@ async fn known(client: &Client, id: &str) -> Outcome {
 async fn remove(client: &Client, args: &[String]) -> Outcome {
     let [id] = args else { return Err(CtlError::plain(EXIT_ARGS, "Provide a single member ID")) };
     known(client, id).await?;
-    match client.plain(&Ask::new("DELETE", format!("/v2/members/{id}"))).await {
+    match client.plain(&Request::new("DELETE", format!("/v2/members/{id}"))).await {
         Ok(_) => print_line(&format!("Removed member {id} from cluster")),
         Err(failure) => Err(CtlError::plain(
             EXIT_ARGS,
@@ -123,8 +123,8 @@ async fn update(client: &Client, args: &[String]) -> Outcome {
         ));
     };
     let urls: Vec<&str> = urls.split(',').collect();
-    let ask = Ask::new("PUT", format!("/v2/members/{id}")).json(&json!({ "peerURLs": urls }));
-    client.plain(&ask).await.map_err(failed)?;
+    let request = Request::new("PUT", format!("/v2/members/{id}")).json(&json!({ "peerURLs": urls }));
+    client.plain(&request).await.map_err(failed)?;
     print_line(&format!("Updated member with ID {id} in cluster"))
 }
 
@@ -163,12 +163,12 @@ async fn is_healthy(client: &Client, member: &Member) -> Outcome<bool> {
     for url in &member.client_urls {
         let one = Client { endpoints: vec![url.clone()], ..client.clone() };
         // An unhealthy member responds with 503, which must not count as unreachable.
-        match one.any(&Ask::new("GET", "/health")).await {
+        match one.any(&Request::new("GET", "/health")).await {
             Err(reason) => {
                 print_line(&format!("failed to check the health of member {id} on {url}: {reason}"))?;
             }
-            Ok(answer) => {
-                let found: serde_json::Value = serde_json::from_slice(&answer.body).unwrap_or_default();
+            Ok(response) => {
+                let found: serde_json::Value = serde_json::from_slice(&response.body).unwrap_or_default();
                 let health = &found["health"];
                 let healthy = health == "true" || health == true;
                 let word = if healthy { "healthy" } else { "unhealthy" };

@@ -58,7 +58,7 @@ const BACKUP: &[Flag] = &[
 ];
 
 /// Flags that exist only in the v2 command line.
-const ONLY_HERE: [&str; 9] =
+const V2_ONLY: [&str; 9] =
     ["ca-file", "cert-file", "key-file", "endpoint", "peers", "C", "no-sync", "username", "total-timeout"];
 
 const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
@@ -67,7 +67,7 @@ const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
 ///
 /// # Errors
 /// `ETCDCTL_API` names an unknown version.
-pub(crate) fn is_meant(words: &[String], is_valid_v3: impl FnOnce() -> bool) -> Outcome<bool> {
+pub(crate) fn is_selected(words: &[String], is_valid_v3: impl FnOnce() -> bool) -> Outcome<bool> {
     match std::env::var("ETCDCTL_API").as_deref() {
         Ok("2") => Ok(true),
         Ok("3") => Ok(false),
@@ -97,7 +97,7 @@ fn has_positional_peer_urls(words: &[String]) -> bool {
 fn has_v2_syntax(words: &[String]) -> bool {
     let flag = |word: &String| {
         let name = word.strip_prefix("--").or_else(|| word.strip_prefix('-'));
-        name.is_some_and(|name| ONLY_HERE.contains(&name.split('=').next().unwrap_or_default()))
+        name.is_some_and(|name| V2_ONLY.contains(&name.split('=').next().unwrap_or_default()))
     };
     let before_arguments = words.iter().take_while(|word| *word != "--");
     if before_arguments.clone().any(flag) {
@@ -109,7 +109,7 @@ fn has_v2_syntax(words: &[String]) -> bool {
         ["backup", rest @ ..] => {
             rest.iter().any(|word| word.trim_start_matches('-').starts_with("backup-dir"))
         }
-        [command, ..] => help::ONLY_HERE.contains(command),
+        [command, ..] => help::V2_ONLY.contains(command),
         [] => false,
     }
 }
@@ -200,7 +200,7 @@ async fn dispatch(global: &Parsed, command: &str, words: &[String]) -> Outcome {
             let Some(args) = arguments(known, command, words)? else { return Ok(()) };
             members::health(&client(global).await?, args.is_on("forever")).await
         }
-        "member" | "user" | "role" | "auth" => family(global, command, words).await,
+        "member" | "user" | "role" | "auth" => group(global, command, words).await,
         "help" | "h" => match words.first() {
             Some(topic) => print(help::command(topic).as_bytes()),
             None => print(help::general().as_bytes()),
@@ -209,22 +209,22 @@ async fn dispatch(global: &Parsed, command: &str, words: &[String]) -> Outcome {
     }
 }
 
-async fn family(global: &Parsed, family: &str, words: &[String]) -> Outcome {
-    let known = help::subcommands(family);
+async fn group(global: &Parsed, group: &str, words: &[String]) -> Outcome {
+    let known = help::subcommands(group);
     let Some((command, words)) = words.split_first().filter(|(name, _)| known.contains(&name.as_str()))
     else {
         return match words.first() {
             Some(name) if !name.starts_with('-') => {
                 Err(CtlError::plain(EXIT_COMMAND, format!("No help topic for '{name}'")))
             }
-            _ => print(help::command(family).as_bytes()),
+            _ => print(help::command(group).as_bytes()),
         };
     };
-    let path = format!("{family} {command}");
-    let Some(args) = arguments(access::flags(family, command), &path, words)? else { return Ok(()) };
+    let path = format!("{group} {command}");
+    let Some(args) = arguments(access::flags(group, command), &path, words)? else { return Ok(()) };
     limited(global, async {
         let client = connect(global).await?;
-        match family {
+        match group {
             "member" => members::run(&client, command, &args.words).await,
             "user" => access::user(&client, command, &args).await,
             "role" => access::role(&client, command, &args).await,
@@ -308,7 +308,7 @@ async fn synced(mut client: Client, global: &Parsed) -> Outcome<Client> {
         eprintln!("start to sync cluster using endpoints({})", client.endpoints.join(","));
     }
     let members = members::fetch(&client).await.map_err(|failure| {
-        let code = if failure.is_of_connection() { EXIT_CONNECTION } else { EXIT_SERVER };
+        let code = if failure.is_connection_failure() { EXIT_CONNECTION } else { EXIT_SERVER };
         CtlError::new(code, format!(" {failure}{}", failure.details()))
     })?;
     let urls: Vec<_> = members.into_iter().flat_map(|member| member.client_urls).collect();

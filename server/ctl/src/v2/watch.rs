@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use super::client::{Answer, Ask, Client};
+use super::client::{Client, Request, Response};
 use super::error::{EXIT_ARGS, EXIT_SERVER, Failure};
 use super::flags::{Flag, Parsed, switch, value};
 use super::keys::{Event, Format, path};
@@ -32,23 +32,23 @@ impl Watcher<'_> {
             if self.after != 0 {
                 fields.push(("waitIndex", (self.after + 1).to_string()));
             }
-            let mut ask = Ask::new("GET", path(self.key, &fields));
-            ask.endless = true;
-            let answer = match self.client.keys(&ask).await {
+            let mut request = Request::new("GET", path(self.key, &fields));
+            request.is_long_poll = true;
+            let response = match self.client.keys(&request).await {
                 // A stopping member or a proxy timeout ends a long poll without an event.
-                Ok(Answer { body, .. }) if body.is_empty() => continue,
-                Ok(answer) => answer,
+                Ok(Response { body, .. }) if body.is_empty() => continue,
+                Ok(response) => response,
                 Err(Failure::Keys { code: EVENT_INDEX_CLEARED, text }) => {
                     return Err(CtlError::new(
                         EXIT_SERVER,
-                        format!(" {text}; read the key again and continue from the index of that answer"),
+                        format!(" {text}; read the key again and continue from the index of that response"),
                     ));
                 }
                 Err(failure) => return Err(CtlError::new(EXIT_SERVER, format!(" {failure}"))),
             };
-            let event = Event::read(&answer)?;
+            let event = Event::read(&response)?;
             self.after = event.node.modified_index;
-            return Ok((event, answer.index));
+            return Ok((event, response.index));
         }
     }
 }

@@ -18,7 +18,7 @@ use prost::Message as _;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use self::arguments::Environment;
-pub(crate) use self::resuming::Follower;
+pub(crate) use self::resuming::ResumingWatcher;
 use crate::args::Words;
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, EXIT_INTERRUPTED, EXIT_INVALID_INPUT, Outcome};
@@ -80,14 +80,14 @@ pub(crate) async fn watch(client: &Client, args: WatchArgs, line: &[OsString]) -
     range.truncate(range.len() - run.len());
     let create = arguments::request(environment.range(range)?, &args.flags)?;
     let pool = client.connect_to(client.endpoints().await?, None).await?;
-    follow(client, Follower::new(pool, create), run).await?;
+    follow(client, ResumingWatcher::new(pool, create), run).await?;
     Err(CtlError::new(EXIT_INTERRUPTED, "watch is canceled by the server"))
 }
 
 /// Starts a watcher for each input line, until the input ends.
 async fn interactive(client: &Client, environment: Environment) -> Outcome {
     let mut lines = BufReader::new(tokio::io::stdin()).lines();
-    let mut askers = Vec::new();
+    let mut requesters = Vec::new();
     loop {
         let line = lines.next_line().await?;
         let line =
@@ -111,17 +111,17 @@ async fn interactive(client: &Client, environment: Environment) -> Outcome {
                 };
                 let (client, run) = (client.clone(), run.to_vec());
                 let pool = client.connect_to(client.endpoints().await?, None).await?;
-                let follower = Follower::new(pool, create);
-                askers.push(follower.asker());
+                let watcher = ResumingWatcher::new(pool, create);
+                requesters.push(watcher.requester());
                 tokio::spawn(async move {
-                    if let Err(error) = follow(&client, follower, &run).await {
+                    if let Err(error) = follow(&client, watcher, &run).await {
                         error.exit();
                     }
                 });
             }
             Some("progress") => {
-                for asker in &askers {
-                    asker.ask().await;
+                for requester in &requesters {
+                    requester.request().await;
                 }
             }
             Some(_) => eprintln!("Invalid command {line} (only support watch)"),
@@ -130,9 +130,9 @@ async fn interactive(client: &Client, environment: Environment) -> Outcome {
 }
 
 /// Prints a watcher's events until the server cancels it.
-async fn follow(client: &Client, mut follower: Follower, run: &[OsString]) -> Outcome {
+async fn follow(client: &Client, mut watcher: ResumingWatcher, run: &[OsString]) -> Outcome {
     loop {
-        let response = follower.next().await?;
+        let response = watcher.next().await?;
         if response.canceled {
             let reason = match (response.compact_revision, response.cancel_reason.as_str()) {
                 (1.., _) => Error::Compacted.to_string(),

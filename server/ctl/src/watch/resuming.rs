@@ -25,11 +25,11 @@ const RESUME_PAUSE: Duration = Duration::from_millis(100);
 
 /// Sends progress requests on a running watcher's stream.
 #[derive(Clone, Default)]
-pub(crate) struct Asker(Arc<Mutex<Option<Sender<pb::WatchRequest>>>>);
+pub(crate) struct ProgressRequester(Arc<Mutex<Option<Sender<pb::WatchRequest>>>>);
 
-impl Asker {
+impl ProgressRequester {
     /// Requests a progress notification. Does nothing while the watcher is reconnecting.
-    pub(crate) async fn ask(&self) {
+    pub(crate) async fn request(&self) {
         let sender = self.0.lock().ok().and_then(|sender| sender.clone());
         if let Some(sender) = sender {
             let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
@@ -39,25 +39,25 @@ impl Asker {
 }
 
 /// A watcher that resumes after failures.
-pub(crate) struct Follower {
+pub(crate) struct ResumingWatcher {
     pool: Pool,
     /// The connection that carries `stream`.
     connection: Option<Connection>,
     /// The create request, whose start revision advances as events arrive.
     create: pb::WatchCreateRequest,
     stream: Option<Streaming<pb::WatchResponse>>,
-    asker: Asker,
+    requester: ProgressRequester,
 }
 
-impl Follower {
+impl ResumingWatcher {
     /// Creates a watcher. The stream is opened by the first call to [`Self::next`].
     pub(crate) fn new(pool: Pool, create: pb::WatchCreateRequest) -> Self {
-        Self { pool, connection: None, create, stream: None, asker: Asker::default() }
+        Self { pool, connection: None, create, stream: None, requester: ProgressRequester::default() }
     }
 
     /// Returns a handle for requesting progress notifications.
-    pub(crate) fn asker(&self) -> Asker {
-        self.asker.clone()
+    pub(crate) fn requester(&self) -> ProgressRequester {
+        self.requester.clone()
     }
 
     /// Returns the next events, a progress notification, or the watcher's cancellation.
@@ -92,12 +92,12 @@ impl Follower {
             match received {
                 Ok(Some(response)) => {
                     let is_first = response.created && !response.canceled;
-                    self.note(&response);
+                    self.advance(&response);
                     if !is_first {
                         return Ok(response);
                     }
                 }
-                Err(status) if !self.goes_on(&status) => return Err(status.into()),
+                Err(status) if !self.should_resume(&status) => return Err(status.into()),
                 Ok(None) | Err(_) => {
                     self.stream = None;
                     self.connection.take().inspect(Connection::close);
@@ -109,7 +109,7 @@ impl Follower {
 
     /// Returns whether the watch should resume after an error. As in etcdctl, "no leader" from the only
     /// endpoint is final.
-    fn goes_on(&self, status: &Status) -> bool {
+    fn should_resume(&self, status: &Status) -> bool {
         match error::of(status) {
             Error::NoLeader => self.pool.urls().len() > 1,
             _ => is_endpoint_failure(status),
@@ -121,19 +121,19 @@ impl Follower {
         // The request stream must stay open, because closing it ends the watcher.
         let (sender, receiver) = channel(1);
         let _ = sender.send(pb::WatchRequest { request_union: Some(create) }).await;
-        if let Ok(mut asker) = self.asker.0.lock() {
-            *asker = Some(sender);
+        if let Ok(mut requester) = self.requester.0.lock() {
+            *requester = Some(sender);
         }
         self.connection.insert(connection).watch(ReceiverStream::new(receiver), MetadataMap::new()).await
     }
 
-    fn note(&mut self, response: &pb::WatchResponse) {
-        let told = response.header.map_or(0, |header| header.revision) + 1;
+    fn advance(&mut self, response: &pb::WatchResponse) {
+        let next_revision = response.header.map_or(0, |header| header.revision) + 1;
         match response.events.last().and_then(|event| event.kv.as_ref()) {
             Some(kv) => self.create.start_revision = kv.mod_revision + 1,
             None if response.canceled => {}
             None if response.created && self.create.start_revision != 0 => {}
-            None => self.create.start_revision = told,
+            None => self.create.start_revision = next_revision,
         }
     }
 }

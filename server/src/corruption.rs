@@ -22,8 +22,9 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::config::Config;
+use crate::driver::Peers;
 use crate::driver::peer_calls::{Hash, other_members, own_hash, peer_hash};
-use crate::driver::{Peers, hex};
+use crate::log::hex;
 
 /// How long the initial check retries an unreachable peer.
 const REACH_TIMEOUT: Duration = Duration::from_secs(1);

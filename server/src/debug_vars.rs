@@ -3,7 +3,7 @@
 use cairn_core::node::{Role, Status};
 use serde_json::{Value, json};
 
-use crate::driver::hex;
+use crate::log::hex;
 
 /// Renders the page from the node's current status.
 pub(crate) fn page(status: &Status) -> String {

@@ -2,7 +2,7 @@
 
 use cairn_core::node::NodeEvent;
 
-use crate::driver::hex;
+use crate::log::hex;
 
 /// Writes one event to the log.
 pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {

@@ -1,6 +1,6 @@
 //! The Cairn server: the process around the sans-IO node of [`cairn_core`].
 //!
-//! [`program::main`] is the entry point. It loads a [`config::Config`] and then runs either a member or one
+//! [`cli::main`] is the entry point. It loads a [`config::Config`] and then runs either a member or one
 //! of the proxies in `proxy`. A member starts in these steps, which `lifecycle` performs in order:
 //!
 //! 1. `ports` binds the listeners, and `security` loads the certificates.
@@ -19,32 +19,29 @@
 
 mod audit;
 pub mod backup;
-mod boot;
-mod bootstrap;
 mod call_log;
+pub mod cli;
 pub mod config;
 mod corruption;
 mod debug_vars;
-mod descriptors;
+mod discovery;
 pub mod dns;
 mod driver;
 mod events;
-pub mod init;
+mod fd_limit;
+mod lifecycle;
 pub mod log;
 mod member;
 pub mod metrics;
+pub mod pid1;
 mod ports;
 pub mod profile;
-pub mod program;
 mod promote;
 pub mod proxy;
-mod ready;
-mod run;
+mod sd_notify;
 mod security;
+mod signals;
+mod startup;
 mod ui;
 pub mod version;
 pub mod views;
-
-pub use run::run;
-
-pub(crate) use cairn_datadir::{backend_file, data_dir, wal_disk};

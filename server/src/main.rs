@@ -5,5 +5,5 @@ use std::process::ExitCode;
 use cairn_allocator as _;
 
 fn main() -> ExitCode {
-    cairn_server::program::main()
+    cairn_server::cli::main()
 }

@@ -12,6 +12,7 @@ use cairn_core::mvcc::Store;
 use cairn_core::node::{self, Node, Status};
 use cairn_core::time::Time;
 use cairn_core::types::MemberId;
+use cairn_datadir::data_dir::DataDir;
 use cairn_net::admission::Admission;
 use cairn_net::audit::Audit;
 use cairn_net::auth::{AuthOptions, Authenticator, Jwt};
@@ -27,20 +28,19 @@ use tokio::task::JoinHandle;
 
 use crate::audit::AuditLog;
 use crate::backup::Backups;
-use crate::boot::Booted;
 use crate::call_log::SlowCalls;
 use crate::config::{AutoCompaction, Config};
 use crate::corruption::Checks;
-use crate::data_dir::DataDir;
 use crate::driver::peer_calls;
 use crate::driver::{
-    self, Driver, Event, Inbox, LogLane, Notice, Pace, Peers, ReadPool, Receiver, Stopped, Storage,
-    Transfers, Workers,
+    self, Driver, Event, Inbox, Notice, Peers, ReadPool, Receiver, SlownessMonitor, Stopped, Storage,
+    Transfers, WalQueue, Workers,
 };
 use crate::metrics::Metrics;
 use crate::ports::{self, Offer};
 use crate::promote;
 use crate::security::Security;
+use crate::startup::InitialState;
 use crate::ui;
 use crate::version::{API_VERSION, CLUSTER_VERSION};
 use crate::views::StoreViews;
@@ -75,10 +75,10 @@ impl Member {
     pub(crate) async fn start(
         config: &Config,
         dir: &DataDir,
-        booted: Booted,
+        initial_state: InitialState,
         security: &Security,
     ) -> Result<Self, String> {
-        let (member_id, cluster_id) = (booted.metadata.member_id, booted.metadata.cluster_id);
+        let (member_id, cluster_id) = (initial_state.metadata.member_id, initial_state.metadata.cluster_id);
         let metrics = Arc::new(Metrics::new(API_VERSION, config.metrics_extensive, &config.features));
         metrics.show_certificates(security.clone());
         let inbox = Inbox::new();
@@ -90,48 +90,48 @@ impl Member {
             incoming: incoming.clone(),
             removed: removed_members.clone(),
             metrics: metrics.clone(),
+            report: ui::report,
         });
         let runtime = tokio::runtime::Handle::current();
         let peer_config =
             PeerConfig { dialer: security.dialer.clone(), ..PeerConfig::new(cluster_id, member_id) };
         let transport = Transport::new(peer_config, receiver, runtime);
         transport.set_own_urls(config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect());
-        for member in &booted.peers {
+        for member in &initial_state.peers {
             transport.set_peer(member.id, member.peer_urls.clone());
         }
         let peers = Arc::new(Peers::new(transport, inbox.clone(), metrics.clone()));
 
         let started = Instant::now();
-        let node_config = node_config(config, &booted);
-        let node = Node::start(node_config, booted.recovered, booted.backend.clone(), Time(0)).map_err(
-            |Fatal(what)| match booted.backend.damaged_head() {
+        let node_config = node_config(config, &initial_state);
+        let node = Node::start(node_config, initial_state.recovered, initial_state.backend.clone(), Time(0))
+            .map_err(|Fatal(what)| match initial_state.backend.damaged_head() {
                 Some(damage) => format!("{}: {damage}; {what}", dir.backend().display()),
                 None => what,
-            },
-        )?;
+            })?;
         let (status_sender, status) = watch::channel(node.status());
         let checks = Checks {
             peers: peers.clone(),
             status: status.clone(),
             timeout: Duration::from_secs(5) + 2 * Duration::from_millis(config.election_ms),
         };
-        if booted.restarted && config.features.enabled("InitialCorruptCheck") {
+        if initial_state.restarted && config.features.enabled("InitialCorruptCheck") {
             for member in &status.borrow().members {
                 peers.set_peer(member.id, member.peer_urls.clone());
             }
-            let store = Store::open(booted.backend.clone());
+            let store = Store::open(initial_state.backend.clone());
             checks.initial(&store.map_err(|fatal| fatal.0)?.view()).await?;
         }
 
         let spawned = |error: std::io::Error| format!("cannot start a thread: {error}");
-        let (lane, log, log_thread) =
-            driver::spawn_log(booted.wal, inbox.clone(), booted.wal_times, metrics.clone())
+        let (lane, log, wal_thread) =
+            driver::spawn_wal(initial_state.wal, inbox.clone(), initial_state.wal_times, metrics.clone())
                 .map_err(spawned)?;
         let (storage, storage_jobs) = crossbeam_channel::unbounded();
         let (notice_sender, notices) = mpsc::channel(driver::NOTICES_MAX);
         let disk = Storage {
-            backend: booted.backend,
-            file: booted.backend_file,
+            backend: initial_state.backend,
+            file: initial_state.backend_file,
             fsync: !config.unsafe_no_fsync,
             dir: dir.clone(),
             incoming,
@@ -147,12 +147,12 @@ impl Member {
             storage,
             reads: ReadPool::start_threads(2, answers.clone(), &inbox, &metrics).map_err(spawned)?,
             peers: peers.clone(),
-            pace: Pace::new(metrics.clone(), config),
+            slowness: SlownessMonitor::new(metrics.clone(), config),
             notices: notice_sender,
             status: status_sender,
         };
         let threads = vec![
-            log_thread,
+            wal_thread,
             driver::spawn_storage(disk, storage_jobs, inbox.clone()).map_err(spawned)?,
             inbox.start("node", Driver::new(node, started, workers, metrics.clone())).map_err(spawned)?,
         ];
@@ -257,7 +257,7 @@ impl Member {
 
 /// Creates the handle through which services send calls to the node, and the channel that publishes its
 /// status to them.
-fn handle(inbox: &Inbox, log: &LogLane) -> (watch::Sender<MemberStatus>, Handle) {
+fn handle(inbox: &Inbox, log: &WalQueue) -> (watch::Sender<MemberStatus>, Handle) {
     let (sender, receiver) = watch::channel(MemberStatus::default());
     let (calls, call_log) = (inbox.clone(), log.clone());
     let submit = move |call| {
@@ -315,8 +315,8 @@ async fn reload_keys(auth: Arc<Authenticator>) {
     }
 }
 
-fn node_config(config: &Config, booted: &Booted) -> node::Config {
-    let ids = booted.metadata;
+fn node_config(config: &Config, initial_state: &InitialState) -> node::Config {
+    let ids = initial_state.metadata;
     let size = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
     node::Config {
         name: config.name.clone(),
@@ -340,7 +340,7 @@ fn node_config(config: &Config, booted: &Booted) -> node::Config {
         watch_progress_interval: config.watch_progress_notify_interval,
         cluster_version: CLUSTER_VERSION.to_owned(),
         flush_entries_max: flush_entries_max(ids.member_id),
-        ..node::Config::new(ids.member_id, ids.cluster_id, booted.boot, booted.boot)
+        ..node::Config::new(ids.member_id, ids.cluster_id, initial_state.boot, initial_state.boot)
     }
 }
 

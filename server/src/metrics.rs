@@ -10,23 +10,23 @@
 //! Invariant: recording never blocks or fails, and [`Metrics::encode`] may be called at any time.
 
 mod absent;
-mod answers;
 mod applies;
 mod backup;
 mod certificates;
 mod grpc;
 mod health;
-mod held_back;
-mod keys;
 mod peer;
 mod process;
 mod proxy;
+mod responses;
 mod stages;
 mod state;
 mod storage;
 #[cfg(test)]
 mod tests;
 mod text;
+mod throttling;
+mod v2_keys;
 mod watch;
 
 use std::collections::BTreeMap;
@@ -50,17 +50,17 @@ pub(crate) use stages::{Stage as RequestStage, StageCounts};
 pub use storage::LogTimes;
 pub use text::{Counter, Gauge, Histogram};
 
-use answers::Answers;
 use applies::ApplyMetrics;
 use backup::BackupMetrics;
 use cairn_net::services::Calls;
 use certificates::Certificates;
 use grpc::GrpcMetrics;
 use health::HealthMetrics;
-use keys::KeysMetrics;
+use responses::Answers;
 use stages::StageMetrics;
 use storage::StorageMetrics;
 use text::{Kind, Page};
+use v2_keys::KeysMetrics;
 use watch::WatchMetrics;
 
 use crate::config::{Features, Stage};
@@ -330,7 +330,7 @@ impl Metrics {
         absent::encode(&mut page);
         self.certificates.encode(&mut page);
         self.answers.encode(&mut page);
-        held_back::encode(&mut page, &self.held_back);
+        throttling::encode(&mut page, &self.held_back);
         self.backups.encode(&mut page);
         let status = self.status();
         let v2_changes = status.as_ref().map(|status| status.v2_changes).unwrap_or_default();

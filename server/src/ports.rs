@@ -26,8 +26,8 @@ use tonic::service::Routes;
 
 use crate::config::{Config, Url};
 use crate::debug_vars;
-use crate::descriptors;
 use crate::driver::Peers;
+use crate::fd_limit;
 use crate::log;
 use crate::metrics::Metrics;
 use crate::profile;
@@ -176,7 +176,7 @@ impl Served {
                 keepalive_timeout: config.grpc_keepalive_timeout,
                 ..ListenerOptions::default()
             },
-            connections_max: descriptors::connections_max(),
+            connections_max: fd_limit::connections_max(),
             security,
             gateway_bytes_max: config
                 .enable_grpc_gateway

@@ -8,9 +8,9 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use cairn_client::dial::Dialer;
 use cairn_client::tls::{Acceptor, Certificate, Connector, TlsOptions, create_self_signed};
+use cairn_datadir::data_dir::DataDir;
 
 use crate::config::{Config, Tls, Url};
-use crate::data_dir::DataDir;
 
 /// The member's TLS acceptors and its dialer for peers.
 #[derive(Debug, Clone)]

@@ -232,7 +232,7 @@ fn hash_of(path: &Path, revision: i64) -> Result<HashKv, String> {
     let text = |path: &Path| path.to_str().map(str::to_owned).ok_or("the path is not UTF-8".to_owned());
     if path.is_dir() {
         let dir = DataDir::new(&text(path)?, None);
-        return match cairn_datadir::etcd::is_of_etcd(&dir) {
+        return match cairn_datadir::etcd::is_etcd_data(&dir) {
             Ok(true) => hash_of(&dir.backend(), revision),
             _ => hash_of_member(&dir, revision),
         };

@@ -14,7 +14,7 @@ use crate::data_dir::{DataDir, new_private_file, sync_dir};
 use crate::member_files::MemberFiles;
 use crate::new_member::NewMember;
 use crate::snapshot::SnapshotFile;
-use crate::verify::open_untouched;
+use crate::verify::open_read_only;
 use crate::{etcd, export};
 
 /// Rewrites the database without its unused space. An etcd database keeps etcd's format.
@@ -24,7 +24,7 @@ use crate::{etcd, export};
 pub fn defragment(dir: &DataDir) -> Result<(), String> {
     let path = dir.backend();
     let failed = |error: io::Error| format!("{}: {error}", path.display());
-    if etcd::is_of_etcd(dir).map_err(failed)? {
+    if etcd::is_etcd_data(dir).map_err(failed)? {
         // A running etcd holds the same lock.
         let locked = File::open(&path).map_err(failed)?;
         locked.try_lock().map_err(|_| format!("{} is in use by another process", path.display()))?;
@@ -36,7 +36,7 @@ pub fn defragment(dir: &DataDir) -> Result<(), String> {
         });
     }
     let _locked = dir.open_existing()?;
-    let source = open_untouched(dir)?;
+    let source = open_read_only(dir)?;
     replace_database(dir, |_, copy| {
         let (file, _) = BackendFile::for_copy(copy).map_err(failed)?;
         source.copy_to(file, backend_file::options(false)).map(drop).map_err(|fatal| fatal.0)

@@ -55,18 +55,18 @@ impl DataDir {
     }
 
     /// Returns whether a member has used this directory.
-    pub fn is_of_member(&self) -> bool {
+    pub fn has_member(&self) -> bool {
         self.root.join("member").exists()
     }
 
     /// Returns whether only a proxy has used this directory.
-    pub fn is_of_proxy(&self) -> bool {
-        self.root.join("proxy").exists() && !self.is_of_member()
+    pub fn has_only_proxy(&self) -> bool {
+        self.root.join("proxy").exists() && !self.has_member()
     }
 
     /// Removes the empty directories of a member that has stored nothing, so that a proxy can use the data
     /// directory.
-    pub fn leave_to_proxy(&self) {
+    pub fn remove_empty_member(&self) {
         let _ = fs::remove_file(self.root.join("member/lock"));
         // A directory that is not empty is kept.
         for folder in [self.wal.clone(), self.snap(), self.root.join("member")] {
@@ -79,7 +79,7 @@ impl DataDir {
     /// # Errors
     /// The directory is not a member's, or is in use.
     pub fn open_existing(&self) -> Result<Locked, String> {
-        if !self.is_of_member() {
+        if !self.has_member() {
             return Err(format!("{} is not a member's data directory", self.root.display()));
         }
         self.open()

@@ -18,6 +18,7 @@
 pub mod backend_file;
 pub mod backups;
 pub mod copy;
+pub mod copy_on_write;
 pub mod data_dir;
 pub mod etcd;
 pub mod export;
@@ -28,6 +29,5 @@ pub mod peer_urls;
 pub mod restore;
 pub mod snapshot;
 pub mod takeover;
-pub mod untouched;
 pub mod verify;
 pub mod wal_disk;

@@ -15,7 +15,7 @@ use cairn_core::node::{Recovered, applied_position, unapplied_log};
 use cairn_core::wal::Metadata;
 
 use crate::data_dir::DataDir;
-use crate::verify::{check_owner, open_untouched, read_log, refuse_etcd};
+use crate::verify::{check_owner, open_read_only, read_log, refuse_etcd};
 
 const ATTEMPTS_MAX: u32 = 20;
 /// The delay grows by this much with each attempt, so that the member notices that the previous attempt has
@@ -33,7 +33,7 @@ pub(crate) struct MemberFiles {
 impl MemberFiles {
     /// Runs `work` on the files until it succeeds or fails twice in the same way.
     pub(crate) fn read<T>(dir: &DataDir, work: impl Fn(Self) -> Result<T, String>) -> Result<T, String> {
-        if !dir.is_of_member() {
+        if !dir.has_member() {
             return Err(format!("{} is not a member's data directory", dir.root().display()));
         }
         refuse_etcd(dir)?;
@@ -52,7 +52,7 @@ impl MemberFiles {
 
     fn open(dir: &DataDir) -> Result<Self, String> {
         let described = |error: Fatal| format!("{}: {}", dir.root().display(), error.0);
-        let backend = open_untouched(dir)?;
+        let backend = open_read_only(dir)?;
         let log = read_log(dir)?;
         check_owner(dir, &log, &*backend.view().map_err(described)?)?;
         let view = Store::open(backend.clone()).map_err(described)?.view();

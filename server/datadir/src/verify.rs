@@ -14,8 +14,8 @@ use cairn_core::node::applied_position;
 use cairn_core::wal::{LogStart, Metadata, Recovered, TailReport, Wal, WalOptions};
 
 use crate::backend_file::{self, BackendFile};
+use crate::copy_on_write::{CowDisk, CowFile};
 use crate::data_dir::DataDir;
-use crate::untouched::{Untouched, UntouchedFile};
 use crate::wal_disk::FsDisk;
 
 /// A summary of a valid data directory.
@@ -59,7 +59,7 @@ pub fn verify(dir: &DataDir) -> Result<Verified, String> {
         let (id, file) = (damaged.id, &damaged.file);
         format!("entry {} of term {} is damaged in {file}; the other members have it", id.index, id.term)
     }));
-    let backend = open_untouched(dir)?;
+    let backend = open_read_only(dir)?;
     repairs.extend(backend.damaged_head().map(|damage| format!("a head of the database is lost: {damage}")));
     let described = |error: Fatal| format!("{}: {}", dir.backend().display(), error.0);
     let view = backend.view().map_err(described)?;
@@ -89,14 +89,14 @@ pub fn verify(dir: &DataDir) -> Result<Verified, String> {
 pub fn read_log(dir: &DataDir) -> Result<Recovered, String> {
     let disk = FsDisk::read_only(dir.wal()).map_err(|error| format!("{}: {error}", dir.wal().display()))?;
     let options = WalOptions { fsync: false, ..WalOptions::default() };
-    Wal::open(Untouched::over(disk), options).map(|(_, log)| log).map_err(|error| error.to_string())
+    Wal::open(CowDisk::over(disk), options).map(|(_, log)| log).map_err(|error| error.to_string())
 }
 
 /// Opens a member's database without changing it. Any repairs stay in memory.
 ///
 /// # Errors
 /// The database cannot be read or is damaged.
-pub fn open_untouched(dir: &DataDir) -> Result<Arc<TreeBackend>, String> {
+pub fn open_read_only(dir: &DataDir) -> Result<Arc<TreeBackend>, String> {
     open_database(&dir.backend())
 }
 
@@ -104,7 +104,7 @@ pub(crate) fn open_database(path: &Path) -> Result<Arc<TreeBackend>, String> {
     if !path.exists() {
         return Err(format!("{} does not exist", path.display()));
     }
-    let file = BackendFile::read_only(path).and_then(UntouchedFile::over);
+    let file = BackendFile::read_only(path).and_then(CowFile::over);
     let file = file.map_err(|error| format!("{}: {error}", path.display()))?;
     let backend = TreeBackend::open(file, backend_file::options(false));
     backend.map(Arc::new).map_err(|fatal| format!("{}: {}", path.display(), fatal.0))
@@ -124,7 +124,7 @@ fn read_rows(view: &dyn View) -> Result<u64, Fatal> {
 
 /// Refuses a directory that etcd wrote, for commands that read Cairn's log.
 pub(crate) fn refuse_etcd(dir: &DataDir) -> Result<(), String> {
-    if crate::etcd::is_of_etcd(dir).unwrap_or(false) {
+    if crate::etcd::is_etcd_data(dir).unwrap_or(false) {
         return Err(format!(
             "{} was written by etcd; snapshot status, snapshot restore --skip-hash-check and hashkv accept its \
              database {}",

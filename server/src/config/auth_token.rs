@@ -3,9 +3,8 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cairn_core::go::parse_duration;
 use cairn_net::auth::JwtOptions;
-
-use super::flags::parse_duration;
 
 const JWT_TTL: Duration = Duration::from_secs(300);
 const INVALID: &str = "auth: invalid auth options";

@@ -5,7 +5,9 @@
 
 use std::collections::BTreeMap;
 
-use super::flags::{REMOVED, quote};
+use cairn_core::go::quote;
+
+use super::args::REMOVED;
 use super::table::{FLAGS, Flag, Kind, Status};
 use super::values::{Source, Values, suspicious};
 use super::{ConfigError, Notice};

@@ -3,7 +3,9 @@
 //! Invariant: every gate of etcd 3.6 and 3.7 is accepted, so a configuration written for etcd starts. The
 //! code that a gate controls reads it from [`Features`].
 
-use super::flags::{parse_bool, quote};
+use cairn_core::go::quote;
+
+use super::syntax::parse_bool;
 
 /// The maturity of a feature.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -12,14 +12,16 @@
 //! - A flag and its variable cannot both be set.
 //! - The first line of an error is etcd's message. Cairn adds the value's source and hints on further lines.
 
+mod args;
 mod auth_token;
-mod bootstrap;
 mod document;
 mod env;
-mod flags;
 mod gates;
 mod help;
-mod roles;
+mod initial_cluster;
+mod schedule;
+mod services;
+mod syntax;
 pub mod table;
 mod urls;
 mod validate;
@@ -40,17 +42,18 @@ use cairn_client::tls::TlsOptions;
 use cairn_net::fair::Rates;
 use cairn_net::trace::TraceOptions;
 
-pub use self::bootstrap::resolve_host;
-pub(crate) use self::bootstrap::same_endpoints;
 pub use self::document::decode as decode_text;
-pub use self::flags::format_duration;
 pub use self::gates::{Features, Stage};
-pub use self::roles::{Discovery, ProxyMode, ProxyOptions, RegistryOptions};
+pub use self::initial_cluster::resolve_host;
+pub(crate) use self::initial_cluster::same_endpoints;
+pub use self::schedule::Schedule;
+pub use self::services::{BackupOptions, Discovery, ProxyMode, ProxyOptions, RegistryOptions};
+pub(crate) use self::syntax::parse_go_duration;
+pub(crate) use self::urls::parse_map as parse_cluster;
 pub use self::urls::{Url, join as join_urls, parse_list as parse_url_list};
 use cairn_net::auth::JwtOptions;
 
 use self::values::Values;
-use crate::backup::BackupOptions;
 use crate::dns::DnsOptions;
 use crate::log::{LogConfig, LogLevel, Notice};
 use crate::version;
@@ -259,16 +262,16 @@ fn load_with(
         let stdout = format!("etcd on unsupported platform without ETCD_UNSUPPORTED_ARCH={arch} set\n");
         return Loaded::Exit { code: 1, stdout, stderr: String::new() };
     }
-    let parsed = match flags::parse(args) {
+    let parsed = match args::parse(args) {
         Ok(parsed) => parsed,
-        Err(flags::SyntaxError::Help) => {
+        Err(args::SyntaxError::Help) => {
             return Loaded::Exit { code: 0, stdout: help::flags_text(), stderr: help::USAGE.to_owned() };
         }
-        Err(flags::SyntaxError::Usage(text)) => {
+        Err(args::SyntaxError::Usage(text)) => {
             let stderr = format!("{text}\n{}", help::USAGE);
             return Loaded::Exit { code: 2, stdout: String::new(), stderr };
         }
-        Err(flags::SyntaxError::Removed { name, instead }) => {
+        Err(args::SyntaxError::Removed { name, instead }) => {
             let stderr = format!(
                 "flag provided but not defined: -{name}\n{}--{name} was removed from etcd: use {instead}\n",
                 help::USAGE
@@ -286,7 +289,7 @@ fn load_with(
     }
     // A configuration file overrides flags and variables, but must not turn a dry run into a start.
     let dry_run = values.bool("dry-run")
-        || env.get("ETCD_DRY_RUN").is_some_and(|value| flags::parse_bool(value) == Some(true));
+        || env.get("ETCD_DRY_RUN").is_some_and(|value| syntax::parse_bool(value) == Some(true));
     match resolve(values, env, read_file, default_host, &mut notices) {
         Ok(config) => {
             Loaded::Run { config: Box::new(Config { dry_run: dry_run || config.dry_run, ..config }), notices }
@@ -327,17 +330,6 @@ fn resolve(
     }
     values.settle(notices)?;
     validate::build(&values, default_host, notices)
-}
-
-/// Parses a member list in the syntax of `--initial-cluster`.
-pub(crate) fn parse_cluster(text: &str) -> Result<Vec<(String, Vec<Url>)>, String> {
-    urls::parse_map(text)
-}
-
-/// Parses a non-negative Go duration.
-pub(crate) fn parse_go_duration(text: &str) -> Result<Duration, String> {
-    let nanos = flags::parse_duration(text)?;
-    u64::try_from(nanos).map(Duration::from_nanos).map_err(|_| format!("{text} is negative"))
 }
 
 /// Returns the source address of the default route. Connecting a UDP socket sends nothing, but makes the

@@ -6,7 +6,9 @@
 //! A flag for a missing feature is [`Status::Refused`] if starting without that feature would be worse than
 //! not starting.
 
-use super::flags::{NumberError, parse_bool, parse_duration, parse_int, parse_uint};
+use cairn_core::go::{parse_duration, quote};
+
+use super::syntax::{NumberError, parse_bool, parse_int, parse_uint};
 use super::{gates, urls};
 
 /// The grammar of a flag's value.
@@ -99,7 +101,7 @@ impl Kind {
                     NumberError::Syntax => "invalid syntax",
                     NumberError::Range => "value out of range",
                 };
-                format!("strconv.ParseUint: parsing {}: {why}", super::flags::quote(value))
+                format!("strconv.ParseUint: parsing {}: {why}", quote(value))
             }),
             Kind::Int | Kind::Int64 => parse_int(value).map(drop).map_err(number),
             Kind::Duration => parse_duration(value).map(drop).map_err(|_| parse_error()),

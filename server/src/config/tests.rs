@@ -174,7 +174,7 @@ fn flags_of_services_go_together() {
         &[],
     ));
     let backup = config.backup.expect("there is a folder");
-    assert_eq!((backup.schedule, backup.keep), (crate::backup::Schedule::Daily(9000), 7));
+    assert_eq!((backup.schedule, backup.keep), (Schedule::Daily(9000), 7));
     let registry = config.discovery.registry.expect("there is a token");
     assert_eq!(registry.endpoints, ["http://a:1", "https://b:2"]);
     assert_eq!(registry.login, Some(("ann".to_owned(), "secret".to_owned())));

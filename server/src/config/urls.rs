@@ -20,7 +20,7 @@ pub fn parse_list(text: &str) -> Result<Vec<Url>, String> {
 }
 
 /// Parses `name=url,name2=url2` into a list sorted by name. A repeated name has several URLs.
-pub(super) fn parse_map(text: &str) -> Result<Vec<(String, Vec<Url>)>, String> {
+pub(crate) fn parse_map(text: &str) -> Result<Vec<(String, Vec<Url>)>, String> {
     let mut map = std::collections::BTreeMap::<String, Vec<Url>>::new();
     for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
         let (name, url) = pair.split_once('=').unwrap_or((pair, ""));

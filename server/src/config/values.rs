@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use super::flags::{parse_bool, parse_duration, parse_int, parse_uint, quote};
+use cairn_core::go::{parse_duration, quote};
+
+use super::syntax::{parse_bool, parse_int, parse_uint};
 use super::table::{self, Flag, Kind, Status};
 use super::urls::{self, Url};
 use super::{ConfigError, Notice, gates};

@@ -4,9 +4,10 @@
 //! environment are not merged in. An unknown key is ignored with a warning. A value of the wrong type is an
 //! error with etcd's message and the file's name.
 
+use cairn_core::go::{parse_duration, quote};
 use serde_yaml_ng::{Mapping, Value};
 
-use super::flags::{parse_duration, parse_int, quote};
+use super::syntax::parse_int;
 use super::table::{FLAGS, Flag, Kind, Status};
 use super::values::{Source, Values};
 use super::{ConfigError, Notice, document, yaml_keys};

@@ -16,8 +16,8 @@ use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
 use super::Checks;
-use crate::driver::hex;
 use crate::driver::peer_calls::{Hash, other_members, own_hash, peer_hash, peer_report};
+use crate::log::hex;
 
 /// The delay before the first round, which doubles with each round. A peer that starts later runs the
 /// comparison itself.

@@ -8,7 +8,7 @@ use cairn_core::wal::Append;
 use cairn_net::handle::Reply;
 
 use super::reads::ReadJob;
-use super::{Driver, LogJob, Notice, StorageJob};
+use super::{Driver, Notice, StorageJob, WalJob};
 
 impl Driver {
     pub(super) fn dispatch(&mut self, output: Output) {
@@ -18,10 +18,10 @@ impl Driver {
                 let turn = self.turn();
                 self.timeline.append(turn, seq, &append);
                 let lone = members <= 1 && is_lone(&append, self.node.progress().applied);
-                self.workers.log.send(LogJob::Append { seq, append }, lone);
+                self.workers.log.send(WalJob::Append { seq, append }, lone);
             }
-            Output::Repair { seq, entries } => self.to_log(LogJob::Repair { seq, entries }),
-            Output::ReleaseLog { index } => self.to_log(LogJob::Release { index }),
+            Output::Repair { seq, entries } => self.to_wal(WalJob::Repair { seq, entries }),
+            Output::ReleaseLog { index } => self.to_wal(WalJob::Release { index }),
             Output::Send { to, message } => self.workers.peers.send(to, message),
             Output::Reply { id, result } => {
                 let result = result.map(|response| {
@@ -82,7 +82,7 @@ impl Driver {
         }
     }
 
-    fn to_log(&self, job: LogJob) {
+    fn to_wal(&self, job: WalJob) {
         self.workers.log.send(job, false);
     }
 

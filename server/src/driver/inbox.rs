@@ -24,7 +24,7 @@ use cairn_net::fair::has_many_unanswered;
 use cairn_net::panics;
 use crossbeam_channel::{Receiver, Sender};
 
-use super::rounds::Rounds;
+use super::round_robin::Rounds;
 
 /// How long a calling thread may keep running the loop for other threads' events.
 const SLICE_MAX: Duration = Duration::from_millis(1);

@@ -7,20 +7,20 @@
 //!
 //! The loop makes no decisions and never blocks. The simulator has its own implementation of the same steps.
 
-mod claims;
 mod dispatch;
+mod fairness;
 mod inbox;
-mod log_lane;
-mod log_thread;
-mod pace;
 #[cfg(test)]
 mod panic_tests;
 pub(crate) mod peer_calls;
 mod peers;
 mod reads;
-mod rounds;
+mod round_robin;
+mod slowness;
 mod storage_thread;
 mod timeline;
+mod wal_queue;
+mod wal_writer;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -30,7 +30,6 @@ use cairn_core::api::{Request, WatchBatch};
 use cairn_core::error::{Error, Fatal};
 use cairn_core::node::{Input, Node, NodeEvent, Status, WakeupReason};
 use cairn_core::time::Time;
-use cairn_core::types::MemberId;
 use cairn_net::auth::Authenticator;
 
 use cairn_net::fair::{Counts, Place, Source};
@@ -39,16 +38,16 @@ use crossbeam_channel::Sender;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::metrics::Metrics;
-use claims::Party;
+use fairness::Party;
 pub(crate) use inbox::Stopped;
 use inbox::{Claim, Machine};
-pub(crate) use log_lane::LogLane;
-pub(crate) use log_thread::{LogJob, LogSender, spawn as spawn_log};
-pub(crate) use pace::Pace;
 pub(crate) use peers::{Peers, Receiver};
 pub(crate) use reads::ReadPool;
+pub(crate) use slowness::SlownessMonitor;
 pub(crate) use storage_thread::{Incoming, Storage, StorageJob, Transfers, spawn as spawn_storage};
 use timeline::{Passage, Timeline, Turn};
+pub(crate) use wal_queue::{WalQueue, WalSender, spawn as spawn_wal};
+use wal_writer::WalJob;
 
 /// The capacity of the notice queue.
 pub(crate) const NOTICES_MAX: usize = 4096;
@@ -103,11 +102,11 @@ impl Notice {
 
 /// The threads and tasks that perform outputs.
 pub(crate) struct Workers {
-    pub(crate) log: LogSender,
+    pub(crate) log: WalSender,
     pub(crate) storage: Sender<StorageJob>,
     pub(crate) reads: ReadPool,
     pub(crate) peers: Arc<Peers>,
-    pub(crate) pace: Pace,
+    pub(crate) slowness: SlownessMonitor,
     pub(crate) notices: mpsc::Sender<Notice>,
     pub(crate) status: watch::Sender<Status>,
     pub(crate) auth: Arc<Authenticator>,
@@ -181,12 +180,12 @@ impl Driver {
     }
 
     /// Reports the delay of a heartbeat tick that is due.
-    fn note_pace(&self, now: Time) {
+    fn check_heartbeat(&self, now: Time) {
         if let Some(wakeup) = self.node.next_wakeup()
             && wakeup.reason == WakeupReason::Tick
             && wakeup.at <= now
         {
-            self.workers.pace.tick(now.since(wakeup.at), &self.workers.status.borrow());
+            self.workers.slowness.tick(now.since(wakeup.at), &self.workers.status.borrow());
         }
     }
 
@@ -228,7 +227,7 @@ impl Driver {
             let turn = self.turn();
             let stages = self.timeline.answered(waiter.passage, turn);
             if !waiter.reply.send(Answer { result, stages }) {
-                self.workers.pace.outlived(&stages);
+                self.workers.slowness.outlived(&stages);
             }
         }
     }
@@ -265,7 +264,7 @@ impl Machine for Driver {
     }
 
     fn claim(event: &Event) -> Option<Claim<Party>> {
-        claims::claim(event)
+        fairness::claim(event)
     }
 
     fn note_delayed(&mut self, count: usize) {
@@ -283,7 +282,7 @@ impl Machine for Driver {
             Event::Input(Input::Wakeup) => {
                 // Timers use the current time instead of the batch's start time.
                 let now = self.now();
-                self.note_pace(now);
+                self.check_heartbeat(now);
                 self.node.set_wall_clock(now, unix_nanos());
                 self.node.handle(now, Input::Wakeup);
             }
@@ -329,7 +328,7 @@ impl Machine for Driver {
         let now = self.now();
         self.turn = None;
         self.timeline.end(|| self.node.progress().applied);
-        self.workers.pace.turn(self.node.applied_ops(), now.since(began));
+        self.workers.slowness.turn(self.node.applied_ops(), now.since(began));
         if self.status_due || now.since(self.status_at) >= STATUS_INTERVAL {
             self.timeline.publish();
             self.publish_status(now);
@@ -361,11 +360,6 @@ fn tell(notices: &mpsc::Sender<Notice>, missed: &mut u64, notice: Notice) {
 fn unix_nanos() -> i64 {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
-}
-
-/// Formats a member or cluster ID in hexadecimal, as etcd does.
-pub(crate) fn hex(id: MemberId) -> String {
-    format!("{id:x}")
 }
 
 #[cfg(test)]

@@ -13,16 +13,16 @@ use cairn_core::feature::Feature;
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::Input;
 use cairn_core::types::MemberId;
+use cairn_datadir::backend_file::{self, BackendFile};
+use cairn_datadir::data_dir::DataDir;
 use cairn_net::peer::{PeerEvents, SnapshotSink, Transport};
 use futures::future::BoxFuture;
 
 use super::peer_calls;
 use super::storage_thread::reopen_durable;
 use super::{Event, Inbox, Incoming, Transfers};
-use crate::backend_file::{self, BackendFile};
-use crate::data_dir::DataDir;
+use crate::log::hex;
 use crate::metrics::Metrics;
-use crate::ui;
 
 /// The approximate size of a snapshot chunk.
 const CHUNK_BYTES: usize = 512 << 10;
@@ -80,7 +80,7 @@ impl Peers {
                 Err(_) => peer.snapshot_send_failures.inc(),
             }
             if let Err(error) = &result {
-                tracing::warn!("to" = super::hex(to), error, "failed to send database snapshot");
+                tracing::warn!("to" = hex(to), error, "failed to send database snapshot");
             }
             let _ = events.send(Event::Input(Input::SnapshotSent { to, ok: result.is_ok() }));
         });
@@ -155,6 +155,8 @@ pub(crate) struct Receiver {
     pub(crate) incoming: Arc<Mutex<Transfers>>,
     pub(crate) removed: Arc<RwLock<BTreeSet<MemberId>>>,
     pub(crate) metrics: Arc<Metrics>,
+    /// Builds the status report that peers can request.
+    pub(crate) report: fn(&Metrics) -> serde_json::Value,
 }
 
 impl Receiver {
@@ -180,12 +182,8 @@ impl PeerEvents for Receiver {
     }
 
     fn call(&self, _: MemberId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
-        let (inbox, metrics) = (self.events.clone(), self.metrics.clone());
-        peer_calls::answer(
-            move |call| inbox.send(Event::Call(call)).is_ok(),
-            move || ui::report(&metrics),
-            body,
-        )
+        let (inbox, metrics, report) = (self.events.clone(), self.metrics.clone(), self.report);
+        peer_calls::answer(move |call| inbox.send(Event::Call(call)).is_ok(), move || report(&metrics), body)
     }
 
     fn unreachable(&self, peer: MemberId) {
@@ -194,10 +192,7 @@ impl PeerEvents for Receiver {
     }
 
     fn lost(&self, peer: MemberId) {
-        tracing::warn!(
-            "remote-peer-id" = super::hex(peer),
-            "peer became inactive (message send to peer failed)"
-        );
+        tracing::warn!("remote-peer-id" = hex(peer), "peer became inactive (message send to peer failed)");
         self.input(Input::PeerLost { peer });
     }
 
@@ -206,7 +201,7 @@ impl PeerEvents for Receiver {
     }
 
     fn connected(&self, peer: MemberId) {
-        tracing::info!("remote-peer-id" = super::hex(peer), "peer became active");
+        tracing::info!("remote-peer-id" = hex(peer), "peer became active");
         self.metrics.peer(peer).connected();
         self.input(Input::PeerConnected { peer });
     }
@@ -232,7 +227,7 @@ impl PeerEvents for Receiver {
             BackendFile::for_copy(&path).map_err(|error| format!("{}: {error}", path.display()))?;
         // The file is synced once, when it is complete.
         let backend = TreeBackend::open(file, backend_file::options(false)).map_err(|fatal| fatal.0)?;
-        tracing::info!("from" = super::hex(from), "receiving database snapshot");
+        tracing::info!("from" = hex(from), "receiving database snapshot");
         let metrics = self.metrics.clone();
         metrics.peer(from).snapshot_receives.add(1);
         Ok(Box::new(Sink {
@@ -367,6 +362,7 @@ mod tests {
             dir,
             incoming: Arc::default(),
             removed: Arc::default(),
+            report: |_| serde_json::Value::Null,
             metrics: Arc::new(Metrics::new("3.7.1", false, &Features::default())),
         };
         let [mut first, mut second] = FROM.map(|from| receiver.begin_snapshot(from, Bytes::new()).unwrap());

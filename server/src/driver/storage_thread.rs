@@ -19,11 +19,11 @@ use cairn_core::error::Fatal;
 use cairn_core::mvcc::{compact_batch, compact_rows};
 use cairn_core::node::Input;
 use cairn_core::types::Revision;
+use cairn_datadir::backend_file::{self, BackendFile, FileState};
+use cairn_datadir::data_dir::{self, DataDir};
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded, select};
 
 use super::{Event, Inbox};
-use crate::backend_file::{self, BackendFile, FileState};
-use crate::data_dir::{self, DataDir};
 use crate::metrics::Metrics;
 
 /// The retry interval while the disk is full.

@@ -302,6 +302,11 @@ impl<S: Subscriber> Layer<S> for ZapLayer {
     }
 }
 
+/// Formats a member or cluster ID in hexadecimal, as etcd does.
+pub(crate) fn hex(id: u64) -> String {
+    format!("{id:x}")
+}
+
 /// Formats the caller as `directory/file.rs:line`, like zap.
 fn caller(file: Option<&str>, line: Option<u32>) -> String {
     let file = file.unwrap_or("unknown");

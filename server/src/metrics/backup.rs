@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use super::text::{Counter, Gauge, Page};
-use crate::backup::Schedule;
+use crate::config::Schedule;
 
 /// The outcomes of scheduled backups, and the newest known backup.
 #[derive(Debug, Default)]

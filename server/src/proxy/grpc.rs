@@ -15,6 +15,7 @@ use cairn_client::dial::{Dialer, Target, with_scheme};
 use cairn_client::follow;
 use cairn_client::http1::{Request, send};
 use cairn_client::tls::{Acceptor, Connector, TlsOptions, create_self_signed};
+use cairn_core::go::format_duration;
 use cairn_net::admission::Policy;
 use cairn_net::listener::{Encryption, Listener, ListenerOptions, Serving, SocketOptions};
 use cairn_net::routes::{Port, RouteTable};
@@ -25,12 +26,12 @@ use clap::{ArgAction, Args};
 use http::{StatusCode, header};
 use tokio::time::timeout;
 
-use super::tcp::discovered;
-use crate::config::{format_duration, parse_go_duration};
+use super::gateway::discovered;
+use crate::config::parse_go_duration;
 use crate::dns::{Dns, DnsOptions};
 use crate::log::{self, LogConfig, LogFormat, LogLevel, LogOutput};
-use crate::ready;
-use crate::run::Signals;
+use crate::sd_notify;
+use crate::signals::Signals;
 
 /// The timeout for fetching a member's metrics.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -198,7 +199,7 @@ async fn start(options: GrpcProxyOptions) -> Result<(), String> {
         url => Some((bind(url)?, url.starts_with("https://"))),
     };
     let dns = Dns::bind(&dns_options(&options)?)?;
-    let mut signals = Signals::new().map_err(|error| format!("cannot listen for signals: {error}"))?;
+    let mut signals = Signals::new()?;
     let pool = Pool::new(dialer(&options)?, endpoints(&options).await?);
     tracing::info!(
         address = options.listen_addr,
@@ -254,7 +255,7 @@ async fn start(options: GrpcProxyOptions) -> Result<(), String> {
     }
     let owning = tokio::spawn(proxy.clone().own_keys());
     tracing::info!(address = options.listen_addr, "started gRPC proxy");
-    ready::announce();
+    sd_notify::ready();
     signals.next().await;
     futures::future::join_all(serving.into_iter().map(|serving| serving.shutdown(GRACE))).await;
     owning.abort();

@@ -17,9 +17,10 @@ use cairn_client::advertised::cluster_at;
 use cairn_client::dial::Dialer;
 use cairn_client::follow;
 use cairn_client::http1::{self, SendError, send_once};
-use cairn_client::peers::fetch_members;
+use cairn_client::peers_file::fetch_members;
 use cairn_client::tls::{Connector, TlsOptions};
 use cairn_core::types::ClusterId;
+use cairn_datadir::data_dir::DataDir;
 use cairn_net::admission::Policy;
 use cairn_net::routes::{Port, RouteTable};
 use http::{HeaderMap, HeaderValue, Method, StatusCode, header};
@@ -28,16 +29,15 @@ use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 use tonic::transport::server::TcpConnectInfo;
 
-use super::peers::PeersFile;
-use crate::bootstrap::Discovery;
+use super::peers_file::PeersFile;
 use crate::config::{Config, ProxyMode, parse_cluster};
-use crate::data_dir::DataDir;
+use crate::discovery::Discovery;
 use crate::dns::Dns;
 use crate::metrics::ProxyMetrics;
 use crate::ports;
-use crate::ready;
-use crate::run::Signals;
+use crate::sd_notify;
 use crate::security::Security;
+use crate::signals::Signals;
 
 /// The request size limit, which is above what any member accepts.
 const BODY_BYTES_MAX: usize = 64 << 20;
@@ -108,7 +108,7 @@ pub(crate) async fn run(config: &Config, members: Option<String>) -> Result<i32,
         pool: pool.clone(),
         metrics: ProxyMetrics::default(),
     });
-    let mut signals = Signals::new().map_err(|error| format!("cannot listen for signals: {error}"))?;
+    let mut signals = Signals::new()?;
     let serving = ports::serve_pages(config, &security, &routes(&proxy))?;
     let dns = Dns::bind(&config.dns)?;
     let pool = match &config.proxy.dns_user {
@@ -118,7 +118,7 @@ pub(crate) async fn run(config: &Config, members: Option<String>) -> Result<i32,
     let _dns =
         dns.map(|dns| dns.serve(|prefix, out| follow::cluster(pool, prefix.into(), out))).transpose()?;
     tokio::spawn(refresh(proxy, file, peer_urls, security.dialer.clone(), config.proxy.refresh_interval));
-    ready::announce();
+    sd_notify::ready();
     let signal = signals.next().await;
     futures::future::join_all(serving.into_iter().map(|serving| serving.shutdown(Duration::from_secs(2))))
         .await;

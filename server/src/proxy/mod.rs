@@ -5,17 +5,17 @@
 //! - `--proxy on` forwards HTTP requests (`http`). A new member also falls back to this mode if discovery
 //!   finds the cluster full.
 
+mod gateway;
 mod grpc;
 mod http;
 mod learned;
-mod peers;
-mod tcp;
+mod peers_file;
 
 use std::process::ExitCode;
 
+pub use self::gateway::GatewayOptions;
 pub use self::grpc::GrpcProxyOptions;
 pub(crate) use self::http::run as run_http;
-pub use self::tcp::GatewayOptions;
 
 use clap::{Parser, Subcommand};
 
@@ -65,7 +65,7 @@ pub async fn run_command(args: Vec<String>) -> ExitCode {
     let program = std::iter::once("etcd".to_owned());
     match Command::try_parse_from(program.chain(args)) {
         Ok(Command { command: Proxy::Gateway { command: Gateway::Start(options) } }) => {
-            tcp::run(options).await
+            gateway::run(options).await
         }
         Ok(Command { command: Proxy::GrpcProxy { command: GrpcProxy::Start(options) } }) => {
             grpc::run(*options).await

@@ -20,7 +20,8 @@ use tokio::sync::{Mutex, Semaphore, watch};
 
 pub(crate) use self::report::report;
 use crate::config::Config;
-use crate::driver::{Peers, hex, peer_calls};
+use crate::driver::{Peers, peer_calls};
+use crate::log::hex;
 use crate::metrics::Metrics;
 
 /// How long an answer serves all pages.

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use serde_json::{Value, json};
 
-use crate::driver::hex;
+use crate::log::hex;
 use crate::metrics::Metrics;
 
 /// The origin of the report's timestamp, from which the page computes rates.

@@ -18,7 +18,7 @@ const MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
 ///
 /// # Errors
 /// The files cannot be read.
-pub fn is_of_etcd(dir: &DataDir) -> io::Result<bool> {
+pub fn is_etcd_data(dir: &DataDir) -> io::Result<bool> {
     let absent =
         |error: io::Error| if error.kind() == io::ErrorKind::NotFound { Ok(false) } else { Err(error) };
     if is_database(&dir.backend()).or_else(absent)? {

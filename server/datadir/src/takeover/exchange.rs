@@ -58,7 +58,7 @@ impl Staging {
             return Ok(Some(self.aside()));
         }
         let staged = DataDir::new(&self.path.to_string_lossy(), None);
-        Ok(etcd::is_of_etcd(&staged)?.then(|| self.built()))
+        Ok(etcd::is_etcd_data(&staged)?.then(|| self.built()))
     }
 
     /// Completes an exchange that has started, and returns where the old files are kept. Otherwise removes
@@ -230,7 +230,7 @@ mod tests {
         let root = between("member.takeover/member", "member");
         let dir = DataDir::new(root.path().to_str().unwrap(), None);
         Staging::new(Layout::of(&dir)).finish().unwrap();
-        assert!(etcd::is_of_etcd(&dir).unwrap());
+        assert!(etcd::is_etcd_data(&dir).unwrap());
         assert!(!root.path().join("member.takeover").exists());
     }
 
@@ -243,6 +243,6 @@ mod tests {
         staging.commit().unwrap();
         let kept = staging.finish().unwrap().unwrap();
         assert_eq!(kept, root.path().join("member.etcd.2"));
-        assert!(!etcd::is_of_etcd(&dir).unwrap());
+        assert!(!etcd::is_etcd_data(&dir).unwrap());
     }
 }

@@ -157,7 +157,7 @@ pub fn begin(dir: &DataDir, options: Options) -> Result<Option<Locked>, String> 
     let mut locks = layout::lock(dir)?;
     finish_interrupted(dir)?;
     let failed = |error: std::io::Error| format!("{}: {error}", dir.root().display());
-    if etcd::is_of_etcd(dir).map_err(failed)? {
+    if etcd::is_etcd_data(dir).map_err(failed)? {
         // etcd locks its database in the same way.
         let file = open_database(dir)?;
         file.try_lock().map_err(|_| {
@@ -209,7 +209,7 @@ pub fn inspect(dir: &DataDir, options: Options) -> Result<Found, String> {
             return Ok(Found::Interrupted);
         }
     }
-    if !etcd::is_of_etcd(dir).map_err(failed)? {
+    if !etcd::is_etcd_data(dir).map_err(failed)? {
         return Ok(Found::Nothing);
     }
     open_database(dir)?;

@@ -79,7 +79,7 @@ impl Undo {
             }
             return Ok(Self { kept, loss: None, layout, _locks: locks });
         }
-        if etcd::is_of_etcd(dir).map_err(|error| format!("{root}: {error}"))? {
+        if etcd::is_etcd_data(dir).map_err(|error| format!("{root}: {error}"))? {
             return Err(format!("{root} holds the files of an etcd: there is no takeover to undo"));
         }
         let log = if dir.wal().exists() { verify::read_log(dir) } else { Err("it is missing".to_owned()) };
@@ -209,7 +209,7 @@ fn loss(
 
 /// Returns the revision and the members in Cairn's database.
 fn read_state(dir: &DataDir, cluster_id: u64) -> Result<(i64, Cluster), String> {
-    let view = Store::open(verify::open_untouched(dir)?).map_err(|fatal| fatal.0)?.view();
+    let view = Store::open(verify::open_read_only(dir)?).map_err(|fatal| fatal.0)?.view();
     let rows = view.rows(Some((Table::Members, Bytes::new()))).collect::<Result<Vec<_>, _>>();
     Ok((view.revision(), Cluster::load(cluster_id, rows.map_err(|fatal| fatal.0)?)?))
 }

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use super::super::flags::{parse_duration, parse_int, quote};
+use cairn_core::go::{parse_duration, quote};
+
+use super::super::syntax::parse_int;
 use super::super::values::Values;
 use super::super::{AutoCompaction, ConfigError, Notice};
 

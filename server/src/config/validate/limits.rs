@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
+use cairn_core::go::{format_duration, quote};
 use cairn_net::peer::MESSAGE_BYTES_MAX;
 
-use super::super::flags::{format_duration, quote};
 use super::super::values::Values;
 use super::super::{Config, ConfigError, Notice, urls};
 use crate::log::LogLevel;

@@ -1,6 +1,7 @@
 //! Validates the logging flags.
 
-use super::super::flags::quote;
+use cairn_core::go::quote;
+
 use super::super::values::Values;
 use super::super::{ConfigError, Notice};
 use crate::log::{LogConfig, LogFormat, LogLevel, LogOutput, Rotation};

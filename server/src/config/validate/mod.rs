@@ -17,10 +17,10 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use cairn_core::go::{format_duration, quote};
 use cairn_net::fair::Rates;
 
-use super::flags::{format_duration, quote};
-use super::roles;
+use super::services;
 use super::urls::join;
 use super::values::Values;
 use super::{ClusterState, Config, ConfigError, Features, Notice};
@@ -88,10 +88,10 @@ pub(super) fn build(
             "existing" => ClusterState::Existing,
             _ => ClusterState::New,
         },
-        discovery: roles::discovery(values)?,
-        proxy: roles::proxy(values)?,
-        dns: roles::dns(values)?,
-        backup: roles::backup(values)?,
+        discovery: services::discovery(values)?,
+        proxy: services::proxy(values)?,
+        dns: services::dns(values)?,
+        backup: services::backup(values)?,
         dry_run: values.bool("dry-run"),
         auto_promote: values.bool("auto-promote"),
         strict_reconfig_check: values.bool("strict-reconfig-check"),
@@ -214,7 +214,7 @@ pub(super) const CONFLICTING_BOOTSTRAP: &str = "multiple discovery or bootstrap 
 fn check_client_advertise(values: &Values) -> Result<(), ConfigError> {
     // A proxy advertises no URLs, and a member becomes a proxy if discovery finds the cluster full.
     let may_be_proxy = values.str("proxy") != "off"
-        || (!values.str("discovery").is_empty() && roles::falls_back_to_proxy(values));
+        || (!values.str("discovery").is_empty() && services::falls_back_to_proxy(values));
     if may_be_proxy {
         return Ok(());
     }

@@ -17,8 +17,7 @@ use cairn_core::backend::{Backend, Table};
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::Store;
 use cairn_core::node::applied_position;
-
-use crate::data_dir::DataDir;
+use cairn_datadir::data_dir::DataDir;
 
 /// The size of a database without any commit.
 const HEADS_BYTES: u64 = 8 << 10;
@@ -60,7 +59,7 @@ pub(super) fn refusal(dir: &DataDir, found: &str) -> String {
 
 /// Describes the database's revision and applied index if they show that a member has run on it.
 fn used(dir: &DataDir) -> Result<Option<String>, Fatal> {
-    let backend = cairn_datadir::verify::open_untouched(dir).map_err(Fatal)?;
+    let backend = cairn_datadir::verify::open_read_only(dir).map_err(Fatal)?;
     let rows = backend.view()?;
     let mut members = 0;
     for row in rows.range(Table::Members, Bound::Unbounded, Bound::Unbounded)? {

@@ -10,7 +10,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 /// Sends `READY=1` if `NOTIFY_SOCKET` is set. A failure is only logged, because the service manager has its
 /// own timeout.
-pub(crate) fn announce() {
+pub(crate) fn ready() {
     if let Some(name) = std::env::var_os("NOTIFY_SOCKET")
         && let Err(error) = send(&name)
     {

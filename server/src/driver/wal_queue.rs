@@ -16,10 +16,16 @@ use std::time::{Duration, Instant};
 
 use cairn_core::error::Fatal;
 use cairn_core::node::Input;
+use cairn_core::wal::{Append, Wal};
+use cairn_datadir::wal_disk::{DiskTimes, FsDisk};
 use cairn_net::panics;
 
-use super::log_thread::{LogJob, Writer};
+use super::wal_writer::{WalJob, Writer};
 use super::{Event, Inbox};
+use crate::metrics::Metrics;
+
+/// A slower write costs the calling thread more than a switch to the WAL thread would.
+const BRINGER_PATIENCE: Duration = Duration::from_millis(1);
 
 thread_local! {
     /// Whether this thread has offered to write inline, and whether a write has taken the offer.
@@ -35,7 +41,7 @@ enum Offer {
 
 /// A handle to the WAL's job queue and writer. Clones share both.
 #[derive(Clone)]
-pub(crate) struct LogLane(Arc<Shared>);
+pub(crate) struct WalQueue(Arc<Shared>);
 
 struct Shared {
     events: Inbox,
@@ -51,7 +57,7 @@ struct Shared {
 
 #[derive(Debug, Default)]
 struct Queue {
-    jobs: VecDeque<LogJob>,
+    jobs: VecDeque<WalJob>,
     closed: bool,
     thread: Thread,
 }
@@ -74,7 +80,36 @@ pub(super) enum Woken {
     Closed,
 }
 
-impl LogLane {
+/// The node's handle to the WAL queue. Dropping it closes the WAL.
+pub(crate) struct WalSender(WalQueue);
+
+impl WalSender {
+    /// Queues a job. `lone` means that no other write is in flight.
+    pub(super) fn send(&self, job: WalJob, lone: bool) {
+        self.0.send(job, lone);
+    }
+}
+
+impl Drop for WalSender {
+    fn drop(&mut self) {
+        self.0.close();
+    }
+}
+
+/// Starts the WAL thread, which exits when the sender is dropped.
+pub(crate) fn spawn(
+    wal: Wal<FsDisk>,
+    events: Inbox,
+    times: Arc<DiskTimes>,
+    metrics: Arc<Metrics>,
+) -> std::io::Result<(WalQueue, WalSender, std::thread::JoinHandle<()>)> {
+    let lane = WalQueue::new(Writer::new(wal, times, metrics), events, BRINGER_PATIENCE);
+    let runs = lane.clone();
+    let thread = std::thread::Builder::new().name("log".to_owned()).spawn(move || runs.run())?;
+    Ok((lane.clone(), WalSender(lane), thread))
+}
+
+impl WalQueue {
     pub(super) fn new(writer: Writer, events: Inbox, patience: Duration) -> Self {
         Self(Arc::new(Shared {
             events,
@@ -88,7 +123,7 @@ impl LogLane {
 
     /// Queues a job. `lone` means that no other write is in flight, so the calling thread may run the job
     /// inline.
-    pub(super) fn send(&self, job: LogJob, lone: bool) {
+    pub(super) fn send(&self, job: WalJob, lone: bool) {
         let mut queue = lock(&self.0.queue);
         let here = lone && queue.jobs.is_empty() && OFFER.get() == Offer::Made;
         queue.jobs.push_back(job);
@@ -148,7 +183,7 @@ impl LogLane {
         let started = Instant::now();
         let done = match self.pop() {
             None => return,
-            Some(job) => writer.work(job, self),
+            Some(job) => writer.work(job),
         };
         self.0.slow.store(started.elapsed() > self.0.patience, Ordering::Relaxed);
         if done.is_err() {
@@ -171,13 +206,27 @@ impl LogLane {
         }
     }
 
-    fn pop(&self) -> Option<LogJob> {
-        lock(&self.0.queue).jobs.pop_front()
+    /// Removes the next job. An append is merged with the queued appends that continue it, so that they share a sync.
+    fn pop(&self) -> Option<WalJob> {
+        let mut job = lock(&self.0.queue).jobs.pop_front()?;
+        if let WalJob::Append { seq, append } = &mut job {
+            while let Some((later, more)) = self.pop_continuation(append) {
+                *seq = later;
+                append.entries.extend(more.entries);
+                append.hard_state = more.hard_state.or(append.hard_state);
+            }
+        }
+        Some(job)
     }
 
-    /// Removes the next job if `joins` accepts it.
-    pub(super) fn pop_if(&self, joins: impl FnOnce(&LogJob) -> bool) -> Option<LogJob> {
-        lock(&self.0.queue).jobs.pop_front_if(|job| joins(job))
+    /// Removes the next job if it is an append that continues `append`.
+    fn pop_continuation(&self, append: &Append) -> Option<(u64, Append)> {
+        let joins =
+            |job: &mut WalJob| matches!(job, WalJob::Append { append: more, .. } if continues(append, more));
+        match lock(&self.0.queue).jobs.pop_front_if(joins)? {
+            WalJob::Append { seq, append } => Some((seq, append)),
+            _ => None,
+        }
     }
 
     /// Waits for a job, for at most `limit`.
@@ -229,6 +278,16 @@ impl LogLane {
     }
 }
 
+/// Returns whether `more` can be merged into `append` as its tail.
+fn continues(append: &Append, more: &Append) -> bool {
+    let follows = match (append.entries.last(), more.entries.first()) {
+        (Some(last), Some(first)) => first.index == last.index + 1,
+        (_, None) => true,
+        (None, Some(_)) => append.log_start.is_none(),
+    };
+    more.log_start.is_none() && follows
+}
+
 /// Locks a mutex, ignoring poisoning: a panic in the WAL aborts the process.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -238,12 +297,10 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 mod tests {
     use std::path::Path;
 
-    use cairn_core::wal::{Append, HardState, LogEntry, Metadata, Wal, WalOptions};
+    use cairn_core::wal::{HardState, LogEntry, Metadata, WalOptions};
 
     use super::*;
     use crate::config::Features;
-    use crate::metrics::Metrics;
-    use crate::wal_disk::FsDisk;
 
     const OPTIONS: WalOptions = WalOptions { segment_bytes: 64 << 10, fsync: true };
 
@@ -253,17 +310,17 @@ mod tests {
         Append { entries: vec![entry], hard_state: Some(hard_state), ..Append::default() }
     }
 
-    fn job(index: u64) -> LogJob {
-        LogJob::Append { seq: index, append: append(index) }
+    fn job(index: u64) -> WalJob {
+        WalJob::Append { seq: index, append: append(index) }
     }
 
     /// Creates a queue without a WAL thread.
-    fn lane(path: &Path, patience: Duration) -> LogLane {
+    fn lane(path: &Path, patience: Duration) -> WalQueue {
         let disk = FsDisk::open(path).unwrap();
         let times = disk.times();
         let wal = Wal::create(disk, Metadata::default(), &append(1), OPTIONS).unwrap();
         let metrics = Arc::new(Metrics::new("3.7.1", false, &Features::default()));
-        LogLane::new(Writer::new(wal, times, metrics), Inbox::new(), patience)
+        WalQueue::new(Writer::new(wal, times, metrics), Inbox::new(), patience)
     }
 
     /// Returns the index of the last entry that would survive a crash now.

@@ -2,14 +2,14 @@
 //! the member can run afterwards.
 
 use cairn_core::command::Command;
+use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::etcd::log::{EtcdEntry, EtcdEntryKind};
 use cairn_datadir::takeover::{Options, TakenOver, Takeover, begin};
 use cairn_net::convert::etcd_log::{self, EntryPlace};
 
 use super::preflight::{Report, Verdict};
 use crate::config::Config;
-use crate::data_dir::DataDir;
-use crate::driver::hex;
+use crate::log::hex;
 
 fn translate(cluster_id: u64, entry: &EtcdEntry) -> Result<Option<Command>, String> {
     match entry.kind {

@@ -4,9 +4,8 @@ use std::fs;
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
 
+use cairn_datadir::data_dir::{create_dir, private_file, sync_dir};
 use serde::{Deserialize, Serialize};
-
-use crate::data_dir::{create_dir, private_file, sync_dir};
 
 /// The file with the peer URLs.
 #[derive(Debug)]

@@ -6,20 +6,22 @@ use std::time::Duration;
 
 use cairn_core::error::Fatal;
 use cairn_core::node::NodeEvent;
+use cairn_datadir::data_dir::DataDir;
 use cairn_net::follow;
 
-use crate::boot;
-use crate::bootstrap::{self, Found};
 use crate::config::{Config, ProxyMode};
-use crate::data_dir::DataDir;
+use crate::discovery::{self, Found};
 use crate::dns::Dns;
-use crate::driver::{Notice, hex};
+use crate::driver::Notice;
 use crate::events;
+use crate::log::hex;
 use crate::member::Member;
 use crate::ports::{Ports, Served};
 use crate::proxy;
-use crate::ready;
+use crate::sd_notify;
 use crate::security::Security;
+use crate::signals::{self, Signals};
+use crate::startup;
 
 /// How long a removed member keeps running, so that its peers learn the commit index from it.
 const REMOVED_LINGER: Duration = Duration::from_secs(1);
@@ -35,7 +37,7 @@ enum End {
 /// member, the signal is raised again and this function does not return.
 pub async fn run(config: Config) -> ExitCode {
     match start(config).await {
-        Ok(End::Signal(signal)) => die_of(signal),
+        Ok(End::Signal(signal)) => signals::reraise(signal),
         Ok(_) => ExitCode::SUCCESS,
         Err(text) => {
             tracing::error!(zap_level = "fatal", error = text, "failed to start etcd");
@@ -46,8 +48,8 @@ pub async fn run(config: Config) -> ExitCode {
 
 async fn start(config: Config) -> Result<End, String> {
     let dir = DataDir::new(&config.data_dir, config.wal_dir.as_deref());
-    boot::take_over(&config, &dir).await?;
-    if dir.is_of_proxy() || (config.proxy.mode != ProxyMode::Off && !dir.is_of_member()) {
+    startup::take_over(&config, &dir).await?;
+    if dir.has_only_proxy() || (config.proxy.mode != ProxyMode::Off && !dir.has_member()) {
         return proxy::run_http(&config, None).await.map(End::Signal);
     }
     let locked = dir.open()?;
@@ -55,9 +57,9 @@ async fn start(config: Config) -> Result<End, String> {
     let ports = Ports::bind(&config)?;
     let dns = Dns::bind(&config.dns)?;
     let security = Security::open(&config, &dir)?;
-    let config = match boot::is_new(&dir)? {
+    let config = match startup::is_new(&dir)? {
         false => config,
-        true => match bootstrap::find(config.clone()).await? {
+        true => match discovery::find(config.clone()).await? {
             Found::Members(config) => *config,
             Found::Full(members) => {
                 drop((ports, dns, locked));
@@ -66,14 +68,14 @@ async fn start(config: Config) -> Result<End, String> {
         },
     };
     let mut served = Served::new(ports, &config, security.clone());
-    let booted = boot::boot(&config, &dir, &security.dialer).await?;
+    let initial_state = startup::open_member(&config, &dir, &security.dialer).await?;
     tracing::info!(
-        "local-member-id" = hex(booted.metadata.member_id),
-        "cluster-id" = hex(booted.metadata.cluster_id),
+        "local-member-id" = hex(initial_state.metadata.member_id),
+        "cluster-id" = hex(initial_state.metadata.cluster_id),
         "name" = config.name,
         "starting member"
     );
-    let mut member = Member::start(&config, &dir, booted, &security).await?;
+    let mut member = Member::start(&config, &dir, initial_state, &security).await?;
     served.serve_peers(&member.peers, &member.offer.handle)?;
     let handle = member.offer.handle.clone();
     let dns =
@@ -81,7 +83,7 @@ async fn start(config: Config) -> Result<End, String> {
     let end = wait(&mut member, &mut served).await?;
     match &end {
         End::Signal(signal) => {
-            tracing::info!(signal = signal_name(*signal), "received signal; shutting down");
+            tracing::info!(signal = signals::name(*signal), "received signal; shutting down");
             tracing::info!("closing etcd server");
             member.resign(Duration::from_millis(config.election_ms)).await;
         }
@@ -113,14 +115,14 @@ async fn go_on_as_proxy(config: &Config, dir: &DataDir, members: String) -> Resu
         ));
     }
     tracing::info!("discovery cluster full, falling back to proxy");
-    dir.leave_to_proxy();
+    dir.remove_empty_member();
     proxy::run_http(config, Some(members)).await.map(End::Signal)
 }
 
 /// Logs the node's events until there is a reason to stop. Starts serving clients once the member has
 /// published its attributes.
 async fn wait(member: &mut Member, served: &mut Served) -> Result<End, String> {
-    let mut signals = Signals::new().map_err(|error| format!("cannot listen for signals: {error}"))?;
+    let mut signals = Signals::new()?;
     let (member_id, cluster_id) = (member.member_id, member.cluster_id);
     loop {
         let event = tokio::select! {
@@ -140,42 +142,10 @@ async fn wait(member: &mut Member, served: &mut Served) -> Result<End, String> {
         match event {
             NodeEvent::Published { .. } if served.serve_clients(&member.offer)? => {
                 tracing::info!("ready to serve client requests");
-                ready::announce();
+                sd_notify::ready();
             }
             NodeEvent::RemovedSelf => return Ok(End::Removed),
             _ => {}
         }
     }
-}
-
-/// The signals that stop the process: SIGTERM and SIGINT.
-pub(crate) struct Signals {
-    terminate: tokio::signal::unix::Signal,
-    interrupt: tokio::signal::unix::Signal,
-}
-
-impl Signals {
-    pub(crate) fn new() -> std::io::Result<Self> {
-        use tokio::signal::unix::{SignalKind, signal};
-        Ok(Self { terminate: signal(SignalKind::terminate())?, interrupt: signal(SignalKind::interrupt())? })
-    }
-
-    /// Waits for the next signal and returns its number.
-    pub(crate) async fn next(&mut self) -> i32 {
-        tokio::select! {
-            _ = self.terminate.recv() => 15,
-            _ = self.interrupt.recv() => 2,
-        }
-    }
-}
-
-fn signal_name(signal: i32) -> &'static str {
-    if signal == 15 { "terminated" } else { "interrupt" }
-}
-
-/// Terminates the process with the given signal. Service managers treat death by SIGTERM as a clean stop, but
-/// exit status 143 as a failure.
-fn die_of(signal: i32) -> ExitCode {
-    let _ = signal_hook::low_level::emulate_default_handler(signal);
-    ExitCode::from(128 + u8::try_from(signal).unwrap_or(0))
 }

@@ -8,9 +8,9 @@
 //! start repeats the first start (see `missing_wal`).
 
 mod dry_run;
+mod missing_wal;
 mod preflight;
 mod takeover;
-mod without_log;
 
 use std::fs;
 use std::ops::Bound;
@@ -30,12 +30,12 @@ use cairn_core::mvcc::Store;
 use cairn_core::node::{Recovered, applied_position, bootstrap_batch, force_new_cluster};
 use cairn_core::types::MemberId;
 use cairn_core::wal::{Append, HardState, LogEntry, LogStart, Metadata, TailReport, Wal, WalOptions};
+use cairn_datadir::backend_file::{self, BackendFile, FileState};
+use cairn_datadir::data_dir::{self, DataDir};
+use cairn_datadir::wal_disk::{DiskTimes, FsDisk};
 
-use crate::backend_file::{self, BackendFile, FileState};
 use crate::config::{ClusterState, Config, Url, resolve_host, same_endpoints};
-use crate::data_dir::{self, DataDir};
-use crate::driver::hex;
-use crate::wal_disk::{DiskTimes, FsDisk};
+use crate::log::hex;
 
 pub(crate) use self::dry_run::dry_run;
 pub(crate) use self::takeover::take_over;
@@ -52,7 +52,7 @@ const JOIN_PATIENCE: Duration = Duration::from_secs(2);
 const JOIN_RETRY: Duration = Duration::from_millis(100);
 
 /// The storage and identity that a node starts from.
-pub(crate) struct Booted {
+pub(crate) struct InitialState {
     pub(crate) metadata: Metadata,
     pub(crate) wal: Wal<FsDisk>,
     pub(crate) wal_times: Arc<DiskTimes>,
@@ -77,7 +77,11 @@ pub(crate) fn is_new(dir: &DataDir) -> Result<bool, String> {
 ///
 /// # Errors
 /// A message for the operator, with the problem and its remedy.
-pub(crate) async fn boot(config: &Config, dir: &DataDir, dialer: &Dialer) -> Result<Booted, String> {
+pub(crate) async fn open_member(
+    config: &Config,
+    dir: &DataDir,
+    dialer: &Dialer,
+) -> Result<InitialState, String> {
     let disk = FsDisk::open(dir.wal()).map_err(|error| format!("{}: {error}", dir.wal().display()))?;
     let exists = Wal::exists(&disk).map_err(|error| format!("{}: {error}", dir.wal().display()))?;
     for leftover in ["incoming", "defrag"] {
@@ -86,11 +90,11 @@ pub(crate) async fn boot(config: &Config, dir: &DataDir, dialer: &Dialer) -> Res
     if exists {
         restart(config, dir, disk)
     } else {
-        if let Some(found) = without_log::clear(dir)? {
+        if let Some(found) = missing_wal::clear(dir)? {
             if config.force_new_cluster {
                 return without_its_log(config, dir, disk);
             }
-            return Err(without_log::refusal(dir, &found));
+            return Err(missing_wal::refusal(dir, &found));
         }
         if config.force_new_cluster {
             tracing::warn!(
@@ -105,7 +109,7 @@ pub(crate) async fn boot(config: &Config, dir: &DataDir, dialer: &Dialer) -> Res
     }
 }
 
-fn restart(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<Booted, String> {
+fn restart(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<InitialState, String> {
     let wal_times = disk.times();
     tracing::info!(
         data_dir = %dir.root().display(),
@@ -129,7 +133,7 @@ fn restart(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<Booted, Strin
     if config.force_new_cluster {
         force(metadata, &mut wal, &mut recovered, backend.clone())?;
     }
-    Ok(Booted {
+    Ok(InitialState {
         metadata,
         wal,
         wal_times,
@@ -168,7 +172,7 @@ fn check_owner(dir: &DataDir, id: MemberId, backend: &TreeBackend, log: &[LogEnt
 }
 
 /// Starts a single-member cluster from the database alone, after the WAL was lost.
-fn without_its_log(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<Booted, String> {
+fn without_its_log(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<InitialState, String> {
     let (initial, local) = configured_cluster(config)?;
     let (backend, backend_file) = open_backend(config, dir)?;
     let view = Store::open(backend.clone()).map_err(|fatal| fatal.0)?.view();
@@ -187,7 +191,7 @@ fn without_its_log(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<Boote
         Wal::create(disk, metadata, &first, wal_options(config)).map_err(|error| error.to_string())?;
     let mut recovered = Recovered { log_start, hard_state, ..Recovered::default() };
     force(metadata, &mut wal, &mut recovered, backend.clone())?;
-    Ok(Booted {
+    Ok(InitialState {
         metadata,
         wal,
         wal_times,
@@ -219,7 +223,12 @@ fn force(
 }
 
 /// Handles the first start of a member of a new cluster.
-async fn found(config: &Config, dir: &DataDir, disk: FsDisk, dialer: &Dialer) -> Result<Booted, String> {
+async fn found(
+    config: &Config,
+    dir: &DataDir,
+    disk: FsDisk,
+    dialer: &Dialer,
+) -> Result<InitialState, String> {
     let (cluster, local) = configured_cluster(config)?;
     if cluster.members().len() > 1 {
         refuse_second_bootstrap(&cluster, &local, dialer).await?;
@@ -231,7 +240,7 @@ async fn found(config: &Config, dir: &DataDir, disk: FsDisk, dialer: &Dialer) ->
 }
 
 /// Handles the first start of a member that was added to a running cluster. The leader will send its state.
-async fn join(config: &Config, dir: &DataDir, disk: FsDisk, dialer: &Dialer) -> Result<Booted, String> {
+async fn join(config: &Config, dir: &DataDir, disk: FsDisk, dialer: &Dialer) -> Result<InitialState, String> {
     let (cluster, local) = configured_cluster(config)?;
     let urls = other_urls(&cluster, &local);
     let (id, joined) = describe_cluster(&cluster, &urls, dialer).await?;
@@ -296,7 +305,7 @@ fn create(
     log_start: LogStart,
     hard_state: HardState,
     peers: Vec<Member>,
-) -> Result<Booted, String> {
+) -> Result<InitialState, String> {
     let (backend, backend_file) = open_backend(config, dir)?;
     // The WAL has no copy of the first commit, so sealing writes it to both heads of the database.
     backend.commit(batch).and_then(|()| backend.seal()).map_err(|fatal| fatal.0)?;
@@ -304,7 +313,7 @@ fn create(
     let wal_times = disk.times();
     let wal = Wal::create(disk, metadata, &first, wal_options(config)).map_err(|error| error.to_string())?;
     let recovered = Recovered { log_start, hard_state, ..Recovered::default() };
-    Ok(Booted {
+    Ok(InitialState {
         metadata,
         wal,
         wal_times,

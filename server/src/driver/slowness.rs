@@ -12,7 +12,7 @@ use crate::log::timestamp;
 use crate::metrics::Metrics;
 
 /// Compares the event loop's timings with the configured thresholds.
-pub(crate) struct Pace {
+pub(crate) struct SlownessMonitor {
     metrics: Arc<Metrics>,
     heartbeat: Duration,
     slow_apply: Duration,
@@ -20,7 +20,7 @@ pub(crate) struct Pace {
     applied: AppliedOps,
 }
 
-impl Pace {
+impl SlownessMonitor {
     pub(crate) fn new(metrics: Arc<Metrics>, config: &Config) -> Self {
         Self {
             metrics,

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use crate::config::parse_go_duration;
+use super::syntax::parse_go_duration;
 
 const DAY: u64 = 24 * 60 * 60;
 

@@ -23,8 +23,8 @@ use tokio::time::{sleep, timeout};
 
 use super::learned::{Learned, is_own, list_members};
 use crate::config::parse_go_duration;
-use crate::ready;
-use crate::run::Signals;
+use crate::sd_notify;
+use crate::signals::Signals;
 
 /// The timeout for connecting to a member.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -161,9 +161,9 @@ async fn start(options: GatewayOptions) -> Result<(), String> {
     let listener = TcpListener::bind(&options.listen_addr)
         .await
         .map_err(|error| format!("listen tcp {}: {error}", options.listen_addr))?;
-    let mut signals = Signals::new().map_err(|error| format!("cannot listen for signals: {error}"))?;
+    let mut signals = Signals::new()?;
     eprintln!("ready to proxy client requests to [{}]", addresses.join(" "));
-    ready::announce();
+    sd_notify::ready();
     let urls = urls.into_iter().map(|(url, _)| url).collect();
     let outdated = Arc::new(Notify::new());
     if options.follow_members {

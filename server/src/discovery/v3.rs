@@ -8,7 +8,7 @@ use cairn_client::tls::{Connector, TlsOptions};
 use cairn_core::cluster::Cluster;
 
 use crate::config::{Config, RegistryOptions};
-use crate::driver::hex;
+use crate::log::hex;
 
 /// Registers this member and returns all members as `name=url,...`.
 ///

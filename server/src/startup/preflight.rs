@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use cairn_client::dial::Dialer;
 use cairn_client::peers::{PeerKind, probe_peers};
+use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::takeover::check_writable;
 use cairn_net::auth::Jwt;
 use cairn_net::listener::{Listener, SocketOptions};
 
 use crate::config::{Config, Tls};
-use crate::data_dir::DataDir;
 use crate::dns::Dns;
 use crate::log::LogOutput;
 use crate::security::Security;

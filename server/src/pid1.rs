@@ -12,10 +12,10 @@ use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, kill_process, wait};
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2};
 use signal_hook::iterator::Signals;
 
-const PASSED_ON: [i32; 6] = [SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2];
+const FORWARDED: [i32; 6] = [SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2];
 
 /// Returns whether this process is PID 1.
-pub fn is_first() -> bool {
+pub fn is_pid1() -> bool {
     std::process::id() == 1
 }
 
@@ -32,7 +32,7 @@ pub fn run() -> ExitCode {
 
 fn supervise() -> io::Result<ExitCode> {
     // Register before spawning, so that an early exit of the child is not missed.
-    let mut signals = Signals::new(PASSED_ON.into_iter().chain([SIGCHLD]))?;
+    let mut signals = Signals::new(FORWARDED.into_iter().chain([SIGCHLD]))?;
     let mut args = std::env::args_os();
     // Spawn by the real path, which determines the name that `ps` shows.
     let mut command = Command::new(std::env::current_exe()?);

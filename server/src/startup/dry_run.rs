@@ -8,13 +8,13 @@ use std::process::ExitCode;
 use cairn_client::dial::Dialer;
 use cairn_core::node::{self, Node};
 use cairn_core::time::Time;
+use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::takeover::{self as files, Found};
 use cairn_datadir::{etcd, verify};
 
 use super::preflight::{Report, Verdict};
-use super::{takeover, without_log};
+use super::{missing_wal, takeover};
 use crate::config::{ClusterState, Config, ProxyMode};
-use crate::data_dir::DataDir;
 
 /// How many times the files of a running etcd are read before the check gives up.
 const READS_MAX: usize = 4;
@@ -25,7 +25,7 @@ pub(crate) async fn dry_run(mut config: Config) -> ExitCode {
     let mut report = Report { running: files::is_in_use(&dir), ..Report::default() };
     report.add(Verdict::Passed, "the flags are valid");
     report.check_directory("data directory", dir.root());
-    if dir.is_of_proxy() || (config.proxy.mode != ProxyMode::Off && !dir.is_of_member()) {
+    if dir.has_only_proxy() || (config.proxy.mode != ProxyMode::Off && !dir.has_member()) {
         config.listen_peer_urls.clear();
         report.check_host(&config, &dir);
         report.add(Verdict::Unchecked, "the members behind the proxy");
@@ -64,7 +64,7 @@ async fn check_data(
     dir: &DataDir,
     dialer: &Dialer,
 ) -> Result<(), String> {
-    if dir.is_of_member() && dir.root().join("proxy").exists() {
+    if dir.has_member() && dir.root().join("proxy").exists() {
         return Err("invalid datadir. Both member and proxy directories exist.".to_owned());
     }
     dir.check_complete()?;
@@ -93,11 +93,11 @@ async fn check_data(
         Found::Nothing if has_log => {
             report.check("the log and the database belong together", check_member(dir));
         }
-        Found::Nothing => match without_log::find(dir)? {
+        Found::Nothing => match missing_wal::find(dir)? {
             Some(_) if config.force_new_cluster => {
                 report.add(Verdict::Unchecked, "a new cluster from the database alone")
             }
-            Some(found) => return Err(without_log::refusal(dir, &found)),
+            Some(found) => return Err(missing_wal::refusal(dir, &found)),
             None => check_new_member(report, config, dialer).await?,
         },
         Found::Unused => check_new_member(report, config, dialer).await?,
@@ -124,7 +124,7 @@ fn inspect(report: &mut Report, config: &Config, dir: &DataDir) -> Result<Option
 
 /// Starts a node on Cairn's files. The node does no I/O, and repairs of the files stay in memory.
 fn check_member(dir: &DataDir) -> Result<(), String> {
-    let (log, backend) = (verify::read_log(dir)?, verify::open_untouched(dir)?);
+    let (log, backend) = (verify::read_log(dir)?, verify::open_read_only(dir)?);
     super::check_owner(dir, log.metadata.member_id, &backend, &log.entries)?;
     let config = node::Config::new(log.metadata.member_id, log.metadata.cluster_id, 0, 0);
     Node::start(config, log.into(), backend, Time(0)).map(drop).map_err(|fatal| fatal.0)

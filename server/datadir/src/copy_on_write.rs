@@ -17,9 +17,9 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// A file with in-memory changes on top. Clones share the changes.
 #[derive(Debug)]
-pub struct UntouchedFile<F>(Arc<State<F>>);
+pub struct CowFile<F>(Arc<State<F>>);
 
-impl<F> Clone for UntouchedFile<F> {
+impl<F> Clone for CowFile<F> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
@@ -40,7 +40,7 @@ struct Changes {
     visible: u64,
 }
 
-impl<F: DiskFile> UntouchedFile<F> {
+impl<F: DiskFile> CowFile<F> {
     /// Wraps a file.
     ///
     /// # Errors
@@ -72,7 +72,7 @@ impl<F: DiskFile> UntouchedFile<F> {
     }
 }
 
-impl<F: DiskFile> DiskFile for UntouchedFile<F> {
+impl<F: DiskFile> DiskFile for CowFile<F> {
     fn len(&self) -> io::Result<u64> {
         Ok(lock(&self.0.changes).len)
     }
@@ -131,24 +131,24 @@ impl<F: DiskFile> DiskFile for UntouchedFile<F> {
 
 /// A directory with in-memory changes on top.
 #[derive(Debug)]
-pub struct Untouched<D: Disk> {
+pub struct CowDisk<D: Disk> {
     below: D,
     /// The files that were opened, created or renamed, with `None` for a removed name.
-    names: Mutex<BTreeMap<String, Option<UntouchedFile<D::File>>>>,
+    names: Mutex<BTreeMap<String, Option<CowFile<D::File>>>>,
 }
 
-impl<D: Disk> Untouched<D> {
+impl<D: Disk> CowDisk<D> {
     /// Wraps a directory.
     pub fn over(disk: D) -> Self {
         Self { below: disk, names: Mutex::default() }
     }
 }
 
-impl<D: Disk> Disk for Untouched<D>
+impl<D: Disk> Disk for CowDisk<D>
 where
     D::File: 'static,
 {
-    type File = UntouchedFile<D::File>;
+    type File = CowFile<D::File>;
 
     fn list(&self) -> io::Result<Vec<String>> {
         let names = lock(&self.names);
@@ -164,7 +164,7 @@ where
             Some(Some(file)) => Ok(file.clone()),
             Some(None) => Err(Error::from(ErrorKind::NotFound)),
             None => {
-                let file = UntouchedFile::over(self.below.open(name)?)?;
+                let file = CowFile::over(self.below.open(name)?)?;
                 names.insert(name.to_owned(), Some(file.clone()));
                 Ok(file)
             }
@@ -172,7 +172,7 @@ where
     }
 
     fn create(&self, name: &str) -> io::Result<Self::File> {
-        let file = UntouchedFile::new();
+        let file = CowFile::new();
         lock(&self.names).insert(name.to_owned(), Some(file.clone()));
         Ok(file)
     }
@@ -214,7 +214,7 @@ mod tests {
         let disk = MemDisk::new();
         disk.create("a").unwrap().write_all_at(0, &[1; 10_000]).unwrap();
         disk.create("b").unwrap().write_all_at(0, b"b").unwrap();
-        let untouched = Untouched::over(disk.clone());
+        let untouched = CowDisk::over(disk.clone());
         let file = untouched.open("a").unwrap();
         file.write_all_at(4090, &[2; 10]).unwrap();
         file.set_len(5000).unwrap();

@@ -5,9 +5,7 @@
 //! backup once; with separate directories, a new leader may write an extra backup. A file counts as a backup
 //! only after it has been read back and verified (see [`export`]). Files dated in the future are ignored.
 
-mod schedule;
-
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -20,9 +18,8 @@ use tokio::process::Command;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
+use crate::config::BackupOptions;
 use crate::metrics::Metrics;
-
-pub use self::schedule::Schedule;
 
 /// How often to check whether a backup is due.
 const CHECK_PERIOD: Duration = Duration::from_millis(500);
@@ -30,19 +27,6 @@ const CHECK_PERIOD: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_secs(30);
 /// The timeout for `--backup-command`.
 const COMMAND_MAX: Duration = Duration::from_secs(6 * 60 * 60);
-
-/// The flags of scheduled backups.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct BackupOptions {
-    /// Where backups are written.
-    pub folder: PathBuf,
-    /// When backups are due.
-    pub schedule: Schedule,
-    /// How many backups to keep.
-    pub keep: usize,
-    /// The shell command to run after each backup; empty for none.
-    pub command: String,
-}
 
 /// Writes backups when they are due, for as long as the member runs.
 pub(crate) struct Backups {

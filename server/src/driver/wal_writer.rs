@@ -1,21 +1,19 @@
-//! Writes and syncs WAL appends in order, with group commit, and maintains the WAL while it is idle.
+//! Writes and syncs WAL appends in order, and maintains the WAL while it is idle.
 //!
 //! Invariant: `Appended` is reported only after the sync that covers the append. A failed write or sync is
 //! fatal and never retried, because the kernel may have dropped the dirty pages (ATC'20).
 
 use std::io::ErrorKind;
 use std::sync::Arc;
-use std::thread;
 use std::time::{Duration, Instant};
 
 use cairn_core::node::Input;
 use cairn_core::types::Index;
 use cairn_core::wal::{Append, Damaged, LogEntry, Wal, WalError};
+use cairn_datadir::wal_disk::{DiskTimes, FsDisk};
 
-use super::log_lane::LogLane;
 use super::{Event, Inbox};
 use crate::metrics::{LogTimes, Metrics};
-use crate::wal_disk::{DiskTimes, FsDisk};
 
 /// The idle time after which the WAL is sealed, so that damage to its tail can be distinguished from a torn
 /// write.
@@ -23,9 +21,6 @@ const SEAL_AFTER: Duration = Duration::from_secs(1);
 
 /// A slower sync is logged as a warning.
 const SYNC_EXPECTED: Duration = Duration::from_secs(1);
-
-/// A slower write costs the calling thread more than a switch to the WAL thread would.
-const BRINGER_PATIENCE: Duration = Duration::from_millis(1);
 
 /// After this many appended bytes, preparation of the next segment is checked again.
 const PREPARE_EVERY: u64 = 1 << 20;
@@ -36,39 +31,10 @@ const FULL_RETRY: Duration = Duration::from_secs(1);
 
 /// A job for the WAL.
 #[derive(Debug)]
-pub(crate) enum LogJob {
+pub(crate) enum WalJob {
     Append { seq: u64, append: Append },
     Repair { seq: u64, entries: Vec<(Damaged, LogEntry)> },
     Release { index: Index },
-}
-
-/// The node's handle to the WAL queue. Dropping it closes the WAL.
-pub(crate) struct LogSender(LogLane);
-
-impl LogSender {
-    /// Queues a job. `lone` means that no other write is in flight.
-    pub(super) fn send(&self, job: LogJob, lone: bool) {
-        self.0.send(job, lone);
-    }
-}
-
-impl Drop for LogSender {
-    fn drop(&mut self) {
-        self.0.close();
-    }
-}
-
-/// Starts the WAL thread, which exits when the sender is dropped.
-pub(crate) fn spawn(
-    wal: Wal<FsDisk>,
-    events: Inbox,
-    times: Arc<DiskTimes>,
-    metrics: Arc<Metrics>,
-) -> std::io::Result<(LogLane, LogSender, thread::JoinHandle<()>)> {
-    let lane = LogLane::new(Writer::new(wal, times, metrics), events, BRINGER_PATIENCE);
-    let runs = lane.clone();
-    let thread = thread::Builder::new().name("log".to_owned()).spawn(move || runs.run())?;
-    Ok((lane.clone(), LogSender(lane), thread))
 }
 
 /// The WAL and the state of its idle maintenance.
@@ -90,24 +56,12 @@ impl Writer {
         Self { wal, times, metrics, sealed: true, unprepared: u64::MAX, full: false, last: Instant::now() }
     }
 
-    /// Runs `job` together with the queued appends that continue it. Returns the sequence number to report as
-    /// `Appended`.
-    pub(super) fn work(&mut self, job: LogJob, lane: &LogLane) -> Result<Option<u64>, WalError> {
+    /// Runs a job, and returns the sequence number to report as `Appended`, if any.
+    pub(super) fn work(&mut self, job: WalJob) -> Result<Option<u64>, WalError> {
         match job {
-            LogJob::Release { index } => self.wal.release(index).map(|()| None),
-            LogJob::Repair { seq, entries } => self.wal.repair(&entries).map(|_| Some(seq)),
-            LogJob::Append { mut seq, mut append } => {
-                // Queued appends that continue this one share its sync.
-                let joins = |append: &Append, job: &LogJob| matches!(job, LogJob::Append { append: more, .. } if continues(append, more));
-                while let Some(LogJob::Append { seq: later, append: more }) =
-                    lane.pop_if(|job| joins(&append, job))
-                {
-                    seq = later;
-                    append.entries.extend(more.entries);
-                    append.hard_state = more.hard_state.or(append.hard_state);
-                }
-                self.append(&append).map(|()| Some(seq))
-            }
+            WalJob::Release { index } => self.wal.release(index).map(|()| None),
+            WalJob::Repair { seq, entries } => self.wal.repair(&entries).map(|_| Some(seq)),
+            WalJob::Append { seq, append } => self.append(&append).map(|()| Some(seq)),
         }
     }
 
@@ -179,14 +133,4 @@ impl Writer {
         }
         prepared
     }
-}
-
-/// Returns whether `more` can be merged into `append` as its tail.
-fn continues(append: &Append, more: &Append) -> bool {
-    let follows = match (append.entries.last(), more.entries.first()) {
-        (Some(last), Some(first)) => first.index == last.index + 1,
-        (_, None) => true,
-        (None, Some(_)) => append.log_start.is_none(),
-    };
-    more.log_start.is_none() && follows
 }

@@ -9,12 +9,12 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use crate::config::{self, Loaded};
-use crate::{init, profile, version};
+use crate::{lifecycle, pid1, profile, version};
 
 /// Runs the process and returns its exit code.
 pub fn main() -> ExitCode {
-    if init::is_first() {
-        return init::run();
+    if pid1::is_pid1() {
+        return pid1::run();
     }
     cairn_net::panics::install_hook();
     // Unrelated variables may not be UTF-8, so the conversion is lossy instead of failing.
@@ -50,7 +50,7 @@ pub fn main() -> ExitCode {
         if crate::log::init(&log).is_ok() {
             crate::log::write_notices(&notices);
         }
-        return run(crate::boot::dry_run(config));
+        return run(crate::startup::dry_run(config));
     }
     let profiled = if config.enable_pprof { profile::restart_with_profiles() } else { Ok(()) };
     if let Err(error) = crate::log::init(&config.log) {
@@ -62,7 +62,7 @@ pub fn main() -> ExitCode {
     if let Err(error) = profiled {
         tracing::warn!(%error, "there will be no profiles of the memory");
     }
-    run(crate::run(config))
+    run(lifecycle::run(config))
 }
 
 fn run(process: impl Future<Output = ExitCode>) -> ExitCode {

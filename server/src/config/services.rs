@@ -1,13 +1,14 @@
 //! The options of optional services: discovery, the HTTP proxy, the DNS server and scheduled backups.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_client::dial::with_scheme;
 use cairn_client::tls::TlsOptions;
 
 use super::ConfigError;
+use super::schedule::Schedule;
 use super::values::Values;
-use crate::backup::{BackupOptions, Schedule};
 use crate::dns::DnsOptions;
 
 /// The discovery flags, which only a member without data uses.
@@ -65,6 +66,19 @@ pub struct ProxyOptions {
     pub read_timeout: Duration,
     /// The user name and password for reading DNS records.
     pub dns_user: Option<(String, String)>,
+}
+
+/// The flags of scheduled backups.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct BackupOptions {
+    /// Where backups are written.
+    pub folder: PathBuf,
+    /// When backups are due.
+    pub schedule: Schedule,
+    /// How many backups to keep.
+    pub keep: usize,
+    /// The shell command to run after each backup; empty for none.
+    pub command: String,
 }
 
 pub(super) fn discovery(values: &Values) -> Result<Discovery, ConfigError> {

@@ -3,17 +3,17 @@
 //! Every method yields a `name=url,...` string, which is then used like a value of `--initial-cluster`. A
 //! member that already has data skips discovery.
 
-mod discovery;
-mod registry;
 mod srv;
+mod v2;
+mod v3;
 
 use cairn_client::dial::Dialer;
 use cairn_core::cluster::Cluster;
 
 use crate::config::{Config, join_urls};
-use crate::driver::hex;
+use crate::log::hex;
 
-pub(crate) use self::discovery::{Discovery, DiscoveryError};
+pub(crate) use self::v2::{Discovery, DiscoveryError};
 
 /// The result of discovery.
 #[derive(Debug)]
@@ -33,7 +33,7 @@ pub(crate) async fn find(config: Config) -> Result<Found, String> {
         return discover(config).await;
     }
     if let Some(options) = config.discovery.registry.clone() {
-        let members = registry::members(&config, &options).await?;
+        let members = v3::members(&config, &options).await?;
         let (initial_cluster, initial_cluster_token) = (members, options.token);
         return Ok(Found::Members(Box::new(Config { initial_cluster, initial_cluster_token, ..config })));
     }

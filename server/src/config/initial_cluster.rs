@@ -10,7 +10,8 @@ use std::net::IpAddr;
 pub use cairn_datadir::peer_urls::resolve_host;
 pub(crate) use cairn_datadir::peer_urls::same_endpoints;
 
-use super::flags::quote;
+use cairn_core::go::quote;
+
 use super::urls::{Url, parse_map};
 use super::{ClusterState, Config, ConfigError};
 

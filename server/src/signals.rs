@@ -1,0 +1,39 @@
+//! Waits for the signals that stop a member or a proxy.
+
+use std::process::ExitCode;
+
+use signal_hook::consts::{SIGINT, SIGTERM};
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
+/// The signals that stop the process: SIGTERM and SIGINT.
+pub(crate) struct Signals {
+    terminate: Signal,
+    interrupt: Signal,
+}
+
+impl Signals {
+    pub(crate) fn new() -> Result<Self, String> {
+        let listen = |kind| signal(kind).map_err(|error| format!("cannot listen for signals: {error}"));
+        Ok(Self { terminate: listen(SignalKind::terminate())?, interrupt: listen(SignalKind::interrupt())? })
+    }
+
+    /// Waits for the next signal and returns its number.
+    pub(crate) async fn next(&mut self) -> i32 {
+        tokio::select! {
+            _ = self.terminate.recv() => SIGTERM,
+            _ = self.interrupt.recv() => SIGINT,
+        }
+    }
+}
+
+/// Returns Go's name for the signal.
+pub(crate) fn name(signal: i32) -> &'static str {
+    if signal == SIGTERM { "terminated" } else { "interrupt" }
+}
+
+/// Terminates the process with the given signal. Service managers treat death by SIGTERM as a clean stop, but
+/// exit status 143 as a failure.
+pub(crate) fn reraise(signal: i32) -> ExitCode {
+    let _ = signal_hook::low_level::emulate_default_handler(signal);
+    ExitCode::from(128 + u8::try_from(signal).unwrap_or(0))
+}

@@ -1,7 +1,8 @@
 //! `/debug/vars`: the variables that etcd publishes through Go's expvar, except those of the Go runtime.
 
 use cairn_core::node::{Role, Status};
-use serde_json::{Value, json};
+use rustix::process::{Resource, getrlimit};
+use serde_json::json;
 
 use crate::log::hex;
 
@@ -13,16 +14,12 @@ pub(crate) fn page(status: &Status) -> String {
         Role::PreCandidate => "StatePreCandidate",
         Role::Follower | Role::Learner => "StateFollower",
     };
-    let limit = std::fs::read_to_string("/proc/self/limits").ok();
-    let limit = limit.as_deref().and_then(|limits| {
-        let line = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?;
-        line.split_whitespace().next()?.parse::<u64>().ok()
-    });
+    let limit = getrlimit(Resource::Nofile).current;
     let arguments: Vec<String> =
         std::env::args_os().map(|argument| argument.to_string_lossy().into_owned()).collect();
     let mut page = json!({
         "cmdline": arguments,
-        "file_descriptor_limit": limit.map_or(Value::Null, Value::from),
+        "file_descriptor_limit": limit,
         "raft.status": {
             "id": hex(status.member_id),
             "term": status.term,

@@ -89,10 +89,10 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
             tracing::warn!("the data-dir used by this member must be removed.");
         }
         NodeEvent::AlarmRaised { member_id, alarm } => {
-            tracing::warn!(alarm = alarm_name(*alarm), from = hex(*member_id), "alarm raised");
+            tracing::warn!(alarm = alarm.name(), from = hex(*member_id), "alarm raised");
         }
         NodeEvent::AlarmCleared { member_id, alarm } => {
-            tracing::info!(alarm = alarm_name(*alarm), from = hex(*member_id), "alarm disarmed");
+            tracing::info!(alarm = alarm.name(), from = hex(*member_id), "alarm disarmed");
         }
         NodeEvent::CompactionScheduled { revision } => {
             tracing::info!("compact-revision" = revision, "store.index: compact");
@@ -148,12 +148,5 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
         ),
         NodeEvent::ProposalFailed | NodeEvent::ReadIndexFailed => {}
         NodeEvent::LeaseExpired { id } => tracing::debug!("lease-id" = format!("{id:x}"), "lease expired"),
-    }
-}
-
-fn alarm_name(alarm: cairn_core::api::AlarmKind) -> &'static str {
-    match alarm {
-        cairn_core::api::AlarmKind::NoSpace => "NOSPACE",
-        cairn_core::api::AlarmKind::Corrupt => "CORRUPT",
     }
 }

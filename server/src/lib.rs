@@ -18,30 +18,30 @@
 //! commit.
 
 mod audit;
-pub mod backup;
+mod backup;
 mod call_log;
 pub mod cli;
 pub mod config;
 mod corruption;
 mod debug_vars;
 mod discovery;
-pub mod dns;
+mod dns;
 mod driver;
 mod events;
 mod fd_limit;
 mod lifecycle;
-pub mod log;
+mod log;
 mod member;
-pub mod metrics;
-pub mod pid1;
+mod metrics;
+mod pid1;
 mod ports;
-pub mod profile;
+mod profile;
 mod promote;
-pub mod proxy;
+mod proxy;
 mod sd_notify;
 mod security;
 mod signals;
 mod startup;
 mod ui;
 pub mod version;
-pub mod views;
+mod views;

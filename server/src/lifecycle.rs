@@ -9,7 +9,7 @@ use cairn_core::node::NodeEvent;
 use cairn_datadir::data_dir::DataDir;
 use cairn_net::follow;
 
-use crate::config::{Config, ProxyMode};
+use crate::config::Config;
 use crate::discovery::{self, Found};
 use crate::dns::Dns;
 use crate::driver::Notice;
@@ -47,15 +47,15 @@ pub async fn run(config: Config) -> ExitCode {
 }
 
 async fn start(config: Config) -> Result<End, String> {
-    let dir = DataDir::new(&config.data_dir, config.wal_dir.as_deref());
+    let dir = config.dir();
     startup::take_over(&config, &dir).await?;
-    if dir.has_only_proxy() || (config.proxy.mode != ProxyMode::Off && !dir.has_member()) {
+    if config.runs_as_proxy(&dir) {
         return proxy::run_http(&config, None).await.map(End::Signal);
     }
     let locked = dir.open()?;
     // Bind the ports first, so that a second server with the same flags fails before it changes any data.
     let ports = Ports::bind(&config)?;
-    let dns = Dns::bind(&config.dns)?;
+    let dns = Dns::bind(&config.dns).map_err(|error| error.message)?;
     let security = Security::open(&config, &dir)?;
     let config = match startup::is_new(&dir)? {
         false => config,

@@ -29,7 +29,7 @@ use tokio::task::JoinHandle;
 use crate::audit::AuditLog;
 use crate::backup::Backups;
 use crate::call_log::SlowCalls;
-use crate::config::{AutoCompaction, Config};
+use crate::config::Config;
 use crate::corruption::Checks;
 use crate::driver::peer_calls;
 use crate::driver::{
@@ -110,11 +110,8 @@ impl Member {
                 None => what,
             })?;
         let (status_sender, status) = watch::channel(node.status());
-        let checks = Checks {
-            peers: peers.clone(),
-            status: status.clone(),
-            timeout: Duration::from_secs(5) + 2 * Duration::from_millis(config.election_ms),
-        };
+        let checks =
+            Checks { peers: peers.clone(), status: status.clone(), timeout: config.request_timeout() };
         if initial_state.restarted && config.features.enabled("InitialCorruptCheck") {
             for member in &status.borrow().members {
                 peers.set_peer(member.id, member.peer_urls.clone());
@@ -332,11 +329,7 @@ fn node_config(config: &Config, initial_state: &InitialState) -> node::Config {
         request_bytes_max: size(config.max_request_bytes),
         strict_reconfig: config.strict_reconfig_check,
         learners_max: usize::try_from(config.max_learners).unwrap_or(0),
-        auto_compaction: match config.auto_compaction {
-            AutoCompaction::Off => None,
-            AutoCompaction::Periodic(retention) => Some(node::AutoCompaction::Periodic(retention)),
-            AutoCompaction::Revision(keep) => Some(node::AutoCompaction::Revision(keep)),
-        },
+        auto_compaction: config.auto_compaction,
         watch_progress_interval: config.watch_progress_notify_interval,
         cluster_version: CLUSTER_VERSION.to_owned(),
         flush_entries_max: flush_entries_max(ids.member_id),

@@ -43,12 +43,11 @@ use cairn_net::services::WatchResponses;
 use cairn_net::trace::Tracer;
 use tokio::runtime::Handle;
 
-pub use grpc::{Counted, GrpcMetricsLayer, GrpcMetricsService};
-pub use peer::PeerMetrics;
+pub(crate) use grpc::GrpcMetricsLayer;
+pub(crate) use peer::PeerMetrics;
 pub(crate) use proxy::ProxyMetrics;
 pub(crate) use stages::{Stage as RequestStage, StageCounts};
-pub use storage::LogTimes;
-pub use text::{Counter, Gauge, Histogram};
+pub(crate) use storage::LogTimes;
 
 use applies::ApplyMetrics;
 use backup::BackupMetrics;
@@ -59,7 +58,7 @@ use health::HealthMetrics;
 use responses::Answers;
 use stages::StageMetrics;
 use storage::StorageMetrics;
-use text::{Kind, Page};
+use text::{Counter, Gauge, Kind, Page};
 use v2_keys::KeysMetrics;
 use watch::WatchMetrics;
 
@@ -68,7 +67,7 @@ use crate::security::{Expiring, Security};
 
 /// All metrics of a member.
 #[derive(Debug)]
-pub struct Metrics {
+pub(crate) struct Metrics {
     server_version: String,
     features: Vec<(&'static str, &'static str, bool)>,
     storage: StorageMetrics,
@@ -101,7 +100,7 @@ pub struct Metrics {
 impl Metrics {
     /// Creates the metrics. `server_version` is the etcd version to report, and `extensive` (`--metrics
     /// extensive`) adds histograms of gRPC call durations.
-    pub fn new(server_version: &str, extensive: bool, features: &Features) -> Self {
+    pub(crate) fn new(server_version: &str, extensive: bool, features: &Features) -> Self {
         let stage = |stage| if stage == Stage::Alpha { "ALPHA" } else { "BETA" };
         Self {
             server_version: server_version.to_owned(),
@@ -132,6 +131,12 @@ impl Metrics {
             backups: BackupMetrics::default(),
             tracer: OnceLock::new(),
         }
+    }
+
+    /// Creates the metrics of a default configuration.
+    #[cfg(test)]
+    pub(crate) fn for_tests() -> Self {
+        Self::new("3.7.1", false, &Features::default())
     }
 
     /// Exports the usage of the memory budget for large responses.
@@ -171,78 +176,78 @@ impl Metrics {
     }
 
     /// Includes the tasks of these runtimes in `go_goroutines`.
-    pub fn count_tasks(&self, runtimes: impl IntoIterator<Item = Handle>) {
+    pub(crate) fn count_tasks(&self, runtimes: impl IntoIterator<Item = Handle>) {
         self.runtimes.lock().unwrap_or_else(PoisonError::into_inner).extend(runtimes);
     }
 
     /// Records a WAL append of `bytes`.
-    pub fn wal_synced(&self, times: LogTimes, bytes: u64) {
+    pub(crate) fn wal_synced(&self, times: LogTimes, bytes: u64) {
         self.storage.wal_synced(times, bytes);
     }
 
     /// Records a backend commit, of which `in_file` was spent in writes and syncs.
-    pub fn backend_committed(&self, took: Duration, in_file: Duration) {
+    pub(crate) fn backend_committed(&self, took: Duration, in_file: Duration) {
         self.storage.committed(took, in_file);
     }
 
     /// Records the start of a defragmentation. [`Metrics::defragmented`] records its end.
-    pub fn defragment_started(&self) {
+    pub(crate) fn defragment_started(&self) {
         self.storage.defragment_started();
     }
 
     /// Records the end of a defragmentation, successful or not.
-    pub fn defragmented(&self, took: Duration) {
+    pub(crate) fn defragmented(&self, took: Duration) {
         self.storage.defragmented(took);
     }
 
     /// Records a batch of a physical compaction that removed `keys` revisions.
-    pub fn compacted_batch(&self, took: Duration, keys: u64) {
+    pub(crate) fn compacted_batch(&self, took: Duration, keys: u64) {
         self.storage.compacted_batch(took, keys);
     }
 
     /// Records the end of a physical compaction.
-    pub fn compacted(&self, took: Duration) {
+    pub(crate) fn compacted(&self, took: Duration) {
         self.storage.compacted(took);
     }
 
     /// Records a snapshot that was streamed to a client or a backup file.
-    pub fn snapshot_streamed(&self, took: Duration) {
+    pub(crate) fn snapshot_streamed(&self, took: Duration) {
         self.storage.snapshot_streamed(took);
     }
 
     /// Records a snapshot that was received from a peer, of which `sync` was spent making it durable.
-    pub fn snapshot_saved(&self, took: Duration, sync: Duration) {
+    pub(crate) fn snapshot_saved(&self, took: Duration, sync: Duration) {
         self.storage.snapshot_saved(took, sync);
     }
 
     /// Records that a received snapshot replaced the database, of which `sync` was spent making that durable.
-    pub fn snapshot_placed(&self, took: Duration, sync: Duration) {
+    pub(crate) fn snapshot_placed(&self, took: Duration, sync: Duration) {
         self.storage.snapshot_placed(took, sync);
     }
 
     /// Counts an open read transaction until the returned guard is dropped.
-    pub fn view_opened(&self) -> OpenView<'_> {
+    pub(crate) fn view_opened(&self) -> OpenView<'_> {
         self.storage.open_views.add(1);
         OpenView(&self.storage.open_views)
     }
 
     /// Records the start of a snapshot install. The node's event `SnapshotInstalled` records its end.
-    pub fn snapshot_install_started(&self) {
+    pub(crate) fn snapshot_install_started(&self) {
         self.installs.set(1);
     }
 
     /// Records the result of an HTTP health check.
-    pub fn health_checked(&self, check: HealthCheck) {
+    pub(crate) fn health_checked(&self, check: HealthCheck) {
         self.health.checked(check);
     }
 
     /// Records an event of the v2 keys API.
-    pub fn keys(&self, event: KeysEvent) {
+    pub(crate) fn keys(&self, event: KeysEvent) {
         self.keys.count(event);
     }
 
     /// Records a batch of the event loop that raised the counts of applied commands from `before` to `now`.
-    pub fn applied(&self, before: &AppliedOps, now: &AppliedOps, took: Duration, slow: bool) {
+    pub(crate) fn applied(&self, before: &AppliedOps, now: &AppliedOps, took: Duration, slow: bool) {
         self.applies.turn(before, now, took, slow);
     }
 
@@ -257,17 +262,17 @@ impl Metrics {
     }
 
     /// Records a late heartbeat of the leader.
-    pub fn heartbeat_late(&self) {
+    pub(crate) fn heartbeat_late(&self) {
         self.late_heartbeats.inc();
     }
 
     /// Records a dropped line of the audit log.
-    pub fn audit_dropped(&self) {
+    pub(crate) fn audit_dropped(&self) {
         self.audit_dropped.inc();
     }
 
     /// Records an event of the node.
-    pub fn event(&self, event: &NodeEvent) {
+    pub(crate) fn event(&self, event: &NodeEvent) {
         match event {
             NodeEvent::LeaderElected { .. } => self.leader_changes.inc(),
             NodeEvent::ProposalFailed => self.proposals_failed.inc(),
@@ -290,33 +295,33 @@ impl Metrics {
     }
 
     /// Stores the node's status for the next scrape.
-    pub fn observe(&self, status: &Status) {
+    pub(crate) fn observe(&self, status: &Status) {
         *self.status.lock().unwrap_or_else(PoisonError::into_inner) = Some(status.clone());
     }
 
     /// Returns a peer's metrics, which the caller may keep. They are exported until the peer is removed.
-    pub fn peer(&self, id: MemberId) -> Arc<PeerMetrics> {
+    pub(crate) fn peer(&self, id: MemberId) -> Arc<PeerMetrics> {
         let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
         peers.entry(id).or_insert_with(|| Arc::new(PeerMetrics::new())).clone()
     }
 
     /// Records the time taken to write responses of a watch stream.
-    pub fn watched(&self, responses: WatchResponses, took: Duration) {
+    pub(crate) fn watched(&self, responses: WatchResponses, took: Duration) {
         self.watch.written(responses, took);
     }
 
     /// Returns the gRPC metrics for calls on the direct path, which bypasses the tower layer.
-    pub fn calls(&self) -> Arc<dyn Calls> {
+    pub(crate) fn calls(&self) -> Arc<dyn Calls> {
         self.grpc.clone()
     }
 
     /// Returns the tower layer that counts gRPC calls. It must be the outermost layer.
-    pub fn grpc_layer(&self) -> GrpcMetricsLayer {
+    pub(crate) fn grpc_layer(&self) -> GrpcMetricsLayer {
         GrpcMetricsLayer::new(self.grpc.clone())
     }
 
     /// Renders all metrics in Prometheus text format 0.0.4.
-    pub fn encode(&self) -> String {
+    pub(crate) fn encode(&self) -> String {
         let mut page = Page::default();
         self.storage.encode(&mut page);
         self.applies.encode(&mut page);
@@ -398,7 +403,7 @@ impl Metrics {
 
 /// Counts a view as open until it is dropped.
 #[derive(Debug)]
-pub struct OpenView<'a>(&'a Gauge);
+pub(crate) struct OpenView<'a>(&'a Gauge);
 
 impl Drop for OpenView<'_> {
     fn drop(&mut self) {

@@ -15,12 +15,12 @@ use signal_hook::iterator::Signals;
 const FORWARDED: [i32; 6] = [SIGTERM, SIGINT, SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2];
 
 /// Returns whether this process is PID 1.
-pub fn is_pid1() -> bool {
+pub(crate) fn is_pid1() -> bool {
     std::process::id() == 1
 }
 
 /// Runs this binary as a child process and returns the child's exit code.
-pub fn run() -> ExitCode {
+pub(crate) fn run() -> ExitCode {
     match supervise() {
         Ok(code) => code,
         Err(error) => {

@@ -307,7 +307,7 @@ pub(crate) fn pages(
         },
         metrics: Arc::new(move || metrics.encode()),
         set_log_level: log::set_level,
-        probe_timeout: Duration::from_secs(5) + 2 * Duration::from_millis(config.election_ms),
+        probe_timeout: config.request_timeout(),
         cors: config.cors.clone(),
         host_whitelist: config.host_whitelist.clone(),
         gateway: None,

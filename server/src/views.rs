@@ -32,11 +32,11 @@ const CHUNK_BYTES: usize = 256 * 1024;
 const CHUNKS_MAX: usize = 4;
 
 /// A callback that stops the process after a fatal error.
-pub type OnFatal = Arc<dyn Fn(Fatal) + Send + Sync>;
+pub(crate) type OnFatal = Arc<dyn Fn(Fatal) + Send + Sync>;
 
 /// Reads views of the store.
 #[derive(Clone)]
-pub struct StoreViews {
+pub(crate) struct StoreViews {
     on_fatal: OnFatal,
     metrics: Arc<Metrics>,
 }
@@ -49,7 +49,7 @@ impl fmt::Debug for StoreViews {
 
 impl StoreViews {
     /// `on_fatal` is called when a view cannot be read.
-    pub fn new(on_fatal: OnFatal, metrics: Arc<Metrics>) -> Self {
+    pub(crate) fn new(on_fatal: OnFatal, metrics: Arc<Metrics>) -> Self {
         Self { on_fatal, metrics }
     }
 

@@ -1,7 +1,7 @@
 //! A node's status as plain data.
 
 use super::{AppliedOps, Node};
-use crate::api::{AlarmKind, AlarmMember, Member, StatusResponse};
+use crate::api::{AlarmMember, Member, StatusResponse};
 use crate::error::Error;
 use crate::feature::Feature;
 use crate::lease::LeaseCounts;
@@ -203,13 +203,11 @@ impl Node {
         if leader == 0 {
             errors.push(Error::NoLeader.to_string());
         }
-        errors.extend(self.state.alarms().map(|alarm| {
-            let kind = match alarm.alarm {
-                AlarmKind::NoSpace => "NOSPACE",
-                AlarmKind::Corrupt => "CORRUPT",
-            };
-            format!("memberID:{} alarm:{kind} ", alarm.member_id)
-        }));
+        errors.extend(
+            self.state
+                .alarms()
+                .map(|alarm| format!("memberID:{} alarm:{} ", alarm.member_id, alarm.alarm.name())),
+        );
         let signed = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
         StatusResponse {
             db_size: signed(self.size.total),

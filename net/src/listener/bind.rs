@@ -32,11 +32,23 @@ impl Default for SocketOptions {
 
 /// Why an address cannot be bound, with the message that etcd would log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct BindError(pub String);
+#[error("{message}")]
+pub struct BindError {
+    /// The kind of the underlying failure.
+    pub kind: io::ErrorKind,
+    /// The complete message.
+    pub message: String,
+}
+
+impl BindError {
+    fn io(context: &str, error: &io::Error) -> Self {
+        Self { kind: error.kind(), message: format!("{context}: {}", reason(error)) }
+    }
+}
 
 pub(super) fn bind(url: &str, options: &SocketOptions) -> Result<Socket, BindError> {
-    let url = Url::parse(url).map_err(|error| BindError(error.to_string()))?;
+    let url = Url::parse(url)
+        .map_err(|error| BindError { kind: io::ErrorKind::InvalidInput, message: error.to_string() })?;
     if url.is_unix() {
         let path = format!("{}{}", url.host_port(), url.path);
         return bind_unix(path.trim_end_matches('/')).map(Socket::Unix);
@@ -50,14 +62,15 @@ fn bind_tcp(address: &str, options: &SocketOptions) -> Result<std::net::TcpListe
     let target = if address.starts_with(':') { wildcard.as_str() } else { address };
     let mut found = target
         .to_socket_addrs()
-        .map_err(|error| BindError(format!("listen tcp: lookup {address}: {}", reason(&error))))?
+        .map_err(|error| BindError::io(&format!("listen tcp: lookup {address}"), &error))?
         .collect::<Vec<_>>();
     // Go prefers IPv4 when a name has both.
     found.sort_by_key(|found| found.is_ipv6());
-    let address =
-        *found.first().ok_or_else(|| BindError(format!("listen tcp: lookup {address}: no such host")))?;
-    open_tcp(address, options)
-        .map_err(|error| BindError(format!("listen tcp {address}: bind: {}", reason(&error))))
+    let address = *found.first().ok_or_else(|| BindError {
+        kind: io::ErrorKind::NotFound,
+        message: format!("listen tcp: lookup {address}: no such host"),
+    })?;
+    open_tcp(address, options).map_err(|error| BindError::io(&format!("listen tcp {address}: bind"), &error))
 }
 
 fn open_tcp(address: SocketAddr, options: &SocketOptions) -> io::Result<std::net::TcpListener> {
@@ -84,7 +97,7 @@ fn bind_unix(path: &str) -> Result<std::os::unix::net::UnixListener, BindError> 
     removed
         .and_then(|()| std::os::unix::net::UnixListener::bind(path))
         .and_then(|socket| socket.set_nonblocking(true).map(|()| socket))
-        .map_err(|error| BindError(format!("listen unix {path}: bind: {}", reason(&error))))
+        .map_err(|error| BindError::io(&format!("listen unix {path}: bind"), &error))
 }
 
 /// Returns the system's error message as Go prints it: in lower case, without the error number.

@@ -46,13 +46,6 @@ impl FileState {
         self.given_up.store(true, Ordering::Relaxed);
     }
 
-    /// The next change fails as on a full disk, and those after it for good.
-    #[doc(hidden)]
-    pub fn pretend_full(&self) {
-        self.full.store(true, Ordering::Relaxed);
-        self.give_up();
-    }
-
     /// Records that another file has replaced this one, so that its space can be reclaimed after its last
     /// use.
     pub fn replaced(&self) {

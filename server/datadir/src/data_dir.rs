@@ -114,10 +114,19 @@ impl DataDir {
         Ok(())
     }
 
-    pub(crate) fn lock(&self) -> Result<Locked, String> {
-        if self.root.join("member").exists() && self.root.join("proxy").exists() {
+    /// Refuses a directory that both a member and a proxy have used.
+    ///
+    /// # Errors
+    /// etcd's message for that case.
+    pub fn check_single_role(&self) -> Result<(), String> {
+        if self.has_member() && self.root.join("proxy").exists() {
             return Err("invalid datadir. Both member and proxy directories exist.".to_owned());
         }
+        Ok(())
+    }
+
+    pub(crate) fn lock(&self) -> Result<Locked, String> {
+        self.check_single_role()?;
         if let Ok(root) = fs::metadata(&self.root) {
             warn_of_access(&self.root, root.permissions().mode());
         }

@@ -54,7 +54,7 @@ impl MemberFiles {
         let described = |error: Fatal| format!("{}: {}", dir.root().display(), error.0);
         let backend = open_read_only(dir)?;
         let log = read_log(dir)?;
-        check_owner(dir, &log, &*backend.view().map_err(described)?)?;
+        check_owner(dir, log.metadata.member_id, &*backend.view().map_err(described)?)?;
         let view = Store::open(backend.clone()).map_err(described)?.view();
         let applied = applied_position(&view).map_err(described)?;
         Ok(Self { ids: log.metadata, backend, log: unapplied_log(log.into(), applied).map_err(described)? })

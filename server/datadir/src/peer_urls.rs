@@ -47,3 +47,11 @@ pub fn same_endpoints(
     }
     Ok(())
 }
+
+/// Checks that two URL lists name the same endpoints after their hosts are resolved.
+pub fn same_urls(left: &[String], right: &[String]) -> Result<(), String> {
+    let parse = |urls: &[String]| -> Result<Vec<Url>, String> {
+        urls.iter().map(|url| Url::parse(url).map_err(|error| error.to_string())).collect()
+    };
+    same_endpoints(&parse(left)?, &parse(right)?, &resolve_host)
+}

@@ -21,14 +21,14 @@ use cairn_core::error::Fatal;
 use cairn_core::feature::Feature;
 use cairn_core::lease::Lease;
 use cairn_core::node::{apply_offline, bootstrap_batch};
-use cairn_core::url::{Url, parse_urls};
+use cairn_core::url::parse_urls;
 use cairn_core::wal::{Append, HardState, Metadata};
 
 use crate::data_dir::DataDir;
 use crate::export;
 use crate::import::{self, Imported, Progress, Revisions, Source};
 use crate::new_member::NewMember;
-use crate::peer_urls::{resolve_host, same_endpoints};
+use crate::peer_urls::same_urls;
 use crate::snapshot::SnapshotFile;
 
 /// The size of one commit of v2 rows.
@@ -131,13 +131,9 @@ fn new_cluster(options: &RestoreOptions) -> Result<(Cluster, u64), String> {
     })?;
     let advertised: Vec<&str> = options.initial_advertise_peer_urls.split(',').collect();
     let advertised = parse_urls(&advertised).map_err(|error| error.to_string())?;
-    let parse = |urls: &[String]| {
-        urls.iter()
-            .map(|url| Url::parse(url).map_err(|error| error.to_string()))
-            .collect::<Result<Vec<_>, _>>()
-    };
+
     if advertised != local.peer_urls
-        && let Err(why) = same_endpoints(&parse(&advertised)?, &parse(&local.peer_urls)?, &resolve_host)
+        && let Err(why) = same_urls(&advertised, &local.peer_urls)
     {
         return Err(format!(
             "--initial-cluster has {} but missing from --initial-advertise-peer-urls={} ({why})",

@@ -67,7 +67,7 @@ pub fn verify(dir: &DataDir) -> Result<Verified, String> {
     let store = Store::open(backend).map_err(described)?.view();
     let applied = applied_position(&store).map_err(described)?;
     check_fit(dir, &log, applied)?;
-    check_owner(dir, &log, &*view)?;
+    check_owner(dir, log.metadata.member_id, &*view)?;
     let hash = store.hash_kv(0).map_err(described)?.map_err(|error| error.to_string())?;
     Ok(Verified {
         owner: log.metadata,
@@ -135,14 +135,17 @@ pub(crate) fn refuse_etcd(dir: &DataDir) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks that the database knows the member that wrote the log.
-pub(crate) fn check_owner(dir: &DataDir, log: &Recovered, view: &dyn View) -> Result<(), String> {
+/// Checks that the database knows `member`, which wrote the log.
+///
+/// # Errors
+/// The files belong to different members, or the database cannot be read.
+pub fn check_owner(dir: &DataDir, member: u64, view: &dyn View) -> Result<(), String> {
     let described = |error: Fatal| format!("{}: {}", dir.backend().display(), error.0);
-    if !knows(view, log.metadata.member_id).map_err(described)? {
+    if !knows(view, member).map_err(described)? {
         return Err(format!(
             "the log in {} is that of member {:x}, which the database {} does not know: they do not belong together",
             dir.wal().display(),
-            log.metadata.member_id,
+            member,
             dir.backend().display()
         ));
     }

@@ -7,8 +7,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::IpAddr;
 
-pub use cairn_datadir::peer_urls::resolve_host;
-pub(crate) use cairn_datadir::peer_urls::same_endpoints;
+use cairn_datadir::peer_urls::same_endpoints;
 
 use cairn_core::go::quote;
 

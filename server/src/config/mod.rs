@@ -39,23 +39,23 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_client::tls::TlsOptions;
+use cairn_core::node::AutoCompaction;
+use cairn_datadir::data_dir::DataDir;
+use cairn_net::auth::JwtOptions;
 use cairn_net::fair::Rates;
 use cairn_net::trace::TraceOptions;
 
 pub use self::document::decode as decode_text;
 pub use self::gates::{Features, Stage};
-pub use self::initial_cluster::resolve_host;
-pub(crate) use self::initial_cluster::same_endpoints;
 pub use self::schedule::Schedule;
 pub use self::services::{BackupOptions, Discovery, ProxyMode, ProxyOptions, RegistryOptions};
 pub(crate) use self::syntax::parse_go_duration;
 pub(crate) use self::urls::parse_map as parse_cluster;
-pub use self::urls::{Url, join as join_urls, parse_list as parse_url_list};
-use cairn_net::auth::JwtOptions;
+pub use self::urls::{Url, join as join_urls};
 
 use self::values::Values;
 use crate::dns::DnsOptions;
-use crate::log::{LogConfig, LogLevel, Notice};
+use crate::log::{LogConfig, LogLevel, Notice, open_error};
 use crate::version;
 
 /// What to do after the configuration was read.
@@ -130,17 +130,6 @@ pub enum ClusterState {
     Existing,
 }
 
-/// How much history the automatic compaction keeps.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum AutoCompaction {
-    /// No automatic compaction.
-    Off,
-    /// Keep the history of this period.
-    Periodic(Duration),
-    /// Keep this many revisions.
-    Revision(i64),
-}
-
 /// The TLS flags for either client or peer connections.
 #[derive(Debug, Clone)]
 pub struct Tls {
@@ -208,7 +197,8 @@ pub struct Config {
     pub grpc_keepalive_interval: Duration,
     pub grpc_keepalive_timeout: Duration,
     pub socket_reuse_port: bool,
-    pub auto_compaction: AutoCompaction,
+    /// `None` disables automatic compaction.
+    pub auto_compaction: Option<AutoCompaction>,
     pub compaction_batch_limit: u64,
     pub compaction_sleep_interval: Duration,
     pub watch_progress_notify_interval: Duration,
@@ -237,6 +227,23 @@ pub struct Config {
     pub client_tls: Tls,
     pub peer_tls: Tls,
     pub log: LogConfig,
+}
+
+impl Config {
+    /// Returns the data directory's layout.
+    pub(crate) fn dir(&self) -> DataDir {
+        DataDir::new(&self.data_dir, self.wal_dir.as_deref())
+    }
+
+    /// Returns whether the process runs as the HTTP proxy. The data directory's contents override `--proxy`.
+    pub(crate) fn runs_as_proxy(&self, dir: &DataDir) -> bool {
+        dir.has_only_proxy() || (self.proxy.mode != ProxyMode::Off && !dir.has_member())
+    }
+
+    /// Returns the time that etcd allows a request: five seconds plus two election timeouts.
+    pub(crate) fn request_timeout(&self) -> Duration {
+        Duration::from_secs(5) + 2 * Duration::from_millis(self.election_ms)
+    }
 }
 
 /// Loads the configuration. `args` excludes the binary's name.
@@ -318,14 +325,7 @@ fn resolve(
              will be ignored if provided",
             &[("path", path)],
         ));
-        let text = read_file(path).map_err(|error| {
-            let why = match error.kind() {
-                io::ErrorKind::NotFound => "no such file or directory".to_owned(),
-                io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
-                _ => error.to_string(),
-            };
-            ConfigError::new(format!("open {path}: {why}"))
-        })?;
+        let text = read_file(path).map_err(|error| ConfigError::new(open_error(path, &error)))?;
         values = yaml::parse(path, &text, notices)?;
     }
     values.settle(notices)?;

@@ -1,5 +1,7 @@
 //! Tests which configurations are accepted, and the error messages of the others.
 
+use cairn_datadir::peer_urls::resolve_host;
+
 use super::*;
 
 fn run_env(args: &[&str], env: &[(&str, &str)], files: &[(&str, &str)]) -> Loaded {
@@ -43,7 +45,7 @@ fn defaults_start() {
     assert_eq!((config.snapshot_count, config.pre_vote), (10_000, true));
     assert_eq!(config.quota_backend_bytes, Some(2 * 1024 * 1024 * 1024));
     assert_eq!(config.max_concurrent_streams, u32::MAX);
-    assert_eq!(config.auto_compaction, AutoCompaction::Off);
+    assert_eq!(config.auto_compaction, None);
     assert_eq!(join_urls(&config.listen_client_urls), "http://localhost:2379");
     assert!(config.cors.is_empty() && config.wal_dir.is_none());
 }
@@ -440,11 +442,11 @@ fn legacy_and_effectless_flags_warn() {
 #[test]
 fn compaction_retention_forms() {
     for (mode, text, want) in [
-        ("periodic", "2", AutoCompaction::Periodic(Duration::from_secs(7200))),
-        ("periodic", "5m", AutoCompaction::Periodic(Duration::from_secs(300))),
-        ("periodic", "0s", AutoCompaction::Off),
-        ("revision", "1000", AutoCompaction::Revision(1000)),
-        ("revision", "0", AutoCompaction::Off),
+        ("periodic", "2", Some(AutoCompaction::Periodic(Duration::from_secs(7200)))),
+        ("periodic", "5m", Some(AutoCompaction::Periodic(Duration::from_secs(300)))),
+        ("periodic", "0s", None),
+        ("revision", "1000", Some(AutoCompaction::Revision(1000))),
+        ("revision", "0", None),
     ] {
         let args =
             [&format!("--auto-compaction-mode={mode}")[..], &format!("--auto-compaction-retention={text}")];
@@ -565,7 +567,7 @@ fn files_are_taken_as_people_write_them() {
         );
     }
     for empty in ["auto-compaction-retention:", "auto-compaction-retention: \"\""] {
-        assert_eq!(loaded(empty).auto_compaction, AutoCompaction::Off);
+        assert_eq!(loaded(empty).auto_compaction, None);
     }
     let (c, _) = config(run_env(
         &["--config-file=f"],

@@ -167,6 +167,11 @@ impl Values {
         urls::parse_list(self.str(name)).expect("checked when it was set")
     }
 
+    /// Like [`Values::error`], for a message that etcd prints without its usual wrapper.
+    pub(super) fn bare_error(&self, name: &str, text: impl Into<String>) -> ConfigError {
+        ConfigError { bare: true, ..self.error(name, text) }
+    }
+
     /// Creates an error about a flag, with notes on the value's source and on likely mistakes in the value.
     pub(super) fn error(&self, name: &str, text: impl Into<String>) -> ConfigError {
         let error = ConfigError::new(text);

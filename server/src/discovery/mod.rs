@@ -10,7 +10,7 @@ mod v3;
 use cairn_client::dial::Dialer;
 use cairn_core::cluster::Cluster;
 
-use crate::config::{Config, join_urls};
+use crate::config::Config;
 use crate::log::hex;
 
 pub(crate) use self::v2::{Discovery, DiscoveryError};
@@ -46,17 +46,10 @@ pub(crate) async fn find(config: Config) -> Result<Found, String> {
 
 async fn discover(config: Config) -> Result<Found, String> {
     let url = &config.discovery.url;
-    // The ID depends on the URL, so that two clusters with the same addresses have different member IDs.
-    let own =
-        [(config.name.clone(), config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect())];
-    let cluster = Cluster::from_initial(url, &own).map_err(|error| error.to_string())?;
-    let id = cluster.members().next().map(|member| member.id).ok_or("this member has no peer URL")?;
+    let (id, own) = registration(&config, url)?;
     let discovery = Discovery::new(url, &config.discovery.proxy, Dialer::default())?;
-    let own: Vec<String> = join_urls(&config.initial_advertise_peer_urls)
-        .split(',')
-        .map(|url| format!("{}={url}", config.name))
-        .collect();
-    match discovery.join(&hex(id), &own.join(",")).await {
+
+    match discovery.join(&id, &own).await {
         Ok(members) => {
             let token = url.clone();
             Ok(Found::Members(Box::new(Config {
@@ -68,6 +61,17 @@ async fn discover(config: Config) -> Result<Found, String> {
         Err(DiscoveryError::Full(members)) => Ok(Found::Full(members)),
         Err(error) => Err(explain(&error, &config)),
     }
+}
+
+/// Returns this member's ID and the `name=url,...` value that it registers with a discovery service. The ID depends on
+/// `token`, so that two clusters with the same addresses have different member IDs.
+fn registration(config: &Config, token: &str) -> Result<(String, String), String> {
+    let urls: Vec<String> = config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect();
+    let pairs: Vec<String> = urls.iter().map(|url| format!("{}={url}", config.name)).collect();
+    let cluster =
+        Cluster::from_initial(token, &[(config.name.clone(), urls)]).map_err(|error| error.to_string())?;
+    let member = cluster.members().next().ok_or("this member has no peer URL")?;
+    Ok((hex(member.id), pairs.join(",")))
 }
 
 /// Formats the error with advice for the operator.

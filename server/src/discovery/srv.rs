@@ -7,8 +7,9 @@
 use std::net::IpAddr;
 
 use cairn_client::srv::{self, Record};
+use cairn_datadir::peer_urls::resolve_host;
 
-use crate::config::{Config, Url, resolve_host};
+use crate::config::{Config, Url};
 
 /// Returns the members that the records list, as `name=url,...`.
 ///

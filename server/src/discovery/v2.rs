@@ -91,6 +91,8 @@ enum Failure {
     Refused(Refusal),
     /// The response is not from a v2 API.
     Foreign,
+    /// The size key is not a positive number.
+    BadSize,
 }
 
 /// The directory's contents: the members in order of registration, the cluster size, and the response's etcd
@@ -137,7 +139,7 @@ impl Discovery {
             Err(Failure::Refused(Refusal { code: NODE_EXISTS, .. })) => Err(DiscoveryError::DuplicateId),
             Err(Failure::Refused(refusal)) => Err(DiscoveryError::Refused(refusal.message)),
             Err(Failure::Unreachable(reason)) => Err(DiscoveryError::Refused(reason)),
-            Err(Failure::Foreign) => Err(DiscoveryError::BadEndpoint),
+            Err(Failure::Foreign | Failure::BadSize) => Err(DiscoveryError::BadEndpoint),
         }
     }
 
@@ -187,7 +189,7 @@ impl Discovery {
                 Err(Failure::Refused(Refusal { code: KEY_NOT_FOUND, .. })) => {
                     return Err(DiscoveryError::SizeNotFound);
                 }
-                Err(Failure::Refused(Refusal { code: 0, .. })) => return Err(DiscoveryError::BadSize),
+                Err(Failure::BadSize) => return Err(DiscoveryError::BadSize),
                 Err(Failure::Refused(refusal)) => return Err(DiscoveryError::Refused(refusal.message)),
                 Err(Failure::Foreign) => return Err(DiscoveryError::BadEndpoint),
             }
@@ -200,7 +202,7 @@ impl Discovery {
             |path: &str| self.ask(Request::new("GET", &format!("{}{path}", self.url)), Some(REQUEST_TIMEOUT));
         let (size, _) = get("/_config/size").await?;
         let size = size.value.trim().parse().ok().filter(|size| *size > 0);
-        let size = size.ok_or_else(|| Failure::Refused(Refusal { code: 0, message: String::new() }))?;
+        let size = size.ok_or(Failure::BadSize)?;
         let (directory, index) = get("").await?;
         let mut nodes = directory.nodes;
         nodes.retain(|node| node.id() != "_config");

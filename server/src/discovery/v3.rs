@@ -5,20 +5,15 @@ use cairn_client::Pool;
 use cairn_client::dial::Dialer;
 use cairn_client::registry::{Registry, RegistryError};
 use cairn_client::tls::{Connector, TlsOptions};
-use cairn_core::cluster::Cluster;
 
 use crate::config::{Config, RegistryOptions};
-use crate::log::hex;
 
 /// Registers this member and returns all members as `name=url,...`.
 ///
 /// # Errors
 /// The cluster is full, or the service does not know the token. The message includes the remedy.
 pub(super) async fn members(config: &Config, options: &RegistryOptions) -> Result<String, String> {
-    let urls: Vec<String> = config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect();
-    let own = [(config.name.clone(), urls.clone())];
-    let cluster = Cluster::from_initial(&options.token, &own).map_err(|error| error.to_string())?;
-    let id = cluster.members().next().map(|member| member.id).ok_or("this member has no peer URL")?;
+    let (id, own) = super::registration(config, &options.token)?;
     let dialer = match options.tls == TlsOptions::default() {
         true => Dialer::default(),
         false => Connector::open(&options.tls).map_err(|error| error.to_string())?.into(),
@@ -32,8 +27,8 @@ pub(super) async fn members(config: &Config, options: &RegistryOptions) -> Resul
         token: options.token.clone(),
         request_timeout: options.request_timeout,
     };
-    let own: Vec<String> = urls.iter().map(|url| format!("{}={url}", config.name)).collect();
-    registry.join(&hex(id), &own.join(",")).await.map_err(|error| {
+
+    registry.join(&id, &own).await.map_err(|error| {
         let (token, endpoints) = (&options.token, options.endpoints.join(","));
         let advice = match &error {
             RegistryError::SizeNotFound => format!(

@@ -18,6 +18,7 @@ use std::sync::Arc;
 
 use cairn_client::follow::Change;
 use cairn_client::name_servers::NameServers;
+use cairn_net::listener::BindError;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -60,7 +61,7 @@ impl Drop for Threads {
 
 impl Dns {
     /// Binds the configured addresses. Returns `None` if there are none.
-    pub(crate) fn bind(options: &DnsOptions) -> Result<Option<Self>, String> {
+    pub(crate) fn bind(options: &DnsOptions) -> Result<Option<Self>, BindError> {
         if options.listen.is_empty() {
             return Ok(None);
         }

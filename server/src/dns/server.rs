@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use cairn_client::name_servers::NameServers;
 use cairn_net::fair::Source;
-use cairn_net::listener::{Slot, Slots};
+use cairn_net::listener::{BindError, Slot, Slots};
 use cairn_net::panics;
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, Record};
@@ -63,7 +63,7 @@ enum Next {
 }
 
 impl Sockets {
-    pub(super) fn bind(addresses: &[(Transport, SocketAddr)]) -> Result<Self, String> {
+    pub(super) fn bind(addresses: &[(Transport, SocketAddr)]) -> Result<Self, BindError> {
         let mut sockets = Self { udp: Vec::new(), tcp: Vec::new() };
         for (transport, address) in addresses {
             let bound = match transport {
@@ -78,7 +78,10 @@ impl Sockets {
                     Ok(())
                 }),
             };
-            bound.map_err(|error| format!("cannot listen for DNS queries on {address}: {error}"))?;
+            bound.map_err(|error| BindError {
+                kind: error.kind(),
+                message: format!("cannot listen for DNS queries on {address}: {error}"),
+            })?;
         }
         Ok(sockets)
     }

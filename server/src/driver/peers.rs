@@ -338,7 +338,6 @@ impl Drop for Sink {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::config::Features;
 
     const FROM: [MemberId; 2] = [2, 3];
 
@@ -363,7 +362,7 @@ mod tests {
             incoming: Arc::default(),
             removed: Arc::default(),
             report: |_| serde_json::Value::Null,
-            metrics: Arc::new(Metrics::new("3.7.1", false, &Features::default())),
+            metrics: Arc::new(Metrics::for_tests()),
         };
         let [mut first, mut second] = FROM.map(|from| receiver.begin_snapshot(from, Bytes::new()).unwrap());
         let (of_first, of_second) = (chunk("first"), chunk("second"));

@@ -367,11 +367,11 @@ pub(super) fn reopen_durable(path: &Path, fsync: bool) -> Result<(TreeBackend, F
 mod tests {
     use bytes::Bytes;
     use cairn_core::api::PutRequest;
+    use cairn_core::disk::DiskFile as _;
     use cairn_core::mvcc::Store;
     use crossbeam_channel::Sender;
 
     use super::*;
-    use crate::config::Features;
 
     const PATIENCE: Duration = Duration::from_secs(30);
     /// Longer than any test may take.
@@ -379,7 +379,6 @@ mod tests {
 
     struct Running {
         _dir: tempfile::TempDir,
-        file: FileState,
         incoming: Arc<Mutex<Transfers>>,
         layout: DataDir,
         jobs: Sender<StorageJob>,
@@ -390,6 +389,11 @@ mod tests {
     /// Starts a storage thread on one key with ten versions. A compaction runs one batch and then pauses
     /// indefinitely.
     fn start() -> Running {
+        start_with(|state| state)
+    }
+
+    /// Like [`start`], but `file_state` may replace the I/O status that the thread sees.
+    fn start_with(file_state: impl FnOnce(FileState) -> FileState) -> Running {
         let root = tempfile::tempdir().unwrap();
         let layout = DataDir::new(root.path().to_str().unwrap(), None);
         drop(layout.open().unwrap());
@@ -405,19 +409,19 @@ mod tests {
         let incoming = Arc::new(Mutex::new(Transfers::default()));
         let storage = Storage {
             backend,
-            file: state.clone(),
+            file: file_state(state),
             fsync: false,
             dir: layout.clone(),
             incoming: incoming.clone(),
             compaction_rows_max: 2,
             compaction_pause: FOR_EVER,
-            metrics: Arc::new(Metrics::new("3.7.1", false, &Features::default())),
+            metrics: Arc::new(Metrics::for_tests()),
         };
         let (jobs, waiting) = crossbeam_channel::unbounded();
         let events = Inbox::new();
         events.take_waiting();
         let thread = spawn(storage, waiting, events.clone()).unwrap();
-        Running { _dir: root, file: state, incoming, layout, jobs, events, thread }
+        Running { _dir: root, incoming, layout, jobs, events, thread }
     }
 
     impl Running {
@@ -508,8 +512,13 @@ mod tests {
 
     #[test]
     fn nobody_waits_for_space_once_the_node_is_gone() {
-        let running = start();
-        running.file.pretend_full();
+        // Commits fail, and the status of another file attributes the first failure to a full disk.
+        let running = start_with(|state| {
+            state.give_up();
+            let (full, state) = BackendFile::open(Path::new("/dev/full")).unwrap();
+            full.write_all_at(0, b"x").unwrap_err();
+            state
+        });
         running.jobs.send(compact()).unwrap();
         running.until(|event| matches!(event, Event::Input(Input::StorageFull)));
         // A retry would fail with a different, fatal error.

@@ -165,7 +165,6 @@ mod tests {
     use cairn_core::wal::LogEntry;
 
     use super::*;
-    use crate::config::Features;
 
     fn turn(began: u64, worked: u64) -> Turn {
         Turn { began: Time(began * 1000), worked: Time(worked * 1000) }
@@ -176,7 +175,7 @@ mod tests {
     }
 
     fn timeline() -> Timeline {
-        Timeline::new(Arc::new(Metrics::new("3.7.1", false, &Features::default())))
+        Timeline::new(Arc::new(Metrics::for_tests()))
     }
 
     fn asked(at: u64, turn: Turn, request: &Request) -> Passage {

@@ -300,7 +300,6 @@ mod tests {
     use cairn_core::wal::{HardState, LogEntry, Metadata, WalOptions};
 
     use super::*;
-    use crate::config::Features;
 
     const OPTIONS: WalOptions = WalOptions { segment_bytes: 64 << 10, fsync: true };
 
@@ -319,7 +318,7 @@ mod tests {
         let disk = FsDisk::open(path).unwrap();
         let times = disk.times();
         let wal = Wal::create(disk, Metadata::default(), &append(1), OPTIONS).unwrap();
-        let metrics = Arc::new(Metrics::new("3.7.1", false, &Features::default()));
+        let metrics = Arc::new(Metrics::for_tests());
         WalQueue::new(Writer::new(wal, times, metrics), Inbox::new(), patience)
     }
 

@@ -162,7 +162,7 @@ static THRESHOLD: OnceLock<Arc<AtomicU8>> = OnceLock::new();
 
 /// A `tracing` layer that writes lines in zap's format.
 #[derive(Debug)]
-pub struct ZapLayer {
+pub(crate) struct ZapLayer {
     /// The lowest [`LogLevel`] that is written.
     threshold: Arc<AtomicU8>,
     format: LogFormat,
@@ -173,7 +173,7 @@ pub struct ZapLayer {
 
 /// Opens the outputs and installs the global logger. An output that cannot be opened gets etcd's error
 /// message.
-pub fn init(config: &LogConfig) -> Result<(), String> {
+pub(crate) fn init(config: &LogConfig) -> Result<(), String> {
     let layer = ZapLayer::open(config)?;
     // A second call fails below.
     let _ = THRESHOLD.set(layer.threshold.clone());
@@ -183,7 +183,7 @@ pub fn init(config: &LogConfig) -> Result<(), String> {
 
 /// Changes the log level. Accepts the level names of zap and of etcd 3.4, and returns false for any other
 /// name.
-pub fn set_level(name: &str) -> bool {
+pub(crate) fn set_level(name: &str) -> bool {
     let level = match name.to_ascii_uppercase().as_str() {
         "" => None,
         "TRACE" => Some(LogLevel::Debug),
@@ -210,7 +210,7 @@ pub fn set_level(name: &str) -> bool {
 }
 
 /// Logs the notices that `config::load` produced before the logger existed.
-pub fn write_notices(notices: &[Notice]) {
+pub(crate) fn write_notices(notices: &[Notice]) {
     for notice in notices {
         // `tracing` needs static field names, so dynamic fields are passed as one JSON list of pairs, which
         // keeps their order.
@@ -226,7 +226,7 @@ pub fn write_notices(notices: &[Notice]) {
 
 impl ZapLayer {
     /// Opens the outputs.
-    pub fn open(config: &LogConfig) -> Result<ZapLayer, String> {
+    fn open(config: &LogConfig) -> Result<ZapLayer, String> {
         let sinks = config
             .outputs
             .iter()
@@ -237,7 +237,8 @@ impl ZapLayer {
     }
 
     /// Creates a layer that writes to `writer`.
-    pub fn to_writer(level: LogLevel, format: LogFormat, writer: Box<dyn io::Write + Send>) -> ZapLayer {
+    #[cfg(test)]
+    fn to_writer(level: LogLevel, format: LogFormat, writer: Box<dyn io::Write + Send>) -> ZapLayer {
         let threshold = Arc::new(AtomicU8::new(level as u8));
         ZapLayer::new(threshold, format, vec![Sink::Writer(writer)])
     }
@@ -305,6 +306,15 @@ impl<S: Subscriber> Layer<S> for ZapLayer {
 /// Formats a member or cluster ID in hexadecimal, as etcd does.
 pub(crate) fn hex(id: u64) -> String {
     format!("{id:x}")
+}
+
+/// Formats a failure to open a file as Go does.
+pub(crate) fn open_error(path: &str, error: &io::Error) -> String {
+    match error.kind() {
+        io::ErrorKind::NotFound => format!("open {path}: no such file or directory"),
+        io::ErrorKind::PermissionDenied => format!("open {path}: permission denied"),
+        _ => format!("open {path}: {error}"),
+    }
 }
 
 /// Formats the caller as `directory/file.rs:line`, like zap.

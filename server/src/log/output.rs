@@ -12,7 +12,7 @@ use std::time::{Duration, SystemTime};
 
 use super::json::timestamp;
 use super::stream::Stream;
-use super::{LogLevel, LogOutput, Rotation};
+use super::{LogLevel, LogOutput, Rotation, open_error};
 
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
@@ -23,6 +23,7 @@ pub(super) enum Sink {
     Journal(UnixDatagram),
     /// A file, which may be a named pipe.
     File(Stream<File>),
+    #[cfg(test)]
     Writer(Box<dyn Write + Send>),
     Rotated(RotatedFile),
 }
@@ -35,14 +36,8 @@ impl std::fmt::Debug for Sink {
 
 impl Sink {
     pub(super) fn open(output: &LogOutput, rotation: Option<Rotation>) -> Result<Sink, String> {
-        let failure = |path: &str, error: io::Error| {
-            let why = match error.kind() {
-                io::ErrorKind::NotFound => "no such file or directory".to_owned(),
-                io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
-                _ => error.to_string(),
-            };
-            format!("open sink {path:?}: open {path}: {why}")
-        };
+        let failure =
+            |path: &str, error: io::Error| format!("open sink {path:?}: {}", open_error(path, &error));
         match output {
             LogOutput::Stderr => Ok(Self::stderr()),
             LogOutput::Stdout => Ok(Sink::Stdout(Stream::new(io::stdout()))),
@@ -75,7 +70,9 @@ impl Sink {
             Sink::Stderr(stream) => stream.recovered(),
             Sink::Stdout(stream) => stream.recovered(),
             Sink::File(stream) => stream.recovered(),
-            Sink::Journal(_) | Sink::Writer(_) | Sink::Rotated(_) => None,
+            Sink::Journal(_) | Sink::Rotated(_) => None,
+            #[cfg(test)]
+            Sink::Writer(_) => None,
         }
     }
 
@@ -85,6 +82,7 @@ impl Sink {
             Sink::Stdout(stream) => stream.write(line),
             Sink::File(stream) => stream.write(line),
             Sink::Journal(socket) => socket.send(&journal_entry(level, line)).map(drop),
+            #[cfg(test)]
             Sink::Writer(writer) => writer.write_all(line.as_bytes()),
             Sink::Rotated(file) => file.write(line.as_bytes()),
         };

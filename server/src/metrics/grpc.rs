@@ -205,7 +205,7 @@ impl GrpcMetrics {
 
 /// A tower layer that counts the calls and messages of the services that it wraps.
 #[derive(Clone, Debug)]
-pub struct GrpcMetricsLayer {
+pub(crate) struct GrpcMetricsLayer {
     metrics: Arc<GrpcMetrics>,
 }
 
@@ -215,7 +215,7 @@ impl GrpcMetricsLayer {
     }
 
     /// Wraps all of `routes` in the layer.
-    pub fn around(self, mut routes: Routes) -> Routes {
+    pub(crate) fn around(self, mut routes: Routes) -> Routes {
         let inner = std::mem::take(routes.axum_router_mut());
         *routes.axum_router_mut() = inner.layer(self);
         routes.prepare()
@@ -231,7 +231,7 @@ impl<S> Layer<S> for GrpcMetricsLayer {
 
 /// A service wrapped by [`GrpcMetricsLayer`].
 #[derive(Clone, Debug)]
-pub struct GrpcMetricsService<S> {
+pub(crate) struct GrpcMetricsService<S> {
     inner: S,
     metrics: Arc<GrpcMetrics>,
 }
@@ -337,7 +337,7 @@ impl Counts {
 
 /// A body whose messages are counted.
 #[derive(Debug)]
-pub struct Counted<B> {
+pub(crate) struct Counted<B> {
     body: B,
     counts: Option<Counts>,
     prefixes: Prefixes,

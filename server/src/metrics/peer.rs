@@ -48,38 +48,38 @@ impl Trips {
 
 /// One peer's counters.
 #[derive(Debug)]
-pub struct PeerMetrics {
+pub(crate) struct PeerMetrics {
     /// Bytes of messages sent.
-    pub sent_bytes: Counter,
+    pub(crate) sent_bytes: Counter,
     /// Bytes of messages received.
-    pub received_bytes: Counter,
+    pub(crate) received_bytes: Counter,
     /// Messages that could not be sent.
-    pub sent_failures: Counter,
+    pub(crate) sent_failures: Counter,
     /// Messages that could not be received.
-    pub received_failures: Counter,
+    pub(crate) received_failures: Counter,
     /// Times that the connection was lost.
-    pub disconnected: Counter,
+    pub(crate) disconnected: Counter,
     /// 1 while the peer is connected.
-    pub active: Gauge,
+    pub(crate) active: Gauge,
     /// Round trips, in seconds.
-    pub round_trip: Histogram,
+    pub(crate) round_trip: Histogram,
     trips: Mutex<Trips>,
     /// Snapshots that are being sent to the peer.
-    pub snapshot_sends: Gauge,
+    pub(crate) snapshot_sends: Gauge,
     /// Snapshots sent.
-    pub snapshot_send_success: Counter,
+    pub(crate) snapshot_send_success: Counter,
     /// Snapshots that could not be sent.
-    pub snapshot_send_failures: Counter,
+    pub(crate) snapshot_send_failures: Counter,
     /// Snapshots that are being received from the peer.
-    pub snapshot_receives: Gauge,
+    pub(crate) snapshot_receives: Gauge,
     /// Snapshots received.
-    pub snapshot_receive_success: Counter,
+    pub(crate) snapshot_receive_success: Counter,
     /// Snapshots that could not be received.
-    pub snapshot_receive_failures: Counter,
+    pub(crate) snapshot_receive_failures: Counter,
     /// How long sending a snapshot took, in seconds.
-    pub snapshot_send_seconds: Histogram,
+    pub(crate) snapshot_send_seconds: Histogram,
     /// How long receiving a snapshot took, in seconds.
-    pub snapshot_receive_seconds: Histogram,
+    pub(crate) snapshot_receive_seconds: Histogram,
 }
 
 impl PeerMetrics {
@@ -106,24 +106,24 @@ impl PeerMetrics {
     }
 
     /// Records the round-trip time of a probe.
-    pub fn answered(&self, after: Duration) {
+    pub(crate) fn answered(&self, after: Duration) {
         self.round_trip.seconds(after);
         self.trips.lock().unwrap_or_else(PoisonError::into_inner).add(after.as_secs_f64() * 1000.0);
     }
 
     /// Returns the peer's statistics for the v2 API.
-    pub fn follower_stats(&self) -> FollowerStats {
+    pub(crate) fn follower_stats(&self) -> FollowerStats {
         let stats = self.trips.lock().unwrap_or_else(PoisonError::into_inner).stats();
         FollowerStats { fail: self.sent_failures.value(), ..stats }
     }
 
     /// Records that the peer is connected.
-    pub fn connected(&self) {
+    pub(crate) fn connected(&self) {
         self.active.set(1);
     }
 
     /// Records a failed send, and a disconnect if the peer was connected.
-    pub fn unreachable(&self) {
+    pub(crate) fn unreachable(&self) {
         self.sent_failures.inc();
         if self.active.value() != 0 {
             self.active.set(0);

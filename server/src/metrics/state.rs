@@ -1,6 +1,5 @@
 //! Metrics derived from the node's published [`Status`].
 
-use cairn_core::api::AlarmKind;
 use cairn_core::node::{Role, Status};
 
 use super::text::{Histogram, Kind, Page};
@@ -60,12 +59,8 @@ fn encode_labelled(page: &mut Page, status: &Status) {
         page.sample("etcd_cluster_version", Kind::Gauge, help, &[("cluster_version", short)], 1);
     }
     for alarm in &status.alarms {
-        let kind = match alarm.alarm {
-            AlarmKind::NoSpace => "NOSPACE",
-            AlarmKind::Corrupt => "CORRUPT",
-        };
         let member = format!("{:x}", alarm.member_id);
-        let labels = [("server_id", member.as_str()), ("alarm_type", kind)];
+        let labels = [("server_id", member.as_str()), ("alarm_type", alarm.alarm.name())];
         page.sample("etcd_debugging_server_alarms", Kind::Gauge, "Active alarms.", &labels, 1);
     }
     for member in status.members.iter().filter(|member| member.id != status.member_id) {

@@ -10,11 +10,11 @@ use super::text::{Counter, Gauge, Histogram, Page};
 
 /// The durations of the two phases of a WAL append.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct LogTimes {
+pub(crate) struct LogTimes {
     /// The time spent writing.
-    pub write: Duration,
+    pub(crate) write: Duration,
     /// The time spent syncing.
-    pub sync: Duration,
+    pub(crate) sync: Duration,
 }
 
 #[derive(Debug)]

@@ -233,7 +233,7 @@ fn counters_move_with_what_is_told() {
 
 #[test]
 fn the_nodes_status_is_shown() {
-    let metrics = Metrics::new("3.7.1", false, &Features::default());
+    let metrics = Metrics::for_tests();
     assert!(!metrics.encode().contains("etcd_server_has_leader"), "nothing is known yet");
     metrics.observe(&status());
     for (name, expected) in [
@@ -316,7 +316,7 @@ async fn the_families_that_alert_rules_read_exist() {
 #[test]
 fn tasks_of_all_runtimes_are_counted_whichever_serves_the_page() {
     let runtimes = [(); 2].map(|()| tokio::runtime::Builder::new_current_thread().build().unwrap());
-    let metrics = Metrics::new("3.7.1", false, &Features::default());
+    let metrics = Metrics::for_tests();
     metrics.count_tasks(runtimes.iter().map(|runtime| runtime.handle().clone()));
     for runtime in [&runtimes[0], &runtimes[1], &runtimes[1]] {
         runtime.spawn(std::future::pending::<()>());

@@ -13,49 +13,49 @@ use std::time::Duration;
 
 /// A monotonic counter.
 #[derive(Debug, Default)]
-pub struct Counter(AtomicU64);
+pub(crate) struct Counter(AtomicU64);
 
 impl Counter {
     /// Adds one.
-    pub fn inc(&self) {
+    pub(crate) fn inc(&self) {
         self.add(1);
     }
 
     /// Adds `count`.
-    pub fn add(&self, count: u64) {
+    pub(crate) fn add(&self, count: u64) {
         self.0.fetch_add(count, Relaxed);
     }
 
     /// Returns the current value.
-    pub fn value(&self) -> u64 {
+    pub(crate) fn value(&self) -> u64 {
         self.0.load(Relaxed)
     }
 }
 
 /// A value that can go up and down.
 #[derive(Debug, Default)]
-pub struct Gauge(AtomicI64);
+pub(crate) struct Gauge(AtomicI64);
 
 impl Gauge {
     /// Sets the value, saturating at `i64::MAX`.
-    pub fn set(&self, value: impl TryInto<i64>) {
+    pub(crate) fn set(&self, value: impl TryInto<i64>) {
         self.0.store(value.try_into().unwrap_or(i64::MAX), Relaxed);
     }
 
     /// Adds `count`, which may be negative.
-    pub fn add(&self, count: i64) {
+    pub(crate) fn add(&self, count: i64) {
         self.0.fetch_add(count, Relaxed);
     }
 
     /// Returns the current value.
-    pub fn value(&self) -> i64 {
+    pub(crate) fn value(&self) -> i64 {
         self.0.load(Relaxed)
     }
 }
 
 /// A distribution of observations over buckets.
 #[derive(Debug)]
-pub struct Histogram {
+pub(crate) struct Histogram {
     bounds: Vec<f64>,
     /// One count per bound, and a last count for larger values.
     counts: Vec<AtomicU64>,
@@ -65,23 +65,23 @@ pub struct Histogram {
 
 impl Histogram {
     /// Creates a histogram with these ascending upper bounds.
-    pub fn new(bounds: Vec<f64>) -> Self {
+    pub(crate) fn new(bounds: Vec<f64>) -> Self {
         let counts = (0..=bounds.len()).map(|_| AtomicU64::new(0)).collect();
         Self { bounds, counts, sum: AtomicU64::new(0) }
     }
 
     /// Creates `count` buckets, whose bounds start at `start` and grow by `factor`.
-    pub fn exponential(start: f64, factor: f64, count: usize) -> Self {
+    pub(crate) fn exponential(start: f64, factor: f64, count: usize) -> Self {
         Self::new(std::iter::successors(Some(start), |bound| Some(bound * factor)).take(count).collect())
     }
 
     /// Counts one observation.
-    pub fn observe(&self, value: f64) {
+    pub(crate) fn observe(&self, value: f64) {
         self.observe_many(value, 1);
     }
 
     /// Counts `count` observations of the same value.
-    pub fn observe_many(&self, value: f64, count: u64) {
+    pub(crate) fn observe_many(&self, value: f64, count: u64) {
         if count == 0 {
             return;
         }
@@ -114,7 +114,7 @@ impl Histogram {
     }
 
     /// Counts one duration in seconds.
-    pub fn seconds(&self, duration: Duration) {
+    pub(crate) fn seconds(&self, duration: Duration) {
         self.observe(duration.as_secs_f64());
     }
 }

@@ -29,7 +29,7 @@ const DROP_FRAMES: u64 = 7 << 3;
 
 /// Re-executes this binary with heap sampling enabled. Returns only if sampling is already configured, or on
 /// failure.
-pub fn restart_with_profiles() -> io::Result<()> {
+pub(crate) fn restart_with_profiles() -> io::Result<()> {
     let given = std::env::var(VARIABLE).unwrap_or_default();
     if given.contains("prof:") {
         return Ok(());

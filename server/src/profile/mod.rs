@@ -16,7 +16,7 @@ use cairn_net::admission::Policy;
 use cairn_net::routes::{Port, RouteTable};
 use http::{HeaderValue, StatusCode, header};
 
-pub use heap::restart_with_profiles;
+pub(crate) use heap::restart_with_profiles;
 
 /// The default duration of a CPU profile.
 const SECONDS: u64 = 30;

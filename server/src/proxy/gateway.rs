@@ -37,7 +37,7 @@ const LEARNED: u32 = u32::MAX;
 
 /// The flags of `gateway start`.
 #[derive(Clone, Debug, Args)]
-pub struct GatewayOptions {
+pub(crate) struct GatewayOptions {
     /// listen address
     #[arg(long, default_value = "127.0.0.1:23790")]
     listen_addr: String,

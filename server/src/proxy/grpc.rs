@@ -46,7 +46,7 @@ const SYNC_PERIOD: Duration = Duration::from_secs(5);
 
 /// The flags of `grpc-proxy start`.
 #[derive(Clone, Debug, Args)]
-pub struct GrpcProxyOptions {
+pub(crate) struct GrpcProxyOptions {
     /// listen address
     #[arg(long, default_value = "127.0.0.1:23790")]
     listen_addr: String,
@@ -198,7 +198,7 @@ async fn start(options: GrpcProxyOptions) -> Result<(), String> {
         "" => None,
         url => Some((bind(url)?, url.starts_with("https://"))),
     };
-    let dns = Dns::bind(&dns_options(&options)?)?;
+    let dns = Dns::bind(&dns_options(&options)?).map_err(|error| error.message)?;
     let mut signals = Signals::new()?;
     let pool = Pool::new(dialer(&options)?, endpoints(&options).await?);
     tracing::info!(

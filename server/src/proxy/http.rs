@@ -110,7 +110,7 @@ pub(crate) async fn run(config: &Config, members: Option<String>) -> Result<i32,
     });
     let mut signals = Signals::new()?;
     let serving = ports::serve_pages(config, &security, &routes(&proxy))?;
-    let dns = Dns::bind(&config.dns)?;
+    let dns = Dns::bind(&config.dns).map_err(|error| error.message)?;
     let pool = match &config.proxy.dns_user {
         Some((name, password)) => pool.logged_in(name.clone(), password.clone()),
         None => pool,

@@ -13,8 +13,8 @@ mod peers_file;
 
 use std::process::ExitCode;
 
-pub use self::gateway::GatewayOptions;
-pub use self::grpc::GrpcProxyOptions;
+use self::gateway::GatewayOptions;
+use self::grpc::GrpcProxyOptions;
 pub(crate) use self::http::run as run_http;
 
 use clap::{Parser, Subcommand};
@@ -56,12 +56,12 @@ enum Gateway {
 }
 
 /// Returns whether the arguments start with a proxy subcommand.
-pub fn is_command(args: &[String]) -> bool {
+pub(crate) fn is_command(args: &[String]) -> bool {
     args.first().is_some_and(|name| name == "gateway" || name == "grpc-proxy")
 }
 
 /// Runs the proxy subcommand in `args` until it receives a signal.
-pub async fn run_command(args: Vec<String>) -> ExitCode {
+pub(crate) async fn run_command(args: Vec<String>) -> ExitCode {
     let program = std::iter::once("etcd".to_owned());
     match Command::try_parse_from(program.chain(args)) {
         Ok(Command { command: Proxy::Gateway { command: Gateway::Start(options) } }) => {

@@ -14,18 +14,18 @@ use cairn_datadir::{etcd, verify};
 
 use super::preflight::{Report, Verdict};
 use super::{missing_wal, takeover};
-use crate::config::{ClusterState, Config, ProxyMode};
+use crate::config::{ClusterState, Config};
 
 /// How many times the files of a running etcd are read before the check gives up.
 const READS_MAX: usize = 4;
 
 /// Prints the report. The exit code says whether the start would succeed.
 pub(crate) async fn dry_run(mut config: Config) -> ExitCode {
-    let dir = DataDir::new(&config.data_dir, config.wal_dir.as_deref());
+    let dir = config.dir();
     let mut report = Report { running: files::is_in_use(&dir), ..Report::default() };
     report.add(Verdict::Passed, "the flags are valid");
     report.check_directory("data directory", dir.root());
-    if dir.has_only_proxy() || (config.proxy.mode != ProxyMode::Off && !dir.has_member()) {
+    if config.runs_as_proxy(&dir) {
         config.listen_peer_urls.clear();
         report.check_host(&config, &dir);
         report.add(Verdict::Unchecked, "the members behind the proxy");
@@ -64,9 +64,7 @@ async fn check_data(
     dir: &DataDir,
     dialer: &Dialer,
 ) -> Result<(), String> {
-    if dir.has_member() && dir.root().join("proxy").exists() {
-        return Err("invalid datadir. Both member and proxy directories exist.".to_owned());
-    }
+    dir.check_single_role()?;
     dir.check_complete()?;
     let Some(found) = inspect(report, config, dir)? else { return Ok(()) };
     let has_log = etcd::has_log(dir).map_err(|error| format!("{}: {error}", dir.wal().display()))?;

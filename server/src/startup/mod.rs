@@ -13,7 +13,6 @@ mod preflight;
 mod takeover;
 
 use std::fs;
-use std::ops::Bound;
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -22,19 +21,20 @@ use cairn_client::dial::Dialer;
 use cairn_client::peers::fetch_members;
 use cairn_core::api::Member;
 use cairn_core::backend::tree::TreeBackend;
-use cairn_core::backend::{Backend, Batch, Table, View};
+use cairn_core::backend::{Backend, Batch, Table};
 use cairn_core::cluster::Cluster;
 use cairn_core::command::{Command, MemberChange, Op};
-use cairn_core::error::Fatal;
 use cairn_core::mvcc::Store;
 use cairn_core::node::{Recovered, applied_position, bootstrap_batch, force_new_cluster};
 use cairn_core::types::MemberId;
 use cairn_core::wal::{Append, HardState, LogEntry, LogStart, Metadata, TailReport, Wal, WalOptions};
 use cairn_datadir::backend_file::{self, BackendFile, FileState};
 use cairn_datadir::data_dir::{self, DataDir};
+use cairn_datadir::peer_urls::{resolve_host, same_urls};
+use cairn_datadir::verify;
 use cairn_datadir::wal_disk::{DiskTimes, FsDisk};
 
-use crate::config::{ClusterState, Config, Url, resolve_host, same_endpoints};
+use crate::config::{ClusterState, Config, Url};
 use crate::log::hex;
 
 pub(crate) use self::dry_run::dry_run;
@@ -65,6 +65,22 @@ pub(crate) struct InitialState {
     pub(crate) restarted: bool,
     /// A number that no earlier start of this member used.
     pub(crate) boot: u64,
+}
+
+impl InitialState {
+    /// Removes all other members from the cluster. The change is durable in the WAL when this returns.
+    fn force_new_cluster(&mut self) -> Result<(), String> {
+        let append = force_new_cluster(self.metadata, &mut self.recovered, self.backend.clone())
+            .map_err(|fatal| fatal.0)?;
+        self.wal.append(&append).map_err(|error| error.to_string())?;
+        tracing::info!(
+            "cluster-id" = hex(self.metadata.cluster_id),
+            "local-member-id" = hex(self.metadata.member_id),
+            "commit-index" = self.recovered.hard_state.commit,
+            "forcing restart member"
+        );
+        Ok(())
+    }
 }
 
 /// Returns whether the member has no WAL yet, and therefore has to discover its peers.
@@ -115,7 +131,7 @@ fn restart(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<InitialState,
         data_dir = %dir.root().display(),
         "the server is already initialized as member before, starting as etcd member"
     );
-    let (mut wal, found) = Wal::open(disk, wal_options(config)).map_err(|error| error.to_string())?;
+    let (wal, found) = Wal::open(disk, wal_options(config)).map_err(|error| error.to_string())?;
     if let TailReport::Torn { .. } = &found.tail {
         tracing::warn!(tail = ?found.tail, "repaired the torn end of the log");
     }
@@ -129,46 +145,34 @@ fn restart(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<InitialState,
     let (backend, backend_file) = open_backend(config, dir)?;
     let metadata = found.metadata;
     check_owner(dir, metadata.member_id, &backend, &found.entries)?;
-    let mut recovered = Recovered::from(found);
-    if config.force_new_cluster {
-        force(metadata, &mut wal, &mut recovered, backend.clone())?;
-    }
-    Ok(InitialState {
+    let mut state = InitialState {
         metadata,
         wal,
         wal_times,
-        recovered,
+        recovered: found.into(),
         backend,
         backend_file,
         peers: Vec::new(),
         restarted: true,
         boot: boot_number(),
-    })
+    };
+    if config.force_new_cluster {
+        state.force_new_cluster()?;
+    }
+    Ok(state)
 }
 
 /// Checks that the WAL and the database belong to the same member. A wrong mount can pair those of two
 /// members.
 fn check_owner(dir: &DataDir, id: MemberId, backend: &TreeBackend, log: &[LogEntry]) -> Result<(), String> {
-    let known = |rows: &dyn View| {
-        let is_in = |table| rows.get(table, &id.to_be_bytes()).map(|row| row.is_some());
-        let mut members = rows.range(Table::Members, Bound::Unbounded, Bound::Unbounded)?;
-        // A member that has just joined has an empty member table.
-        Ok(members.next().is_none() || is_in(Table::Members)? || is_in(Table::Removed)?)
-    };
-    let known = backend.view().and_then(|rows| known(&*rows)).map_err(|fatal: Fatal| fatal.0)?;
     // An etcd member joins by replaying the log, so its database may be older than its own addition.
     let adds_it = |entry: &LogEntry| {
         let op = Command::decode(&entry.data).map(|command| command.op);
         matches!(op, Ok(Op::Member(MemberChange::Add(member))) if member.id == id)
     };
-    if known || log.iter().any(adds_it) {
-        return Ok(());
-    }
-    Err(format!(
-        "the log in {} is that of member {id:x}, which the database {} does not know: they do not belong together",
-        dir.wal().display(),
-        dir.backend().display()
-    ))
+    let view = backend.view().map_err(|fatal| fatal.0)?;
+    verify::check_owner(dir, id, &*view)
+        .or_else(|error| if log.iter().any(adds_it) { Ok(()) } else { Err(error) })
 }
 
 /// Starts a single-member cluster from the database alone, after the WAL was lost.
@@ -184,42 +188,12 @@ fn without_its_log(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<Initi
     let metadata = Metadata { cluster_id: cluster.id(), member_id: own.id };
     tracing::warn!(data_dir = %dir.root().display(), "the log is lost; going on from the database alone");
 
-    let hard_state = HardState { term: log_start.term, vote: 0, commit: log_start.index };
-    let first = Append { log_start: Some(log_start), entries: Vec::new(), hard_state: Some(hard_state) };
-    let wal_times = disk.times();
-    let mut wal =
-        Wal::create(disk, metadata, &first, wal_options(config)).map_err(|error| error.to_string())?;
-    let mut recovered = Recovered { log_start, hard_state, ..Recovered::default() };
-    force(metadata, &mut wal, &mut recovered, backend.clone())?;
-    Ok(InitialState {
-        metadata,
-        wal,
-        wal_times,
-        recovered,
-        backend,
-        backend_file,
-        peers: Vec::new(),
+    let mut state = InitialState {
         restarted: true,
-        boot: boot_number(),
-    })
-}
-
-/// Removes all other members from the cluster. The change is durable in the WAL when this returns.
-fn force(
-    ids: Metadata,
-    wal: &mut Wal<FsDisk>,
-    recovered: &mut Recovered,
-    backend: Arc<TreeBackend>,
-) -> Result<(), String> {
-    let append = force_new_cluster(ids, recovered, backend).map_err(|fatal| fatal.0)?;
-    wal.append(&append).map_err(|error| error.to_string())?;
-    tracing::info!(
-        "cluster-id" = hex(ids.cluster_id),
-        "local-member-id" = hex(ids.member_id),
-        "commit-index" = recovered.hard_state.commit,
-        "forcing restart member"
-    );
-    Ok(())
+        ..create_wal(config, disk, metadata, log_start, (backend, backend_file))?
+    };
+    state.force_new_cluster()?;
+    Ok(state)
 }
 
 /// Handles the first start of a member of a new cluster.
@@ -235,8 +209,7 @@ async fn found(
     }
     let (batch, start) = bootstrap_batch(&cluster);
     let metadata = Metadata { cluster_id: cluster.id(), member_id: local.id };
-    let hard_state = HardState { term: start.term, vote: 0, commit: start.index };
-    create(config, dir, disk, metadata, &batch, start, hard_state, Vec::new())
+    create_wal(config, disk, metadata, start, create_backend(config, dir, &batch)?)
 }
 
 /// Handles the first start of a member that was added to a running cluster. The leader will send its state.
@@ -251,8 +224,8 @@ async fn join(config: &Config, dir: &DataDir, disk: FsDisk, dialer: &Dialer) -> 
         .ok_or_else(|| "this member's peer URLs are not among the cluster's members".to_owned())?;
     let metadata = Metadata { cluster_id: id, member_id: own.id };
     let peers = joined.members().filter(|member| member.id != own.id).cloned().collect();
-    let nothing = LogStart { index: 0, term: 0 };
-    create(config, dir, disk, metadata, &Batch::default(), nothing, HardState::default(), peers)
+    let backend = create_backend(config, dir, &Batch::default())?;
+    Ok(InitialState { peers, ..create_wal(config, disk, metadata, LogStart::default(), backend)? })
 }
 
 /// Queries the peers in turn until one reports a member list that matches the flags. Retries briefly, because
@@ -295,20 +268,27 @@ async fn describe_cluster(
     }
 }
 
-#[allow(clippy::too_many_arguments)]
-fn create(
+/// Creates the database with its first commit.
+fn create_backend(
     config: &Config,
     dir: &DataDir,
-    disk: FsDisk,
-    metadata: Metadata,
     batch: &Batch,
-    log_start: LogStart,
-    hard_state: HardState,
-    peers: Vec<Member>,
-) -> Result<InitialState, String> {
+) -> Result<(Arc<TreeBackend>, FileState), String> {
     let (backend, backend_file) = open_backend(config, dir)?;
     // The WAL has no copy of the first commit, so sealing writes it to both heads of the database.
     backend.commit(batch).and_then(|()| backend.seal()).map_err(|fatal| fatal.0)?;
+    Ok((backend, backend_file))
+}
+
+/// Creates an empty WAL that continues the database at `log_start`.
+fn create_wal(
+    config: &Config,
+    disk: FsDisk,
+    metadata: Metadata,
+    log_start: LogStart,
+    (backend, backend_file): (Arc<TreeBackend>, FileState),
+) -> Result<InitialState, String> {
+    let hard_state = HardState { term: log_start.term, vote: 0, commit: log_start.index };
     let first = Append { log_start: Some(log_start), entries: Vec::new(), hard_state: Some(hard_state) };
     let wal_times = disk.times();
     let wal = Wal::create(disk, metadata, &first, wal_options(config)).map_err(|error| error.to_string())?;
@@ -320,7 +300,7 @@ fn create(
         recovered,
         backend,
         backend_file,
-        peers,
+        peers: Vec::new(),
         restarted: false,
         boot: boot_number(),
     })
@@ -372,14 +352,6 @@ fn configured_cluster(config: &Config) -> Result<(Cluster, Member), String> {
     let local = cluster.members().find(|member| member.name == config.name).cloned();
     let local = local.ok_or("this member is not in its own initial cluster")?;
     Ok((cluster, local))
-}
-
-/// Checks that two URL lists name the same endpoints after their hosts are resolved.
-fn same_urls(left: &[String], right: &[String]) -> Result<(), String> {
-    let parse = |urls: &[String]| -> Result<Vec<Url>, String> {
-        urls.iter().map(|url| Url::parse(url).map_err(|error| error.to_string())).collect()
-    };
-    same_endpoints(&parse(left)?, &parse(right)?, &resolve_host)
 }
 
 /// Fails if the cluster is already running with this member, which must then rejoin instead of creating it

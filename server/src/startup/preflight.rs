@@ -4,6 +4,7 @@
 //! nothing, and do not disturb a server that is running with the same flags.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::path::Path;
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use cairn_client::peers::{PeerKind, probe_peers};
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::takeover::check_writable;
 use cairn_net::auth::Jwt;
-use cairn_net::listener::{Listener, SocketOptions};
+use cairn_net::listener::{BindError, Listener, SocketOptions};
 
 use crate::config::{Config, Tls};
 use crate::dns::Dns;
@@ -141,11 +142,7 @@ impl Report {
                 }
                 // SO_REUSEPORT would take connections away from the running server.
                 let listener = Listener::bind(&url.to_string(), &SocketOptions::default());
-                bound.extend(self.check_bound(
-                    &address,
-                    listener.map_err(|error| error.to_string()),
-                    config.socket_reuse_port,
-                ));
+                bound.extend(self.check_bound(&address, listener, config.socket_reuse_port));
             }
         }
         if let Some(dns) = Dns::bind(&config.dns).transpose() {
@@ -153,12 +150,12 @@ impl Report {
         }
     }
 
-    fn check_bound<T>(&mut self, address: &str, bound: Result<T, String>, shared: bool) -> Option<T> {
-        if (self.running || shared) && bound.as_ref().is_err_and(|error| error.contains("in use")) {
+    fn check_bound<T>(&mut self, address: &str, bound: Result<T, BindError>, shared: bool) -> Option<T> {
+        if (self.running || shared) && bound.as_ref().is_err_and(|error| error.kind == ErrorKind::AddrInUse) {
             self.add(Verdict::Unchecked, format!("{address} is in use, presumably by the running server"));
             return None;
         }
-        self.check(format!("{address} is free"), bound)
+        self.check(format!("{address} is free"), bound.map_err(|error| error.message))
     }
 
     fn check_certificates(&mut self, config: &Config, dir: &DataDir) -> Option<Dialer> {

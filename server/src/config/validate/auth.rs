@@ -8,11 +8,8 @@ use crate::log::LogLevel;
 
 /// Reads `--auth-token`; `None` means simple tokens.
 pub(super) fn jwt(values: &Values) -> Result<Option<JwtOptions>, ConfigError> {
-    auth_token::parse(values.str("auth-token")).map_err(|(text, note)| {
-        let mut error = values.error("auth-token", text).note(note);
-        error.bare = true;
-        error
-    })
+    auth_token::parse(values.str("auth-token"))
+        .map_err(|(text, note)| values.bare_error("auth-token", text).note(note))
 }
 
 pub(super) fn bcrypt_cost(values: &Values, notices: &mut Vec<Notice>) -> u32 {

@@ -3,15 +3,16 @@
 use std::time::Duration;
 
 use cairn_core::go::{parse_duration, quote};
+use cairn_core::node::AutoCompaction;
 
 use super::super::syntax::parse_int;
 use super::super::values::Values;
-use super::super::{AutoCompaction, ConfigError, Notice};
+use super::super::{ConfigError, Notice};
 
 pub(super) fn auto_compaction(
     values: &Values,
     notices: &mut Vec<Notice>,
-) -> Result<AutoCompaction, ConfigError> {
+) -> Result<Option<AutoCompaction>, ConfigError> {
     let mode = values.str("auto-compaction-mode");
     if !matches!(mode, "periodic" | "revision") {
         return Err(
@@ -22,10 +23,7 @@ pub(super) fn auto_compaction(
     let text = if text.is_empty() { "0" } else { text };
     let number = parse_int(text).ok().filter(|number| *number >= 0);
     let parse_failure = |why: String| {
-        let mut error =
-            values.error("auto-compaction-retention", format!("error parsing CompactionRetention: {why}"));
-        error.bare = true;
-        error
+        values.bare_error("auto-compaction-retention", format!("error parsing CompactionRetention: {why}"))
     };
     let nanos = match number {
         Some(_) => 0,
@@ -34,7 +32,7 @@ pub(super) fn auto_compaction(
     if nanos < 0 {
         return Err(parse_failure(format!("negative duration {}", quote(text))));
     }
-    Ok(match (mode, number) {
+    Ok(Some(match (mode, number) {
         ("revision", None) if nanos != 0 => {
             notices.push(Notice::warn(format!(
                 "auto-compaction-retention {} is a duration but the mode is revision: it keeps {nanos} revisions",
@@ -42,13 +40,13 @@ pub(super) fn auto_compaction(
             )));
             AutoCompaction::Revision(nanos)
         }
-        (_, None) if nanos == 0 => AutoCompaction::Off,
-        (_, Some(0)) => AutoCompaction::Off,
+        (_, None) if nanos == 0 => return Ok(None),
+        (_, Some(0)) => return Ok(None),
         ("revision", Some(revisions)) => AutoCompaction::Revision(revisions),
         (_, Some(hours)) => {
             let hours = u64::try_from(hours).expect("negative numbers were filtered");
             AutoCompaction::Periodic(Duration::from_secs(hours.saturating_mul(3600)))
         }
         (_, None) => AutoCompaction::Periodic(Duration::from_nanos(nanos.unsigned_abs())),
-    })
+    }))
 }

@@ -121,7 +121,5 @@ fn check_listeners(values: &Values, client: &Tls, peer: &Tls) -> Result<(), Conf
 }
 
 fn refusal(values: &Values, name: &str, error: TlsError) -> ConfigError {
-    let mut error = values.error(name, error.0);
-    error.bare = true;
-    error
+    values.bare_error(name, error.0)
 }

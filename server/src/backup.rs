@@ -42,9 +42,9 @@ impl Backups {
         handle: &Handle,
         metrics: Arc<Metrics>,
     ) -> Result<Self, String> {
-        let failed = |error| format!("cannot make --backup-dir {}: {error}", options.folder.display());
-        data_dir::create_dir(&options.folder).map_err(failed)?;
-        let newest = newest_name(&options.folder)?;
+        let failed = |error| format!("cannot create --backup-dir {}: {error}", options.directory.display());
+        data_dir::create_dir(&options.directory).map_err(failed)?;
+        let newest = newest_name(&options.directory)?;
         metrics.backups().scheduled(options.schedule);
         metrics.backups().found(&newest);
         Ok(Self { handle: handle.clone(), options, metrics })
@@ -55,17 +55,17 @@ impl Backups {
         let mut newest = String::new();
         loop {
             sleep(CHECK_PERIOD).await;
-            let leads = {
+            let is_leader = {
                 let status = self.handle.status();
                 let status = status.borrow();
                 status.leader != 0 && status.leader == status.member_id
             };
             let due = backups::name(self.options.schedule.last_due(SystemTime::now()));
             // The upper bound matters when the clock was set back.
-            if !leads || (newest >= due && newest <= backups::name(SystemTime::now())) {
+            if !is_leader || (newest >= due && newest <= backups::name(SystemTime::now())) {
                 continue;
             }
-            let written = match newest_name(&self.options.folder) {
+            let written = match newest_name(&self.options.directory) {
                 Ok(found) => {
                     newest = found;
                     self.metrics.backups().found(&newest);
@@ -83,8 +83,8 @@ impl Backups {
                 }
                 Err(error) => {
                     self.metrics.backups().failed();
-                    let folder = self.options.folder.display().to_string();
-                    tracing::error!("backup-dir" = folder, error, "a scheduled backup has failed");
+                    let directory = self.options.directory.display().to_string();
+                    tracing::error!("backup-dir" = directory, error, "a scheduled backup has failed");
                     sleep(RETRY_PAUSE).await;
                 }
             }
@@ -93,35 +93,35 @@ impl Backups {
 
     /// Writes one backup and returns its name.
     async fn write(&self) -> Result<String, String> {
-        let begun = Instant::now();
+        let started = Instant::now();
         let name = backups::name(SystemTime::now());
         let status = self.export(name.clone()).await?;
-        self.metrics.backups().succeeded(SystemTime::now(), begun.elapsed());
-        let path = self.options.folder.join(&name);
+        self.metrics.backups().succeeded(SystemTime::now(), started.elapsed());
+        let path = self.options.directory.join(&name);
         tracing::info!(
             path = path.display().to_string(),
             revision = status.revision,
             bytes = status.size,
-            took = ?begun.elapsed(),
+            took = ?started.elapsed(),
             "wrote and verified a backup"
         );
         if !self.options.command.is_empty()
             && let Err(error) = self.run_command(&path).await
         {
             self.metrics.backups().command_failed();
-            tracing::error!(command = self.options.command, error, "the command after a backup has failed");
+            tracing::error!(command = self.options.command, error, "backup command failed");
         }
         Ok(name)
     }
 
     async fn export(&self, name: String) -> Result<SnapshotStatus, String> {
         let reply = self.handle.request(Request::Snapshot, None).await.map_err(|error| error.to_string())?;
-        let view = reply.view.ok_or("the member gave no view of its state")?;
+        let view = reply.view.ok_or("the node returned no snapshot view")?;
         let (metrics, options) = (self.metrics.clone(), self.options.clone());
         let (done, written) = oneshot::channel();
         let work = move || {
             let (started, _open) = (Instant::now(), metrics.view_opened());
-            let result = export::from_view(view, &options.folder.join(&name));
+            let result = export::from_view(view, &options.directory.join(&name));
             if result.is_ok() {
                 metrics.snapshot_streamed(started.elapsed());
                 if let Err(error) = rotate(&options, &name) {
@@ -131,7 +131,7 @@ impl Backups {
             let _ = done.send(result);
         };
         cairn_background::spawn("backup", work).map_err(|error| format!("cannot start a thread: {error}"))?;
-        written.await.map_err(|_| "the writing thread has ended".to_owned())?
+        written.await.map_err(|_| "the backup thread exited".to_owned())?
     }
 
     /// Runs the operator's command with the backup's path in `CAIRN_BACKUP`.
@@ -143,19 +143,19 @@ impl Backups {
             Ok(output) => {
                 output.map_err(|error| format!("cannot run sh, which --backup-command needs: {error}"))?
             }
-            Err(_) => return Err(format!("it took longer than {COMMAND_MAX:?}")),
+            Err(_) => return Err(format!("timed out after {COMMAND_MAX:?}")),
         };
         if output.status.success() {
             return Ok(());
         }
-        let said = String::from_utf8_lossy(&output.stderr);
-        Err(format!("{}: {}", output.status, said.trim().lines().last().unwrap_or_default()))
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        Err(format!("{}: {}", output.status, stderr.trim().lines().last().unwrap_or_default()))
     }
 }
 
 /// Returns the name of the newest backup that is not dated in the future, or an empty string.
-fn newest_name(folder: &Path) -> Result<String, String> {
-    let names = backups::list(folder)?.into_iter().map(|backup| backup.name);
+fn newest_name(directory: &Path) -> Result<String, String> {
+    let names = backups::list(directory)?.into_iter().map(|backup| backup.name);
     let now = backups::name(SystemTime::now());
     let (mut past, future): (Vec<_>, Vec<_>) = names.partition(|name| *name <= now);
     if !future.is_empty() {
@@ -166,14 +166,14 @@ fn newest_name(folder: &Path) -> Result<String, String> {
 
 /// Deletes the backups that the new backup `newest` replaces.
 fn rotate(options: &BackupOptions, newest: &str) -> Result<(), String> {
-    let ahead = backups::protect(&options.folder, newest)?;
+    let ahead = backups::protect(&options.directory, newest)?;
     if !ahead.is_empty() {
         tracing::warn!(
             names = ahead.join(","),
             "keeping older backups that have data which the cluster lacks"
         );
     }
-    let deleted = backups::prune(&options.folder, newest, options.keep)?;
+    let deleted = backups::prune(&options.directory, newest, options.keep)?;
     if !deleted.is_empty() {
         tracing::info!(names = deleted.join(","), "deleted old backups");
     }

@@ -38,7 +38,7 @@ impl CallLog for SlowCalls {
 
     fn wants(&self, slow: bool) -> bool {
         let sampler = if slow { &self.slow } else { &self.others };
-        sampler.takes(self.started)
+        sampler.admits(self.started)
     }
 
     fn ended(&self, report: &Report, slow: bool) {

@@ -60,7 +60,7 @@ pub fn main() -> ExitCode {
     version::log();
     crate::log::write_notices(&notices);
     if let Err(error) = profiled {
-        tracing::warn!(%error, "there will be no profiles of the memory");
+        tracing::warn!(%error, "heap profiles are unavailable");
     }
     run(lifecycle::run(config))
 }

@@ -39,15 +39,15 @@ pub(crate) struct Checks {
     pub(crate) timeout: Duration,
 }
 
-type Answers = Vec<(MemberId, Result<Hash, String>)>;
+type PeerHashes = Vec<(MemberId, Result<Hash, String>)>;
 
 impl Checks {
-    async fn peer_hashes(&self, revision: i64) -> Answers {
+    async fn peer_hashes(&self, revision: i64) -> PeerHashes {
         let peers = other_members(&self.status.borrow());
-        let asked = peers.into_iter().map(|id| async move {
+        let requests = peers.into_iter().map(|id| async move {
             (id, peer_hash(self.peers.transport(), id, revision, self.timeout).await)
         });
-        join_all(asked).await
+        join_all(requests).await
     }
 
     /// Compares this member's initial state with its peers'. Unreachable peers do not prevent the start,
@@ -59,15 +59,15 @@ impl Checks {
         let own =
             view.hash_kv(0).map_err(|fatal| failed(fatal.0))?.map_err(|error| failed(error.to_string()))?;
         let deadline = Instant::now() + REACH_TIMEOUT;
-        let mut answers = self.peer_hashes(own.hash_revision).await;
-        while answers.iter().any(|(_, answer)| answer.is_err()) && Instant::now() < deadline {
+        let mut hashes = self.peer_hashes(own.hash_revision).await;
+        while hashes.iter().any(|(_, result)| result.is_err()) && Instant::now() < deadline {
             tokio::time::sleep(REACH_RETRY).await;
-            answers = self.peer_hashes(own.hash_revision).await;
+            hashes = self.peer_hashes(own.hash_revision).await;
         }
         let mut mismatches = 0;
-        for (id, answer) in answers {
+        for (id, result) in hashes {
             let peer = hex(id);
-            match answer {
+            match result {
                 Err(error) => {
                     tracing::warn!("remote-peer-id" = peer, error, "cannot fetch hash from remote peer");
                 }
@@ -110,7 +110,7 @@ impl Checks {
         tasks
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.status.borrow().role == Role::Leader
     }
 
@@ -118,7 +118,7 @@ impl Checks {
     async fn monitor(self, handle: Handle, interval: Duration) {
         loop {
             tokio::time::sleep(interval).await;
-            if self.leads()
+            if self.is_leader()
                 && let Err(error) = self.compare_now(&handle).await
             {
                 tracing::warn!(error, "failed to check hash KV");
@@ -128,15 +128,15 @@ impl Checks {
 
     async fn compare_now(&self, handle: &Handle) -> Result<(), String> {
         let before = own_hash(handle, 0).await?;
-        let answers = self.peer_hashes(before.hash_revision).await;
+        let hashes = self.peer_hashes(before.hash_revision).await;
         // After a linearizable read, this member has applied everything that its followers had applied.
         let confirmed = handle.request(Request::MemberList { linearizable: true }, None).await;
         confirmed.map_err(|error| error.to_string())?;
         let after = own_hash(handle, 0).await?;
-        let checked = answers.iter().filter(|(_, answer)| answer.is_ok()).count();
+        let checked = hashes.iter().filter(|(_, result)| result.is_ok()).count();
         let local = self.status.borrow().member_id;
-        if let Some(suspect) = suspect(local, before, after, &answers) {
-            self.accuse(handle, suspect).await?;
+        if let Some(suspect) = suspect(local, before, after, &hashes) {
+            self.raise_alarm(handle, suspect).await?;
         }
         tracing::info!("number-of-peers-checked" = checked, "finished peer corruption check");
         Ok(())
@@ -149,13 +149,13 @@ impl Checks {
         loop {
             tokio::time::sleep(interval).await;
             let compacted = self.status.borrow().compact_revision;
-            if !self.leads() || compacted <= checked {
+            if !self.is_leader() || compacted <= checked {
                 continue;
             }
             match self.compare_compaction(&handle, compacted).await {
                 Ok(true) => checked = compacted,
                 Ok(false) => {}
-                Err(error) => tracing::warn!(error, "failed to check the hash of a compaction"),
+                Err(error) => tracing::warn!(error, "failed to check compaction hash"),
             }
         }
     }
@@ -163,26 +163,26 @@ impl Checks {
     /// Compares the hashes at a compaction's revision. Returns whether all members could be compared.
     async fn compare_compaction(&self, handle: &Handle, revision: i64) -> Result<bool, String> {
         let own = own_hash(handle, revision).await?;
-        let answers = self.peer_hashes(revision).await;
+        let hashes = self.peer_hashes(revision).await;
         let (local, voters) = {
             let status = self.status.borrow();
             (status.member_id, status.members.iter().filter(|member| !member.is_learner).count())
         };
-        let asked = answers.len() + 1;
+        let members = hashes.len() + 1;
         let comparable: Vec<(MemberId, u32)> = std::iter::once((local, Ok(own)))
-            .chain(answers)
-            .filter_map(|(id, answer)| Some((id, answer.ok()?)))
+            .chain(hashes)
+            .filter_map(|(id, result)| Some((id, result.ok()?)))
             .filter(|(_, hash)| hash.compact_revision == revision)
             .map(|(id, hash)| (id, hash.hash))
             .collect();
         for suspect in minority(&comparable, voters / 2 + 1) {
-            self.accuse(handle, suspect).await?;
+            self.raise_alarm(handle, suspect).await?;
         }
-        Ok(comparable.len() == asked)
+        Ok(comparable.len() == members)
     }
 
     /// Raises the CORRUPT alarm for a member. ID 0 means that the corrupt member could not be identified.
-    async fn accuse(&self, handle: &Handle, member_id: MemberId) -> Result<(), String> {
+    async fn raise_alarm(&self, handle: &Handle, member_id: MemberId) -> Result<(), String> {
         let alarm = AlarmMember { member_id, alarm: AlarmKind::Corrupt };
         if self.status.borrow().alarms.contains(&alarm) {
             return Ok(());
@@ -197,7 +197,7 @@ impl Checks {
 /// Returns the member whose data contradicts the leader's, by etcd's rules. `before` and `after` are the
 /// leader's hashes from before and after it fetched its peers' hashes, which cover the same revision as
 /// `before`.
-fn suspect(local: MemberId, before: Hash, after: Hash, answers: &Answers) -> Option<MemberId> {
+fn suspect(local: MemberId, before: Hash, after: Hash, hashes: &PeerHashes) -> Option<MemberId> {
     let unchanged =
         (before.hash_revision, before.compact_revision) == (after.hash_revision, after.compact_revision);
     if unchanged && before.hash != after.hash {
@@ -215,8 +215,8 @@ fn suspect(local: MemberId, before: Hash, after: Hash, answers: &Answers) -> Opt
             None
         }
     };
-    answers.iter().find_map(|(id, answer)| {
-        let theirs = answer.as_ref().ok()?;
+    hashes.iter().find_map(|(id, result)| {
+        let theirs = result.as_ref().ok()?;
         let why = contradicts(theirs)?;
         tracing::warn!(
             "remote-peer-id" = hex(*id),
@@ -249,36 +249,36 @@ mod tests {
 
     const OWN: Hash = Hash { hash: 5, compact_revision: 3, hash_revision: 10, revision: 10 };
 
-    fn judged(theirs: Result<Hash, String>) -> Option<MemberId> {
+    fn suspect_given(theirs: Result<Hash, String>) -> Option<MemberId> {
         // The leader has applied more writes in the meantime.
         let after = Hash { hash: 6, hash_revision: 12, revision: 12, ..OWN };
         suspect(1, OWN, after, &vec![(2, Ok(OWN)), (3, theirs)])
     }
 
     #[test]
-    fn only_contradictions_raise_suspicion() {
-        assert_eq!(judged(Ok(OWN)), None);
-        assert_eq!(judged(Err("mvcc: required revision has been compacted".to_owned())), None);
+    fn only_a_contradicting_hash_marks_a_suspect() {
+        assert_eq!(suspect_given(Ok(OWN)), None);
+        assert_eq!(suspect_given(Err("mvcc: required revision has been compacted".to_owned())), None);
         assert_eq!(
-            judged(Ok(Hash { hash: 9, compact_revision: 2, ..OWN })),
+            suspect_given(Ok(Hash { hash: 9, compact_revision: 2, ..OWN })),
             None,
             "after another compaction"
         );
-        assert_eq!(judged(Ok(Hash { hash: 9, ..OWN })), Some(3));
-        assert_eq!(judged(Ok(Hash { revision: 12, ..OWN })), None);
-        assert_eq!(judged(Ok(Hash { revision: 13, ..OWN })), Some(3));
-        assert_eq!(judged(Ok(Hash { compact_revision: 4, ..OWN })), Some(3));
+        assert_eq!(suspect_given(Ok(Hash { hash: 9, ..OWN })), Some(3));
+        assert_eq!(suspect_given(Ok(Hash { revision: 12, ..OWN })), None);
+        assert_eq!(suspect_given(Ok(Hash { revision: 13, ..OWN })), Some(3));
+        assert_eq!(suspect_given(Ok(Hash { compact_revision: 4, ..OWN })), Some(3));
         let none = Vec::new();
         assert_eq!(suspect(1, OWN, Hash { hash: 9, ..OWN }, &none), Some(1));
         assert_eq!(suspect(1, OWN, Hash { hash: 9, compact_revision: 4, ..OWN }, &none), None);
     }
 
     #[test]
-    fn a_quorum_tells_who_is_wrong() {
+    fn the_quorum_identifies_the_corrupt_member() {
         assert_eq!(minority(&[(1, 5), (2, 5), (3, 5)], 2), [0; 0]);
         assert_eq!(minority(&[(1, 5), (2, 5), (3, 9)], 2), [3]);
         assert_eq!(minority(&[(1, 9), (2, 5), (3, 5)], 2), [1], "the leader too");
-        assert_eq!(minority(&[(1, 5), (3, 9)], 2), [0], "one member did not answer");
+        assert_eq!(minority(&[(1, 5), (3, 9)], 2), [0], "one member did not respond");
         assert_eq!(minority(&[(1, 5)], 2), [0; 0]);
     }
 }

@@ -117,7 +117,7 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
                 index = damaged.id.index,
                 term = damaged.id.term,
                 bytes = damaged.data_len,
-                "an entry of the log is damaged; asking other members for it before taking part"
+                "an entry of the log is damaged; fetching it from other members before rejoining"
             );
         }
         NodeEvent::LogEntryUnavailable(damaged) => {
@@ -126,12 +126,12 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
                 offset = damaged.offset,
                 index = damaged.id.index,
                 term = damaged.id.term,
-                "no member that answers has a damaged entry of the log; waiting for the others. If they \
+                "no reachable member has a copy of the damaged log entry; waiting for the others. If they \
                  are lost, remove this member and add it again with an empty data directory"
             );
         }
         NodeEvent::LogEntryDiscarded { index, term } => {
-            tracing::warn!(index, term, "a damaged entry of the log was never committed; leaving it out");
+            tracing::warn!(index, term, "a damaged log entry was never committed; discarding it");
         }
         NodeEvent::LogRepaired { entries, bytes } => {
             tracing::info!(entries, bytes, "repaired the log from other members");
@@ -139,12 +139,12 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
         NodeEvent::MigrationStarted { source } => tracing::info!(
             "cluster-id" = cluster,
             "source-cluster-id" = hex(*source),
-            "the cluster is the target of a migration; it serves no clients until that is over"
+            "the cluster is the target of a migration; it serves no clients until the migration ends"
         ),
         NodeEvent::MigrationEnded { revision } => tracing::info!(
             "cluster-id" = cluster,
             revision,
-            "the migration into the cluster is over; it serves clients"
+            "the migration has ended; the cluster now serves clients"
         ),
         NodeEvent::ProposalFailed | NodeEvent::ReadIndexFailed => {}
         NodeEvent::LeaseExpired { id } => tracing::debug!("lease-id" = format!("{id:x}"), "lease expired"),

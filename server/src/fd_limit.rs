@@ -38,12 +38,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_have_their_share_whatever_the_limit() {
+    fn descriptors_are_reserved_under_any_limit() {
         assert_eq!([1024, 300, 299, 100, 1, 0].map(for_clients), [874, 150, 150, 50, 1, 0]);
     }
 
     #[test]
-    fn the_limit_is_raised_as_far_as_it_may_be() {
+    fn the_soft_limit_is_raised_to_the_hard_limit() {
         connections_max();
         let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
         assert_eq!(current, maximum);

@@ -16,7 +16,7 @@ use crate::driver::Notice;
 use crate::events;
 use crate::log::hex;
 use crate::member::Member;
-use crate::ports::{Ports, Served};
+use crate::ports::{Listeners, Ports};
 use crate::proxy;
 use crate::sd_notify;
 use crate::security::Security;
@@ -63,11 +63,11 @@ async fn start(config: Config) -> Result<End, String> {
             Found::Members(config) => *config,
             Found::Full(members) => {
                 drop((ports, dns, locked));
-                return go_on_as_proxy(&config, &dir, members).await;
+                return fall_back_to_proxy(&config, &dir, members).await;
             }
         },
     };
-    let mut served = Served::new(ports, &config, security.clone());
+    let mut listeners = Listeners::new(ports, &config, security.clone());
     let initial_state = startup::open_member(&config, &dir, &security.dialer).await?;
     tracing::info!(
         "local-member-id" = hex(initial_state.metadata.member_id),
@@ -76,11 +76,11 @@ async fn start(config: Config) -> Result<End, String> {
         "starting member"
     );
     let mut member = Member::start(&config, &dir, initial_state, &security).await?;
-    served.serve_peers(&member.peers, &member.offer.handle)?;
-    let handle = member.offer.handle.clone();
+    listeners.serve_peers(&member.peers, &member.client_services.handle)?;
+    let handle = member.client_services.handle.clone();
     let dns =
         dns.map(|dns| dns.serve(|prefix, out| follow::member(handle, prefix.into(), out))).transpose()?;
-    let end = wait(&mut member, &mut served).await?;
+    let end = wait(&mut member, &mut listeners).await?;
     match &end {
         End::Signal(signal) => {
             tracing::info!(signal = signals::name(*signal), "received signal; shutting down");
@@ -89,7 +89,7 @@ async fn start(config: Config) -> Result<End, String> {
         }
         End::Removed => tokio::time::sleep(REMOVED_LINGER).await,
         End::Fatal(fatal) => {
-            tracing::error!(zap_level = "fatal", error = fatal.0, "the member cannot go on");
+            tracing::error!(zap_level = "fatal", error = fatal.0, "the member cannot continue");
             // Exit without a graceful shutdown, so that open connections do not look healthy.
             std::process::exit(1);
         }
@@ -97,9 +97,9 @@ async fn start(config: Config) -> Result<End, String> {
     // Peers are stopped after clients, because requests in flight need them to complete.
     drop(dns);
     member.end_streams();
-    served.stop_clients().await;
+    listeners.stop_clients().await;
     member.peers.transport().stop();
-    served.stop_peers().await;
+    listeners.stop_peers().await;
     member.stop().await;
     drop(locked);
     tracing::info!("closed etcd server");
@@ -107,7 +107,7 @@ async fn start(config: Config) -> Result<End, String> {
 }
 
 /// Runs the HTTP proxy instead of a member, after discovery found the cluster full.
-async fn go_on_as_proxy(config: &Config, dir: &DataDir, members: String) -> Result<End, String> {
+async fn fall_back_to_proxy(config: &Config, dir: &DataDir, members: String) -> Result<End, String> {
     if !config.discovery.falls_back_to_proxy {
         return Err(format!(
             "discovery: cluster is full; it has {members}. Add this member with etcdctl member add, or start it with \
@@ -121,26 +121,26 @@ async fn go_on_as_proxy(config: &Config, dir: &DataDir, members: String) -> Resu
 
 /// Logs the node's events until there is a reason to stop. Starts serving clients once the member has
 /// published its attributes.
-async fn wait(member: &mut Member, served: &mut Served) -> Result<End, String> {
+async fn wait(member: &mut Member, listeners: &mut Listeners) -> Result<End, String> {
     let mut signals = Signals::new()?;
     let (member_id, cluster_id) = (member.member_id, member.cluster_id);
     loop {
         let event = tokio::select! {
             notice = member.notices.recv() => match notice {
-                None => return Ok(End::Fatal(Fatal("the node's thread ended".to_owned()))),
+                None => return Ok(End::Fatal(Fatal("the node's thread exited".to_owned()))),
                 Some(Notice::Fatal(fatal)) => return Ok(End::Fatal(fatal)),
                 Some(Notice::Missed(events)) => {
-                    tracing::warn!(events, "more happened than could be written down");
+                    tracing::warn!(events, "events were not logged because the queue was full");
                     continue;
                 }
                 Some(Notice::Node(event)) => event,
             },
             signal = signals.next() => return Ok(End::Signal(signal)),
         };
-        member.offer.metrics.event(&event);
+        member.client_services.metrics.event(&event);
         events::log(&event, member_id, cluster_id);
         match event {
-            NodeEvent::Published { .. } if served.serve_clients(&member.offer)? => {
+            NodeEvent::Published { .. } if listeners.serve_clients(&member.client_services)? => {
                 tracing::info!("ready to serve client requests");
                 sd_notify::ready();
             }

@@ -37,7 +37,7 @@ use crate::driver::{
     Transfers, WalQueue, Workers,
 };
 use crate::metrics::Metrics;
-use crate::ports::{self, Offer};
+use crate::ports::{self, ClientServices};
 use crate::promote;
 use crate::security::Security;
 use crate::startup::InitialState;
@@ -59,7 +59,7 @@ pub(crate) struct Member {
     pub(crate) member_id: MemberId,
     pub(crate) cluster_id: u64,
     pub(crate) peers: Arc<Peers>,
-    pub(crate) offer: Offer,
+    pub(crate) client_services: ClientServices,
     /// Notifications from the event loop.
     pub(crate) notices: mpsc::Receiver<Notice>,
     inbox: Inbox,
@@ -80,7 +80,7 @@ impl Member {
     ) -> Result<Self, String> {
         let (member_id, cluster_id) = (initial_state.metadata.member_id, initial_state.metadata.cluster_id);
         let metrics = Arc::new(Metrics::new(API_VERSION, config.metrics_extensive, &config.features));
-        metrics.show_certificates(security.clone());
+        metrics.track_certificates(security.clone());
         let inbox = Inbox::new();
         let incoming = Arc::new(Mutex::new(Transfers::default()));
         let removed_members = Arc::new(RwLock::new(BTreeSet::new()));
@@ -167,7 +167,7 @@ impl Member {
         let (tracer, exporter) = config.tracing.as_ref().map(Tracer::new).transpose()?.unzip();
         if let Some(tracer) = &tracer {
             tracing::info!("distributed tracing setup enabled");
-            metrics.show_tracer(tracer.clone());
+            metrics.track_tracer(tracer.clone());
         }
         let reports = Reports {
             slow_after: config.warning_request_duration,
@@ -176,7 +176,7 @@ impl Member {
         };
         let info = server_info(config, &inbox, &metrics, serving_status, auth.clone(), answers, reports);
         let admission = Admission::new(handle.clone(), auth.clone(), limits, audit);
-        let offer = Offer {
+        let client_services = ClientServices {
             http: ClientHttp {
                 ui: ui::page(config, &peers, &status, &metrics, &info.views),
                 ..ports::pages(config, admission, metrics.clone(), status.clone())
@@ -186,14 +186,18 @@ impl Member {
             metrics,
         };
         let keys = config.jwt.is_some().then(|| tokio::spawn(reload_keys(auth)));
-        let mut tasks = checks.spawn(config, &offer.handle);
-        tasks.push(tokio::spawn(peer_calls::probe(peers.clone(), status.clone(), offer.metrics.clone())));
+        let mut tasks = checks.spawn(config, &client_services.handle);
+        tasks.push(tokio::spawn(peer_calls::probe(
+            peers.clone(),
+            status.clone(),
+            client_services.metrics.clone(),
+        )));
         tasks.push(tokio::spawn(follow_status(
             status,
             member_status,
             removed_members,
             peers.clone(),
-            offer.metrics.clone(),
+            client_services.metrics.clone(),
         )));
         tasks.extend(keys);
         let exporter = exporter.map(|exporter| {
@@ -205,13 +209,24 @@ impl Member {
             (stop, tokio::spawn(exporter.run(stopped)))
         });
         if config.auto_promote {
-            tasks.push(tokio::spawn(promote::run(offer.handle.clone())));
+            tasks.push(tokio::spawn(promote::run(client_services.handle.clone())));
         }
         if let Some(options) = config.backup.clone() {
-            let metrics = offer.metrics.clone();
-            tasks.push(tokio::spawn(Backups::open(options, &offer.handle, metrics)?.run()));
+            let metrics = client_services.metrics.clone();
+            tasks.push(tokio::spawn(Backups::open(options, &client_services.handle, metrics)?.run()));
         }
-        Ok(Self { member_id, cluster_id, peers, offer, notices, inbox, serving, threads, tasks, exporter })
+        Ok(Self {
+            member_id,
+            cluster_id,
+            peers,
+            client_services,
+            notices,
+            inbox,
+            serving,
+            threads,
+            tasks,
+            exporter,
+        })
     }
 
     /// Transfers leadership if this member is the leader and another member can take over. Waits at most
@@ -259,12 +274,12 @@ fn handle(inbox: &Inbox, log: &WalQueue) -> (watch::Sender<MemberStatus>, Handle
     let (calls, call_log) = (inbox.clone(), log.clone());
     let submit = move |call| {
         let mut sent = Ok(());
-        call_log.offer(|| sent = calls.send(Event::Call(call)));
+        call_log.with_inline_write(|| sent = calls.send(Event::Call(call)));
         sent.map_err(|Stopped| Error::Stopped)
     };
     let (batches, batch_log) = (inbox.clone(), log.clone());
-    let gather = move |work: &mut dyn FnMut()| batch_log.offer(|| batches.gather(work));
-    (sender, Handle::new(Arc::new(submit), receiver).with_batching(Arc::new(gather)))
+    let batch = move |work: &mut dyn FnMut()| batch_log.with_inline_write(|| batches.batch(work));
+    (sender, Handle::new(Arc::new(submit), receiver).with_batching(Arc::new(batch)))
 }
 
 fn server_info(

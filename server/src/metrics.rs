@@ -55,7 +55,7 @@ use cairn_net::services::Calls;
 use certificates::Certificates;
 use grpc::GrpcMetrics;
 use health::HealthMetrics;
-use responses::Answers;
+use responses::ResponseBudget;
 use stages::StageMetrics;
 use storage::StorageMetrics;
 use text::{Counter, Gauge, Kind, Page};
@@ -91,7 +91,7 @@ pub(crate) struct Metrics {
     status: Mutex<Option<Status>>,
     runtimes: Mutex<Vec<Handle>>,
     certificates: Certificates,
-    answers: Answers,
+    responses: ResponseBudget,
     held_back: Arc<Counts>,
     backups: BackupMetrics,
     tracer: OnceLock<Tracer>,
@@ -104,7 +104,7 @@ impl Metrics {
         let stage = |stage| if stage == Stage::Alpha { "ALPHA" } else { "BETA" };
         Self {
             server_version: server_version.to_owned(),
-            features: features.iter().map(|(name, ripe, on)| (name, stage(ripe), on)).collect(),
+            features: features.iter().map(|(name, maturity, on)| (name, stage(maturity), on)).collect(),
             storage: StorageMetrics::new(),
             applies: ApplyMetrics::new(),
             health: HealthMetrics::default(),
@@ -126,7 +126,7 @@ impl Metrics {
             status: Mutex::default(),
             runtimes: Mutex::default(),
             certificates: Certificates::default(),
-            answers: Answers::default(),
+            responses: ResponseBudget::default(),
             held_back: Arc::default(),
             backups: BackupMetrics::default(),
             tracer: OnceLock::new(),
@@ -140,8 +140,8 @@ impl Metrics {
     }
 
     /// Exports the usage of the memory budget for large responses.
-    pub(crate) fn show_answers(&self, budget: Budget) {
-        self.answers.show(budget);
+    pub(crate) fn track_response_budget(&self, budget: Budget) {
+        self.responses.track(budget);
     }
 
     /// Returns the counters of delayed and rejected client requests.
@@ -150,12 +150,12 @@ impl Metrics {
     }
 
     /// Exports the expiry of these certificates.
-    pub(crate) fn show_certificates(&self, security: Security) {
-        self.certificates.show(security);
+    pub(crate) fn track_certificates(&self, security: Security) {
+        self.certificates.track(security);
     }
 
     /// Exports the number of traces that this tracer drops.
-    pub(crate) fn show_tracer(&self, tracer: Tracer) {
+    pub(crate) fn track_tracer(&self, tracer: Tracer) {
         // Set once, when the member starts.
         let _ = self.tracer.set(tracer);
     }
@@ -248,7 +248,7 @@ impl Metrics {
 
     /// Records a batch of the event loop that raised the counts of applied commands from `before` to `now`.
     pub(crate) fn applied(&self, before: &AppliedOps, now: &AppliedOps, took: Duration, slow: bool) {
-        self.applies.turn(before, now, took, slow);
+        self.applies.record(before, now, took, slow);
     }
 
     /// Records the time that one request spent in a stage.
@@ -334,7 +334,7 @@ impl Metrics {
         process::encode(&mut page, &self.runtimes.lock().unwrap_or_else(PoisonError::into_inner));
         absent::encode(&mut page);
         self.certificates.encode(&mut page);
-        self.answers.encode(&mut page);
+        self.responses.encode(&mut page);
         throttling::encode(&mut page, &self.held_back);
         self.backups.encode(&mut page);
         let status = self.status();
@@ -367,7 +367,7 @@ impl Metrics {
         counter("etcd_server_leader_changes_seen_total", help, &self.leader_changes);
         let help = "The total number of failed proposals seen.";
         counter("etcd_server_proposals_failed_total", help, &self.proposals_failed);
-        let help = "The total number of linearizable reads that waited long for the leader.";
+        let help = "The total number of linearizable reads that were slow to be confirmed by the leader.";
         counter("etcd_server_slow_read_indexes_total", help, &self.slow_reads);
         let help = "The total number of linearizable reads that the leader did not confirm.";
         counter("etcd_server_read_indexes_failed_total", help, &self.failed_reads);
@@ -376,13 +376,13 @@ impl Metrics {
         let help = "The total number of lines that the audit log dropped.";
         counter("cairn_audit_log_dropped_total", help, &self.audit_dropped);
         if let Some(tracer) = self.tracer.get() {
-            let help = "The total number of traces that no collector took.";
+            let help = "The total number of traces that could not be exported.";
             page.sample("cairn_traces_dropped_total", Kind::Counter, help, &[], tracer.dropped());
         }
         let mut counter = |name, help: &str, counter| page.counter(name, help, &[], counter);
         let help = "The total number of expired leases.";
         counter("etcd_debugging_server_lease_expired_total", help, &self.leases_expired);
-        let help = "The total number of learners promoted while this member led.";
+        let help = "The total number of learners promoted while this member was the leader.";
         counter("etcd_server_learner_promote_successes", help, &self.promotions);
         let help = "Whether a received snapshot is replacing the state.";
         page.gauge("etcd_server_snapshot_apply_in_progress_total", help, &[], &self.installs);

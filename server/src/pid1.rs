@@ -24,7 +24,7 @@ pub(crate) fn run() -> ExitCode {
     match supervise() {
         Ok(code) => code,
         Err(error) => {
-            eprintln!("cannot start the server as a process of its own: {error}");
+            eprintln!("cannot start the server as a child process: {error}");
             ExitCode::FAILURE
         }
     }

@@ -140,7 +140,7 @@ pub(crate) fn serve_pages(
 }
 
 /// The services behind the client ports.
-pub(crate) struct Offer {
+pub(crate) struct ClientServices {
     /// For the member's own tasks. Routes do not get it, because it bypasses admission.
     pub(crate) handle: Handle,
     pub(crate) info: ServerInfo,
@@ -149,7 +149,7 @@ pub(crate) struct Offer {
 }
 
 /// The member's listeners, both waiting and being served.
-pub(crate) struct Served {
+pub(crate) struct Listeners {
     waiting: Option<Ports>,
     options: ListenerOptions,
     /// The limit on client connections, over all ports.
@@ -164,7 +164,7 @@ pub(crate) struct Served {
     clients: Vec<Serving>,
 }
 
-impl Served {
+impl Listeners {
     pub(crate) fn new(ports: Ports, config: &Config, security: Security) -> Self {
         let chosen = config.grpc_keepalive_min_time;
         Self {
@@ -201,18 +201,18 @@ impl Served {
     }
 
     /// Starts serving the client ports. Returns false if they were already being served.
-    pub(crate) fn serve_clients(&mut self, offer: &Offer) -> Result<bool, String> {
+    pub(crate) fn serve_clients(&mut self, client_services: &ClientServices) -> Result<bool, String> {
         let Some(ports) = self.waiting.take() else { return Ok(false) };
         // Use at least two threads, because one may be blocked in an inline WAL write.
         let threads = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));
         let threads = ConnectionThreads::start("clients", threads)
-            .map_err(|error| format!("cannot start the threads of clients' connections: {error}"))?;
+            .map_err(|error| format!("cannot start the threads for client connections: {error}"))?;
         let runtimes = threads.runtimes().cloned().chain([runtime::Handle::current()]);
-        offer.metrics.count_tasks(runtimes);
+        client_services.metrics.count_tasks(runtimes);
         let options = ListenerOptions {
             keepalive_min_time: Some(self.pings_min_time),
             threads: Some(threads),
-            held_back: Some(offer.metrics.held_back().clone()),
+            held_back: Some(client_services.metrics.held_back().clone()),
             connections: Some(Arc::new(Semaphore::new(self.connections_max.min(Semaphore::MAX_PERMITS)))),
             // Stalled TLS handshakes must not use up all connections.
             handshakes_max: self.options.handshakes_max.min(self.connections_max / 2),
@@ -226,7 +226,7 @@ impl Served {
             handshakes_max: METRICS_CONNECTIONS_MAX / 2,
             ..options.clone()
         };
-        let table = self.client_routes(offer);
+        let table = self.client_routes(client_services);
         let kind = if ports.http.is_empty() { Kind::Client } else { Kind::ClientGrpc };
         for port in ports.client {
             port.log();
@@ -247,14 +247,20 @@ impl Served {
     }
 
     /// Builds the routes of all ports except the peer port.
-    fn client_routes(&self, offer: &Offer) -> RouteTable {
-        let admission = &offer.http.admission;
-        let routes =
-            offer.metrics.grpc_layer().around(services::router(admission.clone(), offer.info.clone()));
+    fn client_routes(&self, client_services: &ClientServices) -> RouteTable {
+        let admission = &client_services.http.admission;
+        let routes = client_services
+            .metrics
+            .grpc_layer()
+            .around(services::router(admission.clone(), client_services.info.clone()));
         let gateway =
             self.gateway_bytes_max.map(|max| gateway::router(routes.clone().into_axum_router(), max));
-        let direct = Some(Direct::new(admission.clone(), offer.info.clone(), offer.metrics.calls()));
-        let mut table = client_port::routes(ClientHttp { gateway, ..offer.http.clone() });
+        let direct = Some(Direct::new(
+            admission.clone(),
+            client_services.info.clone(),
+            client_services.metrics.calls(),
+        ));
+        let mut table = client_port::routes(ClientHttp { gateway, ..client_services.http.clone() });
         table.grpc(services::METHODS.iter().copied(), Kind::GRPC, Grpc { routes, direct });
         if self.profiles {
             profile::register(&mut table);

@@ -14,7 +14,7 @@ pub(crate) fn ready() {
     if let Some(name) = std::env::var_os("NOTIFY_SOCKET")
         && let Err(error) = send(&name)
     {
-        tracing::warn!(%error, socket = ?name, "cannot tell the service manager that the server is ready");
+        tracing::warn!(%error, socket = ?name, "cannot notify the service manager that the server is ready");
     }
 }
 
@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_socket_has_a_path_or_a_name_of_its_own() {
+    fn path_and_abstract_sockets_are_notified() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("notify");
         let name = format!("cairn-ready-{}", std::process::id());

@@ -77,12 +77,11 @@ impl Security {
             found.push(Expiring { usage, certificate, days });
         };
         let client = self.client.as_ref().or(self.metrics.as_ref());
-        for (own, authority, acceptor) in
-            [("client", "client-ca", client), ("peer", "peer-ca", self.peer.as_ref())]
+        for (own, ca, acceptor) in [("client", "client-ca", client), ("peer", "peer-ca", self.peer.as_ref())]
         {
-            let Some((certificate, authorities)) = acceptor.map(Acceptor::certificates) else { continue };
+            let Some((certificate, cas)) = acceptor.map(Acceptor::certificates) else { continue };
             add(own, certificate);
-            authorities.into_iter().for_each(|certificate| add(authority, certificate));
+            cas.into_iter().for_each(|certificate| add(ca, certificate));
         }
         if let Some(certificate) = self.dialer.tls().and_then(Connector::certificate) {
             add("peer-client", certificate);
@@ -101,8 +100,8 @@ fn options(tls: &Tls, dir: &DataDir, side: &'static str, urls: &[&[Url]]) -> Res
         urls.iter().flat_map(|urls| urls.iter()).map(|url| url.host.clone()).collect();
     hosts.sort();
     hosts.dedup();
-    let folder = dir.root().join("fixtures").join(side);
-    let made = create_self_signed(&folder, &hosts, tls.self_signed_years);
+    let directory = dir.root().join("fixtures").join(side);
+    let made = create_self_signed(&directory, &hosts, tls.self_signed_years);
     let (cert, key) = made.map_err(|error| error.to_string())?;
     (options.cert_file, options.key_file) = (Some(cert), Some(key));
     if side == "peer" {

@@ -88,8 +88,8 @@ impl Views for StoreViews {
     ) -> Result<Vec<KeyValue>, Error> {
         let _open = self.metrics.view_opened();
         let rows = view.slice(request, request.revision, &request.key, rows_max, bytes_max);
-        let answer = rows.and_then(Selected::response).map_err(|fatal| self.stopping(fatal))?;
-        Ok(answer.kvs)
+        let response = rows.and_then(Selected::response).map_err(|fatal| self.stopping(fatal))?;
+        Ok(response.kvs)
     }
 
     fn groups(&self, view: &StoreView, request: &GroupsRequest) -> Result<Groups, Error> {
@@ -148,7 +148,7 @@ impl StoreViews {
 
 type Chunk = io::Result<Bytes>;
 
-/// The second pass: emits the file in chunks.
+/// Returns the second pass: emits the file in chunks.
 fn write(plan: &Plan, rows: &Snapshot, sender: &Sender<Chunk>) -> Result<(), WriteError> {
     let send = |chunk: Vec<u8>| {
         let sent = sender.blocking_send(Ok(chunk.into()));
@@ -192,7 +192,7 @@ impl Read for Chunks {
         self.left = self
             .left
             .checked_sub(count as u64)
-            .ok_or_else(|| io::Error::other("the export is longer than was promised"))?;
+            .ok_or_else(|| io::Error::other("the export is larger than announced"))?;
         Ok(count)
     }
 }

@@ -26,7 +26,7 @@ use crate::data_dir::private_file;
 pub struct FileState {
     full: Arc<AtomicBool>,
     busy_nanoseconds: Arc<AtomicU64>,
-    given_up: Arc<AtomicBool>,
+    abandoned: Arc<AtomicBool>,
     replaced: Arc<AtomicBool>,
 }
 
@@ -42,8 +42,8 @@ impl FileState {
     }
 
     /// Makes every further change to the file fail, which aborts a copy in progress.
-    pub fn give_up(&self) {
-        self.given_up.store(true, Ordering::Relaxed);
+    pub fn abandon(&self) {
+        self.abandoned.store(true, Ordering::Relaxed);
     }
 
     /// Records that another file has replaced this one, so that its space can be reclaimed after its last
@@ -118,8 +118,8 @@ impl BackendFile {
     }
 
     fn change(&self, change: impl FnOnce(&File) -> io::Result<()>) -> io::Result<()> {
-        if self.state.given_up.load(Ordering::Relaxed) {
-            return Err(io::Error::other("the file has been given up"));
+        if self.state.abandoned.load(Ordering::Relaxed) {
+            return Err(io::Error::other("the file was abandoned"));
         }
         let started = Instant::now();
         let changed = change(&self.file);
@@ -195,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_replaced_file_without_a_name_gives_its_space_back() {
+    fn only_a_replaced_and_unlinked_file_is_truncated() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("db");
         for (replaced, unlinked) in [(false, false), (true, false), (false, true), (true, true)] {
@@ -212,7 +212,7 @@ mod tests {
             if replaced && unlinked {
                 let deadline = Instant::now() + Duration::from_secs(30);
                 while handle.metadata().unwrap().len() > 0 {
-                    assert!(Instant::now() < deadline, "its space does not come back");
+                    assert!(Instant::now() < deadline, "the file was not truncated");
                     std::thread::yield_now();
                 }
             } else {
@@ -246,11 +246,11 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_was_given_up_takes_nothing_more() {
+    fn an_abandoned_copy_rejects_writes() {
         let dir = tempfile::tempdir().unwrap();
         let (file, state) = BackendFile::for_copy(&dir.path().join("copy")).unwrap();
         file.write_all_at(0, b"x").unwrap();
-        state.give_up();
+        state.abandon();
         assert!(file.write_all_at(1, b"x").is_err() && file.sync_data().is_err());
         assert_eq!(file.len().unwrap(), 1);
     }

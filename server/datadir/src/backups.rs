@@ -34,7 +34,7 @@ pub struct Backup {
 }
 
 impl Backup {
-    /// Whether a marker file excludes the backup from the rotation.
+    /// Returns whether a marker file excludes the backup from the rotation.
     pub fn is_protected(&self) -> bool {
         self.marker().exists()
     }
@@ -71,14 +71,14 @@ impl Position {
         })
     }
 
-    /// Whether this backup has changes that `other` cannot have.
+    /// Returns whether this backup has changes that `other` cannot have.
     pub fn is_ahead_of(self, other: Self) -> bool {
         self.revision > other.revision
             || self.auth_revision > other.auth_revision
             || self.v2_index > other.v2_index
     }
 
-    /// Whether no client has ever written a key or a user.
+    /// Returns whether no client has ever written a key or a user.
     pub fn is_empty(self) -> bool {
         !self.is_ahead_of(Self { revision: 1, auth_revision: 1, v2_index: 0 })
     }
@@ -104,10 +104,10 @@ fn is_name(name: &str) -> bool {
 ///
 /// # Errors
 /// The directory cannot be read.
-pub fn list(folder: &Path) -> Result<Vec<Backup>, String> {
-    let failed = |error: io::Error| format!("cannot read {}: {error}", folder.display());
+pub fn list(directory: &Path) -> Result<Vec<Backup>, String> {
+    let failed = |error: io::Error| format!("cannot read {}: {error}", directory.display());
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder).map_err(failed)? {
+    for entry in fs::read_dir(directory).map_err(failed)? {
         let entry = entry.map_err(failed)?;
         let Ok(name) = entry.file_name().into_string() else { continue };
         // Another process may delete the file at this moment.
@@ -135,9 +135,9 @@ pub fn verify(path: &Path) -> Result<SnapshotStatus, String> {
 ///
 /// # Errors
 /// The new backup cannot be read, or a marker cannot be written.
-pub fn protect(folder: &Path, newest: &str) -> Result<Vec<String>, String> {
-    let position = Position::of(&folder.join(newest))?;
-    let mut ahead = list(folder)?;
+pub fn protect(directory: &Path, newest: &str) -> Result<Vec<String>, String> {
+    let position = Position::of(&directory.join(newest))?;
+    let mut ahead = list(directory)?;
     ahead.retain(|backup| {
         !backup.is_protected() && Position::of(&backup.path).is_ok_and(|old| old.is_ahead_of(position))
     });
@@ -153,15 +153,15 @@ pub fn protect(folder: &Path, newest: &str) -> Result<Vec<String>, String> {
 ///
 /// # Errors
 /// A backup cannot be deleted.
-pub fn prune(folder: &Path, newest: &str, keep: usize) -> Result<Vec<String>, String> {
-    let mut all = list(folder)?;
+pub fn prune(directory: &Path, newest: &str, keep: usize) -> Result<Vec<String>, String> {
+    let mut all = list(directory)?;
     all.retain(|backup| backup.name.as_str() <= newest && !backup.is_protected());
     let old = &all[..all.len().saturating_sub(keep.max(1))];
     for backup in old {
         fs::remove_file(&backup.path)
             .map_err(|error| format!("cannot delete {}: {error}", backup.path.display()))?;
     }
-    for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = entry.file_name().into_string().unwrap_or_default();
         let age = entry.metadata().and_then(|data| data.modified()).ok().and_then(|time| time.elapsed().ok());
         if name.strip_suffix(".part").is_some_and(is_name) && age > Some(UNFINISHED_AGE) {
@@ -176,7 +176,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_tell_the_time_in_order() {
+    fn names_encode_the_time_and_sort_by_it() {
         let at = |seconds| name(UNIX_EPOCH + Duration::from_secs(seconds));
         assert_eq!(at(1_797_560_100), "backup-20261218T021500Z.db");
         assert!(is_name(&at(0)) && at(0) < at(1_797_560_100));
@@ -185,14 +185,14 @@ mod tests {
 
     #[test]
     fn the_newest_are_kept_and_other_files_are_left_alone() {
-        let folder = tempfile::tempdir().unwrap();
+        let directory = tempfile::tempdir().unwrap();
         let names: Vec<_> = (0..5).map(|day| name(UNIX_EPOCH + Duration::from_secs(day * 86_400))).collect();
         for name in names.iter().map(String::as_str).chain(["notes.db", "backup-x.db"]) {
-            fs::write(folder.path().join(name), name).unwrap();
+            fs::write(directory.path().join(name), name).unwrap();
         }
-        assert_eq!(prune(folder.path(), &names[3], 1).unwrap(), names[..3]);
-        let left: Vec<_> = list(folder.path()).unwrap().into_iter().map(|backup| backup.name).collect();
+        assert_eq!(prune(directory.path(), &names[3], 1).unwrap(), names[..3]);
+        let left: Vec<_> = list(directory.path()).unwrap().into_iter().map(|backup| backup.name).collect();
         assert_eq!(left, names[3..]);
-        assert!(folder.path().join("notes.db").exists() && folder.path().join("backup-x.db").exists());
+        assert!(directory.path().join("notes.db").exists() && directory.path().join("backup-x.db").exists());
     }
 }

@@ -1,6 +1,6 @@
 //! Copies of a member's data: a defragmented database of a stopped member, or a backup of any member.
 //!
-//! A backup is a data directory of the same member. Starting it with `--force-new-cluster` makes a cluster of one.
+//! A backup is a data directory of the same member. Starting it with `--force-new-cluster` creates a single-member cluster.
 
 use std::fs::{self, File};
 use std::io;

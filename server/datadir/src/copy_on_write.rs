@@ -210,12 +210,12 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_seen_above_and_not_below() {
+    fn changes_do_not_reach_the_underlying_disk() {
         let disk = MemDisk::new();
         disk.create("a").unwrap().write_all_at(0, &[1; 10_000]).unwrap();
         disk.create("b").unwrap().write_all_at(0, b"b").unwrap();
-        let untouched = CowDisk::over(disk.clone());
-        let file = untouched.open("a").unwrap();
+        let cow = CowDisk::over(disk.clone());
+        let file = cow.open("a").unwrap();
         file.write_all_at(4090, &[2; 10]).unwrap();
         file.set_len(5000).unwrap();
         file.write_all_at(6000, &[3]).unwrap();
@@ -223,11 +223,11 @@ mod tests {
         expected[4090..4100].fill(2);
         expected.resize(6000, 0);
         expected.push(3);
-        assert!(read(&untouched.open("a").unwrap()) == expected);
-        untouched.rename("b", "c").unwrap();
-        untouched.remove("a").unwrap();
-        assert_eq!(untouched.list().unwrap(), ["c"]);
-        assert!(untouched.open("b").is_err());
+        assert!(read(&cow.open("a").unwrap()) == expected);
+        cow.rename("b", "c").unwrap();
+        cow.remove("a").unwrap();
+        assert_eq!(cow.list().unwrap(), ["c"]);
+        assert!(cow.open("b").is_err());
         assert!(read(&disk.open("a").unwrap()) == [1; 10_000] && read(&disk.open("b").unwrap()) == b"b");
     }
 }

@@ -69,8 +69,8 @@ impl DataDir {
     pub fn remove_empty_member(&self) {
         let _ = fs::remove_file(self.root.join("member/lock"));
         // A directory that is not empty is kept.
-        for folder in [self.wal.clone(), self.snap(), self.root.join("member")] {
-            let _ = fs::remove_dir(folder);
+        for directory in [self.wal.clone(), self.snap(), self.root.join("member")] {
+            let _ = fs::remove_dir(directory);
         }
     }
 
@@ -128,7 +128,7 @@ impl DataDir {
     pub(crate) fn lock(&self) -> Result<Locked, String> {
         self.check_single_role()?;
         if let Ok(root) = fs::metadata(&self.root) {
-            warn_of_access(&self.root, root.permissions().mode());
+            warn_about_permissions(&self.root, root.permissions().mode());
         }
         for dir in [self.root.clone(), self.root.join("member"), self.snap(), self.wal.clone()] {
             create_dir(&dir)
@@ -139,8 +139,8 @@ impl DataDir {
         match file.try_lock() {
             Ok(()) => Ok(Locked { _file: file }),
             Err(fs::TryLockError::WouldBlock) => Err(format!(
-                "data directory {} is in use by another process; stop it, or give this member a \
-                 --data-dir of its own",
+                "data directory {} is in use by another process; stop it, or give this member its \
+                 own --data-dir",
                 self.root.display()
             )),
             Err(fs::TryLockError::Error(error)) => Err(format!("cannot lock {}: {error}", path.display())),
@@ -181,7 +181,7 @@ fn has_no_sync(error: &io::Error) -> bool {
 }
 
 /// Logs etcd's warning if the data directory's mode is not 0700.
-fn warn_of_access(dir: &Path, mode: u32) {
+fn warn_about_permissions(dir: &Path, mode: u32) {
     if mode & 0o777 != 0o700 {
         let error = format!(
             "directory {dir:?} exist, but the permission is \"{}\". The recommended permission is \"-rwx------\" \

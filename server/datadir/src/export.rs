@@ -56,10 +56,10 @@ pub fn from_view(view: StoreView, path: &Path) -> Result<SnapshotStatus, String>
     written.inspect_err(|_| drop(fs::remove_file(&unfinished)))
 }
 
-/// Writes a view to an unlinked temporary file in `folder`.
-pub(crate) fn temporary(view: StoreView, folder: &Path) -> Result<SnapshotFile, String> {
+/// Writes a view to an unlinked temporary file in `directory`.
+pub(crate) fn temporary(view: StoreView, directory: &Path) -> Result<SnapshotFile, String> {
     let rows = Snapshot::new(view).map_err(|fatal| fatal.0)?;
-    let path = folder.join("export.tmp");
+    let path = directory.join("export.tmp");
     let file =
         new_private_file(&path).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
     let opened = write_database(&file, &path, &rows.buckets(), &rows).and_then(|_| SnapshotFile::open(&path));

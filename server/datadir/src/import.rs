@@ -29,7 +29,7 @@ const ROW_BYTES: usize = 40;
 /// A callback with the number of rows read and the total. The total is 0 during the first pass over the file.
 pub type Progress<'a> = &'a mut dyn FnMut(u64, u64);
 
-/// What was imported.
+/// A summary of the imported data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Imported {
     /// Live keys.
@@ -110,7 +110,7 @@ impl<'a> Source<'a> {
         for row in self.rows("key")? {
             let (key, value) = row?;
             let (revision, tombstone) = rows::parse_revision_key(&key)
-                .ok_or_else(|| self.describe(&"the revision of a key is not one"))?;
+                .ok_or_else(|| self.describe(&"a key has an invalid revision"))?;
             let kv = rows::decode_key_value(&value).map_err(|error| self.describe(&error))?;
             each(revision, tombstone, &kv)?;
         }
@@ -137,7 +137,7 @@ impl<'a> Source<'a> {
             let (key, value) = row?;
             let lease = rows::decode_lease(&value).map_err(|error| self.describe(&error))?;
             if Lease::key(lease.id)[..] != key[..] {
-                return Err(self.describe(&"a lease is not where its id belongs"));
+                return Err(self.describe(&"a lease is stored under the wrong ID"));
             }
             Ok(Lease { id: lease.id, ttl: lease.ttl, remaining_ttl: lease.remaining })
         };
@@ -182,11 +182,11 @@ impl<'a> Source<'a> {
     }
 }
 
-/// Imports everything except the cluster's own state into `backend`, using a scratch file in `folder`.
+/// Imports everything except the cluster's own state into `backend`, using a scratch file in `directory`.
 pub(crate) fn fill(
     backend: &TreeBackend,
     source: &Source<'_>,
-    folder: &Path,
+    directory: &Path,
     revisions: Revisions,
     progress: Progress<'_>,
 ) -> Result<Imported, String> {
@@ -212,7 +212,7 @@ pub(crate) fn fill(
     small.changes.sort();
     backend.commit(&small).map_err(|fatal| fatal.0)?;
 
-    let scratch = folder.join("import.tmp");
+    let scratch = directory.join("import.tmp");
     let (file, _) =
         BackendFile::for_copy(&scratch).map_err(|error| format!("{}: {error}", scratch.display()))?;
     // Unlink the file now, so that its space is freed however the import ends.

@@ -97,21 +97,25 @@ fn leftovers(dir: &DataDir) -> Result<Vec<PathBuf>, PathBuf> {
             leftovers.extend(log_files(dir));
         }
     }
-    let folders = [dir.root().to_owned(), dir.root().join("member"), dir.snap(), dir.wal().to_owned()];
+    let directories = [dir.root().to_owned(), dir.root().join("member"), dir.snap(), dir.wal().to_owned()];
     let own = [dir.unfinished_backend(), lock_file(dir)];
-    let expected: Vec<_> =
-        folders.iter().chain(&own).chain(&leftovers).filter_map(|path| path.canonicalize().ok()).collect();
+    let expected: Vec<_> = directories
+        .iter()
+        .chain(&own)
+        .chain(&leftovers)
+        .filter_map(|path| path.canonicalize().ok())
+        .collect();
     let is_expected = |entry: fs::DirEntry| {
         entry.file_name() == "lost+found"
             || entry.path().canonicalize().is_ok_and(|path| expected.iter().any(|own| own.starts_with(&path)))
     };
-    for folder in &folders {
-        let is_empty = match fs::read_dir(folder) {
+    for directory in &directories {
+        let is_empty = match fs::read_dir(directory) {
             Ok(mut entries) => entries.all(|entry| entry.is_ok_and(is_expected)),
             Err(error) => error.kind() == ErrorKind::NotFound,
         };
         if !is_empty {
-            return Err(if folder.starts_with(dir.root()) { dir.root() } else { folder }.to_owned());
+            return Err(if directory.starts_with(dir.root()) { dir.root() } else { directory }.to_owned());
         }
     }
     Ok(leftovers)
@@ -125,14 +129,14 @@ fn log_files(dir: &DataDir) -> Vec<PathBuf> {
     [files(dir.wal(), "wal"), files(dir.wal(), "spare")].concat()
 }
 
-fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
-    let paths = fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path());
+fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
+    let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
     paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
 }
 
-fn remove_empty(folders: &[PathBuf]) {
-    for folder in folders {
-        let _ = fs::remove_dir(folder);
+fn remove_empty(directories: &[PathBuf]) {
+    for directory in directories {
+        let _ = fs::remove_dir(directory);
     }
 }
 

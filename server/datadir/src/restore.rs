@@ -61,7 +61,7 @@ pub struct RestoreOptions {
     pub mark_compacted: bool,
 }
 
-/// What was restored.
+/// A summary of a completed restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restored {
     /// The imported data.

@@ -34,7 +34,7 @@ pub struct SnapshotFile {
     size: u64,
 }
 
-/// What `snapshot status` prints.
+/// The figures that `snapshot status` prints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotStatus {
     /// CRC-32C of all rows and the names of their buckets.
@@ -67,7 +67,7 @@ impl SnapshotStatus {
     }
 }
 
-/// Whether the file is a database in Cairn's format.
+/// Returns whether the file is a database in Cairn's format.
 pub fn is_cairn_database(path: &Path) -> bool {
     // The first bytes of a bbolt file with small pages can hold a client's value.
     SnapshotFile::open(path).is_ok_and(|file| Reader::open(&file).is_err())
@@ -120,7 +120,7 @@ impl SnapshotFile {
         let path = self.path.display();
         if !has_checksum(self.size) {
             return Err(format!(
-                "snapshot missing hash but --skip-hash-check=false: {path} has no digest behind its database; it was cut \
+                "snapshot missing hash but --skip-hash-check=false: {path} has no digest after its database; it was cut \
                  off, or it is a copy from a data directory, which --skip-hash-check accepts"
             ));
         }
@@ -206,7 +206,7 @@ impl SnapshotFile {
         // authentication.
         match known.iter().any(|name| name == BUCKETS[5].as_bytes()) {
             true => Ok(()),
-            false => Err(self.describe(&"it is a database, but not one of etcd: there is no bucket \"key\"")),
+            false => Err(self.describe(&"it is not an etcd database: there is no bucket \"key\"")),
         }
     }
 }

@@ -37,7 +37,7 @@ pub struct Verified {
     pub hash: HashKv,
     /// The number of rows in all tables.
     pub rows: u64,
-    /// What the next start will repair.
+    /// The damage that the next start will repair.
     pub repairs: Vec<String>,
 }
 
@@ -143,7 +143,7 @@ pub fn check_owner(dir: &DataDir, member: u64, view: &dyn View) -> Result<(), St
     let described = |error: Fatal| format!("{}: {}", dir.backend().display(), error.0);
     if !knows(view, member).map_err(described)? {
         return Err(format!(
-            "the log in {} is that of member {:x}, which the database {} does not know: they do not belong together",
+            "the log in {} belongs to member {:x}, which the database {} does not know: they do not belong together",
             dir.wal().display(),
             member,
             dir.backend().display()
@@ -164,7 +164,7 @@ fn check_fit(dir: &DataDir, log: &Recovered, applied: LogStart) -> Result<(), St
     let (database, wal) = (dir.backend(), dir.wal());
     if applied.index < log.log_start.index {
         return Err(format!(
-            "{} has applied entry {}, but the log in {} begins after {}: the database is older than the log; remove \
+            "{} has applied entry {}, but the log in {} starts after {}: the database is older than the log; remove \
              this member and add it again with an empty data directory",
             database.display(),
             applied.index,
@@ -181,7 +181,7 @@ fn check_fit(dir: &DataDir, log: &Recovered, applied: LogStart) -> Result<(), St
     };
     match there {
         Some(term) if term != applied.term => Err(format!(
-            "{} has applied entry {} of term {}, which is of term {term} in the log in {}: they do not belong together",
+            "{} has applied entry {} with term {}, but that entry has term {term} in the log in {}: they do not belong together",
             database.display(),
             applied.index,
             applied.term,

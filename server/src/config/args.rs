@@ -61,7 +61,7 @@ pub(super) fn parse(args: impl Iterator<Item = String>) -> Result<Parsed, Syntax
         };
         let value = match inline {
             Some(value) => value,
-            None if flag.kind.stands_alone() => "true".to_owned(),
+            None if flag.kind.value_is_optional() => "true".to_owned(),
             None => match args.next() {
                 Some(value) => value,
                 None => return Err(SyntaxError::Usage(format!("flag needs an argument: -{name}"))),

@@ -16,7 +16,7 @@ use serde_yaml_ng::{Mapping, Value};
 pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
     let wide = |unit: fn([u8; 2]) -> u16| {
         let units = bytes[2..].chunks(2).map(|pair| unit([pair[0], pair.get(1).copied().unwrap_or(0)]));
-        char::decode_utf16(units).collect::<Result<String, _>>().map_err(|_| "it is not sound UTF-16")
+        char::decode_utf16(units).collect::<Result<String, _>>().map_err(|_| "it is not valid UTF-16")
     };
     let text = match &bytes[..] {
         [0xff, 0xfe, ..] => wide(u16::from_le_bytes),

@@ -18,7 +18,7 @@ const SPECIAL: [&str; 3] = ["ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY", "ETCD_CONFIG
 
 /// Returns whether a flag has no variable. Images and charts set `ETCD_VERSION` to the version that they
 /// contain.
-fn has_none(flag: &Flag) -> bool {
+fn has_no_variable(flag: &Flag) -> bool {
     flag.name == "version"
 }
 
@@ -40,7 +40,7 @@ pub(super) fn apply(
     let mut failure = None;
     let mut used = Vec::new();
     // etcd visits flags by name and reports the last failure.
-    let mut flags: Vec<_> = FLAGS.iter().filter(|flag| !has_none(flag)).collect();
+    let mut flags: Vec<_> = FLAGS.iter().filter(|flag| !has_no_variable(flag)).collect();
     flags.sort_by_key(|flag| flag.name);
     for flag in flags {
         let key = flag.env();

@@ -70,16 +70,14 @@ impl Features {
 /// Returns why this setting of a gate has no effect, or `None` if Cairn behaves as the setting requests.
 pub(super) fn no_effect(gate: &str, on: bool) -> Option<&'static str> {
     match (gate, on) {
-        ("StopGRPCServiceOnDefrag", true) => Some("a defragmentation stops nothing, so requests are served"),
+        ("StopGRPCServiceOnDefrag", true) => Some("requests are always served during a defragmentation"),
         ("TxnModeWriteWithSharedBuffer", false) => Some("there is no such buffer"),
         ("LeaseCheckpoint" | "LeaseCheckpointPersist", false) => {
             Some("remaining TTLs are always checkpointed")
         }
         ("SetMemberLocalAddr", true) => Some("peer connections leave from any local address"),
-        ("FastLeaseKeepAlive", false) => {
-            Some("a renewal waits for leadership to be confirmed, and for no more")
-        }
-        ("PriorityRequest", true) => Some("no request overtakes others"),
+        ("FastLeaseKeepAlive", false) => Some("a renewal only ever waits for leadership to be confirmed"),
+        ("PriorityRequest", true) => Some("requests have no priorities"),
         _ => None,
     }
 }

@@ -58,7 +58,7 @@ use crate::dns::DnsOptions;
 use crate::log::{LogConfig, LogLevel, Notice, open_error};
 use crate::version;
 
-/// What to do after the configuration was read.
+/// The outcome of loading the configuration.
 #[derive(Debug)]
 pub enum Loaded {
     /// Start the server.
@@ -328,7 +328,7 @@ fn resolve(
         let text = read_file(path).map_err(|error| ConfigError::new(open_error(path, &error)))?;
         values = yaml::parse(path, &text, notices)?;
     }
-    values.settle(notices)?;
+    values.apply_statuses(notices)?;
     validate::build(&values, default_host, notices)
 }
 

@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn a_backup_is_due_once_an_interval_and_once_a_day() {
+    fn backups_are_due_at_multiples_of_the_interval_or_daily() {
         let at = |seconds| UNIX_EPOCH + Duration::from_secs(seconds);
         assert_eq!(Schedule::Every(100).last_due(at(1099)), at(1000));
         assert_eq!(Schedule::Every(100).last_due(at(1100)), at(1100));

@@ -72,7 +72,7 @@ pub struct ProxyOptions {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupOptions {
     /// Where backups are written.
-    pub folder: PathBuf,
+    pub directory: PathBuf,
     /// When backups are due.
     pub schedule: Schedule,
     /// How many backups to keep.
@@ -93,7 +93,7 @@ pub(super) fn discovery(values: &Values) -> Result<Discovery, ConfigError> {
     })
 }
 
-/// The default is `proxy`, as in the etcd releases that had both v2 discovery and the v2 proxy.
+/// Returns the default is `proxy`, as in the etcd releases that had both v2 discovery and the v2 proxy.
 pub(super) fn falls_back_to_proxy(values: &Values) -> bool {
     values.source("discovery-fallback").is_none() || values.str("discovery-fallback") == "proxy"
 }
@@ -154,7 +154,7 @@ pub(super) fn backup(values: &Values) -> Result<Option<BackupOptions>, ConfigErr
         return Err(values.error("backup-keep", "--backup-keep must be at least 1"));
     }
     let command = values.str("backup-command").to_owned();
-    Ok(Some(BackupOptions { folder: values.str("backup-dir").into(), schedule, keep, command }))
+    Ok(Some(BackupOptions { directory: values.str("backup-dir").into(), schedule, keep, command }))
 }
 
 pub(super) fn proxy(values: &Values) -> Result<ProxyOptions, ConfigError> {

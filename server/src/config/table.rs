@@ -82,7 +82,7 @@ pub struct Flag {
 
 impl Kind {
     /// Returns whether the flag may be given without a value.
-    pub fn stands_alone(self) -> bool {
+    pub fn value_is_optional(self) -> bool {
         matches!(self, Kind::Bool | Kind::Ignored)
     }
 
@@ -350,7 +350,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn table_is_sound() {
+    fn table_is_consistent() {
         for (at, flag) in FLAGS.iter().enumerate() {
             assert!(FLAGS[at + 1..].iter().all(|other| other.name != flag.name), "{} twice", flag.name);
             assert_eq!(flag.kind.check(flag.default), Ok(()), "default of {}", flag.name);

@@ -51,7 +51,7 @@ fn defaults_start() {
 }
 
 #[test]
-fn validation_texts_are_etcds() {
+fn validation_errors_match_etcd() {
     let client = "http://127.0.0.1:2379";
     let cases: &[(&[&str], &str)] = &[
         (&["foo"], "'foo' is not a valid flag"),
@@ -111,7 +111,7 @@ fn validation_texts_are_etcds() {
 }
 
 #[test]
-fn bare_texts_are_etcds() {
+fn unwrapped_errors_match_etcd() {
     let cases: &[(&[&str], &str)] = &[
         (
             &["--auto-compaction-retention=x"],
@@ -160,7 +160,7 @@ fn bare_texts_are_etcds() {
 }
 
 #[test]
-fn flags_of_services_go_together() {
+fn service_flags_are_parsed_and_require_their_companions() {
     let (config, _) = config(run_env(
         &[
             "--backup-dir=/b",
@@ -175,7 +175,7 @@ fn flags_of_services_go_together() {
         &[],
         &[],
     ));
-    let backup = config.backup.expect("there is a folder");
+    let backup = config.backup.expect("a directory is configured");
     assert_eq!((backup.schedule, backup.keep), (Schedule::Daily(9000), 7));
     let registry = config.discovery.registry.expect("there is a token");
     assert_eq!(registry.endpoints, ["http://a:1", "https://b:2"]);
@@ -246,7 +246,7 @@ fn removed_flags_name_their_successors() {
 }
 
 #[test]
-fn tls_flags_reach_their_side() {
+fn client_and_peer_tls_flags_are_separate() {
     let file = "client-transport-security: {cert-file: /c, key-file: /k, trusted-ca-file: /ca, auto-tls: true}\n\
                 peer-transport-security: {auto-tls: true, allowed-cn: 'a,b', skip-client-san-verification: true}\n\
                 listen-peer-urls: https://127.0.0.1:1\ncipher-suites: [TLS_RSA_WITH_AES_128_CBC_SHA]";
@@ -344,7 +344,7 @@ fn file_overrides_flags_and_environment() {
 }
 
 #[test]
-fn file_sections_are_etcds() {
+fn nested_file_keys_match_etcd() {
     let file = "
 client-transport-security: {allowed-cn: ['Doe, Jane', 7], allowed-hostname: [], alowed-cn: [x]}
 peer-transport-security: {allowed-hostname: 'a,b'}
@@ -466,7 +466,7 @@ fn default_host_replaces_localhost() {
 }
 
 #[test]
-fn bootstrap_texts_are_etcds() {
+fn initial_cluster_errors_match_etcd() {
     let own = "--initial-advertise-peer-urls=http://127.0.0.1:2381";
     let scheme = "error setting up initial cluster: URL scheme must be http, https, unix, or unixs: ";
     let cases: &[(&[&str], &str)] = &[
@@ -534,7 +534,7 @@ fn limits_warn() {
 
 /// The expected values were observed on etcd 3.4.23.
 #[test]
-fn files_are_taken_as_people_write_them() {
+fn yaml_1_1_forms_are_accepted() {
     let loaded = |text: &str| config(run_env(&["--config-file=f"], &[], &[("f", text)])).0;
     for (text, count) in [
         ("4_000", 4000),
@@ -581,7 +581,7 @@ fn files_are_taken_as_people_write_them() {
 }
 
 #[test]
-fn the_first_bytes_of_a_file_tell_its_encoding() {
+fn a_byte_order_mark_selects_the_encoding() {
     let text = "name: \u{e4}\u{1f600}\r\n";
     let wide = |order: fn(u16) -> [u8; 2]| {
         "\u{feff}".encode_utf16().chain(text.encode_utf16()).flat_map(order).collect()
@@ -597,7 +597,7 @@ fn the_first_bytes_of_a_file_tell_its_encoding() {
 
 /// Images set `ETCD_VERSION`, and Kubernetes sets `ETCD_PORT` for a service named etcd.
 #[test]
-fn variables_of_others_only_warn() {
+fn unrelated_variables_only_warn() {
     let env = [("ETCD_VERSION", "v3.5.9"), ("ETCD_PORT", "tcp://10.0.0.1:2379")];
     let (_, notices) = config(run_env(&[], &env, &[]));
     assert_eq!(notices.iter().filter(|notice| notice.msg == "unrecognized environment variable").count(), 2);
@@ -611,7 +611,7 @@ fn requests_must_fit_into_a_message_to_a_peer() {
 }
 
 #[test]
-fn no_progress_interval_is_the_default_one() {
+fn a_zero_progress_interval_means_the_default() {
     for flag in ["--watch-progress-notify-interval=0s", "--experimental-watch-progress-notify-interval=0s"] {
         assert_eq!(
             config(run_env(&[flag], &[], &[])).0.watch_progress_notify_interval,

@@ -88,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn maps_gather_repeated_names() {
+    fn maps_merge_repeated_names() {
         let map = parse_map("b=http://b:1, a=http://a:2,a=http://a:1").expect("legal");
         assert_eq!(map[0].0, "a");
         assert_eq!(join(&map[0].1), "http://a:1,http://a:2");

@@ -69,7 +69,7 @@ impl Values {
 
     /// Applies the status of each flag that is set: copies aliases to their targets, warns about flags
     /// without effect, and fails on refused flags.
-    pub(super) fn settle(&mut self, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
+    pub(super) fn apply_statuses(&mut self, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
         let explicit = gates::parse(self.str("feature-gates")).expect("checked when it was set");
         for (name, (source, value)) in self.set.clone() {
             let flag = table::find(name).expect("only table flags are inserted");
@@ -195,7 +195,7 @@ pub(super) fn suspicious(value: &str) -> Option<String> {
     } else if value.contains('"') || value.contains('\'') {
         Some("the value contains quotes; they are part of the value here: remove them".to_owned())
     } else if value.trim() != value {
-        Some("the value begins or ends with a space: remove it".to_owned())
+        Some("the value starts or ends with a space: remove it".to_owned())
     } else {
         None
     }

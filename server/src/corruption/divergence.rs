@@ -24,7 +24,7 @@ use crate::log::hex;
 const FIRST_PAUSE: Duration = Duration::from_millis(500);
 const ROUNDS: u32 = 9;
 /// The round from which a difference is reported although some peers have not been compared.
-const PATIENT_ROUNDS: u32 = 3;
+const REPORT_FROM_ROUND: u32 = 3;
 const REPORT_RETRY: Duration = Duration::from_millis(100);
 
 /// How a peer's data relates to this member's.
@@ -64,9 +64,10 @@ impl Checks {
                 }
                 return;
             }
-            if !suspects.is_empty() && (complete || round >= PATIENT_ROUNDS) {
-                let alarms =
-                    futures::future::try_join_all(suspects.into_iter().map(|id| self.accuse(&handle, id)));
+            if !suspects.is_empty() && (complete || round >= REPORT_FROM_ROUND) {
+                let alarms = futures::future::try_join_all(
+                    suspects.into_iter().map(|id| self.raise_alarm(&handle, id)),
+                );
                 match alarms.await {
                     Ok(_) => return,
                     Err(error) => {
@@ -183,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_member_is_named_only_if_nothing_speaks_for_it() {
+    fn a_member_is_blamed_only_if_the_evidence_agrees() {
         let named = |peers: &[Comparison]| suspects(1, &(2..).zip(peers.iter().copied()).collect());
         assert_eq!(named(&[Same, Same]), [0; 0]);
         assert_eq!(named(&[Differs(Less)]), [2]);

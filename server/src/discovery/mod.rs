@@ -79,7 +79,7 @@ fn explain(error: &DiscoveryError, config: &Config) -> String {
     let (name, url) = (&config.name, &config.discovery.url);
     let advice = match error {
         DiscoveryError::DuplicateId => format!(
-            "member {name:?} has registered at {url} before, but {} has no data of it: check --data-dir, or use a new \
+            "member {name:?} has registered at {url} before, but {} has no data for it: check --data-dir, or use a new \
              discovery URL",
             config.data_dir
         ),

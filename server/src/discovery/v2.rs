@@ -78,7 +78,7 @@ impl Node {
 }
 
 #[derive(Debug, Deserialize)]
-struct Refusal {
+struct ApiError {
     #[serde(rename = "errorCode")]
     code: i64,
     message: String,
@@ -88,9 +88,9 @@ struct Refusal {
 enum Failure {
     /// The service is unreachable or has no leader, so a retry may succeed.
     Unreachable(String),
-    Refused(Refusal),
+    Refused(ApiError),
     /// The response is not from a v2 API.
-    Foreign,
+    NotV2,
     /// The size key is not a positive number.
     BadSize,
 }
@@ -107,7 +107,7 @@ impl Discovery {
     /// Creates a client for `url`. Requests go through the HTTP proxy `proxy` unless that is empty.
     pub(crate) fn new(url: &str, proxy: &str, dialer: Dialer) -> Result<Self, String> {
         if !(url.starts_with("http://") || url.starts_with("https://")) {
-            return Err(format!("the discovery URL {url:?} must begin with http:// or https://"));
+            return Err(format!("the discovery URL {url:?} must start with http:// or https://"));
         }
         if !proxy.is_empty() {
             tracing::info!("proxy-url" = proxy, "running proxy with discovery");
@@ -134,12 +134,12 @@ impl Discovery {
     async fn register(&self, id: &str, own: &str) -> Result<(), DiscoveryError> {
         let request = Request::new("PUT", &format!("{}/{id}?prevExist=false", self.url))
             .body("application/x-www-form-urlencoded", format!("value={}", escape::component(own)));
-        match self.ask(request, Some(REQUEST_TIMEOUT)).await {
+        match self.send_request(request, Some(REQUEST_TIMEOUT)).await {
             Ok(_) => Ok(()),
-            Err(Failure::Refused(Refusal { code: NODE_EXISTS, .. })) => Err(DiscoveryError::DuplicateId),
-            Err(Failure::Refused(refusal)) => Err(DiscoveryError::Refused(refusal.message)),
+            Err(Failure::Refused(ApiError { code: NODE_EXISTS, .. })) => Err(DiscoveryError::DuplicateId),
+            Err(Failure::Refused(error)) => Err(DiscoveryError::Refused(error.message)),
             Err(Failure::Unreachable(reason)) => Err(DiscoveryError::Refused(reason)),
-            Err(Failure::Foreign | Failure::BadSize) => Err(DiscoveryError::BadEndpoint),
+            Err(Failure::NotV2 | Failure::BadSize) => Err(DiscoveryError::BadEndpoint),
         }
     }
 
@@ -173,8 +173,10 @@ impl Discovery {
             );
             // Read the directory again regardless of the event, because a long poll may end without one.
             let poll = format!("{}?wait=true&recursive=true&waitIndex={}", self.url, index + 1);
-            if let Err(Failure::Unreachable(reason)) = self.ask(Request::new("GET", &poll), None).await {
-                self.pause(0, &reason).await;
+            if let Err(Failure::Unreachable(reason)) =
+                self.send_request(Request::new("GET", &poll), None).await
+            {
+                self.back_off(0, &reason).await;
             }
         }
     }
@@ -184,22 +186,23 @@ impl Discovery {
         let mut attempt = 0;
         loop {
             match self.read().await {
-                Ok(found) => return full(found, id),
-                Err(Failure::Unreachable(reason)) => self.pause(attempt, &reason).await,
-                Err(Failure::Refused(Refusal { code: KEY_NOT_FOUND, .. })) => {
+                Ok(found) => return check_not_full(found, id),
+                Err(Failure::Unreachable(reason)) => self.back_off(attempt, &reason).await,
+                Err(Failure::Refused(ApiError { code: KEY_NOT_FOUND, .. })) => {
                     return Err(DiscoveryError::SizeNotFound);
                 }
                 Err(Failure::BadSize) => return Err(DiscoveryError::BadSize),
-                Err(Failure::Refused(refusal)) => return Err(DiscoveryError::Refused(refusal.message)),
-                Err(Failure::Foreign) => return Err(DiscoveryError::BadEndpoint),
+                Err(Failure::Refused(error)) => return Err(DiscoveryError::Refused(error.message)),
+                Err(Failure::NotV2) => return Err(DiscoveryError::BadEndpoint),
             }
             attempt += 1;
         }
     }
 
     async fn read(&self) -> Result<Registered, Failure> {
-        let get =
-            |path: &str| self.ask(Request::new("GET", &format!("{}{path}", self.url)), Some(REQUEST_TIMEOUT));
+        let get = |path: &str| {
+            self.send_request(Request::new("GET", &format!("{}{path}", self.url)), Some(REQUEST_TIMEOUT))
+        };
         let (size, _) = get("/_config/size").await?;
         let size = size.value.trim().parse().ok().filter(|size| *size > 0);
         let size = size.ok_or(Failure::BadSize)?;
@@ -210,33 +213,35 @@ impl Discovery {
         Ok(Registered { nodes, size, index })
     }
 
-    async fn ask(&self, mut request: Request, limit: Option<Duration>) -> Result<(Node, u64), Failure> {
+    async fn send_request(
+        &self,
+        mut request: Request,
+        limit: Option<Duration>,
+    ) -> Result<(Node, u64), Failure> {
         if !self.proxy.is_empty() {
             request = request.through(&self.proxy);
         }
-        let answer = async {
+        let future = async {
             let mut reply = send(&self.dialer, request).await?;
             let index = reply.header("x-etcd-index").and_then(|text| text.parse().ok()).unwrap_or(0);
             let body = reply.read(BODY_BYTES_MAX).await?;
             Ok::<_, String>((reply.status(), index, body))
         };
-        let answer = match limit {
-            Some(limit) => {
-                timeout(limit, answer).await.unwrap_or_else(|_| Err("no answer in time".to_owned()))
-            }
-            None => answer.await,
+        let result = match limit {
+            Some(limit) => timeout(limit, future).await.unwrap_or_else(|_| Err("timed out".to_owned())),
+            None => future.await,
         };
-        let (status, index, body) = answer.map_err(Failure::Unreachable)?;
+        let (status, index, body) = result.map_err(Failure::Unreachable)?;
         if status >= 500 {
             return Err(Failure::Unreachable(format!("status {status}")));
         }
         if let Ok(event) = serde_json::from_slice::<Event>(&body) {
             return Ok((event.node, index));
         }
-        Err(serde_json::from_slice::<Refusal>(&body).map_or(Failure::Foreign, Failure::Refused))
+        Err(serde_json::from_slice::<ApiError>(&body).map_or(Failure::NotV2, Failure::Refused))
     }
 
-    async fn pause(&self, attempt: u32, reason: &str) {
+    async fn back_off(&self, attempt: u32, reason: &str) {
         let backoff = Duration::from_secs(2 << attempt.min(DOUBLINGS_MAX - 1));
         tracing::warn!(
             "discovery-url" = self.url,
@@ -249,7 +254,7 @@ impl Discovery {
 }
 
 /// Fails if the cluster is full and does not include the member `id`.
-fn full(found: Registered, id: Option<&str>) -> Result<Registered, DiscoveryError> {
+fn check_not_full(found: Registered, id: Option<&str>) -> Result<Registered, DiscoveryError> {
     let first = &found.nodes[..found.size.min(found.nodes.len())];
     let belongs = first.iter().any(|node| Some(node.id()) == id);
     if first.len() == found.size && !belongs {
@@ -278,13 +283,13 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_full_for_those_who_come_later_only() {
+    fn only_late_members_find_the_cluster_full() {
         let found = |size| Registered { nodes: three(), size, index: 9 };
-        assert!(full(found(3), Some("c")).is_ok());
-        assert!(full(found(4), Some("d")).is_ok());
-        match full(found(2), Some("c")) {
+        assert!(check_not_full(found(3), Some("c")).is_ok());
+        assert!(check_not_full(found(4), Some("d")).is_ok());
+        match check_not_full(found(2), Some("c")) {
             Err(DiscoveryError::Full(members)) => assert_eq!(members, "a=http://a:1,b=http://b:1"),
-            _ => panic!("the third of two members is one too many"),
+            _ => panic!("the cluster should be full"),
         }
     }
 

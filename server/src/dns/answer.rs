@@ -1,7 +1,7 @@
 //! Finds the records for a DNS question, by the rules of SkyDNS and CoreDNS.
 //!
 //! This module never blocks. Names outside the local domains are returned as [`Item::Alias`] or
-//! [`Item::Ask`], for the forwarder to resolve.
+//! [`Item::Lookup`], for the forwarder to resolve.
 
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
@@ -27,7 +27,7 @@ pub(super) enum Item {
     /// A CNAME record that points outside the local domains, with the target and the record type to look up.
     Alias(Record, Name, RecordType),
     /// An external name whose addresses are added if they can be resolved.
-    Ask(Name, RecordType),
+    Lookup(Name, RecordType),
 }
 
 /// The response code and the sections of an answer.
@@ -88,7 +88,7 @@ impl Zones {
     }
 }
 
-/// One question being answered. Aliases can multiply each other, so its work is limited as well as its depth.
+/// The state of one query. Aliases can multiply each other, so its work is limited as well as its depth.
 struct Query<'a> {
     table: &'a Table,
     work: Work,
@@ -222,18 +222,18 @@ impl Query<'_> {
     }
 
     /// Adds a target name's addresses to the additional section.
-    fn help(&self, zone: &Name, target: &Name, additionals: &mut Vec<Item>) {
+    fn add_addresses(&self, zone: &Name, target: &Name, additionals: &mut Vec<Item>) {
         for kind in [RecordType::A, RecordType::AAAA] {
             if zone.zone_of(target) {
                 additionals.extend(self.resolve(zone, target, kind, &mut Vec::new()).unwrap_or_default());
             } else {
-                additionals.push(Item::Ask(target.clone(), kind));
+                additionals.push(Item::Lookup(target.clone(), kind));
             }
         }
     }
 
     /// Builds records that each point to a name, and adds those names' addresses to the additional section.
-    fn pointing(
+    fn target_records(
         &self,
         zone: &Name,
         name: &Name,
@@ -241,14 +241,14 @@ impl Query<'_> {
         additionals: &mut Vec<Item>,
         data: impl Fn(&Found, Name) -> RData,
     ) -> Vec<Item> {
-        let (mut records, mut helped) = (Vec::new(), HashSet::new());
+        let (mut records, mut resolved) = (Vec::new(), HashSet::new());
         for found in found {
             let Some(target) = self.target(&found) else { continue };
             let record = Record::from_rdata(name.clone(), found.ttl, data(&found, target.clone()));
             records.push(Item::Record(record));
             match found.service.kind() {
                 Kind::Address(ip) => additionals.push(Item::Record(address(&target, found.ttl, ip))),
-                _ if helped.insert(target.clone()) => self.help(zone, &target, additionals),
+                _ if resolved.insert(target.clone()) => self.add_addresses(zone, &target, additionals),
                 _ => {}
             }
         }
@@ -279,14 +279,14 @@ impl Query<'_> {
                 target,
             ))
         };
-        Ok(self.pointing(zone, name, found, additionals, record))
+        Ok(self.target_records(zone, name, found, additionals, record))
     }
 
     fn mail(&self, zone: &Name, name: &Name, additionals: &mut Vec<Item>) -> Records {
         let mut found = self.find(name, false, RecordType::MX)?;
         found.retain(|found| found.service.mail);
         let record = |found: &Found, target: Name| RData::MX(MX::new(found.service.priority as u16, target));
-        Ok(self.pointing(zone, name, found, additionals, record))
+        Ok(self.target_records(zone, name, found, additionals, record))
     }
 
     fn name_servers(&self, zone: &Name, additionals: &mut Vec<Item>) -> Records {
@@ -295,7 +295,7 @@ impl Query<'_> {
             let host = &found.service.host;
             return Err(Missing::Failure(format!("NS record must be an IP address: {host}")));
         }
-        Ok(self.pointing(zone, zone, found, additionals, |_, target| RData::NS(NS(target))))
+        Ok(self.target_records(zone, zone, found, additionals, |_, target| RData::NS(NS(target))))
     }
 }
 
@@ -305,7 +305,7 @@ fn deduplicate(items: &mut Vec<Item>) {
     items.retain(|item| match item {
         Item::Record(record) => seen.insert((record.name.clone(), record.data.clone(), None)),
         Item::Alias(record, _, kind) => seen.insert((record.name.clone(), record.data.clone(), Some(*kind))),
-        Item::Ask(..) => true,
+        Item::Lookup(..) => true,
     });
 }
 

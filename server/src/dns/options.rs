@@ -45,7 +45,8 @@ impl DnsOptions {
             listen.into_iter().map(str::trim).filter(given).map(listen_url).collect::<Result<Vec<_>, _>>()?;
         let domain = |text: &str| {
             let name = Name::from_ascii(text.trim_end_matches('.'));
-            let mut name = name.map_err(|error| format!("--dns-domain {text:?} is no name: {error}"))?;
+            let mut name =
+                name.map_err(|error| format!("--dns-domain {text:?} is not a valid name: {error}"))?;
             name.set_fqdn(true);
             Ok::<_, String>(name.to_lowercase())
         };
@@ -54,9 +55,8 @@ impl DnsOptions {
         let forward = forward.into_iter().map(str::trim).filter(given).map(name_server);
         let forward = forward.collect::<Result<Vec<_>, _>>()?;
         if !listen.is_empty() && domains.is_empty() {
-            return Err(
-                "--listen-dns-urls needs --dns-domain, the domain that is answered from keys".to_owned()
-            );
+            return Err("--listen-dns-urls needs --dns-domain, the domain whose records are stored in keys"
+                .to_owned());
         }
         if let Some(own) = forward.iter().find(|server| listen.iter().any(|(_, own)| is_same(own, server))) {
             return Err(format!("--dns-forward {own} is this server itself, see --listen-dns-urls"));
@@ -72,7 +72,7 @@ fn listen_url(text: &str) -> Result<(Transport, SocketAddr), String> {
     let (transport, address) = match text.split_once("://") {
         Some(("udp", address)) => (Transport::Udp, address),
         Some(("tcp", address)) => (Transport::Tcp, address),
-        _ => return Err(wrong("a URL begins with udp:// or tcp://")),
+        _ => return Err(wrong("the URL must start with udp:// or tcp://")),
     };
     socket(address).map(|address| (transport, address)).ok_or_else(|| wrong("an IP address is expected"))
 }

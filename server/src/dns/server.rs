@@ -239,10 +239,10 @@ impl Server {
                         records.extend(found);
                     }
                 }
-                Item::Ask(name, kind) if !self.forwarder.is_empty() => {
+                Item::Lookup(name, kind) if !self.forwarder.is_empty() => {
                     records.extend(self.forwarder.look_up(&name, kind).await.unwrap_or_default());
                 }
-                Item::Ask(..) => {}
+                Item::Lookup(..) => {}
             }
         }
         records

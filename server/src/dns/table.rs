@@ -68,7 +68,7 @@ impl Work {
     /// Fails if the query has exceeded its limit.
     pub(super) fn check(&self) -> Result<(), Missing> {
         if self.0.get() > RECORDS_MAX * RECORD_WORK {
-            return Err(Missing::Failure("the name leads to too many records".to_owned()));
+            return Err(Missing::Failure("the name resolves to too many records".to_owned()));
         }
         Ok(())
     }
@@ -91,8 +91,8 @@ impl Table {
             Change::Put(row) => rows.put(row),
             Change::Deleted(key) => drop(rows.services.remove(&text(&key))),
             Change::Lease(id, ttl) => {
-                let gone = rows.leases.len() > 2 * rows.services.len() + 1000;
-                if gone {
+                let has_stale_leases = rows.leases.len() > 2 * rows.services.len() + 1000;
+                if has_stale_leases {
                     let used: std::collections::HashSet<i64> =
                         rows.services.values().map(|entry| entry.lease).collect();
                     rows.leases.retain(|lease, _| used.contains(lease));
@@ -127,7 +127,7 @@ impl Table {
         let path = self.path(&labels[fixed..]);
         let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
         if !rows.loaded {
-            return Err(Missing::Failure("the keys have not been read yet".to_owned()));
+            return Err(Missing::Failure("the records are not loaded yet".to_owned()));
         }
         let below = format!("{path}/");
         let mut found: Vec<(&String, &Entry)> = match exact {

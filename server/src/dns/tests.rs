@@ -21,7 +21,7 @@ fn zones(rows: &[(&str, &str)]) -> (Zones, Arc<Table>) {
     (Zones::new(domains.to_vec(), table.clone()), table)
 }
 
-fn ask(zones: &Zones, name: &str, kind: RecordType) -> Answer {
+fn query(zones: &Zones, name: &str, kind: RecordType) -> Answer {
     let name = Name::from_ascii(name).unwrap();
     let zone = zones.zone(&name).expect("the name is ours").clone();
     zones.answer(&zone, &name, kind)
@@ -33,7 +33,7 @@ fn texts(items: &[Item]) -> Vec<String> {
             format!("{} {} {} {}", record.name, record.ttl, record.record_type(), record.data)
         }
         Item::Alias(record, ..) => format!("{} -> {}", record.name, record.data),
-        Item::Ask(name, kind) => format!("? {name} {kind}"),
+        Item::Lookup(name, kind) => format!("? {name} {kind}"),
     };
     let mut texts: Vec<String> = items.iter().map(text).collect();
     texts.sort();
@@ -49,15 +49,15 @@ fn addresses_are_found_at_a_name_and_below_it() {
         ("test/skydns/website", r#"{"host":"10.0.0.9"}"#),
     ]);
     let both = ["WEB.skydns.test. 300 A 10.0.0.2", "WEB.skydns.test. 60 A 10.0.0.1"];
-    assert_eq!(texts(&ask(&zones, "WEB.skydns.test.", RecordType::A).answers), both);
-    assert_eq!(texts(&ask(&zones, "a.web.skydns.test.", RecordType::A).answers).len(), 1);
+    assert_eq!(texts(&query(&zones, "WEB.skydns.test.", RecordType::A).answers), both);
+    assert_eq!(texts(&query(&zones, "a.web.skydns.test.", RecordType::A).answers).len(), 1);
     assert_eq!(
-        texts(&ask(&zones, "web.skydns.test.", RecordType::AAAA).answers),
+        texts(&query(&zones, "web.skydns.test.", RecordType::AAAA).answers),
         ["web.skydns.test. 300 AAAA ::1"]
     );
-    let missing = ask(&zones, "mail.skydns.test.", RecordType::A);
+    let missing = query(&zones, "mail.skydns.test.", RecordType::A);
     assert_eq!((missing.code, missing.authority.is_some()), (ResponseCode::NXDomain, true));
-    let other = ask(&zones, "web.skydns.test.", RecordType::HINFO);
+    let other = query(&zones, "web.skydns.test.", RecordType::HINFO);
     assert_eq!(
         (other.code, other.answers.len(), other.authority.is_some()),
         (ResponseCode::NoError, 0, true)
@@ -65,7 +65,7 @@ fn addresses_are_found_at_a_name_and_below_it() {
 }
 
 #[test]
-fn services_have_shares_and_names_of_their_keys() {
+fn srv_records_have_scaled_weights_and_targets_from_keys() {
     let (zones, _) = zones(&[
         ("test/skydns/db/x1", r#"{"host":"10.0.0.1","port":5432,"weight":30}"#),
         ("test/skydns/db/x2", r#"{"host":"10.0.0.2","port":5432,"weight":10,"targetstrip":1}"#),
@@ -73,7 +73,7 @@ fn services_have_shares_and_names_of_their_keys() {
         ("test/skydns/db/x4", r#"{"host":"db.example.org","port":2,"priority":30}"#),
         ("test/skydns/db/x5", r#"{"host":"10.0.0.5","port":-1,"priority":40}"#),
     ]);
-    let answer = ask(&zones, "db.skydns.test.", RecordType::SRV);
+    let answer = query(&zones, "db.skydns.test.", RecordType::SRV);
     assert_eq!(
         texts(&answer.answers),
         [
@@ -95,7 +95,7 @@ fn services_have_shares_and_names_of_their_keys() {
 }
 
 #[test]
-fn names_lead_to_names_but_not_to_themselves() {
+fn aliases_are_followed_without_loops() {
     let (zones, _) = zones(&[
         ("test/skydns/www", r#"{"host":"web.skydns.test"}"#),
         ("test/skydns/web", r#"{"host":"10.0.0.1"}"#),
@@ -105,24 +105,24 @@ fn names_lead_to_names_but_not_to_themselves() {
         ("test/skydns/self", r#"{"host":"self.skydns.test"}"#),
     ]);
     assert_eq!(
-        texts(&ask(&zones, "www.skydns.test.", RecordType::A).answers),
+        texts(&query(&zones, "www.skydns.test.", RecordType::A).answers),
         ["web.skydns.test. 300 A 10.0.0.1", "www.skydns.test. 300 CNAME web.skydns.test."]
     );
     assert_eq!(
-        texts(&ask(&zones, "www.skydns.test.", RecordType::CNAME).answers),
+        texts(&query(&zones, "www.skydns.test.", RecordType::CNAME).answers),
         ["www.skydns.test. 300 CNAME web.skydns.test."]
     );
     assert_eq!(
-        texts(&ask(&zones, "out.skydns.test.", RecordType::A).answers),
+        texts(&query(&zones, "out.skydns.test.", RecordType::A).answers),
         ["out.skydns.test. -> example.org."]
     );
     for name in ["loop1.skydns.test.", "self.skydns.test."] {
-        assert_eq!(texts(&ask(&zones, name, RecordType::A).answers), [""; 0], "{name}");
+        assert_eq!(texts(&query(&zones, name, RecordType::A).answers), [""; 0], "{name}");
     }
 }
 
 #[test]
-fn texts_pointers_and_the_domain_itself() {
+fn txt_ptr_apex_and_ns_records_are_served() {
     let long = "x".repeat(300);
     let (zones, _) = zones(&[
         ("test/skydns/note", &format!(r#"{{"text":"{long}"}}"#)),
@@ -130,35 +130,35 @@ fn texts_pointers_and_the_domain_itself() {
         ("test/skydns/dns/apex/1", r#"{"host":"10.0.0.1"}"#),
         ("test/skydns/dns/ns/ns1", r#"{"host":"10.0.0.53"}"#),
     ]);
-    let Item::Record(record) = &ask(&zones, "note.skydns.test.", RecordType::TXT).answers[0] else {
+    let Item::Record(record) = &query(&zones, "note.skydns.test.", RecordType::TXT).answers[0] else {
         panic!()
     };
     assert!(matches!(&record.data, hickory_proto::rr::RData::TXT(text) if text.txt_data[1].len() == 45));
     assert_eq!(
-        texts(&ask(&zones, "7.1.0.10.in-addr.arpa.", RecordType::PTR).answers),
+        texts(&query(&zones, "7.1.0.10.in-addr.arpa.", RecordType::PTR).answers),
         ["7.1.0.10.in-addr.arpa. 300 PTR seven.skydns.test."]
     );
-    assert_eq!(texts(&ask(&zones, "skydns.test.", RecordType::A).answers), ["skydns.test. 300 A 10.0.0.1"]);
-    let servers = ask(&zones, "skydns.test.", RecordType::NS);
+    assert_eq!(texts(&query(&zones, "skydns.test.", RecordType::A).answers), ["skydns.test. 300 A 10.0.0.1"]);
+    let servers = query(&zones, "skydns.test.", RecordType::NS);
     assert_eq!(texts(&servers.answers), ["skydns.test. 300 NS ns1.ns.dns.skydns.test."]);
     assert_eq!(texts(&servers.additionals), ["ns1.ns.dns.skydns.test. 300 A 10.0.0.53"]);
 }
 
 #[test]
-fn a_wildcard_stands_for_one_label() {
+fn a_wildcard_matches_one_label() {
     let (zones, _) = zones(&[
         ("test/skydns/east/web/1", r#"{"host":"10.0.0.1"}"#),
         ("test/skydns/west/web/1", r#"{"host":"10.0.0.2"}"#),
         ("test/skydns/west/db/1", r#"{"host":"10.0.0.3"}"#),
     ]);
-    let count = |name| ask(&zones, name, RecordType::A).answers.len();
+    let count = |name| query(&zones, name, RecordType::A).answers.len();
     assert_eq!(count("web.*.skydns.test."), 2);
     assert_eq!(count("any.west.skydns.test."), 2);
     assert_eq!(count("1.db.*.skydns.test."), 1);
 }
 
 #[test]
-fn groups_are_answered_apart() {
+fn groups_are_not_mixed_in_an_answer() {
     let rows = [
         ("test/skydns/dom/a", r#"{"host":"10.0.0.1","group":"g1"}"#),
         ("test/skydns/dom/b", r#"{"host":"10.0.0.2","group":"g1"}"#),
@@ -166,24 +166,24 @@ fn groups_are_answered_apart() {
         ("test/skydns/dom/sub/d", r#"{"host":"10.0.0.4"}"#),
     ];
     let (one, _) = zones(&rows);
-    assert_eq!(ask(&one, "dom.skydns.test.", RecordType::A).answers.len(), 3);
-    assert_eq!(ask(&one, "sub.dom.skydns.test.", RecordType::A).answers.len(), 2);
+    assert_eq!(query(&one, "dom.skydns.test.", RecordType::A).answers.len(), 3);
+    assert_eq!(query(&one, "sub.dom.skydns.test.", RecordType::A).answers.len(), 2);
     // The closest services have different groups, so nothing is filtered.
     let (two, _) = zones(&[rows[0], ("test/skydns/dom/b", r#"{"host":"10.0.0.2","group":"g2"}"#)]);
-    assert_eq!(ask(&two, "dom.skydns.test.", RecordType::A).answers.len(), 2);
+    assert_eq!(query(&two, "dom.skydns.test.", RecordType::A).answers.len(), 2);
 }
 
 #[test]
-fn answers_follow_the_keys_and_hold_no_longer_than_their_lease() {
+fn answers_track_key_changes_and_leases_cap_the_ttl() {
     let (zones, table) = zones(&[]);
-    let ttl = || texts(&ask(&zones, "web.skydns.test.", RecordType::A).answers);
+    let ttl = || texts(&query(&zones, "web.skydns.test.", RecordType::A).answers);
     table.change(Change::Put(row("/skydns/test/skydns/web", r#"{"host":"10.0.0.1","ttl":60}"#, 7)));
     table.change(Change::Lease(7, 10));
     assert_eq!(ttl(), ["web.skydns.test. 10 A 10.0.0.1"]);
     table.change(Change::Put(row("/skydns/test/skydns/web", "not json", 0)));
-    assert_eq!(ask(&zones, "web.skydns.test.", RecordType::A).code, ResponseCode::ServFail);
+    assert_eq!(query(&zones, "web.skydns.test.", RecordType::A).code, ResponseCode::ServFail);
     table.change(Change::Deleted("/skydns/test/skydns/web".into()));
-    assert_eq!(ask(&zones, "web.skydns.test.", RecordType::A).code, ResponseCode::NXDomain);
+    assert_eq!(query(&zones, "web.skydns.test.", RecordType::A).code, ResponseCode::NXDomain);
 }
 
 #[test]

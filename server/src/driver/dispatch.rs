@@ -15,8 +15,8 @@ impl Driver {
         match output {
             Output::Append { seq, append } => {
                 let members = self.workers.status.borrow().members.len();
-                let turn = self.turn();
-                self.timeline.append(turn, seq, &append);
+                let batch = self.batch();
+                self.timeline.append(batch, seq, &append);
                 let lone = members <= 1 && is_lone(&append, self.node.progress().applied);
                 self.workers.log.send(WalJob::Append { seq, append }, lone);
             }
@@ -31,20 +31,20 @@ impl Driver {
                     };
                     Reply { response, view, long: None }
                 });
-                self.answer(id, result);
+                self.respond(id, result);
             }
             Output::StartRead { id } => {
-                let turn = self.turn();
+                let batch = self.batch();
                 let waiter = self.waiters.get_mut(&id);
                 let source = waiter.as_ref().and_then(|waiter| waiter.source.clone());
                 let in_frames = waiter.is_some_and(|waiter| {
-                    waiter.passage.reads(turn);
+                    waiter.times.start_read(batch);
                     waiter.in_frames
                 });
                 if let Some(task) = self.node.take_read(id)
                     && !self.workers.reads.start(ReadJob::new(id, task, in_frames, source))
                 {
-                    self.answer(id, Err(Error::TooManyRequests));
+                    self.respond(id, Err(Error::TooManyRequests));
                 }
             }
             Output::StartJob { id } => {
@@ -105,14 +105,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_write_is_alone_if_all_before_it_is_applied() {
+    fn a_write_is_lone_if_all_earlier_entries_are_applied() {
         let append = |indexes: &[u64]| {
             let entry = |index: &u64| LogEntry { term: 1, index: *index, ..LogEntry::default() };
             Append { entries: indexes.iter().map(entry).collect(), ..Append::default() }
         };
         assert!(is_lone(&append(&[8]), 7));
-        assert!(!is_lone(&append(&[8]), 6), "another one is on its way");
+        assert!(!is_lone(&append(&[8]), 6), "another write is in flight");
         assert!(!is_lone(&append(&[8, 9]), 7));
-        assert!(!is_lone(&append(&[]), 7), "nobody waits for it");
+        assert!(!is_lone(&append(&[]), 7), "an append without entries is never inline");
     }
 }

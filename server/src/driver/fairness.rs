@@ -12,18 +12,18 @@ use cairn_net::fair::Source;
 use cairn_net::handle::Call;
 
 use super::Event;
-use super::inbox::Claim;
+use super::inbox::QueueKey;
 
 /// A client for the purpose of fair scheduling.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) enum Party {
+pub(crate) enum Client {
     User(String),
     Address(Option<IpAddr>),
     Watchers,
 }
 
 /// Returns the queue for an event, or `None` for internal events, which never wait.
-pub(super) fn claim(event: &Event) -> Option<Claim<Party>> {
+pub(super) fn queue_key(event: &Event) -> Option<QueueKey<Client>> {
     let Event::Call(call) = event else { return None };
     let (caller, request, source) = match call {
         Call::Request { caller, request, place, .. } => (caller, request, place.source()),
@@ -34,20 +34,20 @@ pub(super) fn claim(event: &Event) -> Option<Claim<Party>> {
         | Call::WatchProgress { stream }
         | Call::WatchCredit { stream, .. }
         | Call::WatchClose { stream } => {
-            return Some(Claim { party: Party::Watchers, connection: *stream, urgent: false });
+            return Some(QueueKey { client: Client::Watchers, connection: *stream, urgent: false });
         }
     };
-    let party = match caller {
+    let client = match caller {
         Caller::Internal => return None,
-        Caller::User(user) => Party::User(user.name.clone()),
-        Caller::Anonymous => Party::Address(source.and_then(Source::address)),
+        Caller::User(user) => Client::User(user.name.clone()),
+        Caller::Anonymous => Client::Address(source.and_then(Source::address)),
     };
     // An expired lease deletes all its keys, so lease requests go ahead of reads and writes.
     let urgent = matches!(
         request,
         Request::LeaseGrant { .. } | Request::LeaseRevoke { .. } | Request::LeaseKeepAlive { .. }
     );
-    Some(Claim { party, connection: source.map_or(0, Source::number), urgent })
+    Some(QueueKey { client, connection: source.map_or(0, Source::number), urgent })
 }
 
 #[cfg(test)]
@@ -65,15 +65,14 @@ mod tests {
     }
 
     #[test]
-    fn users_are_parties_renewals_are_urgent_and_the_node_waits_for_nobody() {
-        let claimed =
-            |caller, request| claim(&call(caller, request)).map(|claim| (claim.party, claim.urgent));
+    fn calls_are_queued_by_user_and_renewals_are_urgent() {
+        let key_of = |caller, request| queue_key(&call(caller, request)).map(|key| (key.client, key.urgent));
         let list = Request::LeaseLeases;
-        let user = Party::User("user".to_owned());
-        assert_eq!(claimed(Caller::user("user", 1), list.clone()), Some((user.clone(), false)));
-        assert_eq!(claimed(Caller::user("user", 2), Request::LeaseKeepAlive { id: 1 }), Some((user, true)));
-        assert_eq!(claimed(Caller::Anonymous, list.clone()), Some((Party::Address(None), false)));
-        assert_eq!(claimed(Caller::Internal, list), None);
-        assert!(claim(&Event::Stop).is_none());
+        let user = Client::User("user".to_owned());
+        assert_eq!(key_of(Caller::user("user", 1), list.clone()), Some((user.clone(), false)));
+        assert_eq!(key_of(Caller::user("user", 2), Request::LeaseKeepAlive { id: 1 }), Some((user, true)));
+        assert_eq!(key_of(Caller::Anonymous, list.clone()), Some((Client::Address(None), false)));
+        assert_eq!(key_of(Caller::Internal, list), None);
+        assert!(queue_key(&Event::Stop).is_none());
     }
 }

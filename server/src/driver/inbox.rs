@@ -6,7 +6,7 @@
 //! which handles timers as well.
 //!
 //! While few events are pending, the node accepts all of them in order. When many are pending and one
-//! connection sends far more than the others, client calls are scheduled by [`Rounds`], so that this
+//! connection sends far more than the others, client calls are scheduled by [`RoundRobin`], so that this
 //! connection does not delay the others.
 //!
 //! Invariant: at most one thread owns the loop, and one thread does whenever events are pending. The thread
@@ -24,10 +24,10 @@ use cairn_net::fair::has_many_unanswered;
 use cairn_net::panics;
 use crossbeam_channel::{Receiver, Sender};
 
-use super::round_robin::Rounds;
+use super::round_robin::RoundRobin;
 
 /// How long a calling thread may keep running the loop for other threads' events.
-const SLICE_MAX: Duration = Duration::from_millis(1);
+const CALLER_BUDGET: Duration = Duration::from_millis(1);
 /// How many calls are accepted before the outputs are dispatched, when more are pending. Their appends still
 /// share a write, because the WAL thread batches appends while it waits for the disk.
 const BATCH_MAX: usize = 256;
@@ -39,7 +39,7 @@ const URGENT_MAX: usize = BATCH_MAX / 4 * 3;
 thread_local! {
     /// The address of the inbox for which this thread is batching events, and whether the thread now owns its
     /// loop.
-    static GATHERING: Cell<Option<(usize, bool)>> = const { Cell::new(None) };
+    static BATCHING: Cell<Option<(usize, bool)>> = const { Cell::new(None) };
 }
 
 /// The state machine that an inbox drives.
@@ -47,11 +47,11 @@ pub(crate) trait Machine: Send + 'static {
     /// The machine's input.
     type Event: Send + 'static;
     /// Identifies a client for fair scheduling.
-    type Party: Clone + Eq + Hash + Send + 'static;
-    /// The event that is due at [`Machine::next_wakeup`].
+    type Client: Clone + Eq + Hash + Send + 'static;
+    /// Returns the event that is due at [`Machine::next_wakeup`].
     fn wakeup() -> Self::Event;
     /// Returns the queue for an event, or `None` if the event is accepted immediately under any load.
-    fn claim(event: &Self::Event) -> Option<Claim<Self::Party>>;
+    fn queue_key(event: &Self::Event) -> Option<QueueKey<Self::Client>>;
     /// Returns whether no client has many events pending.
     fn is_shared_evenly() -> bool {
         false
@@ -70,8 +70,8 @@ pub(crate) trait Machine: Send + 'static {
 
 /// Selects the queue in which an event waits under load.
 #[derive(Debug)]
-pub(crate) struct Claim<P> {
-    pub(crate) party: P,
+pub(crate) struct QueueKey<C> {
+    pub(crate) client: C,
     /// Events with the same client, connection and urgency are accepted in order.
     pub(crate) connection: u64,
     /// Urgent events are accepted before the others.
@@ -90,11 +90,11 @@ struct Shared<M: Machine> {
     events: Receiver<M::Event>,
     /// The number of events that were sent but not yet handled. The thread that raises it from zero owns the
     /// loop.
-    undone: AtomicUsize,
+    pending: AtomicUsize,
     stopped: AtomicBool,
     /// Only the loop's owner takes this lock, so it is never contended.
     machine: Mutex<Option<Running<M>>>,
-    own: Mutex<OwnThread>,
+    dedicated: Mutex<DedicatedThread>,
     wake: Condvar,
 }
 
@@ -102,17 +102,17 @@ struct Shared<M: Machine> {
 struct Running<M: Machine> {
     machine: M,
     /// Each event is stored with the number of the batch in which it arrived.
-    urgent: Rounds<M::Party, u64, (u64, M::Event)>,
-    others: Rounds<M::Party, u64, (u64, M::Event)>,
-    turn: u64,
+    urgent: RoundRobin<M::Client, u64, (u64, M::Event)>,
+    others: RoundRobin<M::Client, u64, (u64, M::Event)>,
+    batch_number: u64,
 }
 
 /// The conditions that wake the dedicated thread.
 #[derive(Debug, Default)]
-struct OwnThread {
+struct DedicatedThread {
     wakeup: Option<Instant>,
     /// Whether the loop was handed to the dedicated thread.
-    turn: bool,
+    handed_over: bool,
     stopped: bool,
 }
 
@@ -131,30 +131,34 @@ impl<M: Machine> Inbox<M> {
         Self(Arc::new(Shared {
             sender,
             events,
-            undone: AtomicUsize::new(1),
+            pending: AtomicUsize::new(1),
             stopped: AtomicBool::new(false),
             machine: Mutex::new(None),
-            own: Mutex::default(),
+            dedicated: Mutex::default(),
             wake: Condvar::new(),
         }))
     }
 
     /// Starts the machine and its dedicated thread, which exits when the machine has stopped.
     pub(crate) fn start(&self, name: &str, machine: M) -> std::io::Result<thread::JoinHandle<()>> {
-        *lock(&self.0.machine) =
-            Some(Running { machine, urgent: Rounds::default(), others: Rounds::default(), turn: 0 });
-        lock(&self.0.own).turn = true;
+        *lock(&self.0.machine) = Some(Running {
+            machine,
+            urgent: RoundRobin::default(),
+            others: RoundRobin::default(),
+            batch_number: 0,
+        });
+        lock(&self.0.dedicated).handed_over = true;
         let shared = self.0.clone();
-        thread::Builder::new().name(name.to_owned()).spawn(move || shared.run_own_thread())
+        thread::Builder::new().name(name.to_owned()).spawn(move || shared.run_dedicated_thread())
     }
 
     /// Sends an event, and runs the loop on this thread if no other thread owns it.
     pub(crate) fn send(&self, event: M::Event) -> Result<(), Stopped> {
         if self.0.push(event)? {
-            match GATHERING.get() {
+            match BATCHING.get() {
                 // The loop runs at the end of the batch.
-                Some((inbox, _)) if inbox == self.address() => GATHERING.set(Some((inbox, true))),
-                _ => self.0.run_for_bringer(),
+                Some((inbox, _)) if inbox == self.address() => BATCHING.set(Some((inbox, true))),
+                _ => self.0.run_on_caller(),
             }
         }
         Ok(())
@@ -162,11 +166,11 @@ impl<M: Machine> Inbox<M> {
 
     /// Runs `work`, which must not block, and then handles the events that it sent as one batch. If another
     /// thread owns the loop, that thread handles them.
-    pub(crate) fn gather(&self, work: &mut dyn FnMut()) {
-        let outer = GATHERING.replace(Some((self.address(), false)));
+    pub(crate) fn batch(&self, work: &mut dyn FnMut()) {
+        let outer = BATCHING.replace(Some((self.address(), false)));
         panics::finally(work, || {
-            if let Some((_, true)) = GATHERING.replace(outer) {
-                self.0.run_for_bringer();
+            if let Some((_, true)) = BATCHING.replace(outer) {
+                self.0.run_on_caller();
             }
         });
     }
@@ -183,7 +187,7 @@ impl<M: Machine> Inbox<M> {
 
     /// Sends an event without running the loop on this thread. If the node is idle, its dedicated thread is
     /// woken.
-    pub(crate) fn send_on(&self, event: M::Event) -> Result<(), Stopped> {
+    pub(crate) fn send_without_running(&self, event: M::Event) -> Result<(), Stopped> {
         if self.0.push(event)? {
             self.0.hand_over();
         }
@@ -198,42 +202,42 @@ impl<M: Machine> Shared<M> {
             return Err(Stopped);
         }
         self.sender.send(event).map_err(|_| Stopped)?;
-        Ok(self.undone.fetch_add(1, Ordering::AcqRel) == 0)
+        Ok(self.pending.fetch_add(1, Ordering::AcqRel) == 0)
     }
 
     /// Runs the loop on the calling thread, or hands it over if the caller's connection has many requests in
     /// flight.
-    fn run_for_bringer(&self) {
-        if has_many_unanswered() { self.hand_over() } else { panics::fatal(|| self.run(Some(SLICE_MAX))) }
+    fn run_on_caller(&self) {
+        if has_many_unanswered() { self.hand_over() } else { panics::fatal(|| self.run(Some(CALLER_BUDGET))) }
     }
 
-    /// Runs the loop until no event is pending. With a `slice`, hands the loop over when that time is used
+    /// Runs the loop until no event is pending. With a `budget`, hands the loop over when that time is used
     /// up.
-    fn run(&self, slice: Option<Duration>) {
+    fn run(&self, budget: Option<Duration>) {
         let started = Instant::now();
         loop {
-            let undone = self.undone.load(Ordering::Acquire);
-            let done = self.work(undone);
-            if self.undone.fetch_sub(done, Ordering::AcqRel) == done {
+            let pending = self.pending.load(Ordering::Acquire);
+            let done = self.work(pending);
+            if self.pending.fetch_sub(done, Ordering::AcqRel) == done {
                 return;
             }
             // A calling thread does not work through a backlog of other threads' events.
-            if slice.is_some_and(|slice| done < undone || started.elapsed() >= slice) {
+            if budget.is_some_and(|budget| done < pending || started.elapsed() >= budget) {
                 return self.hand_over();
             }
         }
     }
 
-    /// Runs one batch out of the `undone` events, and returns how many events it handled.
-    fn work(&self, undone: usize) -> usize {
+    /// Runs one batch out of the `pending` events, and returns how many events it handled.
+    fn work(&self, pending: usize) -> usize {
         let mut slot = lock(&self.machine);
         let Some(running) = slot.as_mut() else {
             // The machine has stopped. Dropping the events closes their reply channels, which notifies the
             // callers.
-            self.events.iter().take(undone).for_each(drop);
-            return undone;
+            self.events.iter().take(pending).for_each(drop);
+            return pending;
         };
-        let mut done = running.take_in(&self.events, undone);
+        let mut done = running.accept_batch(&self.events, pending);
         let machine = &mut running.machine;
         machine.drain();
         let wakeup = machine.next_wakeup();
@@ -243,10 +247,10 @@ impl<M: Machine> Shared<M> {
             self.stopped.store(true, Ordering::Release);
             *slot = None;
         }
-        let mut own = lock(&self.own);
-        let earlier = wakeup.is_some_and(|next| own.wakeup.is_none_or(|known| next < known));
-        own.wakeup = wakeup;
-        own.stopped = stopped;
+        let mut dedicated = lock(&self.dedicated);
+        let earlier = wakeup.is_some_and(|next| dedicated.wakeup.is_none_or(|known| next < known));
+        dedicated.wakeup = wakeup;
+        dedicated.stopped = stopped;
         if earlier || stopped {
             self.wake.notify_one();
         }
@@ -254,33 +258,33 @@ impl<M: Machine> Shared<M> {
     }
 
     fn hand_over(&self) {
-        lock(&self.own).turn = true;
+        lock(&self.dedicated).handed_over = true;
         self.wake.notify_one();
     }
 
-    fn run_own_thread(&self) {
-        let mut own = lock(&self.own);
-        while !own.stopped || own.turn {
-            if std::mem::take(&mut own.turn) {
-                drop(own);
+    fn run_dedicated_thread(&self) {
+        let mut dedicated = lock(&self.dedicated);
+        while !dedicated.stopped || dedicated.handed_over {
+            if std::mem::take(&mut dedicated.handed_over) {
+                drop(dedicated);
                 self.run(None);
-                own = lock(&self.own);
+                dedicated = lock(&self.dedicated);
                 continue;
             }
             let now = Instant::now();
-            own = match own.wakeup {
-                None => self.wake.wait(own).unwrap_or_else(PoisonError::into_inner),
+            dedicated = match dedicated.wakeup {
+                None => self.wake.wait(dedicated).unwrap_or_else(PoisonError::into_inner),
                 Some(at) if at > now => {
-                    self.wake.wait_timeout(own, at - now).unwrap_or_else(PoisonError::into_inner).0
+                    self.wake.wait_timeout(dedicated, at - now).unwrap_or_else(PoisonError::into_inner).0
                 }
                 Some(_) => {
                     // The loop's owner sets the next wakeup.
-                    own.wakeup = None;
-                    drop(own);
+                    dedicated.wakeup = None;
+                    drop(dedicated);
                     if let Ok(true) = self.push(M::wakeup()) {
                         self.run(None);
                     }
-                    lock(&self.own)
+                    lock(&self.dedicated)
                 }
             };
         }
@@ -292,37 +296,37 @@ impl<M: Machine> Running<M> {
         self.urgent.len() + self.others.len()
     }
 
-    /// Accepts one batch out of the `undone` events, which include the postponed events. Returns the batch's
+    /// Accepts one batch out of the `pending` events, which include the postponed events. Returns the batch's
     /// size.
-    fn take_in(&mut self, events: &Receiver<M::Event>, undone: usize) -> usize {
+    fn accept_batch(&mut self, events: &Receiver<M::Event>, pending: usize) -> usize {
         // An event is counted only after it is queued, so these receives do not block.
-        let arrived = events.iter().take(undone - self.waiting());
+        let arrived = events.iter().take(pending - self.waiting());
         let batch_max = if M::is_shared_evenly() { EVEN_BATCH_MAX } else { BATCH_MAX };
-        if undone <= batch_max && self.waiting() == 0 {
+        if pending <= batch_max && self.waiting() == 0 {
             arrived.for_each(|event| self.machine.accept(event));
-            return undone;
+            return pending;
         }
-        self.turn += 1;
+        self.batch_number += 1;
         let (mut done, mut delayed) = (0, 0);
         for event in arrived {
-            match M::claim(&event) {
+            match M::queue_key(&event) {
                 None => {
                     self.machine.accept(event);
                     done += 1;
                 }
-                Some(Claim { party, connection, urgent }) => {
+                Some(QueueKey { client, connection, urgent }) => {
                     let queue = if urgent { &mut self.urgent } else { &mut self.others };
-                    queue.push(party, connection, (self.turn, event));
+                    queue.push(client, connection, (self.batch_number, event));
                 }
             }
         }
         for taken in 0..BATCH_MAX {
             let urgent = taken < URGENT_MAX || self.others.is_empty();
             let next = if urgent { self.urgent.pop() } else { None };
-            let Some((turn, event)) = next.or_else(|| self.others.pop()) else { break };
+            let Some((batch_number, event)) = next.or_else(|| self.others.pop()) else { break };
             self.machine.accept(event);
             done += 1;
-            delayed += usize::from(turn < self.turn);
+            delayed += usize::from(batch_number < self.batch_number);
         }
         self.machine.note_delayed(delayed);
         done
@@ -360,13 +364,13 @@ mod tests {
 
     impl Machine for Counting {
         type Event = Event;
-        type Party = u64;
+        type Client = u64;
         fn wakeup() -> Event {
             Event::Wakeup
         }
-        fn claim(event: &Event) -> Option<Claim<u64>> {
+        fn queue_key(event: &Event) -> Option<QueueKey<u64>> {
             let Event::Number(source, _) = event else { return None };
-            Some(Claim { party: source % 2, connection: *source, urgent: *source == 3 })
+            Some(QueueKey { client: source % 2, connection: *source, urgent: *source == 3 })
         }
         fn note_delayed(&mut self, count: usize) {
             self.delayed += count;
@@ -416,17 +420,21 @@ mod tests {
     }
 
     #[test]
-    fn every_event_is_done_once_and_in_the_order_of_its_source() {
+    fn every_event_is_handled_once_and_in_its_senders_order() {
         const SOURCES: u64 = 4;
         const NUMBERS: u64 = 20_000;
-        let (inbox, results, own) = start();
+        let (inbox, results, dedicated) = start();
         let sources: Vec<_> = (1..=SOURCES)
             .map(|source| {
                 let inbox = inbox.clone();
                 thread::spawn(move || {
                     for number in 0..NUMBERS {
                         let event = Event::Number(source, number);
-                        let sent = if number % 7 == 0 { inbox.send_on(event) } else { inbox.send(event) };
+                        let sent = if number % 7 == 0 {
+                            inbox.send_without_running(event)
+                        } else {
+                            inbox.send(event)
+                        };
                         sent.unwrap();
                     }
                 })
@@ -437,58 +445,58 @@ mod tests {
         }
         assert_eq!(results.iter().take((SOURCES * NUMBERS) as usize).count() as u64, SOURCES * NUMBERS);
         inbox.send(Event::Stop).unwrap();
-        own.join().unwrap();
+        dedicated.join().unwrap();
         assert!(inbox.send(Event::Number(1, NUMBERS)).is_err());
         assert!(results.recv().is_err(), "the machine is dropped when it has stopped");
     }
 
     #[test]
-    fn gathered_events_are_done_together_and_what_others_bring_meanwhile_too() {
-        let (inbox, results, own) = start();
-        inbox.gather(&mut || {
+    fn a_batch_also_handles_events_from_other_threads() {
+        let (inbox, results, dedicated) = start();
+        inbox.batch(&mut || {
             inbox.send(Event::Number(1, 1)).unwrap();
             inbox.send(Event::Number(1, 2)).unwrap();
             let other = inbox.clone();
             thread::spawn(move || other.send(Event::Number(2, 1)).unwrap()).join().unwrap();
-            inbox.gather(&mut || inbox.send(Event::Number(1, 3)).unwrap());
+            inbox.batch(&mut || inbox.send(Event::Number(1, 3)).unwrap());
         });
         let mut done: Vec<_> = results.iter().take(4).collect();
         done.sort_unstable();
         assert_eq!(done, [(1, 1), (1, 2), (1, 3), (2, 1)]);
         inbox.send(Event::Stop).unwrap();
-        own.join().unwrap();
+        dedicated.join().unwrap();
     }
 
     #[test]
-    fn a_long_queue_delays_its_own_source_only() {
-        const LONG: u64 = 10 * BATCH_MAX as u64;
-        let waiting = [(1, LONG), (2, 3), (3, 3)];
+    fn a_backlog_delays_only_its_own_connection() {
+        const BACKLOG: u64 = 10 * BATCH_MAX as u64;
+        let waiting = [(1, BACKLOG), (2, 3), (3, 3)];
         let waiting =
             waiting.map(|(source, count)| (1..=count).map(move |number| Event::Number(source, number)));
-        let (inbox, results, own) = start_with(waiting.into_iter().flatten());
-        let done: Vec<_> = results.iter().take(LONG as usize + 6).collect();
-        assert_eq!(done[..3], [(3, 1), (3, 2), (3, 3)], "urgent ones go first");
+        let (inbox, results, dedicated) = start_with(waiting.into_iter().flatten());
+        let done: Vec<_> = results.iter().take(BACKLOG as usize + 6).collect();
+        assert_eq!(done[..3], [(3, 1), (3, 2), (3, 3)], "urgent events go first");
         assert_eq!(done[3..9], [(1, 1), (2, 1), (1, 2), (2, 2), (1, 3), (2, 3)]);
         inbox.send(Event::Stop).unwrap();
-        own.join().unwrap();
+        dedicated.join().unwrap();
     }
 
     #[test]
-    fn what_waits_when_the_machine_stops_is_dropped() {
+    fn pending_events_are_dropped_when_the_machine_stops() {
         let numbers = (1..=10 * BATCH_MAX as u64).map(|number| Event::Number(1, number));
-        let (inbox, results, own) = start_with(numbers.chain([Event::Stop]));
-        own.join().unwrap();
+        let (inbox, results, dedicated) = start_with(numbers.chain([Event::Stop]));
+        dedicated.join().unwrap();
         assert_eq!(results.iter().count(), BATCH_MAX);
         assert!(inbox.send(Event::Number(1, u64::MAX)).is_err());
     }
 
     #[test]
-    fn a_wakeup_comes_when_it_is_due_though_a_later_one_was_known() {
-        let (inbox, results, own) = start();
+    fn an_earlier_wakeup_replaces_a_later_one() {
+        let (inbox, results, dedicated) = start();
         inbox.send(Event::WakeAt(Instant::now() + Duration::from_secs(600))).unwrap();
         inbox.send(Event::WakeAt(Instant::now() + Duration::from_millis(5))).unwrap();
         assert_eq!(results.recv().unwrap(), (u64::MAX, 0));
         inbox.send(Event::Stop).unwrap();
-        own.join().unwrap();
+        dedicated.join().unwrap();
     }
 }

@@ -38,14 +38,14 @@ use crossbeam_channel::Sender;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::metrics::Metrics;
-use fairness::Party;
+use fairness::Client;
 pub(crate) use inbox::Stopped;
-use inbox::{Claim, Machine};
+use inbox::{Machine, QueueKey};
 pub(crate) use peers::{Peers, Receiver};
 pub(crate) use reads::ReadPool;
 pub(crate) use slowness::SlownessMonitor;
 pub(crate) use storage_thread::{Incoming, Storage, StorageJob, Transfers, spawn as spawn_storage};
-use timeline::{Passage, Timeline, Turn};
+use timeline::{BatchTimes, RequestTimes, Timeline};
 pub(crate) use wal_queue::{WalQueue, WalSender, spawn as spawn_wal};
 use wal_writer::WalJob;
 
@@ -91,7 +91,7 @@ pub(crate) enum Notice {
 
 impl Notice {
     /// Returns whether the process acts on this notice, instead of only logging it.
-    fn is_vital(&self) -> bool {
+    fn is_actionable(&self) -> bool {
         match self {
             Self::Node(event) => matches!(event, NodeEvent::Published { .. } | NodeEvent::RemovedSelf),
             Self::Missed(_) => false,
@@ -118,7 +118,7 @@ struct Waiter {
     in_frames: bool,
     /// The connection that a large response is charged to.
     source: Option<Source>,
-    passage: Passage,
+    times: RequestTimes,
     /// The request's slot in its connection's limit, held for writes only. A read may be waiting for its
     /// client to consume earlier responses, so it must not stop the connection from being read.
     _place: Option<Place>,
@@ -137,7 +137,7 @@ pub(crate) struct Driver {
     /// The number of notices that were dropped because the queue was full.
     missed: u64,
     /// The times of the current batch of events; `None` between batches.
-    turn: Option<Turn>,
+    batch: Option<BatchTimes>,
     timeline: Timeline,
     held_back: Arc<Counts>,
     status_at: Time,
@@ -157,7 +157,7 @@ impl Driver {
             resigning: None,
             final_flush: None,
             missed: 0,
-            turn: None,
+            batch: None,
             held_back: metrics.held_back().clone(),
             timeline: Timeline::new(metrics),
             status_at: Time(0),
@@ -171,11 +171,11 @@ impl Driver {
     }
 
     /// Returns the times of the current batch, which starts at the first call.
-    fn turn(&mut self) -> Turn {
+    fn batch(&mut self) -> BatchTimes {
         let started = self.started;
-        *self.turn.get_or_insert_with(|| {
+        *self.batch.get_or_insert_with(|| {
             let now = Time(timeline::nanos(started.elapsed()));
-            Turn { began: now, worked: now }
+            BatchTimes { started_at: now, finished_at: now }
         })
     }
 
@@ -189,14 +189,14 @@ impl Driver {
         }
     }
 
-    fn accept_call(&mut self, turn: Turn, call: Call) {
+    fn accept_call(&mut self, batch: BatchTimes, call: Call) {
         let input = match call {
             Call::Request { caller, request, timeout, in_frames, asked, place, reply } => {
                 self.next_id += 1;
-                let passage = Passage::new(self.started, asked, turn, &request);
+                let times = RequestTimes::new(self.started, asked, batch, &request);
                 let writes = matches!(request, Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_));
                 let source = place.source().filter(|_| in_frames).cloned();
-                let waiter = Waiter { reply, source, in_frames, passage, _place: writes.then_some(place) };
+                let waiter = Waiter { reply, source, in_frames, times, _place: writes.then_some(place) };
                 self.waiters.insert(self.next_id, waiter);
                 Input::Request { id: self.next_id, caller, request, timeout }
             }
@@ -219,13 +219,13 @@ impl Driver {
                 Input::WatchClose { stream }
             }
         };
-        self.node.handle(turn.began, input);
+        self.node.handle(batch.started_at, input);
     }
 
-    fn answer(&mut self, id: u64, result: Result<Reply, Error>) {
+    fn respond(&mut self, id: u64, result: Result<Reply, Error>) {
         if let Some(waiter) = self.waiters.remove(&id) {
-            let turn = self.turn();
-            let stages = self.timeline.answered(waiter.passage, turn);
+            let batch = self.batch();
+            let stages = self.timeline.complete(waiter.times, batch);
             if !waiter.reply.send(Answer { result, stages }) {
                 self.workers.slowness.outlived(&stages);
             }
@@ -238,7 +238,7 @@ impl Driver {
     }
 
     fn notify(&mut self, notice: Notice) {
-        tell(&self.workers.notices, &mut self.missed, notice);
+        send_notice(&self.workers.notices, &mut self.missed, notice);
     }
 
     fn publish_status(&mut self, now: Time) {
@@ -257,14 +257,14 @@ impl Driver {
 
 impl Machine for Driver {
     type Event = Event;
-    type Party = Party;
+    type Client = Client;
 
     fn wakeup() -> Event {
         Event::Input(Input::Wakeup)
     }
 
-    fn claim(event: &Event) -> Option<Claim<Party>> {
-        fairness::claim(event)
+    fn queue_key(event: &Event) -> Option<QueueKey<Client>> {
+        fairness::queue_key(event)
     }
 
     fn note_delayed(&mut self, count: usize) {
@@ -276,8 +276,8 @@ impl Machine for Driver {
     }
 
     fn accept(&mut self, event: Event) {
-        let turn = self.turn();
-        let now = turn.began;
+        let batch = self.batch();
+        let now = batch.started_at;
         match event {
             Event::Input(Input::Wakeup) => {
                 // Timers use the current time instead of the batch's start time.
@@ -294,8 +294,8 @@ impl Machine for Driver {
                 }
                 self.node.handle(now, input);
             }
-            Event::Call(call) => self.accept_call(turn, call),
-            Event::ReadDone { id, result } => self.answer(id, result),
+            Event::Call(call) => self.accept_call(batch, call),
+            Event::ReadDone { id, result } => self.respond(id, result),
             Event::Fatal(fatal) => self.fail(fatal),
             Event::Resign(done) => {
                 self.node.handle(now, Input::Resign);
@@ -314,10 +314,10 @@ impl Machine for Driver {
     }
 
     fn drain(&mut self) {
-        let began = self.turn().began;
+        let started_at = self.batch().started_at;
         // The node finishes the batch's work before it returns the first output.
         let mut output = self.node.poll();
-        self.turn = Some(Turn { began, worked: self.now() });
+        self.batch = Some(BatchTimes { started_at, finished_at: self.now() });
         while let Some(next) = output {
             self.dispatch(next);
             output = self.node.poll();
@@ -326,9 +326,9 @@ impl Machine for Driver {
             let _ = done.send(());
         }
         let now = self.now();
-        self.turn = None;
+        self.batch = None;
         self.timeline.end(|| self.node.progress().applied);
-        self.workers.slowness.turn(self.node.applied_ops(), now.since(began));
+        self.workers.slowness.batch(self.node.applied_ops(), now.since(started_at));
         if self.status_due || now.since(self.status_at) >= STATUS_INTERVAL {
             self.timeline.publish();
             self.publish_status(now);
@@ -345,8 +345,8 @@ impl Machine for Driver {
 }
 
 /// Sends a notice without blocking. Notices that are only logged cannot use the reserved capacity.
-fn tell(notices: &mpsc::Sender<Notice>, missed: &mut u64, notice: Notice) {
-    if !notice.is_vital() && notices.capacity() <= NOTICES_RESERVED {
+fn send_notice(notices: &mpsc::Sender<Notice>, missed: &mut u64, notice: Notice) {
+    if !notice.is_actionable() && notices.capacity() <= NOTICES_RESERVED {
         *missed += 1;
         return;
     }
@@ -367,18 +367,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_that_nobody_reads_costs_events_but_not_the_end() {
+    fn a_full_notice_queue_drops_events_but_not_fatal_errors() {
         let (sender, mut notices) = mpsc::channel(NOTICES_MAX);
         let mut missed = 0;
         let ordinary = || Notice::Node(NodeEvent::ReadIndexSlow);
         for _ in 0..2 * NOTICES_MAX {
-            tell(&sender, &mut missed, ordinary());
+            send_notice(&sender, &mut missed, ordinary());
         }
         assert_eq!(missed as usize, NOTICES_MAX + NOTICES_RESERVED);
-        tell(&sender, &mut missed, Notice::Fatal(Fatal("the end".to_owned())));
-        let told: Vec<Notice> = std::iter::from_fn(|| notices.try_recv().ok()).collect();
-        assert!(matches!(told.last(), Some(Notice::Fatal(_))), "{:?}", told.last());
-        tell(&sender, &mut missed, ordinary());
+        send_notice(&sender, &mut missed, Notice::Fatal(Fatal("the end".to_owned())));
+        let received: Vec<Notice> = std::iter::from_fn(|| notices.try_recv().ok()).collect();
+        assert!(matches!(received.last(), Some(Notice::Fatal(_))), "{:?}", received.last());
+        send_notice(&sender, &mut missed, ordinary());
         assert!(matches!(notices.try_recv(), Ok(Notice::Missed(lost)) if lost as usize > NOTICES_MAX));
         assert!(matches!(notices.try_recv(), Ok(Notice::Node(_))) && missed == 0);
     }

@@ -12,7 +12,7 @@ use cairn_net::panics;
 use cairn_net::routes::Pages;
 use tonic::service::Routes;
 
-use super::inbox::{Claim, Inbox, Machine};
+use super::inbox::{Inbox, Machine, QueueKey};
 
 const CHILD: &str = "CAIRN_TEST_PANIC_IN";
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -22,11 +22,11 @@ struct Runner;
 
 impl Machine for Runner {
     type Event = Box<dyn FnOnce() + Send>;
-    type Party = ();
+    type Client = ();
     fn wakeup() -> Self::Event {
         Box::new(|| ())
     }
-    fn claim(_: &Self::Event) -> Option<Claim<()>> {
+    fn queue_key(_: &Self::Event) -> Option<QueueKey<()>> {
         None
     }
     fn accept(&mut self, event: Self::Event) {
@@ -70,13 +70,13 @@ fn panic_in(place: &str) {
     let node = inbox.clone();
     match place {
         "request" => request(move || {
-            node.gather(&mut || {
+            node.batch(&mut || {
                 node.send(Runner::wakeup()).unwrap();
-                panic!("a planted bug");
+                panic!("an injected panic");
             });
         }),
-        "node" => request(move || node.send(Box::new(|| panic!("a planted bug"))).unwrap()),
-        _ => drop(std::thread::spawn(|| panic!("a planted bug")).join()),
+        "node" => request(move || node.send(Box::new(|| panic!("an injected panic"))).unwrap()),
+        _ => drop(std::thread::spawn(|| panic!("an injected panic")).join()),
     }
     println!("survived {} panic", panics::contained());
     thread_of_loop(&inbox);
@@ -88,17 +88,17 @@ fn a_panic_in_a_request_ends_its_connection_and_any_other_aborts() {
         return panic_in(&place);
     }
     // Core dumps go to this directory.
-    let folder = tempfile::tempdir().unwrap();
+    let directory = tempfile::tempdir().unwrap();
     for place in ["request", "node", "storage"] {
         let mut child = Command::new(std::env::current_exe().unwrap());
-        child.args(["driver::panic_tests::", "--nocapture"]).env(CHILD, place).current_dir(&folder);
+        child.args(["driver::panic_tests::", "--nocapture"]).env(CHILD, place).current_dir(&directory);
         let output = child.output().unwrap();
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         if place == "request" {
             assert!(output.status.success() && text.contains("survived 1 panic"), "{text}");
         } else {
             assert_eq!(output.status.signal(), Some(signal_hook::consts::SIGABRT), "{place}: {text}");
-            assert!(text.contains("a planted bug") && !text.contains("survived"), "{place}: {text}");
+            assert!(text.contains("an injected panic") && !text.contains("survived"), "{place}: {text}");
         }
     }
 }

@@ -82,7 +82,7 @@ impl Hash {
 
 /// Handles a peer's request. `submit` sends a call to the local node and returns whether the node is running.
 /// `report` describes this member in JSON.
-pub(crate) fn answer(
+pub(crate) fn handle_request(
     submit: impl FnOnce(Call) -> bool + Send + 'static,
     report: impl FnOnce() -> Value + Send + 'static,
     mut body: Bytes,
@@ -96,21 +96,19 @@ pub(crate) fn answer(
                 let request = Request::HashKv { revision: body.get_i64() };
                 let method = if body.has_remaining() { body.get_u8() } else { FIRST_METHOD };
                 if method != HASH_METHOD {
-                    return Err("this member computes hashes in another way".to_owned());
+                    return Err("this member uses a different hash method".to_owned());
                 }
-                let (reply, answer) = oneshot::channel();
+                let (reply, response) = oneshot::channel();
                 let stopped = "this member is stopping";
                 let (caller, reply) = (Caller::Internal, reply.into());
                 let (timeout, in_frames, asked, place) = (None, false, Instant::now(), Place::default());
                 if !submit(Call::Request { caller, request, timeout, in_frames, asked, place, reply }) {
                     return Err(stopped.to_owned());
                 }
-                let reply = answer.await.map_err(|_| stopped)?.result.map_err(|error| error.to_string())?;
+                let reply = response.await.map_err(|_| stopped)?.result.map_err(|error| error.to_string())?;
                 Hash::of(&reply).map(Hash::encode).ok_or_else(|| "no hash was computed".to_owned())
             }
-            _ => {
-                Err("this member does not understand the question; it may be of an older version".to_owned())
-            }
+            _ => Err("unknown request; this member may run an older version".to_owned()),
         }
     })
 }
@@ -122,13 +120,13 @@ pub(crate) async fn own_hash(handle: &Handle, revision: i64) -> Result<Hash, Str
     Hash::of(&reply).ok_or_else(|| "no hash was computed".to_owned())
 }
 
-fn hash_question(revision: i64, method: u8) -> Bytes {
-    let mut question = BytesMut::from(&[FORMAT, HASH][..]);
-    question.put_i64(revision);
+fn hash_request(revision: i64, method: u8) -> Bytes {
+    let mut body = BytesMut::from(&[FORMAT, HASH][..]);
+    body.put_i64(revision);
     if method != FIRST_METHOD {
-        question.put_u8(method);
+        body.put_u8(method);
     }
-    question.freeze()
+    body.freeze()
 }
 
 /// Fetches a peer's hash up to `revision`. Fails if the peer uses a different hash method.
@@ -138,16 +136,16 @@ pub(crate) async fn peer_hash(
     revision: i64,
     timeout: Duration,
 ) -> Result<Hash, String> {
-    let answer = transport.call(peer, hash_question(revision, HASH_METHOD), timeout).await;
-    let answer = answer.map_err(|status| status.message().to_owned())?;
-    Hash::decode(answer).ok_or_else(|| "the peer's answer cannot be read".to_owned())
+    let response = transport.call(peer, hash_request(revision, HASH_METHOD), timeout).await;
+    let response = response.map_err(|status| status.message().to_owned())?;
+    Hash::decode(response).ok_or_else(|| "cannot decode the peer's response".to_owned())
 }
 
 /// The failure to fetch a peer's report.
 #[derive(Debug)]
-pub(crate) struct Absent {
+pub(crate) struct ReportError {
     /// Whether the peer responded. An older release responds, but has no report.
-    pub(crate) answers: bool,
+    pub(crate) responded: bool,
     /// The error message.
     pub(crate) why: String,
 }
@@ -157,14 +155,14 @@ pub(crate) async fn peer_report(
     transport: &Transport,
     peer: MemberId,
     timeout: Duration,
-) -> Result<Value, Absent> {
-    let question = Bytes::from_static(&[FORMAT, REPORT]);
-    let answer = transport.call(peer, question, timeout).await.map_err(|status| Absent {
+) -> Result<Value, ReportError> {
+    let body = Bytes::from_static(&[FORMAT, REPORT]);
+    let response = transport.call(peer, body, timeout).await.map_err(|status| ReportError {
         // A peer that declines a request responds with the code `Unknown`.
-        answers: status.code() == tonic::Code::Unknown,
+        responded: status.code() == tonic::Code::Unknown,
         why: status.message().to_owned(),
     })?;
-    serde_json::from_slice(&answer).map_err(|error| Absent { answers: true, why: error.to_string() })
+    serde_json::from_slice(&response).map_err(|error| ReportError { responded: true, why: error.to_string() })
 }
 
 /// Measures the round-trip time to every peer periodically, until the future is dropped.
@@ -176,10 +174,10 @@ pub(crate) async fn probe(peers: Arc<Peers>, status: watch::Receiver<Status>, me
             let (peers, metrics) = (peers.clone(), metrics.clone());
             tokio::spawn(async move {
                 let started = Instant::now();
-                let question = Bytes::from_static(&[FORMAT, PROBE]);
+                let body = Bytes::from_static(&[FORMAT, PROBE]);
                 // The transport reports unreachable peers.
-                if peers.transport().call(id, question, PROBE_TIMEOUT).await.is_ok() {
-                    metrics.peer(id).answered(started.elapsed());
+                if peers.transport().call(id, body, PROBE_TIMEOUT).await.is_ok() {
+                    metrics.peer(id).record_round_trip(started.elapsed());
                 }
             });
         }
@@ -196,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hash_survives_the_wire_and_nothing_else_is_one() {
+    fn a_hash_round_trips_and_malformed_input_is_rejected() {
         let hash = Hash { hash: 7, compact_revision: -1, hash_revision: 12, revision: 13 };
         assert_eq!(Hash::decode(hash.encode()), Some(hash));
         assert_eq!(Hash::decode(hash.encode().slice(1..)), None);
@@ -204,15 +202,15 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_is_not_understood_is_declined() {
-        let answer = |submit: fn(Call) -> bool, question| answer(submit, || Value::from(5), question);
-        assert_eq!(answer(|_| false, Bytes::from_static(&[1, 1])).await, Ok(Bytes::new()));
-        assert_eq!(answer(|_| false, Bytes::from_static(&[1, 3])).await, Ok(Bytes::from_static(b"5")));
-        for question in [&[][..], &[1], &[1, 1, 0], &[2, 1], &[1, 9], &[1, 2, 0]] {
-            assert!(answer(|_| false, Bytes::copy_from_slice(question)).await.is_err(), "{question:?}");
+    async fn unknown_requests_are_rejected() {
+        let handle = |submit: fn(Call) -> bool, body| handle_request(submit, || Value::from(5), body);
+        assert_eq!(handle(|_| false, Bytes::from_static(&[1, 1])).await, Ok(Bytes::new()));
+        assert_eq!(handle(|_| false, Bytes::from_static(&[1, 3])).await, Ok(Bytes::from_static(b"5")));
+        for body in [&[][..], &[1], &[1, 1, 0], &[2, 1], &[1, 9], &[1, 2, 0]] {
+            assert!(handle(|_| false, Bytes::copy_from_slice(body)).await.is_err(), "{body:?}");
         }
-        let asked = |method| answer(|_| false, hash_question(7, method));
-        assert_eq!(asked(HASH_METHOD).await.unwrap_err(), "this member is stopping");
-        assert_eq!(asked(HASH_METHOD + 1).await.unwrap_err(), "this member computes hashes in another way");
+        let hash_by = |method| handle(|_| false, hash_request(7, method));
+        assert_eq!(hash_by(HASH_METHOD).await.unwrap_err(), "this member is stopping");
+        assert_eq!(hash_by(HASH_METHOD + 1).await.unwrap_err(), "this member uses a different hash method");
     }
 }

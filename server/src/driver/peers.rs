@@ -172,7 +172,7 @@ impl PeerEvents for Receiver {
         let bytes: usize = messages.iter().map(Bytes::len).sum();
         self.metrics.peer(from).received_bytes.add(bytes as u64);
         let mut messages = messages.into_iter();
-        self.events.gather(&mut || {
+        self.events.batch(&mut || {
             messages.by_ref().for_each(|message| self.input(Input::Peer { from, message }));
         });
     }
@@ -183,7 +183,11 @@ impl PeerEvents for Receiver {
 
     fn call(&self, _: MemberId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         let (inbox, metrics, report) = (self.events.clone(), self.metrics.clone(), self.report);
-        peer_calls::answer(move |call| inbox.send(Event::Call(call)).is_ok(), move || report(&metrics), body)
+        peer_calls::handle_request(
+            move |call| inbox.send(Event::Call(call)).is_ok(),
+            move || report(&metrics),
+            body,
+        )
     }
 
     fn unreachable(&self, peer: MemberId) {
@@ -220,7 +224,7 @@ impl PeerEvents for Receiver {
         if transfers.complete.is_some() {
             return Err(INSTALLING.to_owned());
         }
-        transfers.begun += 1;
+        transfers.started_count += 1;
         let path = self.dir.backend_with_suffix("incoming");
         let _ = fs::remove_file(&path);
         let (file, _) =
@@ -231,13 +235,13 @@ impl PeerEvents for Receiver {
         let metrics = self.metrics.clone();
         metrics.peer(from).snapshot_receives.add(1);
         Ok(Box::new(Sink {
-            number: transfers.begun,
-            began: Instant::now(),
+            number: transfers.started_count,
+            started: Instant::now(),
             metrics,
             complete: false,
             backend: Some(backend),
-            gathered: Batch::default(),
-            gathered_bytes: 0,
+            uncommitted: Batch::default(),
+            uncommitted_bytes: 0,
             next: 0,
             crc: 0,
             from,
@@ -252,13 +256,13 @@ impl PeerEvents for Receiver {
 /// A snapshot that is being received.
 struct Sink {
     number: u64,
-    began: Instant,
+    started: Instant,
     metrics: Arc<Metrics>,
     complete: bool,
     backend: Option<TreeBackend>,
     /// The rows received since the last commit.
-    gathered: Batch,
-    gathered_bytes: usize,
+    uncommitted: Batch,
+    uncommitted_bytes: usize,
     next: u64,
     crc: u32,
     from: MemberId,
@@ -271,8 +275,8 @@ struct Sink {
 impl Sink {
     fn commit(&mut self) -> Result<(), String> {
         let backend = self.backend.as_ref().ok_or("the snapshot is finished")?;
-        self.gathered_bytes = 0;
-        backend.commit(&std::mem::take(&mut self.gathered)).map_err(|fatal| fatal.0)
+        self.uncommitted_bytes = 0;
+        backend.commit(&std::mem::take(&mut self.uncommitted)).map_err(|fatal| fatal.0)
     }
 }
 
@@ -283,15 +287,15 @@ impl SnapshotSink for Sink {
 
     fn chunk(&mut self, seq: u64, payload: Bytes) -> Result<(), String> {
         if seq != self.next {
-            return Err(format!("chunk {seq} came, {} was due", self.next));
+            return Err(format!("received chunk {seq}, expected chunk {}", self.next));
         }
         let mut hasher = crc32fast::Hasher::new_with_initial(self.crc);
         hasher.update(&payload);
         self.crc = hasher.finalize();
-        self.gathered_bytes += payload.len();
-        let changes = rows_of(payload).ok_or("a chunk does not hold whole rows")?;
-        self.gathered.changes.extend(changes);
-        if self.gathered_bytes >= COMMIT_BYTES {
+        self.uncommitted_bytes += payload.len();
+        let changes = rows_of(payload).ok_or("a snapshot chunk is malformed")?;
+        self.uncommitted.changes.extend(changes);
+        if self.uncommitted_bytes >= COMMIT_BYTES {
             self.commit()?;
         }
         self.next += 1;
@@ -307,13 +311,13 @@ impl SnapshotSink for Sink {
         backend.seal().map_err(|fatal| fatal.0)?;
         drop(backend);
         let mut transfers = self.incoming.lock().unwrap_or_else(PoisonError::into_inner);
-        if transfers.begun != self.number {
-            return Err("another snapshot has begun to come in its place".to_owned());
+        if transfers.started_count != self.number {
+            return Err("a newer snapshot transfer has replaced this one".to_owned());
         }
         let path = self.dir.backend_with_suffix("incoming");
         let synced = Instant::now();
         let (backend, file) = reopen_durable(&path, true).map_err(|fatal| fatal.0)?;
-        self.metrics.snapshot_saved(self.began.elapsed(), synced.elapsed());
+        self.metrics.snapshot_saved(self.started.elapsed(), synced.elapsed());
         transfers.complete = Some(Incoming { backend, file });
         drop(transfers);
         self.complete = true;
@@ -328,7 +332,7 @@ impl Drop for Sink {
         peer.snapshot_receives.add(-1);
         if self.complete {
             peer.snapshot_receive_success.inc();
-            peer.snapshot_receive_seconds.seconds(self.began.elapsed());
+            peer.snapshot_receive_seconds.seconds(self.started.elapsed());
         } else {
             peer.snapshot_receive_failures.inc();
         }
@@ -352,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_snapshots_at_a_time_the_one_that_began_last_is_taken() {
+    fn the_later_of_two_concurrent_snapshots_wins() {
         let root = tempfile::tempdir().unwrap();
         let dir = DataDir::new(root.path().to_str().unwrap(), None);
         let _lock = dir.open().unwrap();
@@ -369,7 +373,7 @@ mod tests {
         let crc = crc32fast::hash(&of_first);
         first.chunk(0, of_first).unwrap();
         let refused = first.finish(crc).unwrap_err();
-        assert_eq!(refused, "another snapshot has begun to come in its place");
+        assert_eq!(refused, "a newer snapshot transfer has replaced this one");
         let crc = crc32fast::hash(&of_second);
         second.chunk(0, of_second).unwrap();
         second.finish(crc).unwrap();

@@ -27,7 +27,7 @@ use crate::metrics::Metrics;
 /// The maximum number of queued reads. Further reads are rejected with "too many requests".
 const QUEUE_MAX: usize = 1024;
 /// A read starts pausing for other work only after this time.
-const SHORT: Duration = Duration::from_millis(2);
+const PAUSE_AFTER: Duration = Duration::from_millis(2);
 /// A larger response is read in slices.
 const WHOLE_BYTES_MAX: usize = 8 << 20;
 /// The memory per byte of a response that is not sent in frames: the response and its encoding.
@@ -62,7 +62,7 @@ fn whole(response: Response) -> Reply {
 }
 
 /// Builds a reply whose body is delivered through a [`LargeReply`].
-fn long(header: Header, long: LargeReply) -> Reply {
+fn large(header: Header, long: LargeReply) -> Reply {
     let body = ResponseBody::Range(RangeResponse::default());
     Reply { long: Some(long), ..whole(Response { header, body }) }
 }
@@ -78,7 +78,7 @@ fn run_reads(queue: Receiver<ReadJob>, shared: &Weak<Shared>, metrics: &Metrics)
     for job in queue {
         let Some(pool) = shared.upgrade().map(ReadPool) else { return };
         let _open = metrics.view_opened();
-        let done = cairn_background::run(SHORT, || pool.run(job));
+        let done = cairn_background::run(PAUSE_AFTER, || pool.run(job));
         if done.unwrap_or_else(|fatal| pool.0.events.send(Event::Fatal(fatal))).is_err() {
             return;
         }
@@ -113,15 +113,15 @@ impl ReadPool {
     ) -> std::io::Result<Self> {
         let (jobs, queue) = bounded::<ReadJob>(QUEUE_MAX);
         // Each response queues at most one slice at a time, and the budget bounds the number of responses.
-        let (slices, rests) = unbounded::<RowSlices>();
-        metrics.show_answers(budget.clone());
+        let (slices, slice_queue) = unbounded::<RowSlices>();
+        metrics.track_response_budget(budget.clone());
         let (events, lists) = (events.clone(), Lists::default());
         let pool = Self(Arc::new(Shared { jobs, slices, events, budget, lists }));
         for number in 0..threads {
             let (jobs, shared, count) = (queue.clone(), Arc::downgrade(&pool.0), metrics.clone());
             let name = format!("read-{number}");
             thread::Builder::new().name(name).spawn(move || run_reads(jobs, &shared, &count))?;
-            let (jobs, shared, count) = (rests.clone(), Arc::downgrade(&pool.0), metrics.clone());
+            let (jobs, shared, count) = (slice_queue.clone(), Arc::downgrade(&pool.0), metrics.clone());
             // These threads keep the normal priority. Otherwise a client would wait for every slice on a busy
             // machine.
             let run = move || cairn_background::run(Duration::ZERO, || run_slices(jobs, &shared, &count));
@@ -135,8 +135,11 @@ impl ReadPool {
     pub(super) fn run_job(&self, job: Job) {
         let events = self.0.events.clone();
         let run = move || {
-            let done =
-                if job.is_background() { cairn_background::run(SHORT, || job.run()) } else { job.run() };
+            let done = if job.is_background() {
+                cairn_background::run(PAUSE_AFTER, || job.run())
+            } else {
+                job.run()
+            };
             let event = match done {
                 Ok(done) => done.map(|done| Event::Input(Input::JobDone { done })),
                 Err(fatal) => Some(Event::Fatal(fatal)),
@@ -145,8 +148,8 @@ impl ReadPool {
             let _ = event.map(|event| events.send(event));
         };
         if let Err(error) = thread::Builder::new().name("job".to_owned()).spawn(run) {
-            let fatal = Fatal(format!("no thread for a long command: {error}"));
-            let _ = self.0.events.send_on(Event::Fatal(fatal));
+            let fatal = Fatal(format!("cannot start a thread for a large command: {error}"));
+            let _ = self.0.events.send_without_running(Event::Fatal(fatal));
         }
     }
 
@@ -160,15 +163,15 @@ impl ReadPool {
             return self.run_whole(job);
         };
         if let Some(rows) = self.0.lists.find(range, view)? {
-            return Ok(self.begin_slices(job, rows));
+            return Ok(self.start_slices(job, rows));
         }
         let (selected, measured) = match view.plan_range(range, WHOLE_BYTES_MAX, rows::row_bytes)? {
             Err(error) => {
-                return Ok(self.answer(job.id, job.granted.map(|(_, answered)| answered), Err(error)));
+                return Ok(self.respond(job.id, job.granted.map(|(_, sender)| sender), Err(error)));
             }
             Ok(Planned::Measured(measured)) => {
                 let rows = self.0.lists.add(range, view, measured);
-                return Ok(self.begin_slices(job, rows));
+                return Ok(self.start_slices(job, rows));
             }
             Ok(Planned::Selected(selected, measured)) => (selected, measured),
         };
@@ -176,105 +179,105 @@ impl ReadPool {
         let bytes = || (0..selected.len()).map(|row| rows::row_bytes(&selected.row(row))).sum::<usize>();
         if selected.len() < rows::ROWS_MIN && bytes() <= UNCLAIMED_BYTES_MAX {
             let body = ResponseBody::Range(selected.response()?);
-            let answered = job.granted.map(|(_, answered)| answered);
-            return Ok(self.answer(job.id, answered, Ok(whole(Response { header, body }))));
+            let sender = job.granted.map(|(_, sender)| sender);
+            return Ok(self.respond(job.id, sender, Ok(whole(Response { header, body }))));
         }
         let (frames, mut writer) = rows::lay_out(header, &selected);
         let bytes = frames.message_len();
-        let (claim, answered) = match job.granted {
-            Some((claim, answered)) => (claim, Some(answered)),
+        let (claim, sender) = match job.granted {
+            Some((claim, sender)) => (claim, Some(sender)),
             None => match (self.0.budget.try_claim(job.source.as_ref(), bytes), measured) {
                 (Some(claim), _) => (claim, None),
                 (None, Some(measured)) => {
                     let rows = self.0.lists.add(range, view, measured);
-                    return Ok(self.begin_slices(job, rows));
+                    return Ok(self.start_slices(job, rows));
                 }
                 // The rows are not sorted by key, so they cannot be read in slices.
-                (None, None) => return Ok(self.wait(job, bytes)),
+                (None, None) => return Ok(self.wait_for_memory(job, bytes)),
             },
         };
         writer.claim(claim);
-        let sent = self.answer(job.id, answered, Ok(long(header, LargeReply::Frames(Box::new(frames)))));
+        let sent = self.respond(job.id, sender, Ok(large(header, LargeReply::Frames(Box::new(frames)))));
         writer.write()?;
         Ok(sent)
     }
 
     /// Runs a read whose response is built in one piece. A large response first waits for its memory.
     fn run_whole(&self, job: ReadJob) -> Result<Result<(), Stopped>, Fatal> {
-        let (claim, answered) =
-            job.granted.map(|(claim, answered)| (Some(claim), Some(answered))).unwrap_or_default();
+        let (claim, sender) =
+            job.granted.map(|(claim, sender)| (Some(claim), Some(sender))).unwrap_or_default();
         let bytes_max = if claim.is_some() { usize::MAX } else { UNCLAIMED_BYTES_MAX };
         let result = match job.task.run_within(bytes_max)? {
             Ok(Bounded::TooLarge(bytes)) => {
                 let job = ReadJob { granted: None, ..job };
-                return Ok(self.wait(job, BODY_COPIES * bytes));
+                return Ok(self.wait_for_memory(job, BODY_COPIES * bytes));
             }
             Ok(Bounded::Complete(response)) => {
                 Ok(Reply { long: claim.map(LargeReply::Claimed), ..whole(response) })
             }
             Err(error) => Err(error),
         };
-        Ok(self.answer(job.id, answered, result))
+        Ok(self.respond(job.id, sender, result))
     }
 
     /// Sends a result: through the node, or directly if the node has already returned a deferred reply.
-    fn answer(
+    fn respond(
         &self,
         id: u64,
-        answered: Option<ReplySender>,
+        sender: Option<ReplySender>,
         result: Result<Reply, Error>,
     ) -> Result<(), Stopped> {
-        match answered {
+        match sender {
             None => self.0.events.send(Event::ReadDone { id, result }),
-            Some(answered) => {
+            Some(sender) => {
                 // A send error means that the client has gone away.
-                let _ = answered.send(result);
+                let _ = sender.send(result);
                 Ok(())
             }
         }
     }
 
     /// Starts a sliced response as soon as memory for its slices is available.
-    fn begin_slices(&self, job: ReadJob, rows: Arc<SharedRows>) -> Result<(), Stopped> {
+    fn start_slices(&self, job: ReadJob, rows: Arc<SharedRows>) -> Result<(), Stopped> {
         let (pool, header) = (self.clone(), job.task.header());
         let begin = move |claim| {
             let (mut frames, slices) = rows::begin(header, rows);
             frames.claim(claim);
             pool.slice(slices);
-            long(header, LargeReply::Frames(Box::new(frames)))
+            large(header, LargeReply::Frames(Box::new(frames)))
         };
         match self.0.budget.try_claim(job.source.as_ref(), rows::SLICED_BYTES) {
-            Some(claim) => self.answer(job.id, None, Ok(begin(claim))),
-            None => self.later(job.id, header, rows::SLICED_BYTES, move |claim, answered| {
-                let _ = answered.send(Ok(begin(claim)));
+            Some(claim) => self.respond(job.id, None, Ok(begin(claim))),
+            None => self.defer(job.id, header, rows::SLICED_BYTES, move |claim, sender| {
+                let _ = sender.send(Ok(begin(claim)));
             }),
         }
     }
 
     /// Reruns a read when memory for its whole response is available.
-    fn wait(&self, job: ReadJob, bytes: usize) -> Result<(), Stopped> {
+    fn wait_for_memory(&self, job: ReadJob, bytes: usize) -> Result<(), Stopped> {
         let (pool, id, header) = (self.clone(), job.id, job.task.header());
-        self.later(id, header, bytes, move |claim, answered| {
-            let job = ReadJob { granted: Some((claim, answered)), ..job };
+        self.defer(id, header, bytes, move |claim, sender| {
+            let job = ReadJob { granted: Some((claim, sender)), ..job };
             if let Err(full) = pool.0.jobs.try_send(job)
-                && let Some((_, answered)) = full.into_inner().granted
+                && let Some((_, sender)) = full.into_inner().granted
             {
-                let _ = answered.send(Err(Error::TooManyRequests));
+                let _ = sender.send(Err(Error::TooManyRequests));
             }
         })
     }
 
     /// Defers the reply, so that the client's task waits for the memory. That task knows the deadline, and is
     /// dropped if the client goes away.
-    fn later(
+    fn defer(
         &self,
         id: u64,
         header: Header,
         bytes: usize,
         begin: impl FnOnce(Claim, ReplySender) + Send + 'static,
     ) -> Result<(), Stopped> {
-        let later = DeferredReply::new(self.0.budget.clone(), bytes, begin);
-        self.answer(id, None, Ok(long(header, LargeReply::Deferred(later))))
+        let deferred = DeferredReply::new(self.0.budget.clone(), bytes, begin);
+        self.respond(id, None, Ok(large(header, LargeReply::Deferred(deferred))))
     }
 
     /// Sends the next slice immediately if it is cached, and otherwise queues it for a reader thread.
@@ -288,6 +291,6 @@ impl ReadPool {
 
     fn send_slice(&self, rows: RowSlices, slice: Slice) {
         let pool = self.clone();
-        rows.send(slice, move |rest| pool.slice(rest));
+        rows.send(slice, move |remaining| pool.slice(remaining));
     }
 }

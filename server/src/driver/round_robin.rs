@@ -9,27 +9,27 @@
 use std::collections::{HashMap, VecDeque};
 use std::hash::Hash;
 
-/// A fair queue of items `T`, where `P` identifies a client and `C` one of its connections.
+/// A fair queue of items `T`, where `Client` identifies a client and `Connection` one of its connections.
 #[derive(Debug)]
-pub(super) struct Rounds<P, C, T> {
-    parties: Turns<P, Turns<C, VecDeque<T>>>,
+pub(super) struct RoundRobin<Client, Connection, T> {
+    clients: Rotation<Client, Rotation<Connection, VecDeque<T>>>,
     len: usize,
 }
 
 /// One level of the round-robin: the non-empty queues and their order.
 #[derive(Debug)]
-struct Turns<K, V> {
+struct Rotation<K, V> {
     order: VecDeque<K>,
     queues: HashMap<K, V>,
 }
 
-impl<K, V> Default for Turns<K, V> {
+impl<K, V> Default for Rotation<K, V> {
     fn default() -> Self {
         Self { order: VecDeque::new(), queues: HashMap::new() }
     }
 }
 
-impl<K: Clone + Eq + Hash, V: Default> Turns<K, V> {
+impl<K: Clone + Eq + Hash, V: Default> Rotation<K, V> {
     fn queue(&mut self, key: K) -> &mut V {
         self.queues.entry(key).or_insert_with_key(|key| {
             self.order.push_back(key.clone());
@@ -50,13 +50,13 @@ impl<K: Clone + Eq + Hash, V: Default> Turns<K, V> {
     }
 }
 
-impl<P, C, T> Default for Rounds<P, C, T> {
+impl<Client, Connection, T> Default for RoundRobin<Client, Connection, T> {
     fn default() -> Self {
-        Self { parties: Turns::default(), len: 0 }
+        Self { clients: Rotation::default(), len: 0 }
     }
 }
 
-impl<P: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Rounds<P, C, T> {
+impl<Client: Clone + Eq + Hash, Connection: Clone + Eq + Hash, T> RoundRobin<Client, Connection, T> {
     pub(super) fn len(&self) -> usize {
         self.len
     }
@@ -65,18 +65,18 @@ impl<P: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Rounds<P, C, T> {
         self.len == 0
     }
 
-    pub(super) fn push(&mut self, party: P, connection: C, item: T) {
+    pub(super) fn push(&mut self, client: Client, connection: Connection, item: T) {
         self.len += 1;
-        self.parties.queue(party).queue(connection).push_back(item);
+        self.clients.queue(client).queue(connection).push_back(item);
     }
 
     pub(super) fn pop(&mut self) -> Option<T> {
-        let item = self.parties.next(|party| {
-            let item = party.next(|items| {
+        let item = self.clients.next(|client| {
+            let item = client.next(|items| {
                 let item = items.pop_front();
                 (item, !items.is_empty())
             });
-            (item, !party.order.is_empty())
+            (item, !client.order.is_empty())
         })?;
         self.len -= 1;
         Some(item)
@@ -87,41 +87,41 @@ impl<P: Clone + Eq + Hash, C: Clone + Eq + Hash, T> Rounds<P, C, T> {
 mod tests {
     use super::*;
 
-    fn all<T>(rounds: &mut Rounds<&str, u32, T>) -> Vec<T> {
-        std::iter::from_fn(|| rounds.pop()).collect()
+    fn all<T>(queue: &mut RoundRobin<&str, u32, T>) -> Vec<T> {
+        std::iter::from_fn(|| queue.pop()).collect()
     }
 
     #[test]
-    fn parties_take_turns_and_so_do_the_connections_of_one() {
-        let mut rounds = Rounds::default();
+    fn clients_and_their_connections_take_turns() {
+        let mut queue = RoundRobin::default();
         for number in 0..4 {
-            rounds.push("greedy", 1, format!("greedy 1 {number}"));
+            queue.push("greedy", 1, format!("greedy 1 {number}"));
         }
-        rounds.push("greedy", 2, "greedy 2".to_owned());
-        rounds.push("small", 3, "small".to_owned());
-        assert_eq!(rounds.len(), 6);
-        let served = all(&mut rounds);
+        queue.push("greedy", 2, "greedy 2".to_owned());
+        queue.push("small", 3, "small".to_owned());
+        assert_eq!(queue.len(), 6);
+        let served = all(&mut queue);
         assert_eq!(served, ["greedy 1 0", "small", "greedy 2", "greedy 1 1", "greedy 1 2", "greedy 1 3"]);
-        assert!(rounds.is_empty() && rounds.parties.queues.is_empty() && rounds.parties.order.is_empty());
+        assert!(queue.is_empty() && queue.clients.queues.is_empty() && queue.clients.order.is_empty());
     }
 
     #[test]
-    fn who_comes_late_waits_for_one_round_only() {
-        let mut rounds = Rounds::default();
-        (0..1000).for_each(|number| rounds.push("greedy", 1, number));
-        (0..500).for_each(|number| assert_eq!(rounds.pop(), Some(number)));
-        rounds.push("small", 2, 7777);
-        assert_eq!((rounds.pop(), rounds.pop()), (Some(500), Some(7777)));
-        assert_eq!(all(&mut rounds), (501..1000).collect::<Vec<_>>());
+    fn a_late_client_waits_for_one_round_only() {
+        let mut queue = RoundRobin::default();
+        (0..1000).for_each(|number| queue.push("greedy", 1, number));
+        (0..500).for_each(|number| assert_eq!(queue.pop(), Some(number)));
+        queue.push("small", 2, 7777);
+        assert_eq!((queue.pop(), queue.pop()), (Some(500), Some(7777)));
+        assert_eq!(all(&mut queue), (501..1000).collect::<Vec<_>>());
     }
 
     #[test]
     fn nothing_is_lost_and_each_connection_keeps_its_order() {
-        let mut rounds = Rounds::default();
+        let mut queue = RoundRobin::default();
         let (mut seed, mut sent, mut served) = (1u64, HashMap::new(), HashMap::new());
-        let parties = ["a", "b", "c"];
-        let mut take = |rounds: &mut Rounds<&str, u64, (u64, u32)>| {
-            let Some((connection, number)) = rounds.pop() else { return false };
+        let clients = ["a", "b", "c"];
+        let mut take = |queue: &mut RoundRobin<&str, u64, (u64, u32)>| {
+            let Some((connection, number)) = queue.pop() else { return false };
             let next = served.entry(connection).or_insert(0);
             assert_eq!(number, *next, "of connection {connection}");
             *next += 1;
@@ -132,14 +132,14 @@ mod tests {
             let connection = (seed >> 33) % 10;
             if (seed >> 40) % 5 < 3 {
                 let next = sent.entry(connection).or_insert(0);
-                rounds.push(parties[connection as usize % parties.len()], connection, (connection, *next));
+                queue.push(clients[connection as usize % clients.len()], connection, (connection, *next));
                 *next += 1;
             } else {
-                take(&mut rounds);
+                take(&mut queue);
             }
         }
-        while take(&mut rounds) {}
+        while take(&mut queue) {}
         assert_eq!(sent, served);
-        assert!(rounds.is_empty());
+        assert!(queue.is_empty());
     }
 }

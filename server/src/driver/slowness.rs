@@ -63,7 +63,7 @@ impl SlownessMonitor {
     }
 
     /// Records a batch's duration. `applied` holds the total counts of applied commands.
-    pub(super) fn turn(&mut self, applied: &AppliedOps, took: Duration) {
+    pub(super) fn batch(&mut self, applied: &AppliedOps, took: Duration) {
         if *applied != self.applied {
             let slow = took > self.slow_apply;
             if slow {

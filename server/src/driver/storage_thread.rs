@@ -52,7 +52,7 @@ pub(crate) struct Incoming {
 /// The state of incoming snapshots. They share one file, which belongs to the transfer that started last.
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
-    pub(crate) begun: u64,
+    pub(crate) started_count: u64,
     pub(crate) complete: Option<Incoming>,
 }
 
@@ -90,7 +90,7 @@ struct Worker {
     storage: Storage,
     jobs: Receiver<StorageJob>,
     /// Jobs that arrived while another job was running.
-    put_off: VecDeque<StorageJob>,
+    deferred: VecDeque<StorageJob>,
     events: Inbox,
 }
 
@@ -100,18 +100,18 @@ pub(crate) fn spawn(
     jobs: Receiver<StorageJob>,
     events: Inbox,
 ) -> std::io::Result<thread::JoinHandle<()>> {
-    let mut worker = Worker { storage, jobs, put_off: VecDeque::new(), events };
+    let mut worker = Worker { storage, jobs, deferred: VecDeque::new(), events };
     thread::Builder::new().name("storage".to_owned()).spawn(move || worker.run())
 }
 
 impl Worker {
     fn run(&mut self) {
-        while let Some(job) = self.put_off.pop_front().or_else(|| self.jobs.recv().ok()) {
+        while let Some(job) = self.deferred.pop_front().or_else(|| self.jobs.recv().ok()) {
             let reported = match self.perform(job) {
                 Ok(None) => Ok(()),
                 Ok(Some(input)) => self.report(input),
                 Err(Interrupt::Install) => {
-                    self.put_off.push_front(StorageJob::Install);
+                    self.deferred.push_front(StorageJob::Install);
                     Ok(())
                 }
                 Err(interrupt) => Err(interrupt),
@@ -156,19 +156,19 @@ impl Worker {
 
     /// Receives one job, or returns false at the deadline `end`. An install interrupts the current job, a
     /// discard runs immediately, and other jobs are deferred.
-    fn listen(&mut self, end: Instant) -> Result<bool, Interrupt> {
+    fn receive_until(&mut self, end: Instant) -> Result<bool, Interrupt> {
         match self.jobs.recv_deadline(end) {
-            Ok(job) => self.take_in(job).map(|()| true),
+            Ok(job) => self.triage(job).map(|()| true),
             Err(RecvTimeoutError::Timeout) => Ok(false),
             Err(RecvTimeoutError::Disconnected) => Err(Interrupt::Stopped),
         }
     }
 
-    fn take_in(&mut self, job: StorageJob) -> Result<(), Interrupt> {
+    fn triage(&mut self, job: StorageJob) -> Result<(), Interrupt> {
         match job {
             StorageJob::Install => return Err(Interrupt::Install),
             StorageJob::Discard => self.storage.discard(),
-            job => self.put_off.push_back(job),
+            job => self.deferred.push_back(job),
         }
         Ok(())
     }
@@ -177,11 +177,11 @@ impl Worker {
     fn next_flush(&mut self, pause: Duration) -> Result<Option<Flush>, Interrupt> {
         let end = Instant::now() + pause;
         loop {
-            let due = self.put_off.iter().position(|job| matches!(job, StorageJob::Flush { .. }));
-            if let Some(StorageJob::Flush { flush }) = due.and_then(|place| self.put_off.remove(place)) {
+            let due = self.deferred.iter().position(|job| matches!(job, StorageJob::Flush { .. }));
+            if let Some(StorageJob::Flush { flush }) = due.and_then(|place| self.deferred.remove(place)) {
                 return Ok(Some(flush));
             }
-            if !self.listen(end)? {
+            if !self.receive_until(end)? {
                 return Ok(None);
             }
         }
@@ -212,7 +212,7 @@ impl Worker {
             was_full = true;
             self.report(Input::StorageFull)?;
             let retry = Instant::now() + FULL_RETRY;
-            while self.listen(retry)? {}
+            while self.receive_until(retry)? {}
         }
         if was_full {
             tracing::info!(path = %self.storage.dir.backend().display(), "there is space on the device again");
@@ -226,7 +226,7 @@ impl Worker {
         let started = Instant::now();
         let mut cursor = Some(Revision::new(from, 0));
         while let Some(from) = cursor {
-            let began = Instant::now();
+            let batch_started = Instant::now();
             let rows_max = compact_rows(self.storage.compaction_rows_max, self.storage.backend.size().total);
             // Compaction can run as background work. A flush cannot, because it frees memory.
             let (batch, next) = cairn_background::run(Duration::ZERO, || {
@@ -237,7 +237,7 @@ impl Worker {
                 Ok::<_, Interrupt>((batch, next))
             })?;
             let gone = batch.changes.iter().filter(|change| change.0 == Table::History).count();
-            self.storage.metrics.compacted_batch(began.elapsed(), gone as u64);
+            self.storage.metrics.compacted_batch(batch_started.elapsed(), gone as u64);
             cursor = next;
             if cursor.is_some()
                 && let Some(flush) = self.next_flush(self.storage.compaction_pause)?
@@ -261,8 +261,8 @@ impl Worker {
                 let _ = fs::remove_file(&path);
                 match interrupt {
                     Some(Interrupt::Install) => {
-                        self.put_off.push_front(StorageJob::Install);
-                        Err("a snapshot of the leader has replaced the data".to_owned())
+                        self.deferred.push_front(StorageJob::Install);
+                        Err("a snapshot from the leader replaced the data".to_owned())
                     }
                     Some(interrupt) => return Err(interrupt),
                     None => copied.map(drop),
@@ -299,17 +299,17 @@ impl Worker {
                     recv(self.jobs) -> job => job,
                 };
                 too_much |= matches!(job, Ok(StorageJob::Flush { .. }));
-                let heard = job.map_err(|_| Interrupt::Stopped).and_then(|job| self.take_in(job));
-                if let Err(interrupt) = heard {
-                    state.give_up();
+                let triaged = job.map_err(|_| Interrupt::Stopped).and_then(|job| self.triage(job));
+                if let Err(interrupt) = triaged {
+                    state.abandon();
                     break Some(interrupt);
                 }
                 if too_much {
-                    state.give_up();
+                    state.abandon();
                     break None;
                 }
             };
-            let copied = copy.join().expect("a panic ends the process");
+            let copied = copy.join().expect("a panic aborts the process");
             (copied.map_err(|fatal| if too_much { TOO_MUCH.to_owned() } else { fatal.0 }), interrupt)
         })
     }
@@ -373,9 +373,9 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
     /// Longer than any test may take.
-    const FOR_EVER: Duration = Duration::from_secs(3600);
+    const FOREVER: Duration = Duration::from_secs(3600);
 
     struct Running {
         _dir: tempfile::TempDir,
@@ -414,7 +414,7 @@ mod tests {
             dir: layout.clone(),
             incoming: incoming.clone(),
             compaction_rows_max: 2,
-            compaction_pause: FOR_EVER,
+            compaction_pause: FOREVER,
             metrics: Arc::new(Metrics::for_tests()),
         };
         let (jobs, waiting) = crossbeam_channel::unbounded();
@@ -426,9 +426,9 @@ mod tests {
 
     impl Running {
         fn until(&self, is: impl Fn(&Event) -> bool) {
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + TIMEOUT;
             while !self.events.take_waiting().iter().any(&is) {
-                assert!(Instant::now() < deadline, "it does not come");
+                assert!(Instant::now() < deadline, "timed out waiting for the event");
                 thread::yield_now();
             }
         }
@@ -436,9 +436,9 @@ mod tests {
         /// Closes the job channel, waits for the thread to exit, and returns the remaining events.
         fn end(self) -> Vec<Event> {
             drop(self.jobs);
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + TIMEOUT;
             while !self.thread.is_finished() {
-                assert!(Instant::now() < deadline, "the thread does not end");
+                assert!(Instant::now() < deadline, "the thread does not exit");
                 thread::yield_now();
             }
             self.events.take_waiting()
@@ -464,8 +464,8 @@ mod tests {
         running.jobs.send(StorageJob::Install).unwrap();
         running.until(|event| matches!(event, Event::Input(Input::SnapshotInstalled { .. })));
         assert!(!running.layout.backend_with_suffix("incoming").exists());
-        let told = running.end();
-        assert!(told.is_empty(), "{told:?}");
+        let reported = running.end();
+        assert!(reported.is_empty(), "{reported:?}");
     }
 
     #[test]
@@ -474,9 +474,9 @@ mod tests {
         running.receive_snapshot();
         running.jobs.send(compact()).unwrap();
         running.jobs.send(StorageJob::Discard).unwrap();
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         while running.layout.backend_with_suffix("incoming").exists() {
-            assert!(Instant::now() < deadline, "it stays");
+            assert!(Instant::now() < deadline, "the snapshot file was not removed");
             thread::yield_now();
         }
         running.end();
@@ -484,37 +484,37 @@ mod tests {
 
     /// The defragmentation reports its result before the install, whether or not the copy had finished.
     #[test]
-    fn a_defragmentation_is_answered_before_a_snapshot_replaces_the_data() {
+    fn a_defragmentation_reports_before_a_snapshot_replaces_the_data() {
         let running = start();
         running.receive_snapshot();
         running.jobs.send(StorageJob::Defragment).unwrap();
         running.jobs.send(StorageJob::Install).unwrap();
         let installed = |event: &Event| matches!(event, Event::Input(Input::SnapshotInstalled { .. }));
-        let answered = |event: &Event| matches!(event, Event::Input(Input::Defragmented { .. }));
-        let mut told = Vec::new();
-        let deadline = Instant::now() + PATIENCE;
-        while !told.iter().any(installed) {
-            assert!(Instant::now() < deadline, "it does not come");
-            told.extend(running.events.take_waiting());
+        let defragmented = |event: &Event| matches!(event, Event::Input(Input::Defragmented { .. }));
+        let mut reported = Vec::new();
+        let deadline = Instant::now() + TIMEOUT;
+        while !reported.iter().any(installed) {
+            assert!(Instant::now() < deadline, "timed out waiting for the event");
+            reported.extend(running.events.take_waiting());
         }
-        assert!(told.len() == 2 && answered(&told[0]), "{told:?}");
+        assert!(reported.len() == 2 && defragmented(&reported[0]), "{reported:?}");
         assert!(!running.layout.backend_with_suffix("defrag").exists());
         running.end();
     }
 
     #[test]
-    fn a_compaction_ends_with_the_node() {
+    fn a_compaction_stops_with_the_node() {
         let running = start();
         running.jobs.send(compact()).unwrap();
-        let told = running.end();
-        assert!(told.is_empty(), "{told:?}");
+        let reported = running.end();
+        assert!(reported.is_empty(), "{reported:?}");
     }
 
     #[test]
-    fn nobody_waits_for_space_once_the_node_is_gone() {
+    fn retries_on_a_full_disk_stop_with_the_node() {
         // Commits fail, and the status of another file attributes the first failure to a full disk.
         let running = start_with(|state| {
-            state.give_up();
+            state.abandon();
             let (full, state) = BackendFile::open(Path::new("/dev/full")).unwrap();
             full.write_all_at(0, b"x").unwrap_err();
             state
@@ -522,7 +522,7 @@ mod tests {
         running.jobs.send(compact()).unwrap();
         running.until(|event| matches!(event, Event::Input(Input::StorageFull)));
         // A retry would fail with a different, fatal error.
-        let told = running.end();
-        assert!(told.is_empty(), "{told:?}");
+        let reported = running.end();
+        assert!(reported.is_empty(), "{reported:?}");
     }
 }

@@ -1,7 +1,7 @@
 //! Attributes each request's latency to stages: queue, Raft, WAL sync, apply and read.
 //!
-//! The node has no clock, so the driver takes two timestamps per batch of events: [`Turn::began`] and
-//! [`Turn::worked`]. It also remembers each WAL append until its entries are applied. The stages are derived
+//! The node has no clock, so the driver takes two timestamps per batch of events: [`BatchTimes::started_at`] and
+//! [`BatchTimes::finished_at`]. It also remembers each WAL append until its entries are applied. The stages are derived
 //! from these times, so requests in the same batch share them.
 //!
 //! Invariant: the timings influence no decision, and a request costs neither a clock read nor an allocation.
@@ -24,48 +24,48 @@ const APPENDS_MAX: usize = 1024;
 
 /// The timestamps of one batch of events.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Turn {
+pub(super) struct BatchTimes {
     /// When the first event was accepted.
-    pub(super) began: Time,
+    pub(super) started_at: Time,
     /// When the node had finished processing the events.
-    pub(super) worked: Time,
+    pub(super) finished_at: Time,
 }
 
 /// The timestamps of one request.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Passage {
-    asked: Time,
+pub(super) struct RequestTimes {
+    arrived: Time,
     accepted: Time,
     writes: bool,
     /// When the read was handed to the read pool.
-    reads_since: Option<Time>,
+    read_started: Option<Time>,
 }
 
-impl Passage {
-    pub(super) fn new(started: Instant, asked: Instant, turn: Turn, request: &Request) -> Self {
-        let asked = Time(nanos(asked.saturating_duration_since(started)));
-        Self { asked, accepted: turn.began, writes: writes(request), reads_since: None }
+impl RequestTimes {
+    pub(super) fn new(started: Instant, arrived: Instant, batch: BatchTimes, request: &Request) -> Self {
+        let arrived = Time(nanos(arrived.saturating_duration_since(started)));
+        Self { arrived, accepted: batch.started_at, writes: writes(request), read_started: None }
     }
 
     /// Records that the read was handed to the read pool.
-    pub(super) fn reads(&mut self, turn: Turn) {
-        self.reads_since = Some(turn.began.max(self.accepted));
+    pub(super) fn start_read(&mut self, batch: BatchTimes) {
+        self.read_started = Some(batch.started_at.max(self.accepted));
     }
 }
 
 /// A WAL append that contains entries.
 #[derive(Clone, Copy, Debug)]
-struct Logged {
+struct PendingAppend {
     seq: u64,
     last: Index,
-    given: Time,
+    submitted: Time,
     durable: Option<Time>,
 }
 
 /// Tracks the appends in flight, and accumulates the stage times of completed requests.
 pub(super) struct Timeline {
     metrics: Arc<Metrics>,
-    appends: VecDeque<Logged>,
+    appends: VecDeque<PendingAppend>,
     counts: StageCounts,
 }
 
@@ -75,12 +75,17 @@ impl Timeline {
     }
 
     /// Records that an append was submitted to the WAL.
-    pub(super) fn append(&mut self, turn: Turn, seq: u64, append: &Append) {
+    pub(super) fn append(&mut self, batch: BatchTimes, seq: u64, append: &Append) {
         let Some(last) = append.entries.last() else { return };
         if self.appends.len() == APPENDS_MAX {
             self.appends.pop_front();
         }
-        self.appends.push_back(Logged { seq, last: last.index, given: turn.worked, durable: None });
+        self.appends.push_back(PendingAppend {
+            seq,
+            last: last.index,
+            submitted: batch.finished_at,
+            durable: None,
+        });
     }
 
     /// Records that the WAL is durable up to this append.
@@ -90,30 +95,32 @@ impl Timeline {
     }
 
     /// Computes the stages of a request that completes in the current batch.
-    pub(super) fn answered(&mut self, passage: Passage, turn: Turn) -> Stages {
-        let Passage { asked, accepted, writes, reads_since } = passage;
-        let mut stages = Stages { queue: micros(accepted, asked), ..Stages::default() };
+    pub(super) fn complete(&mut self, times: RequestTimes, batch: BatchTimes) -> Stages {
+        let RequestTimes { arrived, accepted, writes, read_started } = times;
+        let mut stages = Stages { queue: micros(accepted, arrived), ..Stages::default() };
         self.counts.count(Stage::Queue, stages.queue);
         if !writes {
-            let confirmed = reads_since.unwrap_or(turn.began).max(accepted);
+            let confirmed = read_started.unwrap_or(batch.started_at).max(accepted);
             stages.agree = micros(confirmed, accepted);
-            stages.read = micros(turn.worked, confirmed);
+            stages.read = micros(batch.finished_at, confirmed);
             self.counts.count(Stage::Raft, stages.agree);
             self.counts.count(Stage::Read, stages.read);
             return stages;
         }
         // A leader appends a command in the batch that accepts it. A follower appends it when the leader
         // replicates it.
-        let logged = self.appends.iter().find(|append| append.given >= accepted);
-        let (given, durable) = match logged {
+        let logged = self.appends.iter().find(|append| append.submitted >= accepted);
+        let (submitted, durable) = match logged {
             None => (accepted, accepted),
-            Some(append) => (append.given, append.durable.unwrap_or(turn.began).max(append.given)),
+            Some(append) => {
+                (append.submitted, append.durable.unwrap_or(batch.started_at).max(append.submitted))
+            }
         };
-        let committed = turn.began.max(durable);
-        stages.propose = micros(given, accepted);
-        stages.fsync = micros(durable, given);
+        let committed = batch.started_at.max(durable);
+        stages.propose = micros(submitted, accepted);
+        stages.fsync = micros(durable, submitted);
         stages.agree = micros(committed, durable);
-        stages.apply = micros(turn.worked, committed);
+        stages.apply = micros(batch.finished_at, committed);
         self.counts.count(Stage::Raft, stages.propose.saturating_add(stages.agree));
         self.counts.count(Stage::Fsync, stages.fsync);
         self.counts.count(Stage::Apply, stages.apply);
@@ -166,8 +173,8 @@ mod tests {
 
     use super::*;
 
-    fn turn(began: u64, worked: u64) -> Turn {
-        Turn { began: Time(began * 1000), worked: Time(worked * 1000) }
+    fn batch(started_at: u64, finished_at: u64) -> BatchTimes {
+        BatchTimes { started_at: Time(started_at * 1000), finished_at: Time(finished_at * 1000) }
     }
 
     fn append(index: Index) -> Append {
@@ -178,57 +185,57 @@ mod tests {
         Timeline::new(Arc::new(Metrics::for_tests()))
     }
 
-    fn asked(at: u64, turn: Turn, request: &Request) -> Passage {
+    fn arrived(at: u64, batch: BatchTimes, request: &Request) -> RequestTimes {
         let started = Instant::now();
-        Passage::new(started, started + Duration::from_micros(at), turn, request)
+        RequestTimes::new(started, started + Duration::from_micros(at), batch, request)
     }
 
     #[test]
     fn the_stages_of_a_write_follow_each_other_without_a_gap() {
         let mut timeline = timeline();
         let put = Request::Put(PutRequest::default());
-        let brought = turn(30, 35);
-        let passage = asked(10, brought, &put);
-        timeline.append(brought, 1, &append(7));
+        let accepted = batch(30, 35);
+        let times = arrived(10, accepted, &put);
+        timeline.append(accepted, 1, &append(7));
         timeline.end(|| 6);
         // The next put arrives while the first is being written.
-        let next = turn(40, 44);
-        let second = asked(39, next, &put);
+        let next = batch(40, 44);
+        let second = arrived(39, next, &put);
         timeline.append(next, 2, &append(8));
         timeline.end(|| 6);
         timeline.appended(Time(135_000), 1);
         timeline.end(|| 6);
-        let applied = turn(200, 207);
-        let stages = timeline.answered(passage, applied);
+        let applied = batch(200, 207);
+        let stages = timeline.complete(times, applied);
         let expected = Stages { queue: 20, propose: 5, fsync: 100, agree: 65, apply: 7, read: 0 };
         assert_eq!(stages, expected);
         assert_eq!(stages.total(), Duration::from_micros(207 - 10));
         timeline.end(|| 7);
         timeline.appended(Time(300_000), 2);
-        let stages = timeline.answered(second, turn(300, 301));
+        let stages = timeline.complete(second, batch(300, 301));
         assert_eq!((stages.fsync, stages.agree, stages.apply), (256, 0, 1));
         timeline.end(|| 8);
         assert!(timeline.appends.is_empty());
     }
 
     #[test]
-    fn a_read_is_no_write_wherever_it_runs() {
+    fn a_read_has_no_write_stages_inline_or_on_the_pool() {
         let mut timeline = timeline();
         let range = Request::Range(RangeRequest::default());
-        let mut passage = asked(1, turn(3, 4), &range);
-        timeline.append(turn(3, 4), 1, &append(7));
-        let here = timeline.answered(passage, turn(10, 12));
+        let mut times = arrived(1, batch(3, 4), &range);
+        timeline.append(batch(3, 4), 1, &append(7));
+        let here = timeline.complete(times, batch(10, 12));
         assert_eq!(here, Stages { queue: 2, agree: 7, read: 2, ..Stages::default() });
-        passage.reads(turn(10, 12));
-        let elsewhere = timeline.answered(passage, turn(90, 90));
+        times.start_read(batch(10, 12));
+        let elsewhere = timeline.complete(times, batch(90, 90));
         assert_eq!(elsewhere, Stages { queue: 2, agree: 7, read: 80, ..Stages::default() });
     }
 
     #[test]
-    fn appends_that_nobody_commits_are_forgotten() {
+    fn uncommitted_appends_are_bounded() {
         let mut timeline = timeline();
         for index in 1..=2 * APPENDS_MAX as u64 {
-            timeline.append(turn(index, index), index, &append(index));
+            timeline.append(batch(index, index), index, &append(index));
         }
         assert_eq!(timeline.appends.len(), APPENDS_MAX);
     }

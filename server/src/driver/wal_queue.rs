@@ -25,7 +25,7 @@ use super::{Event, Inbox};
 use crate::metrics::Metrics;
 
 /// A slower write costs the calling thread more than a switch to the WAL thread would.
-const BRINGER_PATIENCE: Duration = Duration::from_millis(1);
+const INLINE_WRITE_MAX: Duration = Duration::from_millis(1);
 
 thread_local! {
     /// Whether this thread has offered to write inline, and whether a write has taken the offer.
@@ -50,7 +50,7 @@ struct Shared {
     /// `None` once the WAL is closed.
     writer: Mutex<Option<Writer>>,
     /// The longest write that still allows the next write to run inline.
-    patience: Duration,
+    inline_max: Duration,
     /// Whether the last write exceeded that limit.
     slow: AtomicBool,
 }
@@ -66,10 +66,10 @@ struct Queue {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Thread {
     #[default]
-    Works,
+    Running,
     /// Waiting for a job, with a timeout.
-    Waits,
-    WaitsForever,
+    Waiting,
+    WaitingForever,
 }
 
 /// Why the WAL thread woke up.
@@ -103,20 +103,20 @@ pub(crate) fn spawn(
     times: Arc<DiskTimes>,
     metrics: Arc<Metrics>,
 ) -> std::io::Result<(WalQueue, WalSender, std::thread::JoinHandle<()>)> {
-    let lane = WalQueue::new(Writer::new(wal, times, metrics), events, BRINGER_PATIENCE);
-    let runs = lane.clone();
-    let thread = std::thread::Builder::new().name("log".to_owned()).spawn(move || runs.run())?;
-    Ok((lane.clone(), WalSender(lane), thread))
+    let wal_queue = WalQueue::new(Writer::new(wal, times, metrics), events, INLINE_WRITE_MAX);
+    let for_thread = wal_queue.clone();
+    let thread = std::thread::Builder::new().name("log".to_owned()).spawn(move || for_thread.run())?;
+    Ok((wal_queue.clone(), WalSender(wal_queue), thread))
 }
 
 impl WalQueue {
-    pub(super) fn new(writer: Writer, events: Inbox, patience: Duration) -> Self {
+    pub(super) fn new(writer: Writer, events: Inbox, inline_max: Duration) -> Self {
         Self(Arc::new(Shared {
             events,
             queue: Mutex::default(),
             wake: Condvar::new(),
             writer: Mutex::new(Some(writer)),
-            patience,
+            inline_max,
             slow: AtomicBool::new(false),
         }))
     }
@@ -125,9 +125,9 @@ impl WalQueue {
     /// inline.
     pub(super) fn send(&self, job: WalJob, lone: bool) {
         let mut queue = lock(&self.0.queue);
-        let here = lone && queue.jobs.is_empty() && OFFER.get() == Offer::Made;
+        let inline = lone && queue.jobs.is_empty() && OFFER.get() == Offer::Made;
         queue.jobs.push_back(job);
-        if here {
+        if inline {
             OFFER.set(Offer::Taken);
         } else {
             self.wake(queue);
@@ -135,14 +135,14 @@ impl WalQueue {
     }
 
     /// Runs `work`. If `work` queues a single write to an idle WAL, this thread then performs that write.
-    pub(crate) fn offer(&self, work: impl FnOnce()) {
+    pub(crate) fn with_inline_write(&self, work: impl FnOnce()) {
         if OFFER.get() != Offer::None || self.0.slow.load(Ordering::Relaxed) {
             return work();
         }
         OFFER.set(Offer::Made);
         panics::finally(work, || {
             if OFFER.replace(Offer::None) == Offer::Taken {
-                self.step_here();
+                self.run_inline();
             }
         });
     }
@@ -155,37 +155,37 @@ impl WalQueue {
     }
 
     fn wake(&self, mut queue: MutexGuard<'_, Queue>) {
-        if queue.thread != Thread::Works {
-            queue.thread = Thread::Works;
+        if queue.thread != Thread::Running {
+            queue.thread = Thread::Running;
             drop(queue);
             self.0.wake.notify_one();
         }
     }
 
-    fn step_here(&self) {
+    fn run_inline(&self) {
         match self.0.writer.try_lock() {
-            Ok(writer) => self.step(writer),
-            Err(TryLockError::Poisoned(poisoned)) => self.step(poisoned.into_inner()),
+            Ok(writer) => self.run_next(writer),
+            Err(TryLockError::Poisoned(poisoned)) => self.run_next(poisoned.into_inner()),
             // The thread that holds the writer may miss the job, so the WAL thread is woken below.
             Err(TryLockError::WouldBlock) => {}
         }
         let queue = lock(&self.0.queue);
         // After a write, the WAL thread needs a timer for sealing the log and preparing the next segment.
-        if !queue.jobs.is_empty() || queue.thread == Thread::WaitsForever {
+        if !queue.jobs.is_empty() || queue.thread == Thread::WaitingForever {
             self.wake(queue);
         }
     }
 
     /// Runs the next job, with the appends that continue it, as one group commit. Reports the result after
     /// releasing the writer.
-    fn step(&self, mut slot: MutexGuard<'_, Option<Writer>>) {
+    fn run_next(&self, mut slot: MutexGuard<'_, Option<Writer>>) {
         let Some(writer) = slot.as_mut() else { return };
         let started = Instant::now();
         let done = match self.pop() {
             None => return,
             Some(job) => writer.work(job),
         };
-        self.0.slow.store(started.elapsed() > self.0.patience, Ordering::Relaxed);
+        self.0.slow.store(started.elapsed() > self.0.inline_max, Ordering::Relaxed);
         if done.is_err() {
             *slot = None;
         }
@@ -195,8 +195,12 @@ impl WalQueue {
             // written.
             Ok(Some(seq)) => {
                 let appended = Event::Input(Input::Appended { seq });
-                let rests = lock(&self.0.queue).jobs.is_empty();
-                if rests { self.0.events.send(appended) } else { self.0.events.send_on(appended) }
+                let is_idle = lock(&self.0.queue).jobs.is_empty();
+                if is_idle {
+                    self.0.events.send(appended)
+                } else {
+                    self.0.events.send_without_running(appended)
+                }
             }
             Ok(None) => Ok(()),
             Err(error) => self.0.events.send(Event::Fatal(Fatal(error.to_string()))),
@@ -233,8 +237,8 @@ impl WalQueue {
     fn wait(&self, limit: Option<Duration>) -> Woken {
         let mut queue = lock(&self.0.queue);
         if queue.jobs.is_empty() && !queue.closed {
-            queue.thread = if limit.is_some() { Thread::Waits } else { Thread::WaitsForever };
-            let waits = |queue: &mut Queue| queue.thread != Thread::Works;
+            queue.thread = if limit.is_some() { Thread::Waiting } else { Thread::WaitingForever };
+            let waits = |queue: &mut Queue| queue.thread != Thread::Running;
             queue = match limit {
                 None => self.0.wake.wait_while(queue, waits).unwrap_or_else(PoisonError::into_inner),
                 Some(limit) => {
@@ -242,7 +246,7 @@ impl WalQueue {
                     waited.unwrap_or_else(PoisonError::into_inner).0
                 }
             };
-            queue.thread = Thread::Works;
+            queue.thread = Thread::Running;
         }
         match (queue.jobs.is_empty(), queue.closed) {
             (false, _) => Woken::Jobs,
@@ -254,23 +258,23 @@ impl WalQueue {
     /// The main loop of the WAL thread.
     pub(super) fn run(&self) {
         loop {
-            let Some(limit) = lock(&self.0.writer).as_ref().map(Writer::pause) else { return };
+            let Some(limit) = lock(&self.0.writer).as_ref().map(Writer::idle_timeout) else { return };
             let woken = self.wait(limit);
             let mut slot = lock(&self.0.writer);
             let Some(writer) = slot.as_mut() else { return };
-            let rested = match woken {
+            let result = match woken {
                 Woken::Jobs => {
-                    self.step(slot);
+                    self.run_next(slot);
                     continue;
                 }
-                Woken::Time => writer.rest(&self.0.events),
+                Woken::Time => writer.maintain(&self.0.events),
                 Woken::Closed => {
                     let sealed = writer.seal();
                     *slot = None;
                     sealed
                 }
             };
-            if let Err(error) = rested {
+            if let Err(error) = result {
                 *slot = None;
                 let _ = self.0.events.send(Event::Fatal(Fatal(error.to_string())));
             }
@@ -314,12 +318,12 @@ mod tests {
     }
 
     /// Creates a queue without a WAL thread.
-    fn lane(path: &Path, patience: Duration) -> WalQueue {
+    fn wal_queue(path: &Path, inline_max: Duration) -> WalQueue {
         let disk = FsDisk::open(path).unwrap();
         let times = disk.times();
         let wal = Wal::create(disk, Metadata::default(), &append(1), OPTIONS).unwrap();
         let metrics = Arc::new(Metrics::for_tests());
-        WalQueue::new(Writer::new(wal, times, metrics), Inbox::new(), patience)
+        WalQueue::new(Writer::new(wal, times, metrics), Inbox::new(), inline_max)
     }
 
     /// Returns the index of the last entry that would survive a crash now.
@@ -334,42 +338,42 @@ mod tests {
     }
 
     #[test]
-    fn what_a_slow_disk_writes_is_left_to_the_thread() {
+    fn writes_to_a_slow_disk_are_left_to_the_wal_thread() {
         let parent = tempfile::tempdir().unwrap();
         let path = parent.path().join("wal");
-        let lane = lane(&path, Duration::ZERO);
-        lane.offer(|| lane.send(job(2), true));
-        assert_eq!(written(&path), 2, "nothing is known of the disk");
-        lane.offer(|| lane.send(job(3), true));
-        assert_eq!(written(&path), 2, "no write is quick enough");
+        let wal_queue = wal_queue(&path, Duration::ZERO);
+        wal_queue.with_inline_write(|| wal_queue.send(job(2), true));
+        assert_eq!(written(&path), 2, "the first write runs inline");
+        wal_queue.with_inline_write(|| wal_queue.send(job(3), true));
+        assert_eq!(written(&path), 2, "after a slow write, the next is queued");
     }
 
     #[test]
-    fn a_lone_write_is_done_by_who_offers_to_and_all_others_by_the_thread() {
+    fn only_a_lone_write_runs_inline() {
         let parent = tempfile::tempdir().unwrap();
         let path = parent.path().join("wal");
-        let lane = lane(&path, Duration::MAX);
-        lane.offer(|| {
-            lane.send(job(2), true);
+        let wal_queue = wal_queue(&path, Duration::MAX);
+        wal_queue.with_inline_write(|| {
+            wal_queue.send(job(2), true);
             assert_eq!(written(&path), 1, "not before the work is done");
         });
         assert_eq!(written(&path), 2);
-        lane.send(job(3), true);
-        assert_eq!(written(&path), 2, "nobody has offered");
-        lane.offer(|| lane.send(job(4), true));
-        assert_eq!(written(&path), 2, "others wait");
-        let (runs, runs_too) = (lane.clone(), lane.clone());
-        let thread = std::thread::spawn(move || runs.run());
-        let bringer = std::thread::spawn(move || {
+        wal_queue.send(job(3), true);
+        assert_eq!(written(&path), 2, "no thread offered to write inline");
+        wal_queue.with_inline_write(|| wal_queue.send(job(4), true));
+        assert_eq!(written(&path), 2, "earlier jobs are queued");
+        let (for_thread, for_caller) = (wal_queue.clone(), wal_queue.clone());
+        let thread = std::thread::spawn(move || for_thread.run());
+        let caller = std::thread::spawn(move || {
             for index in 5..200 {
-                runs_too.offer(|| runs_too.send(job(index), index % 3 > 0));
+                for_caller.with_inline_write(|| for_caller.send(job(index), index % 3 > 0));
             }
         });
-        bringer.join().unwrap();
-        lane.close();
+        caller.join().unwrap();
+        wal_queue.close();
         thread.join().unwrap();
         assert_eq!(written(&path), 199);
-        lane.offer(|| lane.send(job(200), true));
-        assert_eq!(written(&path), 199, "it is closed");
+        wal_queue.with_inline_write(|| wal_queue.send(job(200), true));
+        assert_eq!(written(&path), 199, "the WAL is closed");
     }
 }

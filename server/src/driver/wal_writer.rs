@@ -84,9 +84,9 @@ impl Writer {
         Ok(())
     }
 
-    /// Returns how much longer the WAL must stay idle before [`Writer::rest`] has work, or `None` if it has
+    /// Returns how much longer the WAL must stay idle before [`Writer::maintain`] has work, or `None` if it has
     /// none.
-    pub(super) fn pause(&self) -> Option<Duration> {
+    pub(super) fn idle_timeout(&self) -> Option<Duration> {
         let after = match (self.unprepared >= PREPARE_EVERY, self.sealed) {
             (true, _) => self.prepare_after(),
             (false, false) => SEAL_AFTER,
@@ -100,10 +100,10 @@ impl Writer {
     }
 
     /// Uses idle time to prepare the next segment or to seal the WAL.
-    pub(super) fn rest(&mut self, events: &Inbox) -> Result<(), WalError> {
-        let rested = self.last.elapsed();
+    pub(super) fn maintain(&mut self, events: &Inbox) -> Result<(), WalError> {
+        let idle = self.last.elapsed();
         if self.unprepared >= PREPARE_EVERY {
-            if rested >= self.prepare_after() {
+            if idle >= self.prepare_after() {
                 if self.full && !self.sealed {
                     self.seal()?;
                 }
@@ -111,7 +111,7 @@ impl Writer {
                 self.unprepared = if more { self.unprepared } else { 0 };
                 self.last = Instant::now();
             }
-        } else if !self.sealed && rested >= SEAL_AFTER {
+        } else if !self.sealed && idle >= SEAL_AFTER {
             self.seal()?;
         }
         Ok(())
@@ -128,7 +128,7 @@ impl Writer {
         let prepared = self.wal.prepare_next();
         self.full = matches!(prepared, Err(WalError::Io { kind: ErrorKind::StorageFull, .. }));
         if self.full {
-            let _ = events.send_on(Event::Input(Input::StorageFull));
+            let _ = events.send_without_running(Event::Input(Input::StorageFull));
             return Ok(true);
         }
         prepared

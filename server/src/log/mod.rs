@@ -249,9 +249,9 @@ impl ZapLayer {
     }
 
     /// Returns whether the event passes sampling, which counts events per call site.
-    fn samples(&self, metadata: &tracing::Metadata<'_>) -> bool {
+    fn passes_sampling(&self, metadata: &tracing::Metadata<'_>) -> bool {
         let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(metadata.callsite());
-        metadata.target() == SAMPLED || self.samplers[hash as usize % SAMPLERS].takes(self.started)
+        metadata.target() == SAMPLED || self.samplers[hash as usize % SAMPLERS].admits(self.started)
     }
 
     fn writes(&self, level: LogLevel) -> bool {
@@ -274,7 +274,7 @@ impl<S: Subscriber> Layer<S> for ZapLayer {
 
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let metadata = event.metadata();
-        if !self.samples(metadata) {
+        if !self.passes_sampling(metadata) {
             return;
         }
         let mut record = Record {
@@ -293,7 +293,7 @@ impl<S: Subscriber> Layer<S> for ZapLayer {
         for sink in sinks.iter_mut() {
             if let Some(lines) = sink.recovered() {
                 let fields = vec![("lines".to_owned(), lines.into())];
-                let msg = "log lines were lost because nobody read them".to_owned();
+                let msg = "log lines were dropped because the output was blocked".to_owned();
                 let (level, caller) = (LogLevel::Warn, caller(Some(file!()), Some(line!())));
                 let note = Record { level, time: record.time, caller, msg, fields };
                 sink.write(level, &self.line(&note));

@@ -18,15 +18,15 @@ pub(crate) struct Sampler(AtomicU64);
 
 impl Sampler {
     /// Counts a line, and returns whether to write it.
-    pub(crate) fn takes(&self, since_start: Instant) -> bool {
+    pub(crate) fn admits(&self, since_start: Instant) -> bool {
         self.count(since_start.elapsed().as_secs())
     }
 
-    /// The counter's upper 32 bits hold the second, and the lower 32 bits the number of lines in that second.
+    /// Returns the counter's upper 32 bits hold the second, and the lower 32 bits the number of lines in that second.
     fn count(&self, second: u64) -> bool {
         let next = |before: u64| if before >> 32 == second { before + 1 } else { second << 32 | 1 };
         let before = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |before| Some(next(before)));
-        let count = next(before.expect("there always is a next number")) & u64::from(u32::MAX);
+        let count = next(before.expect("the closure always returns a value")) & u64::from(u32::MAX);
         count <= FIRST || (count - FIRST).is_multiple_of(EACH)
     }
 }
@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_hundred_lines_a_second_are_written_and_then_each_hundredth() {
+    fn the_first_hundred_lines_per_second_are_written_then_every_hundredth() {
         let sampler = Sampler::default();
         let written = |second, lines| (0..lines).filter(|_| sampler.count(second)).count();
         assert_eq!([written(0, 100), written(0, 99), written(0, 1), written(0, 1_000)], [100, 0, 1, 10]);

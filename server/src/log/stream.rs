@@ -11,7 +11,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
 
 /// How long to wait for a slow reader. After a line has been dropped, writes do not wait at all.
-const PATIENCE: Duration = Duration::from_millis(100);
+const WRITE_TIMEOUT: Duration = Duration::from_millis(100);
 /// A writable pipe accepts this many bytes without blocking (`PIPE_BUF`).
 const PIECE_BYTES: usize = 4096;
 
@@ -30,9 +30,9 @@ impl<W: Write + AsFd> Stream<W> {
 
     /// Writes a line or drops it.
     pub(super) fn write(&mut self, line: &str) -> io::Result<()> {
-        let patience = if self.lost == 0 { PATIENCE } else { Duration::ZERO };
+        let timeout = if self.lost == 0 { WRITE_TIMEOUT } else { Duration::ZERO };
         for (number, piece) in line.as_bytes().chunks(PIECE_BYTES).enumerate() {
-            if !self.has_room(patience) {
+            if !self.has_room(timeout) {
                 self.lost += 1;
                 self.torn |= number > 0;
                 return Ok(());
@@ -52,8 +52,8 @@ impl<W: Write + AsFd> Stream<W> {
     }
 
     /// Returns whether a write would complete or fail without blocking.
-    fn has_room(&self, patience: Duration) -> bool {
-        let limit = Timespec { tv_sec: 0, tv_nsec: patience.subsec_nanos().into() };
+    fn has_room(&self, timeout: Duration) -> bool {
+        let limit = Timespec { tv_sec: 0, tv_nsec: timeout.subsec_nanos().into() };
         loop {
             match poll(&mut [PollFd::new(&self.out, PollFlags::OUT)], Some(&limit)) {
                 Err(Errno::INTR) => {}
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pipe_that_nobody_reads_loses_lines_and_says_so_later() {
+    fn a_full_pipe_drops_lines_and_reports_the_count_later() {
         let (mut reader, writer) = io::pipe().unwrap();
         let mut stream = Stream::new(writer);
         let line = format!("{}\n", "x".repeat(9999));
@@ -79,10 +79,10 @@ mod tests {
         while stream.lost == 0 {
             stream.write(&line).unwrap();
             written += 1;
-            assert!(written < 1000, "a pipe has an end");
+            assert!(written < 1000, "the pipe never filled up");
         }
         stream.write("dropped\n").unwrap();
-        assert_eq!(stream.recovered(), None, "nobody has read");
+        assert_eq!(stream.recovered(), None, "the pipe is still full");
         let mut read = vec![0; 20_000];
         reader.read_exact(&mut read).unwrap();
         assert_eq!(stream.recovered(), Some(2));

@@ -61,7 +61,7 @@ fn console_line_is_tab_separated() {
 }
 
 #[test]
-fn fatal_is_an_error_event_with_a_mark() {
+fn zap_level_raises_an_error_to_fatal() {
     let lines = logged(LogLevel::Fatal, LogFormat::Json, || {
         tracing::error!("an error");
         tracing::error!(zap_level = "fatal", "the end");

@@ -23,7 +23,7 @@ impl ApplyMetrics {
     }
 
     /// Records a batch that raised the counts of applied commands from `before` to `now`.
-    pub(super) fn turn(&self, before: &AppliedOps, now: &AppliedOps, took: Duration, slow: bool) {
+    pub(super) fn record(&self, before: &AppliedOps, now: &AppliedOps, took: Duration, slow: bool) {
         let applied = |op: usize, ok: usize| now[op][ok] - before[op][ok];
         let all: u64 = (0..APPLIED_OPS.len()).map(|op| applied(op, 0) + applied(op, 1)).sum();
         if all == 0 {
@@ -47,7 +47,7 @@ impl ApplyMetrics {
             for (success, seconds) in ["false", "true"].into_iter().zip(outcomes) {
                 if seconds.count() > 0 {
                     let labels = [("op", *op), ("success", success), ("version", "v3")];
-                    let help = "How long commands took to be applied, in seconds.";
+                    let help = "Latency of applying commands, in seconds.";
                     page.histogram("etcd_server_apply_duration_seconds", help, &labels, seconds);
                 }
             }

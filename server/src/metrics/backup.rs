@@ -66,9 +66,9 @@ impl BackupMetrics {
         page.counter("cairn_backup_successes_total", help, &[], &self.successes);
         let help = "The total number of scheduled backups that have failed.";
         page.counter("cairn_backup_failures_total", help, &[], &self.failures);
-        let help = "The total number of times that the command after a backup has failed.";
+        let help = "The total number of failures of --backup-command.";
         page.counter("cairn_backup_command_failures_total", help, &[], &self.command_failures);
-        let help = "When this member has last written a backup, in seconds since 1970; 0 for never.";
+        let help = "Unix time of this member's last successful backup; 0 if there is none.";
         page.gauge("cairn_backup_last_success_timestamp_seconds", help, &[], &self.last_success);
         let help = "How long the last backup took, in milliseconds.";
         page.gauge("cairn_backup_last_duration_milliseconds", help, &[], &self.last_milliseconds);

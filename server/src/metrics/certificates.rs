@@ -17,7 +17,7 @@ impl fmt::Debug for Certificates {
 }
 
 impl Certificates {
-    pub(super) fn show(&self, security: Security) {
+    pub(super) fn track(&self, security: Security) {
         // Set once, when the member starts.
         let _ = self.0.set(security);
     }

@@ -177,7 +177,7 @@ impl GrpcMetrics {
             let help = "Total number of gRPC stream messages sent by the server.";
             page.counter("grpc_server_msg_sent_total", help, &labels, &method.sent);
             if let Some(seconds) = &method.seconds {
-                let help = "How long RPCs took until the server had handled them, in seconds.";
+                let help = "Latency of RPCs handled by the server, in seconds.";
                 page.histogram("grpc_server_handling_seconds", help, &labels, seconds);
             }
             for (code, handled) in CODES.iter().zip(&method.handled) {
@@ -254,10 +254,10 @@ where
         let call = Call::start(&self.metrics, request.uri().path(), request.headers());
         let received = call.as_ref().map(|call| Counts::Received(call.metrics.clone(), call.method.clone()));
         let request = request.map(|body| Counted::new(body, received));
-        let answer = self.inner.call(request);
+        let future = self.inner.call(request);
         Box::pin(async move {
             let mut call = call;
-            let response = answer.await?;
+            let response = future.await?;
             if let Some(code) = status(response.headers())
                 && let Some(call) = call.take()
             {
@@ -395,7 +395,7 @@ struct Prefixes {
 }
 
 impl Prefixes {
-    /// Calls `message` with the size of every message that begins in `data`.
+    /// Calls `message` with the size of every message that starts in `data`.
     fn walk(&mut self, mut data: &[u8], mut message: impl FnMut(u64)) {
         while !data.is_empty() {
             if self.left > 0 {

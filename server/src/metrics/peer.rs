@@ -106,7 +106,7 @@ impl PeerMetrics {
     }
 
     /// Records the round-trip time of a probe.
-    pub(crate) fn answered(&self, after: Duration) {
+    pub(crate) fn record_round_trip(&self, after: Duration) {
         self.round_trip.seconds(after);
         self.trips.lock().unwrap_or_else(PoisonError::into_inner).add(after.as_secs_f64() * 1000.0);
     }
@@ -153,18 +153,18 @@ impl PeerMetrics {
         page.gauge("etcd_network_snapshot_send_inflights_total", help, to, &self.snapshot_sends);
         let help = "Snapshots sent.";
         page.counter("etcd_network_snapshot_send_success", help, to, &self.snapshot_send_success);
-        let help = "Snapshots whose sending failed.";
+        let help = "Snapshots that could not be sent.";
         page.counter("etcd_network_snapshot_send_failures", help, to, &self.snapshot_send_failures);
-        let help = "How long the sending of a snapshot took.";
+        let help = "Time taken to send a snapshot, in seconds.";
         let name = "etcd_network_snapshot_send_total_duration_seconds";
         page.histogram(name, help, to, &self.snapshot_send_seconds);
         let help = "Snapshots that are being received.";
         page.gauge("etcd_network_snapshot_receive_inflights_total", help, from, &self.snapshot_receives);
         let help = "Snapshots received.";
         page.counter("etcd_network_snapshot_receive_success", help, from, &self.snapshot_receive_success);
-        let help = "Snapshots whose receiving failed.";
+        let help = "Snapshots that could not be received.";
         page.counter("etcd_network_snapshot_receive_failures", help, from, &self.snapshot_receive_failures);
-        let help = "How long the receiving of a snapshot took.";
+        let help = "Time taken to receive a snapshot, in seconds.";
         let name = "etcd_network_snapshot_receive_total_duration_seconds";
         page.histogram(name, help, from, &self.snapshot_receive_seconds);
     }

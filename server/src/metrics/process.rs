@@ -37,7 +37,7 @@ pub(super) fn encode(page: &mut Page, runtimes: &[Handle]) {
     // Dashboards expect these two Go metrics. Tokio tasks are reported as goroutines.
     gauge("go_threads", "Number of OS threads.", threads);
     let tasks: usize = runtimes.iter().map(|runtime| runtime.metrics().num_alive_tasks()).sum();
-    gauge("go_goroutines", "Number of the runtimes' tasks that currently exist.", Some(tasks as f64));
+    gauge("go_goroutines", "Number of live tokio tasks.", Some(tasks as f64));
     gauge("process_virtual_memory_bytes", "Virtual memory size in bytes.", kilobytes("VmSize:"));
 
     let Some(stat) = read("/proc/self/stat").as_deref().and_then(Stat::parse) else { return };
@@ -127,7 +127,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_counted_behind_the_name() {
+    fn stat_fields_are_counted_after_the_process_name() {
         let stat = "7 (a b) c) S 1 7 7 0 -1 4 5 0 0 0 30 12 0 0 20 0 9 0 4711 1 2";
         assert_eq!(Stat::parse(stat), Some(Stat { cpu_ticks: 42.0, start_ticks: 4711.0 }));
         assert_eq!(Stat::parse("7 (a) S 1"), None);

@@ -8,10 +8,10 @@ use super::text::{Kind, Page};
 
 /// The budget, which is set when the member starts.
 #[derive(Debug, Default)]
-pub(super) struct Answers(OnceLock<Budget>);
+pub(super) struct ResponseBudget(OnceLock<Budget>);
 
-impl Answers {
-    pub(super) fn show(&self, budget: Budget) {
+impl ResponseBudget {
+    pub(super) fn track(&self, budget: Budget) {
         // Set once, when the member starts.
         let _ = self.0.set(budget);
     }
@@ -20,14 +20,13 @@ impl Answers {
         let Some(Usage { claimed, waiting, refused, closed }) = self.0.get().map(Budget::usage) else {
             return;
         };
-        let help = "Bytes of long answers that clients have not read yet.";
+        let help = "Bytes of large responses that clients have not read yet.";
         page.sample("cairn_response_buffer_bytes", Kind::Gauge, help, &[], claimed as f64);
-        let help = "Long reads that wait for memory.";
+        let help = "Large reads that are waiting for memory.";
         page.sample("cairn_responses_waiting", Kind::Gauge, help, &[], waiting as f64);
-        let help = "Long reads that were refused for want of memory.";
+        let help = "Large reads that were rejected for lack of memory.";
         page.sample("cairn_responses_refused_total", Kind::Counter, help, &[], refused as f64);
-        let help =
-            "Connections that were closed because they did not read responses whose memory others needed.";
+        let help = "Connections closed because their unread responses held memory that other clients needed.";
         page.sample("cairn_stalled_connections_closed_total", Kind::Counter, help, &[], closed as f64);
     }
 }

@@ -85,7 +85,7 @@ impl StageMetrics {
 
     pub(super) fn encode(&self, page: &mut Page) {
         for (stage, seconds) in Stage::ALL.into_iter().zip(&self.0) {
-            let help = "How long requests were in each stage, in seconds.";
+            let help = "Time that requests spent in each stage, in seconds.";
             page.histogram("cairn_request_stage_seconds", help, &[("stage", stage.name())], seconds);
         }
     }

@@ -12,11 +12,11 @@ pub(super) fn encode(page: &mut Page, status: &Status) {
     let count = |count: usize| count as u64;
     let mut gauge = |name, help: &str, value: u64| page.sample(name, Kind::Gauge, help, &[], value);
     gauge("etcd_server_has_leader", "Whether a leader exists.", one(status.leader != 0));
-    gauge("etcd_server_is_leader", "Whether this member leads.", one(status.role == Role::Leader));
+    gauge("etcd_server_is_leader", "Whether this member is the leader.", one(status.role == Role::Leader));
     gauge("etcd_server_is_learner", "Whether this member is a learner.", one(status.role == Role::Learner));
     gauge("etcd_server_proposals_committed_total", "The last committed index.", status.committed);
     gauge("etcd_server_proposals_applied_total", "The last applied index.", status.applied);
-    gauge("etcd_server_proposals_pending", "Requests that are not answered yet.", count(status.requests));
+    gauge("etcd_server_proposals_pending", "The number of pending requests.", count(status.requests));
     gauge("etcd_mvcc_db_total_size_in_bytes", "The size of the backend's file in bytes.", status.db_size);
     // etcd 3.4's name for the same metric, which its dashboards use.
     let help = "The size of the backend's file in bytes.";
@@ -25,15 +25,15 @@ pub(super) fn encode(page: &mut Page, status: &Status) {
     gauge("etcd_mvcc_db_total_size_in_use_in_bytes", help, status.db_size_in_use);
     gauge("etcd_debugging_mvcc_watch_stream_total", "Watch streams.", count(status.watch_streams));
     gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", count(status.watchers));
-    let help = "Watchers that are behind and catch up.";
+    let help = "Watchers that are catching up.";
     gauge("etcd_debugging_mvcc_slow_watcher_total", help, count(status.slow_watchers));
-    let help = "Events on their way to clients.";
+    let help = "Events waiting to be sent to clients.";
     gauge("etcd_debugging_mvcc_pending_events_total", help, count(status.pending_events));
     let help = "The total size of put kv pairs seen by this member.";
     gauge("etcd_debugging_mvcc_total_put_size_in_bytes", help, status.store_counts.put_bytes);
-    gauge("cairn_leases", "Leases that exist.", count(status.leases));
-    gauge("cairn_raft_term", "Raft's term.", status.term);
-    let help = "The last index whose effects are in the backend's file.";
+    gauge("cairn_leases", "The number of leases.", count(status.leases));
+    gauge("cairn_raft_term", "The current Raft term.", status.term);
+    let help = "The last log index that is flushed to the database file.";
     gauge("cairn_backend_flushed_index", help, status.flushed);
     let mut signed = |name, help: &str, value: i64| page.sample(name, Kind::Gauge, help, &[], value);
     signed(
@@ -66,7 +66,7 @@ fn encode_labelled(page: &mut Page, status: &Status) {
     for member in status.members.iter().filter(|member| member.id != status.member_id) {
         let remote = format!("{:x}", member.id);
         let labels = [("Local", id.as_str()), ("Remote", &remote)];
-        page.sample("etcd_network_known_peers", Kind::Gauge, "The members that are known.", &labels, 1);
+        page.sample("etcd_network_known_peers", Kind::Gauge, "The known peers.", &labels, 1);
     }
 }
 

@@ -8,7 +8,7 @@ use super::*;
 
 const EXTENSIVE: &str = "grpc_server_handling_seconds";
 
-/// What the alert rules that come with etcd read, and its dashboard, as far as the core tells it.
+/// The families that etcd's own alert rules and dashboard use.
 const ALERTS: [&str; 16] = [
     "etcd_network_peer_sent_failures_total",
     "etcd_network_peer_round_trip_time_seconds",
@@ -71,14 +71,14 @@ fn status() -> Status {
     }
 }
 
-/// A family as a scraper sees it: its type, and of each sample the name, labels and value.
+/// A parsed metric family: its type, and each sample's name, labels and value.
 #[derive(Debug, Default)]
 struct Family {
     kind: String,
     samples: Vec<(String, BTreeMap<String, String>, f64)>,
 }
 
-/// Reads text format 0.0.4 and fails at whatever a scraper would refuse.
+/// Parses text format 0.0.4, and panics on anything that a scraper would reject.
 fn parse(page: &str) -> BTreeMap<String, Family> {
     let mut families = BTreeMap::<String, Family>::new();
     let mut current = String::new();
@@ -126,7 +126,7 @@ fn value(metrics: &Metrics, name: &str) -> f64 {
     family.samples[0].2
 }
 
-/// Metrics to which everything has happened.
+/// Returns extensive metrics with a node status and a connected peer.
 fn full() -> Metrics {
     let metrics = Metrics::new("3.7.1", true, &Features::default());
     metrics.observe(&status());
@@ -135,7 +135,7 @@ fn full() -> Metrics {
 }
 
 #[test]
-fn counters_move_with_what_is_told() {
+fn counters_reflect_recorded_events() {
     let metrics = full();
     assert_eq!(value(&metrics, "etcd_server_leader_changes_seen_total"), 0.0);
     let events = [
@@ -232,7 +232,7 @@ fn counters_move_with_what_is_told() {
 }
 
 #[test]
-fn the_nodes_status_is_shown() {
+fn the_node_status_is_exported() {
     let metrics = Metrics::for_tests();
     assert!(!metrics.encode().contains("etcd_server_has_leader"), "nothing is known yet");
     metrics.observe(&status());
@@ -273,14 +273,14 @@ fn the_nodes_status_is_shown() {
     ] {
         assert!(page.lines().any(|found| found == line), "{line} is not in\n{page}");
     }
-    assert!(!page.contains(EXTENSIVE), "not asked for");
+    assert!(!page.contains(EXTENSIVE), "extensive metrics are disabled");
     metrics.observe(&Status { leader: 0, role: Role::Learner, ..status() });
     assert_eq!(value(&metrics, "etcd_server_has_leader"), 0.0);
     assert_eq!(value(&metrics, "etcd_server_is_learner"), 1.0);
 }
 
 #[test]
-fn a_peers_counters_are_shown_until_it_is_removed() {
+fn peer_metrics_are_exported_until_the_peer_is_removed() {
     let metrics = full();
     let peer = metrics.peer(0xcd);
     peer.sent_bytes.add(100);

@@ -101,7 +101,7 @@ impl Histogram {
 
     /// Replaces the contents with observations that were counted elsewhere, with one count per bucket.
     pub(super) fn load(&self, counts: &[u64], sum: f64) {
-        assert_eq!(counts.len(), self.counts.len(), "one count a bucket");
+        assert_eq!(counts.len(), self.counts.len(), "one count per bucket");
         for (bucket, count) in self.counts.iter().zip(counts) {
             bucket.store(*count, Relaxed);
         }
@@ -238,7 +238,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_text_is_what_a_scraper_reads() {
+    fn the_page_is_in_prometheus_text_format() {
         let mut page = Page::default();
         let histogram = Histogram::exponential(0.5, 2.0, 2);
         for value in [0.5, 0.75, 9.0] {
@@ -261,7 +261,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gauge_saturates_where_a_number_does_not_fit() {
+    fn a_gauge_saturates_on_overflow() {
         let gauge = Gauge::default();
         gauge.set(u64::MAX);
         assert_eq!(gauge.value(), i64::MAX);

@@ -68,7 +68,7 @@ impl KeysMetrics {
 
     /// `changes` holds the v2 store's write statistics.
     pub(super) fn encode(&self, page: &mut Page, changes: &Stats) {
-        let help = "Total number of expired keys of the v2 API.";
+        let help = "Total number of expired v2 keys.";
         let name = "etcd_debugging_store_expires_total";
         page.sample(name, Kind::Counter, help, &[], changes.expire_count);
         let writes = [
@@ -79,31 +79,31 @@ impl KeysMetrics {
             ("set", changes.sets_success + changes.sets_fail),
             ("update", changes.update_success + changes.update_fail),
         ];
-        let help = "Total number of changes of keys of the v2 API that were asked for.";
+        let help = "Total number of v2 write requests.";
         for (action, count) in writes {
             let labels = [("action", action)];
             page.sample("etcd_debugging_store_writes_total", Kind::Counter, help, &labels, count);
         }
-        let help = "Total number of reads of keys of the v2 API by this member.";
+        let help = "Total number of v2 reads served by this member.";
         for (action, reads) in [("get", &self.gets), ("getRecursive", &self.recursive_gets)] {
             page.counter("etcd_debugging_store_reads_total", help, &[("action", action)], reads);
         }
-        let help = "Total number of long polls of the v2 API.";
+        let help = "Total number of v2 long polls.";
         page.counter("etcd_debugging_store_watch_requests_total", help, &[], &self.polls);
-        let help = "Long polls of the v2 API that wait.";
+        let help = "The number of waiting v2 long polls.";
         page.gauge("etcd_debugging_store_watchers", help, &[], &self.polling);
         for (name, method) in &*self.methods.lock().unwrap_or_else(PoisonError::into_inner) {
             let labels = [("method", *name)];
-            let help = "The total number of requests of the v2 API for keys.";
+            let help = "The total number of v2 key requests.";
             page.counter("etcd_http_received_total", help, &labels, &method.received);
             for (status, count) in &method.failed {
                 let status = status.to_string();
                 let labels = [("code", status.as_str()), labels[0]];
-                let help = "The total number of requests of the v2 API for keys that failed.";
+                let help = "The total number of failed v2 key requests.";
                 page.counter("etcd_http_failed_total", help, &labels, count);
             }
             if method.durations.count() > 0 {
-                let help = "How long successful requests of the v2 API for keys took.";
+                let help = "Latency of successful v2 key requests, in seconds.";
                 page.histogram("etcd_http_successful_duration_seconds", help, &labels, &method.durations);
             }
         }

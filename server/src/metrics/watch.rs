@@ -32,16 +32,16 @@ impl WatchMetrics {
     }
 
     pub(super) fn encode(&self, page: &mut Page) {
-        let help = "How long the events of a change took to be written for a watch stream.";
+        let help = "Time taken to write a response with events to a watch stream, in seconds.";
         let name = "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds";
         page.histogram(name, help, &[], &self.events);
-        let help = "The same for each event.";
+        let help = "Time taken per event to write to a watch stream, in seconds.";
         let name = "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds";
         page.histogram(name, help, &[], &self.each_event);
-        let help = "How long answers about creating and cancelling watchers took to be written.";
+        let help = "Time taken to write a create or cancel response to a watch stream, in seconds.";
         let name = "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds";
         page.histogram(name, help, &[], &self.control);
-        let help = "How long notifications of progress took to be written.";
+        let help = "Time taken to write a progress notification to a watch stream, in seconds.";
         let name = "etcd_debugging_server_watch_send_loop_progress_duration_seconds";
         page.histogram(name, help, &[], &self.progress);
     }

@@ -36,15 +36,15 @@ pub(crate) fn restart_with_profiles() -> io::Result<()> {
     }
     let settings = if given.is_empty() { SETTINGS.to_owned() } else { format!("{given},{SETTINGS}") };
     let mut arguments = std::env::args_os();
-    let mut program = Command::new(std::env::current_exe()?);
+    let mut command = Command::new(std::env::current_exe()?);
     if let Some(name) = arguments.next() {
-        program.arg0(name);
+        command.arg0(name);
     }
-    Err(program.args(arguments).env(VARIABLE, settings).exec())
+    Err(command.args(arguments).env(VARIABLE, settings).exec())
 }
 
 pub(super) async fn profile() -> Result<Vec<u8>, String> {
-    let sampling = PROF_CTL.as_ref().ok_or("the allocator takes no samples: it was not restarted for it")?;
+    let sampling = PROF_CTL.as_ref().ok_or("heap sampling is not enabled in the allocator")?;
     let mut sampling = sampling.clone().lock_owned().await;
     // Dumping writes a file and symbolizing reads the binary, so this blocks.
     let encoded = tokio::task::spawn_blocking(move || {
@@ -60,11 +60,11 @@ fn without_allocators(profile: &[u8]) -> io::Result<Vec<u8>> {
     let mut message = Vec::new();
     GzDecoder::new(profile).read_to_end(&mut message)?;
     let strings = count_strings(&message).ok_or(io::ErrorKind::InvalidData)?;
-    put_number(&mut message, STRING);
-    put_number(&mut message, ALLOCATORS.len() as u64);
+    put_varint(&mut message, STRING);
+    put_varint(&mut message, ALLOCATORS.len() as u64);
     message.extend(ALLOCATORS.as_bytes());
-    put_number(&mut message, DROP_FRAMES);
-    put_number(&mut message, strings);
+    put_varint(&mut message, DROP_FRAMES);
+    put_varint(&mut message, strings);
     let mut packed = GzEncoder::new(Vec::new(), Compression::default());
     packed.write_all(&message)?;
     packed.finish()
@@ -74,7 +74,7 @@ fn without_allocators(profile: &[u8]) -> io::Result<Vec<u8>> {
 fn count_strings(mut message: &[u8]) -> Option<u64> {
     let mut count = 0;
     while !message.is_empty() {
-        let (key, value) = (take_number(&mut message)?, take_number(&mut message)?);
+        let (key, value) = (take_varint(&mut message)?, take_varint(&mut message)?);
         if key & 7 == 2 {
             message = message.get(usize::try_from(value).ok()?..)?;
         }
@@ -84,7 +84,7 @@ fn count_strings(mut message: &[u8]) -> Option<u64> {
 }
 
 /// Reads a varint.
-fn take_number(bytes: &mut &[u8]) -> Option<u64> {
+fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
     let mut number = 0;
     for shift in (0..64).step_by(7) {
         let (byte, rest) = bytes.split_first()?;
@@ -97,7 +97,7 @@ fn take_number(bytes: &mut &[u8]) -> Option<u64> {
     None
 }
 
-fn put_number(out: &mut Vec<u8>, mut number: u64) {
+fn put_varint(out: &mut Vec<u8>, mut number: u64) {
     while number > 127 {
         out.push(number as u8 | 128);
         number >>= 7;
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_pattern_is_the_string_that_the_last_field_names() {
+    fn drop_frames_refers_to_the_appended_pattern() {
         // A sample of three bytes, the empty string, another string, and a timestamp.
         let profile = [&[2 << 3 | 2, 3, 50, 50, 50, 50, 0, 50, 1, b'a', 9 << 3, 200, 1][..]].concat();
         let mut packed = GzEncoder::new(Vec::new(), Compression::default());

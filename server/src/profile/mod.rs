@@ -24,11 +24,11 @@ const SECONDS: u64 = 30;
 /// The available profiles with their descriptions.
 const PROFILES: [(&str, &str); 3] = [
     ("cmdline", "The command line of this process, its arguments separated by NUL."),
-    ("heap", "The memory in use by the places that allocated it; a sample of it."),
-    ("profile", "CPU profile. The parameter seconds says for how long; without it, for 30 seconds."),
+    ("heap", "A sample of the memory in use, by allocation site."),
+    ("profile", "CPU profile. The parameter seconds sets the duration, which defaults to 30."),
 ];
 /// The profiles that only the Go runtime provides.
-const OF_GO: [&str; 6] = ["allocs", "block", "goroutine", "mutex", "threadcreate", "trace"];
+const GO_ONLY: [&str; 6] = ["allocs", "block", "goroutine", "mutex", "threadcreate", "trace"];
 
 /// Registers the routes. As in etcd, they require no authentication once the operator has enabled them.
 pub(crate) fn register(table: &mut RouteTable) {
@@ -69,7 +69,7 @@ async fn profile(Path(name): Path<String>, Query(query): Query<Vec<(String, Stri
         }
         // The profiles are already symbolized.
         "symbol" => return text(StatusCode::OK, "num_symbols: 0\n".to_owned()),
-        name if OF_GO.contains(&name) => {
+        name if GO_ONLY.contains(&name) => {
             let why = format!("There is no profile {name:?}: this server is not written in Go.\n");
             return text(StatusCode::NOT_IMPLEMENTED, why);
         }

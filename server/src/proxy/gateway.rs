@@ -128,7 +128,7 @@ impl Balancer {
         self.backends.retain(|backend| backend.learned.as_deref().is_none_or(is_listed));
         for (address, learned) in members {
             if !self.backends.iter().any(|backend| backend.address == address) {
-                tracing::info!(address, "learned of a member");
+                tracing::info!(address, "discovered a member");
                 let learned = Some(Arc::new(learned));
                 self.backends.push(Backend {
                     address,
@@ -281,7 +281,7 @@ async fn connect(
                 return;
             }
             Ok(Err(error)) => error.to_string(),
-            Err(_) => "no answer in time".to_owned(),
+            Err(_) => "timed out".to_owned(),
         };
         eprintln!("deactivated endpoint [{address}] due to {why} for {retry_delay:?}");
         lock().deactivate(&address, Instant::now() + retry_delay);
@@ -352,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn weights_are_shares() {
+    fn connections_are_proportional_to_weights() {
         let mut balancer = balancer(&[("a", 0, 30), ("b", 0, 10), ("c", 0, 0)]);
         let heavy = count(&mut balancer, "a", 4000);
         assert!((2800..3200).contains(&heavy), "{heavy} of 4000 is not three quarters");

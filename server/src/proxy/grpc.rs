@@ -291,8 +291,8 @@ fn encryption(options: &GrpcProxyOptions) -> Result<Encryption, String> {
     };
     if tls.cert_file.is_none() && options.auto_tls {
         let host = options.listen_addr.rsplit_once(':').map_or("", |(host, _)| host).to_owned();
-        let folder = std::path::Path::new(&options.data_dir).join("fixtures").join("proxy");
-        let made = create_self_signed(&folder, &[host], options.self_signed_cert_validity);
+        let directory = std::path::Path::new(&options.data_dir).join("fixtures").join("proxy");
+        let made = create_self_signed(&directory, &[host], options.self_signed_cert_validity);
         let (cert, key) = made.map_err(|error| error.to_string())?;
         (tls.cert_file, tls.key_file) = (Some(cert), Some(key));
     }
@@ -370,7 +370,7 @@ async fn health(State(pages): State<Arc<Pages>>) -> Response {
     match pages.proxy.check_health().await {
         Ok(()) => "{\"health\":\"true\"}".into_response(),
         Err(reason) => {
-            tracing::warn!(reason, "the proxy's health check has failed");
+            tracing::warn!(reason, "the proxy's health check failed");
             (StatusCode::SERVICE_UNAVAILABLE, "{\"health\":\"false\"}").into_response()
         }
     }
@@ -388,16 +388,16 @@ async fn metrics(State(pages): State<Arc<Pages>>) -> Response {
     let dialer = pages.pool.dialer();
     for url in pages.pool.trusted_urls() {
         let request = Request::new("GET", &format!("{}/metrics", url.trim_end_matches('/')));
-        let answer = async {
+        let future = async {
             let mut reply = send(dialer, request).await?;
             reply.read(METRICS_BYTES_MAX).await
         };
-        if let Ok(Ok(body)) = timeout(METRICS_TIMEOUT, answer).await {
+        if let Ok(Ok(body)) = timeout(METRICS_TIMEOUT, future).await {
             let member = String::from_utf8_lossy(&body);
             let others = member.split_inclusive('\n').filter(|line| !line.contains("etcd_grpc_proxy_"));
             return text(others.chain([pages.proxy.metrics().as_str()]).collect());
         }
     }
-    tracing::warn!(after = format_duration(METRICS_TIMEOUT), "no member tells its metrics");
+    tracing::warn!(after = format_duration(METRICS_TIMEOUT), "cannot fetch metrics from any member");
     text(pages.proxy.metrics())
 }

@@ -257,17 +257,17 @@ impl Proxy {
         self.outdated.notify_one();
     }
 
-    async fn ask(&self, request: http1::Request) -> Result<http1::Reply, SendError> {
+    async fn send_request(&self, request: http1::Request) -> Result<http1::Reply, SendError> {
         let request = request.connect_timeout(self.dial_timeout);
-        let answer = send_once(&self.dialer, &request);
+        let future = send_once(&self.dialer, &request);
         if self.read_timeout.is_zero() {
-            return answer.await;
+            return future.await;
         }
-        timeout(self.read_timeout, answer).await.unwrap_or_else(|_| Err(SendError::timed_out()))
+        timeout(self.read_timeout, future).await.unwrap_or_else(|_| Err(SendError::timed_out()))
     }
 }
 
-fn refusal(status: StatusCode, text: &str) -> Response {
+fn error_response(status: StatusCode, text: &str) -> Response {
     let mut response =
         Response::new(Body::from(json!({ "message": format!("httpproxy: {text}") }).to_string()));
     *response.status_mut() = status;
@@ -317,11 +317,11 @@ async fn list_endpoints(State(proxy): State<Arc<Proxy>>) -> Response {
 async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response {
     let (head, body) = request.into_parts();
     if proxy.readonly && head.method != Method::GET {
-        return refusal(StatusCode::NOT_IMPLEMENTED, "this proxy is read-only");
+        return error_response(StatusCode::NOT_IMPLEMENTED, "this proxy is read-only");
     }
     proxy.metrics.request(&head.method);
     let Ok(body) = to_bytes(body, BODY_BYTES_MAX).await else {
-        return refusal(StatusCode::PAYLOAD_TOO_LARGE, "the request's body is too long, or ended early");
+        return error_response(StatusCode::PAYLOAD_TOO_LARGE, "the request body is too large or truncated");
     };
     let mut headers = head.headers;
     remove_hop_by_hop(&mut headers);
@@ -339,17 +339,17 @@ async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response 
     let endpoints = proxy.choices(Instant::now());
     if endpoints.is_empty() {
         proxy.metrics.dropped(&head.method, "zero_endpoints");
-        return refusal(StatusCode::SERVICE_UNAVAILABLE, "zero endpoints currently available");
+        return error_response(StatusCode::SERVICE_UNAVAILABLE, "zero endpoints currently available");
     }
     let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
-    let begun = Instant::now();
+    let started = Instant::now();
     for endpoint in &endpoints {
         let url = format!("{}{path}", endpoint.trim_end_matches('/'));
         let request =
             http1::Request::new(head.method.as_str(), &url).headers(headers.clone()).content(body.clone());
-        match proxy.ask(request).await {
+        match proxy.send_request(request).await {
             Ok(reply) => {
-                proxy.metrics.handled(&head.method, reply.status(), begun.elapsed());
+                proxy.metrics.handled(&head.method, reply.status(), started.elapsed());
                 let (mut head, body) = reply.into_response().into_parts();
                 remove_hop_by_hop(&mut head.headers);
                 return Response::from_parts(head, Body::new(body));
@@ -367,5 +367,8 @@ async fn forward(State(proxy): State<Arc<Proxy>>, request: Request) -> Response 
         }
     }
     proxy.metrics.dropped(&head.method, "failed_getting_response");
-    refusal(StatusCode::BAD_GATEWAY, &format!("unable to get response from {} endpoint(s)", endpoints.len()))
+    error_response(
+        StatusCode::BAD_GATEWAY,
+        &format!("unable to get response from {} endpoint(s)", endpoints.len()),
+    )
 }

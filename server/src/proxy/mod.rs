@@ -31,13 +31,13 @@ struct Command {
 enum Proxy {
     /// gateway related command
     Gateway {
-        /// What to do with the gateway.
+        /// The gateway's subcommand.
         #[command(subcommand)]
         command: Gateway,
     },
     /// grpc-proxy related command
     GrpcProxy {
-        /// What to do with the gRPC proxy.
+        /// The gRPC proxy's subcommand.
         #[command(subcommand)]
         command: GrpcProxy,
     },

@@ -22,10 +22,10 @@ struct Content {
 impl PeersFile {
     /// Locates the file in a data directory, and creates its parent directory if necessary.
     pub(super) fn open(root: &Path) -> Result<Self, String> {
-        let folder = root.join("proxy");
-        create_dir(&folder)
-            .map_err(|error| format!("cannot create directory {}: {error}", folder.display()))?;
-        Ok(Self { path: folder.join("cluster") })
+        let directory = root.join("proxy");
+        create_dir(&directory)
+            .map_err(|error| format!("cannot create directory {}: {error}", directory.display()))?;
+        Ok(Self { path: directory.join("cluster") })
     }
 
     /// Returns the file's path.
@@ -71,13 +71,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_survive_a_restart_and_damage_is_named() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let file = PeersFile::open(folder.path()).expect("a new file");
+    fn urls_survive_a_restart_and_damage_is_reported() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let file = PeersFile::open(directory.path()).expect("a new file");
         assert_eq!(file.read(), Ok(None));
         for urls in [vec!["http://a:1".to_owned(), "http://b:1".to_owned()], vec!["http://c:1".to_owned()]] {
             file.write(&urls).expect("written");
-            assert_eq!(PeersFile::open(folder.path()).expect("the same file").read(), Ok(Some(urls)));
+            assert_eq!(PeersFile::open(directory.path()).expect("the same file").read(), Ok(Some(urls)));
         }
         assert_eq!(fs::read_to_string(file.path()).expect("text"), r#"{"PeerURLs":["http://c:1"]}"#);
         fs::write(file.path(), "{").expect("damaged");

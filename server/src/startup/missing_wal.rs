@@ -49,9 +49,9 @@ pub(super) fn find(dir: &DataDir) -> Result<Option<String>, String> {
 pub(super) fn refusal(dir: &DataDir, found: &str) -> String {
     format!(
         "there is no log in {}, but {} holds a member's data ({found}). Nothing was changed. Is the log's volume \
-         mounted, and is --wal-dir what it was at the last start? If the log is lost, remove this member and add \
-         it again with an empty data directory. A cluster of one member can go on from the database alone with \
-         --force-new-cluster; it may lack the writes of its last seconds",
+         mounted, and is --wal-dir the same as at the last start? If the log is lost, remove this member and add \
+         it again with an empty data directory. A cluster of one member can continue from the database alone with \
+         --force-new-cluster; it may lose the last few seconds of writes",
         dir.wal().display(),
         dir.backend().display()
     )

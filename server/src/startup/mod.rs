@@ -44,11 +44,11 @@ pub(crate) use self::takeover::take_over;
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The same timeout when a cluster is created. It is short because the members start together: each has bound
 /// its peer port, but serves it only after it has queried the others.
-const FOUND_TIMEOUT: Duration = Duration::from_secs(1);
+const CREATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a joining member waits for its peers' member list to match its flags, and the delay between
 /// attempts.
-const JOIN_PATIENCE: Duration = Duration::from_secs(2);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 const JOIN_RETRY: Duration = Duration::from_millis(100);
 
 /// The storage and identity that a node starts from.
@@ -108,18 +108,18 @@ pub(crate) async fn open_member(
     } else {
         if let Some(found) = missing_wal::clear(dir)? {
             if config.force_new_cluster {
-                return without_its_log(config, dir, disk);
+                return start_without_wal(config, dir, disk);
             }
             return Err(missing_wal::refusal(dir, &found));
         }
         if config.force_new_cluster {
             tracing::warn!(
                 data_dir = %dir.root().display(),
-                "there is no data to force a new cluster with, starting as a new member"
+                "--force-new-cluster found no data; starting as a new member"
             );
         }
         match config.initial_cluster_state {
-            ClusterState::New => found(config, dir, disk, dialer).await,
+            ClusterState::New => create_cluster(config, dir, disk, dialer).await,
             ClusterState::Existing => join(config, dir, disk, dialer).await,
         }
     }
@@ -176,7 +176,7 @@ fn check_owner(dir: &DataDir, id: MemberId, backend: &TreeBackend, log: &[LogEnt
 }
 
 /// Starts a single-member cluster from the database alone, after the WAL was lost.
-fn without_its_log(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<InitialState, String> {
+fn start_without_wal(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<InitialState, String> {
     let (initial, local) = configured_cluster(config)?;
     let (backend, backend_file) = open_backend(config, dir)?;
     let view = Store::open(backend.clone()).map_err(|fatal| fatal.0)?.view();
@@ -184,9 +184,9 @@ fn without_its_log(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<Initi
     let rows = view.rows(Some((Table::Members, Bytes::new()))).collect::<Result<Vec<_>, _>>();
     let cluster = Cluster::load(initial.id(), rows.map_err(|fatal| fatal.0)?)?;
     let own = cluster.members().find(|member| same_urls(&member.peer_urls, &local.peer_urls).is_ok());
-    let own = own.ok_or("the database does not know a member with this one's peer URLs")?;
+    let own = own.ok_or("the database has no member with this member's peer URLs")?;
     let metadata = Metadata { cluster_id: cluster.id(), member_id: own.id };
-    tracing::warn!(data_dir = %dir.root().display(), "the log is lost; going on from the database alone");
+    tracing::warn!(data_dir = %dir.root().display(), "the log is lost; continuing from the database alone");
 
     let mut state = InitialState {
         restarted: true,
@@ -197,7 +197,7 @@ fn without_its_log(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<Initi
 }
 
 /// Handles the first start of a member of a new cluster.
-async fn found(
+async fn create_cluster(
     config: &Config,
     dir: &DataDir,
     disk: FsDisk,
@@ -235,13 +235,13 @@ async fn describe_cluster(
     urls: &[String],
     dialer: &Dialer,
 ) -> Result<(u64, Cluster), String> {
-    let deadline = Instant::now() + JOIN_PATIENCE;
+    let deadline = Instant::now() + JOIN_TIMEOUT;
     loop {
         let mut refused = None;
-        let mut silent = String::new();
+        let mut last_error = String::new();
         for url in urls {
             match fetch_members(dialer, std::slice::from_ref(url), FETCH_TIMEOUT).await {
-                Err(error) => silent = error.to_string(),
+                Err(error) => last_error = error.to_string(),
                 Ok((id, members)) => match cluster.join(id, &members, same_urls) {
                     Ok(joined) => {
                         let mut report = preflight::Report::default();
@@ -256,7 +256,7 @@ async fn describe_cluster(
             }
         }
         let Some((id, listed, error)) = refused else {
-            return Err(format!("cannot fetch cluster info from peer urls: {silent}"));
+            return Err(format!("cannot fetch cluster info from peer urls: {last_error}"));
         };
         if Instant::now() >= deadline {
             return Err(format!(
@@ -322,7 +322,7 @@ fn open_backend(config: &Config, dir: &DataDir) -> Result<(Arc<TreeBackend>, Fil
     let backend = TreeBackend::open(file, backend_file::options(!config.unsafe_no_fsync))
         .map_err(|fatal| format!("cannot open backend {}: {}", path.display(), fatal.0))?;
     if let Some(damage) = backend.damaged_head() {
-        tracing::warn!(path = %path.display(), error = damage, "a head of the backend is lost; it may have been that of the last commit");
+        tracing::warn!(path = %path.display(), error = damage, "a head of the backend is lost; it may have recorded the last commit");
     }
     Ok((Arc::new(backend), state))
 }
@@ -359,7 +359,7 @@ fn configured_cluster(config: &Config) -> Result<(Cluster, Member), String> {
 async fn refuse_second_bootstrap(cluster: &Cluster, local: &Member, dialer: &Dialer) -> Result<(), String> {
     let urls = other_urls(cluster, local);
     // No response is the normal case: the peers have not started yet.
-    let Ok((id, members)) = fetch_members(dialer, &urls, FOUND_TIMEOUT).await else { return Ok(()) };
+    let Ok((id, members)) = fetch_members(dialer, &urls, CREATE_TIMEOUT).await else { return Ok(()) };
     let known = members.iter().find(|member| member.id == local.id);
     if id == cluster.id() && known.is_some_and(|member| !member.client_urls.is_empty()) {
         return Err(format!("member {:x} has already been bootstrapped", local.id));

@@ -75,7 +75,7 @@ impl Report {
             self.check_file("audit log", path);
         }
         if let Some(backup) = &config.backup {
-            self.check_directory("backup directory", &backup.folder);
+            self.check_directory("backup directory", &backup.directory);
         }
         if let Some(jwt) = config.jwt.clone() {
             self.check("the keys for JWT tokens are usable", Jwt::open(jwt));
@@ -165,8 +165,8 @@ impl Report {
             self.check_directory("directory for generated certificates", &dir.root().join("fixtures"));
         }
         let exists = |tls: &mut Tls, side: &str| {
-            let folder = dir.root().join("fixtures").join(side);
-            let [cert, key] = ["cert.pem", "key.pem"].map(|name| folder.join(name));
+            let directory = dir.root().join("fixtures").join(side);
+            let [cert, key] = ["cert.pem", "key.pem"].map(|name| directory.join(name));
             let exists = cert.exists() && key.exists();
             (tls.auto, tls.options.skip_verification) = (false, true);
             (tls.options.client_cert_auth, tls.options.trusted_ca_file) = (false, None);

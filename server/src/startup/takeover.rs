@@ -58,7 +58,7 @@ pub(crate) async fn take_over(config: &Config, dir: &DataDir) -> Result<(), Stri
     let taken = locked.convert(&mut progress)?;
     let TakenOver { version, ids, data, members, v2_nodes, applied, last, torn, kept } = taken;
     if let Some(torn) = torn {
-        tracing::warn!(torn, "the log of the etcd ended with a write that was cut off");
+        tracing::warn!(torn, "etcd's log ended with a torn write");
     }
     tracing::info!(
         "etcd-version" = version,

@@ -86,7 +86,7 @@ impl ClusterView {
             };
             let (up, why, report) = match answer {
                 Ok(report) => (true, String::new(), report),
-                Err(absent) => (absent.answers, absent.why, Value::Null),
+                Err(absent) => (absent.responded, absent.why, Value::Null),
             };
             json!({
                 "id": hex(member.id), "name": member.name, "learner": member.is_learner,

@@ -18,8 +18,8 @@ const SNAPSHOTS: &str = "etcd_disk_backend_snapshot_duration_seconds_count";
 
 fn views() -> (StoreViews, Arc<Mutex<Vec<Fatal>>>) {
     let fatals = Arc::new(Mutex::new(Vec::new()));
-    let told = fatals.clone();
-    let on_fatal = Arc::new(move |fatal| told.lock().unwrap().push(fatal));
+    let recorded = fatals.clone();
+    let on_fatal = Arc::new(move |fatal| recorded.lock().unwrap().push(fatal));
     (StoreViews::new(on_fatal, Arc::new(Metrics::for_tests())), fatals)
 }
 
@@ -46,7 +46,7 @@ fn compact(store: &mut Store, backend: &MemBackend, revision: i64) {
     flush(store, backend);
 }
 
-/// One batch of physical compaction, of `rows_max` rows; whether it was the last.
+/// Runs one batch of physical compaction with `rows_max` rows, and returns whether it was the last.
 fn compact_physically(store: &mut Store, backend: &MemBackend, rows_max: usize) -> bool {
     let due = store.compaction_due().unwrap();
     let view = backend.view().unwrap();
@@ -72,8 +72,8 @@ fn member() -> Member {
     }
 }
 
-/// A store with every kind of row: revision 2 on are puts, an update, a deletion, a transaction, a
-/// lease, large values, an alarm, members; part of it is not flushed yet.
+/// Builds a store with every kind of row: puts from revision 2, an update, a deletion, a transaction, a
+/// lease, large values, an alarm and members. Some of the rows are not flushed.
 fn sample() -> (Store, Arc<MemBackend>) {
     let backend = Arc::new(MemBackend::new());
     let cluster = Cluster::load(
@@ -176,7 +176,7 @@ fn every_row_of_the_store_is_in_the_file() {
     let meta = bucket(&file, "meta");
     assert_eq!(meta, [(rows::CONSISTENT_INDEX.into(), number(APPLIED))], "no compaction has happened");
 
-    // A scheduled compaction is named at once, a finished one when it is.
+    // The file records a scheduled compaction immediately, and a finished compaction only after it has run.
     compact(&mut store, &backend, 303);
     let names = |file: &InMemory| bucket(file, "meta").into_iter().map(|(key, _)| key).collect::<Vec<_>>();
     let file = InMemory(export(store.view()));
@@ -190,10 +190,10 @@ fn every_row_of_the_store_is_in_the_file() {
 }
 
 #[test]
-fn a_reader_that_goes_away_ends_the_writer_and_nothing_else() {
+fn dropping_the_reader_stops_the_writer_without_a_fatal_error() {
     let (store, _) = sample();
     let (views, fatals) = views();
-    // More chunks than may wait, so that the writer is still at it.
+    // Use more chunks than the queue holds, so that the writer is still running.
     let mut store = store;
     for i in 0..8 {
         put(&mut store, "large", vec![i; 2 * CHUNK_BYTES], 0);
@@ -201,13 +201,13 @@ fn a_reader_that_goes_away_ends_the_writer_and_nothing_else() {
     let (_, mut reader) = views.export(store.view()).unwrap();
     reader.read_exact(&mut [0; 4096]).unwrap();
     drop(reader);
-    // The thread holds a handle of the callback until it has ended.
+    // The writer thread holds a reference to the callback until it exits.
     let StoreViews { on_fatal, metrics } = views;
     while Arc::strong_count(&on_fatal) > 1 {
         std::thread::yield_now();
     }
     let counted = |count| metrics.encode().contains(&format!("{SNAPSHOTS} {count}\n"));
-    assert!(counted(0), "a snapshot that was given up is not a snapshot that was sent");
+    assert!(counted(0), "an abandoned export must not be counted");
     assert!(fatals.lock().unwrap().is_empty());
 }
 
@@ -258,7 +258,7 @@ impl Backend for Broken {
 }
 
 #[test]
-fn an_unreadable_view_reaches_the_process() {
+fn an_unreadable_view_is_fatal() {
     let store = Store::open(Arc::new(Broken)).unwrap();
     let (views, fatals) = views();
     let request = RangeRequest { key: "a".into(), range_end: "b".into(), ..RangeRequest::default() };
@@ -270,7 +270,7 @@ fn an_unreadable_view_reaches_the_process() {
 }
 
 #[test]
-fn ranges_answer_and_refuse_like_the_store() {
+fn ranges_return_the_results_and_errors_of_the_store() {
     let (mut store, backend) = sample();
     compact(&mut store, &backend, 303);
     let (views, fatals) = views();

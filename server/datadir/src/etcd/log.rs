@@ -64,14 +64,14 @@ pub struct EtcdLog {
     pub torn: Option<String>,
     segments: Vec<(PathBuf, File)>,
     first: u64,
-    places: VecDeque<Place>,
+    locations: VecDeque<Location>,
     /// The segment and offset of the record of each of `snapshots`.
     snapshot_records: Vec<(u32, u64)>,
 }
 
 /// The location of an entry's record.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct Location {
     term: u64,
     offset: u64,
     len: u32,
@@ -175,7 +175,7 @@ impl EtcdLog {
             torn: None,
             segments: Vec::new(),
             first: 1,
-            places: VecDeque::new(),
+            locations: VecDeque::new(),
             snapshot_records: Vec::new(),
         };
         let mut sum = 0;
@@ -183,7 +183,7 @@ impl EtcdLog {
         for (at, name) in names.iter().enumerate() {
             let path = dir.join(name);
             let number = name.split_once('-').and_then(|(number, _)| u64::from_str_radix(number, 16).ok());
-            let number = number.ok_or_else(|| damaged(&path, "its name is not that of a segment"))?;
+            let number = number.ok_or_else(|| damaged(&path, "its name is not a valid segment name"))?;
             if before.is_some_and(|before| before.checked_add(1) != Some(number)) {
                 return Err(damaged(&path, "the segment before it is missing"));
             }
@@ -200,7 +200,7 @@ impl EtcdLog {
             log.segments.push((path, file));
         }
         if log.metadata.member_id == 0 {
-            return Err(damaged(dir, "no segment says whose log this is"));
+            return Err(damaged(dir, "no segment contains a member ID"));
         }
         Ok(log)
     }
@@ -225,22 +225,22 @@ impl EtcdLog {
             let top = frame[7];
             frame[7] = 0;
             let record_len = u64::from_le_bytes(frame);
-            let filling = if top & 0x80 == 0 { 0 } else { u64::from(top & 7) };
+            let padding = if top & 0x80 == 0 { 0 } else { u64::from(top & 7) };
             let start = offset + FRAME_BYTES;
-            if record_len.saturating_add(filling) > len - start {
+            if record_len.saturating_add(padding) > len - start {
                 return Ok(End::Torn(offset, "a record reaches beyond the end of the file".to_owned()));
             }
             let mut bytes =
-                vec![0; usize::try_from(record_len + filling).map_err(|error| error.to_string())?];
+                vec![0; usize::try_from(record_len + padding).map_err(|error| error.to_string())?];
             reader.read_exact(&mut bytes).map_err(failed)?;
             let bytes = Bytes::from(bytes);
-            let record_bytes = bytes.slice(..bytes.len() - usize::try_from(filling).unwrap_or_default());
+            let record_bytes = bytes.slice(..bytes.len() - usize::try_from(padding).unwrap_or_default());
             let record = match Record::parse(&record_bytes) {
                 Ok(record) if record.kind == KIND_CRC => {
                     if *sum != 0 && record.crc != *sum {
                         return Err(damaged(
                             path,
-                            &format!("the checksum at offset {offset} is not that of the records before"),
+                            &format!("the checksum at offset {offset} does not match the preceding records"),
                         ));
                     }
                     *sum = record.crc;
@@ -249,7 +249,7 @@ impl EtcdLog {
                 }
                 Ok(record) if crc32c::crc32c_append(*sum, &record.data) == record.crc => record,
                 _ if has_empty_sector(&bytes, start) => {
-                    return Ok(End::Torn(offset, "a record was not written whole".to_owned()));
+                    return Ok(End::Torn(offset, "a record was only partly written".to_owned()));
                 }
                 _ => {
                     return Err(damaged(
@@ -259,7 +259,7 @@ impl EtcdLog {
                 }
             };
             *sum = record.crc;
-            let place = Place {
+            let place = Location {
                 term: 0,
                 offset: start,
                 len: u32::try_from(record_len).map_err(|error| error.to_string())?,
@@ -271,7 +271,7 @@ impl EtcdLog {
         Ok(End::Clean)
     }
 
-    fn take(&mut self, record: &Record, place: Place) -> Result<(), String> {
+    fn take(&mut self, record: &Record, place: Location) -> Result<(), String> {
         match record.kind {
             KIND_METADATA => {
                 let [member_id, cluster_id, _] = numbers(&record.data)?;
@@ -291,7 +291,7 @@ impl EtcdLog {
                 // Drop entries only up to the previous snapshot, which is needed if this snapshot's file is
                 // missing.
                 if let Some(last) = self.snapshots.last().map(|last| last.index) {
-                    while self.first <= last && self.places.pop_front().is_some() {
+                    while self.first <= last && self.locations.pop_front().is_some() {
                         self.first += 1;
                     }
                 }
@@ -300,7 +300,7 @@ impl EtcdLog {
             }
             KIND_ENTRY => {
                 let entry = parse_entry(&record.data)?;
-                self.place(entry.index, Place { term: entry.term, ..place })?;
+                self.place(entry.index, Location { term: entry.term, ..place })?;
             }
             other => return Err(format!("a record of the unknown kind {other}")),
         }
@@ -308,18 +308,18 @@ impl EtcdLog {
     }
 
     /// Adds an entry, which replaces any entries from its index onwards.
-    fn place(&mut self, index: u64, place: Place) -> Result<(), String> {
+    fn place(&mut self, index: u64, place: Location) -> Result<(), String> {
         check_index(index)?;
         let follows_snapshot = || self.snapshots.iter().any(|snapshot| snapshot.index + 1 == index);
-        let end = self.first + self.places.len() as u64;
-        if self.places.is_empty() || index < self.first || (index > end && follows_snapshot()) {
-            self.places.clear();
+        let end = self.first + self.locations.len() as u64;
+        if self.locations.is_empty() || index < self.first || (index > end && follows_snapshot()) {
+            self.locations.clear();
             self.first = index;
         } else if index > end {
             return Err(format!("the entries {end} to {} are missing", index - 1));
         }
-        self.places.truncate(usize::try_from(index - self.first).map_err(|error| error.to_string())?);
-        self.places.push_back(place);
+        self.locations.truncate(usize::try_from(index - self.first).map_err(|error| error.to_string())?);
+        self.locations.push_back(place);
         Ok(())
     }
 
@@ -328,12 +328,13 @@ impl EtcdLog {
     pub fn discard_through(&mut self, snapshot: LogStart) {
         let record =
             self.snapshots.iter().rposition(|known| *known == snapshot).map(|at| self.snapshot_records[at]);
-        let contradicts = self.place_of(snapshot.index).is_some_and(|place| place.term != snapshot.term);
-        while self.first <= snapshot.index && self.places.pop_front().is_some() {
+        let contradicts = self.location_of(snapshot.index).is_some_and(|place| place.term != snapshot.term);
+        while self.first <= snapshot.index && self.locations.pop_front().is_some() {
             self.first += 1;
         }
-        if self.places.front().is_none_or(|next| contradicts && Some((next.segment, next.offset)) < record) {
-            self.places.clear();
+        if self.locations.front().is_none_or(|next| contradicts && Some((next.segment, next.offset)) < record)
+        {
+            self.locations.clear();
             self.first = snapshot.index + 1;
         }
     }
@@ -345,22 +346,22 @@ impl EtcdLog {
 
     /// Returns the index of the last entry, or `first() - 1` if there are no entries.
     pub fn last(&self) -> u64 {
-        (self.first + self.places.len() as u64).saturating_sub(1)
+        (self.first + self.locations.len() as u64).saturating_sub(1)
     }
 
-    fn place_of(&self, index: u64) -> Option<&Place> {
-        self.places.get(usize::try_from(index.checked_sub(self.first)?).ok()?)
+    fn location_of(&self, index: u64) -> Option<&Location> {
+        self.locations.get(usize::try_from(index.checked_sub(self.first)?).ok()?)
     }
 
     /// Returns the term of an entry or of a recorded snapshot.
     pub fn term(&self, index: u64) -> Option<u64> {
         let snapshot = self.snapshots.iter().find(|snapshot| snapshot.index == index);
-        self.place_of(index).map(|place| place.term).or(snapshot.map(|snapshot| snapshot.term))
+        self.location_of(index).map(|place| place.term).or(snapshot.map(|snapshot| snapshot.term))
     }
 
     /// Returns the approximate size of an entry, or 0 if the entry does not exist.
     pub fn entry_bytes(&self, index: u64) -> u64 {
-        self.place_of(index).map_or(0, |place| place.len.into())
+        self.location_of(index).map_or(0, |place| place.len.into())
     }
 
     /// Reads an entry.
@@ -368,7 +369,7 @@ impl EtcdLog {
     /// # Errors
     /// The entry does not exist or cannot be read.
     pub fn entry(&self, index: u64) -> Result<EtcdEntry, String> {
-        let place = self.place_of(index).ok_or_else(|| format!("the log has no entry {index}"))?;
+        let place = self.location_of(index).ok_or_else(|| format!("the log has no entry {index}"))?;
         let (path, file) = &self.segments[place.segment as usize];
         let mut bytes = vec![0; place.len as usize];
         file.read_exact_at(&mut bytes, place.offset)

@@ -38,8 +38,7 @@ impl EtcdSnap {
             let path = dir.join(format!("{:016x}-{:016x}.snap", at.term, at.index));
             if path.exists() {
                 return Self::read(&path, at).map(Some).map_err(|what| {
-                    let remedy =
-                        "rename the file, for instance to *.snap.broken, and the one before it is used";
+                    let remedy = "rename this file, for instance to *.snap.broken, to use the older one";
                     damaged(&path, &format!("{what}; if there is an older snapshot file, {remedy}"))
                 });
             }
@@ -56,7 +55,7 @@ impl EtcdSnap {
             _ => {}
         })?;
         if snapshot.is_empty() || crc != i64::from(crc32c::crc32c(&snapshot)) {
-            return Err("it does not agree with its checksum, or is cut off".to_owned());
+            return Err("it does not agree with its checksum, or is truncated".to_owned());
         }
         let (mut store, mut index, mut term) = (Bytes::new(), 0, 0);
         let mut place = Bytes::new();
@@ -71,7 +70,7 @@ impl EtcdSnap {
             _ => {}
         })?;
         if (LogStart { index, term }) != at {
-            return Err(format!("it is of index {index} and term {term}, which its name denies"));
+            return Err(format!("it contains index {index} and term {term}, which do not match its name"));
         }
         Ok(Self { path: path.to_owned(), at, store })
     }

@@ -51,8 +51,8 @@ pub(super) fn build(plan: Plan, to: &DataDir, progress: Progress<'_>) -> Result<
     let member = to.root().join("member");
     // Only this process has used the lock file.
     let _ = std::fs::remove_file(member.join("lock"));
-    for folder in [to.snap(), to.wal().to_owned(), member, to.root().to_owned()] {
-        sync_dir(&folder).map_err(|error| failed(&folder, error.to_string()))?;
+    for directory in [to.snap(), to.wal().to_owned(), member, to.root().to_owned()] {
+        sync_dir(&directory).map_err(|error| failed(&directory, error.to_string()))?;
     }
     Ok((data, v2_nodes))
 }
@@ -71,8 +71,8 @@ fn add_v2(batch: &mut Batch, v2: Option<MemoryRows>) -> usize {
 fn write_log(to: &DataDir, commands: &Commands, start: LogStart) -> Result<(), String> {
     let log = &commands.log;
     let HardState { term, vote, commit } = log.hard_state;
-    let begun = HardState { term: term.max(start.term), vote, commit: start.index };
-    let first = Append { log_start: Some(start), entries: Vec::new(), hard_state: Some(begun) };
+    let initial = HardState { term: term.max(start.term), vote, commit: start.index };
+    let first = Append { log_start: Some(start), entries: Vec::new(), hard_state: Some(initial) };
     let disk = FsDisk::open(to.wal()).map_err(|error| format!("{}: {error}", to.wal().display()))?;
     let options = WalOptions { fsync: false, ..WalOptions::default() };
     let mut wal = Wal::create(disk, log.metadata, &first, options).map_err(|error| error.to_string())?;
@@ -88,7 +88,7 @@ fn write_log(to: &DataDir, commands: &Commands, start: LogStart) -> Result<(), S
             bytes = 0;
         }
     }
-    let hard_state = Some(HardState { commit: commit.clamp(start.index, last), ..begun });
+    let hard_state = Some(HardState { commit: commit.clamp(start.index, last), ..initial });
     wal.append(&Append { hard_state, ..Append::default() }).map_err(|error| error.to_string())?;
     wal.seal().map_err(|error| error.to_string())?;
     drop(wal);

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_elsewhere_follows() {
+    fn a_separate_wal_directory_is_exchanged_too() {
         let root = between("member", "member.takeover/member");
         let log = tempfile::tempdir().unwrap();
         let segment = [&[4, 0, 0, 0, 0, 0, 0, 0x84, 8, 4, 0x10, 0][..], &[0; 20]].concat();
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_exchanged_is_given_up() {
+    fn files_that_were_not_exchanged_are_discarded() {
         let root = between("member.takeover/member", "member");
         let dir = DataDir::new(root.path().to_str().unwrap(), None);
         Staging::new(Layout::of(&dir)).finish().unwrap();

@@ -102,7 +102,7 @@ pub(super) fn kept_name(version: &str) -> String {
 pub(super) fn unused(path: &Path) -> PathBuf {
     let numbered = (2..).map(|number| PathBuf::from(format!("{}.{number}", path.display())));
     let mut names = std::iter::once(path.to_owned()).chain(numbered);
-    names.find(|path| path.symlink_metadata().is_err()).expect("the numbers do not end")
+    names.find(|path| path.symlink_metadata().is_err()).expect("the sequence is infinite")
 }
 
 /// Durably moves the regular files of a directory that `wanted` selects.
@@ -128,7 +128,7 @@ pub(super) fn rename(from: &Path, to: &Path) -> io::Result<()> {
     [to, from].into_iter().filter_map(Path::parent).try_for_each(sync_dir)
 }
 
-/// Whether a path is a symbolic link or a mount point.
+/// Returns whether a path is a symbolic link or a mount point.
 pub(super) fn is_volume(path: &Path) -> bool {
     let Ok(found) = path.symlink_metadata() else { return false };
     let parent = path.parent().and_then(|parent| parent.metadata().ok());
@@ -143,7 +143,7 @@ pub(super) fn is_volume(path: &Path) -> bool {
     String::from_utf8_lossy(&mounts).lines().any(|line| line.split(' ').nth(4) == Some(&name))
 }
 
-/// The canonical form of a path whose last components may be missing.
+/// Returns the canonical form of a path whose last components may be missing.
 fn resolve(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| match (path.parent(), path.file_name()) {
         (Some(parent), Some(name)) => resolve(parent).join(name),

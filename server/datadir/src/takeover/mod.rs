@@ -71,7 +71,7 @@ pub struct TakenOver {
     pub kept: PathBuf,
 }
 
-/// What a start finds in a data directory.
+/// The state of a data directory with respect to a takeover.
 #[derive(Debug)]
 pub enum Found {
     /// No etcd files.
@@ -101,7 +101,7 @@ impl Takeover {
         &self.plan.version
     }
 
-    /// The other members of the cluster.
+    /// Returns the other members of the cluster.
     pub fn peers(&self) -> impl Iterator<Item = &Member> {
         self.plan.latest.members().filter(|member| member.id != self.plan.commands.log.metadata.member_id)
     }
@@ -220,8 +220,8 @@ pub fn inspect(dir: &DataDir, options: Options) -> Result<Found, String> {
         }
         return Err(format!(
             "there is no log in {}, but {} holds the data of an etcd. Nothing was changed. Is the log's volume mounted, and \
-             is --wal-dir what it was? If the log is lost, remove this member from the cluster and add it again with an \
-             empty data directory; a member that is alone can be restored with cairnctl snapshot restore \
+             is --wal-dir unchanged? If the log is lost, remove this member from the cluster and add it again with an \
+             empty data directory; a single-member cluster can be restored with cairnctl snapshot restore \
              --skip-hash-check {}",
             dir.wal().display(),
             dir.backend().display(),

@@ -33,7 +33,7 @@ use crate::snapshot::SnapshotFile;
 /// and the number of learners is configurable.
 const WITHOUT_V2: u32 = 6;
 
-/// What a takeover will import.
+/// The data that a takeover will import.
 #[derive(Debug)]
 pub(super) struct Plan {
     /// The etcd version that wrote the files, such as `3.4`; empty if it is not recorded.
@@ -107,7 +107,7 @@ impl Plan {
         Ok(Self { version, database: file, commands, start, replay, alarms, latest })
     }
 
-    /// The index of the last entry of the new log.
+    /// Returns the index of the last entry of the new log.
     pub(super) fn last(&self) -> u64 {
         self.commands.log.last().max(self.start.index)
     }
@@ -126,7 +126,7 @@ pub(super) struct Commands {
 }
 
 impl Commands {
-    /// The command of an entry; `None` if the entry has no effect.
+    /// Returns the command of an entry; `None` if the entry has no effect.
     pub(super) fn command(&self, index: u64) -> Result<Option<Command>, String> {
         if self.refused.contains(&index) {
             return Ok(None);
@@ -135,7 +135,7 @@ impl Commands {
             .map_err(|what| damaged(&self.wal, &format!("entry {index} of the log cannot be read: {what}")))
     }
 
-    /// The entry in Cairn's format.
+    /// Returns the entry in Cairn's format.
     pub(super) fn entry(&self, index: u64) -> Result<LogEntry, String> {
         let command = self.command(index)?;
         let term = self.log.term(index).ok_or_else(|| format!("the log has no entry {index}"))?;
@@ -163,7 +163,7 @@ impl Commands {
     }
 }
 
-/// The minor number of a version; 0 if it is unknown.
+/// Returns the minor number of a version; 0 if it is unknown.
 pub(super) fn minor(version: &str) -> u32 {
     version.strip_prefix("3.").and_then(|minor| minor.parse().ok()).unwrap_or(0)
 }
@@ -189,7 +189,7 @@ fn received_database(dir: &DataDir, snap: &EtcdSnap, applied: u64) -> Result<Pat
     if received.exists() {
         return Ok(received);
     }
-    let what = format!("its state is that of entry {applied}, but {} is newer", snap.path.display());
+    let what = format!("it has applied entry {applied}, but {} is newer", snap.path.display());
     Err(damaged(&dir.backend(), &what))
 }
 
@@ -203,11 +203,11 @@ fn state_at(
 ) -> Result<Replay, String> {
     let cluster_id = commands.log.metadata.cluster_id;
     let stored = stored_cluster(source, cluster_id)?;
-    let begin = snap.map_or(0, |snap| snap.at.index);
-    let from_database = !has_v2 && begin < applied;
-    if commands.log.first() > if from_database { applied } else { begin } + 1 {
+    let snapshot_index = snap.map_or(0, |snap| snap.at.index);
+    let from_database = !has_v2 && snapshot_index < applied;
+    if commands.log.first() > if from_database { applied } else { snapshot_index } + 1 {
         let what = format!(
-            "it begins with entry {}, and there is no snapshot file of what was before",
+            "it starts with entry {}, and no snapshot file covers the earlier entries",
             commands.log.first()
         );
         return Err(damaged(&commands.wal, &what));
@@ -226,7 +226,7 @@ fn state_at(
     };
     let initial = cluster(cluster_id, &members, &removed)?;
     let mut replay = Replay::new(initial.clone(), has_v2.then_some(v2)).map_err(|fatal| fatal.0)?;
-    for index in begin + 1..=applied.min(commands.log.last()) {
+    for index in snapshot_index + 1..=applied.min(commands.log.last()) {
         if let Some(op) = commands.accepted(index, &replay.cluster)? {
             replay.apply(&op).map_err(|fatal| fatal.0)?;
         }

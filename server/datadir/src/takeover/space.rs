@@ -8,7 +8,7 @@ use rustix::fs::{Access, access, statvfs};
 
 use super::layout::Layout;
 
-/// What the member needs on each volume for its first writes.
+/// The space that the member needs on each volume for its first writes.
 const RESERVE_BYTES: u64 = 2 << 20;
 
 /// Checks that a path can be written, or created together with its parents.
@@ -33,17 +33,17 @@ pub(super) fn check(layout: &Layout, database_bytes: u64, log_bytes: u64) -> Res
     let log = layout.log.as_ref().unwrap_or(&layout.base);
     let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
     let shared = device(log) == device(&layout.base);
-    for (folder, own) in [(&layout.base, database_bytes), (log, log_bytes)] {
-        check_writable(folder)?;
+    for (directory, own) in [(&layout.base, database_bytes), (log, log_bytes)] {
+        check_writable(directory)?;
         let needed = RESERVE_BYTES + if shared { database_bytes + log_bytes } else { own };
-        let volume = statvfs(folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+        let volume = statvfs(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
         let free = volume.f_bavail.saturating_mul(volume.f_frsize);
         // Some file systems report no size.
         if volume.f_blocks > 0 && free < needed {
             return Err(format!(
                 "not enough space in {}: the takeover needs about {} MiB, and {} MiB are free. Free some space or enlarge \
                  the volume",
-                folder.display(),
+                directory.display(),
                 needed.div_ceil(1 << 20),
                 free >> 20
             ));
@@ -57,13 +57,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_volume_that_is_too_small_is_named() {
-        let folder = tempfile::tempdir().unwrap();
-        let layout = Layout { base: folder.path().to_owned(), by_file: false, log: None };
+    fn a_volume_that_is_too_small_is_reported() {
+        let directory = tempfile::tempdir().unwrap();
+        let layout = Layout { base: directory.path().to_owned(), by_file: false, log: None };
         check(&layout, 1, 1).unwrap();
         for (database, log) in [(1 << 62, 0), (0, 1 << 62)] {
             let error = check(&layout, database, log).unwrap_err();
-            assert!(error.contains(&format!("not enough space in {}", folder.path().display())), "{error}");
+            assert!(
+                error.contains(&format!("not enough space in {}", directory.path().display())),
+                "{error}"
+            );
         }
     }
 }

@@ -32,7 +32,7 @@ pub(super) const UNDO: &str = "undo";
 pub struct Undo {
     /// The directory with etcd's files.
     pub kept: PathBuf,
-    /// What the undo discards; `None` if it continues an interrupted undo.
+    /// The changes that the undo discards; `None` if it continues an interrupted undo.
     pub loss: Option<Loss>,
     layout: Layout,
     _locks: Vec<File>,

@@ -59,7 +59,7 @@ pub(super) fn quota(values: &Values, notices: &mut Vec<Notice>) -> Option<u64> {
     }
 }
 
-pub(super) fn no_less(
+pub(super) fn at_least(
     values: &Values,
     name: &'static str,
     least: Duration,
@@ -94,7 +94,7 @@ pub(super) fn max_request_bytes(values: &Values) -> Result<u64, ConfigError> {
     }
 }
 
-pub(super) fn warn_of_limits(config: &Config, values: &Values, notices: &mut Vec<Notice>) {
+pub(super) fn warn_about_limits(config: &Config, values: &Values, notices: &mut Vec<Notice>) {
     if config.max_request_bytes > REQUEST_BYTES_RECOMMENDED_MAX {
         notices.push(Notice::new(
             LogLevel::Warn,

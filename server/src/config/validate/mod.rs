@@ -71,7 +71,7 @@ pub(super) fn build(
     };
     // These values are unused, but an out-of-range value still deserves a warning.
     for name in ["raft-read-timeout", "raft-write-timeout"] {
-        limits::no_less(values, name, RAFT_TIMEOUT_MIN, notices);
+        limits::at_least(values, name, RAFT_TIMEOUT_MIN, notices);
     }
     let config = Config {
         data_dir,
@@ -131,7 +131,7 @@ pub(super) fn build(
         watch_progress_notify_interval: match values.duration("watch-progress-notify-interval") {
             // etcd's server takes 0 as "the default".
             Duration::ZERO => PROGRESS_INTERVAL_DEFAULT,
-            _ => limits::no_less(values, "watch-progress-notify-interval", PROGRESS_INTERVAL_MIN, notices),
+            _ => limits::at_least(values, "watch-progress-notify-interval", PROGRESS_INTERVAL_MIN, notices),
         },
         warning_apply_duration: values.duration("warning-apply-duration"),
         warning_request_duration: values.duration("warning-unary-request-duration"),
@@ -154,7 +154,7 @@ pub(super) fn build(
         log,
         name,
     };
-    limits::warn_of_limits(&config, values, notices);
+    limits::warn_about_limits(&config, values, notices);
     Ok(config)
 }
 

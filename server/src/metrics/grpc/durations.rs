@@ -86,14 +86,14 @@ impl Durations {
         }
         for (success, seconds) in ["false", "true"].into_iter().zip(&self.ranges) {
             if seconds.count() > 0 {
-                let help = "How long ranges took, in seconds.";
+                let help = "Latency of range requests, in seconds.";
                 let labels = [("success", success)];
                 page.histogram("etcd_server_range_duration_seconds", help, &labels, seconds);
             }
         }
-        let help = "How long hashes of everything took, in seconds.";
+        let help = "Latency of hashing the whole database, in seconds.";
         page.histogram("etcd_mvcc_hash_duration_seconds", help, &[], &self.hash);
-        let help = "How long hashes of the keys at a revision took, in seconds.";
+        let help = "Latency of hashing the keys at a revision, in seconds.";
         page.histogram("etcd_mvcc_hash_rev_duration_seconds", help, &[], &self.hash_revision);
         let streams = [("lease-keepalive", &self.keep_alive_failures), ("watch", &self.watch_failures)];
         for (api, failures) in streams.into_iter().filter(|(_, failures)| failures.value() > 0) {
@@ -102,7 +102,7 @@ impl Durations {
             page.counter("etcd_network_server_stream_failures_total", help, &labels, failures);
         }
         for (reason, count) in &*self.promote_failures.lock().unwrap_or_else(PoisonError::into_inner) {
-            let help = "The total number of refused promotions of learners.";
+            let help = "The total number of rejected learner promotions.";
             let labels = [("Reason", reason.as_str())];
             page.counter("etcd_server_learner_promote_failures", help, &labels, count);
         }

@@ -23,7 +23,7 @@ fn messages(sizes: &[usize]) -> Bytes {
 }
 
 #[test]
-fn messages_are_found_however_frames_cut_them() {
+fn messages_are_found_across_frame_boundaries() {
     let data = messages(&[3, 0, 300]);
     for cut in 1..20 {
         let mut found = Vec::new();
@@ -61,7 +61,7 @@ impl Health for Serving {
 }
 
 #[test]
-fn real_services_are_counted_and_still_answer() {
+fn real_services_are_counted_and_still_respond() {
     let metrics = Arc::new(GrpcMetrics::new(false));
     let services = Routes::new(HealthServer::new(Serving));
     let mut routes = GrpcMetricsLayer::new(metrics.clone()).around(services);
@@ -72,8 +72,8 @@ fn real_services_are_counted_and_still_answer() {
             .header("content-type", "application/grpc")
             .body(tonic::body::Body::new(Full::new(Bytes::from_static(message))))
             .unwrap();
-        let answer = async { routes.call(request).await.unwrap().into_body().collect().await.unwrap() };
-        answer.now_or_never().expect("nothing here waits").to_bytes()
+        let call_future = async { routes.call(request).await.unwrap().into_body().collect().await.unwrap() };
+        call_future.now_or_never().expect("nothing here waits").to_bytes()
     };
     assert_eq!(call("/grpc.health.v1.Health/Check", b"\0\0\0\0\0"), &b"\0\0\0\0\x02\x08\x01"[..]);
     assert_eq!(call("/grpc.health.v1.Health/Check", b"\0\0\0\0\x03\x0a\x01x"), "");
@@ -177,22 +177,22 @@ fn calls_and_messages_are_counted_by_method_and_code() {
 }
 
 #[test]
-fn a_call_that_is_given_up_before_its_response_is_canceled() {
+fn a_call_dropped_before_its_response_counts_as_canceled() {
     let metrics = Arc::new(GrpcMetrics::new(false));
     let layer = GrpcMetricsLayer::new(metrics.clone());
     let mut service = layer.layer(service_fn(|_: Request<Counted<Full<Bytes>>>| {
         std::future::pending::<Result<Response<Full<Bytes>>, Infallible>>()
     }));
     let request = Request::builder().uri(PUT).body(Full::default()).unwrap();
-    let mut answer = service.call(request);
-    assert!((&mut answer).now_or_never().is_none());
+    let mut call_future = service.call(request);
+    assert!((&mut call_future).now_or_never().is_none());
     assert_eq!(metrics.methods[PUT].handled[CANCELED].value(), 0);
-    drop(answer);
+    drop(call_future);
     assert_eq!(metrics.methods[PUT].handled[CANCELED].value(), 1);
 }
 
 #[test]
-fn clients_cannot_make_up_series_without_end() {
+fn client_version_series_are_bounded() {
     let metrics = GrpcMetrics::new(false);
     for version in 0..1000 {
         metrics.client(&version.to_string(), false);

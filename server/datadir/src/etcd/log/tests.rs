@@ -27,11 +27,11 @@ impl Writer {
         put_int(&mut number, 0, i64::from(crc));
         record.extend_from_slice(if crc == 0 { &[0] } else { &number[1..] });
         put_bytes(&mut record, 3, data);
-        let filling = (8 - record.len() % 8) % 8;
-        let top = if filling == 0 { 0 } else { 0x80 | filling as u64 };
+        let padding = (8 - record.len() % 8) % 8;
+        let top = if padding == 0 { 0 } else { 0x80 | padding as u64 };
         self.bytes.extend_from_slice(&(record.len() as u64 | top << 56).to_le_bytes());
         self.bytes.extend_from_slice(&record);
-        self.bytes.resize(self.bytes.len() + filling, 0);
+        self.bytes.resize(self.bytes.len() + padding, 0);
     }
 
     fn record(&mut self, kind: i64, data: &[u8]) {
@@ -93,7 +93,7 @@ fn later_entries_replace_earlier_ones() {
 }
 
 #[test]
-fn a_write_that_was_cut_is_left_out() {
+fn a_torn_write_is_ignored() {
     let dir = tempfile::tempdir().unwrap();
     let (_, second) = write(dir.path());
     let bytes = fs::read(&second).unwrap();
@@ -109,7 +109,7 @@ fn a_write_that_was_cut_is_left_out() {
 }
 
 #[test]
-fn damage_is_named_and_nothing_is_left_out() {
+fn damage_is_reported_instead_of_skipped() {
     let dir = tempfile::tempdir().unwrap();
     let (first, second) = write(dir.path());
     let refusal = |path: &Path, what: &str| {

@@ -18,7 +18,7 @@ const SPECIAL: [&str; 3] = ["ETCD_UNSUPPORTED_ARCH", "ETCD_VERIFY", "ETCD_CONFIG
 
 /// Returns whether a flag has no variable. Images and charts set `ETCD_VERSION` to the version that they
 /// contain.
-fn has_no_variable(flag: &Flag) -> bool {
+pub(super) fn has_no_variable(flag: &Flag) -> bool {
     flag.name == "version"
 }
 

@@ -20,7 +20,13 @@ Usage:
     Print all flags and exit.
 
   etcd --config-file
-    Read a YAML file. All other flags and environment variables are ignored then.
+    Read a YAML file. All other flags and environment variables are then ignored.
+
+  etcd gateway start [flags]
+    Run a TCP load balancer for a cluster. Add --help for its flags.
+
+  etcd grpc-proxy start [flags]
+    Run a gRPC proxy for a cluster. Add --help for its flags.
 
 ";
 
@@ -36,7 +42,7 @@ pub(super) fn flags_text() -> String {
             section = flag.section;
             text.push_str(&format!("\n{section}:\n"));
         }
-        text.push_str(&format!("  --{} '{}'\n", flag.name, default_text(flag.name, flag.default)));
+        text.push_str(&format!("  --{} '{}'\n", flag.name, flag.shown_default()));
         if !flag.help.is_empty() {
             text.push_str(&format!("    {}\n", flag.help));
         }
@@ -54,8 +60,4 @@ pub(super) fn flags_text() -> String {
         }
     }
     text
-}
-
-fn default_text<'a>(name: &str, default: &'a str) -> &'a str {
-    if name == "data-dir" { "${name}.etcd" } else { default }
 }

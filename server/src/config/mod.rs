@@ -30,6 +30,8 @@ mod yaml;
 mod yaml_keys;
 
 #[cfg(test)]
+mod reference_tests;
+#[cfg(test)]
 mod tests;
 
 use std::collections::BTreeMap;

@@ -95,7 +95,7 @@ pub(super) fn discovery(values: &Values) -> Result<Discovery, ConfigError> {
 
 /// Returns the default is `proxy`, as in the etcd releases that had both v2 discovery and the v2 proxy.
 pub(super) fn falls_back_to_proxy(values: &Values) -> bool {
-    values.source("discovery-fallback").is_none() || values.str("discovery-fallback") == "proxy"
+    values.str("discovery-fallback") == "proxy"
 }
 
 fn registry(values: &Values) -> Result<Option<RegistryOptions>, ConfigError> {

@@ -150,7 +150,7 @@ fn unwrapped_errors_match_etcd() {
         ),
         (
             &["--experimental-enable-v2v3=/v2"],
-            "cairn does not support --experimental-enable-v2v3 yet: the v2 API has a store of its own, see \
+            "cairn does not support --experimental-enable-v2v3 yet: the v2 API has its own store, see \
              --enable-v2; remove the flag",
         ),
     ];
@@ -267,6 +267,7 @@ fn help_lists_every_flag_on_stdout() {
         let (code, stdout, stderr) = exit(run_env(&[arg], &[], &[]));
         assert_eq!(code, 0);
         assert!(stderr.starts_with("Usage:\n"));
+        assert!(stderr.contains(" gateway start ") && stderr.contains(" grpc-proxy start "));
         for flag in table::FLAGS.iter().filter(|flag| flag.status != table::Status::Legacy) {
             let shown = stdout.contains(&format!("\n  --{} '", flag.name));
             assert_eq!(shown, !matches!(flag.name, "config-file" | "version"), "{}", flag.name);

@@ -8,7 +8,7 @@ use cairn_core::go::{parse_duration, quote};
 use serde_yaml_ng::{Mapping, Value};
 
 use super::syntax::parse_int;
-use super::table::{FLAGS, Flag, Kind, Status};
+use super::table::{FLAGS, Flag, Kind};
 use super::values::{Source, Values};
 use super::{ConfigError, Notice, document, yaml_keys};
 
@@ -35,9 +35,6 @@ pub(super) fn parse(path: &str, text: &str, notices: &mut Vec<Notice>) -> Result
     };
     let mut known = Vec::new();
     for flag in FLAGS {
-        if flag.status == Status::Legacy || matches!(flag.name, "config-file" | "version") {
-            continue;
-        }
         for key in yaml_keys::keys(flag) {
             known.push(key);
             // An empty value does not override another key of the same flag.

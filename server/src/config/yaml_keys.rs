@@ -2,7 +2,7 @@
 //!
 //! A key is a dot-separated path from the top of the file. Most keys equal the flag's name.
 
-use super::table::Flag;
+use super::table::{Flag, Status};
 
 /// Flags whose key differs from their name.
 const MOVED: &[(&str, &str)] = &[
@@ -60,7 +60,8 @@ const ADDITIONAL: &[(&str, &str)] = &[
 pub(super) fn keys(flag: &'static Flag) -> impl Iterator<Item = &'static str> {
     let key = move |(name, key): &(&str, &'static str)| (*name == flag.name).then_some(*key);
     let main = MOVED.iter().find_map(key).unwrap_or(flag.name);
-    std::iter::once(main).chain(ADDITIONAL.iter().filter_map(key))
+    let has_key = flag.status != Status::Legacy && !matches!(flag.name, "config-file" | "version");
+    has_key.then_some(main).into_iter().chain(ADDITIONAL.iter().filter_map(key))
 }
 
 #[cfg(test)]

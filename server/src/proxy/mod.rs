@@ -22,7 +22,7 @@ use clap::{Parser, Subcommand};
 /// The binary's subcommands. The server's own flags follow Go's syntax and are parsed by `config`.
 #[derive(Debug, Parser)]
 #[command(name = "etcd", disable_help_subcommand = true)]
-struct Command {
+pub(crate) struct Command {
     #[command(subcommand)]
     command: Proxy,
 }

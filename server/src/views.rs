@@ -148,7 +148,7 @@ impl StoreViews {
 
 type Chunk = io::Result<Bytes>;
 
-/// Returns the second pass: emits the file in chunks.
+/// Runs the second pass, which emits the file in chunks.
 fn write(plan: &Plan, rows: &Snapshot, sender: &Sender<Chunk>) -> Result<(), WriteError> {
     let send = |chunk: Vec<u8>| {
         let sent = sender.blocking_send(Ok(chunk.into()));

@@ -93,7 +93,7 @@ pub(super) fn discovery(values: &Values) -> Result<Discovery, ConfigError> {
     })
 }
 
-/// Returns the default is `proxy`, as in the etcd releases that had both v2 discovery and the v2 proxy.
+/// Reads `--discovery-fallback`. Its default is `proxy`, as in the etcd releases that had the v2 proxy.
 pub(super) fn falls_back_to_proxy(values: &Values) -> bool {
     values.str("discovery-fallback") == "proxy"
 }

@@ -22,7 +22,7 @@ impl Sampler {
         self.count(since_start.elapsed().as_secs())
     }
 
-    /// Returns the counter's upper 32 bits hold the second, and the lower 32 bits the number of lines in that second.
+    /// The counter's upper 32 bits hold the second, and the lower 32 bits the number of lines in that second.
     fn count(&self, second: u64) -> bool {
         let next = |before: u64| if before >> 32 == second { before + 1 } else { second << 32 | 1 };
         let before = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |before| Some(next(before)));

@@ -17,7 +17,7 @@ use cairn_client::advertised::cluster_at;
 use cairn_client::dial::Dialer;
 use cairn_client::follow;
 use cairn_client::http1::{self, SendError, send_once};
-use cairn_client::peers_file::fetch_members;
+use cairn_client::peers::fetch_members;
 use cairn_client::tls::{Connector, TlsOptions};
 use cairn_core::types::ClusterId;
 use cairn_datadir::data_dir::DataDir;

@@ -35,7 +35,7 @@ enum End {
 
 /// Runs a member until it stops, and returns the exit code that etcd would use. If a signal stopped the
 /// member, the signal is raised again and this function does not return.
-pub async fn run(config: Config) -> ExitCode {
+pub(crate) async fn run(config: Config) -> ExitCode {
     match start(config).await {
         Ok(End::Signal(signal)) => signals::reraise(signal),
         Ok(_) => ExitCode::SUCCESS,

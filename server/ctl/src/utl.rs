@@ -267,7 +267,7 @@ fn hash_of(path: &Path, revision: i64) -> Result<HashKv, String> {
 
 fn hash_of_member(dir: &DataDir, revision: i64) -> Result<HashKv, String> {
     let _locked = dir.open_existing()?;
-    let backend = verify::open_untouched(dir)?;
+    let backend = verify::open_read_only(dir)?;
     let view = Store::open(backend).map_err(|fatal| fatal.0)?.view();
     let applied = applied_position(&view).map_err(|fatal| fatal.0)?.index;
     let waiting = verify::read_log(dir)?.hard_state.commit.saturating_sub(applied);

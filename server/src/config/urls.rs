@@ -9,7 +9,7 @@ fn parse(text: &str) -> Result<Url, String> {
 }
 
 /// Parses a comma-separated list into sorted URLs without duplicates. An empty string is an empty list.
-pub fn parse_list(text: &str) -> Result<Vec<Url>, String> {
+pub(super) fn parse_list(text: &str) -> Result<Vec<Url>, String> {
     if text.is_empty() {
         return Ok(Vec::new());
     }

@@ -23,7 +23,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-pub use self::options::DnsOptions;
+pub(crate) use self::options::DnsOptions;
 
 use self::answer::Zones;
 use self::server::Sockets;

@@ -26,7 +26,7 @@ use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 pub(crate) use self::json::timestamp;
-pub use self::notice::Notice;
+pub(crate) use self::notice::Notice;
 pub(crate) use self::output::RotatedFile;
 use self::output::Sink;
 pub(crate) use self::sampler::Sampler;

@@ -1,4 +1,6 @@
 //! The proxies as clients see them.
+//!
+//! Unlike Go clients, `cairnctl` sends `content-length`, which the gRPC proxy must drop when it rewrites a request.
 
 mod access;
 mod advertised;

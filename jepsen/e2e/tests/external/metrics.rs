@@ -149,7 +149,7 @@ fn cairn_counts_what_etcd_counts() {
         match ours.get(name) {
             None => wrong.push(format!("{name} is missing")),
             Some(family) if (&family.kind, &family.labels) != (&theirs.kind, &theirs.labels) => {
-                wrong.push(format!("{name}: etcd {theirs:?}, ours {family:?}"));
+                wrong.push(format!("{name}: etcd {theirs:?}, Cairn {family:?}"));
             }
             Some(_) => {}
         }
@@ -158,11 +158,11 @@ fn cairn_counts_what_etcd_counts() {
     for name in EQUAL {
         let (theirs, ours) = (total(&etcd, name), total(&ours, name));
         if theirs != ours || theirs.is_none() {
-            wrong.push(format!("{name}: etcd {theirs:?}, ours {ours:?}"));
+            wrong.push(format!("{name}: etcd {theirs:?}, Cairn {ours:?}"));
         }
     }
     for name in NONZERO {
-        for (side, families) in [("etcd", &etcd), ("ours", &ours)] {
+        for (side, families) in [("etcd", &etcd), ("Cairn", &ours)] {
             if total(families, name).is_none_or(|total| total <= 0.0) {
                 wrong.push(format!("{name} of {side} is zero: {:?}", total(families, name)));
             }

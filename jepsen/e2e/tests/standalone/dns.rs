@@ -33,7 +33,7 @@ fn answers_follow_writes_and_other_names_are_forwarded() {
     eventually("the other server answers", || {
         (resolve(port, "www.example.test") == Ok(vec![[10, 9, 9, 9]])).then_some(())
     });
-    assert_eq!(resolve(upstream, "www.elsewhere.test"), Err(5), "it has nobody to look_up");
+    assert_eq!(resolve(upstream, "www.elsewhere.test"), Err(5), "REFUSED without an upstream server");
     // The server resolves an alias to a foreign name through the upstream server.
     ctl(&url, r#"put /skydns/test/skydns/out '{"host":"www.example.test"}'"#);
     eventually("the alias is resolved", || {

@@ -34,12 +34,10 @@ type Responses<T> = BoxStream<'static, Result<T, Status>>;
 
 impl GrpcProxy {
     /// Handles a request of any method.
-    pub(crate) async fn handle(self: Arc<Self>, request: HttpRequest) -> axum::response::Response {
+    pub(crate) async fn handle(self: Arc<Self>, mut request: HttpRequest) -> axum::response::Response {
         let method = request.uri().path().to_owned();
         // The proxy forwards the client's headers, but often with a message of another length.
-        let (mut head, body) = request.into_parts();
-        head.headers.remove(http::header::CONTENT_LENGTH);
-        let request = Request::from_parts(head, body);
+        request.headers_mut().remove(http::header::CONTENT_LENGTH);
         let response = match method.as_str() {
             "/etcdserverpb.KV/Range" => self.unary(request, Self::range).await,
             "/etcdserverpb.KV/Put" => self.unary(request, Self::put).await,

@@ -14,32 +14,31 @@ use crate::admission::WatchStream;
 use crate::convert;
 use crate::handle::Handle;
 
-/// Follows a prefix at the member of this process, as the member itself. Ends when the receiver is dropped or the
-/// member stops.
+/// Follows a prefix on the local member, without permission checks. Returns when the receiver is dropped.
 pub fn member(handle: Handle, prefix: Bytes, changes: mpsc::Sender<Change>) -> BoxFuture<'static, ()> {
     Box::pin(async move {
-        follow(&Own { handle, prefix }, &changes).await;
+        follow(&Local { handle, prefix }, &changes).await;
     })
 }
 
-/// The member of this process.
-struct Own {
+/// The local member.
+struct Local {
     handle: Handle,
     prefix: Bytes,
 }
 
-impl Source for Own {
+impl Source for Local {
     async fn all(&self) -> Result<(Vec<Row>, i64), Status> {
         let range = RangeRequest {
             key: self.prefix.clone(),
             range_end: prefix_end(&self.prefix).into(),
-            // The watch goes on from its revision, however old that is.
+            // A stale read is enough, because the watch continues from the read's revision.
             serializable: true,
             ..RangeRequest::default()
         };
         let reply = self.handle.request(Request::Range(range), None).await.map_err(convert::status)?;
         let ResponseBody::Range(range) = reply.response.body else {
-            return Err(Status::internal("a range was answered with something else"));
+            return Err(Status::internal("unexpected response to a range request"));
         };
         let row = |kv: cairn_core::types::KeyValue| Row { key: kv.key, value: kv.value, lease: kv.lease };
         Ok((range.kvs.into_iter().map(row).collect(), reply.response.header.revision))
@@ -77,7 +76,7 @@ impl Source for Own {
                     EventKind::Delete => Change::Deleted(event.kv.key.clone()),
                 };
                 if out.send(response.events.iter().map(change).collect()).await.is_err() {
-                    return Ok(Status::cancelled("nobody listens"));
+                    return Ok(Status::cancelled("the receiver was dropped"));
                 }
             }
         };

@@ -203,7 +203,7 @@ fn an_unsuitable_target_is_rejected_and_the_source_keeps_serving() {
     assert_eq!(ctl(&used.client_url(0), &["put", "a", "b"]), "OK\n");
     expect(migrate(&from, &used.client_url(0), &["--switch"]), false, "needs an empty one");
     let etcd = Site::of_etcd(1);
-    expect(migrate(&from, &etcd.url(0), &["--switch"]), false, "is no Cairn");
+    expect(migrate(&from, &etcd.url(0), &["--switch"]), false, "is not a Cairn cluster");
     assert_eq!(ctl(&from, &["put", "a", "c"]), "OK\n");
     assert_eq!(ctl(&used.client_url(0), &["put", "a", "c"]), "OK\n");
     expect(migrate(&from, &from, &[]), false, "name the same cluster");

@@ -1,14 +1,14 @@
-//! What a run reached: which faults fired, what they did, and in which states of the code they struck.
+//! Coverage counters: which faults were injected, what effects they had, and which member activities they
+//! hit.
 //!
-//! **Invariant:** counting changes nothing that a run does.
+//! **Invariant:** counting never affects a run.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use crate::fault::Fault;
 
-/// What happens of itself, besides the faults that begin at a time: effects of the network's and the
-/// disk's constant misbehaviour.
+/// An effect of a fault, or of the background unreliability of the network and the disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs)]
 pub enum Point {
@@ -37,7 +37,7 @@ pub enum Point {
 }
 
 impl Point {
-    /// Every one.
+    /// All variants, in order.
     pub const ALL: [Self; 22] = [
         Self::MessageLost,
         Self::MessageDuplicated,
@@ -64,10 +64,10 @@ impl Point {
     ];
 }
 
-/// What a member is in the middle of when a fault strikes it.
+/// An activity of a member at the time of a fault. The order of the variants affects the trace hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[allow(missing_docs)]
-pub enum Doing {
+pub enum Activity {
     Leading,
     Following,
     Campaigning,
@@ -88,8 +88,8 @@ pub enum Doing {
     Reading,
 }
 
-impl Doing {
-    /// Every one.
+impl Activity {
+    /// All variants, in order.
     pub const ALL: [Self; 18] = [
         Self::Leading,
         Self::Following,
@@ -112,46 +112,46 @@ impl Doing {
     ];
 }
 
-/// Why a cell can only be empty; `None` when it must be reached.
-pub fn impossible(fault: Fault, doing: Doing) -> Option<&'static str> {
-    match (fault, doing) {
-        (fault, Doing::ChangingMembership | Doing::Learning) if fault.damages() => {
-            Some("damage waits until every member is a healthy voter: else no good copy may be left")
+/// Returns why a fault can never hit an activity, or `None` if the combination must be reached.
+pub fn impossible(fault: Fault, activity: Activity) -> Option<&'static str> {
+    match (fault, activity) {
+        (fault, Activity::ChangingMembership | Activity::Learning) if fault.damages() => {
+            Some("damage waits until every member is a healthy voter, so that a good copy remains")
         }
         _ => None,
     }
 }
 
-/// The counters.
+/// The coverage counters of one or more runs.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Coverage {
     points: BTreeMap<Point, u64>,
-    cells: BTreeMap<(Fault, Doing), u64>,
-    fired: BTreeMap<Fault, u64>,
+    cells: BTreeMap<(Fault, Activity), u64>,
+    injected: BTreeMap<Fault, u64>,
 }
 
 impl Coverage {
-    /// Something happened.
+    /// Counts a point once.
     pub fn hit(&mut self, point: Point) {
         self.add(point, 1);
     }
 
-    /// Something happened so often.
+    /// Counts a point `times` times.
     pub fn add(&mut self, point: Point, times: u64) {
         if times > 0 {
             *self.points.entry(point).or_default() += times;
         }
     }
 
-    /// A fault struck a member in the middle of these.
-    pub fn strike(&mut self, fault: Fault, doing: &[Doing]) {
-        *self.fired.entry(fault).or_default() += 1;
-        for doing in doing {
-            *self.cells.entry((fault, *doing)).or_default() += 1;
+    /// Counts a fault, and each activity of the member that it hit.
+    pub fn count_fault(&mut self, fault: Fault, activities: &[Activity]) {
+        *self.injected.entry(fault).or_default() += 1;
+        for activity in activities {
+            *self.cells.entry((fault, *activity)).or_default() += 1;
         }
     }
 
-    /// Takes another run's counters in.
+    /// Adds another run's counters.
     pub fn merge(&mut self, other: &Self) {
         for (point, times) in &other.points {
             *self.points.entry(*point).or_default() += times;
@@ -159,27 +159,27 @@ impl Coverage {
         for (cell, times) in &other.cells {
             *self.cells.entry(*cell).or_default() += times;
         }
-        for (fault, times) in &other.fired {
-            *self.fired.entry(*fault).or_default() += times;
+        for (fault, times) in &other.injected {
+            *self.injected.entry(*fault).or_default() += times;
         }
     }
 
-    /// The counters in one line, for [`Coverage::decode`].
+    /// Returns the counters as one line, for [`Coverage::decode`].
     pub fn encode(&self) -> String {
         let mut text = String::new();
         for point in Point::ALL {
             let _ = write!(text, "{} ", self.points.get(&point).copied().unwrap_or(0));
         }
         for fault in Fault::ALL {
-            let _ = write!(text, "{} ", self.fired.get(&fault).copied().unwrap_or(0));
-            for doing in Doing::ALL {
-                let _ = write!(text, "{} ", self.cells.get(&(fault, doing)).copied().unwrap_or(0));
+            let _ = write!(text, "{} ", self.injected.get(&fault).copied().unwrap_or(0));
+            for activity in Activity::ALL {
+                let _ = write!(text, "{} ", self.cells.get(&(fault, activity)).copied().unwrap_or(0));
             }
         }
         text
     }
 
-    /// What [`Coverage::encode`] wrote; nothing of what is cut off.
+    /// Parses the output of [`Coverage::encode`]. Missing counters are 0.
     pub fn decode(text: &str) -> Self {
         let mut numbers = text.split_whitespace().map(|word| word.parse().unwrap_or(0));
         let mut next = || numbers.next().unwrap_or(0);
@@ -190,39 +190,39 @@ impl Coverage {
         for fault in Fault::ALL {
             let times = next();
             if times > 0 {
-                coverage.fired.insert(fault, times);
+                coverage.injected.insert(fault, times);
             }
-            for doing in Doing::ALL {
+            for activity in Activity::ALL {
                 let times = next();
                 if times > 0 {
-                    coverage.cells.insert((fault, doing), times);
+                    coverage.cells.insert((fault, activity), times);
                 }
             }
         }
         coverage
     }
 
-    /// What must be reached and was not.
-    pub fn holes(&self) -> Vec<String> {
+    /// Returns the points and combinations that must be reached but were not.
+    pub fn gaps(&self) -> Vec<String> {
         let points = Point::ALL.into_iter().filter(|point| !self.points.contains_key(point));
-        let mut holes: Vec<String> = points.map(|point| format!("{point:?}")).collect();
+        let mut gaps: Vec<String> = points.map(|point| format!("{point:?}")).collect();
         for fault in Fault::ALL {
-            if !self.fired.contains_key(&fault) {
-                holes.push(format!("{fault:?}"));
+            if !self.injected.contains_key(&fault) {
+                gaps.push(format!("{fault:?}"));
                 continue;
             }
-            for doing in Doing::ALL {
-                if impossible(fault, doing).is_none() && !self.cells.contains_key(&(fault, doing)) {
-                    holes.push(format!("{fault:?} while {doing:?}"));
+            for activity in Activity::ALL {
+                if impossible(fault, activity).is_none() && !self.cells.contains_key(&(fault, activity)) {
+                    gaps.push(format!("{fault:?} while {activity:?}"));
                 }
             }
         }
-        holes
+        gaps
     }
 
-    /// The counters as a table: a row a fault, a column a state; `-` where it cannot be.
+    /// Returns a table with one row per fault and one column per activity. Impossible combinations show `-`.
     pub fn table(&self) -> String {
-        let mut text = String::from("what happened:");
+        let mut text = String::from("coverage points:");
         for (at, point) in Point::ALL.into_iter().enumerate() {
             let times = self.points.get(&point).copied().unwrap_or(0);
             let _ = write!(
@@ -232,20 +232,20 @@ impl Coverage {
                 format!("{point:?}")
             );
         }
-        text.push_str("\n\nfaults by what the member was doing:\n  ");
-        for (at, doing) in Doing::ALL.into_iter().enumerate() {
-            let _ = write!(text, "{}{}={doing:?}", if at == 0 { "" } else { " " }, letter(at));
+        text.push_str("\n\nfaults by the member's activity:\n  ");
+        for (at, activity) in Activity::ALL.into_iter().enumerate() {
+            let _ = write!(text, "{}{}={activity:?}", if at == 0 { "" } else { " " }, letter(at));
         }
         let _ = write!(text, "\n  {:<20}{:>8}", "", "all");
-        for at in 0..Doing::ALL.len() {
+        for at in 0..Activity::ALL.len() {
             let _ = write!(text, "{:>6}", letter(at));
         }
         for fault in Fault::ALL {
-            let fired = self.fired.get(&fault).copied().unwrap_or(0);
-            let _ = write!(text, "\n  {:<20}{fired:>8}", format!("{fault:?}"));
-            for doing in Doing::ALL {
-                match self.cells.get(&(fault, doing)) {
-                    None if impossible(fault, doing).is_some() => text.push_str("     -"),
+            let injected = self.injected.get(&fault).copied().unwrap_or(0);
+            let _ = write!(text, "\n  {:<20}{injected:>8}", format!("{fault:?}"));
+            for activity in Activity::ALL {
+                match self.cells.get(&(fault, activity)) {
+                    None if impossible(fault, activity).is_some() => text.push_str("     -"),
                     times => {
                         let _ = write!(text, "{:>6}", times.copied().unwrap_or(0));
                     }
@@ -265,20 +265,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counters_survive_their_line_of_text_and_tell_what_is_missing() {
+    fn counters_round_trip_through_text_and_report_gaps() {
         let mut coverage = Coverage::default();
         coverage.add(Point::DiskFull, 3);
-        coverage.strike(Fault::Crash, &[Doing::Leading, Doing::Appending]);
-        coverage.strike(Fault::Crash, &[]);
+        coverage.count_fault(Fault::Crash, &[Activity::Leading, Activity::Appending]);
+        coverage.count_fault(Fault::Crash, &[]);
         let mut read = Coverage::decode(&coverage.encode());
         assert_eq!(read, coverage);
         read.merge(&coverage);
         assert_eq!(read.points[&Point::DiskFull], 6);
-        assert_eq!(read.fired[&Fault::Crash], 4);
-        let holes = read.holes();
-        assert!(!holes.contains(&"DiskFull".to_owned()) && holes.contains(&"NameLost".to_owned()));
-        assert!(!holes.contains(&"Crash while Leading".to_owned()));
-        assert!(holes.contains(&"Crash while Flushing".to_owned()));
+        assert_eq!(read.injected[&Fault::Crash], 4);
+        let gaps = read.gaps();
+        assert!(!gaps.contains(&"DiskFull".to_owned()) && gaps.contains(&"NameLost".to_owned()));
+        assert!(!gaps.contains(&"Crash while Leading".to_owned()));
+        assert!(gaps.contains(&"Crash while Flushing".to_owned()));
         assert!(read.table().lines().any(|line| line.trim_start().starts_with("Crash ")));
     }
 }

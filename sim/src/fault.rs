@@ -1,50 +1,86 @@
-//! The kinds of faults that a seed may start at some moment, with how often each comes.
+//! The kinds of faults and their probabilities. The [`nemesis`](crate::nemesis) injects them.
 
 use cairn_core::rng::Rng;
 
-/// A kind of fault.
+use crate::random::{choose, sometimes};
+
+/// A kind of fault. The order of the variants affects the trace hashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[allow(missing_docs)]
 pub enum Fault {
+    /// The process is killed, possibly with a power loss.
     Crash,
+    /// The process is killed between two of its next outputs.
     CrashInDrain,
+    /// The process is killed during one of its next disk operations.
     CrashAtSync,
+    /// All processes are killed at once.
     CrashAll,
+    /// The process is killed repeatedly, shortly after each start.
     RestartStorm,
+    /// The process is suspended.
     Pause,
+    /// The event loop takes 100 times longer to notice an input.
     SlowCpu,
+    /// The clock jumps forward by up to 5 s.
     ClockStep,
+    /// The clock jumps forward many times, by up to 200 ms each.
     ClockStrobe,
+    /// The leader is asked to transfer its leadership.
     MoveLeader,
+    /// The members are split into two groups that cannot communicate.
     Partition,
+    /// A partition that drops messages in one direction only.
     OneWay,
+    /// Two members cannot reach each other, but both reach all others.
     NonTransitive,
+    /// All links of the leader are cut.
     IsolateLeader,
+    /// All links of one member are cut. Sometimes the member is also flooded with requests.
     IsolateOne,
+    /// Members are isolated one after another, and reconnected in a different order.
     Swizzle,
+    /// The links between two groups buffer their messages until the fault ends.
     Clog,
+    /// The links between two groups have a low bandwidth.
     Throttle,
+    /// The connections between two members are reset.
     Reset,
+    /// A one-way partition that the senders do not notice.
     HalfOpen,
+    /// Disk jobs take 20 times longer.
     SlowDisk,
+    /// New disk jobs do not finish until the fault ends.
     StuckDisk,
+    /// The disk has little or no free space.
     FullDisk,
+    /// The next sync fails, and its data is not written.
     SyncFails,
+    /// One read of the database returns data from a wrong offset.
     ReadMisdirected,
+    /// A sector becomes unreadable. This and all later variants [damage](Fault::damages) durable data.
     ReadFails,
+    /// Bits flip in a sector.
     BitRot,
+    /// A sector reverts to its previous contents.
     WriteLost,
+    /// A write is lost, and overwrites another sector instead.
     WriteMisdirected,
+    /// A file disappears.
     FileMissing,
+    /// A file gets a temporary name again.
     FileRenamedBack,
+    /// A file loses its end.
     FileTruncated,
+    /// Garbage is appended to a file.
     FileExtended,
+    /// The database reverts to an older version, and the log does not.
     Rollback,
+    /// All files are deleted.
     Wipe,
 }
 
 impl Fault {
-    /// Every one.
+    /// All variants, in order.
     pub const ALL: [Self; 35] = [
         Self::Crash,
         Self::CrashInDrain,
@@ -83,16 +119,16 @@ impl Fault {
         Self::Wipe,
     ];
 
-    /// Whether it takes or spoils what was durable.
+    /// Returns whether the fault destroys or corrupts durable data.
     pub fn damages(self) -> bool {
         self >= Self::ReadFails
     }
 
-    /// How often it is aimed at a rare state, relative to others: the more often, the less it comes to
-    /// strike there by itself. Where there is damage at all, all others have other runs to strike in.
-    fn aimed(self, damage: bool) -> u64 {
+    /// Returns the fault's weight as a targeted fault. Kinds that rarely hit a rare activity by chance weigh
+    /// more. A run with damage targets only damage, because other runs cover the other kinds.
+    fn targeted_weight(self, damage: bool) -> u64 {
         match self {
-            // It needs an older image, and seldom has one.
+            // A rollback needs an old disk image, which often does not exist.
             Self::Rollback => 60,
             _ if self.damages() => 12,
             _ if damage => 0,
@@ -102,28 +138,29 @@ impl Fault {
         }
     }
 
-    /// Whether it needs a second member.
+    /// Returns whether the fault needs a second member.
     fn needs_peers(self) -> bool {
         (Self::MoveLeader..=Self::HalfOpen).contains(&self)
     }
 }
 
-/// How likely each fault is, relative to the others; 0 for never.
+/// The relative probability of each kind, as a random fault and as a targeted fault. A weight of 0 disables
+/// it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Weights {
-    usual: [u64; Fault::ALL.len()],
-    aimed: [u64; Fault::ALL.len()],
+    random: [u64; Fault::ALL.len()],
+    targeted: [u64; Fault::ALL.len()],
 }
 
 impl Weights {
-    /// No fault at all.
+    /// Returns weights that disable all faults.
     pub fn none() -> Self {
         let none = [0; Fault::ALL.len()];
-        Self { usual: none, aimed: none }
+        Self { random: none, targeted: none }
     }
 
-    /// A seed's choice: some kinds often, some seldom, some not at all, so that rare combinations come
-    /// up (swarm testing, Groce et al., ISSTA'12).
+    /// Draws the weights of a run. Each run omits about half of the kinds, which makes rare combinations more
+    /// likely (swarm testing, Groce et al., ISSTA'12).
     pub fn draw(rng: &mut Rng, members: usize, damage: bool, clocks: bool) -> Self {
         let mut weights = Self::none();
         for fault in Fault::ALL {
@@ -131,39 +168,39 @@ impl Weights {
                 Fault::CrashAll | Fault::RestartStorm => 2,
                 _ => 6,
             };
-            let drawn = if rng.chance(1, 2) { 0 } else { 1 + rng.below(max) };
+            let drawn = sometimes(rng, max);
             let clock = matches!(fault, Fault::ClockStep | Fault::ClockStrobe);
             let allowed =
                 (!fault.needs_peers() || members > 1) && (!fault.damages() || damage) && (!clock || clocks);
             if allowed {
-                weights.usual[fault as usize] = drawn;
-                weights.aimed[fault as usize] = fault.aimed(damage);
+                weights.random[fault as usize] = drawn;
+                weights.targeted[fault as usize] = fault.targeted_weight(damage);
             }
         }
-        weights.usual[Fault::Crash as usize] += 1;
+        weights.random[Fault::Crash as usize] += 1;
         weights
     }
 
-    /// A fault, as likely as its weight; `None` when all are 0.
+    /// Draws a random fault. Returns `None` if all faults are disabled.
     pub fn choose(&self, rng: &mut Rng) -> Option<Fault> {
-        draw(rng, &self.usual)
+        draw(rng, &self.random)
     }
 
-    /// A fault for a state that is rare, of a kind that seldom comes by itself.
-    pub fn choose_aimed(&self, rng: &mut Rng) -> Option<Fault> {
-        draw(rng, &self.aimed)
+    /// Draws a fault for a member that has started a rare activity.
+    pub fn choose_targeted(&self, rng: &mut Rng) -> Option<Fault> {
+        draw(rng, &self.targeted)
     }
 
-    /// Damage comes aimed only.
-    pub fn aim_damage(&mut self) {
+    /// Disables damage as a random fault. It remains possible as a targeted fault.
+    pub fn restrict_damage_to_targeted(&mut self) {
         Fault::ALL
             .into_iter()
             .filter(|fault| fault.damages())
-            .for_each(|fault| self.usual[fault as usize] = 0);
+            .for_each(|fault| self.random[fault as usize] = 0);
     }
 }
 
 fn draw(rng: &mut Rng, weights: &[u64]) -> Option<Fault> {
     let total: u64 = weights.iter().sum();
-    (total > 0).then(|| Fault::ALL[crate::workload::choose(rng, weights)])
+    (total > 0).then(|| Fault::ALL[choose(rng, weights)])
 }

@@ -1,8 +1,25 @@
-//! Cairn's deterministic simulator: cluster, network, disks, workloads, checkers.
+//! Cairn's deterministic simulator.
 //!
-//! One thread and one heap of events; everything that a run does is a function of its seed.
-//! [`run`] is the entry: chaos first, with every safety check after every step, then the faults end
-//! and the cluster has to recover.
+//! [`run`] simulates a whole cluster on one thread: production nodes, write-ahead logs and databases on
+//! simulated disks, with a simulated network, clocks, clients and operator. A run is a pure function of its
+//! [`Options`], which are drawn from a seed. It first injects faults and checks safety after every step. Then
+//! the faults end, and the cluster must recover within fixed bounds.
+//!
+//! A [`Simulation`](simulation::Simulation) owns the following parts and dispatches events to them:
+//!
+//! - [`World`](world::World): simulated time, the event queue, the random generators and the trace.
+//! - [`Cluster`](cluster::Cluster): the members, their processes and [`disk`]s, and the network.
+//! - [`Clients`](clients::Clients) and [`Watchers`](clients::Watchers), which run a [`workload`] and send it
+//!   through
+//!   [`Requests`](clients::Requests).
+//! - [`Nemesis`](nemesis::Nemesis), which injects each [`Fault`](fault::Fault).
+//! - [`Operator`](operator::Operator), which changes the membership, replaces damaged members and upgrades
+//!   members.
+//! - [`Checks`](checks::Checks), which enforces each [`Rule`](rule::Rule) with the help of a reference
+//!   [`model`].
+//!
+//! [`migration`] and [`ctrl`] are separate, smaller simulations. [`cli`] implements the subcommands of `cargo
+//! sim`. `README.md` explains how to add a fault, a workload, a check and an injected bug.
 
 pub mod checks;
 pub mod cli;
@@ -18,9 +35,12 @@ pub mod model;
 pub mod nemesis;
 pub mod operator;
 pub mod options;
+mod random;
+pub mod rule;
 pub mod simulation;
+pub mod time;
 pub mod workload;
 pub mod world;
 
 pub use options::Options;
-pub use simulation::{Cluster, Report, run};
+pub use simulation::{Report, run};

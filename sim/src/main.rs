@@ -1,35 +1,40 @@
-//! The simulator's command line. Decides nothing about a run: it draws options from seeds and prints.
+//! The simulator's command line. It parses the arguments and calls the subcommands in [`cairn_sim::cli`].
 
 use std::process::ExitCode;
 
 use cairn_core::planted::Bug;
-use cairn_sim::cli::planted::{self, Hunt};
-use cairn_sim::cli::shrink::{Kept, shrink};
+use cairn_sim::cli::planted::{self, Search};
+use cairn_sim::cli::shrink::shrink;
 use cairn_sim::cli::swarm::{self, Swarm};
 use cairn_sim::cli::{report, speed};
+use cairn_sim::options::Selection;
 use cairn_sim::{Options, ctrl, migration};
 
 const USAGE: &str = "usage:
   cargo sim SEED [--seconds S] [--quiet] [--report]
-                                                   one seed, with what happens in it; with --report it
-                                                   writes its page also when it passes
+      Runs one seed and prints its trace. Writes a report if the seed fails, or with --report.
   cargo sim swarm [--seeds N] [--start S] [--jobs J] [--seconds S]
-                                                   many seeds: one line a failure, what they reached
-  cargo sim check [SEED...] [--seeds N] [--start S] [--jobs J] [--seconds S]
-                                                   each seed in two processes: the hashes must agree;
-                                                   with --hashes: one line a seed, to compare two builds
-  cargo sim shrink SEED [--seconds S]              leaves out faults and operations while it still fails
-  cargo planted [BUG...] [--seeds N] [--start S] [--jobs J] [--seconds S]
-                                                   each planted bug until it is found; one run:
-  cargo planted SEED --bug BUG, cargo planted shrink SEED --bug BUG
-  cargo planted --list                             what is wrong with each
-  cargo sim coverage [...]                         as swarm: it fails when 1000 seeds leave a cell empty
+      Runs many seeds and prints failures and coverage. With 1000 seeds or more, a coverage gap is a failure.
+  cargo sim coverage [...]
+      An alias of swarm.
+  cargo sim check [SEED...] [--seeds N] [--start S] [--jobs J] [--seconds S] [--hashes]
+      Runs each seed in two processes and compares the trace hashes. --hashes prints one hash per seed instead.
+  cargo sim shrink SEED [--seconds S]
+      Removes faults and operations from a failing run as long as it still fails.
   cargo sim migration [SEED] [--seeds N] [--start S]
-                                                   only the switch of a live migration; swarm includes it
-  cargo sim ctrl                                   every way in which four entries rot on three members
-  cargo sim speed [--seconds S]                    simulated cluster-hours in a minute of CPU";
+      Simulates only the switch of a live migration. swarm includes this.
+  cargo sim ctrl
+      Tests recovery from every combination of corruption in four entries on three members.
+  cargo sim speed [--seconds S]
+      Measures simulated cluster-hours per CPU-minute.
+  cargo planted [BUG...] [--seeds N] [--start S] [--jobs J] [--seconds S]
+      Runs seeds with each injected bug until the bug is found.
+  cargo planted [shrink|migration] SEED --bug BUG
+      Runs or shrinks one seed with one injected bug.
+  cargo planted --list
+      Describes the injected bugs.";
 
-/// Chaos in a run, where nothing else is said.
+/// The default of `--seconds`, the simulated duration of the fault phase.
 const SECONDS: u64 = 20;
 
 fn main() -> ExitCode {
@@ -59,8 +64,9 @@ fn main() -> ExitCode {
         seconds,
     };
     let bug = option("--bug").and_then(|name| planted::bug(name));
-    let kept = || Kept::parse(option("--faults").map(String::as_str), option("--ops").map(String::as_str));
-    let drawn = |seed| Options { planted: bug, kept: kept(), ..Options::draw(seed, seconds) };
+    let selection =
+        || Selection::parse(option("--faults").map(String::as_str), option("--ops").map(String::as_str));
+    let drawn = |seed| Options { bug, selection: selection(), ..Options::draw(seed, seconds) };
     let command = |seed: u64| match bug {
         Some(bug) => format!("cargo planted {seed} --seconds {seconds} --bug {bug:?}"),
         None => format!("cargo sim {seed} --seconds {seconds}"),
@@ -69,7 +75,7 @@ fn main() -> ExitCode {
         (_, Some(seed)) => {
             let verbose = !args.iter().any(|arg| arg == "--quiet");
             let report = args.iter().any(|arg| arg == "--report");
-            one(Options { verbose, ..drawn(seed) }, &format!("{}{}", command(seed), kept()), report)
+            run_seed(Options { verbose, ..drawn(seed) }, &format!("{}{}", command(seed), selection()), report)
         }
         (Some("shrink"), _) => match seed(1) {
             Some(seed) => shrink(drawn(seed), &command(seed)),
@@ -95,7 +101,7 @@ fn main() -> ExitCode {
             let only: Vec<_> = args.iter().filter_map(|name| planted::bug(name)).collect();
             let bugs = if only.is_empty() { Bug::ALL.to_vec() } else { only };
             let Swarm { start, seeds, jobs, seconds } = swarm(500);
-            Hunt { bugs, start, seeds, jobs, seconds }.run()
+            Search { bugs, start, seeds, jobs, seconds }.run()
         }
         (Some("migration"), _) => {
             let Swarm { start, seeds, .. } = swarm(10_000);
@@ -114,13 +120,13 @@ fn main() -> ExitCode {
     }
 }
 
-/// Simulates switches; a single seed prints its trace.
+/// Simulates migration switches. A single seed prints its trace.
 fn migrations(seeds: std::ops::Range<u64>, bug: Option<Bug>) -> ExitCode {
     let (count, mut failures) = (seeds.end - seeds.start, 0);
     for seed in seeds {
-        if let Err(what) = migration::run(seed, bug, count == 1) {
+        if let Err(violation) = migration::run(seed, bug, count == 1) {
             failures += 1;
-            println!("FAILED seed {seed}: {what}");
+            println!("FAILED seed {seed}: {violation}");
         }
     }
     println!("{count} seeds, {failures} failures");
@@ -132,25 +138,25 @@ fn usage() -> ExitCode {
     ExitCode::from(2)
 }
 
-/// Runs one seed; a folder tells why it failed, and what it did if a report is asked for.
-fn one(options: Options, command: &str, report: bool) -> ExitCode {
+/// Runs one seed. Writes a report directory if the seed fails or `report` is set.
+fn run_seed(options: Options, command: &str, report: bool) -> ExitCode {
     let seed = options.seed;
     let run = report::record(options, command.to_owned());
-    let (folder, code) = match &run.outcome {
+    let (directory, code) = match &run.outcome {
         Ok(report) => {
             println!("{report}");
             ("target/sim-reports", ExitCode::SUCCESS)
         }
-        Err(what) => {
-            println!("FAILED seed {seed}: {what}");
+        Err(violation) => {
+            println!("FAILED seed {seed}: {violation}");
             ("target/sim-failures", ExitCode::FAILURE)
         }
     };
-    if report || run.failure().is_some() {
-        let folder = std::path::Path::new(folder).join(seed.to_string());
-        match run.write(&folder) {
+    if report || run.outcome.is_err() {
+        let directory = std::path::Path::new(directory).join(seed.to_string());
+        match run.write(&directory) {
             Ok(page) => println!("report: {}\nreplay: {command}", page.display()),
-            Err(error) => println!("no report: {}: {error}", folder.display()),
+            Err(error) => println!("no report: {}: {error}", directory.display()),
         }
     }
     code

@@ -50,11 +50,11 @@ fn a_valid_history_is_summarized() {
 fn lost_moved_phantom_and_repeated_writes_are_found() {
     let ops = [put(0, 10, "a", "1", Known::Wrote(2))];
     assert!(violation(&ops, &[]).contains("acknowledged write lost"));
-    assert!(violation(&ops, &[event("a", "1", 3)]).contains("acknowledged at 2, done at 3"));
+    assert!(violation(&ops, &[event("a", "1", 3)]).contains("acknowledged at 2, applied at 3"));
     let ops = [put(0, 10, "a", "1", unknown())];
-    assert!(violation(&ops, &[event("a", "9", 2)]).contains("nobody wrote"));
+    assert!(violation(&ops, &[event("a", "9", 2)]).contains("no request wrote"));
     assert!(violation(&ops, &[event("a", "1", 2), event("a", "1", 3)]).contains("written twice"));
-    assert!(violation(&ops, &[event("b", "1", 2)]).contains("more than was asked for"));
+    assert!(violation(&ops, &[event("b", "1", 2)]).contains("with extra changes"));
 }
 
 #[test]
@@ -67,22 +67,22 @@ fn a_refused_write_must_have_no_effect() {
 fn real_time_order_is_checked() {
     let events = [event("b", "2", 2), event("a", "1", 3)];
     let ops = [put(0, 10, "a", "1", Known::Wrote(3)), put(11, 20, "b", "2", Known::Wrote(2))];
-    assert!(violation(&ops, &events).contains("stands at revision 2"));
+    assert!(violation(&ops, &events).contains("stale response at revision 2"));
     // The same revisions are valid if the two writes overlapped.
     let ops = [put(0, 10, "a", "1", Known::Wrote(3)), put(9, 20, "b", "2", Known::Wrote(2))];
     check(&ops, &events, &state(&events)).unwrap();
     // A write with an unknown outcome cannot take effect before it was sent either.
     let ops = [put(0, 10, "a", "1", Known::Wrote(3)), put(11, 20, "b", "2", unknown())];
-    assert!(violation(&ops, &events).contains("stands at revision 2"));
+    assert!(violation(&ops, &events).contains("stale response at revision 2"));
 }
 
 #[test]
 fn stale_and_wrong_reads_are_found() {
     let events = [event("a", "1", 2)];
     let read = |known| [put(0, 10, "a", "1", Known::Wrote(2)), op(11, 12, "a", Kind::Read, known)];
-    assert!(violation(&read(Known::Saw(1, None)), &events).contains("stands at revision 1"));
+    assert!(violation(&read(Known::Saw(1, None)), &events).contains("stale response at revision 1"));
     let other = state(&[event("a", "0", 2)]).pop();
-    assert!(violation(&read(Known::Saw(2, other)), &events).contains("the answer is"));
+    assert!(violation(&read(Known::Saw(2, other)), &events).contains("the response must be"));
 }
 
 #[test]
@@ -94,11 +94,11 @@ fn a_lost_update_of_the_counter_is_found() {
     check(&[first.clone(), swap(2, "2", Known::Wrote(3))], &events, &state(&events)).unwrap();
     check(&[first.clone(), swap(2, "2", unknown())], &events, &state(&events)).unwrap();
     let stale_swap = swap(0, "2", Known::Wrote(3));
-    assert!(violation(&[first.clone(), stale_swap], &events).contains("more than was asked for"));
+    assert!(violation(&[first.clone(), stale_swap], &events).contains("with extra changes"));
     let saw = Known::Saw(2, state(&events[..1]).pop());
     check(&[first.clone(), swap(0, "9", saw)], &events[..1], &state(&events[..1])).unwrap();
     let saw_nothing = swap(0, "9", Known::Saw(2, None));
-    assert!(violation(&[first, saw_nothing], &events[..1]).contains("the answer is"));
+    assert!(violation(&[first, saw_nothing], &events[..1]).contains("the response must be"));
 }
 
 #[test]
@@ -109,5 +109,5 @@ fn the_final_state_is_the_last_change_of_every_key() {
     assert!(violation(&state(&events[..1])).contains("final state has Some"));
     assert!(violation(&[]).contains("final state has None"));
     let extra = [event("a", "1", 2), event("a", "2", 3), event("b", "3", 4)];
-    assert!(violation(&state(&extra)).contains("never was"));
+    assert!(violation(&state(&extra)).contains("never existed"));
 }

@@ -1,11 +1,13 @@
-//! Transactions that append unique numbers to lists and read them (Kingsbury and Alvaro, *Elle*, VLDB
-//! 2020). A list read back shows the order of its appends, so the dependencies between transactions can
-//! be inferred: ww (appended after), wr (read what was appended), rw (read before it was appended), and
-//! real time. A cycle is an anomaly, named as Adya did: G0 (ww alone), G1c (with wr), G-single (one rw),
-//! G2 (more); `-realtime` is added when the cycle needs real time.
+//! Finds isolation anomalies in transactions that append unique numbers to lists and read them (Kingsbury and
+//! Alvaro, *Elle*, VLDB 2020).
 //!
-//! Anomalies of single reads have names as well: G1a (read of what was refused), G1b (read of the middle
-//! of a transaction), incompatible order, duplicate, phantom.
+//! A list shows the order of its appends, so the dependencies between transactions can be inferred:
+//! write-write (ww), write-read (wr), read-write (rw) and real time. A cycle is an anomaly, named as in
+//! Adya's thesis: G0 (only ww), G1c (with wr), G-single (one rw) or G2 (several rw). The suffix `-realtime`
+//! marks a cycle that needs a real-time edge.
+//!
+//! A single read can also be an anomaly: G1a (aborted read), G1b (intermediate read), incompatible order,
+//! duplicate or phantom.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -22,14 +24,14 @@ pub enum Step {
         key: u64,
         value: u64,
     },
-    /// The list as it was read.
+    /// A read that returned `list`.
     Read {
         key: u64,
         list: Vec<u64>,
     },
 }
 
-/// What is known of a transaction.
+/// The outcome of a transaction, as far as its client knows it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum Known {
@@ -38,7 +40,7 @@ pub enum Known {
     Unknown,
 }
 
-/// One transaction. No value is appended twice to a key.
+/// A transaction. A value must not be appended twice to the same key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct Txn {
@@ -58,10 +60,10 @@ enum Edge {
     RealTime,
 }
 
-/// Checks transactions; how many dependencies were found.
+/// Checks transactions, and returns the number of dependencies.
 ///
 /// # Errors
-/// The worst anomaly that was found, with a shortest cycle of its kind.
+/// Returns the most severe anomaly, with a shortest cycle of that kind.
 pub fn check(txns: &[Txn]) -> Result<usize, Violation> {
     let writers = writers(txns)?;
     let orders = orders(txns)?;
@@ -82,7 +84,7 @@ pub fn check(txns: &[Txn]) -> Result<usize, Violation> {
                     let rule = if real_time { format!("{name}-realtime") } else { name.to_owned() };
                     let cycle: Vec<u64> =
                         cycle.into_iter().filter(|at| *at < txns.len()).map(|at| txns[at].number).collect();
-                    let what = format!("each of these comes before the next: {cycle:?}");
+                    let what = format!("these transactions form a dependency cycle: {cycle:?}");
                     return Err(Violation::new(&rule, what, &cycle));
                 }
             }
@@ -100,8 +102,8 @@ fn writers(txns: &[Txn]) -> Result<Writers, Violation> {
             if let Step::Append { key, value } = step
                 && writers.insert((*key, *value), at).is_some()
             {
-                let what = format!("the load appended {value} to {key} twice");
-                return Err(Violation::new("load", what, &[txn.number]));
+                let what = format!("the workload appended {value} to {key} twice");
+                return Err(Violation::new("workload", what, &[txn.number]));
             }
         }
     }
@@ -118,7 +120,7 @@ fn reads(txns: &[Txn]) -> impl Iterator<Item = (&Txn, u64, &[u64])> {
     })
 }
 
-/// The longest list of each key; every other one must be its beginning.
+/// Returns the longest list of each key. Every other read of the key must be a prefix of it.
 fn orders(txns: &[Txn]) -> Result<BTreeMap<u64, &[u64]>, Violation> {
     let mut orders: BTreeMap<u64, &[u64]> = BTreeMap::new();
     for (txn, key, list) in reads(txns) {
@@ -171,7 +173,7 @@ fn graph(txns: &[Txn], writers: &Writers, orders: &BTreeMap<u64, &[u64]>) -> Res
                 let writer = writers.get(&(key, *value)).copied();
                 match writer.map(|writer| &txns[writer]) {
                     None => {
-                        let what = format!("nobody appended {value} to {key}");
+                        let what = format!("no transaction appended {value} to {key}");
                         return Err(Violation::new("phantom", what, &[txn.number]));
                     }
                     Some(refused) if refused.known == Known::Refused => {
@@ -185,7 +187,7 @@ fn graph(txns: &[Txn], writers: &Writers, orders: &BTreeMap<u64, &[u64]>) -> Res
                 && let Some(writer) = writers.get(&(key, *last))
             {
                 if *writer != at && !is_final(&txns[*writer], key, *last) {
-                    let what = format!("{key} ended with {last}, the middle of a transaction");
+                    let what = format!("{key} ended with {last}, an intermediate value of a transaction");
                     return Err(Violation::new("G1b", what, &[txn.number, txns[*writer].number]));
                 }
                 add(*writer, at, Edge::Wr);
@@ -201,7 +203,7 @@ fn graph(txns: &[Txn], writers: &Writers, orders: &BTreeMap<u64, &[u64]>) -> Res
     Ok(graph)
 }
 
-/// Whether a value is the last that its transaction appended to the key.
+/// Returns whether `value` is the last value that `txn` appended to `key`.
 fn is_final(txn: &Txn, key: u64, value: u64) -> bool {
     let mut appended = txn.steps.iter().filter_map(|step| match step {
         Step::Append { key: to, value } if *to == key => Some(*value),
@@ -210,12 +212,12 @@ fn is_final(txn: &Txn, key: u64, value: u64) -> bool {
     appended.next_back() == Some(value)
 }
 
-/// Real time in O(n): each return becomes a node that follows all earlier returns, and a transaction
-/// follows the last return before its call.
+/// Adds the real-time order with O(n) edges. Each return becomes a node that follows all earlier returns, and
+/// a transaction follows the last return before its call.
 fn real_time(txns: &[Txn], graph: &mut Graph) {
     let mut events: Vec<(u64, bool, usize)> = Vec::new();
     for (at, txn) in txns.iter().enumerate() {
-        // At one time calls come first, so that nothing follows what it overlaps.
+        // At equal times calls sort first, so that touching transactions count as concurrent.
         events.push((txn.call, false, at));
         if txn.known == Known::Committed {
             events.push((txn.ret, true, at));
@@ -237,7 +239,8 @@ fn real_time(txns: &[Txn], graph: &mut Graph) {
     }
 }
 
-/// A shortest cycle in a component over edges that are allowed; with `one_rw`, through exactly one rw.
+/// Returns a shortest cycle of allowed edges in a component. With `one_rw`, the cycle has exactly one rw
+/// edge.
 fn cycle(
     graph: &Graph,
     component: &[usize],
@@ -258,7 +261,7 @@ fn cycle(
                 best = Some(path);
             }
         }
-        // One is enough of a component that is large: a search from each node of it would be quadratic.
+        // In a large component any cycle will do, because a search from every node would be quadratic.
         if best.is_some() && component.len() > 200 {
             break;
         }

@@ -1,8 +1,9 @@
-//! Acknowledged writes are never lost, refused ones never happen, and every change was asked for.
+//! Checks that acknowledged writes are never lost, rejected writes never take effect, and every value was
+//! written by a request.
 //!
-//! Writes carry values that no other operation writes, so a change names its operation; a write without
-//! a value (a deletion) is found at the revision that its answer names. What comes out is the revision
-//! at which each operation took effect, which the other checkers build on.
+//! Each write has a unique value, so a change identifies its operation. A delete has no value, and is located
+//! by the revision in its response. The result is the revision at which each operation took effect, which
+//! other checkers use.
 
 use std::collections::BTreeMap;
 
@@ -12,10 +13,11 @@ use crate::replay::Replay;
 /// The rule's name.
 pub const RULE: &str = "durability";
 
-/// The revision at which each operation changed something; `None` where it changed nothing.
+/// Returns the revision at which each operation took effect, or `None` for an operation that changed nothing.
 ///
 /// # Errors
-/// A write is lost, moved, done twice, done in part, done although it was refused, or was never asked for.
+/// A write is lost, has the wrong revision, took effect twice, partially or despite a rejection, or was never
+/// requested.
 pub fn effects(ops: &[Operation], replay: &Replay) -> Result<Vec<Option<i64>>, Violation> {
     let mut effects = by_value(ops, replay)?;
     let mut claimed: BTreeMap<i64, usize> = BTreeMap::new();
@@ -29,10 +31,10 @@ pub fn effects(ops: &[Operation], replay: &Replay) -> Result<Vec<Option<i64>>, V
                     (Some(Some(effect)), Some(found)) if effect == found => {}
                     (None, None) => return fail(format!("acknowledged write lost: revision {revision}")),
                     (_, Some(found)) if found != *revision => {
-                        return fail(format!("acknowledged at {revision}, done at {found}"));
+                        return fail(format!("acknowledged at {revision}, applied at {found}"));
                     }
                     _ => {
-                        return fail(format!("done in part, or with more than was asked for: at {revision}"));
+                        return fail(format!("applied partially or with extra changes at {revision}"));
                     }
                 }
             }
@@ -45,34 +47,34 @@ pub fn effects(ops: &[Operation], replay: &Replay) -> Result<Vec<Option<i64>>, V
                 if let Some(found) = effects[at]
                     && replay.evaluate(&op.action, found - 1).1 != replay.between(found - 1, found)
                 {
-                    return fail(format!("done in part, or with more than was asked for: at {found}"));
+                    return fail(format!("applied partially or with extra changes at {found}"));
                 }
             }
         }
         if let Some(effect) = effects[at]
             && let Some(other) = claimed.insert(effect, at)
         {
-            let what = format!("two operations made revision {effect}");
+            let what = format!("two operations created revision {effect}");
             return Err(Violation::new(RULE, what, &[op.number, ops[other].number]));
         }
     }
     Ok(effects)
 }
 
-/// What the changes' values say: the revision of each operation that wrote one of them.
+/// Returns the revision of each operation whose value appears in a change.
 fn by_value(ops: &[Operation], replay: &Replay) -> Result<Vec<Option<i64>>, Violation> {
     let mut writers: BTreeMap<&str, usize> = BTreeMap::new();
     for (at, op) in ops.iter().enumerate() {
         for value in op.action.values() {
             let before = writers.insert(value, at);
-            assert!(before.is_none_or(|before| before == at), "the load used the value {value} twice");
+            assert!(before.is_none_or(|before| before == at), "the workload used the value {value} twice");
         }
     }
     let mut effects: Vec<Option<i64>> = vec![None; ops.len()];
     for change in replay.changes() {
         let Some(value) = &change.value else { continue };
         let Some(at) = writers.get(value.as_str()).copied() else {
-            return Err(Violation::new(RULE, format!("nobody wrote {change:?}"), &[]));
+            return Err(Violation::new(RULE, format!("no request wrote {change:?}"), &[]));
         };
         match effects[at].replace(change.revision) {
             Some(before) if before != change.revision => {
@@ -85,25 +87,27 @@ fn by_value(ops: &[Operation], replay: &Replay) -> Result<Vec<Option<i64>>, Viol
     Ok(effects)
 }
 
-/// Where an acknowledged write changed something, `Some(None)` if nowhere; `None` if that cannot be.
+/// Returns the revision of an acknowledged write, `Some(None)` if it changed nothing, or `None` if the
+/// changes contradict it.
 fn acknowledged(op: &Operation, revision: i64, body: &Body, replay: &Replay) -> Option<Option<i64>> {
     if matches!(op.action, Action::Revoke { .. }) {
-        // Its answer does not tell whether it deleted the keys or found them deleted.
+        // The response does not show whether the revocation deleted keys, so the check is only that none
+        // remain.
         return replay.evaluate(&op.action, revision).1.is_empty().then_some(None);
     }
-    let (said, changes) = replay.evaluate(&op.action, revision - 1);
+    let (expected, changes) = replay.evaluate(&op.action, revision - 1);
     let made = !changes.is_empty() && changes == replay.between(revision - 1, revision);
-    if made && said == *body {
+    if made && expected == *body {
         return Some(Some(revision));
     }
     let (_, now) = replay.evaluate(&op.action, revision);
     if now.is_empty() { Some(None) } else { made.then_some(Some(revision)) }
 }
 
-/// The state that a member ends with is the one that the changes make.
+/// Checks that a member's final state is the result of the changes.
 ///
 /// # Errors
-/// A key is missing, has another value, or should not be there.
+/// A key is missing, has a different value, or should not exist.
 pub fn state(kvs: &[Kv], replay: &Replay) -> Result<(), Violation> {
     let expected = replay.range(&crate::Keys::From(String::new()), i64::MAX);
     let found: BTreeMap<&str, &Kv> = kvs.iter().map(|kv| (kv.key.as_str(), kv)).collect();
@@ -117,7 +121,7 @@ pub fn state(kvs: &[Kv], replay: &Replay) -> Result<(), Violation> {
     let known: BTreeMap<&str, &Kv> = expected.iter().map(|kv| (kv.key.as_str(), kv)).collect();
     match kvs.iter().find(|kv| !known.contains_key(kv.key.as_str())) {
         Some(extra) => {
-            let what = format!("the final state has {extra:?}, which is deleted or never was");
+            let what = format!("the final state has {extra:?}, which was deleted or never existed");
             Err(Violation::new(RULE, what, &[]))
         }
         None => Ok(()),

@@ -1,5 +1,5 @@
-//! Two members that hash the same revisions get the same hash (HashKV): their stores are equal, byte
-//! for byte.
+//! Checks that members return the same HashKV result for the same revisions, which means that their stores
+//! are identical.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,10 @@ use crate::history::{Body, Operation, Outcome, Violation};
 /// The rule's name.
 pub const RULE: &str = "HashKV equality";
 
-/// Compares all hashes that are of the same revision after the same compaction; how many were compared.
+/// Compares all hashes with the same revision and compact revision. Returns the number of hashes.
 ///
 /// # Errors
-/// Two of them differ.
+/// Two such hashes differ.
 pub fn check(ops: &[Operation]) -> Result<usize, Violation> {
     let mut known: BTreeMap<(i64, i64), (u32, u64, u64)> = BTreeMap::new();
     let mut compared = 0;

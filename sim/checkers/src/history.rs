@@ -1,11 +1,10 @@
-//! A history: operations with the client that asked, the times of call and return, what was asked and
-//! what is known of the outcome; the cluster's list of changes; what watchers were sent; what is known
-//! of leases.
+//! The types of a history: operations with their requests, outcomes and times, and the cluster's list of
+//! changes.
 //!
-//! Plain data that serialises to JSON. Keys and values are text, because histories are read by people.
+//! All types serialize to JSON. Keys and values are strings, so that people can read a history.
 //!
-//! **Invariant:** an outcome is known only when an answer said so. Everything else is
-//! [`Outcome::Unknown`] and may have taken effect at any time after the call, or never.
+//! **Invariant:** an outcome is known only from a response. Every other operation is [`Outcome::Unknown`],
+//! and may take effect at any time after its call, or never.
 
 use std::fmt;
 
@@ -29,16 +28,16 @@ pub struct Kv {
 /// A set of keys.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Keys {
-    /// Exactly one.
+    /// A single key.
     One(String),
-    /// From the first, before the second.
+    /// The keys from the first, inclusive, to the second, exclusive.
     Span(String, String),
-    /// From this one to the end.
+    /// All keys from this key on.
     From(String),
 }
 
 impl Keys {
-    /// Whether a key is among them.
+    /// Returns whether the set contains a key.
     pub fn contains(&self, key: &str) -> bool {
         match self {
             Keys::One(only) => only == key,
@@ -48,14 +47,14 @@ impl Keys {
     }
 }
 
-/// What a transaction compares.
+/// The field that a transaction compares, with the value to compare it to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Target {
     /// The version.
     Version(i64),
-    /// The revision of the creation.
+    /// The create revision.
     Create(i64),
-    /// The revision of the last change.
+    /// The mod revision.
     Mod(i64),
     /// The value.
     Value(String),
@@ -63,7 +62,7 @@ pub enum Target {
     Lease(i64),
 }
 
-/// One condition of a transaction: the stored value stands in this relation to the target.
+/// A condition of a transaction: the key's field must have this relation to the target.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct Compare {
@@ -72,7 +71,7 @@ pub struct Compare {
     pub target: Target,
 }
 
-/// A relation.
+/// A comparison operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum Relation {
@@ -82,7 +81,7 @@ pub enum Relation {
     NotEqual,
 }
 
-/// What was asked.
+/// A request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum Action {
@@ -99,7 +98,7 @@ pub enum Action {
 }
 
 impl Action {
-    /// The values that it would write.
+    /// Returns the values that the request may write.
     pub fn values(&self) -> Vec<&str> {
         match self {
             Action::Put { value, .. } => vec![value],
@@ -110,7 +109,7 @@ impl Action {
         }
     }
 
-    /// Whether it can change keys.
+    /// Returns whether the request can change keys.
     pub fn writes(&self) -> bool {
         match self {
             Action::Put { .. } | Action::Delete { .. } | Action::Revoke { .. } => true,
@@ -119,7 +118,7 @@ impl Action {
         }
     }
 
-    /// Whether a member may answer it from what it has, however old.
+    /// Returns whether a member may serve the request from its local state, however stale.
     pub fn serializable(&self) -> bool {
         match self {
             Action::Range { serializable, .. } => *serializable,
@@ -129,7 +128,7 @@ impl Action {
     }
 }
 
-/// What a reply carried.
+/// The body of a response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum Body {
@@ -143,37 +142,37 @@ pub enum Body {
     Other,
 }
 
-/// What is known of an operation afterwards.
+/// The outcome of an operation, as far as its client knows it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum Outcome {
-    /// It was answered at this revision of the store.
+    /// The operation succeeded, and the response header has this revision.
     Ok { revision: i64, body: Body },
-    /// It was refused and has no effect.
+    /// The operation was rejected and has no effect.
     Refused { error: String },
-    /// Nobody can say.
+    /// The operation may or may not take effect.
     Unknown { why: String },
 }
 
-/// One operation.
+/// A request with its outcome. `call` and `ret` are its start and end times in nanoseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct Operation {
-    /// Names it in violations.
+    /// Identifies the operation in violations.
     pub number: u64,
     pub client: u64,
-    /// The member that was asked, and which of its starts.
+    /// The member that received the request. `boot` distinguishes that member's processes.
     pub member: u64,
     pub boot: u64,
     pub call: u64,
-    /// [`NEVER`] where there was no answer.
+    /// [`NEVER`] if there was no response.
     pub ret: u64,
     pub action: Action,
     pub outcome: Outcome,
 }
 
 impl Operation {
-    /// The revision of the answer.
+    /// Returns the revision of a successful response.
     pub fn revision(&self) -> Option<i64> {
         match self.outcome {
             Outcome::Ok { revision, .. } => Some(revision),
@@ -193,24 +192,24 @@ impl fmt::Display for Operation {
         }
         let text =
             format!(" client {} of {:x}: {:?} -> {:?}", self.client, self.member, self.action, self.outcome);
-        // Dots pad the values of some loads; they only make a line long.
+        // Some workloads pad their values with dots, which would only lengthen the line.
         f.write_str(&text.replace("....", ""))
     }
 }
 
-/// One change of a key, in the cluster's own order.
+/// A change of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct Change {
-    /// The revision of the transaction that made it.
+    /// The revision of the transaction that made the change.
     pub revision: i64,
     pub key: String,
-    /// `None`: the key was deleted.
+    /// `None` if the key was deleted.
     pub value: Option<String>,
     pub lease: i64,
 }
 
-/// A whole run.
+/// The history of a whole run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct History {
@@ -219,19 +218,19 @@ pub struct History {
     pub changes: Vec<Change>,
 }
 
-/// A contradiction.
+/// A violated property.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
-    /// The property that does not hold.
+    /// The name of the property.
     pub rule: String,
-    /// Why.
+    /// A description of the violation.
     pub what: String,
-    /// The numbers of the operations that show it; the first is the one to look at.
+    /// The numbers of the operations that prove the violation, the most relevant first.
     pub operations: Vec<u64>,
 }
 
 impl Violation {
-    /// A contradiction that these operations show.
+    /// Returns a violation of `rule` that `operations` prove.
     pub fn new(rule: &str, what: impl Into<String>, operations: &[u64]) -> Self {
         Self { rule: rule.to_owned(), what: what.into(), operations: operations.to_vec() }
     }

@@ -1,10 +1,13 @@
-//! Leases by interval arithmetic (Gray and Cheriton 1989). A lease whose grant or renewal was
-//! acknowledged lives at least its TTL from the moment at which that was asked for, as the fastest clock
-//! counts; a renewal is refused only for a lease that is gone or may have expired; and no renewal
-//! succeeds after an acknowledged end. A leader does not revoke a lease while it holds a renewal that arrived in time.
+//! Checks leases with interval arithmetic (Gray and Cheriton 1989):
 //!
-//! Clocks drift by a bound that is given, and steps of clocks are given as they happen: both shorten the
-//! life that may be demanded, never lengthen it.
+//! - After an acknowledged grant or renewal, a lease lives for at least its TTL from the time of that
+//!   request, measured by the fastest clock.
+//! - A renewal fails only if the lease is revoked or may have expired.
+//! - No renewal succeeds after the lease was revoked.
+//! - A leader does not revoke a lease while it holds a renewal that arrived in time.
+//!
+//! The caller provides the maximum clock drift and reports clock steps. Both only shorten the guaranteed
+//! lifetime.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,34 +17,34 @@ use crate::history::Violation;
 pub const RULE: &str = "lease";
 
 #[derive(Clone, Debug, Default)]
-struct Known {
-    /// Seconds.
+struct Lease {
+    /// The TTL in seconds.
     ttl: u64,
-    /// The latest moment at which an acknowledged grant or renewal was asked for.
+    /// The request time of the latest acknowledged grant or renewal.
     renewed: u64,
     granted: Option<u64>,
     revoked: Option<u64>,
     acknowledged: bool,
-    /// When the cluster decided that it is over.
-    over: Option<u64>,
+    /// When the leader decided that the lease had expired.
+    expired: Option<u64>,
 }
 
-/// Every lease of a run. Times are nanoseconds of the true clock.
+/// The state of every lease in a run. Times are nanoseconds of true time.
 #[derive(Debug, Default)]
 pub struct Leases {
-    known: BTreeMap<i64, Known>,
-    /// When each revocation that nobody asked for was decided, by the name that the caller gives it.
+    known: BTreeMap<i64, Lease>,
+    /// When each revocation was decided, by an id that the caller chooses.
     decided: BTreeMap<(u64, u64), u64>,
     /// The decisions that overtook a timely renewal.
     overtaking: BTreeSet<(u64, u64)>,
-    /// The fastest clock, in millionths above the true one.
+    /// How much faster than true time the fastest clock runs, in millionths.
     drift: u64,
-    /// The sum of all steps.
+    /// The sum of all clock steps.
     pub stepped: u64,
 }
 
 impl Leases {
-    /// No leases yet; `drift` is that of the fastest clock in millionths.
+    /// Returns a checker for clocks that run at most `drift` millionths too fast.
     pub fn new(drift: u64) -> Self {
         Self { drift, ..Self::default() }
     }
@@ -55,67 +58,69 @@ impl Leases {
         Err(Violation::new(RULE, what, &[]))
     }
 
-    /// The cluster decided by itself to end a lease; `name` is what [`Leases::revoked`] will be told.
-    pub fn decided(&mut self, now: u64, name: (u64, u64)) {
-        self.decided.entry(name).or_insert(now);
+    /// Records that a leader decided to revoke a lease. The same `decision` is later passed to
+    /// [`Leases::revoked`].
+    pub fn decided(&mut self, now: u64, decision: (u64, u64)) {
+        self.decided.entry(decision).or_insert(now);
     }
 
-    /// Whether an acknowledged grant or renewal guarantees that the lease is alive at `now`.
+    /// Returns whether an acknowledged grant or renewal guarantees that the lease is alive at `now`.
     pub fn is_guaranteed(&self, now: u64, id: i64) -> bool {
-        self.living(now, id).is_some_and(|known| now < known.renewed + self.lifetime(known.ttl))
+        self.alive(now, id).is_some_and(|known| now < known.renewed + self.lifetime(known.ttl))
     }
 
-    /// The member that made the decision `name` held a renewal which had arrived while the lease was guaranteed.
-    /// A deposed leader may do that, so it is a violation only if the revocation takes effect.
-    pub fn overtook_renewal(&mut self, name: (u64, u64)) {
-        self.overtaking.insert(name);
+    /// Records that the leader that made `decision` held a renewal that had arrived while the lease was
+    /// guaranteed. A deposed leader may do that, so it is a violation only if the revocation takes effect.
+    pub fn overtook_renewal(&mut self, decision: (u64, u64)) {
+        self.overtaking.insert(decision);
     }
 
-    /// Who decided that a lease is over counted all renewals before, and granted none after: wherever
-    /// the answer to one was on its way, the lease must have lived.
-    fn ended_early(&self, known: &Known) -> Option<(u64, u64)> {
-        let over = known.over.filter(|_| known.acknowledged)?;
+    /// Returns the expiry time and the guaranteed time if a lease expired too early. A leader accounts for
+    /// all earlier renewals and grants none after its decision, so a renewal counts even if its response
+    /// arrived later.
+    fn ended_early(&self, known: &Lease) -> Option<(u64, u64)> {
+        let expired = known.expired.filter(|_| known.acknowledged)?;
         let until = known.renewed + self.lifetime(known.ttl);
-        (over < until).then_some((over, until))
+        (expired < until).then_some((expired, until))
     }
 
-    /// A grant took effect.
+    /// Records that a grant took effect.
     pub fn granted(&mut self, now: u64, id: i64) {
         let known = self.known.entry(id).or_default();
         if known.granted.is_none() || known.revoked.is_some() {
-            *known = Known { granted: Some(now), ..Known::default() };
+            *known = Lease { granted: Some(now), ..Lease::default() };
         }
     }
 
-    /// A lease ended; `decided` names the decision if no client asked for it.
+    /// Records that a lease was revoked. `decided` identifies the decision if the lease expired.
     ///
     /// # Errors
-    /// It ended before its time.
+    /// The lease expired too early.
     pub fn revoked(&mut self, now: u64, id: i64, decided: Option<(u64, u64)>) -> Result<(), Violation> {
-        if decided.is_some_and(|name| self.overtaking.contains(&name)) {
+        if decided.is_some_and(|decision| self.overtaking.contains(&decision)) {
             return Self::fail(format!("{id} was revoked while a timely renewal waited at the leader"));
         }
-        let over = decided.and_then(|name| self.decided.get(&name)).copied();
+        let expired = decided.and_then(|decision| self.decided.get(&decision)).copied();
         let Some(known) = self.known.get_mut(&id) else { return Ok(()) };
         if known.revoked.is_none() {
-            (known.revoked, known.over) = (Some(now), over);
+            (known.revoked, known.expired) = (Some(now), expired);
         }
         self.check_end(id)
     }
 
     fn check_end(&self, id: i64) -> Result<(), Violation> {
         match self.known.get(&id).and_then(|known| self.ended_early(known)) {
-            Some((over, until)) => {
-                Self::fail(format!("{id} was revoked at {over}, but it was renewed until {until}"))
+            Some((expired, until)) => {
+                Self::fail(format!("{id} was revoked at {expired}, but it was renewed until {until}"))
             }
             None => Ok(()),
         }
     }
 
-    /// A client was told that its lease was granted, or renewed; `call` is when it asked.
+    /// Records a successful response to a grant or renewal that was requested at `call`.
     ///
     /// # Errors
-    /// The lease was gone before it asked.
+    /// The lease was never granted, was revoked before `call`, or expired too early.
     pub fn acknowledged(&mut self, call: u64, id: i64, ttl: u64) -> Result<(), Violation> {
         let Some(known) = self.known.get_mut(&id).filter(|known| known.granted.is_some()) else {
             return Self::fail(format!("{id} was renewed but never granted"));
@@ -129,31 +134,31 @@ impl Leases {
         self.check_end(id)
     }
 
-    /// A client was told at `now` that its lease is not there to be renewed.
+    /// Checks a renewal that failed at `now` because the lease was not found.
     ///
     /// # Errors
-    /// It must live.
+    /// The lease is guaranteed to be alive.
     pub fn not_renewed(&self, now: u64, call: u64, id: i64) -> Result<(), Violation> {
-        match self.living(call, id) {
+        match self.alive(call, id) {
             Some(known) if now < known.renewed + self.lifetime(known.ttl) => {
-                Self::fail(format!("{id} was not renewed at {now} though it lives: {known:?}"))
+                Self::fail(format!("{id} was not renewed at {now} although it is alive: {known:?}"))
             }
             _ => Ok(()),
         }
     }
 
-    /// A client was told that there is no such lease.
+    /// Checks a response that says that a lease does not exist.
     ///
     /// # Errors
-    /// There is.
-    pub fn said_gone(&self, call: u64, id: i64) -> Result<(), Violation> {
-        match self.living(call, id) {
-            Some(known) => Self::fail(format!("{id} was said not to exist: {known:?}")),
+    /// The lease exists.
+    pub fn not_found(&self, call: u64, id: i64) -> Result<(), Violation> {
+        match self.alive(call, id) {
+            Some(known) => Self::fail(format!("{id} was reported as not found: {known:?}")),
             None => Ok(()),
         }
     }
 
-    fn living(&self, call: u64, id: i64) -> Option<&Known> {
+    fn alive(&self, call: u64, id: i64) -> Option<&Lease> {
         self.known.get(&id).filter(|known| {
             known.acknowledged && known.revoked.is_none() && known.granted.is_some_and(|at| at < call)
         })
@@ -166,7 +171,7 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    /// Lease 7 for ten seconds, asked for at 0 and granted at 1 ms.
+    /// Returns a checker with lease 7, which has a TTL of 10 s, was requested at 0 and was granted at 1 ms.
     fn granted(drift: u64) -> Leases {
         let mut leases = Leases::new(drift);
         leases.granted(SECOND / 1000, 7);
@@ -175,13 +180,13 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_ends_in_time_is_fine() {
+    fn a_lease_may_expire_after_its_ttl() {
         let mut leases = granted(0);
         leases.acknowledged(5 * SECOND, 7, 10).unwrap();
         leases.decided(15 * SECOND, (3, 1));
         leases.revoked(16 * SECOND, 7, Some((3, 1))).unwrap();
         leases.not_renewed(17 * SECOND, 17 * SECOND, 7).unwrap();
-        leases.said_gone(17 * SECOND, 7).unwrap();
+        leases.not_found(17 * SECOND, 7).unwrap();
     }
 
     #[test]
@@ -189,7 +194,7 @@ mod tests {
         let mut leases = granted(0);
         leases.decided(9 * SECOND, (3, 1));
         assert!(leases.revoked(16 * SECOND, 7, Some((3, 1))).unwrap_err().what.contains("renewed until"));
-        // Nor may it, if the answer to a renewal comes after the decision, or even after the end.
+        // A renewal also counts if its response arrives after the decision, or even after the revocation.
         let mut leases = granted(0);
         leases.decided(11 * SECOND, (3, 1));
         leases.acknowledged(10 * SECOND, 7, 10).unwrap();
@@ -198,12 +203,12 @@ mod tests {
         leases.decided(11 * SECOND, (3, 1));
         leases.revoked(12 * SECOND, 7, Some((3, 1))).unwrap();
         assert!(leases.acknowledged(9 * SECOND, 7, 10).unwrap_err().what.contains("renewed until"));
-        // A client may end its lease at any time.
+        // A client may revoke its lease at any time.
         granted(0).revoked(SECOND, 7, None).unwrap();
     }
 
     #[test]
-    fn drift_and_steps_shorten_what_may_be_demanded() {
+    fn drift_and_steps_shorten_the_guaranteed_lifetime() {
         let mut leases = granted(100_000);
         leases.decided(9 * SECOND, (3, 1));
         leases.revoked(9 * SECOND, 7, Some((3, 1))).unwrap();
@@ -214,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_is_gone_is_not_renewed() {
+    fn a_revoked_lease_must_not_be_renewed() {
         let mut leases = granted(0);
         leases.revoked(2 * SECOND, 7, None).unwrap();
         assert!(leases.acknowledged(3 * SECOND, 7, 10).unwrap_err().what.contains("after it was revoked"));
@@ -223,10 +228,12 @@ mod tests {
     }
 
     #[test]
-    fn a_living_lease_is_renewed_and_told_of() {
+    fn a_live_lease_must_be_renewed_and_found() {
         let leases = granted(0);
-        assert!(leases.not_renewed(9 * SECOND, 8 * SECOND, 7).unwrap_err().what.contains("though it lives"));
+        assert!(
+            leases.not_renewed(9 * SECOND, 8 * SECOND, 7).unwrap_err().what.contains("although it is alive")
+        );
         leases.not_renewed(11 * SECOND, 8 * SECOND, 7).unwrap();
-        assert!(leases.said_gone(SECOND, 7).unwrap_err().what.contains("said not to exist"));
+        assert!(leases.not_found(SECOND, 7).unwrap_err().what.contains("reported as not found"));
     }
 }

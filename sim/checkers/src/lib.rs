@@ -1,12 +1,23 @@
-//! Judges histories: what clients asked, what they were told, and when.
+//! Consistency checkers for histories of etcd operations.
 //!
-//! One property a file, each a function from a plain history to the first contradiction. The simulator
-//! and `cairn-jepsen` use the same checkers, so the types here are this package's own ([`history`]) and
-//! nothing of the system under test is linked: a checker that shared code with the store would share
-//! its bugs, and a history of real processes has never seen the core's types.
+//! A history is a list of [`Operation`]s, each with a request ([`Action`]), an [`Outcome`] and its start and
+//! end times. A [`Replay`] reconstructs the store at every revision from the cluster's list of [`Change`]s.
+//! Each checker tests one property and returns the first [`Violation`]:
 //!
-//! **Invariant:** a checker reads no clock and draws nothing: the same history has the same verdict. One
-//! that searches has a budget in steps and says `Unknown` when it is spent, never `fine`.
+//! - [`durability`]: acknowledged writes are never lost.
+//! - [`revision_order`] and [`register`] (with the search in [`wgl`]): linearizability.
+//! - [`serializable`], [`monotone`] and [`hash`]: stale reads are exact, revisions never decrease, members
+//!   are equal.
+//! - [`watch`], [`lease`] and [`lock`]: the guarantees of those APIs.
+//! - [`append`]: isolation anomalies of transactions.
+//!
+//! [`Verdicts`] collects the results, and [`page`] renders a run as HTML.
+//!
+//! The simulator and `cairn-jepsen` share these checkers. The crate has its own types and does not link the
+//! system under test, because a checker that shared code with the store would share its bugs.
+//!
+//! **Invariant:** checkers use no clock and no randomness, so a history always has the same result. A search
+//! has a step budget, and reports `Unknown` rather than success when the budget is exhausted.
 
 pub mod append;
 pub mod durability;

@@ -1,7 +1,8 @@
-//! Locks by their fencing tokens (the revision of the lock's key), not by mutual exclusion: a holder
-//! that was paused may still believe that it holds, so what counts is that tokens are unique, grow with
-//! each grant, and that the protected resource never accepts an older token after a newer one
-//! (Jepsen: etcd 3.4.3; etcd #11456).
+//! Checks a lock by its fencing tokens, which are the create revisions of the lock's keys.
+//!
+//! Mutual exclusion is not checked, because a paused holder may still believe that it holds the lock.
+//! Instead, tokens must be unique and increase with each grant, and the protected resource must never accept
+//! an older token after a newer one (Jepsen: etcd 3.4.3; etcd #11456).
 
 use std::collections::BTreeMap;
 
@@ -12,21 +13,21 @@ use crate::history::Violation;
 /// The rule's name.
 pub const RULE: &str = "lock fencing";
 
-/// What happened to a lock.
+/// The kind of a lock event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Step {
-    /// Asked for at the first time, granted with a token at the second.
+    /// The client acquired the lock.
     Granted {
-        /// When it was asked for.
+        /// When the client requested the lock.
         call: u64,
     },
     /// The protected resource accepted a write with the token.
     Accepted,
-    /// The holder gave it back, or its lease was seen to end.
+    /// The holder released the lock, or saw its lease end.
     Released,
 }
 
-/// One thing that happened, in the order of the times.
+/// An event of a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct LockEvent {
@@ -36,11 +37,11 @@ pub struct LockEvent {
     pub step: Step,
 }
 
-/// Checks one lock's events.
+/// Checks one lock's events, given in the order in which they took effect.
 ///
 /// # Errors
-/// A token was granted twice or out of order, was granted while the lock was certainly not free, or was
-/// accepted after a newer one.
+/// A token was granted twice or out of order, was used or released without a grant, or was accepted after a
+/// newer token.
 pub fn check(events: &[LockEvent]) -> Result<(), Violation> {
     let fail = |what: String| Err(Violation::new(RULE, what, &[]));
     let mut holders: BTreeMap<i64, u64> = BTreeMap::new();
@@ -55,7 +56,7 @@ pub fn check(events: &[LockEvent]) -> Result<(), Violation> {
                         event.token, event.client
                     ));
                 }
-                // A grant that had been made before this one was asked for has an older token.
+                // A grant that completed before this one was requested must have an older token.
                 let older = granted.iter().filter(|(at, _)| *at < call).map(|(_, token)| *token).max();
                 if older.is_some_and(|older| older > event.token) {
                     return fail(format!("token {} was granted after {older:?}", event.token));
@@ -93,30 +94,30 @@ mod tests {
         event(at, client, token, Step::Granted { call: at - 1 })
     }
 
-    fn complaint(events: &[LockEvent]) -> String {
+    fn violation(events: &[LockEvent]) -> String {
         check(events).unwrap_err().what
     }
 
     #[test]
-    fn a_paused_holder_is_no_contradiction_until_its_token_is_accepted() {
+    fn a_paused_holder_is_no_violation_until_its_token_is_accepted() {
         let (first, second) = (granted(1, 1, 5), granted(4, 2, 7));
         let good = [first, event(2, 1, 5, Step::Accepted), second, event(6, 2, 7, Step::Accepted)];
         check(&good).unwrap();
         let late = event(8, 1, 5, Step::Accepted);
-        assert!(complaint(&[good.as_slice(), &[late]].concat()).contains("accepted after 7"));
+        assert!(violation(&[good.as_slice(), &[late]].concat()).contains("accepted after 7"));
     }
 
     #[test]
     fn tokens_are_unique_and_grow() {
-        assert!(complaint(&[granted(1, 1, 5), granted(4, 2, 5)]).contains("granted to 1 and to 2"));
-        assert!(complaint(&[granted(1, 1, 7), granted(4, 2, 5)]).contains("was granted after"));
+        assert!(violation(&[granted(1, 1, 5), granted(4, 2, 5)]).contains("granted to 1 and to 2"));
+        assert!(violation(&[granted(1, 1, 7), granted(4, 2, 5)]).contains("was granted after"));
         let together = [granted(3, 1, 7), event(4, 2, 5, Step::Granted { call: 1 })];
         check(&together).unwrap();
     }
 
     #[test]
-    fn tokens_have_owners() {
-        assert!(complaint(&[granted(1, 1, 5), event(2, 2, 5, Step::Accepted)]).contains("never had"));
-        assert!(complaint(&[event(2, 2, 5, Step::Released)]).contains("never granted"));
+    fn only_the_holder_may_use_a_token() {
+        assert!(violation(&[granted(1, 1, 5), event(2, 2, 5, Step::Accepted)]).contains("never had"));
+        assert!(violation(&[event(2, 2, 5, Step::Released)]).contains("never granted"));
     }
 }

@@ -1,15 +1,15 @@
-//! A run as one self-contained HTML page: the verdict of each checker, lanes of clients and members over time,
-//! operations with arguments and replies, bands of faults, the leader of each term, lines of commits, and the
-//! first operation that cannot be explained if there is one.
+//! Renders a run as a self-contained HTML page. The page shows each checker's verdict, and timelines of the
+//! clients and members with operations, faults, leaders and commit indexes. It highlights the operations of a
+//! violation.
 //!
-//! Owns the form of the data that `page.html` reads, and that file. It judges nothing.
+//! The types here define the data that `page.html` reads.
 
 use serde::Serialize;
 
 use crate::history::{Operation, Violation};
 use crate::verdict::Verdict;
 
-/// What a mark in a member's lane says.
+/// The kind of a mark on a member's timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -17,21 +17,21 @@ pub enum Kind {
     Up,
     /// The process ends.
     Down,
-    /// It leads; the value is the term.
+    /// The member becomes the leader. The value is the term.
     Leader,
-    /// It follows; the value is the term.
+    /// The member becomes a follower. The value is the term.
     Follower,
-    /// It campaigns; the value is the term.
+    /// The member becomes a candidate. The value is the term.
     Candidate,
-    /// It knows everything up to the value to be committed.
+    /// The member's commit index advances to the value.
     Commit,
-    /// A fault; the value is how long it lasts, 0 for a moment.
+    /// A fault starts. The value is its duration, or 0 if it has none.
     Fault,
-    /// Anything else worth a word.
+    /// Any other notable event.
     Note,
 }
 
-/// Something that happened to a member.
+/// An event on a member's timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[allow(missing_docs)]
 pub struct Mark {
@@ -43,30 +43,30 @@ pub struct Mark {
     pub text: String,
 }
 
-/// Everything that the page shows. Times are nanoseconds.
+/// The contents of a page. Times are in nanoseconds.
 #[derive(Clone, Debug, Serialize)]
 #[allow(missing_docs)]
 pub struct Page<'a> {
     pub title: String,
-    /// The command that does the same again.
+    /// The command that repeats the run.
     pub replay: String,
-    /// Why the run failed; none: it passed.
+    /// `None` if the run passed.
     pub violation: Option<&'a Violation>,
-    /// When the run ended, or its failure was noticed.
+    /// When the run ended, or when its failure was detected.
     pub ended_at: u64,
     pub verdicts: &'a [Verdict],
-    /// What was measured, by its name.
+    /// The names and values of measurements.
     pub figures: &'a [(String, String)],
-    /// Ids and names.
+    /// The id and name of each member.
     pub members: &'a [(u64, String)],
     pub operations: &'a [Operation],
     pub marks: &'a [Mark],
 }
 
 impl Page<'_> {
-    /// The page.
+    /// Returns the page's HTML.
     pub fn html(&self) -> String {
-        // A reply may contain anything, so nothing in it may end the script.
+        // The data may contain any string, so `<` is escaped to keep it from closing the script element.
         let data = serde_json::to_string(self).unwrap_or_default().replace('<', "\\u003c");
         include_str!("page.html").replace("/*DATA*/null", &data)
     }
@@ -77,7 +77,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_data_is_in_the_page_and_cannot_leave_its_script() {
+    fn the_data_is_embedded_and_escaped() {
         let violation = Violation::new("rule", "</script><b>bold</b>", &[1]);
         let page = Page {
             title: "a title".to_owned(),

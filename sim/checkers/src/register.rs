@@ -1,12 +1,12 @@
-//! One key as a sequential object, and the projection of a history onto each key. A linearizable store is
-//! linearizable key by key (locality, Herlihy and Wing 1990), so keys can be searched one by one: it is
-//! what keeps a search over a long history short.
+//! Checks linearizability by a search, one key at a time. Linearizability is a local property (Herlihy and
+//! Wing 1990), so the history is projected onto each key, which keeps the search small.
 //!
-//! This asks the history alone, without the cluster's list of changes: where it contradicts
-//! `revision_order`, one of the two is wrong. Revisions still help, because a state that is newer than an
-//! answer's revision cannot have given it.
+//! This checker uses only the history, not the cluster's list of changes. If it disagrees with
+//! `revision_order`, one of the two has a bug. Revisions still prune the search, because a response cannot
+//! come from a state that is newer than its revision.
 //!
-//! **Invariant:** a projection only forgets. Whatever is illegal here is illegal in the whole history.
+//! **Invariant:** a projection only discards information, so a violation here is also a violation in the
+//! whole history.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,26 +16,26 @@ use crate::wgl::{Call, Spec, Verdict, search};
 /// The rule's name.
 pub const RULE: &str = "linearizability of a key";
 
-/// What one operation does to one key, and what it was told of it.
+/// An operation's effect on one key, or its observation of the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// It wrote this value with this lease.
+    /// Writes this value with this lease.
     Put(String, i64),
-    /// It deleted the key; `Some`: the key was there, or was not.
+    /// Deletes the key. The flag says whether the key existed, if the response shows that.
     Delete(Option<bool>),
-    /// It saw this.
-    Saw(Option<Kv>),
-    /// The key's lease ended, if it still had this one.
+    /// Reads this version of the key.
+    Read(Option<Kv>),
+    /// Deletes the key if it is still attached to this lease.
     Expire(i64),
 }
 
-/// One of the ways in which an operation may have gone: its effects in order.
-pub type Way = Vec<Effect>;
+/// One possible execution of an operation: its effects in order.
+pub type Execution = Vec<Effect>;
 
 /// An operation on a key.
 #[derive(Clone, Debug)]
 pub struct KeyOp {
-    ways: Vec<Way>,
+    executions: Vec<Execution>,
     revision: Option<i64>,
 }
 
@@ -45,11 +45,11 @@ pub struct State {
     value: Option<String>,
     version: i64,
     lease: i64,
-    /// The state is of this revision, or a newer one.
-    least: i64,
+    /// A lower bound on the revision of this state.
+    min_revision: i64,
 }
 
-/// A key of the store.
+/// The sequential specification of a key.
 #[derive(Clone, Copy, Debug)]
 pub struct Key;
 
@@ -58,19 +58,19 @@ impl Spec for Key {
     type Op = KeyOp;
 
     fn initial(&self) -> State {
-        State { least: 1, ..State::default() }
+        State { min_revision: 1, ..State::default() }
     }
 
     fn step(&self, state: &State, op: &KeyOp) -> Vec<State> {
         let mut states: Vec<State> = Vec::new();
-        for way in &op.ways {
-            let Some(mut next) = way.iter().try_fold(state.clone(), effect) else { continue };
+        for execution in &op.executions {
+            let Some(mut next) = execution.iter().try_fold(state.clone(), effect) else { continue };
             let changed = (&next.value, next.version) != (&state.value, state.version);
-            let least = state.least + i64::from(changed);
-            next.least = match op.revision {
-                Some(revision) if revision < least => continue,
+            let min_revision = state.min_revision + i64::from(changed);
+            next.min_revision = match op.revision {
+                Some(revision) if revision < min_revision => continue,
                 Some(revision) => revision,
-                None => least,
+                None => min_revision,
             };
             if !states.contains(&next) {
                 states.push(next);
@@ -81,7 +81,7 @@ impl Spec for Key {
 }
 
 fn effect(mut state: State, effect: &Effect) -> Option<State> {
-    let gone = |state: State| State { least: state.least, ..State::default() };
+    let gone = |state: State| State { min_revision: state.min_revision, ..State::default() };
     match effect {
         Effect::Put(value, lease) => {
             state.value = Some(value.clone());
@@ -93,8 +93,8 @@ fn effect(mut state: State, effect: &Effect) -> Option<State> {
             Some(existed) if *existed != state.value.is_some() => None,
             _ => Some(gone(state)),
         },
-        Effect::Saw(None) => state.value.is_none().then_some(state),
-        Effect::Saw(Some(kv)) => {
+        Effect::Read(None) => state.value.is_none().then_some(state),
+        Effect::Read(Some(kv)) => {
             let same = state.value.as_ref() == Some(&kv.value) && state.version == kv.version;
             (same && state.lease == kv.lease).then_some(state)
         }
@@ -102,16 +102,16 @@ fn effect(mut state: State, effect: &Effect) -> Option<State> {
     }
 }
 
-/// What a search over all keys found.
+/// The result of a search over all keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
-    /// Keys that were shown to be linearizable.
+    /// The number of keys that are linearizable.
     pub linearizable: usize,
-    /// Keys whose budget was spent.
+    /// The number of keys whose search exhausted its budget.
     pub unknown: usize,
 }
 
-/// Searches each key of a history, with a budget in steps for each.
+/// Searches for a linearization of each key, with `budget` steps per key.
 ///
 /// # Errors
 /// A key has no linearization.
@@ -135,7 +135,7 @@ pub fn check(ops: &[Operation], budget: u64) -> Result<Summary, Violation> {
 
 type Numbered = (u64, Call<KeyOp>);
 
-/// The operations of each key that a client named.
+/// Returns the operations on each key that any request puts.
 pub fn partition(ops: &[Operation]) -> BTreeMap<String, Vec<Numbered>> {
     let mut keys = BTreeSet::new();
     ops.iter().for_each(|op| name_keys(&op.action, &mut keys));
@@ -159,38 +159,39 @@ fn name_keys(action: &Action, keys: &mut BTreeSet<String>) {
     }
 }
 
-/// What an operation is to one key: nothing, or a call, and another for each lease that may end.
+/// Projects an operation onto a key. Returns no call if it does not touch the key. Otherwise returns one
+/// call, and another for each lease that may expire.
 fn project(op: &Operation, key: &str) -> Vec<Numbered> {
     let mut found = Vec::new();
     if op.action.serializable() {
         return found;
     }
-    let (ways, revision) = match &op.outcome {
+    let (executions, revision) = match &op.outcome {
         Outcome::Refused { .. } => return found,
-        Outcome::Ok { revision, body } => (vec![told(&op.action, body, key)], Some(*revision)),
+        Outcome::Ok { revision, body } => (vec![observed(&op.action, body, key)], Some(*revision)),
         Outcome::Unknown { .. } => (possible(&op.action, key), None),
     };
-    if ways.iter().all(Vec::is_empty) {
+    if executions.iter().all(Vec::is_empty) {
         return found;
     }
-    // Whether and when a lease ends is not in the history: it may end at any time after the write.
-    for effect in ways.iter().flatten() {
+    // The history does not show lease expiry, so a lease may expire at any time after the write, or never.
+    for effect in executions.iter().flatten() {
         if let Effect::Put(_, lease) = effect
             && *lease != 0
         {
-            let ways = vec![vec![Effect::Expire(*lease)]];
+            let executions = vec![vec![Effect::Expire(*lease)]];
             let expire =
-                Call { call: op.call, ret: crate::history::NEVER, op: KeyOp { ways, revision: None } };
+                Call { call: op.call, ret: crate::history::NEVER, op: KeyOp { executions, revision: None } };
             found.push((op.number, expire));
         }
     }
     let ret = if revision.is_some() { op.ret } else { crate::history::NEVER };
-    found.insert(0, (op.number, Call { call: op.call, ret, op: KeyOp { ways, revision } }));
+    found.insert(0, (op.number, Call { call: op.call, ret, op: KeyOp { executions, revision } }));
     found
 }
 
-/// What an answered action did to a key.
-fn told(action: &Action, body: &Body, key: &str) -> Way {
+/// Returns the effects of a successful action on a key.
+fn observed(action: &Action, body: &Body, key: &str) -> Execution {
     match (action, body) {
         (Action::Put { key: written, value, lease, .. }, _) if written == key => {
             vec![Effect::Put(value.clone(), *lease)]
@@ -205,18 +206,18 @@ fn told(action: &Action, body: &Body, key: &str) -> Way {
         (Action::Range { keys, revision, limit, count_only, keys_only, .. }, Body::Range { kvs, .. })
             if keys.contains(key) && *revision == 0 && *limit == 0 && !count_only && !keys_only =>
         {
-            vec![Effect::Saw(kvs.iter().find(|kv| kv.key == key).cloned())]
+            vec![Effect::Read(kvs.iter().find(|kv| kv.key == key).cloned())]
         }
         (Action::Txn { success, failure, .. }, Body::Txn { succeeded, bodies }) => {
             let branch = if *succeeded { success } else { failure };
-            branch.iter().zip(bodies).flat_map(|(action, body)| told(action, body, key)).collect()
+            branch.iter().zip(bodies).flat_map(|(action, body)| observed(action, body, key)).collect()
         }
         _ => Vec::new(),
     }
 }
 
-/// What an action of unknown outcome may have done to a key.
-fn possible(action: &Action, key: &str) -> Vec<Way> {
+/// Returns the possible effects on a key of an action whose outcome is unknown.
+fn possible(action: &Action, key: &str) -> Vec<Execution> {
     match action {
         Action::Put { key: written, value, lease, .. } if written == key => {
             vec![vec![Effect::Put(value.clone(), *lease)]]

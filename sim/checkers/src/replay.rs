@@ -1,9 +1,10 @@
-//! The store as the list of changes makes it, at every revision: what a reply has to be compared with.
+//! Reconstructs the store at every revision from the list of changes, so that replies can be compared with
+//! it.
 //!
-//! It derives versions and creations itself, so a reply's metadata is checked too. It never forgets:
-//! compaction is no matter of this module.
+//! Versions and create revisions are derived here, so a reply's metadata is checked too. Compaction is
+//! ignored.
 //!
-//! **Invariant:** changes come in the order of their revisions, from the first.
+//! **Invariant:** changes are added in revision order, starting with the first revision.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ impl Replay {
     /// Replays a list of changes.
     ///
     /// # Errors
-    /// They are not in the order of their revisions.
+    /// The changes are not in revision order.
     pub fn new(changes: &[Change]) -> Result<Self, Violation> {
         let mut replay = Self::default();
         for change in changes {
@@ -30,10 +31,10 @@ impl Replay {
         Ok(replay)
     }
 
-    /// Takes the next change.
+    /// Adds the next change.
     ///
     /// # Errors
-    /// It is older than the one before it.
+    /// The change is older than the previous change.
     pub fn push(&mut self, change: Change) -> Result<(), Violation> {
         if let Some(last) = self.changes.last()
             && change.revision < last.revision
@@ -49,31 +50,31 @@ impl Replay {
         Ok(())
     }
 
-    /// The revision of the last change; 1 for an empty store.
+    /// Returns the revision of the last change, or 1 for an empty store.
     pub fn revision(&self) -> i64 {
         self.changes.last().map_or(1, |change| change.revision)
     }
 
-    /// All changes.
+    /// Returns all changes.
     pub fn changes(&self) -> &[Change] {
         &self.changes
     }
 
-    /// The changes after one revision, up to and with another.
+    /// Returns the changes with a revision from `after + 1` to `to`.
     pub fn between(&self, after: i64, to: i64) -> &[Change] {
         let first = self.changes.partition_point(|change| change.revision <= after);
         let end = self.changes.partition_point(|change| change.revision <= to);
         &self.changes[first.min(end)..end]
     }
 
-    /// A key at a revision.
+    /// Returns a key's state at a revision.
     pub fn at(&self, key: &str, revision: i64) -> Option<&Kv> {
         let versions = self.keys.get(key)?;
         let seen = versions.partition_point(|(at, _)| *at <= revision);
         versions[seen.checked_sub(1)?].1.as_ref()
     }
 
-    /// The keys of a set that exist at a revision, in order.
+    /// Returns the keys of a set that exist at a revision, in order.
     pub fn range(&self, keys: &Keys, revision: i64) -> Vec<Kv> {
         match keys {
             Keys::One(key) => self.at(key, revision).cloned().into_iter().collect(),
@@ -85,7 +86,7 @@ impl Replay {
         }
     }
 
-    /// What an action would answer and change, done on the state at a revision, as the next one.
+    /// Returns the response and the changes that an action produces if it runs directly after `revision`.
     pub fn evaluate(&self, action: &Action, revision: i64) -> (Body, Vec<Change>) {
         let mut scratch = Scratch { replay: self, revision, own: BTreeMap::new(), changes: Vec::new() };
         let body = scratch.act(action);
@@ -105,7 +106,7 @@ fn after(before: Option<&Kv>, change: &Change) -> Option<Kv> {
     })
 }
 
-/// The state at a revision with what one action has changed on top.
+/// The state at a revision, overlaid with the changes of one action.
 struct Scratch<'a> {
     replay: &'a Replay,
     revision: i64,
@@ -229,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_and_creations_are_derived() {
+    fn versions_and_create_revisions_are_derived() {
         let gone = Change { value: None, ..put(4, "a", "") };
         let replay = Replay::new(&[put(2, "a", "1"), put(3, "a", "2"), gone, put(5, "a", "3")]).unwrap();
         let at =
@@ -261,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_out_of_order_are_refused() {
+    fn changes_out_of_order_are_rejected() {
         assert_eq!(Replay::new(&[put(3, "a", "1"), put(2, "a", "2")]).unwrap_err().rule, "order of changes");
     }
 }

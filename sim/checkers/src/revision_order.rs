@@ -1,10 +1,10 @@
-//! Linearizability by the order that revisions give (Herlihy and Wing 1990).
+//! Checks linearizability (Herlihy and Wing 1990) in O(n log n), using the order that revisions define.
 //!
-//! An acknowledged operation names its revision, so its place among all others is known and nothing is
-//! searched for: each answer is what the changes say at its place, and places agree with real time. An
-//! operation of unknown outcome has the place of its change, if there is one. O(n log n).
+//! An acknowledged operation carries its revision, so its position is known and no search is needed. Each
+//! response must match the replayed state at its position, and the positions must agree with real time. An
+//! operation with an unknown outcome has the position of its change, if it made one.
 //!
-//! Serializable reads promise less and have a file of their own.
+//! Serializable reads have weaker guarantees, which [`crate::serializable`] checks.
 
 use crate::history::{Action, Body, Keys, Operation, Outcome, Violation};
 use crate::replay::Replay;
@@ -12,22 +12,23 @@ use crate::replay::Replay;
 /// The rule's name.
 pub const RULE: &str = "linearizability";
 
-/// Checks a history; `effects` is what [`crate::durability::effects`] found. Returns how many answers
-/// were compared.
+/// Checks a history, and returns the number of compared responses. `effects` is the result of
+/// [`crate::durability::effects`].
 ///
 /// # Errors
-/// An answer is not what was there, or is older than something that had ended before it was asked for.
+/// A response does not match the state at its revision, or is older than an operation that ended before its
+/// request.
 pub fn check(ops: &[Operation], effects: &[Option<i64>], replay: &Replay) -> Result<usize, Violation> {
     let mut compared = 0;
     for (op, effect) in ops.iter().zip(effects) {
         let Outcome::Ok { revision, body } = &op.outcome else { continue };
-        if !judged(&op.action) {
+        if !is_checked(&op.action) {
             continue;
         }
         compared += 1;
         let state = effect.map_or(*revision, |effect| effect - 1);
         if let Some(expected) = contradiction(&op.action, body, state, replay) {
-            let what = format!("at revision {state} the answer is {expected:?}, not {body:?}");
+            let what = format!("at revision {state} the response must be {expected:?}, not {body:?}");
             return Err(Violation::new(RULE, what, &[op.number]));
         }
     }
@@ -35,8 +36,8 @@ pub fn check(ops: &[Operation], effects: &[Option<i64>], replay: &Replay) -> Res
     Ok(compared)
 }
 
-/// Whether the answer follows from keys alone, and has to be recent.
-fn judged(action: &Action) -> bool {
+/// Returns whether an action's response must be linearizable and depends only on the keys.
+fn is_checked(action: &Action) -> bool {
     match action {
         Action::Put { .. } | Action::Delete { .. } | Action::Revoke { .. } => true,
         Action::Range { .. } | Action::Txn { .. } => !action.serializable(),
@@ -44,7 +45,7 @@ fn judged(action: &Action) -> bool {
     }
 }
 
-/// The right answer on the state at a revision, if another one was given.
+/// Returns the expected response at revision `state`, if it differs from `body`.
 pub(crate) fn contradiction(action: &Action, body: &Body, state: i64, replay: &Replay) -> Option<Body> {
     if matches!(action, Action::Revoke { .. }) {
         return None;
@@ -52,7 +53,7 @@ pub(crate) fn contradiction(action: &Action, body: &Body, state: i64, replay: &R
     if let (Action::Range { keys: Keys::One(key), revision, .. }, Body::Range { kvs, count, .. }) =
         (action, body)
     {
-        // The common case, without building an answer.
+        // A fast path for the common case, which does not build a response.
         let at = if *revision > 0 { *revision } else { state };
         let there = replay.at(key, at);
         if kvs.first() == there && kvs.len() == usize::from(there.is_some()) && *count == kvs.len() as i64 {
@@ -63,28 +64,28 @@ pub(crate) fn contradiction(action: &Action, body: &Body, state: i64, replay: &R
     (expected != *body).then_some(expected)
 }
 
-/// Every operation stands after all operations that had ended before it began.
+/// Checks that every operation is ordered after all operations that ended before it started.
 fn real_time(ops: &[Operation], effects: &[Option<i64>]) -> Result<(), Violation> {
     let mut by_call: Vec<usize> = (0..ops.len()).collect();
     by_call.sort_by_key(|at| ops[*at].call);
-    let mut by_return: Vec<usize> = (0..ops.len()).filter(|at| place(&ops[*at]).is_some()).collect();
+    let mut by_return: Vec<usize> = (0..ops.len()).filter(|at| position(&ops[*at]).is_some()).collect();
     by_return.sort_by_key(|at| ops[*at].ret);
     let mut ended = by_return.into_iter().peekable();
     let mut newest = (0, None);
     for at in by_call {
         while let Some(before) = ended.next_if(|before| ops[*before].ret < ops[at].call) {
-            newest = newest.max((place(&ops[before]).unwrap_or(0), Some(before)));
+            newest = newest.max((position(&ops[before]).unwrap_or(0), Some(before)));
         }
-        // A write needs a revision of its own; a read may share one.
-        let (revision, least) = match (effects[at], place(&ops[at])) {
+        // A write needs a new revision. A read may share a revision.
+        let (revision, least) = match (effects[at], position(&ops[at])) {
             (Some(effect), _) => (effect, newest.0 + 1),
-            (None, Some(revision)) if judged(&ops[at].action) => (revision, newest.0),
+            (None, Some(revision)) if is_checked(&ops[at].action) => (revision, newest.0),
             _ => continue,
         };
         if revision < least {
             let before = newest.1.map_or(0, |before| ops[before].number);
             let what = format!(
-                "stale: stands at revision {revision}, yet began after #{before} had ended at {}",
+                "stale response at revision {revision}: the request started after #{before} ended at revision {}",
                 newest.0
             );
             return Err(Violation::new(RULE, what, &[ops[at].number, before]));
@@ -93,8 +94,8 @@ fn real_time(ops: &[Operation], effects: &[Option<i64>]) -> Result<(), Violation
     Ok(())
 }
 
-/// The revision of an answer that proves that this revision existed.
-fn place(op: &Operation) -> Option<i64> {
+/// Returns the revision of a response that proves that this revision existed.
+fn position(op: &Operation) -> Option<i64> {
     match op.action {
         Action::Put { .. }
         | Action::Delete { .. }

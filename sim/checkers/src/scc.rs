@@ -1,7 +1,7 @@
 //! Strongly connected components (Tarjan 1972), without recursion, so that a long history does not
 //! overflow the stack.
 
-/// The components with more than one node; nodes are `0..edges.len()`.
+/// Returns the components with more than one node. The nodes are `0..edges.len()`.
 pub(crate) fn components(edges: &[Vec<usize>]) -> Vec<Vec<usize>> {
     const NEW: usize = usize::MAX;
     let (mut index, mut low) = (vec![NEW; edges.len()], vec![0; edges.len()]);
@@ -11,7 +11,7 @@ pub(crate) fn components(edges: &[Vec<usize>]) -> Vec<Vec<usize>> {
         if index[root] != NEW {
             continue;
         }
-        // Nodes under way, each with the position of its next edge.
+        // The explicit call stack: each node with the position of its next edge.
         let mut calls = vec![(root, 0)];
         while let Some((node, at)) = calls.pop() {
             if at == 0 {

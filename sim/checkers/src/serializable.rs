@@ -1,5 +1,5 @@
-//! A serializable read may be old, but it is exact: it equals the replay at the revision that it names,
-//! and that revision exists.
+//! Checks serializable reads. A read may be stale, but its revision must exist, and it must match the state
+//! at that revision.
 
 use crate::history::{Operation, Outcome, Violation};
 use crate::replay::Replay;
@@ -8,10 +8,10 @@ use crate::revision_order::contradiction;
 /// The rule's name.
 pub const RULE: &str = "serializable read";
 
-/// Checks every serializable read; how many there were.
+/// Checks every serializable read, and returns their number.
 ///
 /// # Errors
-/// One of them saw what never was.
+/// A read returned a state that never existed.
 pub fn check(ops: &[Operation], replay: &Replay) -> Result<usize, Violation> {
     let mut checked = 0;
     for op in ops.iter().filter(|op| op.action.serializable()) {
@@ -22,7 +22,7 @@ pub fn check(ops: &[Operation], replay: &Replay) -> Result<usize, Violation> {
             return Err(Violation::new(RULE, what, &[op.number]));
         }
         if let Some(expected) = contradiction(&op.action, body, *revision, replay) {
-            let what = format!("at revision {revision} there is {expected:?}, not {body:?}");
+            let what = format!("at revision {revision} the response must be {expected:?}, not {body:?}");
             return Err(Violation::new(RULE, what, &[op.number]));
         }
     }

@@ -1,32 +1,31 @@
-//! What each checker came to, for the report of a run: its name, how much it judged, and whether that holds.
-//!
-//! It judges nothing itself, and changes no outcome that it is handed.
+//! Collects the result of each checker for a run's report.
 
 use serde::Serialize;
 
 use crate::history::Violation;
 
-/// What one checker came to.
+/// The result of one checker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Verdict {
-    /// The property that it checks.
+    /// The name of the checked property.
     pub checker: String,
-    /// How much it judged; none: it stopped at a contradiction.
-    pub judged: Option<u64>,
-    /// What was judged, in the plural.
+    /// The number of checked items, or `None` if the checker stopped at a violation.
+    #[serde(rename = "judged")]
+    pub checked: Option<u64>,
+    /// The kind of the checked items, in the plural.
     pub what: String,
-    /// Whether it found no contradiction.
+    /// Whether the checker found no violation.
     pub holds: bool,
 }
 
-/// The verdicts of a run, in the order in which they were given.
+/// The verdicts of a run, in the order in which they were added.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdicts(pub Vec<Verdict>);
 
 impl Verdicts {
-    /// Adds a property that holds for so many.
-    pub fn holds(&mut self, checker: &str, judged: u64, what: &str) {
-        self.add(checker, Some(judged), what, true);
+    /// Adds a property that holds for `checked` items.
+    pub fn holds(&mut self, checker: &str, checked: u64, what: &str) {
+        self.add(checker, Some(checked), what, true);
     }
 
     /// Adds a property that does not hold.
@@ -34,10 +33,10 @@ impl Verdicts {
         self.add(checker, None, what, false);
     }
 
-    /// Adds what a checker came to, and hands that on; `count` tells how much a good outcome has judged.
+    /// Adds a checker's outcome and returns it. `count` extracts the number of checked items from a success.
     ///
     /// # Errors
-    /// Those of the outcome.
+    /// Returns the violation in `outcome`.
     pub fn note<T>(
         &mut self,
         checker: &str,
@@ -45,13 +44,13 @@ impl Verdicts {
         outcome: Result<T, Violation>,
         count: impl FnOnce(&T) -> usize,
     ) -> Result<T, Violation> {
-        let judged = outcome.as_ref().ok().map(|found| count(found) as u64);
-        self.add(checker, judged, what, outcome.is_ok());
+        let checked = outcome.as_ref().ok().map(|found| count(found) as u64);
+        self.add(checker, checked, what, outcome.is_ok());
         outcome
     }
 
-    fn add(&mut self, checker: &str, judged: Option<u64>, what: &str, holds: bool) {
+    fn add(&mut self, checker: &str, checked: Option<u64>, what: &str, holds: bool) {
         let (checker, what) = (checker.to_owned(), what.to_owned());
-        self.0.push(Verdict { checker, judged, what, holds });
+        self.0.push(Verdict { checker, checked, what, holds });
     }
 }

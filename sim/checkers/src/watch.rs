@@ -1,30 +1,36 @@
-//! etcd's nine guarantees of a watch, checked for one watcher over any number of streams, response by
-//! response, against the list of changes:
+//! Checks etcd's nine watch guarantees for one watcher, across any number of streams, against the list of
+//! changes:
 //!
-//! *filter* (only what was asked for), *ordered*, *unique*, *atomic* (a revision is never split),
-//! *bookmarkable* (a progress notification overtakes nothing), *resumable* (nothing from before the
-//! place that was asked for), *reliable* (nothing is left out, nothing invented), *prevKV*, *isCreate*.
+//! - *filter*: only requested events are sent.
+//! - *ordered*: events are in revision order.
+//! - *unique*: no event is sent twice.
+//! - *atomic*: a revision is never split across responses.
+//! - *bookmarkable*: a progress notification never overtakes an event.
+//! - *resumable*: no event is older than the start revision.
+//! - *reliable*: no event is skipped or invented.
+//! - *prevKV*: the previous key-value pair is correct.
+//! - *isCreate*: the create revision and the version are correct.
 //!
-//! **Invariant:** a violation names exactly one of the nine.
+//! **Invariant:** a violation names exactly one of these guarantees.
 
 use serde::{Deserialize, Serialize};
 
 use crate::history::{Change, Keys, Kv, Violation};
 use crate::replay::Replay;
 
-/// What a watcher asked for.
+/// A watch request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct Request {
     pub keys: Keys,
-    /// 0: from now on.
+    /// The start revision, or 0 to start after the current revision.
     pub start: i64,
     pub no_put: bool,
     pub no_delete: bool,
     pub prev_kv: bool,
 }
 
-/// One event as it was sent; a deletion has no value and no creation.
+/// A watch event. A deletion has no value and no create revision.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct Event {
@@ -33,10 +39,10 @@ pub struct Event {
     pub prev: Option<Kv>,
 }
 
-/// What a member sent, each with the revision in its header.
+/// A watch response, with the revision in its header.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
-pub enum Sent {
+pub enum Response {
     Created {
         revision: i64,
     },
@@ -47,45 +53,45 @@ pub enum Sent {
     Progress {
         revision: i64,
     },
-    /// The watcher is over; not 0: because of a compaction to this revision.
+    /// The watcher has ended. If `compact_revision` is not 0, a compaction to that revision is the cause.
     Canceled {
         revision: i64,
         compact_revision: i64,
     },
 }
 
-/// What a response means for the client.
+/// The watcher's state after a valid response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Go on.
-    Fine,
-    /// The watcher is over; begin again.
+    /// The watcher continues.
+    Continue,
+    /// The watcher has ended, and the client must create a new one.
     Canceled,
 }
 
 /// One watcher as its client sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Watcher {
-    /// What was asked for the last time.
+    /// The latest request.
     pub request: Request,
-    /// Everything up to this revision has been received; `None` until the watcher is created.
+    /// All events up to this revision have been received. `None` until the start revision is known.
     pub delivered: Option<i64>,
-    /// Events received.
+    /// The number of received events.
     pub events: u64,
 }
 
-fn broken(rule: &str, what: String) -> Violation {
+fn violation(rule: &str, what: String) -> Violation {
     Violation::new(&format!("watch {rule}"), what, &[])
 }
 
 impl Watcher {
-    /// A watcher that is about to be created.
+    /// Returns a watcher that is about to be created.
     pub fn new(request: Request) -> Self {
         let delivered = (request.start > 0).then_some(request.start - 1);
         Self { request, delivered, events: 0 }
     }
 
-    /// Goes on where the last stream ended; the revision to ask for.
+    /// Prepares to resume on a new stream, and returns the start revision to request.
     pub fn resume(&mut self) -> i64 {
         if let Some(delivered) = self.delivered {
             self.request.start = delivered + 1;
@@ -103,108 +109,124 @@ impl Watcher {
         changes.filter(|change| self.wants(&change.key, change.value.is_none()))
     }
 
-    /// How many changes there are that this watcher has not been sent.
+    /// Returns the number of matching changes that the watcher has not received.
     pub fn missing(&self, replay: &Replay) -> usize {
         self.delivered.map_or(0, |delivered| self.expected(replay, delivered).count())
     }
 
-    /// A response came; `compacted` is the newest compaction of the cluster, `newest` its revision.
+    /// Checks that the watcher has received all matching changes.
     ///
     /// # Errors
-    /// It breaks a guarantee.
+    /// An event is missing.
+    pub fn check_complete(&self, replay: &Replay) -> Result<(), Violation> {
+        match self.missing(replay) {
+            0 => Ok(()),
+            missing => Err(violation("reliable", format!("{missing} events were never sent to {self:?}"))),
+        }
+    }
+
+    /// Checks a response. `newest` is the cluster's revision, and `compacted` is its compact revision.
+    ///
+    /// # Errors
+    /// The response violates a guarantee.
     pub fn received(
         &mut self,
-        sent: &Sent,
+        response: &Response,
         replay: &Replay,
         newest: i64,
         compacted: i64,
     ) -> Result<Verdict, Violation> {
-        let (Sent::Created { revision }
-        | Sent::Events { revision, .. }
-        | Sent::Progress { revision }
-        | Sent::Canceled { revision, .. }) = sent;
+        let (Response::Created { revision }
+        | Response::Events { revision, .. }
+        | Response::Progress { revision }
+        | Response::Canceled { revision, .. }) = response;
         if *revision > newest {
             let what = format!("revision {revision} does not exist, the last is {newest}");
-            return Err(broken("bookmarkable", what));
+            return Err(violation("bookmarkable", what));
         }
-        match sent {
-            Sent::Created { revision } => {
+        match response {
+            Response::Created { revision } => {
                 if self.request.start <= 0 {
                     self.delivered = Some(*revision);
                 }
-                Ok(Verdict::Fine)
+                Ok(Verdict::Continue)
             }
-            Sent::Canceled { compact_revision: 0, .. } => Ok(Verdict::Canceled),
-            Sent::Canceled { compact_revision, .. } => self.compacted(*compact_revision, compacted),
-            Sent::Progress { revision } => self.progress(*revision, replay).map(|()| Verdict::Fine),
-            Sent::Events { revision, events } => {
-                let last = self.take(events, replay, compacted)?;
+            Response::Canceled { compact_revision: 0, .. } => Ok(Verdict::Canceled),
+            Response::Canceled { compact_revision, .. } => self.compacted(*compact_revision, compacted),
+            Response::Progress { revision } => self.progress(*revision, replay).map(|()| Verdict::Continue),
+            Response::Events { revision, events } => {
+                let last = self.check_events(events, replay, compacted)?;
                 if *revision < last {
                     let what = format!("the header says {revision}, the events go up to {last}");
-                    return Err(broken("bookmarkable", what));
+                    return Err(violation("bookmarkable", what));
                 }
                 self.events += events.len() as u64;
                 self.delivered = Some(last);
-                Ok(Verdict::Fine)
+                Ok(Verdict::Continue)
             }
         }
     }
 
     fn known(&self) -> Result<i64, Violation> {
-        self.delivered.ok_or_else(|| broken("resumable", "a response before the creation".to_owned()))
+        self.delivered.ok_or_else(|| {
+            violation("resumable", "a response arrived before the watcher was created".to_owned())
+        })
     }
 
     fn progress(&self, revision: i64, replay: &Replay) -> Result<(), Violation> {
         match self.expected(replay, self.known()?).next() {
             Some(change) if change.revision <= revision => {
                 let what = format!("a notification of {revision} overtook {change:?}");
-                Err(broken("bookmarkable", what))
+                Err(violation("bookmarkable", what))
             }
             _ => Ok(()),
         }
     }
 
-    /// Compares events with what has to come next; the revision of the last.
-    fn take(&self, events: &[Event], replay: &Replay, compacted: i64) -> Result<i64, Violation> {
+    /// Compares events with the next expected changes, and returns the revision of the last event.
+    fn check_events(&self, events: &[Event], replay: &Replay, compacted: i64) -> Result<i64, Violation> {
         let delivered = self.known()?;
         let mut last = delivered;
         let mut expected = self.expected(replay, delivered);
         for event in events {
             if !self.wants(&event.kv.key, event.delete) {
-                return Err(broken("filter", format!("nobody asked for {event:?}")));
+                return Err(violation("filter", format!("{event:?} does not match the request")));
             }
             if event.kv.mod_revision <= delivered {
-                return Err(self.sent_before(event, delivered));
+                return Err(self.too_old(event, delivered));
             }
             if event.kv.mod_revision < last {
-                return Err(broken("ordered", format!("after {last} came {event:?}")));
+                return Err(violation("ordered", format!("received {event:?} after revision {last}")));
             }
             let Some(wanted) = expected.next() else {
-                let what = format!("after {last} nothing was to come, but {event:?} did");
+                let what = format!("expected no event after {last}, received {event:?}");
                 let again = event.kv.mod_revision == last;
-                return Err(broken(if again { "unique" } else { "reliable" }, what));
+                return Err(violation(if again { "unique" } else { "reliable" }, what));
             };
             compare(event, wanted, last)?;
-            self.compare_before(event, wanted, replay, compacted)?;
+            self.compare_versions(event, wanted, replay, compacted)?;
             last = wanted.revision;
         }
         match expected.next() {
             Some(change) if !events.is_empty() && change.revision == last => {
-                Err(broken("atomic", format!("revision {last} was split: {change:?} is missing")))
+                Err(violation("atomic", format!("revision {last} was split: {change:?} is missing")))
             }
             _ => Ok(last),
         }
     }
 
-    fn sent_before(&self, event: &Event, delivered: i64) -> Violation {
+    fn too_old(&self, event: &Event, delivered: i64) -> Violation {
         if self.events == 0 || event.kv.mod_revision < self.request.start {
-            broken("resumable", format!("asked for what follows {delivered}, received {event:?}"))
+            violation("resumable", format!("requested the events after {delivered}, received {event:?}"))
         } else {
-            broken("unique", format!("{event:?} was sent before: all up to {delivered} had come"))
+            violation(
+                "unique",
+                format!("{event:?} is a duplicate: revision {delivered} was already delivered"),
+            )
         }
     }
 
-    fn compare_before(
+    fn compare_versions(
         &self,
         event: &Event,
         wanted: &Change,
@@ -215,32 +237,39 @@ impl Watcher {
         if let Some(now) = now
             && (now.create_revision, now.version) != (event.kv.create_revision, event.kv.version)
         {
-            return Err(broken("isCreate", format!("expected {now:?}, received {event:?}")));
+            return Err(violation("isCreate", format!("expected {now:?}, received {event:?}")));
         }
         if now.is_some_and(|now| *now != event.kv) {
-            return Err(broken("reliable", format!("expected {now:?}, received {event:?}")));
+            return Err(violation("reliable", format!("expected {now:?}, received {event:?}")));
         }
         let before = replay.at(&wanted.key, wanted.revision - 1);
-        let fine = match (self.request.prev_kv, before) {
+        let is_valid = match (self.request.prev_kv, before) {
             (false, _) | (true, None) => event.prev.is_none(),
-            // A compaction may have taken it.
+            // A compaction may have removed the previous version.
             (true, Some(before)) => match &event.prev {
                 Some(prev) => prev == before,
                 None => wanted.revision <= compacted,
             },
         };
-        if fine { Ok(()) } else { Err(broken("prevKV", format!("expected {before:?} before {event:?}"))) }
+        if is_valid {
+            Ok(())
+        } else {
+            Err(violation("prevKV", format!("expected {before:?} before {event:?}")))
+        }
     }
 
-    fn compacted(&mut self, to: i64, truly: i64) -> Result<Verdict, Violation> {
+    fn compacted(&mut self, to: i64, actual: i64) -> Result<Verdict, Violation> {
         let next = self.delivered.map_or(0, |delivered| delivered + 1);
-        if to > truly {
-            return Err(broken("reliable", format!("compacted to {to}, in truth to {truly}")));
+        if to > actual {
+            return Err(violation(
+                "reliable",
+                format!("reported the compact revision {to}, but it is {actual}"),
+            ));
         }
         if next > to {
-            return Err(broken(
+            return Err(violation(
                 "resumable",
-                format!("ended as compacted at {to} though it had come to {next}"),
+                format!("canceled as compacted at {to}, although its next revision is {next}"),
             ));
         }
         self.delivered = Some(to - 1);
@@ -253,10 +282,10 @@ fn compare(event: &Event, wanted: &Change, last: i64) -> Result<(), Violation> {
     let what = || format!("after {last} expected {wanted:?}, received {event:?}");
     if !same {
         let again = event.kv.mod_revision == last && wanted.revision > last;
-        return Err(broken(if again { "unique" } else { "reliable" }, what()));
+        return Err(violation(if again { "unique" } else { "reliable" }, what()));
     }
     if event.delete != wanted.value.is_none() {
-        return Err(broken("reliable", what()));
+        return Err(violation("reliable", what()));
     }
     Ok(())
 }

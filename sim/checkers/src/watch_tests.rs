@@ -1,4 +1,4 @@
-//! A good stream, and one bad stream for each of the nine guarantees.
+//! A valid stream, and invalid streams for each of the nine guarantees.
 
 use super::*;
 
@@ -6,7 +6,7 @@ fn change(revision: i64, key: &str, value: Option<&str>) -> Change {
     Change { revision, key: key.to_owned(), value: value.map(str::to_owned), lease: 0 }
 }
 
-/// a is put, put again and deleted; b is put with the deletion.
+/// Key `a` is put twice and then deleted. Key `b` is put in the same revision as the deletion.
 fn replay() -> Replay {
     let changes = [
         change(2, "a", Some("1")),
@@ -35,7 +35,7 @@ fn all(replay: &Replay) -> Vec<Event> {
 }
 
 fn receive(watcher: &mut Watcher, events: &[Event]) -> Result<Verdict, Violation> {
-    watcher.received(&Sent::Events { revision: 4, events: events.to_vec() }, &replay(), 4, -1)
+    watcher.received(&Response::Events { revision: 4, events: events.to_vec() }, &replay(), 4, -1)
 }
 
 fn rule(watcher: &mut Watcher, events: &[Event]) -> String {
@@ -43,25 +43,28 @@ fn rule(watcher: &mut Watcher, events: &[Event]) -> String {
 }
 
 #[test]
-fn a_good_stream_is_fine_however_it_is_cut() {
+fn a_valid_stream_passes_however_it_is_split() {
     let events = all(&replay());
     for cut in [0, 1, 2, 4] {
         let mut watcher = Watcher::new(request(2));
         for part in [&events[..cut], &events[cut..]] {
             if !part.is_empty() {
-                assert_eq!(receive(&mut watcher, part), Ok(Verdict::Fine));
+                assert_eq!(receive(&mut watcher, part), Ok(Verdict::Continue));
             }
         }
         assert_eq!((watcher.missing(&replay()), watcher.events, watcher.resume()), (0, 4, 5));
     }
     let mut watcher = Watcher::new(request(0));
-    assert_eq!(watcher.received(&Sent::Created { revision: 3 }, &replay(), 4, -1), Ok(Verdict::Fine));
+    assert_eq!(watcher.received(&Response::Created { revision: 3 }, &replay(), 4, -1), Ok(Verdict::Continue));
     assert_eq!(watcher.missing(&replay()), 2);
-    assert_eq!(watcher.received(&Sent::Progress { revision: 3 }, &replay(), 4, -1), Ok(Verdict::Fine));
+    assert_eq!(
+        watcher.received(&Response::Progress { revision: 3 }, &replay(), 4, -1),
+        Ok(Verdict::Continue)
+    );
 }
 
 #[test]
-fn filter() {
+fn unrequested_events_violate_filter() {
     let events = all(&replay());
     let keys = Keys::One("b".to_owned());
     assert_eq!(rule(&mut Watcher::new(Request { keys, ..request(2) }), &events), "watch filter");
@@ -69,10 +72,10 @@ fn filter() {
 }
 
 #[test]
-fn ordered() {
+fn a_late_event_violates_ordered() {
     let mut events = all(&replay());
     events.swap(0, 1);
-    // The second is missing first; sent late, it is out of order.
+    // A swap is first seen as a missing event. Only an older event after a correct prefix is out of order.
     assert_eq!(rule(&mut Watcher::new(request(2)), &events), "watch reliable");
     let events = all(&replay());
     let late = [events[0].clone(), events[1].clone(), events[0].clone()];
@@ -80,7 +83,7 @@ fn ordered() {
 }
 
 #[test]
-fn unique() {
+fn a_duplicate_event_violates_unique() {
     let events = all(&replay());
     let twice = [events[0].clone(), events[0].clone()];
     assert_eq!(rule(&mut Watcher::new(request(2)), &twice), "watch unique");
@@ -93,58 +96,58 @@ fn unique() {
 }
 
 #[test]
-fn atomic() {
+fn a_split_revision_violates_atomic() {
     assert_eq!(rule(&mut Watcher::new(request(2)), &all(&replay())[..3]), "watch atomic");
 }
 
 #[test]
-fn bookmarkable() {
+fn a_wrong_header_revision_violates_bookmarkable() {
     let mut watcher = Watcher::new(request(2));
-    let overtaking = watcher.received(&Sent::Progress { revision: 3 }, &replay(), 4, -1);
+    let overtaking = watcher.received(&Response::Progress { revision: 3 }, &replay(), 4, -1);
     assert_eq!(overtaking.unwrap_err().rule, "watch bookmarkable");
-    let from_the_future = watcher.received(&Sent::Progress { revision: 9 }, &replay(), 4, -1);
+    let from_the_future = watcher.received(&Response::Progress { revision: 9 }, &replay(), 4, -1);
     assert_eq!(from_the_future.unwrap_err().rule, "watch bookmarkable");
-    let sent = Sent::Events { revision: 2, events: all(&replay()) };
-    assert_eq!(watcher.received(&sent, &replay(), 4, -1).unwrap_err().rule, "watch bookmarkable");
+    let response = Response::Events { revision: 2, events: all(&replay()) };
+    assert_eq!(watcher.received(&response, &replay(), 4, -1).unwrap_err().rule, "watch bookmarkable");
 }
 
 #[test]
-fn resumable() {
+fn ignoring_the_start_revision_violates_resumable() {
     assert_eq!(rule(&mut Watcher::new(request(3)), &all(&replay())), "watch resumable");
     assert_eq!(rule(&mut Watcher::new(request(0)), &all(&replay())), "watch resumable");
     let mut watcher = Watcher::new(request(4));
-    let over = Sent::Canceled { revision: 4, compact_revision: 3 };
-    assert_eq!(watcher.received(&over, &replay(), 4, 3).unwrap_err().rule, "watch resumable");
+    let canceled = Response::Canceled { revision: 4, compact_revision: 3 };
+    assert_eq!(watcher.received(&canceled, &replay(), 4, 3).unwrap_err().rule, "watch resumable");
 }
 
 #[test]
-fn reliable() {
+fn a_missing_or_invented_event_violates_reliable() {
     let events = all(&replay());
     assert_eq!(rule(&mut Watcher::new(request(2)), &events[1..]), "watch reliable");
     let mut invented = events[0].clone();
     invented.kv.value = "9".to_owned();
     assert_eq!(rule(&mut Watcher::new(request(2)), &[invented]), "watch reliable");
     let mut watcher = Watcher::new(request(2));
-    let over = Sent::Canceled { revision: 4, compact_revision: 3 };
-    assert_eq!(watcher.received(&over, &replay(), 4, 2).unwrap_err().rule, "watch reliable");
-    assert_eq!(watcher.received(&over, &replay(), 4, 3), Ok(Verdict::Canceled));
+    let canceled = Response::Canceled { revision: 4, compact_revision: 3 };
+    assert_eq!(watcher.received(&canceled, &replay(), 4, 2).unwrap_err().rule, "watch reliable");
+    assert_eq!(watcher.received(&canceled, &replay(), 4, 3), Ok(Verdict::Canceled));
     assert_eq!(watcher.resume(), 3);
 }
 
 #[test]
-fn prev_kv() {
+fn a_wrong_previous_value_violates_prev_kv() {
     let mut events = all(&replay());
     events[1].prev = None;
     assert_eq!(rule(&mut Watcher::new(request(2)), &events), "watch prevKV");
-    // Below the compaction nobody can know it.
-    let sent = Sent::Events { revision: 4, events: events.clone() };
-    assert_eq!(Watcher::new(request(2)).received(&sent, &replay(), 4, 3), Ok(Verdict::Fine));
-    let unasked = Request { prev_kv: false, ..request(2) };
-    assert_eq!(rule(&mut Watcher::new(unasked), &all(&replay())), "watch prevKV");
+    // After a compaction the previous version may be missing.
+    let response = Response::Events { revision: 4, events: events.clone() };
+    assert_eq!(Watcher::new(request(2)).received(&response, &replay(), 4, 3), Ok(Verdict::Continue));
+    let unrequested = Request { prev_kv: false, ..request(2) };
+    assert_eq!(rule(&mut Watcher::new(unrequested), &all(&replay())), "watch prevKV");
 }
 
 #[test]
-fn is_create() {
+fn a_wrong_create_revision_violates_is_create() {
     let mut events = all(&replay());
     events[1].kv.create_revision = 3;
     events[1].kv.version = 1;

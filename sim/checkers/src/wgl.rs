@@ -1,31 +1,32 @@
-//! The full search for a linearization (Wing and Gong 1993), with Lowe's memo of configurations (*Testing
-//! for Linearizability*, 2017): which operations were taken and the state that they led to.
+//! The exhaustive search for a linearization (Wing and Gong 1993), with Lowe's memoization (*Testing for
+//! Linearizability*, 2017) of the set of linearized operations and the resulting state.
 //!
-//! Nothing is assumed but the sequential specification, so it is slow where the order by revisions is
-//! fast, and judges that one. An operation without a return may be taken at any time or never.
+//! The search assumes only a sequential specification. It is much slower than the check by revision order,
+//! and serves to verify that check. An operation without a return may take effect at any time after its call,
+//! or never.
 //!
-//! **Invariant:** the search is bounded by a number of steps, so the same history has the same verdict
-//! on every machine; a spent budget is `Unknown`.
+//! **Invariant:** the search is bounded by a number of steps, so a history has the same result on every
+//! machine. An exhausted budget gives `Unknown`.
 
 use std::collections::BTreeSet;
 
 use crate::history::NEVER;
 
-/// A sequential object.
+/// The sequential specification of an object.
 pub trait Spec {
-    /// What it holds.
+    /// The object's state.
     type State: Clone + Ord;
-    /// An operation together with its answer.
+    /// An operation together with its response.
     type Op;
 
-    /// What it holds at first.
+    /// Returns the initial state.
     fn initial(&self) -> Self::State;
 
-    /// The states after the operation, if the answer is right; more than one if it leaves that open.
+    /// Returns the possible states after an operation, or no state if its response is wrong.
     fn step(&self, state: &Self::State, op: &Self::Op) -> Vec<Self::State>;
 }
 
-/// One operation with its times; [`NEVER`] if it did not return.
+/// An operation with its call and return times. `ret` is [`NEVER`] if it did not return.
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
 pub struct Call<O> {
@@ -34,25 +35,25 @@ pub struct Call<O> {
     pub op: O,
 }
 
-/// What the search says.
+/// The result of a search.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The positions of the operations in an order that explains all answers.
+    /// The indexes of the operations, in an order that explains all responses.
     Linearizable(Vec<usize>),
-    /// No order does. The longest attempt, and the operations that could not follow it.
+    /// No order exists. Contains the longest valid prefix, and the operations that could not follow it.
     Illegal(Vec<usize>, Vec<usize>),
-    /// The budget is spent.
+    /// The budget is exhausted.
     Unknown,
 }
 
-/// The calls and returns in the order of time, as a doubly linked list from which operations are lifted
-/// while they are taken.
+/// The calls and returns in time order, as a doubly linked list. A linearized operation is lifted out of the
+/// list.
 struct Entries {
-    /// The operation, and whether this is its return.
+    /// Each entry's operation, and whether the entry is its return.
     of: Vec<(usize, bool)>,
     next: Vec<usize>,
     prev: Vec<usize>,
-    /// Where each operation's return stands; none if it has none.
+    /// The entry of each operation's return, if it has one.
     ret: Vec<Option<usize>>,
     call: Vec<usize>,
 }
@@ -62,7 +63,7 @@ const HEAD: usize = 0;
 
 impl Entries {
     fn new<O>(calls: &[Call<O>]) -> Self {
-        // At one time calls come first: operations that touch overlap.
+        // At equal times calls sort first, so that touching operations count as concurrent.
         let mut events: Vec<(u64, bool, usize)> = Vec::new();
         for (at, call) in calls.iter().enumerate() {
             events.push((call.call, false, at));
@@ -118,13 +119,13 @@ impl Entries {
     }
 }
 
-/// Looks for a linearization in at most `budget` steps.
+/// Searches for a linearization in at most `budget` steps.
 pub fn search<S: Spec>(spec: &S, calls: &[Call<S::Op>], budget: u64) -> Verdict {
     let mut entries = Entries::new(calls);
     let mut required = calls.iter().filter(|call| call.ret != NEVER).count();
     let mut taken = vec![0_u64; calls.len().div_ceil(64)];
     let mut seen: BTreeSet<(Vec<u64>, S::State)> = BTreeSet::new();
-    // Operations that were taken, with the state before and the successors that were not tried.
+    // The linearized operations, each with the previous state and the untried successor states.
     let mut path: Vec<(usize, S::State, Vec<S::State>)> = Vec::new();
     let mut state = spec.initial();
     let mut at = entries.next[HEAD];
@@ -156,7 +157,8 @@ pub fn search<S: Spec>(spec: &S, calls: &[Call<S::Op>], budget: u64) -> Verdict 
                 continue;
             }
         }
-        // A return that has not been explained, or the end: something before was taken wrongly.
+        // The search has reached the return of an operation that is not linearized, or the end of the list,
+        // so it backtracks.
         if path.len() >= longest.0.len() {
             longest = (path.iter().map(|(op, ..)| *op).collect(), blocked.clone());
         }

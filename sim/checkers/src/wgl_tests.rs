@@ -1,10 +1,10 @@
-//! The search over a register, against every permutation of small histories.
+//! Tests the search on a register, and compares it with a brute-force search on small histories.
 
 use proptest::prelude::*;
 
 use super::*;
 
-/// A register that is 0 at first.
+/// A register with the initial value 0.
 struct Register;
 
 #[derive(Clone, Debug)]
@@ -54,14 +54,13 @@ fn an_unknown_write_may_come_late_or_never() {
 }
 
 #[test]
-fn a_spent_budget_is_unknown() {
-    let many: Vec<Call<Op>> = (0..20).map(|value| call(0, 10, Op::Write(value))).collect();
-    let mut many = many;
+fn an_exhausted_budget_is_unknown() {
+    let mut many: Vec<Call<Op>> = (0..20).map(|value| call(0, 10, Op::Write(value))).collect();
     many.push(call(11, 12, Op::Read(99)));
     assert_eq!(search(&Register, &many, 500), Verdict::Unknown);
 }
 
-/// Whether some order of some of the operations, with all that returned, explains the answers.
+/// Returns whether some order explains the responses. It must include all operations that returned.
 fn brute(calls: &[Call<Op>], taken: &mut Vec<usize>, state: u8) -> bool {
     if (0..calls.len()).all(|at| taken.contains(&at) || calls[at].ret == NEVER) {
         return true;
@@ -83,7 +82,7 @@ fn brute(calls: &[Call<Op>], taken: &mut Vec<usize>, state: u8) -> bool {
 fn calls() -> impl Strategy<Value = Vec<Call<Op>>> {
     let op = prop_oneof![(1..3_u8).prop_map(Op::Write), (0..3_u8).prop_map(Op::Read)];
     let one = (0..12_u64, 1..6_u64, op, proptest::bool::weighted(0.2))
-        .prop_map(|(at, long, op, lost)| call(at, if lost { NEVER } else { at + long }, op));
+        .prop_map(|(at, duration, op, lost)| call(at, if lost { NEVER } else { at + duration }, op));
     proptest::collection::vec(one, 1..7)
 }
 
@@ -99,7 +98,7 @@ proptest! {
                 let mut states = vec![0];
                 for at in order {
                     states = states.iter().flat_map(|state| Register.step(state, &calls[at].op)).collect();
-                    prop_assert!(!states.is_empty(), "the order does not explain the answers");
+                    prop_assert!(!states.is_empty(), "the order does not explain the responses");
                 }
             }
             Verdict::Illegal(..) => prop_assert!(!expected),

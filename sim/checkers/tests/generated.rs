@@ -1,5 +1,5 @@
-//! Histories that a sequential store made always pass, and the same histories with one thing changed
-//! are refused by the checker whose rule was broken.
+//! Histories from a sequential store must pass. After one corruption, the checker of the violated rule must
+//! reject them.
 
 use cairn_checkers::history::NEVER;
 use cairn_checkers::{
@@ -8,8 +8,8 @@ use cairn_checkers::{
 };
 use proptest::prelude::*;
 
-/// One operation of a plan: what to do, how far the call and the return are from the moment at which it
-/// takes effect, and whether the answer is lost.
+/// A planned operation: its kind and key, the time from its call to its effect and from there to its return,
+/// and whether its response is lost.
 #[derive(Clone, Debug)]
 struct Planned {
     kind: u8,
@@ -60,7 +60,7 @@ fn action(number: u64, plan: &Planned) -> Action {
     }
 }
 
-/// Runs a plan on a sequential store: one operation every 100, answered at its own revision.
+/// Runs a plan on a sequential store, with one operation every 100 time units.
 fn run(plan: &[Planned]) -> (Vec<Operation>, Replay) {
     let mut replay = Replay::default();
     let mut ops = Vec::new();
@@ -68,7 +68,7 @@ fn run(plan: &[Planned]) -> (Vec<Operation>, Replay) {
         let number = at as u64 + 1;
         let action = action(number, planned);
         let moment = number * 100 + 1000;
-        // A lost operation may have taken effect or not.
+        // An operation whose response is lost may or may not take effect.
         let applied = !planned.lost || planned.before.is_multiple_of(2);
         let (body, changes) = replay.evaluate(&action, replay.revision());
         if applied {
@@ -95,7 +95,7 @@ fn check(ops: &[Operation], replay: &Replay) -> Result<(), Violation> {
     Ok(())
 }
 
-/// An answered operation of a kind, if there is one: its position.
+/// Returns the index of the first successful operation that matches `wanted`.
 fn find(ops: &[Operation], wanted: impl Fn(&Operation) -> bool) -> Option<usize> {
     ops.iter().position(|op| matches!(op.outcome, Outcome::Ok { .. }) && wanted(op))
 }
@@ -109,7 +109,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn a_sequential_store_is_never_accused(plan in proptest::collection::vec(planned(), 1..60)) {
+    fn a_sequential_history_passes(plan in proptest::collection::vec(planned(), 1..60)) {
         let (ops, replay) = run(&plan);
         prop_assert_eq!(check(&ops, &replay), Ok(()));
         let state = replay.range(&Keys::From(String::new()), i64::MAX);
@@ -150,7 +150,8 @@ proptest! {
     #[test]
     fn a_stale_read_is_found(plan in proptest::collection::vec(planned(), 10..60)) {
         let (mut ops, replay) = run(&plan);
-        // The last read of one key is answered as the first revision had it, if anything came between.
+        // The last single-key read gets the response of revision 1, if a later revision was acknowledged
+        // before it.
         let read = |op: &Operation| matches!(&op.action, Action::Range { keys: Keys::One(_), serializable: false, .. });
         let last = ops.iter().rposition(|op| op.revision().is_some() && read(op));
         let Some(at) = last else { return Ok(()) };
@@ -178,7 +179,7 @@ proptest! {
     }
 
     #[test]
-    fn a_refused_write_that_happened_is_found(plan in proptest::collection::vec(planned(), 5..60)) {
+    fn a_rejected_write_that_took_effect_is_found(plan in proptest::collection::vec(planned(), 5..60)) {
         let (mut ops, replay) = run(&plan);
         if let Some(at) = find(&ops, |op| matches!(op.action, Action::Put { .. })) {
             ops[at].outcome = Outcome::Refused { error: "no".to_owned() };
@@ -204,7 +205,7 @@ fn different_hashes_are_found() {
 }
 
 #[test]
-fn a_member_that_goes_back_is_found() {
+fn a_decreasing_revision_is_found() {
     let op = |number, boot, call, ret, revision| Operation {
         number,
         client: 0,
@@ -219,7 +220,7 @@ fn a_member_that_goes_back_is_found() {
     assert_eq!(monotone::check(&[op(1, 1, 0, 9, 5), op(2, 1, 10, 11, 4)]).unwrap_err().operations, [2, 1]);
 }
 
-/// The bound that reliability asks for: a million acknowledged operations in less than five seconds.
+/// The checkers must scale to a million operations.
 #[test]
 fn a_million_operations_are_checked_in_order() {
     let plan: Vec<Planned> = (0..1_000_000_u64)

@@ -1,5 +1,5 @@
-//! The instrumented copy of the workspace, in `target/mutants`: written, checked for mutants that do not
-//! compile, and built.
+//! Writes the instrumented copy of the workspace to `target/mutants`, finds mutants that do not compile, and
+//! builds the copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -12,13 +12,13 @@ use serde_json::Value;
 use crate::find::Mutant;
 use crate::instrument::{SWITCH, instrument};
 
-/// Where the simulator and the tests see madsim, so that both share one build of the dependencies.
+/// Enables madsim for both the simulator and the tests, so that they share one build of the dependencies.
 const FLAGS: &str = r#"build.rustflags=["--cfg","madsim"]"#;
 
-/// Where each mutant is, by number, in the instrumented files.
+/// The number and byte range of each mutant, by instrumented file.
 type Places = BTreeMap<String, Vec<(usize, Range<usize>)>>;
 
-/// See the module.
+/// The instrumented copy of the workspace.
 #[derive(Debug)]
 pub struct Tree {
     source: PathBuf,
@@ -26,9 +26,9 @@ pub struct Tree {
     builds: PathBuf,
 }
 
-/// The programs that judge a mutant.
+/// The binaries that test a mutant.
 #[derive(Debug)]
-pub struct Programs {
+pub struct Binaries {
     /// The core's unit tests.
     pub tests: PathBuf,
     /// The simulator.
@@ -37,21 +37,21 @@ pub struct Programs {
 
 fn write_changed(path: &Path, text: &[u8]) -> Result<(), String> {
     if fs::read(path).is_ok_and(|old| old == text) {
-        return Ok(()); // Cargo would build it again.
+        return Ok(()); // Rewriting the file would trigger a rebuild.
     }
-    let folder = path.parent().unwrap_or(path);
-    let written = fs::create_dir_all(folder).and_then(|()| fs::write(path, text));
+    let directory = path.parent().unwrap_or(path);
+    let written = fs::create_dir_all(directory).and_then(|()| fs::write(path, text));
     written.map_err(|error| format!("{}: {error}", path.display()))
 }
 
 impl Tree {
-    /// The copy of the workspace at `source`.
+    /// Returns the copy for the workspace at `source`. Nothing is written yet.
     pub fn new(source: &Path) -> Self {
-        let folder = source.join("target/mutants");
-        Self { source: source.to_owned(), copy: folder.join("tree"), builds: folder.join("build") }
+        let directory = source.join("target/mutants");
+        Self { source: source.to_owned(), copy: directory.join("tree"), builds: directory.join("build") }
     }
 
-    /// Copies the workspace and puts the numbered mutants in; where each of them is, by file.
+    /// Copies the workspace with the numbered mutants inserted, and returns their locations.
     fn write(&self, mutants: &[(usize, &Mutant)]) -> Result<Places, String> {
         let listed = Command::new("git").args(["ls-files", "-z"]).current_dir(&self.source).output();
         let listed = listed.map_err(|error| format!("git: {error}"))?;
@@ -77,7 +77,7 @@ impl Tree {
 
     fn cargo(&self, arguments: &[&str]) -> Result<Vec<Value>, String> {
         let mut command = Command::new(std::env::var("CARGO").unwrap_or_else(|_| "cargo".to_owned()));
-        // All of them before the subcommand: cargo forgets these when there are more behind it.
+        // Every `--config` must precede the subcommand, because cargo ignores these if more follow it.
         command.args(["--config", FLAGS, "--config", "profile.release.debug=false"]);
         command.args(arguments).args(["--release", "--message-format=json"]);
         command.current_dir(&self.copy).env("CARGO_TARGET_DIR", &self.builds).env_remove("RUSTFLAGS");
@@ -89,10 +89,10 @@ impl Tree {
             .collect())
     }
 
-    /// Takes mutants in order until `count` of them compile together.
+    /// Returns the first `count` mutants of `order` that compile together.
     ///
     /// # Errors
-    /// If the copy cannot be written, or does not compile for another reason.
+    /// The copy cannot be written, or fails to compile for another reason.
     pub fn compiling<'a>(&self, order: &'a [Mutant], count: usize) -> Result<Vec<&'a Mutant>, String> {
         let mut broken: BTreeSet<usize> = BTreeSet::new();
         loop {
@@ -126,26 +126,26 @@ impl Tree {
     /// Builds the tests and the simulator with these mutants, numbered from 1.
     ///
     /// # Errors
-    /// If something does not compile.
-    pub fn build(&self, mutants: &[Mutant]) -> Result<Programs, String> {
+    /// The copy does not compile.
+    pub fn build(&self, mutants: &[Mutant]) -> Result<Binaries, String> {
         let numbered: Vec<_> = mutants.iter().enumerate().map(|(at, mutant)| (at + 1, mutant)).collect();
         self.write(&numbered)?;
-        let program = |arguments: &[&str], test: bool| {
+        let binary = |arguments: &[&str], test: bool| {
             let messages = self.cargo(arguments)?;
             let wanted = messages.iter().rev().find(|message| {
                 message["executable"].is_string() && message["profile"]["test"].as_bool() == Some(test)
             });
             let path = wanted.and_then(|message| message["executable"].as_str()).map(PathBuf::from);
-            path.ok_or_else(|| format!("cargo {} built no program", arguments.join(" ")))
+            path.ok_or_else(|| format!("cargo {} built no binary", arguments.join(" ")))
         };
-        Ok(Programs {
-            tests: program(&["test", "--no-run", "--lib", "--package", "cairn-core"], true)?,
-            simulator: program(&["build", "--package", "cairn-sim"], false)?,
+        Ok(Binaries {
+            tests: binary(&["test", "--no-run", "--lib", "--package", "cairn-core"], true)?,
+            simulator: binary(&["build", "--package", "cairn-sim"], false)?,
         })
     }
 }
 
-/// The innermost mutants at the places that an error of the compiler names.
+/// Returns the innermost mutant at each span of a compiler error.
 fn culprits(message: &Value, places: &Places) -> Vec<usize> {
     let spans = message["spans"].as_array().into_iter().flatten();
     let innermost = |span: &Value| {

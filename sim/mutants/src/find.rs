@@ -1,6 +1,6 @@
-//! Finds the places in a source file where a small change leaves code that still compiles.
+//! Finds the places in a source file where a small change is likely to still compile.
 //!
-//! Tests, constants, macros, formatting and the sites of injected bugs are left alone.
+//! Tests, constants, macros, formatting code and the sites of injected bugs are skipped.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -9,10 +9,10 @@ use syn::spanned::Spanned;
 use syn::visit::{self, Visit};
 use syn::{Attribute, BinOp, Block, Expr, ImplItemFn, Item, ItemFn, ItemImpl, ReturnType, Stmt, Type, UnOp};
 
-/// What is changed.
+/// The kind of a mutation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
-    /// Another operator between two operands.
+    /// Replaces a binary operator.
     Operator {
         /// The left operand's bytes.
         left: Range<usize>,
@@ -23,33 +23,34 @@ pub enum Change {
         /// The operator in the mutant.
         new: &'static str,
     },
-    /// A negation is left out; the operand's bytes.
+    /// Removes a negation. Contains the operand's byte range.
     WithoutNot(Range<usize>),
-    /// A statement is left out.
+    /// Removes a statement.
     WithoutStatement,
-    /// A function returns this at once.
+    /// Makes a function return this value immediately.
     Returns(bool),
 }
 
-/// One place and its change.
+/// One mutation at one place.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mutant {
-    /// The file, from the root of the workspace.
+    /// The file's path, relative to the workspace root.
     pub file: String,
     /// The bytes that are replaced.
     pub place: Range<usize>,
-    /// The line of the source.
+    /// The line number.
     pub line: usize,
-    /// What happens there.
+    /// The mutation.
     pub change: Change,
-    /// File, function and text: names the mutant as long as the function stays what it is.
+    /// Identifies the mutant by file, function and source text. It stays valid while that function is
+    /// unchanged.
     pub name: String,
 }
 
-/// All mutants of a file.
+/// Returns all mutants of a file.
 ///
 /// # Errors
-/// If the file is not Rust.
+/// The file is not valid Rust.
 pub fn mutants(file: &str, text: &str) -> Result<Vec<Mutant>, syn::Error> {
     let parsed = syn::parse_file(text)?;
     let mut finder = Finder { file, text, owner: String::new(), function: None, found: Vec::new() };
@@ -107,7 +108,7 @@ impl Finder<'_> {
     }
 }
 
-/// Code that exists for tests only.
+/// Returns whether the attributes mark test-only code.
 fn is_test(attributes: &[Attribute]) -> bool {
     attributes.iter().any(|attribute| {
         let list = attribute.meta.require_list().map(|list| list.tokens.to_string()).unwrap_or_default();
@@ -148,7 +149,7 @@ impl<'ast> Visit<'ast> for Finder<'_> {
             Item::Impl(item) => &item.attrs,
             Item::Mod(item) => &item.attrs,
             Item::Trait(item) => &item.attrs,
-            // Nothing else has code that runs.
+            // Other items contain no runtime code.
             _ => return,
         };
         if !is_test(attributes) {
@@ -231,7 +232,7 @@ impl<'ast> Visit<'ast> for Finder<'_> {
         visit::visit_expr(self, expression);
     }
 
-    // Lengths of arrays and the like are constants.
+    // Expressions in types and patterns, such as array lengths, are constants.
     fn visit_type(&mut self, _: &'ast Type) {}
     fn visit_pat(&mut self, _: &'ast syn::Pat) {}
 }

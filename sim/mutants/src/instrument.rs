@@ -1,11 +1,12 @@
-//! Writes a file with several mutants in it, each behind a question to `crate::mutant::on`.
+//! Inserts several mutants into a file, each guarded by a call to `crate::mutant::on`.
 
 use std::ops::Range;
 
 use crate::find::{Change, Mutant};
 
-/// The module that the instrumented crate gets: the mutant's number comes from the environment.
-pub const SWITCH: &str = r#"//! Which mutant is turned on.
+/// The module that is added to the instrumented crate. It reads the active mutant's number from the
+/// environment.
+pub const SWITCH: &str = r#"//! Selects the active mutant.
 use std::sync::LazyLock;
 
 static ACTIVE: LazyLock<usize> =
@@ -17,19 +18,19 @@ pub(crate) fn on(number: usize) -> bool {
 }
 "#;
 
-/// An instrumented file, and where each mutant's code is in it.
+/// An instrumented file with the locations of its mutants.
 #[derive(Debug, Default)]
 pub struct Instrumented {
-    /// The new text.
+    /// The instrumented source.
     pub text: String,
-    /// Number and bytes in the new text, the outer ones after the inner ones.
+    /// Each mutant's number and byte range in `text`. An outer mutant follows its inner mutants.
     pub places: Vec<(usize, Range<usize>)>,
 }
 
-/// Puts the numbered mutants into a file's text.
+/// Inserts the numbered mutants into a file's source.
 pub fn instrument(text: &str, mutants: &[(usize, &Mutant)]) -> Instrumented {
     let mut sorted = mutants.to_vec();
-    // Outer ones first.
+    // An outer mutant sorts before its inner mutants.
     sorted.sort_by_key(|(number, mutant)| (mutant.place.start, usize::MAX - mutant.place.end, *number));
     let mut out = Instrumented::default();
     write(text, 0..text.len(), &sorted, &mut out);
@@ -46,7 +47,7 @@ fn write(text: &str, range: Range<usize>, mutants: &[(usize, &Mutant)], out: &mu
             continue;
         }
         out.text.push_str(&text[at..place.start]);
-        let begins = out.text.len();
+        let start = out.text.len();
         let inside = rest.partition_point(|(_, other)| other.place.start < place.end);
         let inner = &rest[..inside];
         let within = |part: &Range<usize>| {
@@ -79,7 +80,7 @@ fn write(text: &str, range: Range<usize>, mutants: &[(usize, &Mutant)], out: &mu
                 out.text.push_str(&format!(" if crate::mutant::on({number}) {{ return {value}; }}"));
             }
         }
-        out.places.push((*number, begins..out.text.len()));
+        out.places.push((*number, start..out.text.len()));
         at = place.end;
     }
     out.text.push_str(&text[at..range.end]);
@@ -106,7 +107,7 @@ mod tests {
 
     #[test]
     fn mutants_are_named_by_what_they_change() {
-        let found = mutants("core/src/counter.rs", SOURCE).expect("it is Rust");
+        let found = mutants("core/src/counter.rs", SOURCE).expect("the source is valid Rust");
         let names: Vec<&str> =
             found.iter().filter_map(|mutant| mutant.name.split_once(": ")).map(|n| n.1).collect();
         let expected = [
@@ -125,14 +126,14 @@ mod tests {
 
     #[test]
     fn nested_mutants_are_all_written_and_the_code_is_still_rust() {
-        let found = mutants("counter.rs", SOURCE).expect("it is Rust");
+        let found = mutants("counter.rs", SOURCE).expect("the source is valid Rust");
         let numbered: Vec<(usize, &Mutant)> =
             found.iter().enumerate().map(|(at, mutant)| (at + 1, mutant)).collect();
         let instrumented = instrument(SOURCE, &numbered);
         for (number, _) in &numbered {
             assert!(instrumented.text.contains(&format!("on({number})")), "{}", instrumented.text);
         }
-        syn::parse_file(&instrumented.text).expect("it is still Rust");
+        syn::parse_file(&instrumented.text).expect("the instrumented source is valid Rust");
         assert_eq!(instrument(SOURCE, &[]).text, SOURCE);
     }
 }

@@ -1,11 +1,15 @@
-//! Mutation testing of the core: `find` lists the places where the code can be changed, `sample` chooses some
-//! of them, `instrument` writes a copy of the workspace in which an environment variable turns one change on, and
-//! `judge` runs the unit tests and the simulator against each.
+//! Mutation testing of the core.
 //!
-//! One build holds all mutants, because a build for each would take days.
+//! - [`find`] lists each [`Mutant`](find::Mutant): a place in the source and a small change to it.
+//! - [`sample`] orders the mutants pseudo-randomly, so that a prefix is a stable sample.
+//! - [`instrument`] inserts mutants into a file. The environment variable `CAIRN_MUTANT` enables one of them.
+//! - [`build`] writes and compiles an instrumented copy of the workspace, the [`Tree`](build::Tree).
+//! - [`check`] runs the unit tests and the simulator against each mutant.
+//!
+//! One build contains all mutants, because a separate build for each would take days.
 
 pub mod build;
+pub mod check;
 pub mod find;
 pub mod instrument;
-pub mod judge;
 pub mod sample;

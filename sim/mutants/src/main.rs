@@ -5,18 +5,19 @@ use std::process::ExitCode;
 
 use cairn_mutants::build::Tree;
 use cairn_mutants::find::Mutant;
-use cairn_mutants::{judge, sample};
+use cairn_mutants::{check, sample};
 
 const USAGE: &str = "usage, from the root of the workspace:
-  cairn-mutants sample [--count 150] [--seed 1]      prints mutants that compile, for sim/mutants/sample.txt
-  cairn-mutants judge [--only TEXT] [--seeds 100] [--jobs 2]
-                                                     runs the unit tests and the simulator against each";
+  cairn-mutants sample [--count 150] [--seed 1]
+      Prints a sample of mutants that compile, for sim/mutants/sample.txt.
+  cairn-mutants check [--only TEXT] [--seeds 100] [--jobs 2]
+      Runs the unit tests and the simulator against each mutant of the sample.";
 /// The committed sample.
 const SAMPLE: &str = "sim/mutants/sample.txt";
-/// How an indented remark below a mutant begins that no test can notice.
+/// The prefix of an indented remark that marks the mutant above it as undetectable by any test.
 const EQUIVALENT: &str = "equivalent:";
 
-/// The names in a sample, and whether each is equivalent to the original.
+/// Returns the names in a sample, and whether each mutant is equivalent to the unmodified code.
 fn read(text: &str) -> Vec<(&str, bool)> {
     let mut names: Vec<(&str, bool)> = Vec::new();
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -31,9 +32,9 @@ fn read(text: &str) -> Vec<(&str, bool)> {
 fn run(arguments: &[String]) -> Result<bool, String> {
     let option =
         |name: &str| arguments.iter().position(|arg| arg == name).and_then(|at| arguments.get(at + 1));
-    let number = |name: &str, usual: usize| match option(name) {
+    let number = |name: &str, default: usize| match option(name) {
         Some(text) => text.parse().map_err(|_| format!("{name}: not a number: {text}")),
-        None => Ok(usual),
+        None => Ok(default),
     };
     let root = Path::new(".");
     let all = sample::all(root, number("--seed", 1)? as u64)?;
@@ -45,7 +46,8 @@ fn run(arguments: &[String]) -> Result<bool, String> {
             chosen.iter().for_each(|mutant| println!("{}", mutant.name));
             Ok(true)
         }
-        Some("judge") => {
+        // `judge` is the former name.
+        Some("check" | "judge") => {
             let text = std::fs::read_to_string(SAMPLE).map_err(|error| format!("{SAMPLE}: {error}"))?;
             let (mut mutants, mut wanted): (Vec<Mutant>, Vec<usize>) = Default::default();
             for (name, equivalent) in read(&text) {
@@ -58,16 +60,16 @@ fn run(arguments: &[String]) -> Result<bool, String> {
                 }
                 mutants.push(mutant.clone());
             }
-            let programs = tree.build(&mutants)?;
-            let tell = |mutant: &Mutant, verdict: &judge::Verdict| match verdict {
-                Some(what) => println!("noticed   {}\n          by {what}", mutant.name),
+            let binaries = tree.build(&mutants)?;
+            let print = |mutant: &Mutant, verdict: &check::Verdict| match verdict {
+                Some(what) => println!("detected  {}\n          by {what}", mutant.name),
                 None => println!("SURVIVES  {} (line {})", mutant.name, mutant.line),
             };
             let (seeds, jobs) = (number("--seeds", 100)? as u64, number("--jobs", 2)?);
-            let verdicts = judge::judge_all(&programs, &mutants, &wanted, seeds, jobs, &tell)?;
-            let noticed = verdicts.iter().filter(|(_, verdict)| verdict.is_some()).count();
-            println!("{noticed} of {} mutants were noticed", verdicts.len());
-            Ok(noticed * 10 >= verdicts.len() * 9 && !verdicts.is_empty())
+            let verdicts = check::check_all(&binaries, &mutants, &wanted, seeds, jobs, &print)?;
+            let detected = verdicts.iter().filter(|(_, verdict)| verdict.is_some()).count();
+            println!("{detected} of {} mutants were detected", verdicts.len());
+            Ok(detected * 10 >= verdicts.len() * 9 && !verdicts.is_empty())
         }
         _ => Err(USAGE.to_owned()),
     }
@@ -90,7 +92,7 @@ mod tests {
 
     #[test]
     fn a_remark_belongs_to_the_mutant_above_it() {
-        let text = "# two\na\n    equivalent: both are the same\nb\n    survives: nobody looks\n";
+        let text = "# two\na\n    equivalent: both are the same\nb\n    survives: no test covers it\n";
         assert_eq!(read(text), [("a", true), ("b", false)]);
     }
 }

@@ -1,5 +1,5 @@
-//! Chooses mutants: a hash of seed and name orders them, so that a change of one function leaves the choice
-//! among all others as it is.
+//! Orders mutants by a hash of the seed and the mutant's name, so that a change to one function does not
+//! affect which mutants of other functions are sampled.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -15,8 +15,8 @@ fn hash(seed: u64, name: &str) -> u64 {
     mixed ^ (mixed >> 29)
 }
 
-fn sources(folder: &Path, into: &mut Vec<PathBuf>) -> Result<(), String> {
-    let entries = fs::read_dir(folder).map_err(|error| format!("{}: {error}", folder.display()))?;
+fn sources(directory: &Path, into: &mut Vec<PathBuf>) -> Result<(), String> {
+    let entries = fs::read_dir(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
     for entry in entries.flatten() {
         let path = entry.path();
         let name = entry.file_name().to_string_lossy().into_owned();
@@ -29,18 +29,18 @@ fn sources(folder: &Path, into: &mut Vec<PathBuf>) -> Result<(), String> {
     Ok(())
 }
 
-/// Every mutant of the core, in the order in which the seed would choose them.
+/// Returns every mutant of the core, in the sampling order of `seed`.
 ///
 /// # Errors
-/// If a source file cannot be read or parsed.
+/// A source file cannot be read or parsed.
 pub fn all(root: &Path, seed: u64) -> Result<Vec<Mutant>, String> {
     let mut files = Vec::new();
     for part in PARTS {
-        let folder = root.join("core/src").join(part);
-        if folder.is_dir() {
-            sources(&folder, &mut files)?;
+        let directory = root.join("core/src").join(part);
+        if directory.is_dir() {
+            sources(&directory, &mut files)?;
         }
-        let file = folder.with_extension("rs");
+        let file = directory.with_extension("rs");
         files.extend(file.is_file().then_some(file));
     }
     let mut found = Vec::new();

@@ -1,61 +1,62 @@
-//! Verdicts about permissions. A command's is that of the model at the command's place in the log, and
-//! `linearizability.rs` compares it with the answer. Here are those that no entry carries: of reads, which are judged
-//! by what a member had applied when it looked, and of watchers, which end with their permission.
+//! Checks the authorization of requests that have no log entry.
+//!
+//! A read is authorized against the state that its member had applied at the time. A watcher must end when it
+//! loses its permission. A write is authorized at its position in the log, which `linearizability` checks.
 
 use std::ops::RangeInclusive;
 
-use cairn_core::api::{AuthRequest, AuthResponse, Request, Response, ResponseBody, WatchResponse};
+use cairn_checkers::Violation;
+use cairn_core::api::{AuthResponse, Request, Response, ResponseBody, WatchResponse};
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
-use cairn_core::types::{KeyRange, MemberId};
+use cairn_core::types::KeyRange;
 
-use crate::history::{Answer, Op};
+use crate::history::{Op, Reply};
 use crate::model::Model;
-use crate::model::auth::{Wish, wishes_to_read};
-use crate::simulation::Cluster;
+use crate::model::auth::{Requirement, State, read_requirements};
+use crate::rule::Rule;
 
-/// Whether an error is a verdict, or tells of users and roles.
-pub fn is_verdict(error: &Error) -> bool {
-    use Error as E;
+/// Returns whether an error results from the state of users, roles and permissions.
+pub(crate) fn is_auth_error(error: &Error) -> bool {
     matches!(
         error,
-        E::PermissionDenied | E::UserEmpty | E::AuthOldRevision | E::AuthNotEnabled | E::AuthFailed
-    ) || matches!(error, E::UserNotFound | E::RoleNotFound)
+        Error::PermissionDenied
+            | Error::UserEmpty
+            | Error::AuthOldRevision
+            | Error::AuthNotEnabled
+            | Error::AuthFailed
+            | Error::UserNotFound
+            | Error::RoleNotFound
+    )
 }
 
-/// A question was answered by a member that went through the indexes `judged` meanwhile; clients had been told of
-/// what was done up to `known` when it was asked.
-///
-/// # Errors
-/// No state that the member may have looked at gives that answer.
-pub fn answered(
-    known: u64,
-    judged: RangeInclusive<u64>,
+/// Checks that some state that the member may have used explains the reply to a read. The member applied the
+/// indexes in `applied` while it authorized the read.
+pub(super) fn check_reply(
+    applied: RangeInclusive<u64>,
     op: &Op,
-    answer: &Answer,
+    reply: &Reply,
     model: &Model,
-) -> Result<(), String> {
-    let Some(wishes) = wishes_to_read(&op.request) else { return Ok(()) };
-    if answer.as_ref().is_err_and(|error| !is_verdict(error)) {
+) -> Result<(), Violation> {
+    let Some(requirements) = read_requirements(&op.request) else { return Ok(()) };
+    if reply.as_ref().is_err_and(|error| !is_auth_error(error)) {
         return Ok(());
     }
+    let known = op.known.log_index;
     let (first, last) = match &op.request {
         Request::Txn(txn) if !cairn_core::mvcc::is_read_only(txn) => return Ok(()),
-        // The leader looks, and may do so again before the answer arrives.
+        // The leader authorizes these requests, possibly more than once before the reply arrives.
         Request::LeaseKeepAlive { .. } | Request::LeaseTimeToLive { .. } => (known, model.index()),
-        request if is_recent(request) => (known.max(*judged.start()), *judged.end()),
-        _ => judged.into_inner(),
+        request if is_linearizable(request) => (known.max(*applied.start()), *applied.end()),
+        _ => applied.into_inner(),
     };
-    if (first..=last).any(|index| fits(index, op, &wishes, answer, model)) {
+    if (first..=last).any(|index| explains(index, op, &requirements, reply, model)) {
         return Ok(());
     }
-    Err(format!(
-        "permission: no state from {first} to {last} gives this answer\n  asked: {op:?}\n  answered: {answer:?}"
-    ))
+    Rule::Permission.fail(format!("no state from index {first} to {last} explains this reply"))
 }
 
-/// Whether the state that answers is at least as new as what clients knew.
-fn is_recent(request: &Request) -> bool {
+fn is_linearizable(request: &Request) -> bool {
     match request {
         Request::Range(range) => !range.serializable,
         Request::Txn(txn) => !cairn_core::mvcc::is_serializable(txn),
@@ -65,17 +66,20 @@ fn is_recent(request: &Request) -> bool {
     }
 }
 
-fn fits(index: u64, op: &Op, wishes: &[Wish], answer: &Answer, model: &Model) -> bool {
+/// Returns whether the state at `index` produces `reply`.
+fn explains(index: u64, op: &Op, requirements: &[Requirement], reply: &Reply, model: &Model) -> bool {
     let state = model.auth.at(index);
     let revision = model.at(index).map_or(1, |digest| digest.revision);
-    let verdict = state.judge(&op.caller, wishes, &|lease| model.attached_at(lease, revision));
-    let told = verdict.and_then(|()| match &op.request {
-        Request::Auth(question) => state.answer(question).map(Some),
+    let authorized = state.authorize(&op.caller, requirements, &|lease| model.attached_at(lease, revision));
+    let expected = authorized.and_then(|()| match &op.request {
+        Request::Auth(request) => state.respond(request).map(Some),
         _ => Ok(None),
     });
-    match (answer, told) {
+    // A response with keys must show the same revision that was authorized.
+    let has_keys = matches!(op.request, Request::Range(_) | Request::Txn(_));
+    match (reply, expected) {
         (Err(error), Err(expected)) => *error == expected,
-        (Ok(response), Ok(None)) => !shows_keys(&op.request) || response.header.revision == revision,
+        (Ok(response), Ok(None)) => !has_keys || response.header.revision == revision,
         (Ok(Response { body: ResponseBody::Auth(found), .. }), Ok(Some(expected))) => {
             sorted(found.clone()) == sorted(expected)
         }
@@ -83,12 +87,7 @@ fn fits(index: u64, op: &Op, wishes: &[Wish], answer: &Answer, model: &Model) ->
     }
 }
 
-/// Whether the header names the revision that was judged.
-fn shows_keys(request: &Request) -> bool {
-    matches!(request, Request::Range(_) | Request::Txn(_))
-}
-
-/// Permissions that begin with the same key have no order.
+/// Sorts a role's permissions, because permissions with the same first key have no defined order.
 fn sorted(mut response: AuthResponse) -> AuthResponse {
     if let AuthResponse::Role { permissions } = &mut response {
         permissions.sort_by(|a, b| a.range.cmp(&b.range));
@@ -96,138 +95,75 @@ fn sorted(mut response: AuthResponse) -> AuthResponse {
     response
 }
 
-/// A watcher on its way through a stream, as far as permissions go.
+/// Tracks the permission of a watcher on one stream.
 #[derive(Clone, Debug, Default)]
-pub struct Watched {
-    /// On whose behalf it watches.
-    pub caller: Caller,
-    /// What its member had applied when it was asked for.
-    pub asked: u64,
-    /// What its member had applied when it was there.
-    pub made: Option<u64>,
-    /// The index of the last snapshot that its member has installed since. What came before was judged there.
-    pub restored: Option<u64>,
+pub(crate) struct WatchPermission {
+    pub(crate) caller: Caller,
+    /// The member's applied index when the watcher was requested.
+    pub(crate) requested_at: u64,
+    /// The member's applied index when the watcher was created. `None` while the watcher does not exist.
+    pub(crate) created_at: Option<u64>,
+    /// The index of the last snapshot that the member installed since. Earlier events are authorized at that
+    /// index.
+    pub(crate) snapshot_at: Option<u64>,
 }
 
-impl Watched {
-    fn refusal(&self, state: &crate::model::auth::State, range: &KeyRange) -> Option<Error> {
-        state.judge(&self.caller, &[Wish::Read(range.clone())], &|_| Vec::new()).err()
+impl WatchPermission {
+    fn denial(&self, state: &State, range: &KeyRange) -> Option<Error> {
+        state.authorize(&self.caller, &[Requirement::Read(range.clone())], &|_| Vec::new()).err()
     }
 
-    /// Whether it may go on for ever.
-    pub fn is_allowed(&self, range: &KeyRange, model: &Model) -> bool {
-        self.refusal(model.auth.now(), range).is_none()
+    /// Returns whether the latest state allows the watcher.
+    pub(crate) fn is_allowed(&self, range: &KeyRange, model: &Model) -> bool {
+        self.denial(model.auth.latest(), range).is_none()
     }
 
-    /// A member that has applied `applied` sent something.
-    ///
-    /// # Errors
-    /// The watcher was refused without a reason, or it outlived its permission.
-    pub fn received(
+    /// Checks that a response neither cancels the watcher without a cause nor outlives the watcher's
+    /// permission. `applied` is the applied index of the member that sent the response.
+    pub(crate) fn check_response(
         &mut self,
         range: &KeyRange,
         response: &WatchResponse,
         applied: u64,
         model: &Model,
-    ) -> Result<(), String> {
-        let seen = || [model.auth.at(self.asked)].into_iter().chain(model.auth.made(self.asked, applied));
+    ) -> Result<(), Violation> {
+        let (auth, requested) = (&model.auth, self.requested_at);
+        let states = || [auth.at(requested)].into_iter().chain(auth.between(requested, applied));
         if response.canceled {
-            let reason = &response.cancel_reason;
-            let verdicts =
+            let is_reason = |error: Error| error.as_status() == response.cancel_reason;
+            let denials =
                 [Error::PermissionDenied, Error::UserEmpty, Error::AuthOldRevision, Error::UserNotFound];
-            let told = verdicts.iter().any(|error| error.as_status() == *reason);
-            let mut given = seen().filter_map(|state| self.refusal(state, range));
-            if told && !given.any(|error| error.as_status() == *reason) {
-                return Err(format!(
-                    "permission: {self:?} of {range:?} ended without a reason: {response:?}"
-                ));
+            if denials.into_iter().any(is_reason)
+                && !states().filter_map(|state| self.denial(state, range)).any(is_reason)
+            {
+                return Rule::Permission.fail(format!("{self:?} of {range:?} was canceled without a cause"));
             }
-            self.made = None;
+            self.created_at = None;
             return Ok(());
         }
         if response.created {
-            if seen().all(|state| self.refusal(state, range).is_some()) {
-                return Err(format!("permission: {self:?} may not watch {range:?}, and does"));
+            if states().all(|state| self.denial(state, range).is_some()) {
+                return Rule::Permission.fail(format!("{self:?} watches {range:?} without permission"));
             }
-            self.made = Some(applied);
-            // A new password does not end a watcher.
+            self.created_at = Some(applied);
+            // A password change does not end a watcher.
             self.caller = self.caller.without_expiry();
         }
-        let Some(made) = self.made else { return Ok(()) };
+        let Some(created) = self.created_at else { return Ok(()) };
+        let snapshot = self.snapshot_at.unwrap_or(0);
         for event in &response.events {
-            let at = model.index_of(event.kv.mod_revision);
-            let restored = self.restored.unwrap_or(0);
-            let refusal = match at {
-                at if at <= made => None,
-                at if at <= restored => self.refusal(model.auth.at(restored), range),
-                at => model.auth.made(made.max(restored), at).find_map(|state| self.refusal(state, range)),
+            let index = model.index_of(event.kv.mod_revision);
+            let denial = match index {
+                _ if index <= created => None,
+                _ if index <= snapshot => self.denial(auth.at(snapshot), range),
+                _ => auth.between(created.max(snapshot), index).find_map(|state| self.denial(state, range)),
             };
-            if let Some(refusal) = refusal {
-                return Err(format!(
-                    "permission: {self:?} of {range:?} was sent {event:?} of index {at} after it was refused with \
-                     {refusal:?}"
-                ));
+            if let Some(denial) = denial {
+                let problem =
+                    format!("{self:?} of {range:?} received {event:?} of index {index} after {denial:?}");
+                return Rule::Permission.fail(problem);
             }
         }
         Ok(())
-    }
-}
-
-impl Cluster {
-    /// What each member says of users and roles is compared when it answers.
-    pub(crate) fn ask_about_users(&mut self, ids: &[MemberId]) {
-        if self.options.auth_clients == 0 {
-            return;
-        }
-        let now = self.model.auth.now();
-        let (users, roles) = match (now.answer(&AuthRequest::UserList), now.answer(&AuthRequest::RoleList)) {
-            (Ok(AuthResponse::Users(users)), Ok(AuthResponse::Roles(roles))) => (users, roles),
-            lists => unreachable!("the model lists {lists:?}"),
-        };
-        let questions = [AuthRequest::Status, AuthRequest::UserList, AuthRequest::RoleList].into_iter();
-        let users = users.into_iter().map(|name| AuthRequest::UserGet { name });
-        let roles = roles.into_iter().map(|role| AuthRequest::RoleGet { role });
-        for question in questions.chain(users).chain(roles) {
-            for id in ids {
-                self.ask(*id, Request::Auth(question.clone()), None);
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::options::{Options, SECOND};
-    use crate::world::runtime::Runtime;
-
-    /// Without faults, every kind of verdict is met, and both ways to be somebody.
-    #[test]
-    fn users_are_allowed_and_refused_while_an_administrator_changes_what_they_may() {
-        let mut refused = std::collections::BTreeMap::new();
-        let (mut allowed, mut ended) = (0, 0);
-        for seed in 1..5 {
-            Runtime::run(seed, |runtime| {
-                let options = Options { auth_clients: 4, ..Options::steady(seed, 20, 50) };
-                let mut cluster = Cluster::new(options, runtime);
-                cluster.run();
-                assert_eq!(cluster.violation, None, "seed {seed}");
-                assert!(cluster.now > 20 * SECOND);
-                for applied in cluster.model.results.values() {
-                    match &applied.result {
-                        Some(Err(error)) if is_verdict(error) => {
-                            *refused.entry(format!("{error:?}")).or_insert(0) += 1;
-                        }
-                        Some(Ok(_)) => allowed += 1,
-                        _ => {}
-                    }
-                }
-                ended += cluster.stats.revoked;
-            });
-        }
-        assert!(allowed > 1000 && ended > 10, "{allowed} {ended}");
-        for error in ["PermissionDenied", "UserEmpty", "AuthOldRevision"] {
-            assert!(refused.get(error).is_some_and(|count| *count > 5), "{error}: {refused:?}");
-        }
     }
 }

@@ -1,26 +1,20 @@
-//! After the faults: one leader, every member at the same index with the same contents, every event
-//! delivered, every lease that nobody renews gone.
+//! Checks that the members have converged: one leader, and the same applied index and features everywhere.
 
 use std::collections::BTreeMap;
 
 use cairn_core::node::{Role, Status};
 
-/// Why those `among` the members have not converged yet; `None` when they have.
+/// Returns why the members selected by `among` have not converged, or `None` if they have.
 pub fn obstacle(
     statuses: &BTreeMap<u64, Status>,
     committed: u64,
     among: impl Fn(u64) -> bool,
 ) -> Option<String> {
-    let leaders: Vec<u64> = statuses
-        .values()
-        .filter(|status| status.role == Role::Leader)
-        .map(|status| status.member_id)
-        .collect();
-    if leaders.len() != 1 {
-        return Some(format!("leaders: {leaders:x?}"));
-    }
+    let leaders = statuses.values().filter(|status| status.role == Role::Leader);
+    let leaders: Vec<u64> = leaders.map(|status| status.member_id).collect();
+    let [leader] = leaders[..] else { return Some(format!("the leaders are {leaders:x?}")) };
     for status in statuses.values().filter(|status| among(status.member_id)) {
-        if status.leader != leaders[0] {
+        if status.leader != leader {
             return Some(format!("{:x} follows {:x}", status.member_id, status.leader));
         }
         if status.applied != committed {
@@ -29,7 +23,7 @@ pub fn obstacle(
                 status.member_id, status.applied, status.first, status.last
             ));
         }
-        if status.features != statuses[&leaders[0]].features {
+        if status.features != statuses[&leader].features {
             return Some(format!("{:x} uses the features {:?}", status.member_id, status.features));
         }
         if !status.published {

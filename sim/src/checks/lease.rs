@@ -1,38 +1,32 @@
-//! Leases: what the committed log and the clients say, told to the checker of `cairn-checkers`. A
-//! revocation that no client asked for is named by its place in the log.
+//! Passes committed lease commands and lease replies to the lease checker of `cairn-checkers`.
 
 use cairn_checkers::Violation;
 use cairn_checkers::lease::Leases;
 use cairn_core::api::{Request, ResponseBody};
 use cairn_core::command::Op as CommandOp;
 
-use crate::history::{Answer, Op};
+use crate::history::{Op, Reply};
 
-/// A command was committed. `internal`: no client asked for it.
-///
-/// # Errors
-/// A lease ends before its time.
-pub fn committed(
+/// Checks that a committed command does not end a lease early. An expiry (`is_internal`) is identified by its
+/// `position` in the log, as index and term.
+pub(super) fn check_committed(
     leases: &mut Leases,
     now: u64,
-    place: (u64, u64),
+    position: (u64, u64),
     op: &CommandOp,
-    internal: bool,
+    is_internal: bool,
 ) -> Result<(), Violation> {
     match op {
         CommandOp::LeaseGrant { id, .. } => leases.granted(now, *id),
-        CommandOp::LeaseRevoke { id } => leases.revoked(now, *id, internal.then_some(place))?,
+        CommandOp::LeaseRevoke { id } => leases.revoked(now, *id, is_internal.then_some(position))?,
         _ => {}
     }
     Ok(())
 }
 
-/// An answer about a lease came.
-///
-/// # Errors
-/// A renewal succeeded for a lease that was gone, or failed for one that was not.
-pub fn answered(leases: &mut Leases, now: u64, op: &Op, answer: &Answer) -> Result<(), Violation> {
-    let Ok(response) = answer else { return Ok(()) };
+/// Checks that a renewal succeeds for a live lease and fails for a revoked lease.
+pub(super) fn check_reply(leases: &mut Leases, now: u64, op: &Op, reply: &Reply) -> Result<(), Violation> {
+    let Ok(response) = reply else { return Ok(()) };
     match (&op.request, &response.body) {
         (Request::LeaseGrant { .. }, ResponseBody::LeaseGrant { id, ttl }) => {
             leases.acknowledged(op.invoked, *id, ttl.unsigned_abs())
@@ -44,7 +38,7 @@ pub fn answered(leases: &mut Leases, now: u64, op: &Op, answer: &Answer) -> Resu
             leases.not_renewed(now, op.invoked, *id)
         }
         (Request::LeaseTimeToLive { id, .. }, ResponseBody::LeaseTimeToLive { ttl: -1, .. }) => {
-            leases.said_gone(op.invoked, *id)
+            leases.not_found(op.invoked, *id)
         }
         _ => Ok(()),
     }

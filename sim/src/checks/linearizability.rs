@@ -1,81 +1,58 @@
-//! Strict serializability by revisions: the committed log is the order, an answered write has its
-//! place in it, and a read names the revision that it saw. So each answer is checked on its own: it
-//! is what the model says at that place, and the place is not before anything that a client had been
-//! told when it asked.
+//! Checks strict serializability, one reply at a time.
+//!
+//! The committed log defines the order. An acknowledged write has a position in the log, and a read carries
+//! the revision that it saw. A reply is correct if it matches the model at that position, and the position is
+//! not before anything that was acknowledged before the request was sent.
 
 use std::collections::BTreeMap;
 
+use cairn_checkers::Violation;
 use cairn_core::api::{AuthOp, AuthRequest, RangeRequest, Request, ResponseBody, V2Request};
 use cairn_core::command::CommandId;
 use cairn_core::error::Error;
 
-use super::auth::is_verdict;
-use crate::history::{Answer, Op, is_unknown};
+use super::auth::is_auth_error;
+use crate::history::{Op, Reply, is_unknown};
 use crate::model::Model;
+use crate::rule::Rule;
 
-/// What clients have been told.
 #[derive(Debug, Default)]
-pub struct Linearizability {
-    /// The newest revision.
-    pub floor: i64,
-    /// The newest acknowledged compaction.
-    pub compact_floor: i64,
-    /// Commands that were certainly refused, with the error: they must never be applied.
-    refused: BTreeMap<CommandId, Error>,
-    /// Answers that were checked against the model.
-    pub checked: u64,
+pub(super) struct Linearizability {
+    /// The commands that were definitely rejected, with their errors. They must never be committed.
+    rejected: BTreeMap<CommandId, Error>,
+    /// The number of replies that were compared with the model.
+    pub(super) checked: u64,
+}
+
+fn fail(problem: String) -> Result<(), Violation> {
+    Rule::Linearizability.fail(problem)
 }
 
 impl Linearizability {
-    /// A command was committed.
-    ///
-    /// # Errors
-    /// Its client was told that it was refused.
-    pub fn committed(&self, id: CommandId) -> Result<(), String> {
-        match self.refused.get(&id) {
-            Some(error) => Err(format!("{id:?} was refused with {error:?} and is in the log")),
+    /// Checks that a committed command was not reported to its client as rejected.
+    pub(super) fn check_committed(&self, id: CommandId) -> Result<(), Violation> {
+        match self.rejected.get(&id) {
+            Some(error) => {
+                Rule::Rejection.fail(format!("{id:?} was rejected with {error:?} but is in the log"))
+            }
             None => Ok(()),
         }
     }
 
-    /// An answer came.
-    ///
-    /// # Errors
-    /// It does not follow from the log.
-    pub fn answered(&mut self, op: &Op, answer: &Answer, model: &Model) -> Result<(), String> {
-        self.check(op, answer, model)
-            .map_err(|what| format!("{what}\n  asked: {op:?}\n  answered: {answer:?}"))?;
-        if let Ok(response) = answer {
-            let stale = match &op.request {
-                Request::Range(range) => range.serializable,
-                Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_) => false,
-                Request::LeaseRevoke { .. } | Request::LeaseGrant { .. } => false,
-                Request::Compact { revision, .. } => {
-                    self.compact_floor = self.compact_floor.max(*revision);
-                    true
-                }
-                _ => true,
-            };
-            if !stale {
-                self.floor = self.floor.max(response.header.revision);
-            }
-        }
-        Ok(())
-    }
-
-    fn check(&mut self, op: &Op, answer: &Answer, model: &Model) -> Result<(), String> {
+    /// Checks that a reply follows from the committed log.
+    pub(super) fn check_reply(&mut self, op: &Op, reply: &Reply, model: &Model) -> Result<(), Violation> {
         match &op.request {
-            Request::Range(range) => self.range(op, range, answer, model),
+            Request::Range(range) => self.check_range(op, range, reply, model),
             Request::Txn(txn) if cairn_core::mvcc::is_read_only(txn) => {
-                let Ok(response) = answer else { return Ok(()) };
+                let Ok(response) = reply else { return Ok(()) };
                 let revision = response.header.revision;
                 // etcd serves a transaction without operations locally.
                 if !cairn_core::mvcc::is_serializable(txn) {
-                    self.recent(op, revision)?;
+                    check_recent(op, revision)?;
                 }
                 self.checked += 1;
                 if txn.compare.is_empty() {
-                    same(&response.body, &ResponseBody::Txn(model.read_txn(txn, revision)))?;
+                    check_body(&response.body, &ResponseBody::Txn(model.read_txn(txn, revision)))?;
                 }
                 Ok(())
             }
@@ -86,105 +63,113 @@ impl Linearizability {
             | Request::LeaseRevoke { .. }
             | Request::Compact { .. }
             | Request::Auth(AuthRequest::Change(_))
-            | Request::V2(V2Request::Change(_)) => self.write(op, answer, model),
+            | Request::V2(V2Request::Change(_)) => self.check_write(op, reply, model),
             _ => Ok(()),
         }
     }
 
-    fn recent(&self, op: &Op, revision: i64) -> Result<(), String> {
-        if revision < op.floor {
-            return Err(format!("stale: answered at revision {revision}, {} was known before", op.floor));
-        }
-        Ok(())
-    }
-
-    fn range(&mut self, op: &Op, range: &RangeRequest, answer: &Answer, model: &Model) -> Result<(), String> {
-        match answer {
+    fn check_range(
+        &mut self,
+        op: &Op,
+        range: &RangeRequest,
+        reply: &Reply,
+        model: &Model,
+    ) -> Result<(), Violation> {
+        match reply {
             Ok(response) => {
                 let revision = response.header.revision;
                 if revision > model.revision {
-                    return Err(format!(
+                    return fail(format!(
                         "revision {revision} does not exist, the last is {}",
                         model.revision
                     ));
                 }
                 if !range.serializable {
-                    self.recent(op, revision)?;
-                    if range.revision > 0 && range.revision < op.compact_floor {
-                        return Err(format!("read below the compaction to {}", op.compact_floor));
+                    check_recent(op, revision)?;
+                    if range.revision > 0 && range.revision < op.known.compact_revision {
+                        return fail(format!(
+                            "read below the compact revision {}",
+                            op.known.compact_revision
+                        ));
                     }
                 }
                 if range.revision > revision {
-                    return Err("read in the future".to_owned());
+                    return fail("read of a future revision".to_owned());
                 }
                 let at = if range.revision > 0 { range.revision } else { revision };
                 self.checked += 1;
-                same(&response.body, &ResponseBody::Range(model.range(range, at)))
+                check_body(&response.body, &ResponseBody::Range(model.range(range, at)))
             }
             Err(Error::Compacted) if range.revision <= 0 || range.revision >= model.compact => {
-                Err(format!("not compacted: the compaction is at {}", model.compact))
+                fail(format!("the revision is not compacted: the compact revision is {}", model.compact))
             }
-            Err(Error::FutureRevision) if range.revision <= op.floor && !range.serializable => {
-                Err(format!("not in the future: {} was known", op.floor))
-            }
+            Err(Error::FutureRevision) if range.revision <= op.known.revision && !range.serializable => fail(
+                format!("the revision is not in the future: {} was already acknowledged", op.known.revision),
+            ),
             Err(_) => Ok(()),
         }
     }
 
-    fn write(&mut self, op: &Op, answer: &Answer, model: &Model) -> Result<(), String> {
-        let id = CommandId { origin: op.member, boot: op.boot, seq: op.id };
-        match (answer, model.results.get(&id)) {
+    fn check_write(&mut self, op: &Op, reply: &Reply, model: &Model) -> Result<(), Violation> {
+        let applied = match (reply, model.results.get(&op.id)) {
+            (Err(error), _) if is_unknown(error) => return Ok(()),
             (Err(error), None) => {
-                if !is_unknown(error) {
-                    self.refused.insert(id, error.clone());
-                }
-                Ok(())
+                self.rejected.insert(op.id, error.clone());
+                return Ok(());
             }
-            (Ok(_), None) if is_off_already(op, model) => Ok(()),
-            (Ok(_), None) => Err("acknowledged, but not in the committed log".to_owned()),
-            (Err(error), Some(_)) if is_unknown(error) => Ok(()),
-            (answer, Some(applied)) => {
-                self.checked += 1;
-                let expected = applied.result.as_ref().ok_or("the model has no answer")?;
-                match (answer, expected) {
-                    (Ok(response), Ok(expected)) => {
-                        same(&response.body, expected)?;
-                        let physical = matches!(op.request, Request::Compact { physical: true, .. });
-                        if response.header.revision != applied.revision && !physical {
-                            return Err(format!(
-                                "the header says revision {}, it was {}",
-                                response.header.revision, applied.revision
-                            ));
-                        }
-                        self.recent(op, response.header.revision)
-                    }
-                    (Err(error), Err(expected)) if error == expected => Ok(()),
-                    (answer, expected) => {
-                        let verdicts = [answer.as_ref().err(), expected.as_ref().err()];
-                        let judged = verdicts.into_iter().flatten().any(is_verdict);
-                        let rule = if judged { "permission: " } else { "" };
-                        Err(format!("{rule}the model says {expected:?}"))
-                    }
+            (Ok(_), None) if is_redundant_disable(op, model) => return Ok(()),
+            (Ok(_), None) => return fail("acknowledged, but not in the committed log".to_owned()),
+            (_, Some(applied)) => applied,
+        };
+        self.checked += 1;
+        let Some(expected) = &applied.result else { return fail("the model has no result".to_owned()) };
+        match (reply, expected) {
+            (Ok(response), Ok(expected)) => {
+                check_body(&response.body, expected)?;
+                let revision = response.header.revision;
+                let is_physical = matches!(op.request, Request::Compact { physical: true, .. });
+                if revision != applied.revision && !is_physical {
+                    return fail(format!(
+                        "the header has revision {revision}, expected {}",
+                        applied.revision
+                    ));
                 }
+                check_recent(op, revision)
+            }
+            (Err(error), Err(expected)) if error == expected => Ok(()),
+            _ => {
+                let mut errors = [reply.as_ref().err(), expected.as_ref().err()].into_iter().flatten();
+                let rule = if errors.any(is_auth_error) { Rule::Permission } else { Rule::Linearizability };
+                rule.fail(format!("the model expects {expected:?}"))
             }
         }
     }
 }
 
-/// To turn authentication off where it was never on needs no entry in the log.
-fn is_off_already(op: &Op, model: &Model) -> bool {
-    let is_off = |index| !model.auth.at(index).enabled;
-    op.request == Request::Auth(AuthRequest::Change(AuthOp::Disable))
-        && (op.index_floor..=model.index()).any(is_off)
+fn check_recent(op: &Op, revision: i64) -> Result<(), Violation> {
+    if revision < op.known.revision {
+        return fail(format!(
+            "stale response at revision {revision}, {} was already acknowledged",
+            op.known.revision
+        ));
+    }
+    Ok(())
 }
 
-fn same(found: &ResponseBody, expected: &ResponseBody) -> Result<(), String> {
-    let equal = match (found, expected) {
-        // The model knows nothing of Raft.
+/// Returns whether `op` disables authentication while it may already be disabled. That needs no log entry.
+fn is_redundant_disable(op: &Op, model: &Model) -> bool {
+    let is_disabled = |index| !model.auth.at(index).enabled;
+    op.request == Request::Auth(AuthRequest::Change(AuthOp::Disable))
+        && (op.known.log_index..=model.index()).any(is_disabled)
+}
+
+fn check_body(found: &ResponseBody, expected: &ResponseBody) -> Result<(), Violation> {
+    let is_equal = match (found, expected) {
+        // The model does not know the Raft index.
         (ResponseBody::V2(found), ResponseBody::V2(expected)) => {
             (&found.result, found.index) == (&expected.result, expected.index)
         }
         _ => found == expected,
     };
-    if equal { Ok(()) } else { Err(format!("the model says {expected:?}")) }
+    if is_equal { Ok(()) } else { fail(format!("the model expects {expected:?}")) }
 }

@@ -1,13 +1,256 @@
-//! The client's side of safety: whatever was answered must follow from the committed log.
-
-pub mod observe;
-pub mod raft;
-pub mod verdicts;
+//! The checks of a run.
+//!
+//! [`Checks`] runs after every iteration of an event loop and on every reply. It maintains the committed log
+//! and applies it to the reference [`Model`]. At the end of a run, [`convergence`] compares the members with
+//! each other, and [`history`] passes the whole history to `cairn-checkers`.
 
 pub mod auth;
 pub mod convergence;
 pub mod durability;
 pub mod history;
-pub mod lease;
-pub mod linearizability;
-pub mod v2;
+mod lease;
+mod linearizability;
+pub mod raft;
+pub(crate) mod stall;
+pub(crate) mod state;
+mod v2;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use cairn_checkers::Violation;
+use cairn_checkers::lease::Leases;
+use cairn_checkers::page::Kind;
+use cairn_core::api::{AlarmKind, Request};
+use cairn_core::command::{Command, Op as CommandOp};
+use cairn_core::node::{AuthUpdate, Input, Node, NodeEvent, Output, Progress, Role};
+use cairn_core::types::MemberId;
+use cairn_core::wal::{Append, LogEntry};
+
+use self::linearizability::Linearizability;
+use self::raft::{LogMirror, RaftChecks};
+use self::state::AppliedStates;
+use crate::history::{Op, Reply};
+use crate::model::Model;
+use crate::options::Options;
+use crate::rule::Rule;
+use crate::time::SECOND;
+use crate::world::{Tag, World};
+
+/// Command ids from this number on belong to commands that a node proposes on its own.
+const INTERNAL_ID: u64 = 1 << 63;
+
+/// The checks' view of one process, built from its inputs and outputs.
+#[derive(Debug, Default)]
+pub(crate) struct Observed {
+    pub(crate) log: LogMirror,
+    /// The highest commit index that the process has reported.
+    pub(crate) committed: u64,
+    /// The applied index before and after the latest iteration of the event loop.
+    pub(crate) applied_range: (u64, u64),
+    /// A snapshot is being installed, and `log` does not reflect it yet.
+    pub(crate) installing: bool,
+    pub(crate) auth_enabled: bool,
+    auth_revision: u64,
+    /// The applied index at which the state was last compared with the model.
+    compared_at: Option<u64>,
+    /// The lease of each pending renewal that reached the node in time, by request id.
+    pub(crate) timely_renewals: BTreeMap<u64, i64>,
+}
+
+impl Observed {
+    pub(crate) fn new(log: LogMirror, applied: u64) -> Self {
+        Self { log, applied_range: (applied, applied), auth_revision: 1, ..Self::default() }
+    }
+}
+
+/// Returns whether a node stops in this iteration. Its state may then be half updated, so it is not checked.
+pub(crate) fn is_fatal(outputs: &[Output]) -> bool {
+    outputs.iter().any(|output| matches!(output, Output::Fatal(_)))
+}
+
+/// The state of the checks that run while a simulation is in progress.
+pub struct Checks {
+    pub(crate) model: Model,
+    pub(crate) raft: RaftChecks,
+    pub(crate) leases: Leases,
+    linearizability: Linearizability,
+    applied_states: AppliedStates,
+    /// The members whose disk has ever been reported as full.
+    full_disks: BTreeSet<MemberId>,
+    /// The log index of the last membership change, or 0.
+    pub(crate) membership_index: u64,
+}
+
+impl Checks {
+    /// Returns the checks for a cluster whose log starts after index `base`.
+    pub(crate) fn new(options: &Options, base: u64) -> Self {
+        // As in etcd, the minimum lease TTL is 1.5 election timeouts, rounded up to seconds.
+        let min_ttl = (options.election_timeout() * 3).div_ceil(2 * SECOND);
+        Self {
+            model: Model::new(base, min_ttl as i64),
+            raft: RaftChecks::new(base),
+            leases: Leases::new(options.drift),
+            linearizability: Linearizability::default(),
+            applied_states: AppliedStates::default(),
+            full_disks: BTreeSet::new(),
+            membership_index: 0,
+        }
+    }
+
+    /// Returns the number of responses that were compared with the model.
+    pub(crate) fn responses_checked(&self) -> u64 {
+        self.linearizability.checked
+    }
+
+    pub(crate) fn note_full_disk(&mut self, id: MemberId) {
+        self.full_disks.insert(id);
+    }
+
+    /// Observes an input just before the node handles it.
+    pub(crate) fn note_input(&self, now: u64, observed: &mut Observed, input: &Input) {
+        if let Input::Request { id, request: Request::LeaseKeepAlive { id: lease }, .. } = *input
+            && self.leases.is_guaranteed(now, lease)
+        {
+            observed.timely_renewals.insert(id, lease);
+        }
+    }
+
+    /// Checks a node's state and outputs after an iteration of its event loop, before the outputs are
+    /// performed.
+    pub(crate) fn check_iteration(
+        &mut self,
+        world: &mut World,
+        id: MemberId,
+        node: &Node,
+        observed: &mut Observed,
+        outputs: &[Output],
+    ) -> Result<(), Violation> {
+        if !is_fatal(outputs) {
+            let progress = node.progress();
+            for output in outputs {
+                self.check_output(world.now, id, &progress, observed, output)?;
+            }
+            self.raft.check_leader(id, &progress, &observed.log)?;
+            if !observed.installing {
+                for entry in self.raft.check_commit(id, &progress, observed.committed, &observed.log)? {
+                    self.apply(world, &entry)?;
+                }
+                if progress.committed > observed.committed {
+                    observed.committed = progress.committed;
+                    world.trace.record(|recorded| {
+                        recorded.mark(world.now, id, Kind::Commit, progress.committed, "")
+                    });
+                }
+            }
+            if observed.compared_at.replace(progress.applied) != Some(progress.applied) {
+                let auth = (observed.auth_enabled, observed.auth_revision);
+                self.applied_states.check(&self.model, &node.status(), auth, world.options.learners_max)?;
+            }
+        }
+        stall::check_applied_entries(&world.options, id, observed.applied_range, outputs)
+    }
+
+    fn check_output(
+        &mut self,
+        now: u64,
+        id: MemberId,
+        progress: &Progress,
+        observed: &mut Observed,
+        output: &Output,
+    ) -> Result<(), Violation> {
+        match output {
+            Output::Append { append, .. } => {
+                self.raft.check_append(id, progress, observed.committed, &observed.log, append)?;
+                if progress.role == Role::Leader {
+                    self.note_revocations(now, progress.term, observed, append)?;
+                }
+                observed.log.append(append);
+            }
+            Output::Repair { entries, .. } => observed.log.repair(entries.iter().map(|(_, entry)| entry)),
+            Output::InstallSnapshot => observed.installing = true,
+            Output::Event(NodeEvent::SnapshotInstalled { index }) => {
+                // An append has already reset the log, unless the snapshot only replaces the log's damaged
+                // entries.
+                observed.log.keep(*index + 1, observed.log.last());
+                observed.installing = false;
+            }
+            Output::Auth(AuthUpdate::State { enabled, revision }) => {
+                (observed.auth_enabled, observed.auth_revision) = (*enabled, *revision);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Records when the leader of `term` decided to revoke a lease, which is when it appended the revocation.
+    fn note_revocations(
+        &mut self,
+        now: u64,
+        term: u64,
+        observed: &Observed,
+        append: &Append,
+    ) -> Result<(), Violation> {
+        for entry in append.entries.iter().filter(|entry| entry.term == term && !entry.data.is_empty()) {
+            let command = Command::decode(&entry.data).map_err(|error| Rule::Assertion.violated(error))?;
+            if let CommandOp::LeaseRevoke { id } = command.op {
+                self.leases.decided(now, (entry.index, term));
+                if observed.timely_renewals.values().any(|renewed| *renewed == id) {
+                    self.leases.overtook_renewal((entry.index, term));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies a newly committed entry to the model, and checks that the entry was allowed to commit.
+    fn apply(&mut self, world: &mut World, entry: &LogEntry) -> Result<(), Violation> {
+        let Some(Command { id, op, .. }) = self.model.apply(entry)? else { return Ok(()) };
+        let is_internal = id.seq >= INTERNAL_ID;
+        self.linearizability.check_committed(id)?;
+        if !self.model.results.get(&id).is_some_and(|applied| applied.is_denied) {
+            lease::check_committed(&mut self.leases, world.now, (entry.index, entry.term), &op, is_internal)?;
+        }
+        match op {
+            CommandOp::Alarm { alarm: AlarmKind::NoSpace, .. } if is_internal => {
+                self.check_full_disks(&world.options)?
+            }
+            CommandOp::Member(_) => {
+                world.stats.membership_changes += 1;
+                self.membership_index = entry.index;
+            }
+            _ => {}
+        }
+        world.trace.step(Tag::Commit, &[entry.index, entry.term]);
+        world.log(|| format!("{:16} committed {}.{} {id:?} {op:?}", "", entry.term, entry.index));
+        Ok(())
+    }
+
+    /// Checks that full disks raise the NOSPACE alarm only if no quorum has space. The check is skipped if
+    /// the quota may have raised the alarm, and after a membership change, because the voters at that time
+    /// are not known here.
+    fn check_full_disks(&self, options: &Options) -> Result<(), Violation> {
+        let (full, members) = (self.full_disks.len(), options.members);
+        if options.has_small_quota()
+            || self.membership_index > 0
+            || members.saturating_sub(full) <= members / 2
+        {
+            return Ok(());
+        }
+        Rule::FullDisk.fail(format!("{full} of {members} members made the whole cluster read-only"))
+    }
+
+    /// Checks a reply from the process that `observed` describes.
+    pub(crate) fn check_reply(
+        &mut self,
+        now: u64,
+        observed: &Observed,
+        op: &Op,
+        reply: &Reply,
+    ) -> Result<(), Violation> {
+        let (first, last) = op.authorized_at.unwrap_or(observed.applied_range);
+        v2::check_reply(op, reply, &self.model.v2)?;
+        auth::check_reply(first..=last, op, reply, &self.model)?;
+        self.linearizability.check_reply(op, reply, &self.model)?;
+        lease::check_reply(&mut self.leases, now, op, reply)
+    }
+}

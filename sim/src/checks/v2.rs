@@ -1,48 +1,39 @@
-//! The v2 store's answers. Each names the index that it was given at, and must be what the model says there; one
-//! that asked a quorum may not be older than anything that a client had been told before.
+//! Checks the replies of the v2 store. Each reply carries an index, and must match the model at that index. A
+//! quorum read must not be older than any index that was acknowledged before the read was sent.
 
-use cairn_core::api::{ResponseBody, V2Request, V2Result};
+use cairn_checkers::Violation;
+use cairn_core::api::{Request, ResponseBody, V2Request, V2Result};
+use cairn_core::v2::Found;
 use cairn_core::v2::model::Model;
-use cairn_core::v2::{Found, V2Error};
 
-use crate::history::{Answer, Op};
+use crate::history::{Op, Reply};
+use crate::rule::Rule;
 
-/// An answer came. `floor` is the newest index that clients have been told.
-///
-/// # Errors
-/// It does not follow from the log.
-pub fn answered(
-    floor: &mut u64,
-    op: &Op,
-    request: &V2Request,
-    answer: &Answer,
-    model: &Model,
-) -> Result<(), String> {
-    let Ok(response) = answer else { return Ok(()) };
+pub(super) fn check_reply(op: &Op, reply: &Reply, model: &Model) -> Result<(), Violation> {
+    let (Request::V2(request), Ok(response)) = (&op.request, reply) else { return Ok(()) };
+    let fail = |problem: String| Rule::Linearizability.fail(problem);
     let ResponseBody::V2(found) = &response.body else {
-        return Err(format!("a v2 request is answered by {:?}", response.body));
+        return fail(format!("a v2 request got the response {:?}", response.body));
     };
-    let index = found.index;
+    let (index, known) = (found.index, op.known.v2_index);
     if index > model.index() {
-        return Err(format!("v2 index {index} does not exist, the last is {}", model.index()));
+        return fail(format!("v2 index {index} does not exist, the last is {}", model.index()));
     }
-    let refused = |error: V2Error| V2Result::Error(error);
     let expected = match request {
         V2Request::Get { path, recursive, quorum, now } => {
-            if *quorum && index < op.v2_floor {
-                return Err(format!("stale: answered at v2 index {index}, {} was known before", op.v2_floor));
+            if *quorum && index < known {
+                return fail(format!("stale response at v2 index {index}, {known} was already acknowledged"));
             }
             let event = model.get_at(index, path, *recursive, *now);
-            event.map_or_else(refused, |event| V2Result::Event(Box::new(event)))
+            event.map_or_else(V2Result::Error, |event| V2Result::Event(Box::new(event)))
         }
         V2Request::Find(watch) | V2Request::Wait(watch) => match model.find_at(index, watch) {
             Ok(Found::Event(event)) => V2Result::Event(event),
             Ok(Found::Nothing) => V2Result::Nothing,
-            Err(error) => refused(error),
+            Err(error) => V2Result::Error(error),
         },
-        // The log says what a change did.
-        V2Request::Change(_) | V2Request::Stats => found.result.clone(),
+        // The linearizability check compares a change with its log entry.
+        V2Request::Change(_) | V2Request::Stats => return Ok(()),
     };
-    *floor = (*floor).max(index);
-    if found.result == expected { Ok(()) } else { Err(format!("the v2 model says {expected:?}")) }
+    if found.result == expected { Ok(()) } else { fail(format!("the v2 model expects {expected:?}")) }
 }

@@ -1,7 +1,27 @@
-//! The subcommands of `cargo sim`.
+//! The subcommands of `cargo sim` and `cargo planted`. `main.rs` parses their arguments.
 
 pub mod planted;
 pub mod report;
 pub mod shrink;
 pub mod speed;
 pub mod swarm;
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+
+use cairn_checkers::Violation;
+
+use crate::options::Options;
+use crate::rule::Rule;
+use crate::simulation::{Report, run_recorded};
+use crate::world::recording::Recording;
+
+/// Runs a simulation. Returns a violation or a panic as the error.
+fn run_catching_panics(options: Options, recording: Option<Recording>) -> Result<Report, Violation> {
+    let mut report =
+        catch_unwind(AssertUnwindSafe(|| run_recorded(options, recording))).map_err(|panic| {
+            let message = panic.downcast_ref::<String>().map(String::as_str);
+            let message = message.or_else(|| panic.downcast_ref::<&str>().copied());
+            Rule::Assertion.violated(message.unwrap_or("a panic without a message"))
+        })?;
+    report.violation.take().map_or(Ok(report), Err)
+}

@@ -1,167 +1,123 @@
-//! The hunt for planted bugs: each of `cairn_core::planted` is run until a checker or an assertion finds
-//! it. What is not found shows where the simulator is blind.
+//! Tests the simulator itself: enables each injected bug of `cairn_core::planted` and runs seeds until a
+//! check or an assertion finds it. A bug that is not found shows a blind spot.
 //!
-//! Needs the feature `planted`; `cargo planted` is the alias that sets it.
+//! Requires the feature `planted`, which the alias `cargo planted` enables.
 
-use std::any::Any;
 use std::collections::VecDeque;
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
 
+use cairn_checkers::Violation;
 use cairn_core::planted::Bug;
 
+use super::run_catching_panics;
 use crate::migration;
 use crate::options::Options;
-use crate::simulation::run;
 
-/// What to hunt, and for how long.
+/// A search for injected bugs.
 #[derive(Clone, Debug)]
-pub struct Hunt {
-    /// The bugs.
+pub struct Search {
+    /// The bugs to search for.
     pub bugs: Vec<Bug>,
     /// The first seed.
     pub start: u64,
-    /// Seeds for each bug.
+    /// The maximum number of seeds per bug.
     pub seeds: u64,
-    /// Bugs at a time.
+    /// The number of threads.
     pub jobs: u64,
-    /// Simulated seconds of chaos in each run.
+    /// The simulated seconds of faults in each run.
     pub seconds: u64,
 }
 
-/// A bug that was found, or was not.
+/// The result of the search for one bug.
 #[derive(Clone, Debug)]
-struct Catch {
+struct Finding {
     bug: Bug,
-    /// The seed and what was seen there.
-    found: Option<(u64, String)>,
+    /// The number of seeds that it took to find the bug, and the violation.
+    found: Option<(u64, Violation)>,
 }
 
-/// A bug by its name.
+/// Returns the bug with the given name.
 pub fn bug(name: &str) -> Option<Bug> {
     Bug::ALL.iter().copied().find(|bug| format!("{bug:?}") == name)
 }
 
-/// What a run came to with a bug in it; `None`: nothing was noticed.
-pub fn violation(bug: Option<Bug>, seed: u64, seconds: u64) -> Option<String> {
+/// Runs one seed with an injected bug, and returns the violation, if any.
+pub fn violation(bug: Option<Bug>, seed: u64, seconds: u64) -> Option<Violation> {
     if bug.is_some_and(|bug| migration::BUGS.contains(&bug)) {
         return migration::run(seed, bug, false).err();
     }
-    let options = Options { planted: bug, ..Options::draw(seed, seconds) };
-    match catch_unwind(AssertUnwindSafe(|| run(options))) {
-        Ok(report) => report.violation,
-        Err(panic) => Some(assertion(panic.as_ref())),
-    }
+    run_catching_panics(Options { bug, ..Options::draw(seed, seconds) }, None).err()
 }
 
-/// A failed assertion as a violation.
-pub fn assertion(panic: &(dyn Any + Send)) -> String {
-    let text = panic.downcast_ref::<String>().map(String::as_str);
-    let text = text.or_else(|| panic.downcast_ref::<&str>().copied());
-    format!("assertion: {}", text.unwrap_or("a panic without words"))
-}
-
-/// The checker that a violation comes from, by its words.
-pub fn finder(what: &str) -> &'static str {
-    const BEGINNINGS: [(&str, &str); 19] = [
-        ("assertion:", "assertion"),
-        ("election safety:", "election safety"),
-        ("log matching:", "log matching"),
-        ("leader completeness:", "leader completeness"),
-        ("state machine safety:", "state machine safety"),
-        ("own term commit:", "own term commit"),
-        ("committed immutable:", "committed immutable"),
-        ("migration:", "migration"),
-        ("apply:", "equal applies"),
-        ("replay:", "state at start"),
-        ("durability:", "durability"),
-        ("liveness:", "liveness"),
-        ("stall:", "stalls"),
-        ("full disk:", "full disk"),
-        ("convergence:", "HashKV equality"),
-        ("watch ", "watch"),
-        ("lease:", "lease"),
-        ("lock fencing:", "lock fencing"),
-        ("permission:", "permissions"),
-    ];
-    const WORDS: [(&str, &str); 4] = [
-        ("stops without a cause:", "unprovoked stop"),
-        ("does not name what failed:", "unprovoked stop"),
-        ("is in the log twice", "at most once"),
-        ("and is in the log", "refusals"),
-    ];
-    let beginning = BEGINNINGS.iter().find(|(words, _)| what.starts_with(words));
-    let head: String = what.chars().take(160).collect();
-    let found = beginning.or_else(|| WORDS.iter().find(|(words, _)| head.contains(words)));
-    found.map_or("linearizability", |(_, name)| name)
-}
-
-impl Hunt {
-    /// Hunts, prints the table, and fails if a bug was not found.
+impl Search {
+    /// Searches for all bugs and prints a table. Fails if a bug is not found.
     pub fn run(&self) -> ExitCode {
         if !cfg!(feature = "planted") {
             eprintln!("cairn-sim was built without the feature planted. Run it as `cargo planted ...`.");
             return ExitCode::from(2);
         }
-        // The assertions that are found are told in the table.
+        // The table shows failed assertions.
         std::panic::set_hook(Box::new(|_| {}));
         let waiting = Mutex::new(VecDeque::from(self.bugs.clone()));
-        let catches = Mutex::new(Vec::new());
+        let findings = Mutex::new(Vec::new());
         std::thread::scope(|scope| {
             for _ in 0..self.jobs.max(1) {
                 scope.spawn(|| {
                     while let Some(bug) = waiting.lock().unwrap_or_else(PoisonError::into_inner).pop_front() {
-                        let caught = self.hunt(bug);
-                        eprintln!("{}", caught.line(self.start));
-                        catches.lock().unwrap_or_else(PoisonError::into_inner).push(caught);
+                        let finding = self.find(bug);
+                        eprintln!("{}", finding.row());
+                        findings.lock().unwrap_or_else(PoisonError::into_inner).push(finding);
                     }
                 });
             }
         });
-        let mut catches = catches.into_inner().unwrap_or_else(PoisonError::into_inner);
-        catches.sort_by_key(|caught| caught.bug);
-        self.print(&catches)
+        let mut findings = findings.into_inner().unwrap_or_else(PoisonError::into_inner);
+        findings.sort_by_key(|finding| finding.bug);
+        self.print(&findings)
     }
 
-    fn hunt(&self, bug: Bug) -> Catch {
+    fn find(&self, bug: Bug) -> Finding {
         let mut seeds = self.start..self.start + self.seeds;
-        let found = seeds.find_map(|seed| Some((seed, violation(Some(bug), seed, self.seconds)?)));
-        Catch { bug, found }
+        let found =
+            seeds.find_map(|seed| Some((seed - self.start + 1, violation(Some(bug), seed, self.seconds)?)));
+        Finding { bug, found }
     }
 
-    fn print(&self, catches: &[Catch]) -> ExitCode {
-        println!("| Bug | What is wrong | Found by | Seeds | Seen as |");
+    fn print(&self, findings: &[Finding]) -> ExitCode {
+        println!("| Bug | Description | Found by | Seeds | Violation |");
         println!("|---|---|---|---|---|");
-        for caught in catches {
-            println!("{}", caught.line(self.start));
+        for finding in findings {
+            println!("{}", finding.row());
         }
         let mut needed: Vec<u64> =
-            catches.iter().filter_map(|caught| Some(caught.found.as_ref()?.0 - self.start + 1)).collect();
+            findings.iter().filter_map(|finding| Some(finding.found.as_ref()?.0)).collect();
         needed.sort_unstable();
         let median = needed.get(needed.len() / 2).copied().unwrap_or(0);
         println!(
-            "\n{} of {} found, median {median} seeds, most {} seeds, of {} s each",
+            "\n{} of {} found, median {median} seeds, maximum {} seeds, of {} s each",
             needed.len(),
-            catches.len(),
+            findings.len(),
             needed.last().unwrap_or(&0),
             self.seconds
         );
-        ExitCode::from(u8::from(needed.len() < catches.len()))
+        ExitCode::from(u8::from(needed.len() < findings.len()))
     }
 }
 
-impl Catch {
-    /// Its row of the table.
-    fn line(&self, start: u64) -> String {
+impl Finding {
+    /// Returns the finding as a row of a Markdown table.
+    fn row(&self) -> String {
         let Self { bug, found } = self;
-        let what = bug.what();
+        let description = bug.what();
         match found {
-            None => format!("| `{bug:?}` | {what} | **not found** | | |"),
-            Some((seed, violation)) => {
-                let seen: String = violation.lines().next().unwrap_or_default().chars().take(90).collect();
-                let (seen, finder) = (seen.replace('|', "/"), finder(violation));
-                format!("| `{bug:?}` | {what} | {finder} | {} | {} |", seed - start + 1, seen.trim())
+            None => format!("| `{bug:?}` | {description} | **not found** | | |"),
+            Some((seeds, Violation { rule, what, .. })) => {
+                let summary: String = what.lines().next().unwrap_or_default().chars().take(90).collect();
+                format!(
+                    "| `{bug:?}` | {description} | {rule} | {seeds} | {} |",
+                    summary.replace('|', "/").trim()
+                )
             }
         }
     }
@@ -171,14 +127,14 @@ impl Catch {
 mod tests {
     use super::*;
 
-    /// Bugs that a few short runs find. `cargo planted --seeds 1000` looks for all.
+    /// A few short runs find these bugs. `cargo planted --seeds 1000` searches for all bugs.
     #[test]
-    fn some_bugs_are_found_at_once() {
+    fn common_bugs_are_found_within_a_few_seeds() {
         std::panic::set_hook(Box::new(|_| {}));
         for bug in [Bug::ReadBeforeApplied, Bug::AppliedBehindData, Bug::WatchPrevWrong, Bug::WalWithoutSync]
         {
-            let hunt = Hunt { bugs: Vec::new(), start: 1, seeds: 60, jobs: 1, seconds: 20 };
-            assert!(hunt.hunt(bug).found.is_some(), "{bug:?}");
+            let search = Search { bugs: Vec::new(), start: 1, seeds: 60, jobs: 1, seconds: 20 };
+            assert!(search.find(bug).found.is_some(), "{bug:?}");
         }
         assert_eq!(violation(None, 1, 5), None);
     }

@@ -1,15 +1,15 @@
-//! How fast the whole stack is simulated: cluster-hours in a minute of CPU at 50 operations a second,
-//! and what the same messages would cost over madsim's own network and tasks.
+//! Measures the simulator's speed in cluster-hours per CPU-minute, at 50 operations per second. Also
+//! estimates the speed if messages went through madsim's own network and tasks.
 
 use std::fmt;
 
 use crate::options::Options;
 use crate::simulation::run;
 
-/// Operations of all clients in a simulated second.
+/// The total number of operations per simulated second.
 const OPERATIONS: u64 = 50;
 
-/// What was measured.
+/// The result of a measurement.
 #[derive(Clone, Copy, Debug)]
 pub struct Speed {
     simulated_hours: f64,
@@ -17,7 +17,7 @@ pub struct Speed {
     operations: u64,
     events: u64,
     messages: u64,
-    /// CPU of one message over madsim's network, in nanoseconds; `None` without madsim.
+    /// The CPU nanoseconds per message on madsim's network, or `None` without madsim.
     endpoint_nanos: Option<f64>,
 }
 
@@ -27,7 +27,7 @@ impl fmt::Display for Speed {
         let cpu = self.cpu_minutes * 60.0;
         writeln!(
             f,
-            "{:.1} cluster-hours in a CPU-minute: 3 members, {:.0} operations a second, {:.1} simulated hours \
+            "{:.1} cluster-hours per CPU-minute: 3 members, {:.0} operations per second, {:.1} simulated hours \
              in {cpu:.1} s of CPU",
             self.simulated_hours / self.cpu_minutes,
             self.operations as f64 / seconds,
@@ -35,7 +35,7 @@ impl fmt::Display for Speed {
         )?;
         write!(
             f,
-            "{:.2} us an event ({:.0} a simulated second), {:.0} messages a simulated second",
+            "{:.2} us per event ({:.0} per simulated second), {:.0} messages per simulated second",
             cpu * 1e6 / self.events as f64,
             self.events as f64 / seconds,
             self.messages as f64 / seconds,
@@ -52,7 +52,7 @@ impl fmt::Display for Speed {
     }
 }
 
-/// Simulates so many seconds of a cluster of three without faults.
+/// Simulates three members without faults for `seconds` seconds.
 pub fn measure(seconds: u64) -> Speed {
     let before = cpu_seconds();
     let report = run(Options::steady(1, seconds, OPERATIONS));
@@ -68,7 +68,7 @@ pub fn measure(seconds: u64) -> Speed {
     }
 }
 
-/// CPU time of this process, from the kernel's own account of it.
+/// Returns the CPU time of this process, as the kernel reports it.
 #[allow(clippy::disallowed_methods, reason = "a run is measured from outside")]
 #[allow(clippy::disallowed_types, reason = "a run is measured from outside")]
 fn cpu_seconds() -> f64 {
@@ -83,7 +83,7 @@ fn endpoint_nanos(_messages: u64) -> Option<f64> {
     None
 }
 
-/// Two tasks on two nodes throw a message to and fro.
+/// Measures the CPU nanoseconds per message with two tasks on two nodes that play ping-pong.
 #[cfg(madsim)]
 fn endpoint_nanos(messages: u64) -> Option<f64> {
     use madsim::net::Endpoint;
@@ -102,7 +102,7 @@ fn endpoint_nanos(messages: u64) -> Option<f64> {
         }
         Ok::<_, std::io::Error>(())
     });
-    let throw = nodes[0].spawn(async move {
+    let ping = nodes[0].spawn(async move {
         let endpoint = Endpoint::bind(address(1)).await?;
         madsim::time::sleep(std::time::Duration::from_secs(1)).await;
         let mut buffer = [0; 200];
@@ -112,6 +112,6 @@ fn endpoint_nanos(messages: u64) -> Option<f64> {
         }
         Ok::<_, std::io::Error>(())
     });
-    let done = runtime.block_on(async { (echo.await, throw.await) });
+    let done = runtime.block_on(async { (echo.await, ping.await) });
     matches!(done, (Ok(Ok(())), Ok(Ok(())))).then(|| (cpu_seconds() - before) * 1e9 / messages as f64)
 }

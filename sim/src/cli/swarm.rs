@@ -1,5 +1,5 @@
-//! Many seeds, spread over child processes: a failed assertion of the core ends its process, and a
-//! seed must do the same in any of them.
+//! Runs many seeds in child processes. A failed assertion then ends only one child, and `check` can verify
+//! that a seed behaves identically in different processes.
 
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
@@ -11,25 +11,25 @@ use crate::coverage::Coverage;
 use crate::options::Options;
 use crate::simulation::run;
 
-/// Seeds after which everything must have been reached at least once.
+/// With at least this many seeds, a coverage gap is a failure.
 const COVERING: usize = 1000;
-/// Seeds that one child process runs.
+/// The maximum number of seeds per child process.
 const BATCH: u64 = 50;
 
-/// Which seeds to run, and how.
+/// A range of seeds to run.
 #[derive(Clone, Copy, Debug)]
 pub struct Swarm {
     /// The first seed.
     pub start: u64,
-    /// How many.
+    /// The number of seeds.
     pub seeds: u64,
-    /// Child processes at a time.
+    /// The number of concurrent child processes.
     pub jobs: u64,
-    /// Simulated seconds of chaos in each.
+    /// The simulated seconds of faults in each run.
     pub seconds: u64,
 }
 
-/// What a child process said of a seed.
+/// A child process's report on one seed.
 #[derive(Clone, Debug, Default)]
 struct Outcome {
     hash: String,
@@ -38,13 +38,13 @@ struct Outcome {
     coverage: Coverage,
 }
 
-/// Runs seeds one after another and prints what [`Swarm`] reads.
+/// Runs seeds in this process, and prints the lines that [`Swarm`] and `cairn-mutants` parse.
 pub fn batch(start: u64, seeds: u64, seconds: u64) {
     for seed in start..start + seeds {
         println!("begin {seed}");
         let report = run(Options::draw(seed, seconds));
-        if let Some(what) = report.violation.or_else(|| crate::migration::run(seed, None, false).err()) {
-            println!("failure {}", what.replace('\n', " | "));
+        if let Some(violation) = report.violation.or_else(|| crate::migration::run(seed, None, false).err()) {
+            println!("failure {}", violation.to_string().replace('\n', " | "));
         }
         println!("coverage {}", report.coverage.encode());
         println!("end {:016x} {:.1}", report.hash, report.simulated as f64 / 1e9);
@@ -52,7 +52,7 @@ pub fn batch(start: u64, seeds: u64, seconds: u64) {
 }
 
 impl Swarm {
-    /// Runs every seed and prints one line a failure.
+    /// Runs every seed and prints each failure and the coverage.
     pub fn run(&self) -> ExitCode {
         let outcomes = self.outcomes(true);
         let failures = outcomes.values().filter(|outcome| outcome.failure.is_some()).count();
@@ -60,17 +60,18 @@ impl Swarm {
         let mut coverage = Coverage::default();
         outcomes.values().for_each(|outcome| coverage.merge(&outcome.coverage));
         println!("{}", coverage.table());
-        let holes = coverage.holes();
+        let gaps = coverage.gaps();
         let enough = outcomes.len() >= COVERING;
-        if !holes.is_empty() {
-            let verdict = if enough { "FAILED: never reached" } else { "not reached by so few seeds" };
-            println!("{verdict}: {}", holes.join(", "));
+        if !gaps.is_empty() {
+            let verdict =
+                if enough { "FAILED: never reached" } else { "not reached (too few seeds to require it)" };
+            println!("{verdict}: {}", gaps.join(", "));
         }
         println!("{} seeds, {failures} failures, {hours:.1} simulated hours", outcomes.len());
-        ExitCode::from(u8::from(failures > 0 || enough && !holes.is_empty()))
+        ExitCode::from(u8::from(failures > 0 || enough && !gaps.is_empty()))
     }
 
-    /// Prints what each seed comes to, one a line: two builds agree when these lists are the same.
+    /// Prints each seed's trace hash on its own line, so that two builds can be compared.
     pub fn hashes(&self) -> ExitCode {
         let outcomes = self.outcomes(false);
         for (seed, outcome) in &outcomes {
@@ -79,7 +80,7 @@ impl Swarm {
         ExitCode::from(u8::from(outcomes.values().any(|outcome| outcome.hash.is_empty())))
     }
 
-    /// Runs every seed in two processes and compares what they did; `more` are run besides.
+    /// Runs every seed, and each seed in `more`, in two processes and compares the trace hashes.
     pub fn check(&self, more: &[u64]) -> ExitCode {
         let mut differ = 0;
         let mut checked = 0;
@@ -102,7 +103,7 @@ impl Swarm {
         ExitCode::from(u8::from(differ > 0 || checked == 0))
     }
 
-    fn outcomes(&self, tell: bool) -> BTreeMap<u64, Outcome> {
+    fn outcomes(&self, print_failures: bool) -> BTreeMap<u64, Outcome> {
         let next = AtomicU64::new(self.start);
         let end = self.start + self.seeds;
         let outcomes = Mutex::new(BTreeMap::new());
@@ -116,8 +117,8 @@ impl Swarm {
                         let mut at = first;
                         while at < last {
                             at = self.child(at, last - at, &mut |seed, outcome| {
-                                if let Some(what) = outcome.failure.as_ref().filter(|_| tell) {
-                                    self.tell(seed, what);
+                                if let Some(what) = outcome.failure.as_ref().filter(|_| print_failures) {
+                                    self.print_failure(seed, what);
                                 }
                                 let mut all = outcomes.lock().unwrap_or_else(PoisonError::into_inner);
                                 all.insert(seed, outcome);
@@ -133,44 +134,45 @@ impl Swarm {
         outcomes.into_inner().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn tell(&self, seed: u64, what: &str) {
+    fn print_failure(&self, seed: u64, what: &str) {
         let short: String = what.chars().take(400).collect();
         let mode = if what.starts_with("migration:") { "migration " } else { "" };
         println!("FAILED seed {seed}: {short} (replay: cargo sim {mode}{seed} --seconds {})", self.seconds);
     }
 
-    /// One child process; returns the seed to go on with.
+    /// Runs seeds in one child process. Returns the next seed to run, which is earlier than planned after a
+    /// panic.
     fn child(&self, start: u64, seeds: u64, done: &mut dyn FnMut(u64, Outcome)) -> u64 {
-        let program = std::env::current_exe().expect("the program knows where it is");
+        let binary = std::env::current_exe().expect("the binary's path is known");
         let numbers = [("--start", start), ("--seeds", seeds), ("--seconds", self.seconds)];
-        let mut command = Command::new(program);
+        let mut command = Command::new(binary);
         command.arg("batch").stdout(Stdio::piped()).stderr(Stdio::piped());
         for (name, number) in numbers {
             command.args([name, &number.to_string()]);
         }
-        let mut child = command.spawn().expect("the program can start itself");
+        let mut child = command.spawn().expect("the binary can start itself");
         let mut seed = start;
-        let mut open: Option<Outcome> = None;
-        for line in BufReader::new(child.stdout.take().expect("it is piped")).lines() {
+        let mut current: Option<Outcome> = None;
+        for line in BufReader::new(child.stdout.take().expect("stdout is piped")).lines() {
             let Ok(line) = line else { break };
             let (word, rest) = line.split_once(' ').unwrap_or((&line, ""));
             match word {
                 "begin" => {
                     seed = rest.parse().unwrap_or(seed);
-                    open = Some(Outcome::default());
+                    current = Some(Outcome::default());
                 }
                 "failure" => {
-                    if let Some(outcome) = &mut open {
+                    if let Some(outcome) = &mut current {
                         outcome.failure = Some(rest.to_owned());
                     }
                 }
                 "coverage" => {
-                    if let Some(outcome) = &mut open {
+                    if let Some(outcome) = &mut current {
                         outcome.coverage = Coverage::decode(rest);
                     }
                 }
                 "end" => {
-                    if let Some(mut outcome) = open.take() {
+                    if let Some(mut outcome) = current.take() {
                         let (hash, simulated) = rest.split_once(' ').unwrap_or((rest, "0"));
                         outcome.hash = hash.to_owned();
                         outcome.simulated = simulated.parse().unwrap_or(0.0);
@@ -181,7 +183,7 @@ impl Swarm {
             }
         }
         let output = child.wait_with_output();
-        if let Some(mut outcome) = open {
+        if let Some(mut outcome) = current {
             let text =
                 output.map(|output| String::from_utf8_lossy(&output.stderr).into_owned()).unwrap_or_default();
             let lines = text.lines().filter(|line| !line.trim().is_empty()).take(4);

@@ -1,5 +1,66 @@
-//! The simulated members and their network.
+//! The system under test: the members, their processes and the network between them.
+//!
+//! [`Cluster`] plays the role of the server's driver and of the operating system. It is a separate
+//! implementation from the server's driver, with events in place of threads:
+//!
+//! - `lifecycle` creates members, and starts and crashes their processes.
+//! - `driver` runs a node's event loop and performs its outputs.
+//! - `storage` simulates the log thread and the storage thread.
+//! - `transport` connects the processes to the network.
 
-pub mod driver;
-pub mod lifecycle;
-pub mod network;
+mod driver;
+mod lifecycle;
+mod member;
+mod network;
+mod process;
+mod slowdowns;
+mod storage;
+mod transport;
+mod tripwire;
+
+use cairn_core::cluster::Cluster as Membership;
+use cairn_core::types::MemberId;
+
+pub(crate) use self::driver::ToClient;
+pub(crate) use self::member::{Damage, Member, Members};
+pub(crate) use self::network::{LinkFault, Network};
+pub(crate) use self::process::Process;
+pub(crate) use self::slowdowns::{DiskSpeed, Slowdowns};
+pub(crate) use self::tripwire::Tripwire;
+use crate::coverage::Activity;
+use crate::world::World;
+
+/// The simulated members and their network.
+pub struct Cluster {
+    pub(crate) members: Members,
+    pub(crate) network: Network,
+    pub(crate) slowdowns: Slowdowns,
+    pub(crate) tripwire: Tripwire,
+    /// The initial membership, which also determines the cluster id.
+    founders: Membership,
+    /// The number of process starts so far. Each process has a unique boot number.
+    boots: u64,
+}
+
+impl Cluster {
+    /// Returns a cluster whose members have not been created yet.
+    pub(crate) fn new(seed: u64, founders: Membership) -> Self {
+        Self {
+            members: Members::default(),
+            network: Network::new(seed),
+            slowdowns: Slowdowns::default(),
+            tripwire: Tripwire::default(),
+            founders,
+            boots: 0,
+        }
+    }
+
+    /// Records that a running member starts an activity that random faults rarely hit. This may trigger a
+    /// fault.
+    pub(crate) fn note_activity(&mut self, world: &mut World, id: MemberId, activity: Activity) {
+        if let Some(process) = self.members.process_mut(id) {
+            process.recent_activities.insert(activity, world.now);
+            self.tripwire.observe(world, id, activity);
+        }
+    }
+}

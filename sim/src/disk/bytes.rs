@@ -1,6 +1,6 @@
-//! One file's bytes: what the cache shows, what the platter holds, and which sectors differ.
+//! The contents of one file: the page cache, the durable bytes on the platter, and the dirty sectors.
 //!
-//! **Invariant:** a sector reaches the platter wholly or not at all, unless a fault says otherwise.
+//! **Invariant:** a sector is written atomically, unless a fault garbles it.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -9,10 +9,9 @@ use std::ops::Range;
 use cairn_core::disk::SECTOR;
 use cairn_core::rng::Rng;
 
-/// Sectors that were overwritten last, whose old contents are kept for a write that gets lost.
+/// The number of recently overwritten sectors whose old contents are kept, to simulate a lost write.
 const HISTORY_MAX: usize = 64;
 
-/// A file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct FileBytes {
     cached: Vec<u8>,
@@ -20,7 +19,7 @@ pub(super) struct FileBytes {
     dirty: BTreeSet<u64>,
     /// Sectors that cannot be read until they are written again.
     unreadable: BTreeSet<u64>,
-    /// Sectors with what was there before, the latest last.
+    /// Recently overwritten sectors and their previous contents, oldest first.
     history: VecDeque<(u64, Vec<u8>)>,
 }
 
@@ -38,12 +37,12 @@ impl FileBytes {
         &self.cached
     }
 
-    /// Whole sectors in the file.
+    /// Returns the number of whole sectors.
     pub(super) fn sectors(&self) -> u64 {
         self.len() / SECTOR
     }
 
-    /// Fills `out`, as far as the file reaches; the number of bytes.
+    /// Fills `out` up to the end of the file, and returns the number of bytes.
     pub(super) fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<usize> {
         let start = usize::try_from(offset).unwrap_or(usize::MAX).min(self.cached.len());
         let len = out.len().min(self.cached.len() - start);
@@ -55,7 +54,7 @@ impl FileBytes {
         Ok(len)
     }
 
-    /// How many bytes the file would grow by.
+    /// Returns the number of bytes by which a write would extend the file.
     pub(super) fn growth(&self, offset: u64, len: usize) -> u64 {
         (offset + len as u64).saturating_sub(self.len())
     }
@@ -80,7 +79,7 @@ impl FileBytes {
         self.unreadable.retain(|sector| *sector * SECTOR < len);
     }
 
-    /// Writes everything through to the platter; how many sectors that were.
+    /// Writes all dirty sectors to the platter, and returns their number.
     pub(super) fn sync(&mut self) -> usize {
         let dirty = std::mem::take(&mut self.dirty);
         for sector in &dirty {
@@ -90,8 +89,8 @@ impl FileBytes {
         dirty.len()
     }
 
-    /// A sync that fails: the cache goes on showing what the platter never got, and the next sync has
-    /// nothing to do (ATC'20).
+    /// Simulates a failed sync: the cache keeps data that never reached the platter, and the next sync does
+    /// not write it (Rebello et al., ATC'20).
     pub(super) fn fail_sync(&mut self) {
         self.dirty.clear();
     }
@@ -114,10 +113,10 @@ impl FileBytes {
         }
     }
 
-    /// The power goes. Of the sectors that wait, any subset reaches the platter; with `garble`, one of
-    /// them as garbage. Returns how many were lost, and how many garbled.
+    /// Simulates a power loss: a random subset of the dirty sectors reaches the platter. With `garble`, one
+    /// sector may be filled with garbage. Returns the numbers of lost and garbled sectors.
     pub(super) fn power_off(&mut self, rng: &mut Rng, garble: bool) -> (u64, u64) {
-        // Either anything goes, or the power went near the start or the end of the write-back.
+        // The power may fail at the start, in the middle or at the end of the write-back.
         let kept_of_eight = [0, 1, 4, 7, 8][rng.below(5) as usize];
         let (mut lost, mut garbled) = (0, 0);
         for sector in std::mem::take(&mut self.dirty) {
@@ -140,12 +139,12 @@ impl FileBytes {
         (lost, garbled)
     }
 
-    /// Whether the platter does not hold what the cache shows there.
+    /// Returns whether a sector differs between the cache and the platter.
     fn differs(&self, sector: u64) -> bool {
         self.cached.get(span(sector, self.cached.len())) != self.platter.get(span(sector, self.platter.len()))
     }
 
-    /// Changes a sector at rest; the cache forgets it.
+    /// Modifies a sector on the platter, and reloads it into the cache.
     pub(super) fn damage(&mut self, sector: u64, change: impl FnOnce(&mut [u8])) {
         self.platter.resize(self.cached.len(), 0);
         let span = span(sector, self.platter.len());
@@ -155,22 +154,22 @@ impl FileBytes {
     }
 
     /// Makes a sector unreadable.
-    pub(super) fn hide(&mut self, sector: u64) {
+    pub(super) fn make_unreadable(&mut self, sector: u64) {
         self.unreadable.insert(sector);
     }
 
-    /// Whether every sector can be read.
+    /// Returns whether every sector is readable.
     pub(super) fn is_readable(&self) -> bool {
         self.unreadable.is_empty()
     }
 
-    /// A sector that was overwritten not long ago, and what it held before.
+    /// Returns a recently overwritten sector and its previous contents.
     pub(super) fn overwritten(&self, rng: &mut Rng) -> Option<(u64, Vec<u8>)> {
         let at = rng.below(self.history.len() as u64) as usize;
         self.history.get(at).cloned()
     }
 
-    /// A sector that holds anything but zeros, near a random place.
+    /// Returns a random sector that is not all zeros.
     pub(super) fn used_sector(&self, rng: &mut Rng) -> Option<u64> {
         let sectors = self.sectors();
         let start = rng.below(sectors);
@@ -179,7 +178,7 @@ impl FileBytes {
             .find(|sector| self.cached[span(*sector, self.cached.len())].iter().any(|byte| *byte != 0))
     }
 
-    /// A sector's bytes.
+    /// Returns a sector's bytes.
     pub(super) fn sector(&self, sector: u64) -> Vec<u8> {
         self.cached[span(sector, self.cached.len())].to_vec()
     }

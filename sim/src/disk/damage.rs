@@ -1,56 +1,59 @@
-//! Damage to what was durable: rot, lost and misdirected writes, files that are gone or changed.
+//! Damage to durable data: bit rot, lost and misdirected writes, and missing or modified files.
 //!
-//! It knows nothing of what it hits; whether a good copy is left elsewhere is the atlas's business
-//! (`crate::nemesis::damage`). Everything here is applied at rest: the cache forgets the sectors.
+//! This module does not interpret the data. The nemesis decides whether a good copy remains elsewhere. Damage
+//! is immediately visible to reads, as if the sectors had been evicted from the page cache.
 
-use super::device::{Folder, SimDisk, State};
-use super::store::DB;
-use crate::fault::Fault;
 use cairn_core::disk::SECTOR;
 
+use super::device::{Directory, SimDisk, State};
+use super::store::DB;
+use crate::fault::Fault;
+
 impl SimDisk {
-    /// Damages a file of the folder; says what was done, `None` when there was nothing to damage.
-    pub fn damage(&self, fault: Fault, folder: Folder) -> Option<String> {
+    /// Damages a random file in a directory. Returns a description, or `None` if there was nothing to damage.
+    pub fn damage(&self, fault: Fault, directory: Directory) -> Option<String> {
         let mut state = self.state();
-        let names = state.list(folder);
+        let names = state.list(directory);
         let names: Vec<&String> = names.iter().filter(|name| name.ends_with(".wal") || *name == DB).collect();
         let name = names.get(state.rng.below(names.len() as u64) as usize)?.to_string();
-        let id = state.id(folder, &name).ok()?;
+        let id = state.id(directory, &name).ok()?;
         let what = match fault {
-            Fault::ReadFails => state.hide_sector(id),
+            Fault::ReadFails => state.make_sector_unreadable(id),
             Fault::BitRot => state.rot(id),
             Fault::WriteLost => state.lose_write(id, false),
             Fault::WriteMisdirected => state.lose_write(id, true),
             Fault::FileMissing => {
-                state.damage_name(folder, &name, None);
+                state.damage_name(directory, &name, None);
                 Some("is missing".to_owned())
             }
             Fault::FileRenamedBack => {
-                let spare = if folder == Folder::Wal { "0000000000000bad.spare" } else { "db.incoming" };
-                state.damage_name(folder, &name, Some(spare));
-                Some(format!("is called {spare} again"))
+                let spare =
+                    if directory == Directory::Wal { "0000000000000bad.spare" } else { "db.incoming" };
+                state.damage_name(directory, &name, Some(spare));
+                Some(format!("is renamed to {spare}"))
             }
             Fault::FileTruncated => state.truncate(id),
             Fault::FileExtended => state.extend(id),
             _ => None,
         };
-        what.map(|what| format!("{folder:?}/{name} {what}"))
+        what.map(|what| format!("{directory:?}/{name} {what}"))
     }
 
-    /// Loses the block with the newer of the database's two heads, as a disk with sectors of 4 KiB does. No
-    /// member may need it: what is flushed stays in the log until the other head has it too.
+    /// Zeroes the block with the newer of the database's two heads, as a disk with 4 KiB sectors may do. A
+    /// member must survive this, because flushed entries stay in the log until the other head covers them
+    /// too.
     pub fn lose_head(&self) -> bool {
         const BLOCK: u64 = 4096 / SECTOR;
         let mut state = self.state();
-        let Ok(id) = state.id(Folder::Snap, DB) else { return false };
+        let Ok(id) = state.id(Directory::Snap, DB) else { return false };
         let Some(file) = state.files.get_mut(&id).filter(|file| file.sectors() >= 2 * BLOCK) else {
             return false;
         };
-        // One that is lost already is written again by the next commit, and until then the other is needed.
+        // If one head is already lost, the other is needed until the next commit rewrites the lost head.
         if [0, BLOCK].iter().any(|sector| !file.sector(*sector).starts_with(b"CAIRN-DB")) {
             return false;
         }
-        // The number of the commit, from the first copy of a head.
+        // Reads the commit number from the first copy of a head.
         let number =
             |sector| file.sector(sector)[12..20].iter().rev().fold(0, |n, byte| (n << 8) | u64::from(*byte));
         let newer = if number(0) > number(BLOCK) { 0 } else { BLOCK };
@@ -60,22 +63,22 @@ impl SimDisk {
         true
     }
 
-    /// Takes every file away.
+    /// Deletes all files.
     pub fn wipe(&self) {
         let mut state = self.state();
-        for folder in [Folder::Wal, Folder::Snap] {
-            for name in state.list(folder) {
-                state.damage_name(folder, &name, None);
+        for directory in [Directory::Wal, Directory::Snap] {
+            for name in state.list(directory) {
+                state.damage_name(directory, &name, None);
             }
         }
     }
 
-    /// Puts the engine's file back to what it was on `older`, while the log stays; false when either
-    /// has none.
+    /// Replaces the database with its version on `older`, and leaves the log unchanged. Returns false if
+    /// either disk has no database.
     pub fn roll_back(&self, older: &Self) -> bool {
-        let Some(bytes) = older.bytes(Folder::Snap, DB) else { return false };
+        let Some(bytes) = older.bytes(Directory::Snap, DB) else { return false };
         let mut state = self.state();
-        let Ok(id) = state.id(Folder::Snap, DB) else { return false };
+        let Ok(id) = state.id(Directory::Snap, DB) else { return false };
         let Some(file) = state.files.get_mut(&id) else { return false };
         file.set_len(0);
         file.write(0, &bytes);
@@ -90,9 +93,9 @@ impl State {
         files.get(&id).filter(|file| file.sectors() > 0)?.used_sector(rng)
     }
 
-    fn hide_sector(&mut self, id: u64) -> Option<String> {
+    fn make_sector_unreadable(&mut self, id: u64) -> Option<String> {
         let sector = self.used_sector(id)?;
-        self.files.get_mut(&id)?.hide(sector);
+        self.files.get_mut(&id)?.make_unreadable(sector);
         Some(format!("cannot be read at sector {sector}"))
     }
 
@@ -115,7 +118,7 @@ impl State {
         let file = files.get_mut(&id)?;
         let (sector, before) = file.overwritten(rng)?;
         let written = file.sector(sector);
-        let whole = cairn_core::disk::SECTOR as usize;
+        let whole = SECTOR as usize;
         if written.len() != whole || before.len() != whole || written == before {
             return None;
         }
@@ -131,7 +134,7 @@ impl State {
     fn truncate(&mut self, id: u64) -> Option<String> {
         let sector = self.used_sector(id)?;
         let file = self.files.get_mut(&id)?;
-        file.set_len(sector * cairn_core::disk::SECTOR);
+        file.set_len(sector * SECTOR);
         file.sync();
         Some(format!("ends before sector {sector}"))
     }
@@ -142,6 +145,6 @@ impl State {
         let bytes: Vec<u8> = (0..1 + rng.below(5000)).map(|_| rng.next_u64() as u8).collect();
         file.write(file.len(), &bytes);
         file.sync();
-        Some(format!("has {} bytes more", bytes.len()))
+        Some(format!("has {} extra bytes", bytes.len()))
     }
 }

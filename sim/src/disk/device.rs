@@ -1,31 +1,33 @@
-//! A member's disk: two folders of files, under the log and under the engine alike.
+//! A member's disk, with one directory for the log and one for the database.
 //!
-//! Reads see every write at once, as through a kernel's cache. When the power goes, any subset of what
-//! was not synced is lost: sectors, lengths, and names that no sync of their folder covered. A handle
-//! belongs to the process that opened it and is refused after that has ended.
+//! Reads see every write at once, as they do through the page cache. A power loss discards any subset of the
+//! unsynced state: sectors, file lengths and directory entries. A file handle belongs to the process that
+//! opened it, and fails after that process has ended.
 //!
-//! **Invariant:** what was synced is there after every loss of power, unless a fault took it.
+//! **Invariant:** synced data survives every power loss, unless a fault damages it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_core::disk::SECTOR;
+use cairn_core::error::Fatal;
 use cairn_core::rng::Rng;
 
+use super::StorageError;
 use super::bytes::FileBytes;
 use crate::coverage::{Coverage, Point};
 
-/// The folders of a data directory.
+/// A subdirectory of the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Folder {
-    /// The log's segments.
+pub enum Directory {
+    /// Contains the log's segments.
     Wal,
-    /// The engine's database.
+    /// Contains the database.
     Snap,
 }
 
-/// A disk; clones are the same one.
+/// A simulated disk. Clones refer to the same disk.
 #[derive(Clone, Debug)]
 pub struct SimDisk(Arc<Mutex<State>>);
 
@@ -45,28 +47,30 @@ enum Change {
 
 #[derive(Clone, Debug)]
 pub(super) struct State {
-    folders: [Names; 2],
+    directories: [Names; 2],
     pub(super) files: BTreeMap<u64, FileBytes>,
     next_id: u64,
     generation: u64,
     pub(super) rng: Rng,
-    /// Changes that still succeed before the process is dead; `None` for all.
+    /// The number of modifications that succeed before the process dies, or `None` for no limit.
     changes_left: Option<u64>,
     syncs_to_fail: u64,
     reads_to_misdirect: u64,
     capacity: Option<u64>,
     garble: bool,
-    /// Errors that were given since the process began, by their kind.
+    /// The number of writes that failed because the disk was full.
+    full_errors: u64,
+    /// The kinds of errors that the current process has received.
     pub(super) errors: Errors,
     pub(super) coverage: Coverage,
 }
 
-/// Which errors the disk has given a process: what it may stop for.
+/// The kinds of errors that the disk has returned to a process. They justify its exit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Errors {
-    /// A sync or a read failed, or a read brought something else.
+    /// A sync or a read failed, or a read returned data from the wrong offset.
     pub io: bool,
-    /// There was no space.
+    /// The disk was full.
     pub full: bool,
 }
 
@@ -89,31 +93,35 @@ impl Change {
 }
 
 impl State {
-    fn names(&mut self, folder: Folder) -> &mut Names {
-        &mut self.folders[folder as usize]
+    fn names(&mut self, directory: Directory) -> &mut Names {
+        &mut self.directories[directory as usize]
     }
 
-    pub(super) fn id(&self, folder: Folder, name: &str) -> io::Result<u64> {
-        self.folders[folder as usize].now.get(name).copied().ok_or_else(|| io::ErrorKind::NotFound.into())
+    pub(super) fn id(&self, directory: Directory, name: &str) -> io::Result<u64> {
+        self.directories[directory as usize]
+            .now
+            .get(name)
+            .copied()
+            .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    pub(super) fn list(&self, folder: Folder) -> Vec<String> {
-        self.folders[folder as usize].now.keys().cloned().collect()
+    pub(super) fn list(&self, directory: Directory) -> Vec<String> {
+        self.directories[directory as usize].now.keys().cloned().collect()
     }
 
     fn file(&mut self, id: u64) -> &mut FileBytes {
         self.files.entry(id).or_default()
     }
 
-    fn change_name(&mut self, folder: Folder, change: Change) {
-        let names = self.names(folder);
+    fn change_name(&mut self, directory: Directory, change: Change) {
+        let names = self.names(directory);
         change.apply(&mut names.now);
         names.changes.push(change);
     }
 
-    /// Changes names at rest, as damage does.
-    pub(super) fn damage_name(&mut self, folder: Folder, from: &str, to: Option<&str>) {
-        let names = self.names(folder);
+    /// Renames or removes a file durably, as damage does.
+    pub(super) fn damage_name(&mut self, directory: Directory, from: &str, to: Option<&str>) {
+        let names = self.names(directory);
         let change = match to {
             Some(to) => Change::Rename(from.to_owned(), to.to_owned()),
             None => Change::Remove(from.to_owned()),
@@ -122,13 +130,13 @@ impl State {
         change.apply(&mut names.durable);
     }
 
-    fn alive(&self, generation: u64) -> io::Result<()> {
+    fn check_alive(&self, generation: u64) -> io::Result<()> {
         if generation == self.generation { Ok(()) } else { Err(io::Error::other("the process has ended")) }
     }
 
-    /// Every change passes here: the process may be dying.
+    /// Counts a modification. Fails if the process has died.
     fn change(&mut self, generation: u64) -> io::Result<()> {
-        self.alive(generation)?;
+        self.check_alive(generation)?;
         match &mut self.changes_left {
             Some(0) => Err(io::Error::other("the process has ended")),
             Some(left) => {
@@ -139,16 +147,17 @@ impl State {
         }
     }
 
-    /// Bytes of the files that have a name; others go with the process that has them open.
+    /// Returns the total size of the files that have a name. Unlinked files are not counted.
     fn used(&self) -> u64 {
-        let named = self.folders.iter().flat_map(|names| names.now.values());
+        let named = self.directories.iter().flat_map(|names| names.now.values());
         named.filter_map(|id| self.files.get(id)).map(FileBytes::len).sum()
     }
 
-    fn room(&mut self, growth: u64) -> io::Result<()> {
+    fn reserve_space(&mut self, growth: u64) -> io::Result<()> {
         let Some(capacity) = self.capacity.filter(|_| growth > 0) else { return Ok(()) };
         if self.used() + growth > capacity {
             self.errors.full = true;
+            self.full_errors += 1;
             self.coverage.hit(Point::DiskFull);
             return Err(io::Error::new(io::ErrorKind::StorageFull, "no space left on device"));
         }
@@ -157,10 +166,10 @@ impl State {
 }
 
 impl SimDisk {
-    /// An empty disk, whose faults are drawn from `rng`.
+    /// Returns an empty disk that draws its faults from `rng`.
     pub fn new(rng: Rng) -> Self {
         Self(Arc::new(Mutex::new(State {
-            folders: Default::default(),
+            directories: Default::default(),
             files: BTreeMap::new(),
             next_id: 0,
             generation: 0,
@@ -170,6 +179,7 @@ impl SimDisk {
             reads_to_misdirect: 0,
             capacity: None,
             garble: false,
+            full_errors: 0,
             errors: Errors::default(),
             coverage: Coverage::default(),
         })))
@@ -179,8 +189,8 @@ impl SimDisk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A process begins: handles opened from now on are its own.
-    pub fn begin(&self) -> u64 {
+    /// Starts a process, and returns the generation that its file handles must carry.
+    pub fn start_process(&self) -> u64 {
         let mut state = self.state();
         state.generation += 1;
         state.changes_left = None;
@@ -188,16 +198,16 @@ impl SimDisk {
         state.generation
     }
 
-    /// The process ends: its handles are refused from now on.
-    pub fn end(&self) {
+    /// Ends the current process, which invalidates its file handles.
+    pub fn end_process(&self) {
         let mut state = self.state();
         state.generation += 1;
         state.changes_left = None;
         state.reads_to_misdirect = 0;
         state.syncs_to_fail = 0;
-        let State { folders, files, .. } = &mut *state;
+        let State { directories, files, .. } = &mut *state;
         let named = |id: &u64| {
-            folders.iter().any(|names| {
+            directories.iter().any(|names| {
                 let later =
                     names.changes.iter().any(|change| matches!(change, Change::Create(_, new) if new == id));
                 later || names.now.values().chain(names.durable.values()).any(|there| there == id)
@@ -206,22 +216,21 @@ impl SimDisk {
         files.retain(|id, _| named(id));
     }
 
-    /// Lets so many more writes, syncs and changes of names succeed before the process is dead; `None`
-    /// for all.
-    pub fn end_after(&self, changes: Option<u64>) {
+    /// Kills the process after this many more writes, syncs and directory changes. `None` cancels that.
+    pub fn kill_after(&self, changes: Option<u64>) {
         self.state().changes_left = changes;
     }
 
-    /// Whether the process has come to the end that [`SimDisk::end_after`] set.
+    /// Returns whether the process has reached the limit of [`SimDisk::kill_after`].
     pub fn is_dead(&self) -> bool {
         self.state().changes_left == Some(0)
     }
 
-    /// Forgets what was not synced.
+    /// Discards a random subset of the unsynced state.
     pub fn power_off(&self) {
         let mut state = self.state();
-        let State { folders, files, rng, garble, coverage, .. } = &mut *state;
-        for names in &mut *folders {
+        let State { directories, files, rng, garble, coverage, .. } = &mut *state;
+        for names in &mut *directories {
             let mut durable = std::mem::take(&mut names.durable);
             for change in std::mem::take(&mut names.changes) {
                 if rng.chance(1, 2) {
@@ -233,10 +242,10 @@ impl SimDisk {
             names.now.clone_from(&durable);
             names.durable = durable;
         }
-        let live: BTreeSet<u64> = folders.iter().flat_map(|names| names.now.values().copied()).collect();
+        let live: BTreeSet<u64> = directories.iter().flat_map(|names| names.now.values().copied()).collect();
         files.retain(|id, _| live.contains(id));
-        // The engine's head is one sector, which it trusts a disk to write wholly or not at all.
-        let log: BTreeSet<u64> = folders[Folder::Wal as usize].now.values().copied().collect();
+        // Only the log is garbled, because the database relies on atomic writes of the sector with its head.
+        let log: BTreeSet<u64> = directories[Directory::Wal as usize].now.values().copied().collect();
         for (id, file) in files {
             let (lost, garbled) = file.power_off(rng, *garble && log.contains(id));
             coverage.add(Point::WriteNotSynced, lost);
@@ -244,113 +253,132 @@ impl SimDisk {
         }
     }
 
-    /// Whether the power may garble a sector that is being written.
-    pub fn garble(&self, garble: bool) {
+    /// Sets whether a power loss may garble a sector that is being written.
+    pub fn allow_garbling(&self, garble: bool) {
         self.state().garble = garble;
     }
 
-    /// Makes the next syncs of files fail.
+    /// Makes the next `syncs` file syncs fail.
     pub fn fail_syncs(&self, syncs: u64) {
         self.state().syncs_to_fail = syncs;
     }
 
-    /// Makes the next reads bring what stands elsewhere.
+    /// Makes the next `reads` reads of the database return data from a wrong offset.
     pub fn misdirect_reads(&self, reads: u64) {
         self.state().reads_to_misdirect = reads;
     }
 
-    /// No fault of syncs and reads waits any more, and the process is not to die.
-    pub fn calm(&self) {
+    /// Cancels pending sync failures, misdirected reads and a pending kill.
+    pub fn clear_faults(&self) {
         let mut state = self.state();
         state.syncs_to_fail = 0;
         state.reads_to_misdirect = 0;
         state.changes_left = None;
     }
 
-    /// Goes on in the sequence of its random choices.
-    pub fn draw(&self) {
+    /// Advances the disk's random generator by one step.
+    pub fn advance_rng(&self) {
         self.state().rng.next_u64();
     }
 
-    /// Leaves `bytes` of space; `None` for no limit.
-    pub fn leave_space(&self, bytes: Option<u64>) {
+    /// Limits the free space to `bytes`. `None` removes the limit.
+    pub fn limit_free_space(&self, bytes: Option<u64>) {
         let mut state = self.state();
         state.capacity = bytes.map(|bytes| state.used() + bytes);
     }
 
-    /// The errors that the present process was given.
+    /// Returns the kinds of errors that the current process has received.
     pub fn errors(&self) -> Errors {
         self.state().errors
     }
 
-    /// What has happened on this disk.
+    /// Runs a database operation. The core's errors have no kind, so the disk reports whether it was full, as
+    /// the server's database file does.
+    pub(crate) fn classify<T>(
+        &self,
+        operation: impl FnOnce() -> Result<T, Fatal>,
+    ) -> Result<T, StorageError> {
+        let before = self.state().full_errors;
+        operation().map_err(|Fatal(message)| StorageError {
+            message,
+            is_disk_full: self.state().full_errors > before,
+        })
+    }
+
+    /// Returns the coverage points that this disk has reached.
     pub fn coverage(&self) -> Coverage {
         self.state().coverage.clone()
     }
 
-    /// Whether every sector of every file can be read, those included that nobody reads now.
+    /// Returns whether every sector of every file is readable, including unused sectors.
     pub fn is_readable(&self) -> bool {
         self.state().files.values().all(FileBytes::is_readable)
     }
 
-    /// The files of a folder.
-    pub fn list(&self, folder: Folder) -> Vec<String> {
-        self.state().list(folder)
+    /// Returns the names of the files in a directory.
+    pub fn list(&self, directory: Directory) -> Vec<String> {
+        self.state().list(directory)
     }
 
-    /// A file's bytes as a read sees them.
-    pub fn bytes(&self, folder: Folder, name: &str) -> Option<Vec<u8>> {
+    /// Returns a file's contents as a read would see them.
+    pub fn bytes(&self, directory: Directory, name: &str) -> Option<Vec<u8>> {
         let state = self.state();
-        let id = state.id(folder, name).ok()?;
+        let id = state.id(directory, name).ok()?;
         state.files.get(&id).map(|file| file.cached().to_vec())
     }
 
-    /// A copy that shares nothing with this one.
+    /// Returns an independent copy of the disk.
     pub fn duplicate(&self) -> Self {
         Self(Arc::new(Mutex::new(self.state().clone())))
     }
 
     /// Opens a file for the process of `generation`.
-    pub(super) fn open(&self, folder: Folder, name: &str, generation: u64) -> io::Result<Handle> {
+    pub(super) fn open(&self, directory: Directory, name: &str, generation: u64) -> io::Result<Handle> {
         let state = self.state();
-        state.alive(generation)?;
-        let id = state.id(folder, name)?;
+        state.check_alive(generation)?;
+        let id = state.id(directory, name)?;
         drop(state);
-        Ok(Handle { disk: self.clone(), folder, id, generation })
+        Ok(Handle { disk: self.clone(), directory, id, generation })
     }
 
     /// Creates a file, or empties an existing one.
-    pub(super) fn create(&self, folder: Folder, name: &str, generation: u64) -> io::Result<Handle> {
+    pub(super) fn create(&self, directory: Directory, name: &str, generation: u64) -> io::Result<Handle> {
         let mut state = self.state();
         state.change(generation)?;
         let id = state.next_id;
         state.next_id += 1;
         state.files.insert(id, FileBytes::default());
-        state.change_name(folder, Change::Create(name.to_owned(), id));
+        state.change_name(directory, Change::Create(name.to_owned(), id));
         drop(state);
-        Ok(Handle { disk: self.clone(), folder, id, generation })
+        Ok(Handle { disk: self.clone(), directory, id, generation })
     }
 
-    pub(super) fn rename(&self, folder: Folder, from: &str, to: &str, generation: u64) -> io::Result<()> {
+    pub(super) fn rename(
+        &self,
+        directory: Directory,
+        from: &str,
+        to: &str,
+        generation: u64,
+    ) -> io::Result<()> {
         let mut state = self.state();
         state.change(generation)?;
-        state.id(folder, from)?;
-        state.change_name(folder, Change::Rename(from.to_owned(), to.to_owned()));
+        state.id(directory, from)?;
+        state.change_name(directory, Change::Rename(from.to_owned(), to.to_owned()));
         Ok(())
     }
 
-    pub(super) fn remove(&self, folder: Folder, name: &str, generation: u64) -> io::Result<()> {
+    pub(super) fn remove(&self, directory: Directory, name: &str, generation: u64) -> io::Result<()> {
         let mut state = self.state();
         state.change(generation)?;
-        state.id(folder, name)?;
-        state.change_name(folder, Change::Remove(name.to_owned()));
+        state.id(directory, name)?;
+        state.change_name(directory, Change::Remove(name.to_owned()));
         Ok(())
     }
 
-    pub(super) fn sync_folder(&self, folder: Folder, generation: u64) -> io::Result<()> {
+    pub(super) fn sync_directory(&self, directory: Directory, generation: u64) -> io::Result<()> {
         let mut state = self.state();
         state.change(generation)?;
-        let names = state.names(folder);
+        let names = state.names(directory);
         names.changes.clear();
         names.durable.clone_from(&names.now);
         Ok(())
@@ -361,7 +389,7 @@ impl SimDisk {
 #[derive(Clone, Debug)]
 pub(super) struct Handle {
     disk: SimDisk,
-    folder: Folder,
+    directory: Directory,
     id: u64,
     generation: u64,
 }
@@ -369,17 +397,18 @@ pub(super) struct Handle {
 impl Handle {
     pub(super) fn len(&self) -> io::Result<u64> {
         let mut state = self.disk.state();
-        state.alive(self.generation)?;
+        state.check_alive(self.generation)?;
         Ok(state.file(self.id).len())
     }
 
-    /// Reads as far as the file reaches; the number of bytes.
+    /// Reads up to the end of the file, and returns the number of bytes.
     pub(super) fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<usize> {
         let mut state = self.disk.state();
-        state.alive(self.generation)?;
+        state.check_alive(self.generation)?;
         let mut from = offset;
-        // The log is read once, at the start, and its end cannot be told from what stands elsewhere.
-        if self.folder == Folder::Snap && state.reads_to_misdirect > 0 && out.len() as u64 >= SECTOR {
+        // Log reads are never misdirected: the log is read once at startup, and wrong data would look like
+        // its end.
+        if self.directory == Directory::Snap && state.reads_to_misdirect > 0 && out.len() as u64 >= SECTOR {
             let State { files, rng, .. } = &mut *state;
             let places =
                 files.get(&self.id).map_or(0, |file| file.len().saturating_sub(out.len() as u64)) / SECTOR;
@@ -404,11 +433,11 @@ impl Handle {
 
     pub(super) fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         let mut state = self.disk.state();
-        state.alive(self.generation)?;
+        state.check_alive(self.generation)?;
         let growth = state.file(self.id).growth(offset, data.len());
-        state.room(growth)?;
+        state.reserve_space(growth)?;
         let allowed = state.change(self.generation);
-        // The write in which the process dies has reached the cache.
+        // The write during which the process dies still reaches the page cache.
         state.file(self.id).write(offset, data);
         allowed
     }
@@ -417,7 +446,7 @@ impl Handle {
         let mut state = self.disk.state();
         state.change(self.generation)?;
         let growth = len.saturating_sub(state.file(self.id).len());
-        state.room(growth)?;
+        state.reserve_space(growth)?;
         state.file(self.id).set_len(len);
         Ok(())
     }

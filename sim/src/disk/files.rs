@@ -1,12 +1,12 @@
-//! The disk as its two users see it: a directory of the log, and the engine's file.
+//! Implements the core's disk traits for the log's directory and for files.
 
 use std::io;
 
 use cairn_core::disk::{Disk, DiskFile};
 
-use super::device::{Folder, Handle, SimDisk};
+use super::device::{Directory, Handle, SimDisk};
 
-/// The log's directory, open in one process.
+/// The log's directory, opened by one process.
 #[derive(Clone, Debug)]
 pub struct WalDir {
     disk: SimDisk,
@@ -14,13 +14,13 @@ pub struct WalDir {
 }
 
 impl WalDir {
-    /// The directory for the process that [`SimDisk::begin`] named.
+    /// Opens the directory for the process whose generation [`SimDisk::start_process`] returned.
     pub fn new(disk: SimDisk, generation: u64) -> Self {
         Self { disk, generation }
     }
 }
 
-/// A segment's file, or the engine's.
+/// An open log segment or database file.
 #[derive(Debug)]
 pub struct OpenFile(pub(super) Handle);
 
@@ -28,27 +28,27 @@ impl Disk for WalDir {
     type File = OpenFile;
 
     fn list(&self) -> io::Result<Vec<String>> {
-        Ok(self.disk.list(Folder::Wal))
+        Ok(self.disk.list(Directory::Wal))
     }
 
     fn open(&self, name: &str) -> io::Result<OpenFile> {
-        self.disk.open(Folder::Wal, name, self.generation).map(OpenFile)
+        self.disk.open(Directory::Wal, name, self.generation).map(OpenFile)
     }
 
     fn create(&self, name: &str) -> io::Result<OpenFile> {
-        self.disk.create(Folder::Wal, name, self.generation).map(OpenFile)
+        self.disk.create(Directory::Wal, name, self.generation).map(OpenFile)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.disk.rename(Folder::Wal, from, to, self.generation)
+        self.disk.rename(Directory::Wal, from, to, self.generation)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.disk.remove(Folder::Wal, name, self.generation)
+        self.disk.remove(Directory::Wal, name, self.generation)
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        self.disk.sync_folder(Folder::Wal, self.generation)
+        self.disk.sync_directory(Directory::Wal, self.generation)
     }
 }
 

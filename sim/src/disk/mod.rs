@@ -1,7 +1,7 @@
-//! A member's disk, and the work that its two imaginary threads do on it: the log's and the engine's.
+//! A member's simulated disk, and the jobs that the log thread and the storage thread perform on it.
 //!
-//! Jobs are performed in order, as in the server. A crash finds the job at the head of each queue not
-//! begun, in the middle, or done but not reported.
+//! Jobs run in order, as in the server. A crash finds the first job of each queue not started, half done, or
+//! done but not yet reported.
 
 mod bytes;
 mod damage;
@@ -9,21 +9,46 @@ mod device;
 mod files;
 mod store;
 
+use std::io::ErrorKind;
+
 use cairn_core::backend::Batch;
+use cairn_core::error::Fatal;
 use cairn_core::node::Input;
 use cairn_core::rng::Rng;
 use cairn_core::types::Revision;
 use cairn_core::wal::{Append, Damaged, LogEntry, Wal, WalError};
 
-pub use device::{Errors, Folder, SimDisk};
+pub use device::{Directory, Errors, SimDisk};
 pub use files::{OpenFile, WalDir};
 pub use store::{DB, Engine, Incoming, Store};
 
-/// Changes of the disk in the longest job of the log and of the engine that a crash may fall into.
+/// The maximum number of disk operations that a log job or a storage job completes before a crash interrupts
+/// it.
 const LOG_CHANGES: u64 = 7;
 const STORE_CHANGES: u64 = 40;
 
-/// Work for the log.
+/// An error of the log or the database.
+#[derive(Debug)]
+pub(crate) struct StorageError {
+    pub(crate) message: String,
+    pub(crate) is_disk_full: bool,
+}
+
+impl From<WalError> for StorageError {
+    fn from(error: WalError) -> Self {
+        let is_disk_full = matches!(error, WalError::Io { kind: ErrorKind::StorageFull, .. });
+        Self { message: error.to_string(), is_disk_full }
+    }
+}
+
+/// Converts the error of an operation that does not write. Use [`SimDisk::classify`] for writes.
+impl From<Fatal> for StorageError {
+    fn from(Fatal(message): Fatal) -> Self {
+        Self { message, is_disk_full: false }
+    }
+}
+
+/// A job for the log thread.
 #[derive(Debug)]
 #[allow(missing_docs)]
 pub enum LogJob {
@@ -34,7 +59,7 @@ pub enum LogJob {
     Prepare,
 }
 
-/// Work for the backend.
+/// A job for the storage thread.
 #[derive(Debug)]
 #[allow(missing_docs)]
 pub enum StorageJob {
@@ -45,11 +70,11 @@ pub enum StorageJob {
     Discard,
 }
 
-/// Performs a job of the log; the input that reports it, if any. A full disk met while the next
-/// segment is prepared is reported and passes.
+/// Performs a log job and returns the report for the node, if any. A full disk during the preallocation of a
+/// segment is reported to the node and is not an error.
 ///
 /// # Errors
-/// The log refuses.
+/// The log failed.
 pub fn perform_log(wal: &mut Wal<WalDir>, job: &LogJob) -> Result<Option<Input>, WalError> {
     Ok(match job {
         LogJob::Append { seq, append } => {
@@ -69,19 +94,19 @@ pub fn perform_log(wal: &mut Wal<WalDir>, job: &LogJob) -> Result<Option<Input>,
             None
         }
         LogJob::Prepare => match wal.prepare_next() {
-            Err(WalError::Io { kind: std::io::ErrorKind::StorageFull, .. }) => Some(Input::StorageFull),
+            Err(WalError::Io { kind: ErrorKind::StorageFull, .. }) => Some(Input::StorageFull),
             result => result.map(|_| None)?,
         },
     })
 }
 
-/// The process ends in the middle of what its log was doing; its writes are in the cache.
+/// Performs a random part of the log jobs of a crashing process. Unsynced writes stay in the page cache.
 pub fn crash_log(disk: &SimDisk, wal: &mut Wal<WalDir>, jobs: impl Iterator<Item = LogJob>, rng: &mut Rng) {
     for job in jobs {
         match rng.below(3) {
             0 => break,
             1 => {
-                disk.end_after(Some(rng.below(LOG_CHANGES)));
+                disk.kill_after(Some(rng.below(LOG_CHANGES)));
                 let _ = perform_log(wal, &job);
                 break;
             }
@@ -94,7 +119,7 @@ pub fn crash_log(disk: &SimDisk, wal: &mut Wal<WalDir>, jobs: impl Iterator<Item
     }
 }
 
-/// The process ends in the middle of what its engine was doing.
+/// Performs a random part of the storage job of a crashing process.
 pub fn crash_store(
     disk: &SimDisk,
     store: &mut Store,
@@ -106,10 +131,10 @@ pub fn crash_store(
     let memory = matches!(store, Store::Memory(_));
     match rng.below(3) {
         0 => return,
-        // Rows in memory know no middle.
+        // Jobs of the in-memory engine are atomic.
         1 if memory => return,
-        1 => disk.end_after(Some(rng.below(STORE_CHANGES))),
-        _ => disk.end_after(None),
+        1 => disk.kill_after(Some(rng.below(STORE_CHANGES))),
+        _ => disk.kill_after(None),
     }
     let _ = match (job, incoming) {
         (StorageJob::Flush { batch }, _) => store.commit(&batch),

@@ -1,7 +1,7 @@
-//! A member's engine: a database on its disk, or rows in memory that survive the process.
+//! A member's storage engine: a database on its disk, or in-memory rows that survive a crash.
 //!
-//! It does what the server's storage thread does, job by job: the file is replaced by a rename and a
-//! sync of its folder.
+//! The jobs match those of the server's storage thread. The database is replaced by a rename and a directory
+//! sync.
 
 use std::sync::Arc;
 
@@ -12,22 +12,22 @@ use cairn_core::error::Fatal;
 use cairn_core::mvcc::compact_batch;
 use cairn_core::types::Revision;
 
-use super::device::{Folder, SimDisk};
+use super::device::{Directory, SimDisk};
 use super::files::OpenFile;
 
-/// The database's name, and those of the files that may take its place.
+/// The database's file name. The next two names are for files that may replace it.
 pub const DB: &str = "db";
 const INCOMING: &str = "db.incoming";
 const DEFRAG: &str = "db.defrag";
 
-/// Which engine a run has.
+/// The storage engine of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Engine {
-    /// Rows in memory.
+    /// Keeps the rows in memory.
     Memory,
-    /// The engine that members have, with so many bytes of cache.
+    /// The production engine.
     Tree {
-        /// The cache.
+        /// The size of the engine's cache.
         cache_bytes: usize,
     },
 }
@@ -35,15 +35,15 @@ pub enum Engine {
 /// The engine of a running process.
 #[derive(Debug)]
 pub enum Store {
-    /// Rows in memory.
+    /// The in-memory engine.
     Memory(MemBackend),
-    /// A database.
+    /// The production engine.
     Tree {
         /// The open database.
         backend: Arc<TreeBackend>,
-        /// Where its files are.
+        /// The disk that contains the files.
         disk: SimDisk,
-        /// The process that has them open.
+        /// The generation of the process that opened the files.
         generation: u64,
     },
 }
@@ -51,23 +51,23 @@ pub enum Store {
 /// A snapshot that has been received.
 #[derive(Debug)]
 pub enum Incoming {
-    /// Rows in memory.
+    /// The rows, for the in-memory engine.
     Memory(MemBackend),
-    /// A database beside the present one.
+    /// A second database file next to the current one.
     Tree(TreeBackend),
 }
 
-fn io(doing: &str, error: &std::io::Error) -> Fatal {
-    Fatal(format!("snap/db: cannot be {doing}: {error}"))
+fn io(action: &str, error: &std::io::Error) -> Fatal {
+    Fatal(format!("snap/db: cannot be {action}: {error}"))
 }
 
 fn open_file(disk: &SimDisk, name: &str, generation: u64, engine: Engine) -> Result<TreeBackend, Fatal> {
-    let handle = disk.open(Folder::Snap, name, generation).map_err(|error| io("opened", &error))?;
+    let handle = disk.open(Directory::Snap, name, generation).map_err(|error| io("opened", &error))?;
     TreeBackend::open(OpenFile(handle), options(engine))
 }
 
 fn create_file(disk: &SimDisk, name: &str, generation: u64) -> Result<OpenFile, Fatal> {
-    disk.create(Folder::Snap, name, generation).map(OpenFile).map_err(|error| io("created", &error))
+    disk.create(Directory::Snap, name, generation).map(OpenFile).map_err(|error| io("created", &error))
 }
 
 fn options(engine: Engine) -> TreeOptions {
@@ -78,10 +78,10 @@ fn options(engine: Engine) -> TreeOptions {
 }
 
 impl Store {
-    /// The first start of a member: its database with the batch in it.
+    /// Creates a new member's database with `batch` as its contents.
     ///
     /// # Errors
-    /// The disk refuses.
+    /// The disk failed.
     pub fn create(
         engine: Engine,
         disk: &SimDisk,
@@ -95,27 +95,27 @@ impl Store {
         let backend = TreeBackend::open(create_file(disk, DB, generation)?, options(engine))?;
         backend.commit(batch)?;
         backend.seal()?;
-        disk.sync_folder(Folder::Snap, generation).map_err(|error| io("named", &error))
+        disk.sync_directory(Directory::Snap, generation).map_err(|error| io("made durable", &error))
     }
 
-    /// Opens what the disk holds.
+    /// Opens the database on a disk.
     ///
     /// # Errors
-    /// It is missing, damaged or cannot be read.
+    /// The database is missing, damaged or unreadable.
     pub fn open(engine: Engine, disk: &SimDisk, generation: u64, memory: &MemBackend) -> Result<Self, Fatal> {
         if engine == Engine::Memory {
             return Ok(Self::Memory(memory.clone()));
         }
         for leftover in [INCOMING, DEFRAG] {
-            let _ = disk.remove(Folder::Snap, leftover, generation);
+            let _ = disk.remove(Directory::Snap, leftover, generation);
         }
-        // A name that was seen must not be gone after the next crash.
-        disk.sync_folder(Folder::Snap, generation).map_err(|error| io("named", &error))?;
+        // A directory entry that this process has seen must survive the next crash.
+        disk.sync_directory(Directory::Snap, generation).map_err(|error| io("made durable", &error))?;
         let backend = Arc::new(open_file(disk, DB, generation, engine)?);
         Ok(Self::Tree { backend, disk: disk.clone(), generation })
     }
 
-    /// The engine as the node sees it.
+    /// Returns the backend for the node.
     pub fn backend(&self) -> Arc<dyn Backend> {
         match self {
             Self::Memory(memory) => Arc::new(memory.clone()),
@@ -123,7 +123,7 @@ impl Store {
         }
     }
 
-    /// Its size.
+    /// Returns the database's size.
     pub fn size(&self) -> Size {
         self.backend().size()
     }
@@ -139,7 +139,7 @@ impl Store {
         }
     }
 
-    /// One step of a compaction: where the next begins, `None` when it is done.
+    /// Compacts one batch of rows. Returns the start of the next batch, or `None` if the compaction is done.
     ///
     /// # Errors
     /// The engine failed.
@@ -150,15 +150,15 @@ impl Store {
         Ok(next)
     }
 
-    /// Rewrites the database without its holes.
+    /// Rewrites the database without its free space.
     ///
     /// # Errors
-    /// The copy could not be made; the database is as good as before.
+    /// The copy failed. The database is unchanged.
     pub fn defragment(&mut self) -> Result<(), Fatal> {
         let copied = self.copy();
         let swapped = copied.and_then(|copy| copy.map_or(Ok(()), |copy| self.swap(DEFRAG, copy)));
         if let (Err(_), Self::Tree { disk, generation, .. }) = (&swapped, &*self) {
-            let _ = disk.remove(Folder::Snap, DEFRAG, *generation);
+            let _ = disk.remove(Directory::Snap, DEFRAG, *generation);
         }
         swapped
     }
@@ -169,10 +169,10 @@ impl Store {
         backend.copy_to(file, backend.options()).map(Some)
     }
 
-    /// Takes a snapshot's rows in, beside the present state.
+    /// Stores a snapshot's rows next to the current database.
     ///
     /// # Errors
-    /// The disk refuses; the present state is as good as before.
+    /// The disk failed. The current database is unchanged.
     pub fn receive(&self, engine: Engine, batch: &Batch) -> Result<Incoming, Fatal> {
         match self {
             Self::Memory(_) => {
@@ -190,10 +190,10 @@ impl Store {
         }
     }
 
-    /// Replaces the present state by a snapshot that was received.
+    /// Replaces the current database with a received snapshot.
     ///
     /// # Errors
-    /// The disk refuses.
+    /// The disk failed.
     pub fn install(&mut self, incoming: Incoming) -> Result<(), Fatal> {
         match (&*self, incoming) {
             (Self::Memory(memory), Incoming::Memory(received)) => {
@@ -207,17 +207,17 @@ impl Store {
         }
     }
 
-    /// Forgets a snapshot that was received.
+    /// Deletes a received snapshot.
     pub fn discard(&self) {
         if let Self::Tree { disk, generation, .. } = self {
-            let _ = disk.remove(Folder::Snap, INCOMING, *generation);
+            let _ = disk.remove(Directory::Snap, INCOMING, *generation);
         }
     }
 
     fn swap(&self, name: &str, database: TreeBackend) -> Result<(), Fatal> {
         let Self::Tree { backend, disk, generation } = self else { return Ok(()) };
-        disk.rename(Folder::Snap, name, DB, *generation).map_err(|error| io("replaced", &error))?;
-        disk.sync_folder(Folder::Snap, *generation).map_err(|error| io("named", &error))?;
+        disk.rename(Directory::Snap, name, DB, *generation).map_err(|error| io("replaced", &error))?;
+        disk.sync_directory(Directory::Snap, *generation).map_err(|error| io("made durable", &error))?;
         backend.replace(database);
         Ok(())
     }

@@ -1,6 +1,5 @@
-//! Requests and answers in the plain types of `cairn-checkers`: what a run's history consists of.
-//!
-//! A translation and nothing else: it decides nothing, and forgets only what no checker looks at.
+//! Converts requests and replies to the history types of `cairn-checkers`. Only fields that no checker uses
+//! are dropped.
 
 use bytes::Bytes;
 use cairn_checkers::history::{Relation, Target};
@@ -12,9 +11,9 @@ use cairn_core::api::{
 };
 use cairn_core::types::{EventKind, KeyRange, KeyValue};
 
-use crate::history::{Answer, is_unknown};
+use super::{Reply, is_unknown};
 
-/// Keys and values of the workloads are text.
+/// Converts a key or a value. The workloads use only UTF-8.
 pub fn text(bytes: &Bytes) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
@@ -42,7 +41,7 @@ fn kvs(all: &[KeyValue]) -> Vec<Kv> {
     all.iter().map(kv).collect()
 }
 
-/// What was asked.
+/// Converts a request.
 pub fn action(request: &Request) -> Action {
     match request {
         Request::Range(request) => range(request),
@@ -103,9 +102,9 @@ fn compare(compare: &cairn_core::api::Compare) -> Compare {
     Compare { key: text(&compare.key), relation, target }
 }
 
-/// What is known of the outcome.
-pub fn outcome(answer: &Answer) -> Outcome {
-    match answer {
+/// Converts a reply.
+pub fn outcome(reply: &Reply) -> Outcome {
+    match reply {
         Ok(response) => Outcome::Ok { revision: response.header.revision, body: body(&response.body) },
         Err(error) if is_unknown(error) => Outcome::Unknown { why: error.to_string() },
         Err(error) => Outcome::Refused { error: error.to_string() },
@@ -151,7 +150,7 @@ fn txn_body(response: &TxnResponse) -> Body {
     Body::Txn { succeeded: response.succeeded, bodies: response.responses.iter().map(one).collect() }
 }
 
-/// What a watcher asks for.
+/// Converts a watch request.
 pub fn watch_request(request: &WatchCreateRequest) -> watch::Request {
     watch::Request {
         keys: keys(&KeyRange::new(request.key.clone(), request.range_end.clone())),
@@ -162,22 +161,22 @@ pub fn watch_request(request: &WatchCreateRequest) -> watch::Request {
     }
 }
 
-/// What a watcher was sent.
-pub fn sent(response: &WatchResponse) -> watch::Sent {
+/// Converts a watch response.
+pub fn watch_response(response: &WatchResponse) -> watch::Response {
     let (revision, compact_revision) = (response.revision, response.compact_revision);
     if response.canceled {
-        return watch::Sent::Canceled { revision, compact_revision };
+        return watch::Response::Canceled { revision, compact_revision };
     }
     if response.created {
-        return watch::Sent::Created { revision };
+        return watch::Response::Created { revision };
     }
     if response.events.is_empty() {
-        return watch::Sent::Progress { revision };
+        return watch::Response::Progress { revision };
     }
     let event = |event: &cairn_core::types::Event| watch::Event {
         delete: event.kind == EventKind::Delete,
         kv: kv(&event.kv),
         prev: event.prev_kv.as_ref().map(kv),
     };
-    watch::Sent::Events { revision, events: response.events.iter().map(event).collect() }
+    watch::Response::Events { revision, events: response.events.iter().map(event).collect() }
 }

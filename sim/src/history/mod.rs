@@ -1,46 +1,77 @@
-//! What clients asked and what they know of the outcome.
+//! Pending requests, their replies, and what clients have learned from earlier replies.
 //!
-//! An outcome is known only when an answer says so; a timeout, a crash and a lost connection all mean
-//! that nobody knows.
+//! A client knows an outcome only from a reply. After a timeout, a crash or a lost connection the outcome is
+//! unknown.
 
 pub mod convert;
 
-use cairn_core::api::{Request, Response};
+use cairn_core::api::{Request, Response, ResponseBody};
 use cairn_core::caller::Caller;
+use cairn_core::command::CommandId;
 use cairn_core::error::Error;
 
-/// One operation of a client.
+/// A member's reply to a request.
+pub type Reply = Result<Response, Error>;
+
+/// A request that waits for its reply.
 #[derive(Clone, Debug)]
 pub struct Op {
-    /// The client, or `None` for the simulator's own questions.
+    /// The client, or `None` for the operator.
     pub client: Option<usize>,
-    /// Counts all operations of a run.
+    /// The operation's position in the history, counted from 1.
     pub number: u64,
-    /// The member that was asked.
-    pub member: u64,
-    /// That member's start.
-    pub boot: u64,
-    /// The request's id there.
-    pub id: u64,
+    /// The member, its boot number and the request id. A write has this id in the log.
+    pub id: CommandId,
     /// The request.
     pub request: Request,
-    /// When it was asked.
-    pub invoked: u64,
-    /// The newest revision that any client had been told of by then.
-    pub floor: i64,
-    /// The newest compact revision that had been acknowledged by then.
-    pub compact_floor: i64,
-    /// The newest index of the v2 store that any client had been told of by then.
-    pub v2_floor: u64,
-    /// On whose behalf it was asked.
+    /// The identity that the member was given with the request.
     pub caller: Caller,
-    /// The newest index whose effect any client had been told of by then.
-    pub index_floor: u64,
-    /// The indexes that the member had applied around its verdict.
-    pub judged: Option<(u64, u64)>,
+    /// When the request was sent.
+    pub invoked: u64,
+    /// The state that had been acknowledged to any client when the request was sent.
+    pub known: Acknowledged,
+    /// For a background read: the member's applied index before and after the iteration that authorized it.
+    pub authorized_at: Option<(u64, u64)>,
 }
 
-/// Whether an error leaves it open if the request took effect.
+/// The newest state that has been acknowledged to any client. A later linearizable reply must not be older.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Acknowledged {
+    /// The store's revision.
+    pub revision: i64,
+    /// The revision of the last compaction.
+    pub compact_revision: i64,
+    /// The v2 store's index.
+    pub v2_index: u64,
+    /// The log index of the last write.
+    pub log_index: u64,
+}
+
+impl Acknowledged {
+    /// Accounts for a successful response. `log_index` is the request's position in the log, if it has one.
+    pub fn advance(&mut self, request: &Request, response: &Response, log_index: Option<u64>) {
+        self.log_index = self.log_index.max(log_index.unwrap_or(0));
+        match (request, &response.body) {
+            (Request::Range(range), _) if range.serializable => {}
+            (
+                Request::Range(_)
+                | Request::Put(_)
+                | Request::DeleteRange(_)
+                | Request::Txn(_)
+                | Request::LeaseGrant { .. }
+                | Request::LeaseRevoke { .. },
+                _,
+            ) => self.revision = self.revision.max(response.header.revision),
+            (Request::Compact { revision, .. }, _) => {
+                self.compact_revision = self.compact_revision.max(*revision)
+            }
+            (Request::V2(_), ResponseBody::V2(response)) => self.v2_index = self.v2_index.max(response.index),
+            _ => {}
+        }
+    }
+}
+
+/// Returns whether a request that failed with `error` may still have taken effect.
 pub fn is_unknown(error: &Error) -> bool {
     matches!(
         error,
@@ -53,6 +84,3 @@ pub fn is_unknown(error: &Error) -> bool {
             | Error::LeaderChanged
     )
 }
-
-/// What a member answered.
-pub type Answer = Result<Response, Error>;

@@ -1,19 +1,20 @@
-//! What must hold throughout a migration. The checks look at the clusters and the clients, not at the switch's state.
+//! The invariants of a migration. The checks inspect the clusters and the clients, not the switch's own
+//! state.
 
 use cairn_core::switch::End;
 
-use super::{CORRUPT_MEMBER, Faults, SOURCE, Verdict, World};
+use super::{CORRUPT_MEMBER, Checked, Faults, SOURCE, World};
 
-pub(super) fn ensure(holds: bool, otherwise: &str) -> Verdict {
+pub(super) fn ensure(holds: bool, otherwise: &str) -> Checked {
     if holds { Ok(()) } else { Err(otherwise.to_owned()) }
 }
 
 impl World {
     /// Runs after every request of a command.
-    pub(super) fn check_clusters(&mut self) -> Verdict {
+    pub(super) fn check_clusters(&mut self) -> Checked {
         let writable: Vec<usize> =
             (0..self.sites.len()).filter(|site| self.sites[*site].is_writable()).collect();
-        ensure(writable.len() <= 1, "two clusters take writes")?;
+        ensure(writable.len() <= 1, "two clusters accept writes")?;
         let source = &self.sites[SOURCE];
         let has_alarm = source.state.alarms().any(|alarm| alarm.member_id == CORRUPT_MEMBER);
         ensure(has_alarm == self.corrupt, "a member's CORRUPT alarm was cleared")?;
@@ -23,17 +24,17 @@ impl World {
             ensure(!self.corrupt, "a corrupt source was copied")?;
             ensure(
                 source.changes_after(0) == target.changes_after(0),
-                "the target opened with another history",
+                "the target opened with a different history",
             )?;
             ensure(
                 source.unwatched() == target.unwatched(),
-                "the target opened with other leases or v2 nodes",
+                "the target opened with different leases or v2 nodes",
             )?;
         }
         Ok(())
     }
 
-    pub(super) fn check_lock(&mut self) -> Verdict {
+    pub(super) fn check_lock(&mut self) -> Checked {
         let holders: Vec<_> = self.clients.iter().filter(|client| client.holds_lock(self.now)).collect();
         if self.open.is_some() && holders.iter().any(|client| client.site == SOURCE) {
             self.reached.insert("lock held at the source after the switch");
@@ -41,7 +42,7 @@ impl World {
         ensure(holders.len() <= 1, "two clients hold the lock")
     }
 
-    pub(super) fn check_end(&mut self, end: &End) -> Verdict {
+    pub(super) fn check_end(&mut self, end: &End) -> Checked {
         self.reached.insert(match end {
             End::Open(_) => "open",
             End::NotStarted => "not started",

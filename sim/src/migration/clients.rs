@@ -1,4 +1,4 @@
-//! Clients that write and compete for one lock, and move to the open target each at its own time.
+//! Clients that write and compete for one lock, and that each move to the open target at a random time.
 //!
 //! A client considers its session alive for one TTL after its last successful renewal, as etcd's client does.
 
@@ -23,7 +23,7 @@ struct Session {
     has_lock: bool,
 }
 
-/// See the module.
+/// A client with at most one lease session.
 #[derive(Debug, Default)]
 pub(super) struct Client {
     /// The cluster that the client is connected to.

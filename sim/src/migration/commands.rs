@@ -1,7 +1,7 @@
 //! The `migrate` commands of a run, and the network between them and the clusters.
 //!
-//! Requests and responses can be lost or arrive long after their timeout. A retry then makes a duplicate, and a
-//! request can outlive its command.
+//! Requests and responses can be lost or arrive long after their timeout. A retry then creates a duplicate,
+//! and a request can outlive its command.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use cairn_core::command::Op;
 use cairn_core::switch::{Call, Failure, LeaseReading, Next, Reply, SourceLeases, Switch};
 use cairn_core::time::Time;
 
-use super::{Faults, SOURCE, Verdict, World};
+use super::{Checked, Faults, SOURCE, World};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -47,7 +47,7 @@ impl World {
         });
     }
 
-    pub(super) fn run_commands(&mut self) -> Verdict {
+    pub(super) fn run_commands(&mut self) -> Checked {
         for mut command in std::mem::take(&mut self.commands) {
             let waits = command.response.is_none() && command.pending.is_some_and(|(_, end)| self.now < end);
             if waits || self.now < command.paused_until {
@@ -89,7 +89,7 @@ impl World {
         self.network.insert((at, request), message);
     }
 
-    pub(super) fn deliver(&mut self) -> Verdict {
+    pub(super) fn deliver(&mut self) -> Checked {
         while let Some(entry) = self.network.first_entry().filter(|entry| entry.key().0 <= self.now) {
             let ((_, request), message) = entry.remove_entry();
             let waiting =
@@ -154,7 +154,7 @@ impl World {
         result.map_err(|error| Failure::Permanent(error.to_string()))
     }
 
-    /// One round of `migrate --release-leases`.
+    /// Runs one round of `migrate --release-leases`.
     pub(super) fn release_ended_leases(&mut self, target: usize) {
         let [source, target] =
             self.sites.get_disjoint_mut([SOURCE, target]).expect("a target is not the source");

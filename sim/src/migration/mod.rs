@@ -1,10 +1,12 @@
-//! The simulation of a live migration's switch: the production state machine against the production replicated state of
-//! a source and one or two targets.
+//! Simulates the switch of a live migration. The production switch state machine runs against the production
+//! replicated state of a source cluster and one or two target clusters.
 //!
-//! Commands run concurrently, stall, crash and are interrupted; clusters crash; messages are lost or late. When the
-//! faults end, `--abort` must unblock the source, `--switch` must succeed, and every copied lease must end.
+//! Commands run concurrently, stall, crash and are interrupted; clusters crash; messages are lost or late.
+//! When the faults end, `--abort` must unblock the source, `--switch` must succeed, and every copied lease
+//! must end.
 //!
-//! **Invariant:** a run has its own generator, so it changes nothing that the cluster simulation draws from the seed.
+//! **Invariant:** this simulation has its own generator, so it does not affect the cluster simulation of the
+//! same seed.
 
 mod checks;
 mod clients;
@@ -14,6 +16,7 @@ mod site;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use cairn_checkers::Violation;
 use cairn_core::api::{AlarmAction, AlarmKind, MigrationOp, SwitchOp};
 use cairn_core::command::Op;
 use cairn_core::planted::Bug;
@@ -26,7 +29,9 @@ use clients::Client;
 use commands::{Command, Message};
 use site::Site;
 
-/// The planted bugs that only this simulation reaches.
+use crate::rule::Rule;
+
+/// The injected bugs that only this simulation reaches.
 pub const BUGS: [Bug; 4] =
     [Bug::SwitchHoldsNoLeases, Bug::SwitchLiftsEveryFence, Bug::SwitchSkipsAbort, Bug::SwitchWithoutRetry];
 
@@ -34,20 +39,20 @@ const SOURCE: usize = 0;
 const CORRUPT_MEMBER: u64 = 7;
 const TICKS_PER_SECOND: u32 = 10;
 
-type Verdict = Result<(), String>;
+type Checked = Result<(), String>;
 
 /// Runs one seed, and returns the notable situations that it reached.
 ///
 /// # Errors
-/// A violation.
-pub fn run(seed: u64, bug: Option<Bug>, verbose: bool) -> Result<BTreeSet<&'static str>, String> {
+/// Returns the first violation.
+pub fn run(seed: u64, bug: Option<Bug>, verbose: bool) -> Result<BTreeSet<&'static str>, Violation> {
     #[cfg(feature = "planted")]
     cairn_core::planted::plant(bug);
     assert!(bug.is_none_or(cairn_core::planted::on), "a bug needs the feature planted");
     let mut world = World::new(seed, verbose);
     match world.run_faults().and_then(|()| world.recover()) {
         Ok(()) => Ok(world.reached),
-        Err(what) => Err(format!("migration: {what} at {:?}", world.now.since(Time(0)))),
+        Err(problem) => Rule::Migration.fail(format!("{problem} at {:?}", world.now.since(Time(0)))),
     }
 }
 
@@ -108,7 +113,7 @@ impl World {
         }
     }
 
-    fn run_faults(&mut self) -> Verdict {
+    fn run_faults(&mut self) -> Checked {
         self.run_for(3)?;
         self.faults = if self.rng.chance(1, 5) { Faults::Transient } else { Faults::All };
         if self.faults == Faults::All && self.rng.chance(1, 15) {
@@ -120,7 +125,7 @@ impl World {
         self.settle()
     }
 
-    fn recover(&mut self) -> Verdict {
+    fn recover(&mut self) -> Checked {
         self.set_corrupt(false);
         if self.open.is_none() {
             let abort_all = self.rng.chance(1, 2);
@@ -153,7 +158,7 @@ impl World {
     }
 
     /// Runs until all commands, messages and outages have ended.
-    fn settle(&mut self) -> Verdict {
+    fn settle(&mut self) -> Checked {
         for _ in 0..120 {
             if self.commands.is_empty() && self.network.is_empty() && self.sites.iter().all(Site::is_up) {
                 return Ok(());
@@ -163,7 +168,7 @@ impl World {
         Err("a command never ends".to_owned())
     }
 
-    fn run_for(&mut self, seconds: u32) -> Verdict {
+    fn run_for(&mut self, seconds: u32) -> Checked {
         for _ in 0..seconds * TICKS_PER_SECOND {
             self.now = self.now + Duration::from_secs(1) / TICKS_PER_SECOND;
             self.sites.iter_mut().for_each(|site| site.tick(self.now));
@@ -191,7 +196,7 @@ impl World {
         }
     }
 
-    fn inject_fault(&mut self) -> Verdict {
+    fn inject_fault(&mut self) -> Checked {
         let site = self.rng.below(self.sites.len() as u64) as usize;
         let (soon, late) = (self.later(2), self.later(50));
         match (self.faults, self.rng.below(400)) {
@@ -230,7 +235,7 @@ impl World {
         }
     }
 
-    fn crash(&mut self, site: usize, until: Time) -> Verdict {
+    fn crash(&mut self, site: usize, until: Time) -> Checked {
         self.log(|| format!("cluster {site} crashes for {:?}", until.since(self.now)));
         let site = &mut self.sites[site];
         let before = (site.status(), site.state.v2().clone());
@@ -242,10 +247,10 @@ impl World {
         self.corrupt = corrupt;
         let action = if corrupt { AlarmAction::Activate } else { AlarmAction::Deactivate };
         let alarm = Op::Alarm { action, member_id: CORRUPT_MEMBER, alarm: AlarmKind::Corrupt };
-        self.sites[SOURCE].apply(alarm).expect("an alarm is never refused");
+        self.sites[SOURCE].apply(alarm).expect("an alarm is never rejected");
     }
 
-    /// A random time within so many seconds; near times are more likely.
+    /// Returns a random time within the next `seconds` seconds. Earlier times are more likely.
     fn later(&mut self, seconds: u64) -> Time {
         let bound = (seconds * 1000) >> self.rng.below(3);
         self.now + Duration::from_millis(self.rng.below(bound))

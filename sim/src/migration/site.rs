@@ -1,6 +1,6 @@
-//! One cluster of a simulated migration: the production replicated state, a log, and a leader's lease upkeep.
+//! One cluster of a simulated migration: the production replicated state, a log, and a leader's lease expiry.
 //!
-//! Raft is the subject of the cluster simulation; here a command is committed when it arrives. A crash discards the
+//! The cluster simulation covers Raft, so here a command is committed when it arrives. A crash discards the
 //! memory, reopens the last flush and replays the log.
 
 use std::sync::Arc;
@@ -22,9 +22,9 @@ use cairn_core::types::{EventKind, LeaseId, Revision};
 use cairn_core::v2::{self, CopiedNode};
 use cairn_core::wal::LogStart;
 
-const IN_MEMORY: &str = "a backend in memory does not fail";
+const IN_MEMORY: &str = "an in-memory backend does not fail";
 
-/// See the module.
+/// A source or target cluster.
 pub(super) struct Site {
     pub(super) state: Replicated,
     pub(super) down_until: Time,
@@ -60,7 +60,7 @@ impl Site {
             self.state.promote_leases(now, true);
         }
         for id in self.state.expired_leases(now) {
-            // A fenced source refuses it.
+            // A fenced source rejects the revocation.
             let _ = self.apply(Op::LeaseRevoke { id });
         }
         let checkpoints = self.state.lease_checkpoints(now, self.state.applied().index + 1);

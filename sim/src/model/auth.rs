@@ -1,11 +1,12 @@
-//! Who may do what, in the simplest form that is right: lists of facts, and rules that look through them.
+//! A reference implementation of authorization. It stores plain lists of users, roles and permissions, and
+//! shares no code with `core/src/auth`.
 //!
-//! A request is the list of what it wants, nested transactions included, and each wish is looked up by itself.
-//! A range is allowed when the first of its keys is, and each key in it at which a permission ends. Every state
-//! that there has been is kept, with the index from which it held, because an answer is judged by the state that
-//! its member had. It shares no code with `core/src/auth`.
+//! A request, including its nested transactions, is translated to a list of [`Requirement`]s, and each is
+//! checked on its own. A range is allowed if its first key is allowed, and so is each key in it at which a
+//! permission ends. All past states are kept with their log index, because a reply is checked against the
+//! state that its member had.
 //!
-//! **Invariant:** a verdict depends on the state, the caller and the request alone.
+//! **Invariant:** a decision depends only on the state, the caller and the request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,48 +22,48 @@ use cairn_core::types::KeyRange;
 
 const ROOT: &str = "root";
 
-/// What a request wants, beside an answer.
+/// A condition that a caller must meet for a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
-pub enum Wish {
-    /// To be somebody is enough.
-    Known,
+pub enum Requirement {
+    /// Any authenticated user qualifies.
+    Authenticated,
     Root,
-    /// Nobody but a member may have this.
+    /// Only a member itself qualifies.
     Member,
-    /// The roles of a user, or the permissions of a role: one's own, or all for `root`.
+    /// Reads a user's roles. The user itself and `root` qualify, and likewise a role's holders for `Role`.
     User(String),
     Role(String),
     Read(KeyRange),
     Write(KeyRange),
-    /// The keys that are attached to a lease.
+    /// Accesses the keys that are attached to a lease.
     ReadLease(i64),
     WriteLease(i64),
 }
 
-/// A user's password, if it has one, and the revision since which the user is known by it.
+/// A user's password, if any, and the auth revision at which it was set.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Account {
     password: Option<Secret>,
     since: u64,
 }
 
-/// The users, roles and permissions of a moment.
+/// The users, roles and permissions at one log index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
-    /// Whether permissions count.
+    /// Whether authentication is enabled.
     pub enabled: bool,
-    /// Counts the changes.
+    /// The auth revision, which counts changes.
     pub revision: u64,
     accounts: BTreeMap<String, Account>,
     roles: BTreeSet<String>,
-    /// Which user has which role.
+    /// Pairs of a user and one of its roles.
     members: BTreeSet<(String, String)>,
-    /// Which role may do what with which keys.
+    /// The permission of each role on each range.
     permissions: BTreeMap<(String, KeyRange), PermissionKind>,
 }
 
-/// All states, each with the index of the entry that made it.
+/// All states, each with the index of the entry that created it.
 #[derive(Debug)]
 pub struct Auth {
     states: Vec<(u64, State)>,
@@ -77,32 +78,32 @@ impl Default for Auth {
 }
 
 impl Auth {
-    /// The newest state.
-    pub fn now(&self) -> &State {
+    /// Returns the newest state.
+    pub fn latest(&self) -> &State {
         &self.states[self.states.len() - 1].1
     }
 
-    /// The state after the entry at an index.
+    /// Returns the state after the entry at `index`.
     pub fn at(&self, index: u64) -> &State {
-        let made = self.states.partition_point(|(from, _)| *from <= index);
-        &self.states[made.max(1) - 1].1
+        let count = self.states.partition_point(|(from, _)| *from <= index);
+        &self.states[count.max(1) - 1].1
     }
 
-    /// The states that were made by the entries after one index, up to and with another.
-    pub fn made(&self, after: u64, to: u64) -> impl Iterator<Item = &State> {
+    /// Returns the states that the entries from `after + 1` to `to` created.
+    pub fn between(&self, after: u64, to: u64) -> impl Iterator<Item = &State> {
         let first = self.states.partition_point(|(from, _)| *from <= after);
         let end = self.states.partition_point(|(from, _)| *from <= to);
         self.states[first.min(end)..end].iter().map(|(_, state)| state)
     }
 
-    /// Makes the change of the entry at `index`.
+    /// Applies the change in the entry at `index`.
     ///
     /// # Errors
-    /// The error for the client that asked.
+    /// Returns the error that the client must receive.
     pub fn apply(&mut self, index: u64, op: &AuthOp) -> Result<AuthResponse, Error> {
-        let mut next = self.now().clone();
+        let mut next = self.latest().clone();
         let response = next.change(index, op)?;
-        if next != *self.now() {
+        if next != *self.latest() {
             self.states.push((index, next));
         }
         Ok(response)
@@ -199,7 +200,7 @@ impl State {
         Ok(AuthResponse::Changed)
     }
 
-    /// A token is for who gave the password that counts at this moment.
+    /// Issues a token if the password that was verified at revision `checked` is still current.
     fn issue(&self, index: u64, user: &str, password: &Secret, checked: u64) -> Result<AuthResponse, Error> {
         if !self.enabled {
             return Err(Error::AuthNotEnabled);
@@ -209,8 +210,8 @@ impl State {
         if checked < account.since {
             return Err(Error::AuthOldRevision);
         }
-        // The workload's tokens begin with the password that was given for them.
-        assert_eq!(current, password, "the password of {user} has changed, and its revision has not");
+        // The workload passes the verified password as the token's prefix.
+        assert_eq!(current, password, "the password of {user} changed without a new revision");
         Ok(AuthResponse::Token(Secret(format!("{}.{index}", password.0))))
     }
 
@@ -230,20 +231,20 @@ impl State {
         self.has(user, ROOT)
     }
 
-    /// Whether the caller may have all that it wants; `attached` lists the keys of a lease.
+    /// Checks that the caller meets all requirements. `attached` returns the keys of a lease.
     ///
     /// # Errors
-    /// What it is told if not.
-    pub fn judge(
+    /// Returns the error that the client must receive.
+    pub fn authorize(
         &self,
         caller: &Caller,
-        wishes: &[Wish],
+        requirements: &[Requirement],
         attached: &dyn Fn(i64) -> Vec<Bytes>,
     ) -> Result<(), Error> {
-        if !self.enabled || *caller == Caller::Internal || wishes.is_empty() {
+        if !self.enabled || *caller == Caller::Internal || requirements.is_empty() {
             return Ok(());
         }
-        if wishes.contains(&Wish::Member) {
+        if requirements.contains(&Requirement::Member) {
             return Err(Error::PermissionDenied);
         }
         let Caller::User(user) = caller else { return Err(Error::UserEmpty) };
@@ -254,20 +255,21 @@ impl State {
         let all = |lease: i64, writes| {
             attached(lease).into_iter().all(|key| self.covers(name, &KeyRange::Single(key), writes))
         };
-        for wish in wishes {
+        for requirement in requirements {
             let granted = self.is_root(name)
-                || match wish {
-                    Wish::Known => true,
-                    Wish::Root | Wish::Member => false,
-                    Wish::User(other) => account.is_ok() && name == other,
-                    Wish::Role(role) => self.has(name, role),
-                    Wish::Read(range) => account.is_ok() && self.covers(name, range, false),
-                    Wish::Write(range) => account.is_ok() && self.covers(name, range, true),
-                    Wish::ReadLease(lease) => account.is_ok() && all(*lease, false),
-                    Wish::WriteLease(lease) => account.is_ok() && all(*lease, true),
+                || match requirement {
+                    Requirement::Authenticated => true,
+                    Requirement::Root | Requirement::Member => false,
+                    Requirement::User(other) => account.is_ok() && name == other,
+                    Requirement::Role(role) => self.has(name, role),
+                    Requirement::Read(range) => account.is_ok() && self.covers(name, range, false),
+                    Requirement::Write(range) => account.is_ok() && self.covers(name, range, true),
+                    Requirement::ReadLease(lease) => account.is_ok() && all(*lease, false),
+                    Requirement::WriteLease(lease) => account.is_ok() && all(*lease, true),
                 };
             if !granted {
-                let manages = matches!(wish, Wish::Root | Wish::User(_) | Wish::Role(_));
+                let manages =
+                    matches!(requirement, Requirement::Root | Requirement::User(_) | Requirement::Role(_));
                 return Err(if manages && account.is_err() {
                     Error::UserNotFound
                 } else {
@@ -294,11 +296,11 @@ impl State {
         keys.all(|key| granted.iter().any(|range| range.contains(&key)))
     }
 
-    /// What a question about users and roles is answered.
+    /// Returns the response to a read of users and roles.
     ///
     /// # Errors
-    /// What was asked for does not exist.
-    pub fn answer(&self, request: &AuthRequest) -> Result<AuthResponse, Error> {
+    /// The user or role does not exist.
+    pub fn respond(&self, request: &AuthRequest) -> Result<AuthResponse, Error> {
         Ok(match request {
             AuthRequest::Status => AuthResponse::Status { enabled: self.enabled, revision: self.revision },
             AuthRequest::UserGet { name } => {
@@ -327,15 +329,15 @@ impl State {
     }
 }
 
-/// What a command wants.
-pub fn wishes_of(op: &Op) -> Vec<Wish> {
+/// Returns the requirements of a command.
+pub fn requirements_of(op: &Op) -> Vec<Requirement> {
     match op {
         Op::Put(request) => put(request),
         Op::DeleteRange(request) => delete(request),
         Op::Txn(request) => txn(request),
-        Op::LeaseGrant { .. } => vec![Wish::Known],
-        Op::LeaseRevoke { id } => vec![Wish::Known, Wish::WriteLease(*id)],
-        Op::Auth(AuthOp::IssueToken { .. }) => vec![Wish::Member],
+        Op::LeaseGrant { .. } => vec![Requirement::Authenticated],
+        Op::LeaseRevoke { id } => vec![Requirement::Authenticated, Requirement::WriteLease(*id)],
+        Op::Auth(AuthOp::IssueToken { .. }) => vec![Requirement::Member],
         Op::LeaseCheckpoint(_) | Op::Publish { .. } | Op::V2(_) => Vec::new(),
         Op::Compact { .. }
         | Op::Alarm { .. }
@@ -343,56 +345,62 @@ pub fn wishes_of(op: &Op) -> Vec<Wish> {
         | Op::ClusterVersion(_)
         | Op::EnableFeature(_)
         | Op::Migrate(_)
-        | Op::Auth(_) => vec![Wish::Root],
+        | Op::Auth(_) => vec![Requirement::Root],
     }
 }
 
-/// What a request wants that is answered without an entry in the log; `None`: this is not judged here.
-pub fn wishes_to_read(request: &Request) -> Option<Vec<Wish>> {
+/// Returns the requirements of a request that has no log entry, or `None` if the model does not check the
+/// request.
+pub fn read_requirements(request: &Request) -> Option<Vec<Requirement>> {
     Some(match request {
-        Request::Range(range) => vec![Wish::Read(range.range())],
+        Request::Range(range) => vec![Requirement::Read(range.range())],
         Request::Txn(request) => txn(request),
-        Request::LeaseKeepAlive { id } => vec![Wish::Known, Wish::WriteLease(*id)],
-        Request::LeaseTimeToLive { id, keys: true } => vec![Wish::Known, Wish::ReadLease(*id)],
-        Request::LeaseTimeToLive { .. } | Request::MemberList { .. } | Request::Status => vec![Wish::Known],
-        Request::HashKv { .. } => vec![Wish::Root],
-        Request::Auth(question) => match question {
+        Request::LeaseKeepAlive { id } => vec![Requirement::Authenticated, Requirement::WriteLease(*id)],
+        Request::LeaseTimeToLive { id, keys: true } => {
+            vec![Requirement::Authenticated, Requirement::ReadLease(*id)]
+        }
+        Request::LeaseTimeToLive { .. } | Request::MemberList { .. } | Request::Status => {
+            vec![Requirement::Authenticated]
+        }
+        Request::HashKv { .. } => vec![Requirement::Root],
+        Request::Auth(request) => match request {
             AuthRequest::Status => Vec::new(),
-            AuthRequest::UserGet { name } => vec![Wish::User(name.clone())],
-            AuthRequest::RoleGet { role } => vec![Wish::Role(role.clone())],
-            AuthRequest::UserList | AuthRequest::RoleList => vec![Wish::Root],
-            AuthRequest::Credentials { .. } => vec![Wish::Member],
+            AuthRequest::UserGet { name } => vec![Requirement::User(name.clone())],
+            AuthRequest::RoleGet { role } => vec![Requirement::Role(role.clone())],
+            AuthRequest::UserList | AuthRequest::RoleList => vec![Requirement::Root],
+            AuthRequest::Credentials { .. } => vec![Requirement::Member],
             AuthRequest::Change(_) => return None,
         },
         _ => return None,
     })
 }
 
-fn put(request: &PutRequest) -> Vec<Wish> {
+fn put(request: &PutRequest) -> Vec<Requirement> {
     let key = || KeyRange::Single(request.key.clone());
-    let mut wishes = vec![Wish::Write(key())];
-    wishes.extend(request.prev_kv.then(|| Wish::Read(key())));
-    wishes.extend((request.lease != 0).then_some(Wish::WriteLease(request.lease)));
-    wishes
+    let mut requirements = vec![Requirement::Write(key())];
+    requirements.extend(request.prev_kv.then(|| Requirement::Read(key())));
+    requirements.extend((request.lease != 0).then_some(Requirement::WriteLease(request.lease)));
+    requirements
 }
 
-fn delete(request: &DeleteRangeRequest) -> Vec<Wish> {
-    let mut wishes = vec![Wish::Write(request.range())];
-    wishes.extend(request.prev_kv.then(|| Wish::Read(request.range())));
-    wishes
+fn delete(request: &DeleteRangeRequest) -> Vec<Requirement> {
+    let mut requirements = vec![Requirement::Write(request.range())];
+    requirements.extend(request.prev_kv.then(|| Requirement::Read(request.range())));
+    requirements
 }
 
-/// Both branches count, whichever would run.
-fn txn(request: &TxnRequest) -> Vec<Wish> {
+/// Both branches need permission, whichever of them runs.
+fn txn(request: &TxnRequest) -> Vec<Requirement> {
     let compared = request.compare.iter();
-    let compared = compared.map(|one| Wish::Read(KeyRange::new(one.key.clone(), one.range_end.clone())));
+    let compared =
+        compared.map(|one| Requirement::Read(KeyRange::new(one.key.clone(), one.range_end.clone())));
     let ops = request.success.iter().chain(&request.failure).flat_map(|op| match op {
-        RequestOp::Range(range) => vec![Wish::Read(range.range())],
+        RequestOp::Range(range) => vec![Requirement::Read(range.range())],
         RequestOp::Put(request) => put(request),
         RequestOp::DeleteRange(request) => delete(request),
         RequestOp::Txn(request) => txn(request),
     });
-    [Wish::Known].into_iter().chain(compared).chain(ops).collect()
+    [Requirement::Authenticated].into_iter().chain(compared).chain(ops).collect()
 }
 
 #[cfg(test)]
@@ -403,7 +411,7 @@ mod tests {
         KeyRange::new(key.into(), end.into())
     }
 
-    fn made(ops: Vec<AuthOp>) -> Auth {
+    fn applied(ops: Vec<AuthOp>) -> Auth {
         let mut auth = Auth::default();
         for (index, op) in ops.into_iter().enumerate() {
             auth.apply(index as u64 + 1, &op).unwrap();
@@ -420,37 +428,43 @@ mod tests {
         let give = |user: &str, role: &str| AuthOp::UserGrantRole { user: user.into(), role: role.into() };
         let role = AuthOp::RoleAdd { name: "r".into() };
         let first = vec![add(ROOT), give(ROOT, ROOT), add("ann"), role, give("ann", "r"), AuthOp::Enable];
-        made(first.into_iter().chain(grants).collect())
+        applied(first.into_iter().chain(grants).collect())
     }
 
     #[test]
-    fn neighbouring_permissions_cover_a_range_together_and_a_gap_does_not() {
+    fn adjacent_permissions_cover_a_range_unless_there_is_a_gap() {
         let read = |range| grant(PermissionKind::Read, range);
         let auth = with_ann(vec![read(range("a", "b")), read(range("b", "")), read(range("b\0", "c"))]);
-        let wish = |range| [Wish::Read(range)];
-        let judge = |wishes: &[Wish]| auth.now().judge(&Caller::user("ann", 99), wishes, &|_| Vec::new());
-        assert_eq!(judge(&wish(range("a", "c"))), Ok(()));
-        assert_eq!(judge(&wish(range("b", "b\0"))), Ok(()));
+        let requirement = |range| [Requirement::Read(range)];
+        let authorize = |requirements: &[Requirement]| {
+            auth.latest().authorize(&Caller::user("ann", 99), requirements, &|_| Vec::new())
+        };
+        assert_eq!(authorize(&requirement(range("a", "c"))), Ok(()));
+        assert_eq!(authorize(&requirement(range("b", "b\0"))), Ok(()));
         for denied in [range("a", "c\0"), range("a", "\0"), range("A", "b"), range("c", "")] {
-            assert_eq!(judge(&wish(denied)), Err(Error::PermissionDenied));
+            assert_eq!(authorize(&requirement(denied)), Err(Error::PermissionDenied));
         }
-        assert_eq!(judge(&[Wish::Write(range("a", ""))]), Err(Error::PermissionDenied));
+        assert_eq!(authorize(&[Requirement::Write(range("a", ""))]), Err(Error::PermissionDenied));
     }
 
     #[test]
-    fn a_changed_password_ends_what_was_proven_by_the_old_one() {
+    fn a_password_change_invalidates_older_tokens() {
         let mut auth = with_ann(vec![grant(PermissionKind::Write, range("a", "\0"))]);
-        let old = auth.now().revision;
-        let judge = |auth: &Auth, revision| {
-            auth.now().judge(&Caller::user("ann", revision), &[Wish::Write(range("a", ""))], &|_| Vec::new())
+        let old = auth.latest().revision;
+        let authorize = |auth: &Auth, revision| {
+            auth.latest().authorize(
+                &Caller::user("ann", revision),
+                &[Requirement::Write(range("a", ""))],
+                &|_| Vec::new(),
+            )
         };
-        assert_eq!(judge(&auth, old), Ok(()));
+        assert_eq!(authorize(&auth, old), Ok(()));
         let change = AuthOp::UserChangePassword { name: "ann".into(), password: Secret("q".into()) };
         auth.apply(50, &change).unwrap();
-        assert_eq!(judge(&auth, old), Err(Error::AuthOldRevision));
-        assert_eq!(judge(&auth, auth.now().revision), Ok(()));
+        assert_eq!(authorize(&auth, old), Err(Error::AuthOldRevision));
+        assert_eq!(authorize(&auth, auth.latest().revision), Ok(()));
         assert_eq!((auth.at(49).revision, auth.at(50).revision), (old, old + 1));
-        assert_eq!(auth.made(49, 50).count(), 1);
-        assert_eq!(auth.made(50, 90).count(), 0);
+        assert_eq!(auth.between(49, 50).count(), 1);
+        assert_eq!(auth.between(50, 90).count(), 0);
     }
 }

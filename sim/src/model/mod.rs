@@ -1,17 +1,18 @@
-//! etcd's data model in the simplest form that is right: every version of every key, forever.
+//! A reference implementation of etcd's data model. It is as simple as possible, and keeps every version of
+//! every key.
 //!
-//! The checkers feed it the committed log, each entry once and in order, and compare what clients,
-//! watchers and members were told with what it says. It shares no code with the store.
+//! The checks apply each committed entry to the model once, in order, and compare replies, watch events and
+//! the members' states with it. It shares no code with the store.
 //!
-//! **Invariant:** it is never behind any member: an entry is applied here before the member that
-//! committed it first is heard of again.
+//! **Invariant:** the model is never behind a member. An entry is applied here before the outputs of the
+//! member that first committed it are performed.
 
 pub mod auth;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use cairn_checkers::{Change, Replay};
+use cairn_checkers::{Change, Replay, Violation};
 use cairn_core::api::{
     AlarmAction, AlarmKind, Compare, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse,
     PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseBody, ResponseOp, TxnRequest,
@@ -25,50 +26,52 @@ use cairn_core::v2;
 use cairn_core::wal::LogEntry;
 
 use crate::history::convert::text;
+use crate::rule::Rule;
 
-/// What a command did.
+/// The result of a command.
 #[derive(Clone, Debug)]
 pub struct Applied {
-    /// Its place in the log.
+    /// The command's index in the log.
     pub index: u64,
-    /// The store's revision after it.
+    /// The store's revision after the command.
     pub revision: i64,
-    /// Its answer; `None` where the model does not know it (membership).
+    /// The expected response, or `None` if the model does not compute it, as for membership changes.
     pub result: Option<Result<ResponseBody, Error>>,
-    /// Its caller was not allowed to do it.
-    pub is_refused: bool,
+    /// The caller lacked the permission for the command.
+    pub is_denied: bool,
 }
 
-/// The state of the replicated store at an index.
+/// A summary of the replicated state at an index.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Digest {
-    /// The revision.
+    /// The store's revision.
     pub revision: i64,
     /// The compact revision.
     pub compact: i64,
-    /// How many leases there are.
+    /// The number of leases.
     pub leases: usize,
 }
 
-/// The model.
+/// The expected replicated state.
 #[derive(Debug)]
 pub struct Model {
     /// The revision of the last change.
     pub revision: i64,
-    /// The last compaction.
+    /// The compact revision.
     pub compact: i64,
     keys: BTreeMap<Bytes, Vec<(i64, Option<KeyValue>)>>,
-    /// Every change in order, as the checkers of histories want it.
+    /// Every change in order, for the checkers of `cairn-checkers`.
     pub replay: Replay,
-    /// Leases with their TTL.
+    /// The TTL of each lease.
     pub leases: BTreeMap<i64, i64>,
     attached: BTreeMap<i64, BTreeSet<Bytes>>,
     alarms: BTreeSet<(u64, AlarmKind)>,
     min_ttl: i64,
     base: u64,
     digests: Vec<Digest>,
-    /// What each command did.
+    /// The result of each command.
     pub results: BTreeMap<CommandId, Applied>,
+    /// The number of changes that the current command has made.
     sub: i64,
     /// The v2 store.
     pub v2: v2::model::Model,
@@ -77,7 +80,7 @@ pub struct Model {
 }
 
 impl Model {
-    /// The state of a cluster whose log begins after `base`.
+    /// Returns the initial state of a cluster whose log starts after index `base`.
     pub fn new(base: u64, min_ttl: i64) -> Self {
         let mut model = Self {
             revision: 1,
@@ -99,7 +102,7 @@ impl Model {
         model
     }
 
-    /// The last index that was applied.
+    /// Returns the last applied index.
     pub fn index(&self) -> u64 {
         self.base + self.digests.len() as u64 - 1
     }
@@ -108,31 +111,32 @@ impl Model {
         Digest { revision: self.revision, compact: self.compact, leases: self.leases.len() }
     }
 
-    /// The state after an index.
+    /// Returns the state after the entry at `index`.
     pub fn at(&self, index: u64) -> Option<Digest> {
         self.digests.get(usize::try_from(index.checked_sub(self.base)?).ok()?).copied()
     }
 
-    /// Applies the next entry of the log.
+    /// Applies the next log entry, and returns its command.
     ///
     /// # Errors
-    /// A command was applied before, or cannot be read.
-    pub fn apply(&mut self, entry: &LogEntry) -> Result<Option<Command>, String> {
+    /// The command was already applied, or cannot be decoded.
+    pub fn apply(&mut self, entry: &LogEntry) -> Result<Option<Command>, Violation> {
         let command = if entry.data.is_empty() {
             None
         } else {
-            Some(Command::decode(&entry.data).map_err(|what| format!("entry {}: {what}", entry.index))?)
+            let invalid = |error| Rule::Assertion.violated(format!("entry {}: {error}", entry.index));
+            Some(Command::decode(&entry.data).map_err(invalid)?)
         };
         if let Some(command) = &command {
-            let refusal = self.judge(&command.caller, &command.op).err();
-            let is_refused = refusal.is_some();
-            let result = match refusal {
-                Some(refusal) => Some(Err(refusal)),
+            let denial = self.authorize(&command.caller, &command.op).err();
+            let is_denied = denial.is_some();
+            let result = match denial {
+                Some(denial) => Some(Err(denial)),
                 None => self.command(entry.index, &command.op),
             };
-            let applied = Applied { index: entry.index, revision: self.revision, result, is_refused };
+            let applied = Applied { index: entry.index, revision: self.revision, result, is_denied };
             if let Some(before) = self.results.insert(command.id, applied) {
-                return Err(format!(
+                return Rule::AtMostOnce.fail(format!(
                     "command {:?} is in the log twice: at {} and {}: {:?}",
                     command.id, before.index, entry.index, command.op
                 ));
@@ -142,20 +146,20 @@ impl Model {
         Ok(command)
     }
 
-    /// The last index at whose end the revision was lower, and one more: where a revision was made.
+    /// Returns the index of the entry that created a revision.
     pub fn index_of(&self, revision: i64) -> u64 {
         self.base + self.digests.partition_point(|digest| digest.revision < revision) as u64
     }
 
-    fn judge(&self, caller: &Caller, op: &Op) -> Result<(), Error> {
-        let state = self.auth.now();
+    fn authorize(&self, caller: &Caller, op: &Op) -> Result<(), Error> {
+        let state = self.auth.latest();
         if !state.enabled {
             return Ok(());
         }
-        state.judge(caller, &auth::wishes_of(op), &|lease| self.attached_at(lease, self.revision))
+        state.authorize(caller, &auth::requirements_of(op), &|lease| self.attached_at(lease, self.revision))
     }
 
-    /// The keys that were attached to a lease at a revision.
+    /// Returns the keys that were attached to a lease at a revision.
     pub fn attached_at(&self, lease: i64, revision: i64) -> Vec<Bytes> {
         if revision == self.revision {
             return self.attached.get(&lease).into_iter().flatten().cloned().collect();
@@ -214,7 +218,7 @@ impl Model {
             | Op::Publish { .. }
             | Op::ClusterVersion(_)
             | Op::EnableFeature(_)
-            // No cluster here is the target of a migration: `migration` simulates those.
+            // This cluster is never a migration target. The `migration` module simulates targets.
             | Op::Migrate(_) => {
                 return None;
             }
@@ -245,7 +249,7 @@ impl Model {
         Ok(ResponseBody::LeaseGrant { id, ttl })
     }
 
-    /// A key's newest version, the one being written included.
+    /// Returns a key's newest version, including writes of the current command.
     fn latest(&self, key: &[u8]) -> Option<&KeyValue> {
         self.keys.get(key)?.last()?.1.as_ref()
     }
@@ -331,7 +335,8 @@ impl Model {
         }
     }
 
-    /// A transaction. Those that it has in it compare nothing, so what they would do is known before.
+    /// Applies a transaction. Nested transactions have no comparisons, so their puts can be validated in
+    /// advance.
     fn txn(&mut self, txn: &TxnRequest) -> Result<TxnResponse, Error> {
         let succeeded = txn.compare.iter().all(|compare| self.holds(compare));
         let ops = if succeeded { &txn.success } else { &txn.failure };
@@ -360,7 +365,7 @@ impl Model {
         Ok(TxnResponse { revision: self.revision + i64::from(self.sub > 0), succeeded, responses })
     }
 
-    /// The answer to a read-only transaction at a revision.
+    /// Returns the response to a read-only transaction at a revision.
     pub fn read_txn(&self, txn: &TxnRequest, at: i64) -> TxnResponse {
         let responses = txn
             .success
@@ -373,7 +378,7 @@ impl Model {
         TxnResponse { revision: at, succeeded: true, responses }
     }
 
-    /// The live keys of a range at a revision.
+    /// Returns the live keys of a range at a revision.
     pub fn live(&self, range: &KeyRange, at: i64) -> Vec<KeyValue> {
         let in_range = self.keys.iter().filter(|(key, _)| range.contains(key));
         in_range
@@ -381,7 +386,7 @@ impl Model {
             .collect()
     }
 
-    /// The answer to a range at a revision.
+    /// Returns the response to a range request at a revision.
     pub fn range(&self, request: &RangeRequest, at: i64) -> RangeResponse {
         let mut kvs = self.live(&request.range(), at);
         let count = kvs.len() as i64;

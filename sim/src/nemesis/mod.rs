@@ -1,325 +1,266 @@
-//! Faults of processes, links, disks and clocks: which and how often is the seed's choice. Some are aimed
-//! (`aim.rs`).
+//! Injects faults into processes, links, disks and clocks.
+//!
+//! Random faults start at random times. Targeted faults start when a member starts a rare activity, and some
+//! runs provoke such activities (`rare_states`). `inject` maps each [`Fault`] to its implementation.
+//!
+//! **Invariant:** each fault draws from its own generator, derived from the seed and the fault's number.
+//! Removing one fault while shrinking therefore leaves the others unchanged, and a seed never depends on
+//! other seeds.
 
-pub mod damage;
-pub mod late_proposals;
-pub mod rare_states;
+pub(crate) mod damage;
+mod late_proposals;
+mod links;
+mod processes;
+mod rare_states;
 
-use cairn_checkers::page::Kind as Mark;
+use cairn_checkers::lease::Leases;
+use cairn_checkers::page::Kind;
 use cairn_core::api::Request;
-use cairn_core::caller::Caller;
-use cairn_core::node::{Input, Role};
 use cairn_core::rng::Rng;
 use cairn_core::types::MemberId;
 
-use crate::cluster::network::Trouble;
-use crate::coverage::Doing;
+pub(crate) use self::damage::DamagePolicy;
+use crate::clients::Requests;
+use crate::cluster::{Cluster, DiskSpeed, LinkFault, Slowdowns};
+use crate::coverage::Activity;
+use crate::disk::Engine;
 use crate::fault::Fault;
-use crate::options::{MS, SECOND};
-use crate::simulation::Cluster;
-use crate::world::queue::Event;
+use crate::model::Model;
+use crate::time::{MS, SECOND};
+use crate::world::{Event, FaultEvent, Tag, World};
 
-/// How often, once in so many, a member that is cut off has a crowd of clients, and how many.
-const CROWDS: u64 = 4;
-const CROWD: u64 = 1500;
+/// The first number of targeted faults and of provocations. Random faults are numbered from 0.
+const TARGETED_BASE: u64 = 1_000_000;
+const PROVOKED_BASE: u64 = 2_000_000;
+/// The number of attempts to draw another kind of fault when a rollback is impossible.
+const REDRAWS: usize = 4;
 
-impl Cluster {
-    pub(crate) fn any(&mut self) -> Option<MemberId> {
-        let running = self.running();
-        (!running.is_empty()).then(|| running[self.nemesis.below(running.len() as u64) as usize])
-    }
+/// The parts of a simulation that a fault may affect.
+pub(crate) struct Targets<'a> {
+    pub(crate) world: &'a mut World,
+    pub(crate) cluster: &'a mut Cluster,
+    pub(crate) requests: &'a mut Requests,
+    /// The lease checker must know about clock steps, because they shorten a lease's guaranteed lifetime.
+    pub(crate) leases: &'a mut Leases,
+    pub(crate) damage_policy: DamagePolicy,
+}
 
-    pub(crate) fn leader(&self) -> Option<MemberId> {
-        self.members
-            .values()
-            .filter(|member| !member.removed)
-            .find(|member| member.process.as_ref().is_some_and(|p| p.node.progress().role == Role::Leader))
-            .map(|member| member.id)
-    }
+/// Decides when and where faults start.
+#[derive(Debug)]
+pub struct Nemesis {
+    random_faults: u64,
+    provocations: u64,
+}
 
-    /// Some fault begins.
-    pub(crate) fn fault(&mut self) {
-        if !self.chaotic {
-            return;
+impl Nemesis {
+    /// Creates the nemesis and schedules its first random fault.
+    pub(crate) fn start(world: &mut World) -> Self {
+        world.schedule(world.options.fault_interval.min(3600 * SECOND), FaultEvent::Random);
+        if world.options.rare_states {
+            world.schedule(SECOND, FaultEvent::Provoke);
         }
-        let name = self.faults_drawn;
-        self.faults_drawn += 1;
-        self.as_fault(name, |cluster| {
-            let next = 1 + cluster.nemesis.below(2 * cluster.options.fault_interval);
-            cluster.schedule(next, Event::Fault);
-            let Some(one) = cluster.any() else { return };
-            // Faults of the leader are the more interesting ones.
-            let leader = cluster.leader();
-            let one = leader.filter(|_| cluster.nemesis.chance(1, 3)).unwrap_or(one);
-            let Some(kind) = cluster.options.faults.choose(&mut cluster.nemesis) else { return };
-            cluster.strike(name, kind, one);
-        });
+        Self { random_faults: 0, provocations: 0 }
     }
 
-    /// Everything that a fault draws comes from its name, so that others are the same without it.
-    pub(crate) fn as_fault(&mut self, name: u64, begin: impl FnOnce(&mut Self)) {
-        let own = Rng::derive(self.options.seed, &[0xfa17, name]);
-        let others = std::mem::replace(&mut self.nemesis, own);
-        begin(self);
-        self.nemesis = others;
-    }
-
-    /// A fault begins; `one` is its target where it has one.
-    pub(crate) fn strike(&mut self, name: u64, kind: Fault, one: MemberId) {
-        // A fault that was aimed in the last moment comes too late.
-        if !self.chaotic || !self.options.kept.fault(name) {
-            return;
-        }
-        if kind.damages() && !self.may_damage(one) {
-            return;
-        }
-        let lasting = if self.nemesis.chance(1, 6) { 12 * SECOND } else { 3 * SECOND };
-        let lasting = 10 * MS + self.nemesis.below(lasting);
-        self.next_fault += 1;
-        let doing = self.doing(one);
-        let now = self.now;
-        self.trace.note(&[7, kind as u64, one, lasting]);
-        self.trace.line(now, || format!("{one:16x} FAULT {kind:?} for {} ms", lasting / MS));
-        self.trace.record(|recorded| {
-            recorded.mark(now, one, Mark::Fault, lasting, format!("{kind:?}, number {name}"));
-            recorded.faults.push(name);
-        });
-        if self.begin(kind, one, lasting) {
-            self.coverage.strike(kind, &doing);
-        }
-    }
-
-    fn begin(&mut self, kind: Fault, one: MemberId, lasting: u64) -> bool {
-        match kind {
-            Fault::Crash
-            | Fault::CrashInDrain
-            | Fault::CrashAtSync
-            | Fault::CrashAll
-            | Fault::RestartStorm => {
-                self.begin_crash(kind, one);
+    pub(crate) fn handle(&mut self, targets: &mut Targets<'_>, event: FaultEvent) {
+        let Targets { world, cluster, requests, leases, .. } = targets;
+        match event {
+            FaultEvent::Heal { fault } => cluster.network.heal(world, fault),
+            FaultEvent::Resume { member } => cluster.resume(world, member),
+            FaultEvent::RestoreSpeed { member } => cluster.slowdowns.restore(member),
+            FaultEvent::RestoreSpace { member } => cluster.members[&member].disk.limit_free_space(None),
+            FaultEvent::Request { member, request } => {
+                requests.send_admin(world, cluster, member, *request);
             }
-            Fault::Pause => {
-                if let Some(member) = self.members.get_mut(&one) {
-                    member.paused = true;
-                }
-                self.schedule(lasting, Event::Resume { member: one });
+            // The remaining events start or prolong a fault.
+            _ if !world.faults_enabled => {}
+            FaultEvent::Random => {
+                with_own_rng(targets, self.random_faults, inject_random);
+                self.random_faults += 1;
             }
-            Fault::SlowCpu => {
-                self.slow_cpus.insert(one);
-                self.schedule(lasting, Event::Fast { member: one });
+            FaultEvent::Targeted { member } => {
+                let number = TARGETED_BASE + cluster.tripwire.count_fault();
+                with_own_rng(targets, number, |targets, number| inject_targeted(targets, number, member));
             }
-            Fault::ClockStep => {
-                let by = self.nemesis.below(5 * SECOND);
-                self.step_clock(one, by);
+            FaultEvent::Provoke => {
+                self.provocations += 1;
+                with_own_rng(targets, PROVOKED_BASE + self.provocations, rare_states::provoke);
             }
-            Fault::ClockStrobe => {
-                let times = 1 + self.nemesis.below(200);
-                self.strobe(one, times);
-            }
-            Fault::MoveLeader => {
-                let Some(leader) = self.leader() else { return false };
-                self.ask(leader, Request::MoveLeader { target: one }, None);
-                self.note_doing(leader, Doing::TransferringLeadership);
-            }
-            Fault::SlowDisk | Fault::StuckDisk => {
-                let factor = if kind == Fault::SlowDisk { 20 } else { u64::MAX };
-                let until = if kind == Fault::SlowDisk { 0 } else { self.now + lasting };
-                self.slow_disks.insert(one, (factor, until));
-                self.schedule(lasting, Event::Fast { member: one });
-            }
-            Fault::FullDisk => {
-                let left = self.nemesis.below(200_000);
-                let Some(member) = self.members.get(&one) else { return false };
-                member.disk.leave_space(Some(left));
-                self.schedule(lasting, Event::Space { member: one });
-            }
-            Fault::SyncFails | Fault::ReadMisdirected => {
-                let Some(member) = self.members.get(&one) else { return false };
-                if kind == Fault::SyncFails {
-                    member.disk.fail_syncs(1);
-                } else {
-                    member.disk.misdirect_reads(1);
+            FaultEvent::Isolate { member, fault } => links::isolate(cluster, member, fault),
+            FaultEvent::Silence { from, to, fault } => {
+                for to in to {
+                    cluster.network.add_fault((from, to), fault, LinkFault::HalfOpen);
                 }
             }
-            kind if kind.damages() => return self.damage(kind, one),
-            kind => self.begin_network(kind, one, lasting),
-        }
-        true
-    }
-
-    fn begin_crash(&mut self, kind: Fault, one: MemberId) {
-        let changes = self.nemesis.below(12);
-        let Some(member) = self.members.get_mut(&one) else { return };
-        match (kind, &mut member.process) {
-            (Fault::CrashInDrain, Some(process)) => process.outputs_left = Some(changes),
-            (Fault::CrashAtSync, Some(_)) => member.disk.end_after(Some(changes)),
-            (Fault::CrashAll, _) => {
-                for id in self.members.keys().copied().collect::<Vec<_>>() {
-                    self.crash(id);
-                }
-            }
-            (Fault::RestartStorm, _) => self.storm(one, 3 + changes),
-            _ => self.crash(one),
+            FaultEvent::Strobe { member, left } => processes::strobe(world, cluster, leases, member, left),
+            FaultEvent::Storm { member, left } => processes::restart_storm(world, cluster, member, left),
         }
     }
+}
 
-    /// One process dies again and again, soon after each start.
-    pub(crate) fn storm(&mut self, member: MemberId, left: u64) {
-        if !self.chaotic || left == 0 {
-            return;
-        }
-        self.crash(member);
-        let delay = 2 * MS + self.nemesis.below(20 * MS);
-        self.schedule(delay, Event::Restart { member });
-        let next = delay + self.nemesis.below(500 * MS);
-        self.schedule(next, Event::Storm { member, left: left - 1 });
+/// Runs `body` with the generator of fault `number`.
+fn with_own_rng(targets: &mut Targets<'_>, number: u64, body: impl FnOnce(&mut Targets<'_>, u64)) {
+    let own = Rng::derive(targets.world.options.seed, &[0xfa17, number]);
+    let shared = std::mem::replace(&mut targets.world.fault_rng, own);
+    body(targets, number);
+    targets.world.fault_rng = shared;
+}
+
+/// Injects a random fault into a random member, and schedules the next one.
+fn inject_random(targets: &mut Targets<'_>, number: u64) {
+    let Targets { world, cluster, .. } = targets;
+    let next = 1 + world.fault_rng.below(2 * world.options.fault_interval);
+    world.schedule(next, FaultEvent::Random);
+    let rng = &mut world.fault_rng;
+    let Some(member) = cluster.members.pick_running(rng) else { return };
+    // Faults on the leader find more bugs, so the leader is chosen more often.
+    let member = cluster.members.leader().filter(|_| rng.chance(1, 3)).unwrap_or(member);
+    if let Some(fault) = world.options.faults.choose(rng) {
+        start_fault(targets, number, fault, member);
     }
+}
 
-    fn begin_network(&mut self, kind: Fault, one: MemberId, lasting: u64) {
-        let fault = self.next_fault;
-        let ids: Vec<MemberId> =
-            self.members.values().filter(|member| !member.removed).map(|member| member.id).collect();
-        let other = ids[self.nemesis.below(ids.len() as u64) as usize];
-        let trouble = match kind {
-            Fault::Clog => Trouble::Clog,
-            Fault::HalfOpen => Trouble::HalfOpen,
-            Fault::Throttle => Trouble::Throttle(1_000 << self.nemesis.below(8)),
-            _ => Trouble::Cut,
-        };
-        match kind {
-            Fault::Reset => return self.reset(one, other),
-            Fault::Swizzle => {
-                // Links are stopped one after another and come back in another order.
-                for id in &ids {
-                    if self.nemesis.chance(1, 2) {
-                        self.next_fault += 1;
-                        let fault = self.next_fault;
-                        let (cut, heal) = (self.nemesis.below(SECOND), self.nemesis.below(lasting));
-                        self.schedule(cut, Event::Cut { member: *id, fault });
-                        self.schedule(SECOND + heal, Event::Heal { fault });
-                    }
-                }
-                return;
-            }
-            Fault::IsolateLeader | Fault::IsolateOne => {
-                let target = self.leader().filter(|_| kind == Fault::IsolateLeader).unwrap_or(one);
-                self.isolate(target, fault);
-                if kind == Fault::IsolateOne && self.nemesis.chance(1, CROWDS) {
-                    // Until their time is over.
-                    self.crowd(target);
-                    return self.schedule(9 * SECOND, Event::Heal { fault });
-                }
-            }
-            Fault::NonTransitive => {
-                // Two that reach everybody else do not reach each other.
-                self.network.trouble(one, other, fault, trouble);
-                self.network.trouble(other, one, fault, trouble);
-            }
-            _ => {
-                let side: Vec<bool> = ids.iter().map(|_| self.nemesis.chance(1, 2)).collect();
-                for (from, left) in ids.iter().zip(&side) {
-                    for (to, right) in ids.iter().zip(&side) {
-                        if left != right && (kind != Fault::OneWay && kind != Fault::HalfOpen || *left) {
-                            self.network.trouble(*from, *to, fault, trouble);
-                        }
-                    }
-                }
-            }
-        }
-        self.schedule(lasting, Event::Heal { fault });
+/// Injects a fault into a member that has started a rare activity. Prefers kinds that rarely hit it by
+/// chance.
+fn inject_targeted(targets: &mut Targets<'_>, number: u64, member: MemberId) {
+    let World { options, fault_rng: rng, .. } = &mut *targets.world;
+    let can_roll_back =
+        targets.cluster.members[&member].old_image.is_some() && options.engine != Engine::Memory;
+    let fault = if !options.rare_states && rng.chance(1, 2) {
+        options.faults.choose(rng)
+    } else {
+        let mut faults = (0..REDRAWS).map_while(|_| options.faults.choose_targeted(rng));
+        faults.find(|fault| can_roll_back || *fault != Fault::Rollback)
+    };
+    if let Some(fault) = fault {
+        start_fault(targets, number, fault, member);
     }
+}
 
-    /// Very many requests wait at a member. They change nothing, whenever they are carried out.
-    fn crowd(&mut self, target: MemberId) {
-        let running = self.members.get_mut(&target).and_then(|member| member.process.as_mut());
-        let Some(process) = running else { return };
-        let boot = process.boot;
-        for _ in 0..CROWD {
-            process.next_request += 1;
-            process.crowd.insert(process.next_request);
-            let (id, request) = (process.next_request, Request::LeaseRevoke { id: i64::MAX });
-            process.inbox.push_back(Input::Request { id, caller: Caller::Anonymous, request, timeout: None });
-        }
-        self.feed(target, boot, Input::Wakeup);
+/// Draws a fault's duration, traces the fault and injects it, unless the fault is deselected or not allowed
+/// now.
+fn start_fault(targets: &mut Targets<'_>, number: u64, fault: Fault, member: MemberId) {
+    let Targets { world, cluster, damage_policy, .. } = targets;
+    if !world.options.selection.includes_fault(number)
+        || fault.damages() && !damage_policy.allows(world, &cluster.members, member)
+    {
+        return;
     }
-
-    /// Nobody reaches a member, and it reaches nobody.
-    pub(crate) fn isolate(&mut self, target: MemberId, fault: u64) {
-        if !self.chaotic {
-            return;
-        }
-        for id in self.members.keys().copied().collect::<Vec<_>>() {
-            self.network.trouble(id, target, fault, Trouble::Cut);
-            self.network.trouble(target, id, fault, Trouble::Cut);
-        }
+    let duration_max = if world.fault_rng.chance(1, 6) { 12 * SECOND } else { 3 * SECOND };
+    let duration = 10 * MS + world.fault_rng.below(duration_max);
+    let activities =
+        cluster.members.process(member).map_or(Vec::new(), |process| process.activities(world.now));
+    world.trace.step(Tag::Fault, &[fault as u64, member, duration]);
+    world.log(|| format!("{member:16x} FAULT {fault:?} for {} ms", duration / MS));
+    world.trace.record(|recorded| {
+        recorded.mark(world.now, member, Kind::Fault, duration, format!("{fault:?}, number {number}"));
+        recorded.fault_numbers.push(number);
+    });
+    if inject(targets, fault, member, duration) {
+        targets.world.coverage.count_fault(fault, &activities);
     }
+}
 
-    /// What one member says no longer reaches some others, and it does not notice.
-    pub(crate) fn silence(&mut self, from: MemberId, to: &[MemberId], fault: u64) {
-        for to in to.iter().filter(|_| self.chaotic) {
-            self.network.trouble(from, *to, fault, Trouble::HalfOpen);
+/// Injects a fault. Returns false if the fault had nothing to act on.
+fn inject(targets: &mut Targets<'_>, fault: Fault, member: MemberId, duration: u64) -> bool {
+    let Targets { world, cluster, requests, leases, .. } = targets;
+    let id = world.next_id();
+    match fault {
+        Fault::Crash | Fault::CrashInDrain | Fault::CrashAtSync | Fault::CrashAll | Fault::RestartStorm => {
+            processes::crash(world, cluster, fault, member);
         }
+        Fault::Pause => {
+            cluster.pause(member);
+            world.schedule(duration, FaultEvent::Resume { member });
+        }
+        Fault::SlowCpu => {
+            cluster.slowdowns.slow_cpu(member);
+            world.schedule(duration, FaultEvent::RestoreSpeed { member });
+        }
+        Fault::ClockStep => processes::step_clock(world, cluster, leases, member, 5 * SECOND),
+        Fault::ClockStrobe => {
+            let times = 1 + world.fault_rng.below(200);
+            processes::strobe(world, cluster, leases, member, times);
+        }
+        Fault::MoveLeader => return move_leader(world, cluster, requests, member),
+
+        Fault::Partition
+        | Fault::OneWay
+        | Fault::NonTransitive
+        | Fault::IsolateLeader
+        | Fault::IsolateOne
+        | Fault::Swizzle
+        | Fault::Clog
+        | Fault::Throttle
+        | Fault::Reset
+        | Fault::HalfOpen => links::inject(world, cluster, fault, member, id, duration),
+
+        Fault::SlowDisk | Fault::StuckDisk => {
+            let stuck = DiskSpeed::StuckUntil(world.now + duration);
+            cluster
+                .slowdowns
+                .slow_disk(member, if fault == Fault::SlowDisk { DiskSpeed::Slow } else { stuck });
+            world.schedule(duration, FaultEvent::RestoreSpeed { member });
+        }
+        Fault::FullDisk => {
+            cluster.members[&member].disk.limit_free_space(Some(world.fault_rng.below(200_000)));
+            world.schedule(duration, FaultEvent::RestoreSpace { member });
+        }
+        Fault::SyncFails => cluster.members[&member].disk.fail_syncs(1),
+        Fault::ReadMisdirected => cluster.members[&member].disk.misdirect_reads(1),
+
+        Fault::ReadFails
+        | Fault::BitRot
+        | Fault::WriteLost
+        | Fault::WriteMisdirected
+        | Fault::FileMissing
+        | Fault::FileRenamedBack
+        | Fault::FileTruncated
+        | Fault::FileExtended
+        | Fault::Rollback
+        | Fault::Wipe => return damage::inject(world, cluster, fault, member),
     }
+    true
+}
 
-    fn step_clock(&mut self, id: MemberId, by: u64) {
-        self.leases.stepped += by;
-        if let Some(process) = self.members.get_mut(&id).and_then(|member| member.process.as_mut()) {
-            process.clock.step(by);
-        }
-        self.schedule_wakeup(id);
-    }
+/// Requests a leadership transfer to `target`. Returns false if there is no leader.
+fn move_leader(world: &mut World, cluster: &mut Cluster, requests: &mut Requests, target: MemberId) -> bool {
+    let Some(leader) = cluster.members.leader() else { return false };
+    requests.send_admin(world, cluster, leader, Request::MoveLeader { target });
+    cluster.note_activity(world, leader, Activity::TransferringLeadership);
+    true
+}
 
-    /// A clock jumps again and again by up to 200 ms.
-    pub(crate) fn strobe(&mut self, id: MemberId, left: u64) {
-        if !self.chaotic || left == 0 {
-            return;
+/// Ends all faults: every member runs, every link delivers, and every disk has space. Damage remains.
+pub(crate) fn end_faults(world: &mut World, cluster: &mut Cluster, model: &Model) {
+    world.faults_enabled = false;
+    world.log(|| "the faults end".to_owned());
+    cluster.network.heal_all(world);
+    cluster.slowdowns = Slowdowns::default();
+    world.options.disable_latency_outliers();
+    // A job that started on a slow disk must not prolong the fault.
+    world.queue.expedite(world.now + MS, |event| matches!(event, Event::JobDone { .. }));
+    // Nor must a delayed message: each late heartbeat of a dead leader restarts a follower's election
+    // timeout.
+    world
+        .queue
+        .expedite(world.now + world.options.network.max, |event| matches!(event, Event::Deliver { .. }));
+    for id in cluster.members.ids() {
+        let disk = cluster.members[&id].disk.clone();
+        if disk.is_dead() {
+            cluster.crash(world, id);
         }
-        let by = self.nemesis.below(200 * MS);
-        self.step_clock(id, by);
-        let delay = MS + self.nemesis.below(20 * MS);
-        self.schedule(delay, Event::Strobe { member: id, left: left - 1 });
-    }
-
-    /// The faults end: everything runs, every link carries, every disk has space.
-    pub(crate) fn calm(&mut self) {
-        self.chaotic = false;
-        let now = self.now;
-        self.trace.line(now, || "the faults end".to_owned());
-        self.heal_all();
-        self.slow_disks.clear();
-        // A job that began on a slow disk must not prolong the fault (seed 1009653 of 60 s).
-        self.queue.expedite(now + MS, |event| matches!(event, Event::JobDone { .. }));
-        // Nor must a delayed message: each late heartbeat of a dead leader restarts a follower's election timeout.
-        self.queue.expedite(now + self.options.network.max, |event| matches!(event, Event::Deliver { .. }));
-        self.slow_cpus.clear();
-        for latency in [
-            &mut self.options.network,
-            &mut self.options.append,
-            &mut self.options.flush,
-            &mut self.options.transfer,
-            &mut self.options.process,
-            &mut self.options.feedback,
-        ] {
-            latency.slow = 0;
+        disk.limit_free_space(None);
+        if let Some(process) = cluster.members.process_mut(id) {
+            process.event_loop.outputs_left = None;
+            disk.clear_faults();
         }
-        for id in self.members.keys().copied().collect::<Vec<_>>() {
-            if self.members.get(&id).is_some_and(|member| member.disk.is_dead()) {
-                self.crash(id);
-            }
-            if let Some(member) = self.members.get_mut(&id) {
-                member.disk.leave_space(None);
-                if let Some(process) = &mut member.process {
-                    process.outputs_left = None;
-                    member.disk.calm();
-                }
-            }
-            self.resume(id);
-            self.start(id);
-            // What a stuck disk was to finish later it finishes now.
-            if let Some(boot) = self.members.get(&id).and_then(|m| m.process.as_ref()).map(|p| p.boot) {
-                self.schedule(MS, Event::LogDone { member: id, boot });
-                self.schedule(MS, Event::StorageDone { member: id, boot });
-            }
+        cluster.resume(world, id);
+        cluster.start(world, model, id);
+        // Jobs that wait on a stuck disk finish now.
+        if let Some(boot) = cluster.members.process(id).map(|process| process.boot) {
+            world.schedule(MS, Event::LogDone { member: id, boot });
+            world.schedule(MS, Event::StorageDone { member: id, boot });
         }
     }
 }

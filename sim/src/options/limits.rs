@@ -1,5 +1,5 @@
-//! Limits of the event loop and what work costs there, drawn by the seed: with small ones, work that a member
-//! does in slices takes many of them in any run.
+//! The limits of a node's event loop, and the simulated cost of its work. Small limits make even a short run
+//! split its work into many slices.
 
 use std::time::Duration;
 
@@ -8,35 +8,33 @@ use cairn_core::node::Config;
 use cairn_core::rng::Rng;
 use cairn_core::watch::WatchOptions;
 
-/// Work in an iteration that no limit is about: members, timers, messages.
+use crate::random::pick;
+
+/// The allowance per iteration for work that has no limit of its own: membership, timers and messages.
 const WORK_SPARE: u64 = 40_000;
-/// Reads of clients that may be answered in one iteration.
+/// The number of client reads that one iteration may serve.
 const READS: u64 = 10;
 
-/// See the module.
+/// The limits of a run. Fields without a comment are passed to each node's [`Config`].
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
 pub struct Limits {
-    /// Simulated nanoseconds for a unit of `cairn_core::work`.
+    /// The simulated nanoseconds per unit of `cairn_core::work`.
     pub unit: u64,
     pub slice_work_max: u64,
     pub apply_rows_max: usize,
     pub request_bytes_max: usize,
     pub watch: WatchOptions,
     pub lessor: LessorOptions,
-    /// Values of tens of kilobytes, and watchers that begin with the first one.
+    /// Values have tens of kilobytes, and watchers start at the oldest revision.
     pub large_values: bool,
-    /// A process that ends may leave the newer head of its database unreadable.
+    /// A crash may destroy the newer of the database's two heads.
     pub lost_heads: bool,
 }
 
-fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
-    choices[rng.below(choices.len() as u64) as usize]
-}
-
 impl Limits {
-    /// What a server has.
-    pub fn usual() -> Self {
+    /// Returns the server's default limits.
+    pub fn server_defaults() -> Self {
         let config = Config::new(1, 1, 1, 1);
         Self {
             unit: 100,
@@ -50,15 +48,19 @@ impl Limits {
         }
     }
 
-    /// The limits of a seed.
+    /// Draws the limits of a seed.
     pub fn draw(seed: u64) -> Self {
         let rng = &mut Rng::derive(seed, &[0x11a1]);
-        let usual = Self::usual();
+        let defaults = Self::server_defaults();
         let large_values = rng.chance(1, 10);
-        let slice_work_max = pick(rng, &[500, 5_000, usual.slice_work_max]);
+        let slice_work_max = pick(rng, &[500, 5_000, defaults.slice_work_max]);
         Self {
             // A slice may take half a heartbeat on a slow machine.
-            unit: if slice_work_max < usual.slice_work_max { pick(rng, &[100, 1_000, 4_000]) } else { 100 },
+            unit: if slice_work_max < defaults.slice_work_max {
+                pick(rng, &[100, 1_000, 4_000])
+            } else {
+                100
+            },
             slice_work_max,
             apply_rows_max: pick(rng, &[2, 10, 1_000]),
             request_bytes_max: 200_000,
@@ -69,29 +71,29 @@ impl Limits {
                 catch_up_rows_max: if large_values { 1_000 } else { pick(rng, &[3, 50, 1_000]) },
                 revision_rows_max: pick(rng, &[2, 4_000]),
                 catch_up_watchers_max: pick(rng, &[1, 512]),
-                ..usual.watch
+                ..defaults.watch
             },
             lessor: LessorOptions {
                 checkpoint_interval: Duration::from_secs(pick(rng, &[2, 300])),
                 checkpoints_max: pick(rng, &[1, 1_000]),
                 started_max: pick(rng, &[1, 2_000]),
                 due_max: pick(rng, &[1, 500]),
-                ..usual.lessor
+                ..defaults.lessor
             },
             large_values,
             lost_heads: rng.chance(1, 3),
         }
     }
 
-    /// The most work that one iteration of the event loop may do: what each limit allows, and some more.
+    /// Returns the maximum work of one event loop iteration: the sum of all limits, plus an allowance.
     pub fn work_max(&self, inline_rows_max: usize) -> u64 {
-        // A byte that is read counts 1/128, see `cairn_core::work`.
+        // Reading a byte costs 1/128 unit, see `cairn_core::work`.
         let window = (self.request_bytes_max + (512 << 10)) as u64 / 128;
         let read = 1_000 + 40 * inline_rows_max as u64;
         WORK_SPARE + 2 * self.slice_work_max + 4 * window + READS * read
     }
 
-    /// Puts them into a member's settings.
+    /// Applies the limits to a node's configuration.
     pub fn configure(&self, config: &mut Config) {
         config.slice_work_max = self.slice_work_max;
         config.apply_rows_max = self.apply_rows_max;

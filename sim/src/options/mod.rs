@@ -1,48 +1,28 @@
-//! Everything that a seed decides about a run, drawn once at its start (swarm testing: each run has
-//! some faults often, some seldom and some not at all, so that rare combinations come up).
+//! The options of a run, drawn once from its seed.
+//!
+//! Each run has some faults often, some rarely and some never, which makes rare combinations more likely
+//! (swarm testing). Changing the order or number of draws changes the meaning of every seed, so a new option
+//! should use its own derived generator.
 
-pub mod limits;
+mod limits;
+mod selection;
 
 use std::time::Duration;
 
 use cairn_core::node::Config;
 use cairn_core::planted::Bug;
 use cairn_core::rng::Rng;
+use cairn_core::types::MemberId;
+use cairn_core::wal::WalOptions;
 
+pub use self::limits::Limits;
+pub use self::selection::{OpId, Selection};
 use crate::disk::Engine;
 use crate::fault::Weights;
-use crate::options::limits::Limits;
+use crate::random::{pick, sometimes};
+use crate::time::{Latency, MS, SECOND};
 
-use crate::cli::shrink::Kept;
-use crate::world::recording::Recording;
-
-/// Nanoseconds in a millisecond.
-pub const MS: u64 = 1_000_000;
-/// Nanoseconds in a second.
-pub const SECOND: u64 = 1_000 * MS;
-
-/// A range of latencies in nanoseconds, with a chance of an outlier in a thousand.
-#[derive(Clone, Copy, Debug)]
-pub struct Latency {
-    /// The least.
-    pub min: u64,
-    /// The most of the usual ones.
-    pub max: u64,
-    /// Chance of an outlier, in a thousand.
-    pub slow: u64,
-    /// The most of the outliers.
-    pub slow_max: u64,
-}
-
-impl Latency {
-    /// One latency.
-    pub fn draw(&self, rng: &mut Rng) -> u64 {
-        let max = if self.slow > 0 && rng.chance(self.slow, 1000) { self.slow_max } else { self.max };
-        self.min + rng.below(max.saturating_sub(self.min) + 1)
-    }
-}
-
-/// How likely each operation of a client is, relative to the others.
+/// The relative probability of each kind of request.
 #[derive(Clone, Copy, Debug, Default)]
 #[allow(missing_docs)]
 pub struct Mix {
@@ -58,56 +38,92 @@ pub struct Mix {
     pub admin: u64,
 }
 
-/// A run's options.
+/// The options of a run. Times are in nanoseconds. Fields without a comment are passed to each node's
+/// [`Config`].
 #[derive(Clone, Debug)]
 #[allow(missing_docs)]
 pub struct Options {
     pub seed: u64,
+    /// Prints the trace.
     pub verbose: bool,
-    /// A bug that this run is to find.
-    pub planted: Option<Bug>,
-    /// Where what happens is kept for a report.
-    pub recording: Option<Recording>,
-    /// The faults and the operations that this run has; none: those that the seed draws.
-    pub kept: Kept,
+    /// The injected bug that this run should find.
+    pub bug: Option<Bug>,
+    /// The faults and operations to include.
+    pub selection: Selection,
+    /// The initial number of members.
     pub members: usize,
-    pub chaos: u64,
+    /// The duration of the first phase, in which faults are injected and clients send requests.
+    pub fault_duration: u64,
+
+    /// The number of v3 clients.
     pub clients: usize,
-    /// Some clients ask several things in a row.
+    /// Some clients run scripts such as locks and list appends, instead of independent requests.
     pub scripts: bool,
+    /// The number of v2 clients.
+    pub v2_clients: usize,
+    /// The number of clients that exercise authentication. The first is the administrator.
+    pub auth_clients: usize,
+    /// The number of watchers.
     pub watchers: usize,
+    /// The number of distinct keys.
     pub keys: u64,
+    /// The maximum padding of a value.
     pub value_bytes: u64,
-    pub think: Latency,
-    pub network: Latency,
-    pub loss: u64,
-    pub duplicate: u64,
-    pub append: Latency,
-    pub flush: Latency,
-    pub transfer: Latency,
-    pub process: Latency,
-    pub feedback: Latency,
-    pub fault_interval: u64,
-    pub faults: Weights,
+    /// The weights of the request kinds.
     pub mix: Mix,
-    pub drift: u64,
-    pub engine: Engine,
-    /// The loss of power may garble a sector that is being written.
-    pub garble: bool,
-    /// Disks are damaged; old images of them are kept, to be put back.
-    pub damage: bool,
-    /// Rare states are brought about, and faults wait for them.
-    pub rare_states: bool,
-    /// How long damage may lie unnoticed before the operator checks the member, and how long all
-    /// members are whole before the next damage.
-    pub patience: u64,
-    pub quiet: u64,
-    /// Some links are longer than others.
+    /// A client's pause between two requests.
+    pub think: Latency,
+
+    /// The latency of a peer message.
+    pub network: Latency,
+    /// Some links have a higher latency than others.
     pub far_links: bool,
-    pub membership: bool,
-    pub segment_bytes: u64,
-    pub compact_rows: usize,
+    /// The probability that a message is lost, per thousand.
+    pub loss: u64,
+    /// The probability that a message is duplicated, per thousand.
+    pub duplicate: u64,
+    /// The duration of a log job or a compaction batch.
+    pub append: Latency,
+    /// The duration of a storage job, a background read or a background job.
+    pub flush: Latency,
+    /// The duration of a snapshot transfer.
+    pub transfer: Latency,
+    /// The time until an event loop notices an input.
+    pub process: Latency,
+    /// The latency of a report from another thread to the event loop.
+    pub feedback: Latency,
+
+    /// The mean time between two random faults.
+    pub fault_interval: u64,
+    /// The weights of the fault kinds.
+    pub faults: Weights,
+    /// The maximum drift of a clock, in millionths.
+    pub drift: u64,
+    /// The probability that a crash is also a power loss, in percent.
     pub power_loss: u64,
+    /// A power loss may garble a log sector that is being written.
+    pub garble: bool,
+    /// Faults may damage durable data. Old disk images are kept for rollbacks.
+    pub damage: bool,
+    /// The nemesis provokes rare activities and targets them with faults.
+    pub rare_states: bool,
+    /// The time from damage until the operator inspects the member.
+    pub inspection_delay: u64,
+    /// The minimum time from the replacement of a member until the next damage.
+    pub damage_interval: u64,
+    /// The operator makes random membership changes.
+    pub membership_changes: bool,
+    /// The members start as an older version and are upgraded one at a time.
+    pub upgrade: bool,
+
+    /// The storage engine.
+    pub engine: Engine,
+    /// The size of a log segment.
+    pub segment_bytes: u64,
+    /// The number of rows in a compaction batch.
+    pub compact_rows: usize,
+    /// The limits of the event loop.
+    pub limits: Limits,
     pub snapshot_count: u64,
     pub catchup_entries: u64,
     pub flush_entries_max: usize,
@@ -117,35 +133,19 @@ pub struct Options {
     pub heartbeat: Duration,
     pub pre_vote: bool,
     pub quota_bytes: Option<u64>,
-    pub progress: Duration,
+    pub watch_progress_interval: Duration,
     pub learners_max: usize,
-    pub limits: Limits,
-    /// Members begin as an older version and are replaced one after the other.
-    pub upgrade: bool,
-    /// Clients of the v2 store.
-    pub v2_clients: usize,
-    /// Clients of a cluster with users; the first is the administrator.
-    pub auth_clients: usize,
-}
-
-fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
-    choices[rng.below(choices.len() as u64) as usize]
-}
-
-/// A weight that is often 0.
-fn sometimes(rng: &mut Rng, max: u64) -> u64 {
-    if rng.chance(1, 2) { 0 } else { 1 + rng.below(max) }
 }
 
 impl Options {
-    /// The options of a seed; `seconds` of chaos.
+    /// Draws the options of a seed, for `seconds` simulated seconds of faults.
     pub fn draw(seed: u64, seconds: u64) -> Self {
         let rng = &mut Rng::derive(seed, &[0x0971]);
         let members = pick(rng, &[1, 1, 2, 3, 3, 3, 3, 5]);
         let latency = pick(rng, &[1, 2, 5, 20]) * MS;
         let calm = rng.chance(1, 12);
-        // Damage and changes of the membership exclude each other: together they could take the last
-        // good copy of something.
+        // A run has either damage or membership changes. Together they could destroy the last good copy of an
+        // entry.
         let damage = !calm && rng.chance(3, 5);
         let clocks = rng.chance(1, 4);
         let faults = Weights::draw(rng, members, damage && members != 2, clocks);
@@ -170,11 +170,10 @@ impl Options {
         let drawn = Self {
             seed,
             verbose: false,
-            planted: None,
-            recording: None,
-            kept: Kept::default(),
+            bug: None,
+            selection: Selection::default(),
             members,
-            chaos: seconds * SECOND,
+            fault_duration: seconds * SECOND,
             clients: 1 + rng.below(8) as usize,
             scripts: rng.chance(2, 3),
             watchers: rng.below(6) as usize,
@@ -183,22 +182,32 @@ impl Options {
             think: Latency {
                 min: MS / 10,
                 max: pick(rng, &[5, 30, 150]) * MS,
-                slow: 20,
-                slow_max: 3 * SECOND,
+                outliers: 20,
+                outlier_max: 3 * SECOND,
             },
             network: Latency {
                 min: latency / 10,
                 max: latency,
-                slow: sometimes(rng, 100),
-                slow_max: pick(rng, &[50, 400, 3000]) * MS,
+                outliers: sometimes(rng, 100),
+                outlier_max: pick(rng, &[50, 400, 3000]) * MS,
             },
             loss: if calm { 0 } else { sometimes(rng, 120) },
             duplicate: if calm { 0 } else { sometimes(rng, 200) },
-            append: Latency { min: MS / 20, max: disk, slow: sometimes(rng, 20), slow_max: 800 * MS },
-            flush: Latency { min: MS / 5, max: disk * 5, slow: sometimes(rng, 100), slow_max: 3 * SECOND },
-            transfer: Latency { min: MS, max: 100 * MS, slow: sometimes(rng, 300), slow_max: 4 * SECOND },
-            process: Latency { min: 1_000, max: 200_000, slow: 10, slow_max: 5 * MS },
-            feedback: Latency { min: 0, max: 100_000, slow: sometimes(rng, 100), slow_max: 50 * MS },
+            append: Latency { min: MS / 20, max: disk, outliers: sometimes(rng, 20), outlier_max: 800 * MS },
+            flush: Latency {
+                min: MS / 5,
+                max: disk * 5,
+                outliers: sometimes(rng, 100),
+                outlier_max: 3 * SECOND,
+            },
+            transfer: Latency {
+                min: MS,
+                max: 100 * MS,
+                outliers: sometimes(rng, 300),
+                outlier_max: 4 * SECOND,
+            },
+            process: Latency { min: 1_000, max: 200_000, outliers: 10, outlier_max: 5 * MS },
+            feedback: Latency { min: 0, max: 100_000, outliers: sometimes(rng, 100), outlier_max: 50 * MS },
             fault_interval: if calm { u64::MAX / 4 } else { pick(rng, &[300, 1000, 3000]) * MS },
             faults,
             mix,
@@ -207,10 +216,10 @@ impl Options {
             garble: rng.chance(1, 2),
             damage,
             rare_states: false,
-            patience: 5 * SECOND,
-            quiet: 3 * SECOND,
+            inspection_delay: 5 * SECOND,
+            damage_interval: 3 * SECOND,
             far_links: rng.chance(1, 4),
-            membership: members > 1 && !damage && rng.chance(2, 3),
+            membership_changes: members > 1 && !damage && rng.chance(2, 3),
             segment_bytes: pick(rng, &[8 << 10, 64 << 10, 16 << 20]),
             compact_rows: pick(rng, &[2, 10, 100]),
             power_loss: rng.below(101),
@@ -223,7 +232,7 @@ impl Options {
             heartbeat: Duration::from_millis(pick(rng, &[50, 100, 100])),
             pre_vote: !rng.chance(1, 8),
             quota_bytes: if rng.chance(1, 8) { Some(pick(rng, &[40_000, 2 << 20])) } else { Some(2 << 30) },
-            progress: Duration::from_millis(pick(rng, &[100, 1000, 600_000])),
+            watch_progress_interval: Duration::from_millis(pick(rng, &[100, 1000, 600_000])),
             learners_max: pick(rng, &[1, 1, 2]),
             limits: Limits::draw(seed),
             upgrade: Rng::derive(seed, &[0x7570]).chance(1, 8),
@@ -232,10 +241,10 @@ impl Options {
         };
         let drawn = if drawn.limits.large_values { drawn.with_large_values() } else { drawn };
         let rare = Rng::derive(seed, &[0x4a4e]).chance(2, 3);
-        if rare && !calm && members > 1 { drawn.about_rare_states() } else { drawn }
+        if rare && !calm && members > 1 { drawn.with_rare_states() } else { drawn }
     }
 
-    /// The same run with a long history in bytes, which watchers follow from its beginning.
+    /// Uses large values and no compaction, so that watchers have a large history to catch up on.
     fn with_large_values(mut self) -> Self {
         self.value_bytes = 60_000;
         self.clients = self.clients.min(4);
@@ -246,23 +255,23 @@ impl Options {
         self
     }
 
-    /// The same run, about rare states: the log is let go of early, and damage waits for a state and is
-    /// repaired soon, so that there is more of it.
-    fn about_rare_states(mut self) -> Self {
+    /// Makes rare activities more frequent. The log is trimmed early, and damage is always targeted and is
+    /// repaired quickly, so that more of it fits into a run.
+    fn with_rare_states(mut self) -> Self {
         self.rare_states = true;
         self.catchup_entries = self.catchup_entries.min(10);
         self.snapshot_count = self.snapshot_count.min(20);
-        self.faults.aim_damage();
-        self.patience = SECOND;
-        self.quiet = SECOND / 2;
+        self.faults.restrict_damage_to_targeted();
+        self.inspection_delay = SECOND;
+        self.damage_interval = SECOND / 2;
         self
     }
 
-    /// Three members and nothing that goes wrong, at so many operations a second.
+    /// Returns the options for three members without faults, at about `operations` requests per second.
     pub fn steady(seed: u64, seconds: u64, operations: u64) -> Self {
         let clients = 5;
-        let think = Latency { min: 0, max: 2 * SECOND * clients / operations, slow: 0, slow_max: 0 };
-        let quick = |max: u64| Latency { min: MS / 10, max, slow: 0, slow_max: 0 };
+        let think = Latency { min: 0, max: 2 * SECOND * clients / operations, outliers: 0, outlier_max: 0 };
+        let quick = |max: u64| Latency { min: MS / 10, max, outliers: 0, outlier_max: 0 };
         Self {
             members: 3,
             clients: clients as usize,
@@ -294,7 +303,7 @@ impl Options {
                 lease: 5,
                 ..Mix::default()
             },
-            membership: false,
+            membership_changes: false,
             segment_bytes: 1 << 20,
             compact_rows: 100,
             snapshot_count: 10_000,
@@ -306,8 +315,8 @@ impl Options {
             heartbeat: Duration::from_millis(100),
             pre_vote: true,
             quota_bytes: Some(2 << 30),
-            progress: Duration::from_secs(600),
-            limits: Limits::usual(),
+            watch_progress_interval: Duration::from_secs(600),
+            limits: Limits::server_defaults(),
             upgrade: false,
             v2_clients: 0,
             auth_clients: 0,
@@ -315,7 +324,33 @@ impl Options {
         }
     }
 
-    /// The settings of a member of this run.
+    /// Removes the outliers from all latencies except the clients' pauses.
+    pub(crate) fn disable_latency_outliers(&mut self) {
+        let Self { network, append, flush, transfer, process, feedback, .. } = self;
+        for latency in [network, append, flush, transfer, process, feedback] {
+            latency.outliers = 0;
+        }
+    }
+
+    pub(crate) fn election_timeout(&self) -> u64 {
+        self.heartbeat.as_nanos() as u64 * self.election_ticks as u64
+    }
+
+    /// Returns whether the workload can reach the quota.
+    pub(crate) fn has_small_quota(&self) -> bool {
+        self.quota_bytes.is_some_and(|bytes| bytes < 1 << 30)
+    }
+
+    /// Returns when a founder is upgraded, in a run with an upgrade.
+    pub(crate) fn upgrade_time(&self, id: MemberId) -> u64 {
+        Rng::derive(self.seed, &[0x7570, id]).below(self.fault_duration / 2 + 1)
+    }
+
+    pub(crate) fn wal(&self) -> WalOptions {
+        WalOptions { segment_bytes: self.segment_bytes, fsync: true }
+    }
+
+    /// Returns the configuration of a member's node.
     pub fn config(&self, member_id: u64, cluster_id: u64, boot: u64, name: &str) -> Config {
         let mut config = Config::new(member_id, cluster_id, boot, self.seed);
         config.name = name.to_owned();
@@ -329,7 +364,7 @@ impl Options {
         config.heartbeat = self.heartbeat;
         config.pre_vote = self.pre_vote;
         config.quota_bytes = self.quota_bytes;
-        config.watch_progress_interval = self.progress;
+        config.watch_progress_interval = self.watch_progress_interval;
         config.learners_max = self.learners_max;
         self.limits.configure(&mut config);
         let bounds = &mut Rng::derive(self.seed, &[0xb0d5]);

@@ -1,6 +1,8 @@
-//! Transactions that append unique numbers to lists and read them: what *Elle* finds cycles in.
+//! Transactions that append unique numbers to lists and read them, for a search for dependency cycles as in
+//! *Elle*.
 //!
-//! A list is read, and written longer if it has not changed; if it has, the transaction reads instead.
+//! The client reads some lists, and then extends them if they have not changed. Otherwise the transaction
+//! reads them again.
 
 use bytes::Bytes;
 use cairn_checkers::append::{Known, Step, Txn};
@@ -9,11 +11,12 @@ use cairn_core::api::{
     ResponseBody, ResponseOp, TxnRequest,
 };
 
-use super::Draw;
-use super::script::{Record, Script, Told};
+use super::Generator;
+use super::script::{Completion, Script, ScriptHistory};
 use crate::history::is_unknown;
 
-/// Lists that are written at a time, and appends of one client after which others are.
+/// The number of lists in use at a time, and the number of appends after which a client moves on to new
+/// lists.
 const LISTS: u64 = 3;
 const APPENDS: u64 = 20;
 
@@ -25,7 +28,7 @@ struct List {
     revision: i64,
 }
 
-/// A client that appends.
+/// A client that appends to lists.
 #[derive(Clone, Debug)]
 pub struct Append {
     client: u64,
@@ -56,7 +59,7 @@ fn lists(keys: &[u64], responses: &[ResponseOp]) -> Vec<List> {
 }
 
 impl Append {
-    /// The program of a client.
+    /// Returns the script for client number `client`.
     pub fn new(client: u64) -> Self {
         Self { client, appended: 0, keys: Vec::new(), read: Vec::new(), writing: false }
     }
@@ -87,13 +90,13 @@ impl Append {
 }
 
 impl Script for Append {
-    fn next(&mut self, draw: &mut Draw<'_>) -> Request {
+    fn next(&mut self, generator: &mut Generator<'_>) -> Request {
         self.writing = !self.read.is_empty();
         if !self.writing {
             let first = self.appended / APPENDS * LISTS;
-            let one = first + draw.rng.below(LISTS);
+            let one = first + generator.rng.below(LISTS);
             self.keys = vec![one];
-            if draw.rng.chance(1, 2) {
+            if generator.rng.chance(1, 2) {
                 self.keys.push(first + (one - first + 1) % LISTS);
             }
             return Request::Txn(TxnRequest {
@@ -121,8 +124,8 @@ impl Script for Append {
         })
     }
 
-    fn told(&mut self, told: Told<'_>, record: &mut Record) {
-        let (known, steps) = match told.answer {
+    fn complete(&mut self, completion: Completion<'_>, history: &mut ScriptHistory) {
+        let (known, steps) = match completion.reply {
             Some(Ok(response)) => (Known::Committed, self.steps(response)),
             Some(Err(error)) if !is_unknown(error) => (Known::Refused, self.appends().collect()),
             _ => (Known::Unknown, self.appends().collect()),
@@ -131,13 +134,19 @@ impl Script for Append {
         self.appended += u64::from(wrote);
         self.read.clear();
         if !wrote
-            && let Some(Ok(response)) = told.answer
+            && let Some(Ok(response)) = completion.reply
             && let ResponseBody::Txn(txn) = &response.body
         {
             self.read = lists(&self.keys, &txn.responses);
         }
         if !steps.is_empty() {
-            record.appends.push(Txn { number: told.number, call: told.call, ret: told.at, known, steps });
+            history.appends.push(Txn {
+                number: completion.number,
+                call: completion.call,
+                ret: completion.at,
+                known,
+                steps,
+            });
         }
     }
 }

@@ -1,8 +1,9 @@
-//! Clients of a cluster with users: an administrator, who changes at random who may do what and whether that
-//! counts, and users, who log in and go on, whatever becomes of their permissions.
+//! The clients of a cluster with authentication. An administrator changes users, roles and permissions at
+//! random, and enables and disables authentication. Users log in and keep sending requests, whatever their
+//! permissions are.
 //!
-//! Passwords are not hashed here, and members believe a certificate. A token begins with the password that was
-//! given for it, so that the model can tell whether that password still held.
+//! Passwords are not hashed, and members trust every certificate. A token starts with the password that was
+//! used to get it, so that the model can check that the password was still valid.
 
 use std::collections::VecDeque;
 
@@ -10,57 +11,24 @@ use cairn_core::api::{
     AuthOp, AuthRequest, AuthResponse, Permission, PermissionKind, PutRequest, RangeRequest, Request,
     RequestOp, ResponseBody, Secret, TxnRequest,
 };
-use cairn_core::caller::Caller;
 use cairn_core::error::Error;
-use cairn_core::types::{KeyRange, MemberId};
+use cairn_core::types::KeyRange;
 
-use super::script::{Record, Script, Told};
-use super::{Draw, choose, lease, register, txn};
-use crate::simulation::Cluster;
+use super::identity::{Identity, ROOT};
+use super::script::{Completion, Script, ScriptHistory};
+use super::{Generator, lease, register, txn};
+use crate::random::{choose, pick};
 
-/// The users beside `root`. The first has no password.
+/// The users other than `root`. The first user has no password.
 pub const USERS: [&str; 3] = ["ann", "bob", "cat"];
 const ROLES: [&str; 3] = ["r1", "r2", "r3"];
-const ROOT: &str = "root";
 
-/// Who a client says it is.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub enum Identity {
-    /// The administrator, by certificate.
-    #[default]
-    Root,
-    /// The member itself, which looks up what a password is compared with.
-    Member,
-    /// Nobody.
-    Nobody,
-    /// A user by certificate.
-    Certificate(&'static str),
-    /// A user by the token that the entry at this index made.
-    Token(&'static str, u64),
-}
-
-/// The client with this number: the first is the administrator.
+/// Returns the script of a client. Client 0 is the administrator.
 pub fn client(number: usize) -> Box<dyn Script> {
     match number.checked_sub(1) {
         None => Box::new(Administrator::new()),
         Some(at) => {
-            Box::new(User { name: USERS[at % USERS.len()], login: Login::Out, last: None, refusals: 0 })
-        }
-    }
-}
-
-impl Cluster {
-    /// Whom a member takes a client for: while it knows of no users, for nobody.
-    pub(crate) fn caller(&self, id: MemberId, who: &Identity) -> Caller {
-        let process = self.members.get(&id).and_then(|member| member.process.as_ref());
-        let has_users = process.is_some_and(|process| process.users.0);
-        match who {
-            Identity::Member => Caller::Internal,
-            _ if !has_users => Caller::Anonymous,
-            Identity::Nobody => Caller::Anonymous,
-            Identity::Root => Caller::user("root", u64::MAX),
-            Identity::Certificate(name) => Caller::user(name, u64::MAX),
-            Identity::Token(name, index) => Caller::user(name, self.model.auth.at(*index).revision),
+            Box::new(User { name: USERS[at % USERS.len()], login: Login::Out, last: None, denials: 0 })
         }
     }
 }
@@ -69,66 +37,63 @@ fn change(op: AuthOp) -> Request {
     Request::Auth(AuthRequest::Change(op))
 }
 
-fn one<T: Copy>(draw: &mut Draw<'_>, from: &[T]) -> T {
-    from[draw.rng.below(from.len() as u64) as usize]
-}
-
-/// See the module.
+/// Creates the users and roles, and then changes them at random.
 #[derive(Debug)]
 struct Administrator {
-    /// What comes next, before anything that is drawn.
-    todo: VecDeque<AuthOp>,
-    asked: Option<AuthOp>,
+    /// Changes to send before the next random change.
+    queued: VecDeque<AuthOp>,
+    pending: Option<AuthOp>,
     granted: Vec<(&'static str, KeyRange)>,
 }
 
 impl Administrator {
     fn new() -> Self {
-        let mut todo = VecDeque::from(root());
-        todo.extend(ROLES.map(|name| AuthOp::RoleAdd { name: name.to_owned() }));
+        let mut queued = VecDeque::from(root());
+        queued.extend(ROLES.map(|name| AuthOp::RoleAdd { name: name.to_owned() }));
         for (at, name) in USERS.into_iter().enumerate() {
-            // The password that nobody has to change first.
+            // The initial password.
             let password = (at > 0).then(|| Secret(format!("first-{name}")));
-            todo.push_back(AuthOp::UserAdd { name: name.to_owned(), password });
-            todo.push_back(grant(name, ROLES[at]));
+            queued.push_back(AuthOp::UserAdd { name: name.to_owned(), password });
+            queued.push_back(grant(name, ROLES[at]));
         }
-        Self { todo, asked: None, granted: Vec::new() }
+        Self { queued, pending: None, granted: Vec::new() }
     }
 
-    fn permission(&mut self, draw: &mut Draw<'_>) -> AuthOp {
-        let role = one(draw, &ROLES);
-        let (key, end) = draw.range();
+    fn permission(&mut self, generator: &mut Generator<'_>) -> AuthOp {
+        let role = pick(generator.rng, &ROLES);
+        let (key, end) = generator.range();
         let range = KeyRange::new(key, end);
         self.granted.push((role, range.clone()));
-        let kind = one(draw, &[PermissionKind::Read, PermissionKind::Write, PermissionKind::ReadWrite]);
+        let kind =
+            pick(generator.rng, &[PermissionKind::Read, PermissionKind::Write, PermissionKind::ReadWrite]);
         AuthOp::RoleGrantPermission { role: role.to_owned(), permission: Permission { kind, range } }
     }
 
-    fn draw(&mut self, draw: &mut Draw<'_>) -> AuthOp {
-        let (user, role) = (one(draw, &USERS), one(draw, &ROLES));
-        let password = Secret(format!("p{}", draw.number));
-        match choose(draw.rng, &[8, 6, 5, 3, 3, 2, 1, 1, 2, 4]) {
-            0 => self.permission(draw),
+    fn random_change(&mut self, generator: &mut Generator<'_>) -> AuthOp {
+        let (user, role) = (pick(generator.rng, &USERS), pick(generator.rng, &ROLES));
+        let password = Secret(format!("p{}", generator.number));
+        match choose(generator.rng, &[8, 6, 5, 3, 3, 2, 1, 1, 2, 4]) {
+            0 => self.permission(generator),
             1 if !self.granted.is_empty() => {
-                let at = draw.rng.below(self.granted.len() as u64) as usize;
+                let at = generator.rng.below(self.granted.len() as u64) as usize;
                 let (role, range) = self.granted.swap_remove(at);
                 AuthOp::RoleRevokePermission { role: role.to_owned(), range }
             }
-            2 => grant(user, if draw.rng.chance(1, 12) { ROOT } else { role }),
+            2 => grant(user, if generator.rng.chance(1, 12) { ROOT } else { role }),
             3 => {
-                let role = if draw.rng.chance(1, 3) { ROOT } else { role };
+                let role = if generator.rng.chance(1, 3) { ROOT } else { role };
                 AuthOp::UserRevokeRole { user: user.to_owned(), role: role.to_owned() }
             }
             4 => AuthOp::UserChangePassword { name: user.to_owned(), password },
             5 => {
                 let password = (user != USERS[0]).then_some(password);
-                self.todo.push_back(AuthOp::UserAdd { name: user.to_owned(), password });
-                self.todo.push_back(grant(user, role));
+                self.queued.push_back(AuthOp::UserAdd { name: user.to_owned(), password });
+                self.queued.push_back(grant(user, role));
                 AuthOp::UserDelete { name: user.to_owned() }
             }
             6 => {
-                self.todo.push_back(AuthOp::RoleAdd { name: role.to_owned() });
-                self.todo.push_back(grant(user, role));
+                self.queued.push_back(AuthOp::RoleAdd { name: role.to_owned() });
+                self.queued.push_back(grant(user, role));
                 AuthOp::RoleDelete { name: role.to_owned() }
             }
             7 => AuthOp::UserDelete { name: ROOT.to_owned() },
@@ -138,7 +103,7 @@ impl Administrator {
     }
 }
 
-/// The user `root` with its role.
+/// Returns the changes that create the user `root` and grant it the role `root`.
 fn root() -> [AuthOp; 2] {
     [AuthOp::UserAdd { name: ROOT.to_owned(), password: None }, grant(ROOT, ROOT)]
 }
@@ -148,33 +113,33 @@ fn grant(user: &str, role: &str) -> AuthOp {
 }
 
 impl Script for Administrator {
-    fn next(&mut self, draw: &mut Draw<'_>) -> Request {
-        self.asked = None;
-        if self.todo.is_empty() && draw.rng.chance(1, 2) {
-            return question(draw);
+    fn next(&mut self, generator: &mut Generator<'_>) -> Request {
+        self.pending = None;
+        if self.queued.is_empty() && generator.rng.chance(1, 2) {
+            return auth_read(generator);
         }
-        let op = self.todo.pop_front().unwrap_or_else(|| self.draw(draw));
-        self.asked = Some(op.clone());
+        let op = self.queued.pop_front().unwrap_or_else(|| self.random_change(generator));
+        self.pending = Some(op.clone());
         change(op)
     }
 
-    fn told(&mut self, told: Told<'_>, _record: &mut Record) {
-        let (Some(asked), Some(Err(error))) = (self.asked.take(), told.answer) else { return };
-        match (error, asked) {
-            (Error::RootUserNotExist | Error::RootRoleNotExist, _) => self.todo.extend(root()),
-            // Without these there would be nobody to watch.
+    fn complete(&mut self, completion: Completion<'_>, _history: &mut ScriptHistory) {
+        let (Some(pending), Some(Err(error))) = (self.pending.take(), completion.reply) else { return };
+        match (error, pending) {
+            (Error::RootUserNotExist | Error::RootRoleNotExist, _) => self.queued.extend(root()),
+            // The workload depends on the users and roles, so their creation is retried.
             (Error::Timeout, op @ (AuthOp::UserAdd { .. } | AuthOp::RoleAdd { .. })) => {
-                self.todo.push_front(op)
+                self.queued.push_front(op)
             }
             _ => {}
         }
     }
 }
 
-/// A question about users and roles.
-fn question(draw: &mut Draw<'_>) -> Request {
-    let (user, role) = (one(draw, &USERS).to_owned(), one(draw, &ROLES).to_owned());
-    Request::Auth(match draw.rng.below(5) {
+/// Returns a random read of users and roles.
+fn auth_read(generator: &mut Generator<'_>) -> Request {
+    let (user, role) = (pick(generator.rng, &USERS).to_owned(), pick(generator.rng, &ROLES).to_owned());
+    Request::Auth(match generator.rng.below(5) {
         0 => AuthRequest::Status,
         1 => AuthRequest::UserList,
         2 => AuthRequest::RoleList,
@@ -183,66 +148,71 @@ fn question(draw: &mut Draw<'_>) -> Request {
     })
 }
 
-/// How far a user has come.
+/// The state of a user's login.
 #[derive(Clone, Debug)]
 enum Login {
     Out,
-    /// The password was compared at that revision.
+    /// The password was verified at this auth revision.
     Checked(Secret, u64),
     As(Identity),
 }
 
-/// See the module.
+/// Logs in, and then sends random requests.
 #[derive(Debug)]
 struct User {
     name: &'static str,
     login: Login,
-    /// The password of the last login and its revision: some clients are slow, or try it again.
+    /// The password and auth revision of the last login. Reusing them simulates a slow or retrying client.
     last: Option<(Secret, u64)>,
-    refusals: u32,
+    denials: u32,
 }
 
 impl User {
-    fn ask(&self, draw: &mut Draw<'_>) -> Request {
-        match choose(draw.rng, &[8, 3, 6, 3, 5, 4, 1, 1, 1]) {
-            0 => register::put(draw),
-            1 => register::delete(draw),
+    fn request(&self, generator: &mut Generator<'_>) -> Request {
+        match choose(generator.rng, &[8, 3, 6, 3, 5, 4, 1, 1, 1]) {
+            0 => register::put(generator),
+            1 => register::delete(generator),
             2 => {
-                let serializable = draw.rng.chance(1, 3);
-                register::range(draw, serializable)
+                let serializable = generator.rng.chance(1, 3);
+                register::range(generator, serializable)
             }
-            3 => txn::txn(draw),
-            4 => nested(draw),
-            5 => match lease::request(draw) {
+            3 => txn::txn(generator),
+            4 => nested(generator),
+            5 => match lease::request(generator) {
                 Request::LeaseTimeToLive { id, .. } => Request::LeaseTimeToLive { id, keys: true },
-                Request::LeaseKeepAlive { id } if draw.rng.chance(1, 3) => Request::LeaseRevoke { id },
+                Request::LeaseKeepAlive { id } if generator.rng.chance(1, 3) => Request::LeaseRevoke { id },
                 request => request,
             },
-            6 => question(draw),
-            7 => Request::MemberList { linearizable: draw.rng.chance(1, 2) },
-            // It would like to.
+            6 => auth_read(generator),
+            7 => Request::MemberList { linearizable: generator.rng.chance(1, 2) },
+            // The user tries to escalate its privileges.
             _ => change(grant(self.name, ROOT)),
         }
     }
 }
 
-/// A transaction in another one.
-fn nested(draw: &mut Draw<'_>) -> Request {
-    let (key, value) = (draw.key(), draw.value());
-    let op = if draw.rng.chance(1, 3) {
+/// Returns a transaction that contains a nested transaction.
+fn nested(generator: &mut Generator<'_>) -> Request {
+    let (key, value) = (generator.key(), generator.value());
+    let op = if generator.rng.chance(1, 3) {
         RequestOp::Range(RangeRequest { key, ..RangeRequest::default() })
     } else {
-        RequestOp::Put(PutRequest { key, value, prev_kv: draw.rng.chance(1, 3), ..PutRequest::default() })
+        RequestOp::Put(PutRequest {
+            key,
+            value,
+            prev_kv: generator.rng.chance(1, 3),
+            ..PutRequest::default()
+        })
     };
     let inner = TxnRequest { success: vec![op], ..TxnRequest::default() };
     Request::Txn(TxnRequest { success: vec![RequestOp::Txn(inner)], ..TxnRequest::default() })
 }
 
 impl Script for User {
-    fn next(&mut self, draw: &mut Draw<'_>) -> Request {
-        if draw.rng.chance(1, 25) {
+    fn next(&mut self, generator: &mut Generator<'_>) -> Request {
+        if generator.rng.chance(1, 25) {
             self.login = match &self.last {
-                Some((password, revision)) if draw.rng.chance(1, 2) => {
+                Some((password, revision)) if generator.rng.chance(1, 2) => {
                     Login::Checked(password.clone(), *revision)
                 }
                 _ => Login::Out,
@@ -254,7 +224,7 @@ impl Script for User {
                 let (user, prefix) = (self.name.to_owned(), password.clone());
                 change(AuthOp::IssueToken { user, prefix, checked: *checked })
             }
-            Login::As(_) => self.ask(draw),
+            Login::As(_) => self.request(generator),
         }
     }
 
@@ -265,9 +235,9 @@ impl Script for User {
         }
     }
 
-    fn told(&mut self, told: Told<'_>, _record: &mut Record) {
-        let Some(answer) = told.answer else { return };
-        self.login = match (&self.login, answer) {
+    fn complete(&mut self, completion: Completion<'_>, _history: &mut ScriptHistory) {
+        let Some(reply) = completion.reply else { return };
+        self.login = match (&self.login, reply) {
             (Login::Out, Ok(response)) => match &response.body {
                 ResponseBody::Auth(AuthResponse::Credentials { hash: Some(hash), revision }) => {
                     self.last = Some((hash.clone(), *revision));
@@ -275,7 +245,7 @@ impl Script for User {
                 }
                 _ => Login::As(Identity::Certificate(self.name)),
             },
-            (Login::Out, Err(Error::AuthNotEnabled)) => Login::As(Identity::Nobody),
+            (Login::Out, Err(Error::AuthNotEnabled)) => Login::As(Identity::Anonymous),
             (Login::Out, Err(_)) => Login::As(Identity::Certificate(self.name)),
             (Login::Checked(..), Ok(response)) => match &response.body {
                 ResponseBody::Auth(AuthResponse::Token(token)) => {
@@ -286,9 +256,9 @@ impl Script for User {
             },
             (Login::Checked(..), Err(_)) => Login::Out,
             (Login::As(_), Err(Error::AuthOldRevision | Error::UserEmpty)) => {
-                // Some clients are slow to understand.
-                self.refusals += 1;
-                if !self.refusals.is_multiple_of(3) {
+                // The client keeps using invalid credentials for a few requests.
+                self.denials += 1;
+                if !self.denials.is_multiple_of(3) {
                     return;
                 }
                 Login::Out

@@ -1,4 +1,4 @@
-//! Registers that are read, and set if they still hold what was read.
+//! Compare-and-swap: reads a register, and sets it if it still has the value that was read.
 
 use bytes::Bytes;
 use cairn_core::api::{
@@ -6,30 +6,30 @@ use cairn_core::api::{
     TxnRequest,
 };
 
-use super::Draw;
-use super::script::{Record, Script, Told};
+use super::Generator;
+use super::script::{Completion, Script, ScriptHistory};
 
-/// The registers.
+/// The number of registers.
 const KEYS: u64 = 3;
 
-/// A client that compares and sets.
+/// A compare-and-swap client.
 #[derive(Clone, Debug, Default)]
 pub struct Cas {
-    /// The register and what it held, once that is known.
+    /// The key and value of the last successful read.
     read: Option<(Bytes, Option<Bytes>)>,
     key: Bytes,
 }
 
 impl Script for Cas {
-    fn next(&mut self, draw: &mut Draw<'_>) -> Request {
+    fn next(&mut self, generator: &mut Generator<'_>) -> Request {
         let Some((key, value)) = self.read.take() else {
-            self.key = format!("c{:02}", draw.rng.below(KEYS)).into();
+            self.key = format!("c{:02}", generator.rng.below(KEYS)).into();
             return Request::Range(RangeRequest { key: self.key.clone(), ..RangeRequest::default() });
         };
         let target = value.map_or(CompareTarget::Version(0), CompareTarget::Value);
         let compare =
             Compare { result: CompareResult::Equal, target, key: key.clone(), range_end: Bytes::new() };
-        let set = PutRequest { key: key.clone(), value: draw.value(), ..PutRequest::default() };
+        let set = PutRequest { key: key.clone(), value: generator.value(), ..PutRequest::default() };
         let get = RangeRequest { key, ..RangeRequest::default() };
         Request::Txn(TxnRequest {
             compare: vec![compare],
@@ -38,8 +38,8 @@ impl Script for Cas {
         })
     }
 
-    fn told(&mut self, told: Told<'_>, _record: &mut Record) {
-        if let Some(Ok(response)) = told.answer
+    fn complete(&mut self, completion: Completion<'_>, _history: &mut ScriptHistory) {
+        if let Some(Ok(response)) = completion.reply
             && let ResponseBody::Range(range) = &response.body
         {
             self.read = Some((self.key.clone(), range.kvs.first().map(|kv| kv.value.clone())));

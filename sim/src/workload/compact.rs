@@ -1,11 +1,11 @@
-//! Compactions, physical or not, often right at the present.
+//! Compactions, physical or logical, often at the current revision.
 
 use cairn_core::api::Request;
 
-use super::Draw;
+use super::Generator;
 
-/// A compaction.
-pub fn request(draw: &mut Draw<'_>) -> Request {
-    let back = if draw.rng.chance(1, 2) { 0 } else { draw.rng.below(30) as i64 };
-    Request::Compact { revision: (draw.revision - back).max(1), physical: draw.rng.chance(1, 2) }
+/// Returns a random compaction.
+pub fn request(generator: &mut Generator<'_>) -> Request {
+    let back = if generator.rng.chance(1, 2) { 0 } else { generator.rng.below(30) as i64 };
+    Request::Compact { revision: (generator.revision - back).max(1), physical: generator.rng.chance(1, 2) }
 }

@@ -1,25 +1,25 @@
-//! etcd's election, as its clients build it: candidates claim a key as for a lock, and the leader
-//! proclaims for as long as it leads.
+//! etcd's client-side election. Candidates claim a key as they would for a lock, and the leader writes
+//! proclamations while it leads.
 
 use cairn_core::api::Request;
 
-use super::Draw;
+use super::Generator;
 use super::lock::Claim;
-use super::script::{Record, Script, Told};
+use super::script::{Completion, Script, ScriptHistory};
 
-/// Proclamations of one leader before it resigns.
+/// The number of proclamations after which a leader resigns.
 const PROCLAMATIONS: u64 = 8;
 
-/// A candidate.
+/// A candidate in the election.
 #[derive(Clone, Debug, Default)]
 pub struct Election(Claim);
 
 impl Script for Election {
-    fn next(&mut self, draw: &mut Draw<'_>) -> Request {
-        self.0.next("election", draw)
+    fn next(&mut self, generator: &mut Generator<'_>) -> Request {
+        self.0.next("election", generator)
     }
 
-    fn told(&mut self, told: Told<'_>, record: &mut Record) {
-        self.0.told(told, PROCLAMATIONS, &mut record.election);
+    fn complete(&mut self, completion: Completion<'_>, history: &mut ScriptHistory) {
+        self.0.complete(completion, PROCLAMATIONS, &mut history.election);
     }
 }

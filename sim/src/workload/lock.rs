@@ -1,5 +1,5 @@
-//! etcd's lock, as its clients build it: a key below a prefix, attached to a lease; the oldest key holds
-//! the lock, and its creation's revision is the token that every protected write has to show.
+//! etcd's client-side lock. Each client creates a key with a lease below a prefix, and the oldest key holds
+//! the lock. The key's create revision is the fencing token that each protected write must present.
 
 use bytes::Bytes;
 use cairn_checkers::lock::{LockEvent, Step};
@@ -8,38 +8,38 @@ use cairn_core::api::{
     TxnRequest,
 };
 
-use super::Draw;
-use super::script::{Claims, Record, Script, Told};
+use super::Generator;
+use super::script::{Claims, Completion, Script, ScriptHistory};
 
-/// Where a claim stands.
+/// A client's next step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Stage {
-    /// A lease is to be granted.
+    /// Requests a lease.
     #[default]
     Lease,
-    /// The key is to be created.
+    /// Creates the key.
     Create,
-    /// Older keys are waited for.
+    /// Waits until all older keys are deleted.
     Wait,
-    /// It holds, and writes so many times more.
+    /// Holds the lock, with this many writes left.
     Hold(u64),
-    /// It gives the lock back.
+    /// Releases the lock.
     Release,
 }
 
-/// A client that claims what one client at a time may have: the oldest key below a prefix.
+/// The protocol that locks and elections share: a client competes for the oldest key below a prefix.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Claim {
     stage: Stage,
     lease: i64,
-    /// When the key was asked for, and the revision of its creation.
+    /// When the key's creation was requested, and the key's create revision.
     called: u64,
     token: i64,
 }
 
 impl Claim {
-    /// What to ask next.
-    pub(super) fn next(&mut self, prefix: &str, draw: &mut Draw<'_>) -> Request {
+    /// Returns the next request.
+    pub(super) fn next(&mut self, prefix: &str, generator: &mut Generator<'_>) -> Request {
         let key: Bytes = format!("{prefix}/{:x}", self.lease).into();
         let created = |revision| Compare {
             result: CompareResult::Equal,
@@ -49,9 +49,9 @@ impl Claim {
         };
         let get = RequestOp::Range(RangeRequest { key: key.clone(), ..RangeRequest::default() });
         match self.stage {
-            Stage::Lease => Request::LeaseGrant { id: 0, ttl: 2 + draw.rng.below(4) as i64 },
+            Stage::Lease => Request::LeaseGrant { id: 0, ttl: 2 + generator.rng.below(4) as i64 },
             Stage::Create => {
-                let (value, lease) = (draw.value(), self.lease);
+                let (value, lease) = (generator.value(), self.lease);
                 let put = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
                 Request::Txn(TxnRequest {
                     compare: vec![created(0)],
@@ -66,7 +66,7 @@ impl Claim {
             Stage::Hold(_) => {
                 let put = PutRequest {
                     key: format!("{prefix}-resource").into(),
-                    value: draw.value(),
+                    value: generator.value(),
                     ..PutRequest::default()
                 };
                 Request::Txn(TxnRequest {
@@ -79,27 +79,29 @@ impl Claim {
         }
     }
 
-    /// What became of that; `claims` are the lock's, and its holder writes so many times.
-    pub(super) fn told(&mut self, told: Told<'_>, writes: u64, claims: &mut Claims) {
-        let Some(Ok(response)) = told.answer else {
-            // Whatever was asked may come true or not: the lease runs out by itself.
+    /// Handles the outcome of the last request, and records it in `claims`. A holder performs `writes`
+    /// writes.
+    pub(super) fn complete(&mut self, completion: Completion<'_>, writes: u64, claims: &mut Claims) {
+        let Some(Ok(response)) = completion.reply else {
+            // The request may or may not have taken effect. The client starts over, and its old lease
+            // expires.
             self.stage = Stage::Lease;
             return;
         };
-        let event = |token, step| LockEvent { at: told.at, client: told.client, token, step };
+        let event = |token, step| LockEvent { at: completion.at, client: completion.client, token, step };
         self.stage = match (self.stage, &response.body) {
             (Stage::Lease, ResponseBody::LeaseGrant { id, .. }) => {
                 self.lease = *id;
                 Stage::Create
             }
             (Stage::Create, ResponseBody::Txn(txn)) if txn.succeeded => {
-                (self.called, self.token) = (told.call, response.header.revision);
+                (self.called, self.token) = (completion.call, response.header.revision);
                 Stage::Wait
             }
             (Stage::Wait, ResponseBody::Range(range)) => {
                 let revisions = || range.kvs.iter().map(|kv| kv.create_revision);
                 if !revisions().any(|revision| revision == self.token) {
-                    // The lease has run out while others held the lock.
+                    // The lease expired while another client held the lock.
                     Stage::Lease
                 } else if revisions().min() == Some(self.token) {
                     claims.push(event(self.token, Step::Granted { call: self.called }));
@@ -125,15 +127,15 @@ impl Claim {
 #[derive(Clone, Debug, Default)]
 pub struct Lock(Claim);
 
-/// Writes under one lock.
+/// The number of writes while a client holds the lock.
 const WRITES: u64 = 2;
 
 impl Script for Lock {
-    fn next(&mut self, draw: &mut Draw<'_>) -> Request {
-        self.0.next("lock", draw)
+    fn next(&mut self, generator: &mut Generator<'_>) -> Request {
+        self.0.next("lock", generator)
     }
 
-    fn told(&mut self, told: Told<'_>, record: &mut Record) {
-        self.0.told(told, WRITES, &mut record.lock);
+    fn complete(&mut self, completion: Completion<'_>, history: &mut ScriptHistory) {
+        self.0.complete(completion, WRITES, &mut history.lock);
     }
 }

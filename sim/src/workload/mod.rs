@@ -1,13 +1,15 @@
-//! What clients ask for. Each file draws the requests of one kind; this one mixes them.
+//! The requests that clients send. Each file generates one kind of request or contains one
+//! [`Script`]. [`Generator::request`] mixes the stateless kinds.
 
 pub mod append;
 pub mod auth;
 pub mod cas;
 pub mod compact;
 pub mod election;
+pub mod identity;
 pub mod lease;
 pub mod lock;
-pub mod member;
+
 pub mod quota;
 pub mod register;
 pub mod script;
@@ -19,43 +21,50 @@ use bytes::Bytes;
 use cairn_core::api::{AlarmAction, AlarmKind, AlarmRequest, Request};
 use cairn_core::rng::Rng;
 
+use self::append::Append;
+use self::cas::Cas;
+use self::election::Election;
+use self::lock::Lock;
+use self::quota::Quota;
+use self::script::{Completion, Script, ScriptHistory};
 use crate::options::Options;
+use crate::random::choose;
 
-/// What the workloads know of the run so far.
+/// Generates random requests, based on what the clients know so far.
 #[derive(Debug)]
-pub struct Draw<'a> {
+pub struct Generator<'a> {
     /// The run's options.
     pub options: &'a Options,
-    /// The client's generator.
+    /// The random generator for this operation.
     pub rng: &'a mut Rng,
-    /// Makes values unique.
+    /// A number that makes values unique.
     pub number: u64,
-    /// The newest revision that clients know of.
+    /// The newest acknowledged revision.
     pub revision: i64,
-    /// The newest acknowledged compaction.
+    /// The newest acknowledged compact revision.
     pub compact: i64,
-    /// Leases that clients were granted.
+    /// Recently granted leases.
     pub leases: &'a [i64],
-    /// A member that could lead.
+    /// A random member, for requests that name a member.
     pub member: u64,
-    /// The time of day.
+    /// The wall-clock time in nanoseconds.
     pub unix: i64,
 }
 
-impl Draw<'_> {
-    /// A key.
+impl Generator<'_> {
+    /// Returns a random key.
     pub fn key(&mut self) -> Bytes {
         format!("k{:02}", self.rng.below(self.options.keys)).into()
     }
 
-    /// A value that no other operation writes.
+    /// Returns a value that no other operation writes.
     pub fn value(&mut self) -> Bytes {
         let mut value = format!("v{}", self.number).into_bytes();
         value.resize(value.len() + self.rng.below(self.options.value_bytes) as usize, b'.');
         value.into()
     }
 
-    /// A key and a range end: one key, some or all.
+    /// Returns a random key and range end, which select one key, some keys or all keys.
     pub fn range(&mut self) -> (Bytes, Bytes) {
         let key = self.key();
         match self.rng.below(4) {
@@ -69,7 +78,7 @@ impl Draw<'_> {
         }
     }
 
-    /// The next request.
+    /// Returns a random request, according to the run's [`Mix`](crate::options::Mix).
     pub fn request(&mut self) -> Request {
         let mix = self.options.mix;
         let weights = [
@@ -114,14 +123,27 @@ impl Draw<'_> {
     }
 }
 
-/// An index, as likely as its weight.
-pub fn choose(rng: &mut Rng, weights: &[u64]) -> usize {
-    let mut at = rng.below(weights.iter().sum());
-    for (index, weight) in weights.iter().enumerate() {
-        if at < *weight {
-            return index;
-        }
-        at -= weight;
+/// Sends independent random requests.
+#[derive(Debug)]
+struct Mixed;
+
+impl Script for Mixed {
+    fn next(&mut self, generator: &mut Generator<'_>) -> Request {
+        generator.request()
     }
-    0
+
+    fn complete(&mut self, _completion: Completion<'_>, _history: &mut ScriptHistory) {}
+}
+
+/// Draws a client's script.
+pub fn draw_script(rng: &mut Rng, client: u64, options: &Options) -> Box<dyn Script> {
+    let small_quota = u64::from(options.has_small_quota());
+    match choose(rng, &[if options.scripts { 6 } else { 1 }, 2, 2, 2, 1, 6 * small_quota]) {
+        1 if options.scripts => Box::new(Append::new(client)),
+        2 if options.scripts => Box::new(Cas::default()),
+        3 if options.scripts => Box::new(Lock::default()),
+        4 if options.scripts => Box::new(Election::default()),
+        5 => Box::new(Quota::default()),
+        _ => Box::new(Mixed),
+    }
 }

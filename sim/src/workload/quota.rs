@@ -1,50 +1,50 @@
-//! A client that fills the quota and then makes space as an operator would: it compacts, defragments
-//! and disarms the alarm.
+//! A client that fills the quota and then frees space as an operator would: it compacts, defragments and
+//! disarms the alarm.
 
 use cairn_core::api::{AlarmAction, AlarmKind, AlarmRequest, PutRequest, Request};
 use cairn_core::error::Error;
 
-use super::Draw;
-use super::script::{Record, Script, Told};
+use super::Generator;
+use super::script::{Completion, Script, ScriptHistory};
 
 /// The bytes of a value.
 const VALUE_BYTES: usize = 2000;
 
-/// Where it stands.
+/// The client's next step.
 #[derive(Clone, Copy, Debug, Default)]
 pub enum Quota {
-    /// It writes.
+    /// Writes until the quota is exceeded.
     #[default]
     Fill,
-    /// It compacts.
+    /// Compacts to the current revision.
     Compact,
-    /// It defragments.
+    /// Defragments a member.
     Defragment,
-    /// It disarms the alarm.
+    /// Disarms the NOSPACE alarm.
     Disarm,
 }
 
 impl Script for Quota {
-    fn next(&mut self, draw: &mut Draw<'_>) -> Request {
+    fn next(&mut self, generator: &mut Generator<'_>) -> Request {
         match self {
             Self::Fill => {
-                let mut value = format!("v{}", draw.number).into_bytes();
+                let mut value = format!("v{}", generator.number).into_bytes();
                 value.resize(VALUE_BYTES, b'.');
-                let key = format!("q{:02}", draw.rng.below(4)).into();
+                let key = format!("q{:02}", generator.rng.below(4)).into();
                 Request::Put(PutRequest { key, value: value.into(), ..PutRequest::default() })
             }
-            Self::Compact => Request::Compact { revision: draw.revision, physical: false },
+            Self::Compact => Request::Compact { revision: generator.revision, physical: false },
             Self::Defragment => Request::Defragment,
             Self::Disarm => Request::Alarm(AlarmRequest {
                 action: AlarmAction::Deactivate,
-                member_id: draw.member,
+                member_id: generator.member,
                 alarm: Some(AlarmKind::NoSpace),
             }),
         }
     }
 
-    fn told(&mut self, told: Told<'_>, _record: &mut Record) {
-        *self = match (*self, told.answer) {
+    fn complete(&mut self, completion: Completion<'_>, _history: &mut ScriptHistory) {
+        *self = match (*self, completion.reply) {
             (Self::Fill, Some(Err(Error::NoSpace))) => Self::Compact,
             (Self::Fill, _) => Self::Fill,
             (Self::Compact, _) => Self::Defragment,

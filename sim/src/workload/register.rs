@@ -1,34 +1,35 @@
-//! Single keys: puts, deletions, and reads now, stale or at an old revision.
+//! Puts, deletes, and linearizable, serializable and historical reads.
 
 use cairn_core::api::{DeleteRangeRequest, PutRequest, RangeRequest, Request};
 
-use super::Draw;
+use super::Generator;
+use crate::random::pick;
 
-/// A put, sometimes with a lease.
-pub fn put(draw: &mut Draw<'_>) -> Request {
-    let (key, value) = (draw.key(), draw.value());
-    let prev_kv = draw.rng.chance(1, 4);
-    let lease = if !draw.leases.is_empty() && draw.rng.chance(1, 4) {
-        draw.leases[draw.rng.below(draw.leases.len() as u64) as usize]
+/// Returns a put, sometimes with a lease.
+pub fn put(generator: &mut Generator<'_>) -> Request {
+    let (key, value) = (generator.key(), generator.value());
+    let prev_kv = generator.rng.chance(1, 4);
+    let lease = if !generator.leases.is_empty() && generator.rng.chance(1, 4) {
+        pick(generator.rng, generator.leases)
     } else {
         0
     };
     Request::Put(PutRequest { key, value, lease, prev_kv, ..PutRequest::default() })
 }
 
-/// A deletion.
-pub fn delete(draw: &mut Draw<'_>) -> Request {
-    let (key, range_end) = draw.range();
-    let prev_kv = draw.rng.chance(1, 2);
+/// Returns a delete.
+pub fn delete(generator: &mut Generator<'_>) -> Request {
+    let (key, range_end) = generator.range();
+    let prev_kv = generator.rng.chance(1, 2);
     Request::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv })
 }
 
-/// A read of the present.
-pub fn range(draw: &mut Draw<'_>, serializable: bool) -> Request {
-    let (key, range_end) = draw.range();
-    let limit = if draw.rng.chance(1, 4) { 1 + draw.rng.below(5) as i64 } else { 0 };
-    let count_only = draw.rng.chance(1, 8);
-    let keys_only = draw.rng.chance(1, 8);
+/// Returns a read of the current revision.
+pub fn range(generator: &mut Generator<'_>, serializable: bool) -> Request {
+    let (key, range_end) = generator.range();
+    let limit = if generator.rng.chance(1, 4) { 1 + generator.rng.below(5) as i64 } else { 0 };
+    let count_only = generator.rng.chance(1, 8);
+    let keys_only = generator.rng.chance(1, 8);
     Request::Range(RangeRequest {
         key,
         range_end,
@@ -40,11 +41,11 @@ pub fn range(draw: &mut Draw<'_>, serializable: bool) -> Request {
     })
 }
 
-/// A read of the past, compacted or not, and sometimes of the future.
-pub fn history(draw: &mut Draw<'_>) -> Request {
-    let (key, range_end) = draw.range();
-    let back = draw.rng.below(40) as i64;
-    let revision = (draw.revision + 3 - back).max(1);
-    let serializable = draw.rng.chance(1, 3);
+/// Returns a read of a past revision, which may be compacted, or sometimes of a future revision.
+pub fn history(generator: &mut Generator<'_>) -> Request {
+    let (key, range_end) = generator.range();
+    let back = generator.rng.below(40) as i64;
+    let revision = (generator.revision + 3 - back).max(1);
+    let serializable = generator.rng.chance(1, 3);
     Request::Range(RangeRequest { key, range_end, revision, serializable, ..RangeRequest::default() })
 }

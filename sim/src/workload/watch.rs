@@ -1,19 +1,20 @@
-//! Watchers: of the present, the past and the future, with and without what was before.
+//! Watch requests that start at the current, a past or a future revision, with or without filters and
+//! `prev_kv`.
 
 use cairn_core::api::{WatchCreateRequest, WatchFilter};
 
-use super::Draw;
+use super::Generator;
 
-/// A watcher that starts at `resume`, or anywhere.
-pub fn create(draw: &mut Draw<'_>) -> WatchCreateRequest {
-    let (key, range_end) = draw.range();
-    let start_revision = match draw.rng.below(4) {
+/// Returns a random watch request.
+pub fn create(generator: &mut Generator<'_>) -> WatchCreateRequest {
+    let (key, range_end) = generator.range();
+    let start_revision = match generator.rng.below(4) {
         0 => 0,
-        1 => draw.revision + draw.rng.below(20) as i64,
-        _ if draw.options.limits.large_values => draw.compact.max(1),
-        _ => (draw.revision - draw.rng.below(60) as i64).max(1),
+        1 => generator.revision + generator.rng.below(20) as i64,
+        _ if generator.options.limits.large_values => generator.compact.max(1),
+        _ => (generator.revision - generator.rng.below(60) as i64).max(1),
     };
-    let filters = match draw.rng.below(8) {
+    let filters = match generator.rng.below(8) {
         0 => vec![WatchFilter::NoPut],
         1 => vec![WatchFilter::NoDelete],
         _ => Vec::new(),
@@ -22,9 +23,9 @@ pub fn create(draw: &mut Draw<'_>) -> WatchCreateRequest {
         key,
         range_end,
         start_revision,
-        progress_notify: draw.rng.chance(1, 2),
+        progress_notify: generator.rng.chance(1, 2),
         filters,
-        prev_kv: draw.rng.chance(1, 2),
+        prev_kv: generator.rng.chance(1, 2),
         ..WatchCreateRequest::default()
     }
 }

@@ -1,72 +1,60 @@
-//! What a run did, kept for a report: the trace's lines, the marks of members' lanes, the history, and
-//! the way to each member's disk. Kept outside of the run, so that it survives a failed assertion.
+//! The data for a run's report. It is stored outside the run, so that it survives a panic.
 //!
-//! **Invariant:** recording changes nothing that a run does, and a run that is not recorded pays nothing.
+//! **Invariant:** recording does not change a run, and costs nothing when it is off.
 
-use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_checkers::page::{Kind, Mark};
 use cairn_checkers::{Operation, Outcome, Verdict};
 use cairn_core::node::NodeEvent;
 
-use crate::cli::shrink::OpName;
-use crate::cluster::driver::Member;
 use crate::disk::SimDisk;
+use crate::options::OpId;
 
-/// Everything that was recorded.
-#[derive(Default)]
-#[allow(missing_docs)]
-pub struct Recorded {
-    pub now: u64,
-    pub lines: Vec<String>,
-    pub marks: Vec<Mark>,
-    /// By their numbers, from 1.
-    pub operations: Vec<Operation>,
-    /// Ids and names.
-    pub members: Vec<(u64, String)>,
-    /// The names of the faults that struck and of the operations that clients asked.
-    pub faults: Vec<u64>,
-    pub asked: Vec<OpName>,
-    /// The operations that show the violation.
-    pub blamed: Vec<u64>,
-    /// What each checker came to; none when an assertion ended the run.
-    pub verdicts: Vec<Verdict>,
-    /// The disk of each member, by the member's name.
-    pub disks: Vec<(String, SimDisk)>,
+/// The contents of a [`Recording`].
+#[derive(Debug, Default)]
+pub(crate) struct Recorded {
+    /// The time of the last line.
+    pub(crate) now: u64,
+    pub(crate) lines: Vec<String>,
+    /// The events on the members' timelines.
+    pub(crate) marks: Vec<Mark>,
+    /// The history. Operation `n` is at index `n - 1`.
+    pub(crate) operations: Vec<Operation>,
+    /// The id and name of each member.
+    pub(crate) members: Vec<(u64, String)>,
+    /// The name and disk of each member.
+    pub(crate) disks: Vec<(String, SimDisk)>,
+    /// The injected faults and the clients' operations, which the shrinker selects from.
+    pub(crate) fault_numbers: Vec<u64>,
+    pub(crate) op_ids: Vec<OpId>,
+    /// The result of each checker. Empty if the run panicked.
+    pub(crate) verdicts: Vec<Verdict>,
 }
 
-/// A handle; clones record into one.
-#[derive(Clone, Default)]
-pub struct Recording(Arc<Mutex<Recorded>>);
-
-impl fmt::Debug for Recording {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Recording")
-    }
-}
+/// A shared handle to the recorded data.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Recording(Arc<Mutex<Recorded>>);
 
 impl Recording {
-    /// Adds to what was recorded, or reads it.
-    pub fn with<T>(&self, body: impl FnOnce(&mut Recorded) -> T) -> T {
+    pub(crate) fn with<T>(&self, body: impl FnOnce(&mut Recorded) -> T) -> T {
         body(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
 impl Recorded {
-    /// A member that is new, and its disk.
-    pub fn member(&mut self, member: &Member) {
-        self.members.push((member.id, member.name.clone()));
-        self.disks.push((member.name.clone(), member.disk.clone()));
+    pub(crate) fn add_member(&mut self, id: u64, name: &str, disk: &SimDisk) {
+        self.members.push((id, name.to_owned()));
+        self.disks.push((name.to_owned(), disk.clone()));
     }
 
-    /// A mark in a member's lane.
-    pub fn mark(&mut self, at: u64, member: u64, kind: Kind, value: u64, text: impl Into<String>) {
+    /// Adds a mark to a member's timeline.
+    pub(crate) fn mark(&mut self, at: u64, member: u64, kind: Kind, value: u64, text: impl Into<String>) {
         self.marks.push(Mark { at, member, kind, value, text: text.into() });
     }
 
-    /// What a node says of itself.
-    pub fn event(&mut self, at: u64, member: u64, event: &NodeEvent) {
+    /// Adds a mark for a node's event, if the report shows that kind of event.
+    pub(crate) fn mark_event(&mut self, at: u64, member: u64, event: &NodeEvent) {
         let (kind, value) = match event {
             NodeEvent::BecameLeader { term } => (Kind::Leader, *term),
             NodeEvent::BecameFollower { term } => (Kind::Follower, *term),
@@ -78,9 +66,9 @@ impl Recorded {
         self.mark(at, member, kind, value, format!("{event:?}"));
     }
 
-    /// An answer came, or will not.
-    pub fn told(&mut self, number: u64, at: u64, outcome: Outcome) {
-        if let Some(operation) = usize::try_from(number).ok().and_then(|at| self.operations.get_mut(at - 1)) {
+    /// Records the outcome of operation `number`.
+    pub(crate) fn complete(&mut self, number: u64, at: u64, outcome: Outcome) {
+        if let Some(operation) = self.operations.get_mut(number as usize - 1) {
             (operation.ret, operation.outcome) = (at, outcome);
         }
     }

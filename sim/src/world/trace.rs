@@ -1,55 +1,64 @@
-//! What a run did, as a hash and, when asked for, as lines to read.
+//! The trace of a run: a hash of every step and, on request, readable lines.
 //!
-//! **Invariant:** everything that a run does passes here in order, so two runs of a seed with equal
-//! hashes did the same. Printing never changes the hash.
+//! **Invariant:** every step is hashed in order, so two runs with equal hashes behaved identically. Printing
+//! and recording never change the hash.
 
-use crate::world::recording::{Recorded, Recording};
+use super::recording::{Recorded, Recording};
 
-/// The hash (FNV-1a) and the printer.
+/// The kind of a step. The numbers are part of the hash.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Tag {
+    Iteration = 1,
+    Output = 2,
+    Message = 3,
+    Commit = 4,
+    Response = 5,
+    WatchResponse = 6,
+    Fault = 7,
+}
+
+/// Hashes steps (with a variant of FNV-1a), and prints or records lines.
 #[derive(Debug)]
-pub struct Trace {
+pub(crate) struct Trace {
     hash: u64,
     verbose: bool,
-    steps: u64,
     recording: Option<Recording>,
 }
 
 impl Trace {
-    /// A trace that prints its lines if `verbose`, and keeps them if there is a recording.
-    pub fn new(verbose: bool, recording: Option<Recording>) -> Self {
-        Self { hash: 0xcbf2_9ce4_8422_2325, verbose, steps: 0, recording }
+    /// Returns a trace that prints its lines if `verbose`, and stores them if there is a recording.
+    pub(crate) fn new(verbose: bool, recording: Option<Recording>) -> Self {
+        Self { hash: 0xcbf2_9ce4_8422_2325, verbose, recording }
     }
 
-    /// The hash of everything so far.
-    pub fn hash(&self) -> u64 {
+    pub(crate) fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// How many things happened.
-    pub fn steps(&self) -> u64 {
-        self.steps
+    /// Hashes a step and the numbers that identify it.
+    pub(crate) fn step(&mut self, tag: Tag, words: &[u64]) {
+        self.words(&[tag as u64]);
+        self.words(words);
     }
 
-    /// Notes one thing by numbers that identify it.
-    pub fn note(&mut self, what: &[u64]) {
-        self.steps += 1;
-        for word in what {
+    /// Hashes further details of the last step.
+    pub(crate) fn words(&mut self, words: &[u64]) {
+        for word in words {
             self.hash = (self.hash ^ word).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(23);
         }
     }
 
-    /// Notes bytes.
-    pub fn bytes(&mut self, bytes: &[u8]) {
+    /// Hashes the payload of the last step.
+    pub(crate) fn bytes(&mut self, bytes: &[u8]) {
         for chunk in bytes.chunks(8) {
             let mut word = [0; 8];
             word[..chunk.len()].copy_from_slice(chunk);
-            self.hash =
-                (self.hash ^ u64::from_le_bytes(word)).wrapping_mul(0x0000_0100_0000_01b3).rotate_left(23);
+            self.words(&[u64::from_le_bytes(word)]);
         }
     }
 
-    /// Prints a line with the time if anybody reads.
-    pub fn line(&self, now: u64, text: impl FnOnce() -> String) {
+    /// Prints or records a line with its time, if either is enabled.
+    pub(super) fn line(&self, now: u64, text: impl FnOnce() -> String) {
         if self.verbose || self.recording.is_some() {
             let line = format!("{:>12.6} {}", now as f64 / 1e9, text());
             if self.verbose {
@@ -62,10 +71,10 @@ impl Trace {
         }
     }
 
-    /// Adds to the recording if there is one. Like a line, it never changes the hash.
-    pub fn record(&self, body: impl FnOnce(&mut Recorded)) {
+    /// Updates the recording, if there is one.
+    pub(crate) fn record(&self, update: impl FnOnce(&mut Recorded)) {
         if let Some(recording) = &self.recording {
-            recording.with(body);
+            recording.with(update);
         }
     }
 }

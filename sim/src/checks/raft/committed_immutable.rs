@@ -1,23 +1,28 @@
-//! What a member knows to be committed is never replaced in its log.
+//! A member never replaces an entry that it knows to be committed.
 
+use cairn_checkers::Violation;
 use cairn_core::wal::Append;
 
-use super::state_machine_safety::Committed;
+use super::state_machine_safety::CommittedLog;
+use crate::rule::Rule;
 
-/// Checks an append of a member that knows everything up to `known` to be committed.
-///
-/// # Errors
-/// It replaces a committed entry by another one.
-pub fn appends(member: u64, known: u64, append: &Append, committed: &Committed) -> Result<(), String> {
+/// Checks an append by a member whose commit index is `known`.
+pub(super) fn check(
+    member: u64,
+    known: u64,
+    append: &Append,
+    committed: &CommittedLog,
+) -> Result<(), Violation> {
     if let Some(start) = append.log_start
         && start.index < known
     {
-        return Err(format!("committed immutable: {member:x} goes back to {} from {known}", start.index));
+        return Rule::CommittedImmutable
+            .fail(format!("{member:x} goes back to {} from {known}", start.index));
     }
     for entry in append.entries.iter().take_while(|entry| entry.index <= known) {
-        if committed.get(entry.index).is_some_and(|there| there != entry) {
-            return Err(format!(
-                "committed immutable: {member:x} replaces the committed entry {} by one of term {}",
+        if committed.get(entry.index).is_some_and(|expected| expected != entry) {
+            return Rule::CommittedImmutable.fail(format!(
+                "{member:x} replaces the committed entry {} with an entry of term {}",
                 entry.index, entry.term
             ));
         }

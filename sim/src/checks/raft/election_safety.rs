@@ -1,30 +1,31 @@
-//! At most one leader in a term.
+//! A term has at most one leader.
 
 use std::collections::BTreeMap;
 
-/// The leader of each term.
+use cairn_checkers::Violation;
+
+use crate::rule::Rule;
+
 #[derive(Debug, Default)]
-pub struct ElectionSafety {
+pub(super) struct ElectionSafety {
+    /// The leader of each term.
     leaders: BTreeMap<u64, u64>,
 }
 
 impl ElectionSafety {
-    /// A member leads in a term; true when that is news.
-    ///
-    /// # Errors
-    /// Another one led in it.
-    pub fn leads(&mut self, member: u64, term: u64) -> Result<bool, String> {
+    /// Checks that no other member led in `term`. Returns true for the first call in a term.
+    pub(super) fn check(&mut self, member: u64, term: u64) -> Result<bool, Violation> {
         match self.leaders.insert(term, member) {
             None => Ok(true),
-            Some(before) if before == member => Ok(false),
-            Some(before) => {
-                Err(format!("election safety: {before:x} and {member:x} both led in term {term}"))
+            Some(other) if other == member => Ok(false),
+            Some(other) => {
+                Rule::ElectionSafety.fail(format!("{other:x} and {member:x} both led in term {term}"))
             }
         }
     }
 
-    /// How many terms had a leader.
-    pub fn elections(&self) -> usize {
-        self.leaders.len()
+    /// Returns the number of terms that had a leader.
+    pub(super) fn count(&self) -> u64 {
+        self.leaders.len() as u64
     }
 }

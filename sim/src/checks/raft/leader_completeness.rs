@@ -1,24 +1,29 @@
 //! A leader has every entry that was committed in an earlier term.
 //!
-//! A member that was paused may learn late that it was elected, when a leader of a later term has committed more.
+//! Entries committed in later terms are excluded, because a paused member may learn of its election only
+//! after a later leader has committed them.
+
+use cairn_checkers::Violation;
 
 use super::LogMirror;
-use super::state_machine_safety::Committed;
+use super::state_machine_safety::CommittedLog;
+use crate::rule::Rule;
 
 /// Checks a new leader's log.
-///
-/// # Errors
-/// A committed entry is missing or another one is in its place.
-pub fn elected(member: u64, term: u64, log: &LogMirror, committed: &Committed) -> Result<(), String> {
+pub(super) fn check(
+    member: u64,
+    term: u64,
+    log: &LogMirror,
+    committed: &CommittedLog,
+) -> Result<(), Violation> {
     for index in log.start() + 1..=committed.last() {
-        let Some(expected) = committed.get(index) else { continue };
-        let earlier = committed.committed_in(index).is_some_and(|committed| committed < term);
-        if earlier && log.get(index).map(|entry| entry.term) != Some(expected.term) {
-            return Err(format!(
-                "leader completeness: {member:x} leads in term {term} without the committed entry {index} of \
-                 term {}: it has {:?}",
-                expected.term,
-                log.get(index).map(|entry| entry.term)
+        let Some(expected) = committed.get(index).map(|entry| entry.term) else { continue };
+        let found = log.get(index).map(|entry| entry.term);
+        if committed.committed_in(index).is_some_and(|committed| committed < term) && found != Some(expected)
+        {
+            return Rule::LeaderCompleteness.fail(format!(
+                "{member:x} leads in term {term} without the committed entry {index} of term {expected}: it has term \
+                 {found:?} there"
             ));
         }
     }

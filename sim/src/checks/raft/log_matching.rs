@@ -1,36 +1,37 @@
-//! Two logs that hold an entry of the same index and term hold the same entries up to there: by
-//! induction, the same data and the same term before it.
+//! Two logs that have an entry with the same index and term are identical up to that entry.
+//!
+//! By induction it suffices to compare the entry's data and the term of the previous entry.
 
 use std::collections::BTreeMap;
 
+use cairn_checkers::Violation;
 use cairn_core::wal::LogEntry;
 
-/// Every entry that was ever in a log, by index and term.
+use crate::rule::Rule;
+
 #[derive(Debug, Default)]
-pub struct LogMatching {
+pub(super) struct LogMatching {
+    /// Every entry that was ever appended, by index and term, with the term of its previous entry.
     seen: BTreeMap<(u64, u64), (LogEntry, Option<u64>)>,
 }
 
 impl LogMatching {
-    /// An entry was appended after one of the term `before` (unknown at the start of a log).
-    ///
-    /// # Errors
-    /// Another log has something else there.
-    pub fn appended(&mut self, entry: &LogEntry, before: Option<u64>) -> Result<(), String> {
+    /// Checks an appended entry. `previous` is the term of the previous entry, which is unknown at the start
+    /// of a log.
+    pub(super) fn check(&mut self, entry: &LogEntry, previous: Option<u64>) -> Result<(), Violation> {
         let key = (entry.index, entry.term);
-        let (known, known_before) = self.seen.entry(key).or_insert_with(|| (entry.clone(), before));
+        let (known, known_previous) = self.seen.entry(key).or_insert_with(|| (entry.clone(), previous));
         if known != entry {
-            return Err(format!("log matching: two entries at {key:?}: {known:?} and {entry:?}"));
+            return Rule::LogMatching.fail(format!("two entries at {key:?}: {known:?} and {entry:?}"));
         }
-        match (*known_before, before) {
+        match (*known_previous, previous) {
             (Some(left), Some(right)) if left != right => {
-                Err(format!("log matching: before {key:?} one log has term {left}, another {right}"))
+                Rule::LogMatching.fail(format!("before {key:?} one log has term {left}, another has {right}"))
             }
-            (None, Some(_)) => {
-                *known_before = before;
+            _ => {
+                *known_previous = known_previous.or(previous);
                 Ok(())
             }
-            _ => Ok(()),
         }
     }
 }

@@ -1,98 +1,97 @@
-//! Raft's safety properties (Ongaro and Ousterhout, figure 3), one in a file, each checked over all
-//! members after every step, from what drivers see: appends, roles and commit indexes.
+//! Raft's safety properties (Ongaro and Ousterhout, figure 3), one per file.
+//!
+//! They are checked across all members after every step, using only what a driver sees: appends, roles and
+//! commit indexes.
 
-pub mod committed_immutable;
-pub mod election_safety;
-pub mod leader_completeness;
-pub mod log_matching;
-pub mod own_term_commit;
-pub mod state_machine_safety;
+mod committed_immutable;
+mod election_safety;
+mod leader_completeness;
+mod log_matching;
+mod log_mirror;
+mod own_term_commit;
+mod state_machine_safety;
 
-use std::collections::VecDeque;
-
+use cairn_checkers::Violation;
+use cairn_core::node::{Progress, Role};
+use cairn_core::types::MemberId;
 use cairn_core::wal::{Append, LogEntry};
 
-/// A member's log as its appends made it.
-#[derive(Clone, Debug, Default)]
-pub struct LogMirror {
-    start: u64,
-    entries: VecDeque<LogEntry>,
+use self::election_safety::ElectionSafety;
+use self::log_matching::LogMatching;
+pub(crate) use self::log_mirror::LogMirror;
+use self::own_term_commit::OwnTermCommit;
+use self::state_machine_safety::CommittedLog;
+
+/// The cluster-wide state of the Raft checks.
+#[derive(Debug, Default)]
+pub(crate) struct RaftChecks {
+    committed: CommittedLog,
+    elections: ElectionSafety,
+    log_matching: LogMatching,
+    own_term_commit: OwnTermCommit,
 }
 
-impl LogMirror {
-    /// The log of a member that starts.
-    pub fn new(start: u64, entries: Vec<LogEntry>) -> Self {
-        Self { start, entries: entries.into() }
+impl RaftChecks {
+    /// Returns the checks for a cluster whose log starts after index `base`.
+    pub(super) fn new(base: u64) -> Self {
+        Self { committed: CommittedLog::new(base), ..Self::default() }
     }
 
-    /// Takes an append.
-    pub fn append(&mut self, append: &Append) {
-        if let Some(start) = append.log_start {
-            *self = Self { start: start.index, entries: VecDeque::new() };
+    /// Returns the highest index that any member has committed.
+    pub(crate) fn commit_index(&self) -> u64 {
+        self.committed.last()
+    }
+
+    /// Returns the number of terms that had a leader.
+    pub(crate) fn elections(&self) -> u64 {
+        self.elections.count()
+    }
+
+    /// Checks an append to `log`, by a member whose commit index is `committed`.
+    pub(super) fn check_append(
+        &mut self,
+        id: MemberId,
+        progress: &Progress,
+        committed: u64,
+        log: &LogMirror,
+        append: &Append,
+    ) -> Result<(), Violation> {
+        committed_immutable::check(id, committed, append, &self.committed)?;
+        // A single voter may reuse a term that it lost in a crash before any peer saw it.
+        if progress.alone {
+            return Ok(());
         }
-        if let Some(first) = append.entries.first() {
-            let keep = first.index.saturating_sub(self.start + 1);
-            self.entries.truncate(usize::try_from(keep).unwrap_or(usize::MAX));
-            self.entries.extend(append.entries.iter().cloned());
+        for entry in &append.entries {
+            let appended = append.entries.iter().find(|previous| previous.index + 1 == entry.index);
+            let previous = appended.or_else(|| log.get(entry.index - 1));
+            self.log_matching.check(entry, previous.map(|previous| previous.term))?;
         }
+        Ok(())
     }
 
-    /// Keeps the entries from `first` to `last`: what a start has made of the log that it found.
-    pub fn keep(&mut self, first: u64, last: u64) {
-        let kept = (first..=last).filter_map(|index| self.get(index).cloned()).collect();
-        *self = Self { start: first - 1, entries: kept };
-    }
-
-    /// Takes the entries of a repair, which stood in the log without their bytes.
-    pub fn repair<'a>(&mut self, entries: impl IntoIterator<Item = &'a LogEntry>) {
-        for entry in entries {
-            let place = entry.index.checked_sub(self.start + 1).and_then(|at| usize::try_from(at).ok());
-            if let Some(known) = place.and_then(|at| self.entries.get_mut(at)) {
-                known.clone_from(entry);
-            }
+    /// Checks a member that may have become the leader.
+    pub(super) fn check_leader(
+        &mut self,
+        id: MemberId,
+        progress: &Progress,
+        log: &LogMirror,
+    ) -> Result<(), Violation> {
+        if progress.role == Role::Leader && self.elections.check(id, progress.term)? {
+            leader_completeness::check(id, progress.term, log, &self.committed)?;
         }
+        Ok(())
     }
 
-    /// The entry at an index, if the log still has it.
-    pub fn get(&self, index: u64) -> Option<&LogEntry> {
-        self.entries.get(usize::try_from(index.checked_sub(self.start + 1)?).ok()?)
-    }
-
-    /// The index before the first entry.
-    pub fn start(&self) -> u64 {
-        self.start
-    }
-
-    /// The index of the last entry.
-    pub fn last(&self) -> u64 {
-        self.start + self.entries.len() as u64
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn mirror() -> LogMirror {
-        let entry = |index| LogEntry { term: 1, index, ..LogEntry::default() };
-        LogMirror::new(3, (4..=10).map(entry).collect())
-    }
-
-    /// Sim seed 30141: the log's damage ended at what was applied, and the copy forgot all that follows.
-    #[test]
-    fn what_follows_damage_that_is_applied_stays() {
-        let mut log = mirror();
-        log.keep(7, 10);
-        assert_eq!((log.start(), log.last()), (6, 10));
-        assert!(log.get(6).is_none());
-        assert!((7..=10).all(|index| log.get(index).is_some_and(|entry| entry.index == index)));
-    }
-
-    #[test]
-    fn nothing_stays_of_a_log_that_a_snapshot_replaced() {
-        let mut log = mirror();
-        log.keep(9, 8);
-        assert_eq!((log.start(), log.last()), (8, 8));
-        assert!(log.get(9).is_none());
+    /// Checks a member whose commit index was `before`. Returns the entries that no member had committed yet.
+    pub(super) fn check_commit(
+        &mut self,
+        id: MemberId,
+        progress: &Progress,
+        before: u64,
+        log: &LogMirror,
+    ) -> Result<Vec<LogEntry>, Violation> {
+        let leader_term = (progress.role == Role::Leader).then_some(progress.term);
+        self.own_term_commit.check(id, leader_term, progress.committed, log)?;
+        self.committed.advance(id, progress.term, before + 1..=progress.committed, log)
     }
 }

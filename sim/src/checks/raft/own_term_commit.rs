@@ -1,38 +1,38 @@
-//! A leader commits by counting copies only what is of its own term; what is older comes with it (Raft
-//! 5.4.2, figure 8).
+//! A leader commits by counting replicas only for entries of its own term. Older entries are committed
+//! indirectly (Raft paper, section 5.4.2 and figure 8).
 
 use std::collections::BTreeMap;
 
-use super::LogMirror;
+use cairn_checkers::Violation;
 
-/// The term that each member led in, and how far it had committed, when it was last looked at.
+use super::LogMirror;
+use crate::rule::Rule;
+
 #[derive(Debug, Default)]
-pub struct OwnTermCommit {
+pub(super) struct OwnTermCommit {
+    /// The term and commit index of each leader at its last check.
     leaders: BTreeMap<u64, (u64, u64)>,
 }
 
 impl OwnTermCommit {
-    /// A member says how far it has committed; `leads` is the term that it leads in.
-    ///
-    /// # Errors
-    /// It has led all the while, and stopped at an entry of another term.
-    pub fn committed(
+    /// Checks a member's commit index. `leader_term` is the member's term if it is a leader.
+    pub(super) fn check(
         &mut self,
         member: u64,
-        leads: Option<u64>,
-        now: u64,
+        leader_term: Option<u64>,
+        committed: u64,
         log: &LogMirror,
-    ) -> Result<(), String> {
-        let before = match leads {
-            Some(term) => self.leaders.insert(member, (term, now)).filter(|(before, _)| *before == term),
-            None => {
-                self.leaders.remove(&member);
-                None
-            }
+    ) -> Result<(), Violation> {
+        let Some(term) = leader_term else {
+            self.leaders.remove(&member);
+            return Ok(());
         };
-        match (before, log.get(now)) {
-            (Some((term, before)), Some(entry)) if now > before && entry.term != term => Err(format!(
-                "own term commit: {member:x} leads in term {term} and commits up to {now}, which is of term {}",
+        let previous = self.leaders.insert(member, (term, committed));
+        let has_advanced =
+            previous.is_some_and(|(old_term, old_commit)| old_term == term && old_commit < committed);
+        match log.get(committed) {
+            Some(entry) if has_advanced && entry.term != term => Rule::OwnTermCommit.fail(format!(
+                "{member:x} leads in term {term} and commits up to {committed}, an entry of term {}",
                 entry.term
             )),
             _ => Ok(()),

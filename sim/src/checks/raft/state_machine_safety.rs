@@ -1,73 +1,74 @@
-//! No two members commit different entries at one index. Owns the one committed log that all of them
-//! share.
+//! Members never commit different entries at the same index.
 
+use std::ops::RangeInclusive;
+
+use cairn_checkers::Violation;
 use cairn_core::wal::LogEntry;
 
 use super::LogMirror;
+use crate::rule::Rule;
 
-/// The committed log.
+/// The committed log that all members must share.
 #[derive(Debug, Default)]
-pub struct Committed {
+pub(super) struct CommittedLog {
     base: u64,
-    entries: Vec<LogEntry>,
-    /// The term of the member that was the first to say that an entry is committed.
-    terms: Vec<u64>,
+    /// Each entry, with the term of the member that first reported it as committed.
+    entries: Vec<(LogEntry, u64)>,
 }
 
-impl Committed {
-    /// Of a cluster whose log begins after `base`.
-    pub fn new(base: u64) -> Self {
-        Self { base, ..Self::default() }
+impl CommittedLog {
+    /// Returns an empty log that starts after index `base`.
+    pub(super) fn new(base: u64) -> Self {
+        Self { base, entries: Vec::new() }
     }
 
-    /// The last index.
-    pub fn last(&self) -> u64 {
+    pub(super) fn last(&self) -> u64 {
         self.base + self.entries.len() as u64
     }
 
-    /// An entry.
-    pub fn get(&self, index: u64) -> Option<&LogEntry> {
+    fn slot(&self, index: u64) -> Option<&(LogEntry, u64)> {
         self.entries.get(usize::try_from(index.checked_sub(self.base + 1)?).ok()?)
     }
 
-    /// The term in which an entry was committed: that of a later leader, if the entry's own did not get so far.
-    pub fn committed_in(&self, index: u64) -> Option<u64> {
-        self.terms.get(usize::try_from(index.checked_sub(self.base + 1)?).ok()?).copied()
+    pub(super) fn get(&self, index: u64) -> Option<&LogEntry> {
+        self.slot(index).map(|(entry, _)| entry)
     }
 
-    /// A member's commit index went, in `term`, from `before` to `now`; returns the entries that are news.
-    ///
-    /// # Errors
-    /// It differs from what others committed.
-    pub fn advance(
+    /// Returns the term in which an entry was committed. It may be later than the entry's own term.
+    pub(super) fn committed_in(&self, index: u64) -> Option<u64> {
+        self.slot(index).map(|(_, term)| *term)
+    }
+
+    /// Checks the entries that a member commits in `term`, and returns those that no member had committed
+    /// yet.
+    pub(super) fn advance(
         &mut self,
         member: u64,
         term: u64,
-        before: u64,
-        now: u64,
+        indexes: RangeInclusive<u64>,
         log: &LogMirror,
-    ) -> Result<Vec<LogEntry>, String> {
-        let mut news = Vec::new();
-        for index in before + 1..=now {
+    ) -> Result<Vec<LogEntry>, Violation> {
+        let mut new_entries = Vec::new();
+        for index in indexes {
             match (self.get(index), log.get(index)) {
                 (Some(expected), Some(entry)) if expected != entry => {
-                    return Err(format!(
-                        "state machine safety: at {index} {member:x} commits term {} where others have term {}",
+                    return Rule::StateMachineSafety.fail(format!(
+                        "{member:x} commits term {} at index {index}, where others have term {}",
                         entry.term, expected.term
                     ));
                 }
                 (Some(_), _) => {}
                 (None, Some(entry)) => {
-                    self.entries.push(entry.clone());
-                    self.terms.push(term);
-                    news.push(entry.clone());
+                    self.entries.push((entry.clone(), term));
+                    new_entries.push(entry.clone());
                 }
                 (None, None) if index <= self.base => {}
                 (None, None) => {
-                    return Err(format!("{member:x} says that {index} is committed, but nobody has it"));
+                    return Rule::StateMachineSafety
+                        .fail(format!("{member:x} commits {index} without having the entry"));
                 }
             }
         }
-        Ok(news)
+        Ok(new_entries)
     }
 }

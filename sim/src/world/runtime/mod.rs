@@ -1,13 +1,13 @@
-//! What a run stands on: the seed, the clock and the machines. Under `--cfg madsim` they are madsim's;
-//! without it (`cargo test`, benches) a shim of the same small surface, and a seed does the same on both.
+//! The runtime below a run: the seed, the clock and the machines. With `--cfg madsim` it is madsim.
+//! Otherwise, as in `cargo test` and the benchmarks, it is a small shim with the same interface.
 //!
-//! A run is one madsim task. It moves madsim's clock to each event of its own heap instead of sleeping
-//! until there, sends over its own links, and calls state machines instead of waking tasks. madsim
-//! keeps what must come from below: its hooks give raft and the standard library the seed's
-//! randomness and clock where they would ask the operating system, and refuse threads; its machines
-//! tell every plugin when the power of one goes. `cargo sim speed` prints what the rest would cost.
+//! A run is a single madsim task. It advances madsim's clock to each event instead of sleeping, uses its own
+//! network, and calls state machines instead of waking tasks. madsim provides only the lowest layer: it
+//! intercepts the calls of raft-rs and the standard library for randomness and time, rejects new threads, and
+//! notifies a plugin when a machine loses power. `cargo sim speed` prints what madsim's network and tasks
+//! would cost in addition.
 //!
-//! **Invariant:** nothing that a run does depends on which of the two it stands on.
+//! **Invariant:** a seed has the same trace hash on both runtimes.
 
 #[cfg(madsim)]
 mod on_madsim;
@@ -19,11 +19,11 @@ pub use on_madsim::{Machine, Runtime};
 #[cfg(not(madsim))]
 pub use plain::{Machine, Runtime};
 
-/// What a machine does when its power goes: its disk forgets its cache.
+/// The callback for a machine's power loss. It makes the machine's disk drop its cache.
 pub type PowerOff = Box<dyn Fn() + Send + Sync>;
 
-/// Runs `body` on a thread of its own, because hash maps of the standard library are seeded once a
-/// thread. A panic goes on in the caller.
+/// Runs `body` on a new thread, because the standard library seeds its hash maps once per thread. A panic
+/// propagates to the caller.
 fn on_fresh_thread<T: Send>(body: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| match scope.spawn(body).join() {
         Ok(result) => result,
@@ -39,7 +39,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_clock_goes_where_it_is_sent_and_only_the_machine_that_is_meant_loses_its_power() {
+    fn the_clock_only_advances_and_a_power_loss_affects_one_machine() {
         let counts = Runtime::run(7, |runtime| {
             assert_eq!((runtime.seed(), runtime.now()), (7, 0));
             runtime.advance_to(1_000_003);

@@ -1,4 +1,4 @@
-//! A run on madsim.
+//! The runtime on madsim.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,7 +12,7 @@ use madsim::time::TimeHandle;
 
 use super::{PowerOff, on_fresh_thread};
 
-/// The run's access to madsim; clones are the same run.
+/// The run's access to madsim. Clones refer to the same run.
 #[derive(Clone)]
 pub struct Runtime {
     handle: Handle,
@@ -29,7 +29,7 @@ impl fmt::Debug for Runtime {
 #[derive(Clone, Copy, Debug)]
 pub struct Machine(NodeId);
 
-/// The plugin that hears from madsim which machine was killed.
+/// The plugin that madsim notifies when it kills a machine.
 #[derive(Default)]
 struct Power(Mutex<Vec<(NodeId, Arc<PowerOff>)>>);
 
@@ -59,12 +59,12 @@ impl Runtime {
         })
     }
 
-    /// The seed of everything.
+    /// Returns the run's seed.
     pub fn seed(&self) -> u64 {
         self.handle.seed()
     }
 
-    /// Nanoseconds since the beginning.
+    /// Returns the nanoseconds since the start of the run.
     pub fn now(&self) -> u64 {
         u64::try_from(self.time.elapsed().as_nanos()).unwrap_or(u64::MAX)
     }
@@ -76,7 +76,7 @@ impl Runtime {
         }
     }
 
-    /// A new machine.
+    /// Creates a machine that calls `power_off` when it loses power.
     pub fn create_machine(&self, name: &str, power_off: PowerOff) -> Machine {
         let node = self.handle.create_node().name(name).build().id();
         let power = simulator::<Power>();
@@ -84,7 +84,7 @@ impl Runtime {
         Machine(node)
     }
 
-    /// The power of a machine goes, and comes back.
+    /// Power-cycles a machine.
     pub fn power_off(&self, machine: &Machine) {
         self.handle.kill(machine.0);
         self.handle.restart(machine.0);

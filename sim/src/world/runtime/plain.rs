@@ -1,4 +1,4 @@
-//! The shim that stands in for madsim where its cfg is not set.
+//! The runtime without madsim.
 
 use std::fmt;
 use std::sync::Arc;
@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::{PowerOff, on_fresh_thread};
 
-/// The run's seed and clock; clones are the same run.
+/// The run's seed and clock. Clones refer to the same run.
 #[derive(Clone, Debug)]
 pub struct Runtime {
     seed: u64,
     now: Arc<AtomicU64>,
 }
 
-/// A machine.
+/// A simulated machine.
 pub struct Machine(PowerOff);
 
 impl fmt::Debug for Machine {
@@ -23,17 +23,17 @@ impl fmt::Debug for Machine {
 }
 
 impl Runtime {
-    /// Runs `body` with a clock that stands at 0.
+    /// Runs `body` with a clock that starts at 0.
     pub fn run<T: Send>(seed: u64, body: impl FnOnce(Runtime) -> T + Send) -> T {
         on_fresh_thread(|| body(Runtime { seed, now: Arc::default() }))
     }
 
-    /// The seed of everything.
+    /// Returns the run's seed.
     pub fn seed(&self) -> u64 {
         self.seed
     }
 
-    /// Nanoseconds since the beginning.
+    /// Returns the nanoseconds since the start of the run.
     pub fn now(&self) -> u64 {
         self.now.load(Ordering::Relaxed)
     }
@@ -43,12 +43,12 @@ impl Runtime {
         self.now.fetch_max(at, Ordering::Relaxed);
     }
 
-    /// A new machine.
+    /// Creates a machine that calls `power_off` when it loses power.
     pub fn create_machine(&self, _name: &str, power_off: PowerOff) -> Machine {
         Machine(power_off)
     }
 
-    /// The power of a machine goes, and comes back.
+    /// Power-cycles a machine.
     pub fn power_off(&self, machine: &Machine) {
         machine.0();
     }

@@ -1,12 +1,12 @@
-//! What the simulated disk promises and what its faults do, and that the log and the engine on it tell
-//! every damage or are not hurt by it.
+//! Tests the simulated disk's guarantees and faults, and that the log and the database detect or survive all
+//! damage.
 
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::backend::{Batch, Table};
 use cairn_core::disk::{Disk, DiskFile};
 use cairn_core::rng::Rng;
 use cairn_core::wal::{Append, HardState, LogEntry, Metadata, Recovered, Wal, WalOptions};
-use cairn_sim::disk::{Engine, Folder, SimDisk, Store, WalDir};
+use cairn_sim::disk::{Directory, Engine, SimDisk, Store, WalDir};
 use cairn_sim::fault::Fault;
 
 const OPTIONS: WalOptions = WalOptions { segment_bytes: 8 << 10, fsync: true };
@@ -20,14 +20,14 @@ fn append(index: u64) -> Append {
 }
 
 fn directory(disk: &SimDisk) -> WalDir {
-    WalDir::new(disk.clone(), disk.begin())
+    WalDir::new(disk.clone(), disk.start_process())
 }
 
 fn log(disk: &SimDisk, entries: u64) -> Wal<WalDir> {
     let mut wal =
         Wal::create(directory(disk), Metadata::default(), &append(1), OPTIONS).expect("the disk is empty");
     for index in 2..=entries {
-        wal.append(&append(index)).expect("the disk is sound");
+        wal.append(&append(index)).expect("the disk has no faults");
     }
     wal
 }
@@ -47,7 +47,8 @@ fn batch(step: u8) -> Batch {
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
 fn rows(disk: &SimDisk) -> Result<Rows, String> {
-    let store = Store::open(ENGINE, disk, disk.begin(), &MemBackend::new()).map_err(|fatal| fatal.0)?;
+    let store =
+        Store::open(ENGINE, disk, disk.start_process(), &MemBackend::new()).map_err(|fatal| fatal.0)?;
     let view = store.backend().view().map_err(|fatal| fatal.0)?;
     let (from, to) = (std::ops::Bound::Unbounded, std::ops::Bound::Unbounded);
     let rows = view.range(Table::Index, from, to).map_err(|fatal| fatal.0)?;
@@ -55,19 +56,19 @@ fn rows(disk: &SimDisk) -> Result<Rows, String> {
 }
 
 #[test]
-fn what_the_log_acknowledged_survives_the_loss_of_power_at_any_change() {
+fn acknowledged_appends_survive_a_power_loss_at_any_point() {
     let mut torn = 0;
     for seed in 0..300 {
         let mut rng = Rng::new(seed);
         let disk = SimDisk::new(Rng::derive(seed, &[1]));
-        disk.garble(seed % 2 == 0);
+        disk.allow_garbling(seed % 2 == 0);
         let mut wal = log(&disk, 10);
-        disk.end_after(Some(rng.below(60)));
+        disk.kill_after(Some(rng.below(60)));
         let mut acknowledged = 10;
         while wal.append(&append(acknowledged + 1)).is_ok() {
             acknowledged += 1;
         }
-        disk.end();
+        disk.end_process();
         disk.power_off();
         let found = open(&disk).unwrap();
         let expected: Vec<LogEntry> = (1..=acknowledged).flat_map(|index| append(index).entries).collect();
@@ -75,22 +76,22 @@ fn what_the_log_acknowledged_survives_the_loss_of_power_at_any_change() {
         assert!(found.entries.len() <= expected.len() + 1, "seed {seed}");
         torn += u64::from(found.tail != cairn_core::wal::TailReport::Clean);
     }
-    assert!(torn > 10, "only {torn} batches were torn: this proves nothing");
+    assert!(torn > 10, "only {torn} batches were torn");
 }
 
 #[test]
-fn what_the_engine_committed_survives_the_loss_of_power_at_any_change() {
+fn database_commits_survive_a_power_loss_at_any_point() {
     for seed in 0..60 {
         let mut rng = Rng::new(seed);
         let disk = SimDisk::new(Rng::derive(seed, &[2]));
-        Store::create(ENGINE, &disk, disk.begin(), &MemBackend::new(), &batch(0)).unwrap();
-        let store = Store::open(ENGINE, &disk, disk.begin(), &MemBackend::new()).unwrap();
-        disk.end_after(Some(rng.below(120)));
+        Store::create(ENGINE, &disk, disk.start_process(), &MemBackend::new(), &batch(0)).unwrap();
+        let store = Store::open(ENGINE, &disk, disk.start_process(), &MemBackend::new()).unwrap();
+        disk.kill_after(Some(rng.below(120)));
         let mut committed = 0;
         while store.commit(&batch(committed + 1)).is_ok() {
             committed += 1;
         }
-        disk.end();
+        disk.end_process();
         disk.power_off();
         let found = rows(&disk).unwrap();
         let step = found[0].1[0];
@@ -100,16 +101,16 @@ fn what_the_engine_committed_survives_the_loss_of_power_at_any_change() {
 }
 
 #[test]
-fn a_name_is_durable_once_its_folder_was_synced() {
+fn a_file_name_is_durable_after_a_directory_sync() {
     let (mut kept, mut lost) = (0, 0);
     for seed in 0..40 {
         let disk = SimDisk::new(Rng::new(seed));
-        let folder = directory(&disk);
-        folder.create("synced").unwrap();
-        folder.sync_dir().unwrap();
-        folder.create("created").unwrap();
+        let dir = directory(&disk);
+        dir.create("synced").unwrap();
+        dir.sync_dir().unwrap();
+        dir.create("created").unwrap();
         disk.power_off();
-        let names = disk.list(Folder::Wal);
+        let names = disk.list(Directory::Wal);
         assert!(names.contains(&"synced".to_owned()));
         *if names.contains(&"created".to_owned()) { &mut kept } else { &mut lost } += 1;
     }
@@ -117,11 +118,11 @@ fn a_name_is_durable_once_its_folder_was_synced() {
 }
 
 #[test]
-fn a_sync_that_failed_leaves_the_cache_new_the_disk_old_and_the_next_sync_content() {
+fn a_failed_sync_loses_its_data_although_the_next_sync_succeeds() {
     let disk = SimDisk::new(Rng::new(1));
-    let folder = directory(&disk);
-    let file = folder.create("f").unwrap();
-    folder.sync_dir().unwrap();
+    let dir = directory(&disk);
+    let file = dir.create("f").unwrap();
+    dir.sync_dir().unwrap();
     file.write_all_at(0, &[1; 2048]).unwrap();
     file.sync_data().unwrap();
     file.write_all_at(0, &[2; 2048]).unwrap();
@@ -130,33 +131,33 @@ fn a_sync_that_failed_leaves_the_cache_new_the_disk_old_and_the_next_sync_conten
     file.sync_data().unwrap_err();
     assert!(disk.errors().io && !disk.errors().full);
     file.sync_data().unwrap();
-    assert_eq!(disk.bytes(Folder::Wal, "f").unwrap(), [2; 2048]);
+    assert_eq!(disk.bytes(Directory::Wal, "f").unwrap(), [2; 2048]);
     disk.power_off();
-    assert_eq!(disk.bytes(Folder::Wal, "f").unwrap(), [1; 2048]);
+    assert_eq!(disk.bytes(Directory::Wal, "f").unwrap(), [1; 2048]);
 }
 
 #[test]
-fn a_full_disk_says_so_and_has_space_again() {
+fn a_full_disk_rejects_growth_until_space_is_freed() {
     let disk = SimDisk::new(Rng::new(1));
     let file = directory(&disk).create("f").unwrap();
     file.write_all_at(0, &[0; 1000]).unwrap();
-    disk.leave_space(Some(500));
+    disk.limit_free_space(Some(500));
     file.write_all_at(500, &[0; 1000]).unwrap();
     let error = file.write_all_at(1500, &[0; 1]).unwrap_err();
     assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
     assert!(disk.errors().full && !disk.errors().io);
-    disk.leave_space(None);
+    disk.limit_free_space(None);
     file.write_all_at(1500, &[0; 1]).unwrap();
 }
 
 #[test]
-fn a_sector_that_cannot_be_read_can_be_written() {
+fn writing_an_unreadable_sector_repairs_it() {
     let disk = SimDisk::new(Rng::new(3));
-    let folder = directory(&disk);
-    let file = folder.create("0000000000000001-0000000000000001.wal").unwrap();
+    let dir = directory(&disk);
+    let file = dir.create("0000000000000001-0000000000000001.wal").unwrap();
     file.write_all_at(0, &[7; 512]).unwrap();
     file.sync_data().unwrap();
-    disk.damage(Fault::ReadFails, Folder::Wal).unwrap();
+    disk.damage(Fault::ReadFails, Directory::Wal).unwrap();
     let mut bytes = [0; 512];
     assert!(file.read_at(0, &mut bytes).is_err() && file.read_at(0, &mut bytes).is_err());
     assert!(!disk.is_readable());
@@ -166,69 +167,69 @@ fn a_sector_that_cannot_be_read_can_be_written() {
 }
 
 #[test]
-fn a_process_that_ended_reaches_nothing() {
+fn the_handles_of_an_ended_process_fail() {
     let disk = SimDisk::new(Rng::new(1));
-    let folder = directory(&disk);
-    let file = folder.create("f").unwrap();
-    disk.end();
+    let dir = directory(&disk);
+    let file = dir.create("f").unwrap();
+    disk.end_process();
     assert!(file.write_all_at(0, &[1]).is_err() && file.len().is_err());
-    assert!(folder.create("g").is_err() && folder.rename("f", "h").is_err());
+    assert!(dir.create("g").is_err() && dir.rename("f", "h").is_err());
 }
 
-/// The log either tells the damage, be it of a few entries, or gives everything back.
+/// The log must fail to open, report the damaged entries, or return all entries intact.
 #[test]
-fn the_log_tells_every_damage() {
+fn the_log_detects_all_damage() {
     let kinds: Vec<Fault> = Fault::ALL.into_iter().filter(|fault| fault.damages()).collect();
-    let mut told = 0;
+    let mut detected = 0;
     for fault in kinds {
         for seed in 0..25 {
             let disk = SimDisk::new(Rng::derive(seed, &[4, fault as u64]));
             let mut wal = log(&disk, 40);
             wal.seal().unwrap();
             drop(wal);
-            disk.end();
+            disk.end_process();
             if fault == Fault::Wipe {
                 disk.wipe();
-            } else if disk.damage(fault, Folder::Wal).is_none() {
+            } else if disk.damage(fault, Directory::Wal).is_none() {
                 continue;
             }
             match open(&disk) {
                 Err(text) => {
                     assert!(text.starts_with("write-ahead log: "), "{fault:?} {seed}: {text}");
-                    told += 1;
+                    detected += 1;
                 }
-                // A file that was cut off after a whole batch looks like one that ended there.
+                // A file that is truncated at a batch boundary looks complete.
                 Ok(_) if fault == Fault::FileTruncated => {}
                 Ok(found) => {
                     let expected: Vec<LogEntry> = (1..=40).flat_map(|index| append(index).entries).collect();
-                    // Segments that are missing at the front are the engine's to miss.
+                    // Only a comparison with the database can detect missing segments at the front.
                     let start = found.log_start.index as usize;
                     assert_eq!(found.entries.len(), expected[start..].len(), "{fault:?} {seed}");
                     for (entry, expected) in found.entries.iter().zip(&expected[start..]) {
                         let damaged = found.damaged.iter().any(|damaged| damaged.id.index == expected.index);
                         assert!(damaged || entry == expected, "{fault:?} {seed}: entry {}", expected.index);
                     }
-                    told += usize::from(!found.damaged.is_empty());
+                    detected += usize::from(!found.damaged.is_empty());
                 }
             }
         }
     }
-    assert!(told > 60, "{told}");
+    assert!(detected > 60, "{detected}");
 }
 
 #[test]
-fn the_engine_tells_every_damage() {
-    let mut told = 0;
+fn the_engine_detects_all_damage() {
+    let mut detected = 0;
     for fault in Fault::ALL.into_iter().filter(|fault| fault.damages()) {
         for seed in 0..25 {
             let disk = SimDisk::new(Rng::derive(seed, &[5, fault as u64]));
-            Store::create(ENGINE, &disk, disk.begin(), &MemBackend::new(), &batch(0)).unwrap();
-            let store = Store::open(ENGINE, &disk, disk.begin(), &MemBackend::new()).unwrap();
+            Store::create(ENGINE, &disk, disk.start_process(), &MemBackend::new(), &batch(0)).unwrap();
+            let store = Store::open(ENGINE, &disk, disk.start_process(), &MemBackend::new()).unwrap();
             let older = disk.duplicate();
             for step in 1..=5 {
                 store.commit(&batch(step)).unwrap();
             }
-            disk.end();
+            disk.end_process();
             drop(store);
             let done = match fault {
                 Fault::Wipe => {
@@ -236,16 +237,16 @@ fn the_engine_tells_every_damage() {
                     true
                 }
                 Fault::Rollback => disk.roll_back(&older),
-                _ => disk.damage(fault, Folder::Snap).is_some(),
+                _ => disk.damage(fault, Directory::Snap).is_some(),
             };
             match rows(&disk) {
                 Err(text) => {
                     assert!(done, "{text}");
                     assert!(text.contains("snap/db") || text.contains("state database"), "{fault:?}: {text}");
-                    told += 1;
+                    detected += 1;
                 }
                 Ok(found) => {
-                    // A file that was put back as a whole, or without its last write, is an older state.
+                    // A rollback, or the loss of the last write, leaves a valid older state.
                     let step = found[0].1[0];
                     let whole = found.len() == 60 && found.iter().all(|(_, value)| value[0] == step);
                     let older = matches!(fault, Fault::Rollback | Fault::WriteLost | Fault::WriteMisdirected);
@@ -254,5 +255,5 @@ fn the_engine_tells_every_damage() {
             }
         }
     }
-    assert!(told > 60, "{told}");
+    assert!(detected > 60, "{detected}");
 }

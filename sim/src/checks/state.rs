@@ -1,0 +1,89 @@
+//! Compares a member's replicated state with the model, while the member runs and when it starts.
+
+use std::collections::BTreeMap;
+
+use cairn_checkers::Violation;
+use cairn_core::api::RangeRequest;
+use cairn_core::error::Fatal;
+use cairn_core::mvcc::{RangeOutcome, StoreView};
+use cairn_core::node::Status;
+use cairn_core::types::MemberId;
+
+use crate::model::Model;
+use crate::rule::Rule;
+
+/// Returns a request for every key.
+pub(crate) fn all_keys() -> RangeRequest {
+    RangeRequest { key: "\0".into(), range_end: "\0".into(), ..RangeRequest::default() }
+}
+
+/// Checks that all members have the model's state at each applied index.
+#[derive(Debug, Default)]
+pub(super) struct AppliedStates {
+    /// The member ids and learner flags at each index. The model has no membership, so the first report is
+    /// used.
+    memberships: BTreeMap<u64, Vec<(MemberId, bool)>>,
+}
+
+impl AppliedStates {
+    /// Checks a member's status. `auth` is the authentication flag and revision that the member last
+    /// reported.
+    pub(super) fn check(
+        &mut self,
+        model: &Model,
+        status: &Status,
+        auth: (bool, u64),
+        learners_max: usize,
+    ) -> Result<(), Violation> {
+        let (id, index) = (status.member_id, status.applied);
+        if index > model.index() {
+            return Rule::AppliedState.fail(format!("{id:x} has applied {index}, which is not committed"));
+        }
+        let Some(expected) = model.at(index) else { return Ok(()) };
+        let found = (status.revision, status.compact_revision, status.leases);
+        if found != (expected.revision, expected.compact, expected.leases) {
+            return Rule::AppliedState
+                .fail(format!("{id:x} has {found:?} at index {index}, expected {expected:?}"));
+        }
+        let expected = model.auth.at(index);
+        if auth != (expected.enabled, expected.revision) {
+            return Rule::Permission
+                .fail(format!("{id:x} reports {auth:?} at index {index}, expected {expected:?}"));
+        }
+        let members: Vec<_> = status.members.iter().map(|member| (member.id, member.is_learner)).collect();
+        let learners = members.iter().filter(|(_, is_learner)| *is_learner).count();
+        if learners > learners_max {
+            return Rule::AppliedState.fail(format!("{id:x} has {learners} learners at index {index}"));
+        }
+        let known = self.memberships.entry(index).or_insert_with(|| members.clone());
+        if *known != members {
+            return Rule::AppliedState
+                .fail(format!("{id:x} has {members:x?} at index {index}, others have {known:x?}"));
+        }
+        Ok(())
+    }
+}
+
+/// Checks that the database of a starting member has the model's revisions and keys at index `applied`.
+///
+/// # Errors
+/// The outer error means that the database cannot be read.
+pub(crate) fn check_flushed(
+    model: &Model,
+    id: MemberId,
+    flushed: &StoreView,
+    applied: u64,
+) -> Result<Result<(), Violation>, Fatal> {
+    let Some(expected) = model.at(applied) else { return Ok(Ok(())) };
+    let found = (flushed.revision(), flushed.compact_revision());
+    if found != (expected.revision, expected.compact) {
+        let problem = format!("{id:x} has flushed {found:?} at index {applied}, expected {expected:?}");
+        return Ok(Rule::StartupState.fail(problem));
+    }
+    let expected = model.live(&all_keys().range(), found.0);
+    Ok(match flushed.range(&all_keys(), None)? {
+        Ok(RangeOutcome::Done(rows)) if rows.kvs == expected => Ok(()),
+        rows => Rule::StartupState
+            .fail(format!("{id:x} has flushed {rows:?} at {found:?}, expected {expected:?}")),
+    })
+}

@@ -1,0 +1,124 @@
+//! The members of a cluster, with the state that outlives their processes.
+
+use std::collections::BTreeMap;
+use std::ops::{Deref, DerefMut};
+
+use cairn_core::backend::mem::MemBackend;
+use cairn_core::node::{Role, Status};
+use cairn_core::rng::Rng;
+use cairn_core::types::MemberId;
+
+use super::process::Process;
+use crate::checks::durability::Durable;
+use crate::disk::{Directory, SimDisk};
+use crate::fault::Fault;
+use crate::random::pick;
+use crate::world::runtime::Machine;
+
+#[derive(Debug)]
+pub(crate) struct Member {
+    pub(crate) id: MemberId,
+    pub(crate) name: String,
+    pub(crate) machine: Machine,
+    pub(crate) disk: SimDisk,
+    /// The database of a run that uses the in-memory engine.
+    pub(crate) memory: MemBackend,
+    /// The log state that the member has reported as durable.
+    pub(crate) durable: Durable,
+    /// `None` while the member is down.
+    pub(crate) process: Option<Process>,
+    pub(crate) paused: bool,
+    /// The member has left the cluster and is never started again.
+    pub(crate) removed: bool,
+    /// Damage that the operator has not yet seen repaired.
+    pub(crate) damage: Option<Damage>,
+    /// The member cannot start, and the operator must replace it.
+    pub(crate) broken: bool,
+    /// The time of an earlier start and a copy of the disk at that time, for [`Fault::Rollback`].
+    pub(crate) old_image: Option<(u64, SimDisk)>,
+}
+
+/// Damage to a member's durable data.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Damage {
+    pub(crate) at: u64,
+    pub(crate) fault: Fault,
+    pub(crate) directory: Directory,
+}
+
+impl Member {
+    pub(crate) fn is_healthy(&self) -> bool {
+        self.damage.is_none() && !self.broken
+    }
+}
+
+/// Every member that was ever created, by id.
+#[derive(Debug, Default)]
+pub(crate) struct Members(BTreeMap<MemberId, Member>);
+
+impl Deref for Members {
+    type Target = BTreeMap<MemberId, Member>;
+
+    fn deref(&self) -> &Self::Target {
+        &self.0
+    }
+}
+
+impl DerefMut for Members {
+    fn deref_mut(&mut self) -> &mut Self::Target {
+        &mut self.0
+    }
+}
+
+impl Members {
+    pub(crate) fn ids(&self) -> Vec<MemberId> {
+        self.keys().copied().collect()
+    }
+
+    /// Returns the members that have not been removed.
+    pub(crate) fn current(&self) -> impl Iterator<Item = &Member> {
+        self.values().filter(|member| !member.removed)
+    }
+
+    pub(crate) fn process(&self, id: MemberId) -> Option<&Process> {
+        self.get(&id)?.process.as_ref()
+    }
+
+    pub(crate) fn process_mut(&mut self, id: MemberId) -> Option<&mut Process> {
+        self.get_mut(&id)?.process.as_mut()
+    }
+
+    /// Returns a member's process if it still has the given boot number.
+    pub(crate) fn process_of_boot(&mut self, id: MemberId, boot: u64) -> Option<&mut Process> {
+        self.process_mut(id).filter(|process| process.boot == boot)
+    }
+
+    /// Returns the members that have a process, including paused members.
+    pub(crate) fn running(&self) -> Vec<MemberId> {
+        self.values().filter(|member| member.process.is_some()).map(|member| member.id).collect()
+    }
+
+    /// Returns a random running member.
+    pub(crate) fn pick_running(&self, rng: &mut Rng) -> Option<MemberId> {
+        let running = self.running();
+        (!running.is_empty()).then(|| pick(rng, &running))
+    }
+
+    /// Returns a member that considers itself the leader.
+    pub(crate) fn leader(&self) -> Option<MemberId> {
+        let leads = |process: &Process| process.node.progress().role == Role::Leader;
+        self.current().find(|member| member.process.as_ref().is_some_and(leads)).map(|member| member.id)
+    }
+
+    /// Returns the status of each running member that has not been removed.
+    pub(crate) fn statuses(&self) -> BTreeMap<MemberId, Status> {
+        self.current()
+            .filter_map(|member| Some((member.id, member.process.as_ref()?.node.status())))
+            .collect()
+    }
+
+    /// Returns whether a member is running and has reported that authentication is enabled.
+    pub(crate) fn has_auth_enabled(&self, id: MemberId) -> bool {
+        self.process(id).is_some_and(|process| process.observed.auth_enabled)
+    }
+}

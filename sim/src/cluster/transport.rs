@@ -1,0 +1,169 @@
+//! The peer transport of each process: connection state, feature announcements and snapshot transfers.
+//!
+//! A transport sends only to members whose address it knows, from the applied membership or from a received
+//! message.
+
+use bytes::Bytes;
+use cairn_core::backend::Batch;
+use cairn_core::mvcc::StoreView;
+use cairn_core::node::Input;
+use cairn_core::planted::{self, Bug};
+use cairn_core::types::MemberId;
+
+use super::{Cluster, LinkFault};
+use crate::coverage::{Activity, Point};
+use crate::time::MS;
+use crate::world::{Event, Tag, World};
+
+impl Cluster {
+    pub(crate) fn send(&mut self, world: &mut World, from: MemberId, to: MemberId, message: Bytes) {
+        world.trace.step(Tag::Message, &[from, to]);
+        world.trace.bytes(&message);
+        world.stats.messages += 1;
+        let has_fault = |kind| self.network.find_fault((from, to), kind).is_some();
+        let has_address = self.members.process(from).is_none_or(|process| process.peers.known.contains(&to));
+        let cut = has_fault(LinkFault::Cut) || !self.members.contains_key(&to) || !has_address;
+        let half_open = !cut && has_fault(LinkFault::HalfOpen);
+        let lost = world.faults_enabled && self.network.rng.chance(world.options.loss, 1000);
+        let noticed = self.network.rng.chance(1, 2);
+        if cut || !half_open && lost && noticed {
+            self.report_unreachable(world, from, to, noticed);
+        } else {
+            self.report_connected(world, from, to);
+        }
+        if cut || half_open {
+            world.coverage.hit(Point::MessageCut);
+        } else if lost {
+            world.coverage.hit(Point::MessageLost);
+        } else {
+            self.network.send(world, (from, to), message);
+        }
+    }
+
+    /// Notifies a node of a failed send, if the peer was connected or `always` is set.
+    fn report_unreachable(&mut self, world: &mut World, id: MemberId, peer: MemberId, always: bool) {
+        let Some(process) = self.members.process_mut(id) else { return };
+        if process.peers.connected.remove(&peer) || always {
+            // A transport may wrongly conclude that the peer's process has exited.
+            let input = match self.network.rng.chance(1, 8) {
+                true => Input::PeerLost { peer },
+                false => Input::PeerUnreachable { peer },
+            };
+            world.feed_later(id, process.boot, input);
+        }
+    }
+
+    /// Notifies a node of a new connection, unless the peer was already connected.
+    fn report_connected(&mut self, world: &mut World, id: MemberId, peer: MemberId) {
+        let Some(process) = self.members.process_mut(id) else { return };
+        if process.peers.connected.insert(peer) {
+            world.feed_later(id, process.boot, Input::PeerConnected { peer });
+            self.announce(world, id, peer);
+        }
+    }
+
+    pub(crate) fn deliver(
+        &mut self,
+        world: &mut World,
+        from: MemberId,
+        to: MemberId,
+        epoch: u64,
+        message: Bytes,
+    ) {
+        if epoch < self.network.epoch((from, to)) {
+            return world.coverage.hit(Point::MessageCut);
+        }
+        let Some(process) = self.members.process_mut(to) else { return };
+        if !process.peers.removed.contains(&from) && !planted::on(Bug::UnknownPeerUnanswered) {
+            // Every message carries the sender's URLs.
+            process.peers.known.insert(from);
+        }
+        let boot = process.boot;
+        self.feed(world, to, boot, Input::Peer { from, message });
+    }
+
+    /// Resets the connections between two members. Messages in flight are lost, and both members notice.
+    pub(crate) fn reset_connections(&mut self, world: &mut World, one: MemberId, other: MemberId) {
+        for (from, to) in [(one, other), (other, one)] {
+            self.network.reset((from, to));
+            if let Some(process) = self.members.process_mut(from)
+                && process.peers.connected.remove(&to)
+            {
+                world.feed_later(from, process.boot, Input::PeerUnreachable { peer: to });
+            }
+        }
+    }
+
+    /// Closes the connections of an exited process, as its kernel would. Partitioned peers do not notice.
+    pub(super) fn close_connections(&mut self, world: &mut World, id: MemberId) {
+        self.network.truncate_backlog(id);
+        for peer in self.members.values().filter_map(|member| member.process.as_ref()) {
+            if self.network.are_connected(id, peer.member) {
+                let delay = world.options.network.draw(&mut self.network.rng);
+                let input = Input::PeerLost { peer: id };
+                world.schedule(delay, Event::Feed { member: peer.member, boot: peer.boot, input });
+            }
+        }
+    }
+
+    /// Exchanges feature announcements between a new process and each reachable peer.
+    pub(super) fn announce_all(&self, world: &mut World, id: MemberId) {
+        for other in self.members.running() {
+            if other != id && self.network.are_connected(id, other) {
+                self.announce(world, id, other);
+                self.announce(world, other, id);
+            }
+        }
+    }
+
+    /// Announces the features of `from` on its new connection to `to`.
+    fn announce(&self, world: &mut World, from: MemberId, to: MemberId) {
+        let (Some(sender), Some(receiver)) = (self.members.process(from), self.members.process(to)) else {
+            return;
+        };
+        // Other runs have no announcements, so there only a single-member cluster can enable a feature.
+        if world.options.upgrade || world.options.auth_clients > 0 {
+            let input = Input::PeerAnnounced { peer: from, features: sender.features.clone() };
+            world.schedule(MS, Event::Feed { member: to, boot: receiver.boot, input });
+        }
+    }
+
+    /// Completes a snapshot transfer, and reports the result to the sender.
+    pub(crate) fn finish_snapshot(
+        &mut self,
+        world: &mut World,
+        (from, boot): (MemberId, u64),
+        to: MemberId,
+        header: Bytes,
+        view: &StoreView,
+    ) {
+        let arrived =
+            self.network.is_open((from, to)) && !(world.faults_enabled && self.network.rng.chance(1, 10));
+        let Some(sender) = self.members.process_of_boot(from, boot) else { return };
+        sender.peers.snapshots_in_flight -= 1;
+        let mut ok = false;
+        if let Some(receiver) = self.members.get_mut(&to).filter(|member| arrived && !member.paused)
+            && let Some(process) =
+                receiver.process.as_mut().filter(|process| process.storage.incoming.is_none())
+        {
+            let rows = view.rows(None).map(|row| row.map(|(table, key, value)| (table, key, Some(value))));
+            let batch = match rows.collect() {
+                Ok(changes) => Batch { changes },
+                Err(fatal) => return self.exit(world, from, &fatal.into()),
+            };
+            match process.storage.store.receive(world.options.engine, &batch) {
+                Ok(incoming) => {
+                    process.storage.incoming = Some(incoming);
+                    ok = true;
+                    let boot = process.boot;
+                    self.feed(world, to, boot, Input::SnapshotReceived { from, header });
+                    self.note_activity(world, to, Activity::ReceivingSnapshot);
+                }
+                Err(_) if receiver.disk.is_dead() => self.crash(world, to),
+                // The transfer fails if the receiver cannot store the snapshot, for example on a full disk.
+                Err(_) => {}
+            }
+        }
+        world.feed_later(from, boot, Input::SnapshotSent { to, ok });
+    }
+}

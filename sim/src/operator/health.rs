@@ -1,0 +1,73 @@
+//! Decides whether a damaged member has recovered, needs more time, or must be replaced.
+
+use cairn_core::wal::Wal;
+
+use crate::cluster::{Cluster, Member};
+use crate::disk::{Directory, Store, WalDir};
+use crate::fault::Fault;
+use crate::options::Options;
+use crate::world::World;
+
+/// The condition of a damaged member.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Health {
+    /// The member has restarted and needs nothing that was damaged.
+    Recovered,
+    /// The member is fetching log entries from its peers, or has not restarted yet.
+    Repairing,
+    /// The member is still running and has not read its log since the damage.
+    Unnoticed,
+    /// The member would refuse to start, or no peer has the entries that it needs.
+    Broken,
+}
+
+/// Inspects the members whose damage is old enough. Restarts a member that has not noticed its damage, and
+/// marks a member that cannot recover as broken.
+pub(super) fn inspect_damaged_members(world: &mut World, cluster: &mut Cluster) {
+    let delay = if world.faults_enabled { world.options.inspection_delay } else { 0 };
+    for id in cluster.members.ids() {
+        let Some(member) = cluster.members.get_mut(&id) else { continue };
+        if member.removed || member.broken || member.damage.is_none_or(|damage| world.now < damage.at + delay)
+        {
+            continue;
+        }
+        match diagnose(member, &world.options) {
+            Health::Recovered => member.damage = None,
+            Health::Repairing => {}
+            Health::Unnoticed => cluster.crash(world, id),
+            Health::Broken => {
+                member.broken = true;
+                cluster.crash(world, id);
+            }
+        }
+    }
+}
+
+/// Returns a member's condition, based on a copy of its disk.
+pub(crate) fn diagnose(member: &Member, options: &Options) -> Health {
+    let Some(damage) = member.damage else { return Health::Recovered };
+    let has_restarted = member.process.as_ref().is_some_and(|process| process.started > damage.at);
+    if damage.fault == Fault::Rollback {
+        // Only a restart shows whether the log still has the entries that the older database lacks.
+        return if has_restarted { Health::Recovered } else { Health::Repairing };
+    }
+    let copy = member.disk.duplicate();
+    let generation = copy.start_process();
+    let open = || Wal::open(WalDir::new(copy.clone(), generation), options.wal());
+    let Ok((_, found)) = cairn_core::planted::without(open) else { return Health::Broken };
+    let is_repairable = damage.directory == Directory::Wal
+        && copy.is_readable()
+        && Store::open(options.engine, &copy, generation, &member.memory).is_ok();
+    match &member.process {
+        _ if !is_repairable => Health::Broken,
+        // Only a restart shows whether the database needs entries that are missing from the front of the log.
+        None => Health::Repairing,
+        // Only a restart repairs the log. Damage that looks like a torn tail now becomes a hole after the
+        // next append.
+        Some(_) if !has_restarted => Health::Unnoticed,
+        // The database already contains any damaged entries that the node does not repair.
+        Some(process) if found.damaged.is_empty() || !process.node.is_repairing() => Health::Recovered,
+        Some(process) if process.is_unrepairable => Health::Broken,
+        Some(_) => Health::Repairing,
+    }
+}

@@ -1,0 +1,95 @@
+//! Random membership changes, one step at a time: add a member, promote a learner, remove a member.
+
+use cairn_core::api::Request;
+use cairn_core::rng::Rng;
+use cairn_core::types::MemberId;
+
+use super::newest_status;
+use crate::clients::Requests;
+use crate::cluster::{Cluster, DiskSpeed};
+use crate::coverage::Activity;
+use crate::random::pick;
+use crate::time::{MS, SECOND};
+use crate::world::{Event, FaultEvent, World};
+
+/// Takes one random step and schedules the next, until the faults end.
+pub(crate) fn change_randomly(world: &mut World, cluster: &mut Cluster, requests: &mut Requests) {
+    if !world.faults_enabled {
+        return;
+    }
+    let next = 300 * MS + world.fault_rng.below(4 * SECOND);
+    world.schedule(next, Event::ChangeMembership);
+    let Some(status) = newest_status(&cluster.members) else { return };
+    let ids = |is_learner: bool| -> Vec<MemberId> {
+        status
+            .members
+            .iter()
+            .filter(|member| member.is_learner == is_learner)
+            .map(|member| member.id)
+            .collect()
+    };
+    let (voters, learners, number) = (ids(false), ids(true), world.next_id());
+    if voters.len() == 2 && world.fault_rng.chance(1, 2) {
+        remove_leader_of_two(world, cluster, requests, &voters);
+    } else if let Some(request) =
+        draw_change(&mut world.fault_rng, &voters, &learners, number, world.options.members)
+    {
+        request_change(world, cluster, requests, request);
+    }
+}
+
+/// Draws a change that keeps the cluster near `size` voters. `number` makes a new member's address unique.
+fn draw_change(
+    rng: &mut Rng,
+    voters: &[MemberId],
+    learners: &[MemberId],
+    number: u64,
+    size: usize,
+) -> Option<Request> {
+    if !learners.is_empty() {
+        return Some(match rng.below(8) {
+            0 => Request::MemberRemove { id: pick(rng, learners) },
+            _ => Request::MemberPromote { id: pick(rng, learners) },
+        });
+    }
+    if voters.len() > size || (voters.len() > 2 && rng.chance(1, 4)) {
+        return Some(Request::MemberRemove { id: pick(rng, voters) });
+    }
+    rng.chance(1, 2).then(|| add_request(0, number, !rng.chance(1, 6)))
+}
+
+/// Returns a request to add a member with an address in `10.0.subnet.0/24`.
+pub(super) fn add_request(subnet: u8, number: u64, is_learner: bool) -> Request {
+    let peer_urls = vec![format!("http://10.0.{subnet}.{}:{}", 1 + number % 250, 3000 + number)];
+    Request::MemberAdd { peer_urls, is_learner, unix_seconds: number }
+}
+
+/// Removes the leader of two voters while the other voter's disk is slow.
+fn remove_leader_of_two(
+    world: &mut World,
+    cluster: &mut Cluster,
+    requests: &mut Requests,
+    voters: &[MemberId],
+) {
+    let Some(leader) = cluster.members.leader() else { return };
+    let Some(other) = voters.iter().copied().find(|id| *id != leader) else { return };
+    cluster.slowdowns.slow_disk(other, DiskSpeed::Slow);
+    world.schedule(3 * SECOND, FaultEvent::RestoreSpeed { member: other });
+    cluster.note_activity(world, leader, Activity::ChangingMembership);
+    requests.send_admin(world, cluster, other, Request::MemberRemove { id: leader });
+}
+
+/// Sends a membership change to a random running member.
+pub(super) fn request_change(
+    world: &mut World,
+    cluster: &mut Cluster,
+    requests: &mut Requests,
+    request: Request,
+) {
+    for id in cluster.members.running() {
+        cluster.note_activity(world, id, Activity::ChangingMembership);
+    }
+    if let Some(id) = cluster.members.pick_running(&mut world.fault_rng) {
+        requests.send_admin(world, cluster, id, request);
+    }
+}

@@ -1,0 +1,25 @@
+//! Random choices from lists.
+
+use cairn_core::rng::Rng;
+
+/// Returns a uniformly chosen element of a non-empty list.
+pub(crate) fn pick<T: Copy>(rng: &mut Rng, choices: &[T]) -> T {
+    choices[rng.below(choices.len() as u64) as usize]
+}
+
+/// Returns an index into `weights`, with a probability proportional to its weight.
+pub(crate) fn choose(rng: &mut Rng, weights: &[u64]) -> usize {
+    let mut at = rng.below(weights.iter().sum());
+    for (index, weight) in weights.iter().enumerate() {
+        if at < *weight {
+            return index;
+        }
+        at -= weight;
+    }
+    0
+}
+
+/// Returns 0 half of the time, and otherwise a number from 1 to `max`.
+pub(crate) fn sometimes(rng: &mut Rng, max: u64) -> u64 {
+    if rng.chance(1, 2) { 0 } else { 1 + rng.below(max) }
+}

@@ -1,0 +1,212 @@
+//! The second phase of a run. After the faults end, the cluster must recover within fixed bounds, and every
+//! member must serve the model's state.
+
+use std::collections::BTreeSet;
+
+use cairn_checkers::Violation;
+use cairn_core::api::{AuthRequest, AuthResponse, Request, ResponseBody, V2Request, V2Response};
+use cairn_core::node::Role;
+use cairn_core::types::MemberId;
+
+use super::Simulation;
+use crate::checks::convergence;
+use crate::checks::state::all_keys;
+use crate::cluster::Member;
+use crate::model::auth::State;
+use crate::rule::Rule;
+use crate::time::{MS, SECOND, unix};
+
+/// The time in which all members must converge, including the replacement of damaged members.
+const CONVERGENCE_TIMEOUT: u64 = 90 * SECOND;
+/// The number of election rounds in which a leader must be elected. Votes may split, more often with fewer
+/// members.
+const ELECTION_ROUNDS: u64 = 5;
+/// The time after the election in which the members that were healthy when the faults ended must catch up.
+const CATCH_UP_TIMEOUT: u64 = 10 * SECOND;
+/// One seed in this many runs [`return_to_new_leader`].
+const NEW_LEADER_ONE_IN: u64 = 50;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Recovery {
+    Complete,
+    /// The only copy of the data is damaged.
+    Impossible,
+}
+
+pub(super) fn run(sim: &mut Simulation) -> Result<Recovery, Violation> {
+    let deadline = sim.world.now + CONVERGENCE_TIMEOUT;
+    if sim.world.options.members == 1 && !sim.cluster.members.values().all(Member::is_healthy) {
+        // The member must still never return a wrong reply, and must name the damaged file when it stops.
+        return sim.run_until(deadline).map(|()| Recovery::Impossible);
+    }
+    let members = sim.cluster.members.values();
+    let healthy = members.filter(|member| member.process.is_some() && member.damage.is_none());
+    let healthy: BTreeSet<MemberId> = healthy.map(|member| member.id).collect();
+    wait_for_leader(sim)?;
+    wait_for_catch_up(sim, &healthy)?;
+    wait_for_convergence(sim, deadline)?;
+    if sim.world.options.seed % NEW_LEADER_ONE_IN == NEW_LEADER_ONE_IN - 1 {
+        return_to_new_leader(sim)?;
+    }
+    // Leases expire, requests time out and watchers catch up.
+    sim.run_for(25 * SECOND)?;
+    wait_for_convergence(sim, sim.world.now + CONVERGENCE_TIMEOUT)?;
+    check_nothing_pending(sim)?;
+    check_final_state(sim)?;
+    Ok(Recovery::Complete)
+}
+
+/// Waits for a leader for a few election rounds, each of up to two election timeouts.
+fn wait_for_leader(sim: &mut Simulation) -> Result<(), Violation> {
+    let (start, round) = (sim.world.now, 2 * sim.world.options.election_timeout());
+    // Without pre-vote, a lagging member disrupts the members that could win.
+    let rounds = if sim.world.options.pre_vote { ELECTION_ROUNDS } else { 2 * ELECTION_ROUNDS };
+    let mut split_terms = BTreeSet::new();
+    while sim.cluster.members.leader().is_none() {
+        // Votes split by chance, and often if the latency is close to the election timeout. A limited number
+        // of terms with several candidates therefore does not count.
+        let candidates =
+            sim.cluster.members.statuses().into_values().filter(|status| status.role == Role::Candidate);
+        let mut terms = BTreeSet::new();
+        split_terms.extend(candidates.map(|status| status.term).find(|term| !terms.insert(*term)));
+        let elapsed = sim.world.now - start;
+        if elapsed >= (rounds + ELECTION_ROUNDS.min(split_terms.len() as u64)) * round {
+            return Rule::Liveness.fail(format!("no leader {} ms after the faults ended", elapsed / MS));
+        }
+        sim.run_for(10 * MS)?;
+    }
+    Ok(())
+}
+
+/// Waits until the `healthy` members that are still in the cluster have applied the whole log.
+fn wait_for_catch_up(sim: &mut Simulation, healthy: &BTreeSet<MemberId>) -> Result<(), Violation> {
+    let deadline = sim.world.now + CATCH_UP_TIMEOUT;
+    loop {
+        let statuses = sim.cluster.members.statuses();
+        let leader = statuses.values().find(|status| status.role == Role::Leader);
+        let is_listed = |id| leader.is_none_or(|leader| leader.members.iter().any(|member| member.id == id));
+        let among = |id| healthy.contains(&id) && is_listed(id);
+        let Some(obstacle) = convergence::obstacle(&statuses, sim.checks.raft.commit_index(), among) else {
+            return Ok(());
+        };
+        if sim.world.now >= deadline {
+            return Rule::Liveness
+                .fail(format!("{obstacle}, {} s after the election", CATCH_UP_TIMEOUT / SECOND));
+        }
+        sim.run_for(50 * MS)?;
+    }
+}
+
+fn wait_for_convergence(sim: &mut Simulation, deadline: u64) -> Result<(), Violation> {
+    loop {
+        sim.run_for(100 * MS)?;
+        match convergence::obstacle(&sim.cluster.members.statuses(), sim.checks.raft.commit_index(), |_| true)
+        {
+            None => return Ok(()),
+            Some(obstacle) if sim.world.now >= deadline => return Rule::Liveness.fail(obstacle),
+            Some(_) => {}
+        }
+    }
+}
+
+/// Makes a member return to a leader that joined while the member was away. Needs at least two followers.
+///
+/// Random faults produce this state in fewer than one seed of a thousand.
+fn return_to_new_leader(sim: &mut Simulation) -> Result<(), Violation> {
+    let before = sim.cluster.members.statuses();
+    let mut followers = before.values().filter(|status| status.role == Role::Follower);
+    let (Some(leader), Some(away)) = (sim.cluster.members.leader(), followers.nth(1)) else { return Ok(()) };
+    // A paused member keeps its connections, so the leader allows the membership change.
+    sim.cluster.pause(away.member_id);
+    let peer_urls = vec!["http://10.0.1.1:2380".to_owned()];
+    sim.send_admin(leader, Request::MemberAdd { peer_urls, is_learner: false, unix_seconds: 1 });
+    sim.run_for(5 * SECOND)?;
+    let joined = sim.cluster.members.statuses().into_keys().find(|id| !before.contains_key(id));
+    if let (Some(leader), Some(target)) = (sim.cluster.members.leader(), joined) {
+        sim.send_admin(leader, Request::MoveLeader { target });
+        sim.run_for(2 * SECOND)?;
+    }
+    // The member restarts without the messages that arrived during the pause.
+    sim.cluster.crash(&mut sim.world, away.member_id);
+    Ok(())
+}
+
+/// Checks that every request has its reply, every TTL has expired, and every watcher has all of its events.
+fn check_nothing_pending(sim: &Simulation) -> Result<(), Violation> {
+    let mut processes = sim.cluster.members.values().filter_map(|member| member.process.as_ref());
+    if let Some(op) = processes.find_map(|process| process.calls.pending.values().next()) {
+        return Rule::Liveness.fail(format!("{:x} never replied to {op:?}", op.id.origin));
+    }
+    let model = &sim.checks.model;
+    if !model.leases.is_empty() {
+        return Rule::Liveness.fail(format!("abandoned leases have not expired: {:?}", model.leases));
+    }
+    if model.v2.has_ttls() {
+        return Rule::Liveness.fail("expired nodes remain in the v2 store");
+    }
+    sim.watchers.check_caught_up(model)
+}
+
+/// Reads the whole state from every member. Each reply also passes the usual reply checks, which compare the
+/// users, the roles and the v2 tree with the model.
+fn check_final_state(sim: &mut Simulation) -> Result<(), Violation> {
+    let ids: Vec<MemberId> = sim.cluster.members.statuses().into_keys().collect();
+    if sim.world.options.auth_clients > 0 {
+        for request in auth_reads(sim.checks.model.auth.latest()) {
+            for &id in &ids {
+                sim.send_admin(id, Request::Auth(request.clone()));
+            }
+        }
+    }
+    let path = cairn_core::v2::Path::default();
+    let tree = V2Request::Get { path, recursive: true, quorum: false, now: unix(sim.world.now) };
+    let reads = [Request::HashKv { revision: 0 }, Request::Range(all_keys()), Request::V2(tree)];
+    let sent: Vec<_> =
+        ids.iter().map(|&id| (id, reads.clone().map(|read| sim.send_admin(id, read)))).collect();
+    sim.run_for(10 * SECOND)?;
+
+    let model = &sim.checks.model;
+    let expected = model.live(&all_keys().range(), model.revision);
+    let mut hashes = BTreeSet::new();
+    for (id, numbers) in sent {
+        let [Some(hash), Some(keys), Some(tree)] =
+            numbers.map(|number| sim.requests.take_admin_reply(number))
+        else {
+            return Rule::Liveness.fail(format!("{id:x} does not reply at the end of the run"));
+        };
+        match tree.map(|response| response.body) {
+            Ok(ResponseBody::V2(V2Response { index, .. })) if index == model.v2.index() => {}
+            other => return Rule::Durability.fail(format!("the v2 store of {id:x} returns {other:?}")),
+        }
+        match hash.map(|response| response.body) {
+            Ok(ResponseBody::HashKv { hash, compact_revision, hash_revision }) => {
+                hashes.insert((hash, compact_revision, hash_revision));
+            }
+            other => return Rule::Liveness.fail(format!("{id:x} returns no hash: {other:?}")),
+        }
+        match keys.map(|response| response.body) {
+            Ok(ResponseBody::Range(range)) if range.kvs == expected => {}
+            other => return Rule::Durability.fail(format!("{id:x} has {other:?}, expected {expected:?}")),
+        }
+    }
+    if hashes.len() != 1 {
+        return Rule::Convergence.fail(format!("the hashes differ: {hashes:?}"));
+    }
+    Ok(())
+}
+
+/// Returns requests that read every user and role of `state`.
+fn auth_reads(state: &State) -> Vec<AuthRequest> {
+    let (users, roles) = match (state.respond(&AuthRequest::UserList), state.respond(&AuthRequest::RoleList))
+    {
+        (Ok(AuthResponse::Users(users)), Ok(AuthResponse::Roles(roles))) => (users, roles),
+        lists => unreachable!("the model lists {lists:?}"),
+    };
+    let users = users.into_iter().map(|name| AuthRequest::UserGet { name });
+    let roles = roles.into_iter().map(|role| AuthRequest::RoleGet { role });
+    [AuthRequest::Status, AuthRequest::UserList, AuthRequest::RoleList]
+        .into_iter()
+        .chain(users)
+        .chain(roles)
+        .collect()
+}

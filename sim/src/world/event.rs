@@ -1,0 +1,92 @@
+//! The events of a simulation.
+//!
+//! An event for a process carries the process's `boot` number, and is ignored if the member has restarted
+//! since.
+
+use bytes::Bytes;
+use cairn_core::api::Request;
+use cairn_core::mvcc::StoreView;
+use cairn_core::node::{Input, Job, ReadTask};
+use cairn_core::types::MemberId;
+
+/// An entry of the event queue.
+#[derive(Debug)]
+pub(crate) enum Event {
+    /// A process handles the inputs in its inbox.
+    Process { member: MemberId, boot: u64 },
+    /// A node's timer fires.
+    Wake { member: MemberId, boot: u64 },
+    /// An input arrives in a process's inbox.
+    Feed { member: MemberId, boot: u64, input: Input },
+    /// The log thread finishes a job.
+    LogDone { member: MemberId, boot: u64 },
+    /// The storage thread finishes a job, or one batch of a compaction.
+    StorageDone { member: MemberId, boot: u64 },
+    /// A background read finishes.
+    ReadDone { member: MemberId, boot: u64, request: u64, task: Box<ReadTask> },
+    /// A background job finishes.
+    JobDone { member: MemberId, boot: u64, job: Box<Job> },
+    /// A member's process starts again.
+    Restart { member: MemberId },
+    /// A removed member's process exits.
+    Stop { member: MemberId, boot: u64 },
+
+    /// A message arrives, unless its connection was reset since `epoch`.
+    Deliver { from: MemberId, to: MemberId, epoch: u64, message: Bytes },
+    /// A throttled link has had enough time to transmit its next message.
+    Transmit { from: MemberId, to: MemberId },
+    /// A snapshot transfer finishes.
+    Snapshot { from: MemberId, boot: u64, to: MemberId, header: Bytes, view: Box<StoreView> },
+
+    /// A client sends its next request.
+    ClientNext { client: usize },
+    /// A client gives up on operation `number`.
+    ClientTimeout { client: usize, number: u64 },
+    /// A watcher opens a stream.
+    WatchOpen { watcher: usize },
+    /// A watcher requests a progress notification or closes its stream.
+    WatchPoll { watcher: usize },
+
+    /// The operator takes the next step of a random membership change.
+    ChangeMembership,
+    /// The operator inspects the cluster.
+    Reconcile,
+
+    /// A fault starts, continues or ends.
+    Fault(FaultEvent),
+}
+
+/// An event that the nemesis handles. `fault` is the id that heals a network fault.
+#[derive(Debug)]
+pub(crate) enum FaultEvent {
+    /// Injects a random fault.
+    Random,
+    /// Injects a fault into a member that has just started a rare activity.
+    Targeted { member: MemberId },
+    /// Provokes a rare activity.
+    Provoke,
+    /// Sends a request that is part of a fault scenario.
+    Request { member: MemberId, request: Box<Request> },
+    /// Cuts all links of a member.
+    Isolate { member: MemberId, fault: u64 },
+    /// Silently drops a member's messages to some of its peers.
+    Silence { from: MemberId, to: Vec<MemberId>, fault: u64 },
+    /// Steps a member's clock, `left` more times.
+    Strobe { member: MemberId, left: u64 },
+    /// Crashes a member, `left` more times.
+    Storm { member: MemberId, left: u64 },
+    /// Ends a network fault.
+    Heal { fault: u64 },
+    /// Ends a pause.
+    Resume { member: MemberId },
+    /// Restores the speed of a member's disk and CPU.
+    RestoreSpeed { member: MemberId },
+    /// Removes the space limit of a member's disk.
+    RestoreSpace { member: MemberId },
+}
+
+impl From<FaultEvent> for Event {
+    fn from(event: FaultEvent) -> Self {
+        Self::Fault(event)
+    }
+}

@@ -49,6 +49,11 @@ impl Leases {
         Self { drift, ..Self::default() }
     }
 
+    /// Returns the number of distinct leases that were granted.
+    pub fn count(&self) -> usize {
+        self.known.len()
+    }
+
     fn lifetime(&self, ttl: u64) -> u64 {
         let nanos = ttl * 1_000_000_000;
         (nanos - nanos / 1_000_000 * self.drift).saturating_sub(self.stepped)

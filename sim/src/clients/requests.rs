@@ -32,7 +32,7 @@ pub struct Requests {
     /// Operation `n` is at index `n - 1`.
     pub(crate) history: Vec<Operation>,
     acknowledged: Acknowledged,
-    pub(crate) recent_leases: Vec<i64>,
+    recent_leases: Vec<i64>,
     /// The replies to the operator's requests, by operation number.
     operator_replies: BTreeMap<u64, Reply>,
 }

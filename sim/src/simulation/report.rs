@@ -56,7 +56,7 @@ pub(super) fn finish(sim: Simulation) -> Report {
 }
 
 /// Returns the verdicts of the checks after each step, followed by the verdicts on the whole history.
-fn verdicts(sim: &Simulation) -> Vec<Verdict> {
+pub(super) fn verdicts(sim: &Simulation) -> Vec<Verdict> {
     let entries = sim.checks.raft.commit_index();
     let rows = [
         (Rule::ElectionSafety.name(), sim.checks.raft.elections(), "leaders"),
@@ -64,7 +64,7 @@ fn verdicts(sim: &Simulation) -> Vec<Verdict> {
         (Rule::AppliedState.name(), entries, "log entries"),
         (Rule::Linearizability.name(), sim.checks.responses_checked(), "responses, on arrival"),
         ("watch", sim.watchers.events, "events"),
-        (lease::RULE, sim.requests.recent_leases.len() as u64, "leases"),
+        (lease::RULE, sim.checks.leases.count() as u64, "leases"),
         (Rule::Liveness.name(), sim.cluster.members.len() as u64, "members"),
     ];
     // A violation in the whole history already has its own verdict.

@@ -101,3 +101,10 @@ fn a_feature_is_rejected_until_the_last_member_is_upgraded() {
         });
     }
 }
+
+#[test]
+fn the_lease_verdict_counts_all_granted_leases() {
+    let verdicts = simulate(Options::steady(1, 40, 50), |sim| sim.run().map(|()| report::verdicts(sim)));
+    let leases = verdicts.iter().find(|verdict| verdict.checker == "lease").unwrap();
+    assert!(leases.checked > Some(6), "{leases:?}");
+}

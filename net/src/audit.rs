@@ -73,7 +73,7 @@ impl Record {
     pub(crate) fn of_request(request: &Request) -> (Self, bool) {
         let (method, subject, writes) = describe(request);
         let mut ranges = Vec::new();
-        touched(request, &mut ranges);
+        collect_ranges(request, &mut ranges);
         let more_ranges = ranges.len().saturating_sub(RANGES_MAX);
         ranges.truncate(RANGES_MAX);
         (Self { ranges, more_ranges, ..Self::new(method, subject) }, writes)
@@ -105,13 +105,13 @@ impl Entry {
     pub fn end(mut self, error: Option<&Error>) {
         self.ended = true;
         if let Some(error) = error {
-            self.kept |= is_refusal(error) || *error == Error::TooManyRequests;
+            self.kept |= is_auth_error(error) || *error == Error::TooManyRequests;
             self.record.error = Some(error.to_string());
         }
     }
 
     /// Ends the request with the node's response.
-    pub(crate) fn answered(mut self, result: Result<&Response, &Error>) {
+    pub(crate) fn end_with_response(mut self, result: Result<&Response, &Error>) {
         match result {
             Ok(Response { body: ResponseBody::V2(response), .. }) => {
                 if let V2Result::Error(error) = &response.result {
@@ -140,7 +140,7 @@ impl Drop for Entry {
 }
 
 /// Returns whether an error concerns the caller's identity or permissions rather than the request.
-pub(crate) fn is_refusal(error: &Error) -> bool {
+pub(crate) fn is_auth_error(error: &Error) -> bool {
     let by_permission = matches!(error.code(), Code::PermissionDenied | Code::Unauthenticated);
     by_permission
         || matches!(
@@ -227,7 +227,7 @@ fn describe_auth(request: &AuthRequest) -> (&'static str, Option<String>, bool) 
 
 /// Collects the keys that a request names. For a transaction, these are the keys that it may write or, if it
 /// is read-only, the keys that it reads.
-fn touched(request: &Request, ranges: &mut Vec<KeyRange>) {
+fn collect_ranges(request: &Request, ranges: &mut Vec<KeyRange>) {
     match request {
         Request::Range(range) => ranges.push(range.range()),
         Request::Put(put) => ranges.push(KeyRange::Single(put.key.clone())),
@@ -235,7 +235,7 @@ fn touched(request: &Request, ranges: &mut Vec<KeyRange>) {
         Request::V2(V2Request::Change(op)) => {
             ranges.push(KeyRange::Single(op.command.path().as_bytes().to_vec().into()))
         }
-        Request::Txn(txn) => touched_by_txn(txn, cairn_core::mvcc::is_read_only(txn), ranges),
+        Request::Txn(txn) => collect_txn_ranges(txn, cairn_core::mvcc::is_read_only(txn), ranges),
         Request::Auth(AuthRequest::Change(AuthOp::RoleGrantPermission { permission, .. })) => {
             ranges.push(permission.range.clone());
         }
@@ -246,14 +246,14 @@ fn touched(request: &Request, ranges: &mut Vec<KeyRange>) {
     }
 }
 
-fn touched_by_txn(txn: &TxnRequest, reads: bool, ranges: &mut Vec<KeyRange>) {
+fn collect_txn_ranges(txn: &TxnRequest, reads: bool, ranges: &mut Vec<KeyRange>) {
     for op in txn.success.iter().chain(&txn.failure) {
         match op {
             RequestOp::Range(range) if reads => ranges.push(range.range()),
             RequestOp::Range(_) => {}
             RequestOp::Put(put) => ranges.push(KeyRange::Single(put.key.clone())),
             RequestOp::DeleteRange(delete) => ranges.push(delete.range()),
-            RequestOp::Txn(txn) => touched_by_txn(txn, reads, ranges),
+            RequestOp::Txn(txn) => collect_txn_ranges(txn, reads, ranges),
         }
     }
 }

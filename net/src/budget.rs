@@ -37,7 +37,7 @@ const WAITING_MAX: usize = 4096;
 const ALL_WAITING_MAX: usize = 4 * WAITING_MAX;
 /// A claim fails when only this fraction (1/10) of the client's timeout remains: the error must still reach
 /// the client, and a response that starts later is unlikely to arrive in time.
-const TIME_LEFT: u32 = 10;
+const TIMEOUT_MARGIN_DIVISOR: u32 = 10;
 /// A connection is stalled if its client has read no byte of its large responses for this long.
 const STALLED_AFTER: Duration = Duration::from_secs(5);
 /// How often waiting claims check for stalled connections.
@@ -54,7 +54,7 @@ struct State {
     /// The connections that hold or await memory, by connection number. Number 0 is the member itself.
     accounts: BTreeMap<u64, Account>,
     /// The accounts with waiting claims, in round-robin order.
-    turns: VecDeque<u64>,
+    round_robin: VecDeque<u64>,
     /// The sum of all charges, and the sum of the charges below a full share.
     charged: usize,
     charged_below_share: usize,
@@ -129,19 +129,21 @@ impl Budget {
     ///
     /// # Errors
     /// [`Error::TooManyRequests`] if the client's timeout is about to expire or too many claims are waiting.
-    pub async fn claim(&self, bytes: usize, limit: Option<Duration>) -> Result<Claim, Error> {
+    pub async fn claim(&self, bytes: usize, client_timeout: Option<Duration>) -> Result<Claim, Error> {
         let claim = async {
-            let mut place = self.queue(Source::current(), bytes)?;
+            let mut queued = self.queue(Source::current(), bytes)?;
             loop {
-                match timeout(STALL_CHECK_INTERVAL, &mut place.claim).await {
+                match timeout(STALL_CHECK_INTERVAL, &mut queued.claim).await {
                     Ok(claim) => return claim.ok(),
                     Err(_) => self.close_stalled(STALLED_AFTER),
                 }
             }
         };
-        let claim = match limit {
+        let claim = match client_timeout {
             None => claim.await,
-            Some(limit) => timeout(limit - limit / TIME_LEFT, claim).await.ok().flatten(),
+            Some(client_timeout) => {
+                timeout(client_timeout - client_timeout / TIMEOUT_MARGIN_DIVISOR, claim).await.ok().flatten()
+            }
         };
         claim.ok_or_else(|| {
             self.state().usage.refused += 1;
@@ -155,7 +157,7 @@ impl Budget {
     }
 
     /// Appends a claim to the connection's queue; `None` if the queue is full.
-    fn queue(&self, source: Option<Source>, bytes: usize) -> Option<Place<'_>> {
+    fn queue(&self, source: Option<Source>, bytes: usize) -> Option<QueuedClaim<'_>> {
         let (granted, claim) = oneshot::channel();
         let mut state = self.state();
         // A connection can always queue one claim, however many claims of other connections are waiting.
@@ -165,7 +167,7 @@ impl Budget {
         })?;
         drop(state);
         self.grant_waiting();
-        Some(Place { budget: self, source, claim })
+        Some(QueuedClaim { budget: self, source, claim })
     }
 
     fn grant(&self, state: &mut State, source: Option<Source>, bytes: usize) -> Claim {
@@ -247,8 +249,8 @@ impl State {
         self.usage.claimed = self.usage.claimed - held_before + held;
         self.usage.waiting = self.usage.waiting - waiting_before + waiting;
         match (waiting_before, waiting) {
-            (0, 1..) => self.turns.push_back(key),
-            (1.., 0) => self.turns.retain(|other| *other != key),
+            (0, 1..) => self.round_robin.push_back(key),
+            (1.., 0) => self.round_robin.retain(|other| *other != key),
             _ => {}
         }
         if (held, waiting) == (0, 0) {
@@ -259,14 +261,14 @@ impl State {
 
     /// Returns whether a claim is waiting for the budget, rather than for its own connection's responses.
     fn is_contended(&self) -> bool {
-        self.turns.iter().any(|key| self.accounts[key].held < self.share)
+        self.round_robin.iter().any(|key| self.accounts[key].held < self.share)
     }
 
     /// Dequeues the next claim that can be granted.
     fn pop_grantable(&mut self) -> Option<(Option<Source>, Waiting)> {
         let mut room = self.bytes_max.saturating_sub(self.charged);
         let room_to_overtake = (self.bytes_max - 2 * self.share).saturating_sub(self.charged_below_share);
-        let turn = self.turns.iter().position(|key| {
+        let position = self.round_robin.iter().position(|key| {
             let Account { held, waiting, .. } = &self.accounts[key];
             if *held >= self.share {
                 return false;
@@ -275,8 +277,8 @@ impl State {
             room = room.min(room_to_overtake);
             fits
         })?;
-        let key = self.turns.remove(turn)?;
-        self.turns.push_back(key);
+        let key = self.round_robin.remove(position)?;
+        self.round_robin.push_back(key);
         let source = self.accounts[&key].source.clone();
         let next = self.update(source.as_ref(), |account| account.waiting.pop_front())?;
         Some((source, next))
@@ -284,13 +286,13 @@ impl State {
 }
 
 /// A queued claim. Dropping it leaves the queue.
-struct Place<'a> {
+struct QueuedClaim<'a> {
     budget: &'a Budget,
     source: Option<Source>,
     claim: oneshot::Receiver<Claim>,
 }
 
-impl Drop for Place<'_> {
+impl Drop for QueuedClaim<'_> {
     fn drop(&mut self) {
         if !self.claim.is_terminated() {
             self.claim.close();

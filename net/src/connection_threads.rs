@@ -26,7 +26,7 @@ use tokio::sync::oneshot;
 
 thread_local! {
     /// The kind of thread that the current connection has requested, if any.
-    static BELONGS: Cell<Option<Kind>> = const { Cell::new(None) };
+    static REQUESTED_KIND: Cell<Option<Kind>> = const { Cell::new(None) };
 }
 
 /// The kind of connections that a thread serves.
@@ -40,8 +40,8 @@ pub(crate) enum Kind {
 
 /// Requests that the current connection move to a thread of this kind. It moves when its task next returns
 /// `Pending`.
-pub(crate) fn belongs(kind: Kind) {
-    BELONGS.set(Some(kind));
+pub(crate) fn move_to(kind: Kind) {
+    REQUESTED_KIND.set(Some(kind));
 }
 
 type Connection = Pin<Box<dyn Future<Output = ()> + Send>>;
@@ -52,12 +52,12 @@ pub struct ConnectionThreads(Arc<Threads>);
 
 #[derive(Debug)]
 struct Threads {
-    ordinary: Vec<One>,
-    busy: One,
+    ordinary: Vec<Worker>,
+    busy: Worker,
 }
 
 #[derive(Debug)]
-struct One {
+struct Worker {
     runtime: Handle,
     connections: Arc<AtomicUsize>,
     /// Dropping this sender stops the thread.
@@ -65,9 +65,9 @@ struct One {
 }
 
 /// Counts a connection towards its thread until it is dropped.
-struct Seat(Arc<AtomicUsize>);
+struct ConnectionCount(Arc<AtomicUsize>);
 
-impl Drop for Seat {
+impl Drop for ConnectionCount {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -82,13 +82,13 @@ impl ConnectionThreads {
         let start = |name: String| {
             let runtime = Builder::new_current_thread().enable_all().build()?;
             let (running, ended) = oneshot::channel();
-            let one =
-                One { runtime: runtime.handle().clone(), connections: Arc::default(), _running: running };
+            let worker =
+                Worker { runtime: runtime.handle().clone(), connections: Arc::default(), _running: running };
             thread::Builder::new().name(name).spawn(move || {
                 // This returns an error when the sender is dropped.
                 let _: Result<(), _> = runtime.block_on(ended);
             })?;
-            Ok(one)
+            Ok(worker)
         };
         let ordinary = (0..count.max(1)).map(|number| start(format!("{name}-{number}")));
         let (ordinary, busy) = (ordinary.collect::<io::Result<_>>()?, start(format!("{name}-busy"))?);
@@ -102,7 +102,7 @@ impl ConnectionThreads {
 
     /// Returns the runtimes of all threads.
     pub fn runtimes(&self) -> impl Iterator<Item = &Handle> {
-        self.0.ordinary.iter().chain([&self.0.busy]).map(|one| &one.runtime)
+        self.0.ordinary.iter().chain([&self.0.busy]).map(|worker| &worker.runtime)
     }
 
     /// Returns the runtime of ordinary thread `n`, modulo the number of threads. For callers that distribute
@@ -114,24 +114,26 @@ impl ConnectionThreads {
 
 impl Threads {
     fn serve(self: &Arc<Self>, connection: Connection, kind: Kind) {
-        let one = match kind {
+        let worker = match kind {
             Kind::Busy => Some(&self.busy),
-            Kind::Ordinary => self.ordinary.iter().min_by_key(|one| one.connections.load(Ordering::Relaxed)),
+            Kind::Ordinary => {
+                self.ordinary.iter().min_by_key(|worker| worker.connections.load(Ordering::Relaxed))
+            }
         };
-        let Some(one) = one else { return };
-        one.connections.fetch_add(1, Ordering::Relaxed);
+        let Some(worker) = worker else { return };
+        worker.connections.fetch_add(1, Ordering::Relaxed);
         // A weak reference, so that open connections do not keep the threads alive.
-        let (seat, threads) = (Seat(one.connections.clone()), Arc::downgrade(self));
+        let (count, threads) = (ConnectionCount(worker.connections.clone()), Arc::downgrade(self));
         let mut connection = Some(connection);
-        one.runtime.spawn(async move {
-            let _seat = seat;
+        worker.runtime.spawn(async move {
+            let _count = count;
             poll_fn(|cx| {
                 let Some(running) = &mut connection else { return Poll::Ready(()) };
-                BELONGS.set(None);
+                REQUESTED_KIND.set(None);
                 if running.as_mut().poll(cx).is_ready() {
                     return Poll::Ready(());
                 }
-                if let Some(other) = BELONGS.take().filter(|belongs| *belongs != kind)
+                if let Some(other) = REQUESTED_KIND.take().filter(|move_to| *move_to != kind)
                     && let (Some(threads), Some(connection)) = (threads.upgrade(), connection.take())
                 {
                     // The new task polls the connection immediately, so a wake-up of the old task is not
@@ -154,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_are_divided_evenly_and_a_seat_that_is_free_is_taken_first() {
+    fn connections_go_to_the_least_loaded_thread() {
         let threads = ConnectionThreads::start("divided", 3).unwrap();
         let (seen, connections) = mpsc::channel();
         let serve = || {
@@ -185,12 +187,12 @@ mod tests {
     }
 
     #[test]
-    fn a_busy_connection_moves_until_it_rests() {
+    fn a_connection_moves_to_the_busy_thread_and_back() {
         let threads = ConnectionThreads::start("moving", 1).unwrap();
         let (seen, names) = mpsc::channel();
         threads.serve(async move {
             for kind in [Kind::Busy, Kind::Busy, Kind::Ordinary] {
-                belongs(kind);
+                move_to(kind);
                 tokio::task::yield_now().await;
                 seen.send(thread::current().name().map(str::to_owned)).unwrap();
             }
@@ -200,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn what_runs_there_ends_with_the_last_clone() {
+    fn dropping_the_last_clone_drops_all_tasks() {
         let threads = ConnectionThreads::start("ending", 1).unwrap();
         let (alive, dropped) = mpsc::channel::<()>();
         threads.serve(async move {

@@ -14,7 +14,7 @@ use cairn_core::mvcc::StoreView;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::audit::Entry;
-use crate::fair::Place;
+use crate::fair::InFlight;
 use crate::large_reply::LargeReply;
 use crate::stages::{self, Stages};
 
@@ -29,19 +29,19 @@ pub struct Reply {
     /// The pinned view; present only for `Request::Snapshot`.
     pub view: Option<StoreView>,
     /// Present only if the response is large.
-    pub long: Option<LargeReply>,
+    pub large: Option<LargeReply>,
 }
 
 /// The outcome of a request, with its timing.
 #[derive(Debug)]
-pub struct Answer {
+pub struct Outcome {
     /// The reply or the error.
     pub result: Result<Reply, Error>,
     /// The time spent in each stage.
     pub stages: Stages,
 }
 
-impl From<Result<Reply, Error>> for Answer {
+impl From<Result<Reply, Error>> for Outcome {
     /// Creates an outcome without timing.
     fn from(result: Result<Reply, Error>) -> Self {
         Self { result, stages: Stages::default() }
@@ -51,23 +51,23 @@ impl From<Result<Reply, Error>> for Answer {
 /// Delivers the outcome of a request. It completes the audit entry even if the client has disconnected.
 #[derive(Debug)]
 pub struct Responder {
-    sender: oneshot::Sender<Answer>,
+    sender: oneshot::Sender<Outcome>,
     audit: Option<Box<Entry>>,
 }
 
-impl From<oneshot::Sender<Answer>> for Responder {
-    fn from(sender: oneshot::Sender<Answer>) -> Self {
+impl From<oneshot::Sender<Outcome>> for Responder {
+    fn from(sender: oneshot::Sender<Outcome>) -> Self {
         Self { sender, audit: None }
     }
 }
 
 impl Responder {
     /// Sends the outcome. Returns false if the caller is no longer waiting.
-    pub fn send(self, answer: Answer) -> bool {
+    pub fn send(self, outcome: Outcome) -> bool {
         if let Some(entry) = self.audit {
-            entry.answered(answer.result.as_ref().map(|reply| &reply.response));
+            entry.end_with_response(outcome.result.as_ref().map(|reply| &reply.response));
         }
-        self.sender.send(answer).is_ok()
+        self.sender.send(outcome).is_ok()
     }
 }
 
@@ -77,7 +77,7 @@ pub(crate) struct Submission {
     /// How long the node may take; `None` for the server's own timeout.
     pub(crate) timeout: Option<Duration>,
     /// The client's timeout, which bounds how long a large response may wait for memory.
-    pub(crate) limit: Option<Duration>,
+    pub(crate) client_timeout: Option<Duration>,
     /// Whether a large range may be returned as [`LargeReply::Frames`].
     pub(crate) in_frames: bool,
     pub(crate) audit: Option<Box<Entry>>,
@@ -97,9 +97,9 @@ pub enum Call {
         /// Whether a large range may be returned as [`LargeReply::Frames`].
         in_frames: bool,
         /// When the request was submitted.
-        asked: Instant,
+        submitted_at: Instant,
         /// Identifies the connection. The driver keeps it for as long as the call counts as in flight.
-        place: Place,
+        in_flight: InFlight,
         /// Receives the outcome.
         reply: Responder,
     },
@@ -188,7 +188,7 @@ pub type BatchFn = dyn Fn(&mut dyn FnMut()) + Send + Sync;
 #[derive(Clone)]
 pub struct Handle {
     submit: Arc<dyn Fn(Call) -> Result<(), Error> + Send + Sync>,
-    gather: Option<Arc<BatchFn>>,
+    batch: Option<Arc<BatchFn>>,
     status: watch::Receiver<MemberStatus>,
     next_stream: Arc<AtomicU64>,
 }
@@ -207,19 +207,19 @@ impl Handle {
         status: watch::Receiver<MemberStatus>,
     ) -> Self {
         let next_stream = Arc::new(AtomicU64::new(1));
-        Self { submit, gather: None, status, next_stream }
+        Self { submit, batch: None, status, next_stream }
     }
 
     /// Enables batching of calls.
     #[must_use]
-    pub fn with_batching(self, gather: Arc<BatchFn>) -> Self {
-        Self { gather: Some(gather), ..self }
+    pub fn with_batching(self, batch: Arc<BatchFn>) -> Self {
+        Self { batch: Some(batch), ..self }
     }
 
     /// Runs `work`, which must not block. The member may handle the calls that it submits as one batch.
-    pub(crate) fn gather(&self, work: &mut dyn FnMut()) {
-        match &self.gather {
-            Some(gather) => gather(work),
+    pub(crate) fn batch(&self, work: &mut dyn FnMut()) {
+        match &self.batch {
+            Some(batch) => batch(work),
             None => work(),
         }
     }
@@ -233,34 +233,42 @@ impl Handle {
         request: Request,
         timeout: Option<Duration>,
     ) -> impl Future<Output = Result<Reply, Error>> + Send + use<> {
-        self.ask(Caller::Internal, request, Submission { timeout, ..Submission::default() })
+        self.request_as(Caller::Internal, request, Submission { timeout, ..Submission::default() })
     }
 
     /// Submits a request as `caller`. This is not an `async fn`: the future would then contain the request,
     /// and every enclosing future would have to copy it.
-    pub(crate) fn ask(
+    pub(crate) fn request_as(
         &self,
         caller: Caller,
         request: Request,
-        Submission { timeout, limit, in_frames, audit }: Submission,
+        Submission { timeout, client_timeout, in_frames, audit }: Submission,
     ) -> impl Future<Output = Result<Reply, Error>> + Send + use<> {
-        let (sender, answer) = oneshot::channel();
-        let (asked, place, reply) = (Instant::now(), Place::take(), Responder { sender, audit });
-        let submitted =
-            (self.submit)(Call::Request { caller, request, timeout, in_frames, asked, place, reply });
+        let (sender, outcome) = oneshot::channel();
+        let (submitted_at, in_flight, reply) =
+            (Instant::now(), InFlight::start(), Responder { sender, audit });
+        let submitted = (self.submit)(Call::Request {
+            caller,
+            request,
+            timeout,
+            in_frames,
+            submitted_at,
+            in_flight,
+            reply,
+        });
         async move {
             submitted?;
-            let Answer { result, stages } = answer.await.unwrap_or_else(|_| {
+            let Outcome { result, stages } = outcome.await.unwrap_or_else(|_| {
                 let stages = Stages::default();
-                Answer { result: Err(Error::Stopped), stages }
+                Outcome { result: Err(Error::Stopped), stages }
             });
             let result = match result {
-                Ok(Reply { long: Some(LargeReply::Deferred(later)), .. }) => {
-                    Box::pin(later.answer(limit)).await
+                Ok(Reply { large: Some(LargeReply::Deferred(deferred)), .. }) => {
+                    Box::pin(deferred.wait(client_timeout)).await
                 }
                 result => result,
             };
-            stages::note(asked, stages);
+            stages::record(submitted_at, stages);
             result
         }
     }
@@ -279,8 +287,8 @@ impl Handle {
     }
 
     /// Reads the member's published status. `read` must not block.
-    pub(crate) fn with_status<T>(&self, look: impl FnOnce(&MemberStatus) -> T) -> T {
-        look(&self.status.borrow())
+    pub(crate) fn with_status<T>(&self, read: impl FnOnce(&MemberStatus) -> T) -> T {
+        read(&self.status.borrow())
     }
 
     /// Subscribes to the member's published status.

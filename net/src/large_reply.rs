@@ -26,13 +26,13 @@ pub enum LargeReply {
 /// Receives the reply once it has been built.
 pub type ReplySender = oneshot::Sender<Result<Reply, Error>>;
 
-type Begin = Box<dyn FnOnce(Claim, ReplySender) + Send>;
+type Start = Box<dyn FnOnce(Claim, ReplySender) + Send>;
 
 /// A reply that is built only after its memory has been claimed.
 pub struct DeferredReply {
     budget: Budget,
     bytes: usize,
-    begin: Begin,
+    start: Start,
 }
 
 impl fmt::Debug for DeferredReply {
@@ -47,16 +47,16 @@ impl DeferredReply {
     pub fn new(
         budget: Budget,
         bytes: usize,
-        begin: impl FnOnce(Claim, ReplySender) + Send + 'static,
+        start: impl FnOnce(Claim, ReplySender) + Send + 'static,
     ) -> Self {
-        Self { budget, bytes, begin: Box::new(begin) }
+        Self { budget, bytes, start: Box::new(start) }
     }
 
     /// Waits for the memory, within the client's timeout, and then for the reply.
-    pub(crate) async fn answer(self, limit: Option<Duration>) -> Result<Reply, Error> {
-        let claim = self.budget.claim(self.bytes, limit).await?;
-        let (answered, answer) = oneshot::channel();
-        (self.begin)(claim, answered);
-        answer.await.unwrap_or(Err(Error::Stopped))
+    pub(crate) async fn wait(self, client_timeout: Option<Duration>) -> Result<Reply, Error> {
+        let claim = self.budget.claim(self.bytes, client_timeout).await?;
+        let (sender, reply) = oneshot::channel();
+        (self.start)(claim, sender);
+        reply.await.unwrap_or(Err(Error::Stopped))
     }
 }

@@ -10,17 +10,17 @@
 //! Invariant: neither a connection nor a failing `accept` stops the listener, and a connection that sends
 //! nothing is closed after [`ListenerOptions::header_timeout`].
 
+mod backpressure;
 mod bind;
 mod body;
 mod calls;
-mod gathered;
+mod coalesce;
 mod headers;
 mod running;
 mod slots;
 #[cfg(test)]
 mod tests;
-mod turns;
-mod unread;
+mod throttle;
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -50,14 +50,14 @@ use self::body::OutBody;
 use crate::connection_threads::ConnectionThreads;
 use crate::fair::{Counts, Source};
 use crate::http2::{authority, pings};
-use crate::routes::Pages;
+use crate::routes::HttpRouter;
 use crate::services::{Direct, Method};
 
 pub use bind::{BindError, SocketOptions};
 pub use slots::{Slot, Slots};
 
 /// The minimum interval between warnings that the connection limit is reached.
-const FULL_WARNING_PAUSE: Duration = Duration::from_secs(60);
+const FULL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How many calls of one connection may be cancelled before the server has accepted them; the HTTP/2 library
 /// keeps them until then. This exceeds any client's burst of cancellations, and takes about 60 MB.
 const CANCELLED_UNSERVED_MAX: usize = 1 << 16;
@@ -65,7 +65,7 @@ const CANCELLED_UNSERVED_MAX: usize = 1 << 16;
 const SEND_BYTES_MAX: usize = 64 << 10;
 
 /// The delay before `accept` is retried after an error such as "too many open files".
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Whether connections are encrypted.
 #[derive(Clone, Debug, Default)]
@@ -111,7 +111,7 @@ pub struct ListenerOptions {
     /// The threads that serve connections; `None` to use the accepting runtime.
     pub threads: Option<ConnectionThreads>,
     /// Counts how often connections are throttled.
-    pub held_back: Option<Arc<Counts>>,
+    pub throttled: Option<Arc<Counts>>,
 }
 
 impl Default for ListenerOptions {
@@ -130,7 +130,7 @@ impl Default for ListenerOptions {
             connections: None,
             slots: None,
             threads: None,
-            held_back: None,
+            throttled: None,
         }
     }
 }
@@ -198,7 +198,7 @@ impl Listener {
     /// The runtime cannot register the socket.
     pub fn serve(
         self,
-        pages: impl Into<Pages>,
+        pages: impl Into<HttpRouter>,
         grpc: impl Into<Grpc>,
         options: ListenerOptions,
     ) -> io::Result<Serving> {
@@ -206,7 +206,7 @@ impl Listener {
     }
 
     /// This function is not generic, so that the serving code is compiled once, in this crate.
-    fn start(self, pages: Pages, grpc: Grpc, options: ListenerOptions) -> io::Result<Serving> {
+    fn start(self, pages: HttpRouter, grpc: Grpc, options: ListenerOptions) -> io::Result<Serving> {
         let (phase, phases) = watch::channel(Phase::Serving);
         let Grpc { routes, direct } = grpc;
         let grpc = routes.prepare().into_axum_router();
@@ -294,9 +294,9 @@ async fn reached(phases: &mut watch::Receiver<Phase>, phase: Phase) {
 }
 
 /// Completes after `timeout` if no request has arrived by then.
-async fn never_asked(asked: Arc<AtomicBool>, limit: Duration) {
-    tokio::time::sleep(limit).await;
-    if asked.load(Ordering::Relaxed) {
+async fn no_request_within(has_request: Arc<AtomicBool>, timeout: Duration) {
+    tokio::time::sleep(timeout).await;
+    if has_request.load(Ordering::Relaxed) {
         std::future::pending().await
     }
 }
@@ -317,7 +317,7 @@ impl Serve {
                 None => None,
                 Some(connections) => {
                     let full = connections.available_permits() == 0;
-                    if full && warned.is_none_or(|at| at.elapsed() >= FULL_WARNING_PAUSE) {
+                    if full && warned.is_none_or(|at| at.elapsed() >= FULL_WARNING_INTERVAL) {
                         warned = Some(Instant::now());
                         tracing::warn!(
                             "clients have as many connections as the limit on open files allows; more are \
@@ -357,7 +357,7 @@ impl Serve {
                 Err(error) => {
                     // Errors such as EMFILE persist until connections close. The delay avoids a busy loop.
                     tracing::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
                 }
             }
         }
@@ -411,29 +411,29 @@ impl Serve {
         // `FuturesUnordered` polls the future only when it was woken, rather than on every read.
         let mut draining: FuturesUnordered<_> =
             std::iter::once(reached(&mut phases, Phase::Draining)).collect();
-        let asked = Arc::new(AtomicBool::new(false));
+        let has_request = Arc::new(AtomicBool::new(false));
         let mut silent: FuturesUnordered<_> = (!is_http2)
-            .then(|| never_asked(asked.clone(), self.options.header_timeout))
+            .then(|| no_request_within(has_request.clone(), self.options.header_timeout))
             .into_iter()
             .collect();
         let mut closing = self.phases.clone();
-        let stream = turns::InTurn::new(stream, source.clone(), self.options.held_back.clone());
-        let stream = pings::Policed::new(
-            unread::Unread::new(stream, permit),
+        let stream = throttle::Throttled::new(stream, source.clone(), self.options.throttled.clone());
+        let stream = pings::PingLimited::new(
+            backpressure::Backpressure::new(stream, permit),
             self.options.keepalive_min_time.filter(|_| is_http2),
         );
-        let stream = gathered::Gathered::new(authority::Repaired::new(stream, is_http2), is_http2);
+        let stream = coalesce::Coalesced::new(authority::Repaired::new(stream, is_http2), is_http2);
         let out = stream.clone();
         let executor = calls::Executor::default();
         let service = {
-            let (serve, executor, asked) = (self.clone(), executor.clone(), asked.clone());
+            let (serve, executor, has_request) = (self.clone(), executor.clone(), has_request.clone());
             hyper::service::service_fn(move |request: Request<Incoming>| {
-                asked.store(true, Ordering::Relaxed);
-                turns::count_request();
+                has_request.store(true, Ordering::Relaxed);
+                throttle::count_request();
                 let (serve, info, certificate) = (serve.clone(), info.clone(), certificate.clone());
                 let is_grpc = is_grpc(&request);
                 let method = serve.direct.as_ref().and(Direct::method(&request)).filter(|_| is_grpc);
-                executor.keep_next(method.is_some() || is_grpc && Direct::renews_leases(&request));
+                executor.run_next_inline(method.is_some() || is_grpc && Direct::renews_leases(&request));
                 let busy = slot.clone().map(Slot::busy);
                 async move {
                     let _busy = busy;
@@ -479,7 +479,7 @@ impl Serve {
         }
         let mut request = match (&self.direct, method) {
             // Boxed, because hyper moves this future several times before polling it.
-            (Some(direct), Some(method)) => match Box::pin(direct.answer(method, request, &info)).await {
+            (Some(direct), Some(method)) => match Box::pin(direct.respond(method, request, &info)).await {
                 Ok(response) => return Ok(response.map(OutBody::Direct)),
                 Err(request) => request,
             },
@@ -526,7 +526,7 @@ impl Serve {
 /// Runs one turn of a connection and its calls, and then flushes their output.
 fn turn<C: Future>(
     calls: &mut calls::Calls,
-    out: &gathered::Gathered<impl AsyncWrite + Unpin>,
+    out: &coalesce::Coalesced<impl AsyncWrite + Unpin>,
     mut connection: Pin<&mut C>,
     cx: &mut Context<'_>,
 ) -> Poll<C::Output> {

@@ -44,9 +44,9 @@ impl Port {
 
 /// The HTTP routes of one port. The default has no routes.
 #[derive(Clone, Debug, Default)]
-pub struct Pages(Router);
+pub struct HttpRouter(Router);
 
-impl Pages {
+impl HttpRouter {
     /// Returns the routes as a service.
     pub fn into_router(self) -> Router {
         self.0
@@ -54,7 +54,7 @@ impl Pages {
 }
 
 #[cfg(test)]
-impl From<Router> for Pages {
+impl From<Router> for HttpRouter {
     fn from(router: Router) -> Self {
         Self(router)
     }
@@ -123,7 +123,7 @@ impl RouteTable {
     }
 
     /// Builds what a listener serves.
-    pub fn for_port(&self, port: Port) -> (Pages, Grpc) {
+    pub fn for_port(&self, port: Port) -> (HttpRouter, Grpc) {
         let (mut router, mut listed) = (Router::new().fallback(not_found), Vec::new());
         for route in self.http.iter().filter(|route| route.ports.contains(&port)) {
             router = router.route(&route.path, route.handler.clone());
@@ -138,7 +138,7 @@ impl RouteTable {
         tracing::debug!(port = format!("{port:?}"), routes = listed.join(", "), "serving routes");
         // `with_state` turns the handlers into services once, instead of for each request.
         (
-            Pages(router.with_state(())),
+            HttpRouter(router.with_state(())),
             grpc.map_or_else(|| Routes::default().into(), |grpc| grpc.services.clone()),
         )
     }

@@ -9,9 +9,9 @@
 //! Invariant: the concatenated frames equal the encoding of `convert::range_response`, or the response ends
 //! with an error.
 
+mod pacing;
 mod shared;
 mod slices;
-mod turns;
 
 use std::fmt;
 use std::ops::ControlFlow;
@@ -27,10 +27,10 @@ use prost::encoding::encoded_len_varint;
 use tokio::sync::mpsc;
 
 pub use self::shared::{Lists, SharedRows};
-pub use self::slices::{RowSlices, SLICED_BYTES, Slice, begin};
+pub use self::slices::{RowSlices, SLICED_BYTES, Slice, start_sliced};
 use cairn_client::proto::etcdserverpb as pb;
 
-use self::turns::Turn;
+use self::pacing::Pacer;
 use crate::budget::Claim;
 use crate::convert;
 
@@ -60,7 +60,7 @@ pub struct RowFrames {
     /// Memory that stays claimed for the duration of the response.
     claim: Option<Claim>,
     /// Paces a sliced response. `waiting` is the part that waits for its turn.
-    turn: Option<Turn>,
+    pacer: Option<Pacer>,
     waiting: Option<Part>,
 }
 
@@ -81,7 +81,7 @@ impl RowFrames {
     /// Creates a message of `message_len` bytes, excluding its prefix.
     fn new(message_len: usize, frames: mpsc::UnboundedReceiver<Part>) -> Self {
         let missing = message_len + PREFIX_BYTES;
-        Self { message_len, missing, frames, claim: None, turn: None, waiting: None }
+        Self { message_len, missing, frames, claim: None, pacer: None, waiting: None }
     }
 
     /// Keeps a claim until the whole response has been consumed.
@@ -99,8 +99,8 @@ impl RowFrames {
         if self.waiting.is_none() {
             self.waiting = ready!(self.frames.poll_recv(context));
         }
-        if let Some(turn) = self.turn.as_mut().filter(|_| self.waiting.is_some()) {
-            ready!(turn.poll(context));
+        if let Some(pacer) = self.pacer.as_mut().filter(|_| self.waiting.is_some()) {
+            ready!(pacer.poll(context));
         }
         Poll::Ready(match self.waiting.take() {
             Some(Part { bytes, next }) => {
@@ -121,7 +121,7 @@ impl RowFrames {
 pub struct RowWriter<'a> {
     selected: &'a Selected<'a>,
     /// The position of each row's value.
-    places: Vec<Place>,
+    positions: Vec<Position>,
     frames: Vec<Frame>,
     /// The number of frames sent.
     sent: usize,
@@ -132,7 +132,7 @@ pub struct RowWriter<'a> {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct Position {
     frame: usize,
     offset: usize,
 }
@@ -148,11 +148,11 @@ struct Frame {
 }
 
 /// Lays out a response of at least one row. Returns the frames to send, and the writer that fills them.
-pub fn lay_out<'a>(top: Header, selected: &'a Selected<'a>) -> (RowFrames, RowWriter<'a>) {
-    let head = pb::RangeResponse { header: Some(convert::header(top)), ..pb::RangeResponse::default() };
+pub fn lay_out<'a>(header: Header, selected: &'a Selected<'a>) -> (RowFrames, RowWriter<'a>) {
+    let head = pb::RangeResponse { header: Some(convert::header(header)), ..pb::RangeResponse::default() };
     let (more, count) = (selected.more(), selected.count());
     let tail = pb::RangeResponse { more, count, ..pb::RangeResponse::default() }.encode_to_vec();
-    let mut places = Vec::with_capacity(selected.len());
+    let mut positions = Vec::with_capacity(selected.len());
     let frame = |len, next_row| Frame { bytes: Vec::new(), len, next_row, values_missing: 0 };
     let mut last = frame(PREFIX_BYTES + head.encoded_len(), 0);
     let mut frames = Vec::new();
@@ -163,7 +163,8 @@ pub fn lay_out<'a>(top: Header, selected: &'a Selected<'a>) -> (RowFrames, RowWr
         let row = selected.row(number);
         last.len += row_bytes(&row);
         last.values_missing += 1;
-        places.push(Place { frame: frames.len(), offset: last.len - number_len(row.lease) - row.value_len });
+        positions
+            .push(Position { frame: frames.len(), offset: last.len - number_len(row.lease) - row.value_len });
     }
     last.len += tail.len();
     frames.push(last);
@@ -175,7 +176,7 @@ pub fn lay_out<'a>(top: Header, selected: &'a Selected<'a>) -> (RowFrames, RowWr
     first.put_u32(message_len as u32);
     head.encode(first).expect("a vector grows");
     let (ready, received) = mpsc::unbounded_channel();
-    let writer = RowWriter { selected, places, frames, sent: 0, tail, ready, claim: None };
+    let writer = RowWriter { selected, positions, frames, sent: 0, tail, ready, claim: None };
     (RowFrames::new(message_len, received), writer)
 }
 
@@ -196,8 +197,8 @@ impl RowWriter<'_> {
     }
 
     fn put(&mut self, number: usize, value: &[u8]) -> ControlFlow<()> {
-        let Place { frame: place, offset } = self.places[number];
-        let frame = &mut self.frames[place];
+        let Position { frame: index, offset } = self.positions[number];
+        let frame = &mut self.frames[index];
         if number < frame.next_row {
             frame.bytes[offset..offset + value.len()].copy_from_slice(value);
         } else {
@@ -211,7 +212,7 @@ impl RowWriter<'_> {
             frame.next_row = number + 1;
         }
         frame.values_missing -= 1;
-        if frame.values_missing == 0 && place == self.sent {
+        if frame.values_missing == 0 && index == self.sent {
             self.send_complete();
         }
         if self.ready.is_closed() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
@@ -315,7 +316,7 @@ mod tests {
 
     use super::*;
 
-    const TOP: Header = Header { cluster_id: 1, member_id: u64::MAX, revision: 3, raft_term: 0 };
+    const HEADER: Header = Header { cluster_id: 1, member_id: u64::MAX, revision: 3, raft_term: 0 };
 
     /// Returns a store whose keys were written in random order, with values from empty to several frames
     /// long.
@@ -339,7 +340,7 @@ mod tests {
         let Ok(RangeOutcome::Done(response)) = view.range(request, None).unwrap() else {
             panic!("no answer")
         };
-        convert::range_response(TOP, response).encode_to_vec()
+        convert::range_response(HEADER, response).encode_to_vec()
     }
 
     async fn received(frames: &mut RowFrames) -> Result<Vec<u8>, String> {
@@ -351,7 +352,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_frames_are_the_encoded_answer() {
+    async fn the_frames_equal_the_encoded_response() {
         let all = RangeRequest { key: "0".into(), range_end: "\0".into(), ..RangeRequest::default() };
         let by_key = SortTarget::Key;
         for keys in [1, 10, 3000] {
@@ -370,7 +371,7 @@ mod tests {
                 let view = store.view();
                 let expected = whole(&view, &request);
                 let selected = view.select(&request, None).unwrap().unwrap().unwrap();
-                let (mut frames, mut writer) = lay_out(TOP, &selected);
+                let (mut frames, mut writer) = lay_out(HEADER, &selected);
                 writer.write().unwrap();
                 drop(writer);
                 assert_eq!(frames.message_len(), expected.len());
@@ -382,7 +383,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_in_slices_is_the_same() {
+    async fn a_sliced_response_equals_the_encoded_response() {
         for (keys, limit) in [(1, 0), (3000, 0), (3000, 1000)] {
             let mut store = store(keys);
             let view = store.view();
@@ -399,17 +400,18 @@ mod tests {
             store.put(&put("!"), &|_| true).unwrap().result.unwrap();
             let second =
                 lists.find(&range, &store.view()).unwrap().expect("nothing in the range has changed");
-            let mut answers = [first, second].map(|rows| begin(TOP, rows)).map(|(frames, slices)| {
-                let (more, asked) = std::sync::mpsc::channel();
-                more.send(slices).unwrap();
-                (frames, more, asked, Vec::new(), 0)
-            });
+            let mut responses =
+                [first, second].map(|rows| start_sliced(HEADER, rows)).map(|(frames, slices)| {
+                    let (more, requested) = std::sync::mpsc::channel();
+                    more.send(slices).unwrap();
+                    (frames, more, requested, Vec::new(), 0)
+                });
             loop {
                 let mut ended = 0;
-                for (frames, more, asked, message, read) in &mut answers {
+                for (frames, more, requested, message, read) in &mut responses {
                     // A slice is read only after the previous slice was consumed.
-                    if let Ok(slices) = asked.try_recv() {
-                        assert!(asked.try_recv().is_err());
+                    if let Ok(slices) = requested.try_recv() {
+                        assert!(requested.try_recv().is_err());
                         let more = more.clone();
                         *read += usize::from(slices.recent().is_none());
                         let slice = slices.read().unwrap();
@@ -420,37 +422,37 @@ mod tests {
                         None => ended += 1,
                     }
                 }
-                if ended == answers.len() {
+                if ended == responses.len() {
                     break;
                 }
             }
-            for (frames, _, _, message, _) in &answers {
+            for (frames, _, _, message, _) in &responses {
                 assert_eq!(frames.message_len(), expected.len());
                 assert!(message[5..] == expected, "{keys}, {limit}");
             }
-            assert!(answers[0].4 > 0 && answers[1].4 == 0, "the second one has read nothing itself");
-            drop(answers);
+            assert!(responses[0].4 > 0 && responses[1].4 == 0, "the second one has read nothing itself");
+            drop(responses);
             assert!(lists.find(&range, &view).unwrap().is_none(), "nobody needs the rows any more");
         }
     }
 
     #[tokio::test]
-    async fn an_answer_whose_values_never_come_ends_with_an_error() {
+    async fn a_response_ends_with_an_error_if_the_writer_stops() {
         let view = store(10).view();
         let all = RangeRequest { key: "0".into(), range_end: "\0".into(), ..RangeRequest::default() };
         let selected = view.select(&all, None).unwrap().unwrap().unwrap();
-        let (mut frames, writer) = lay_out(TOP, &selected);
+        let (mut frames, writer) = lay_out(HEADER, &selected);
         drop(writer);
         let error = received(&mut frames).await.unwrap_err();
         assert!(error.ends_with("bytes of the answer could not be read"), "{error}");
     }
 
     #[test]
-    fn nothing_is_read_for_a_client_that_is_gone() {
+    fn nothing_is_read_for_a_disconnected_client() {
         let view = store(3000).view();
         let all = RangeRequest { key: "0".into(), range_end: "\0".into(), ..RangeRequest::default() };
         let selected = view.select(&all, None).unwrap().unwrap().unwrap();
-        let (frames, mut writer) = lay_out(TOP, &selected);
+        let (frames, mut writer) = lay_out(HEADER, &selected);
         drop(frames);
         assert!(writer.put(0, &vec![0; selected.row(0).value_len]).is_break());
     }

@@ -48,20 +48,20 @@ pub(crate) fn micros(count: u32) -> Duration {
 
 /// The timing of the last request that a call submitted to the member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Asked {
+pub(crate) struct Timing {
     pub(crate) at: Instant,
     /// The stages from submission to reply.
     pub(crate) stages: Stages,
 }
 
 thread_local! {
-    static LAST: Cell<Option<Asked>> = const { Cell::new(None) };
+    static LAST: Cell<Option<Timing>> = const { Cell::new(None) };
 }
 
 /// Runs `call`, and also returns the timing of the last reply that it received in its final poll.
-pub(crate) fn told<F: Future + ?Sized>(
+pub(crate) fn timed<F: Future + ?Sized>(
     mut call: Pin<&mut F>,
-) -> impl Future<Output = (F::Output, Option<Asked>)> {
+) -> impl Future<Output = (F::Output, Option<Timing>)> {
     poll_fn(move |context| {
         LAST.set(None);
         call.as_mut().poll(context).map(|output| (output, LAST.take()))
@@ -69,8 +69,8 @@ pub(crate) fn told<F: Future + ?Sized>(
 }
 
 /// Records the timing of a reply to a request that was submitted at `at`.
-pub(crate) fn note(at: Instant, stages: Stages) {
-    LAST.set(Some(Asked { at, stages }));
+pub(crate) fn record(at: Instant, stages: Stages) {
+    LAST.set(Some(Timing { at, stages }));
 }
 
 #[cfg(test)]
@@ -80,18 +80,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_call_is_told_of_its_own_last_answer() {
+    async fn a_call_gets_the_timing_of_its_own_last_reply() {
         let start = Instant::now();
         let call = async |queue| {
-            note(start, Stages::default());
+            record(start, Stages::default());
             tokio::task::yield_now().await;
             if queue > 0 {
-                note(start, Stages { queue, apply: 1, ..Stages::default() });
+                record(start, Stages { queue, apply: 1, ..Stages::default() });
             }
             queue
         };
         let (first, second, third) = (pin!(call(10)), pin!(call(200)), pin!(call(0)));
-        let (first, second, third) = tokio::join!(told(first), told(second), told(third));
+        let (first, second, third) = tokio::join!(timed(first), timed(second), timed(third));
         assert_eq!((first.0, first.1.unwrap().stages.queue), (10, 10));
         assert_eq!((second.0, second.1.unwrap().stages.total()), (200, Duration::from_micros(201)));
         assert_eq!(third, (0, None), "it has waited since");

@@ -48,7 +48,7 @@ impl CallLog for SlowCalls {
                 // Like etcd, log -1 for methods whose counts and sizes are not recorded.
                 let number = |number: Option<i64>| number.unwrap_or(-1);
                 let bytes = |bytes: Option<usize>| bytes.map_or(-1, |bytes| bytes as i64);
-                let passed = report.passed.as_ref();
+                let passed = report.breakdown.as_ref();
                 let time = |time: Option<Duration>| time.map(|time| format!("{time:?}"));
                 let micros = |micros: u32| Duration::from_micros(micros.into());
                 tracing::$level!(

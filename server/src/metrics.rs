@@ -51,7 +51,7 @@ pub(crate) use storage::LogTimes;
 
 use applies::ApplyMetrics;
 use backup::BackupMetrics;
-use cairn_net::services::Calls;
+use cairn_net::services::CallMetrics;
 use certificates::Certificates;
 use grpc::GrpcMetrics;
 use health::HealthMetrics;
@@ -311,7 +311,7 @@ impl Metrics {
     }
 
     /// Returns the gRPC metrics for calls on the direct path, which bypasses the tower layer.
-    pub(crate) fn calls(&self) -> Arc<dyn Calls> {
+    pub(crate) fn calls(&self) -> Arc<dyn CallMetrics> {
         self.grpc.clone()
     }
 

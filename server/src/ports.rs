@@ -17,7 +17,7 @@ use cairn_net::http::gateway;
 use cairn_net::http::peer_port;
 use cairn_net::http::v2::{MessageStats, V2Http};
 use cairn_net::listener::{Encryption, Grpc, Listener, ListenerOptions, Serving, Slots, SocketOptions};
-use cairn_net::routes::{Pages, Port as Kind, RouteTable};
+use cairn_net::routes::{HttpRouter, Port as Kind, RouteTable};
 use cairn_net::services::{self, Direct, ServerInfo};
 use futures::future::join_all;
 use tokio::runtime;
@@ -57,7 +57,7 @@ impl Port {
     fn serve(
         self,
         acceptor: &Option<Acceptor>,
-        (pages, grpc): (Pages, Grpc),
+        (pages, grpc): (HttpRouter, Grpc),
         options: &ListenerOptions,
     ) -> Result<Serving, String> {
         let encryption = match (self.tls, acceptor.clone()) {
@@ -212,7 +212,7 @@ impl Listeners {
         let options = ListenerOptions {
             keepalive_min_time: Some(self.pings_min_time),
             threads: Some(threads),
-            held_back: Some(client_services.metrics.held_back().clone()),
+            throttled: Some(client_services.metrics.held_back().clone()),
             connections: Some(Arc::new(Semaphore::new(self.connections_max.min(Semaphore::MAX_PERMITS)))),
             // Stalled TLS handshakes must not use up all connections.
             handshakes_max: self.options.handshakes_max.min(self.connections_max / 2),
@@ -307,7 +307,7 @@ pub(crate) fn pages(
         v2: V2Http::new(admission.clone(), config.enable_v2, Arc::new(messages)).with_observer(keys),
         admission,
         vars: Arc::new(move || debug_vars::page(&status.borrow())),
-        checked: {
+        on_health_check: {
             let metrics = metrics.clone();
             Arc::new(move |check| metrics.health_checked(check))
         },

@@ -23,41 +23,41 @@ use std::thread::{self, Builder, JoinHandle, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
 /// The nice value of background threads. They still get a small share of a busy core.
-const LEAST_URGENT: i32 = 19;
+const LOWEST_PRIORITY: i32 = 19;
 /// The CPU time that background work may use between two sleeps.
 const SLICE: Duration = Duration::from_micros(250);
 /// The length of a sleep. Setting a timer takes 10 us or more in a virtual machine, so a shorter sleep could
 /// end before the thread has left its core.
-const REST: Duration = Duration::from_micros(30);
+const SLEEP: Duration = Duration::from_micros(30);
 
 thread_local! {
     /// When [`pause`] next considers sleeping; `None` outside background work.
-    static GIVE_WAY: Cell<Option<Instant>> = const { Cell::new(None) };
+    static NEXT_PAUSE: Cell<Option<Instant>> = const { Cell::new(None) };
     /// The thread's CPU time at its last sleep.
-    static USED: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    static CPU_AT_LAST_SLEEP: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     /// Whether the thread's timer slack has been reduced.
-    static PUNCTUAL: Cell<bool> = const { Cell::new(false) };
+    static SLACK_REDUCED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Runs `work` on this thread. After `grace`, its calls to [`pause`] let other threads run.
 pub fn run<T>(grace: Duration, work: impl FnOnce() -> T) -> T {
-    GIVE_WAY.set(Some(Instant::now() + grace));
+    NEXT_PAUSE.set(Some(Instant::now() + grace));
     let result = work();
-    GIVE_WAY.set(None);
+    NEXT_PAUSE.set(None);
     result
 }
 
 /// Lets other threads run if background work has used up its time slice. Does nothing outside background
 /// work.
 pub fn pause() {
-    if GIVE_WAY.get().is_some_and(|due| due <= Instant::now()) {
+    if NEXT_PAUSE.get().is_some_and(|due| due <= Instant::now()) {
         // Time spent off the CPU does not count towards the slice.
-        let left = SLICE.saturating_sub(cpu_time().saturating_sub(USED.get()));
+        let left = SLICE.saturating_sub(cpu_time().saturating_sub(CPU_AT_LAST_SLEEP.get()));
         if left.is_zero() {
-            rest();
-            USED.set(cpu_time());
+            sleep_briefly();
+            CPU_AT_LAST_SLEEP.set(cpu_time());
         }
-        GIVE_WAY.set(Some(Instant::now() + if left.is_zero() { SLICE } else { left }));
+        NEXT_PAUSE.set(Some(Instant::now() + if left.is_zero() { SLICE } else { left }));
     }
 }
 
@@ -67,16 +67,16 @@ fn cpu_time() -> Duration {
     Duration::try_from(time).unwrap_or_default()
 }
 
-fn rest() {
-    if !PUNCTUAL.replace(true) {
-        become_punctual();
+fn sleep_briefly() {
+    if !SLACK_REDUCED.replace(true) {
+        reduce_timer_slack();
     }
-    thread::sleep(REST);
+    thread::sleep(SLEEP);
 }
 
 /// By default, Linux lets a timer fire up to 50 us late to save wake-ups.
 #[cfg(target_os = "linux")]
-fn become_punctual() {
+fn reduce_timer_slack() {
     const SLACK_NANOSECONDS: NonZeroU64 = NonZeroU64::MIN;
     if let Err(error) = rustix::thread::set_current_timer_slack(Some(SLACK_NANOSECONDS)) {
         tracing::debug!(%error, "a thread rests longer than it should");
@@ -84,12 +84,12 @@ fn become_punctual() {
 }
 
 #[cfg(not(target_os = "linux"))]
-fn become_punctual() {}
+fn reduce_timer_slack() {}
 
-fn step_back() {
-    GIVE_WAY.set(Some(Instant::now()));
+fn lower_priority() {
+    NEXT_PAUSE.set(Some(Instant::now()));
     // On Linux the priority is per thread, and lowering it needs no privilege.
-    if let Err(error) = rustix::process::setpriority_process(None, LEAST_URGENT) {
+    if let Err(error) = rustix::process::setpriority_process(None, LOWEST_PRIORITY) {
         tracing::debug!(%error, "a thread keeps its priority");
     }
 }
@@ -100,7 +100,7 @@ fn step_back() {
 /// The thread cannot be created.
 pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     thread::Builder::new().name(name.to_owned()).spawn(move || {
-        step_back();
+        lower_priority();
         work();
     })
 }
@@ -115,7 +115,7 @@ pub fn spawn_scoped<'scope, T: Send + 'scope>(
     work: impl FnOnce() -> T + Send + 'scope,
 ) -> io::Result<ScopedJoinHandle<'scope, T>> {
     Builder::new().name(name.to_owned()).spawn_scoped(scope, move || {
-        step_back();
+        lower_priority();
         work()
     })
 }
@@ -127,41 +127,41 @@ mod tests {
     const GRACE: Duration = Duration::from_secs(1000);
 
     #[test]
-    fn work_gives_way_when_it_has_become_long() {
+    fn work_sleeps_after_the_grace_period_and_each_slice() {
         pause();
-        assert_eq!(GIVE_WAY.get(), None, "this thread does not work in bulk");
+        assert_eq!(NEXT_PAUSE.get(), None, "this thread does not work in bulk");
         run(GRACE, || {
-            let begun = GIVE_WAY.get();
+            let start = NEXT_PAUSE.get();
             pause();
-            assert_eq!(GIVE_WAY.get(), begun, "it is short yet");
+            assert_eq!(NEXT_PAUSE.get(), start, "it is short yet");
             let work = || {
-                let begun = cpu_time();
-                while cpu_time() < begun + SLICE {}
+                let start = cpu_time();
+                while cpu_time() < start + SLICE {}
             };
             work();
-            GIVE_WAY.set(Some(Instant::now()));
+            NEXT_PAUSE.set(Some(Instant::now()));
             pause();
-            assert!(GIVE_WAY.get() > begun.map(|due| due - GRACE));
-            let rested = USED.get();
-            assert!(rested > Duration::ZERO);
-            GIVE_WAY.set(Some(Instant::now()));
+            assert!(NEXT_PAUSE.get() > start.map(|due| due - GRACE));
+            let slept_at = CPU_AT_LAST_SLEEP.get();
+            assert!(slept_at > Duration::ZERO);
+            NEXT_PAUSE.set(Some(Instant::now()));
             pause();
-            assert_eq!(USED.get(), rested, "it has hardly worked since");
+            assert_eq!(CPU_AT_LAST_SLEEP.get(), slept_at, "it has hardly worked since");
             work();
-            GIVE_WAY.set(Some(Instant::now()));
+            NEXT_PAUSE.set(Some(Instant::now()));
             pause();
-            assert!(USED.get() > rested);
+            assert!(CPU_AT_LAST_SLEEP.get() > slept_at);
             #[cfg(target_os = "linux")]
             assert_eq!(rustix::thread::current_timer_slack().unwrap(), 1, "its rests are short");
         });
-        assert_eq!(GIVE_WAY.get(), None);
+        assert_eq!(NEXT_PAUSE.get(), None);
     }
 
     #[test]
-    fn only_the_thread_itself_steps_back() {
+    fn only_the_background_thread_has_low_priority() {
         let priority = || rustix::process::getpriority_process(None).unwrap();
         let before = priority();
         let inside = thread::scope(|scope| spawn_scoped(scope, "bulk", priority).unwrap().join().unwrap());
-        assert_eq!((inside, priority()), (LEAST_URGENT, before));
+        assert_eq!((inside, priority()), (LOWEST_PRIORITY, before));
     }
 }

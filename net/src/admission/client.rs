@@ -48,13 +48,13 @@ impl ClientHandle {
     ///
     /// # Errors
     /// As [`Self::request`], and [`Error::TooManyRequests`] if no memory becomes available in time.
-    pub(crate) fn request_long(
+    pub(crate) fn request_large(
         &self,
         request: Request,
-        limit: Option<Duration>,
+        client_timeout: Option<Duration>,
         in_frames: bool,
     ) -> impl Future<Output = Result<Reply, Error>> + Send + use<> {
-        self.submit(request, Submission { limit, in_frames, ..Submission::default() })
+        self.submit(request, Submission { client_timeout, in_frames, ..Submission::default() })
     }
 
     fn submit(
@@ -65,14 +65,16 @@ impl ClientHandle {
         let caller = self.current_caller();
         let audit = self.audit(caller.as_ref().ok(), || Record::of_request(&request));
         match caller {
-            Ok(caller) => {
-                Either::Left(self.admission.0.handle.ask(caller, request, Submission { audit, ..submission }))
-            }
-            Err(refusal) => {
+            Ok(caller) => Either::Left(self.admission.0.handle.request_as(
+                caller,
+                request,
+                Submission { audit, ..submission },
+            )),
+            Err(error) => {
                 if let Some(entry) = audit {
-                    entry.end(Some(&refusal));
+                    entry.end(Some(&error));
                 }
-                Either::Right(std::future::ready(Err(refusal)))
+                Either::Right(std::future::ready(Err(error)))
             }
         }
     }
@@ -104,8 +106,9 @@ impl ClientHandle {
             }
             false => Request::MemberList { linearizable: false },
         };
-        let checked = self.admission.0.handle.ask(self.caller.clone(), request, Submission::default()).await;
-        checked.map(drop).inspect_err(|refusal| self.record(method, None, Some(refusal)))
+        let checked =
+            self.admission.0.handle.request_as(self.caller.clone(), request, Submission::default()).await;
+        checked.map(drop).inspect_err(|error| self.record(method, None, Some(error)))
     }
 
     /// Checks a password and issues a token.
@@ -114,8 +117,8 @@ impl ClientHandle {
     /// etcd's error, which the audit log records.
     pub(crate) async fn login(&self, user: &str, password: String) -> Result<(Reply, Secret), Error> {
         let shared = &self.admission.0;
-        shared.auth.login(&shared.handle, user, password).await.inspect_err(|refusal| {
-            self.record("etcdserverpb.Auth/Authenticate", Some(format!("user {user}")), Some(refusal));
+        shared.auth.login(&shared.handle, user, password).await.inspect_err(|error| {
+            self.record("etcdserverpb.Auth/Authenticate", Some(format!("user {user}")), Some(error));
         })
     }
 
@@ -165,8 +168,8 @@ impl ClientHandle {
     }
 
     /// Reads the member's published status. `read` must not block.
-    pub(crate) fn with_status<T>(&self, look: impl FnOnce(&MemberStatus) -> T) -> T {
-        self.admission.with_status(look)
+    pub(crate) fn with_status<T>(&self, read: impl FnOnce(&MemberStatus) -> T) -> T {
+        self.admission.with_status(read)
     }
 
     /// Subscribes to the member's published status.

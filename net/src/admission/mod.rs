@@ -85,7 +85,7 @@ impl Admission {
             }
         }
         .await;
-        admitted.inspect_err(|refusal| client.record(method, None, Some(refusal)))?;
+        admitted.inspect_err(|error| client.record(method, None, Some(error)))?;
         Ok(client)
     }
 
@@ -108,13 +108,13 @@ impl Admission {
     }
 
     /// Runs `work`, which must not block. The member may handle the requests that it submits as one batch.
-    pub(crate) fn gather(&self, work: &mut dyn FnMut()) {
-        self.0.handle.gather(work);
+    pub(crate) fn batch(&self, work: &mut dyn FnMut()) {
+        self.0.handle.batch(work);
     }
 
     /// Reads the member's published status. `read` must not block.
-    pub(crate) fn with_status<T>(&self, look: impl FnOnce(&MemberStatus) -> T) -> T {
-        self.0.handle.with_status(look)
+    pub(crate) fn with_status<T>(&self, read: impl FnOnce(&MemberStatus) -> T) -> T {
+        self.0.handle.with_status(read)
     }
 
     /// Subscribes to the member's published status.

@@ -45,7 +45,7 @@ impl ClientHandle {
             RangeRequest { key, range_end, revision: i64::MAX, serializable: true, ..Default::default() };
         match self.request(Request::Range(check), None).await {
             Ok(_) | Err(Error::FutureRevision) => {}
-            Err(refusal) => return Err(refusal),
+            Err(error) => return Err(error),
         }
         let reply = self.admission.0.handle.request(Request::Snapshot, None).await?;
         reply.view.ok_or_else(|| Error::Other("cairn: unexpected reply".to_owned()))

@@ -90,11 +90,11 @@ impl Signer {
         match self {
             Self::Hmac(key) => Some(hmac::sign(key, message).as_ref().to_vec()),
             Self::Rsa(key, encoding) => {
-                let mut signed = vec![0; key.public_modulus_len()];
-                key.sign(*encoding, &random, message, &mut signed).ok()?;
-                Some(signed)
+                let mut signature = vec![0; key.public_modulus_len()];
+                key.sign(*encoding, &random, message, &mut signature).ok()?;
+                Some(signature)
             }
-            Self::Ecdsa(key) => key.sign(&random, message).ok().map(|signed| signed.as_ref().to_vec()),
+            Self::Ecdsa(key) => key.sign(&random, message).ok().map(|signature| signature.as_ref().to_vec()),
             Self::Ed25519(key) => Some(key.sign(message).as_ref().to_vec()),
         }
     }
@@ -106,10 +106,10 @@ enum Verifier {
 }
 
 impl Verifier {
-    fn verify(&self, message: &[u8], signed: &[u8]) -> bool {
+    fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
         match self {
-            Self::Hmac(key) => hmac::verify(key, message, signed).is_ok(),
-            Self::Public(key) => key.verify(message, signed).is_ok(),
+            Self::Hmac(key) => hmac::verify(key, message, signature).is_ok(),
+            Self::Public(key) => key.verify(message, signature).is_ok(),
         }
     }
 }
@@ -143,7 +143,7 @@ struct Claims {
 }
 
 impl Claims {
-    fn hold_at(&self, now: f64) -> bool {
+    fn are_valid_at(&self, now: f64) -> bool {
         self.exp.is_none_or(|exp| now < exp) && self.nbf.is_none_or(|nbf| nbf <= now)
     }
 }
@@ -202,17 +202,17 @@ impl Jwt {
         };
         let generation = keys.generation;
         drop(keys);
-        if !claims.hold_at(now) {
+        if !claims.are_valid_at(now) {
             return None;
         }
         let identity = (claims.username.clone(), claims.revision as u64);
         if is_new {
-            self.remember(name, claims, generation);
+            self.cache(name, claims, generation);
         }
         Some(identity)
     }
 
-    fn remember(&self, token: Secret, claims: Claims, generation: u64) {
+    fn cache(&self, token: Secret, claims: Claims, generation: u64) {
         let mut keys = self.keys.write().unwrap_or_else(PoisonError::into_inner);
         if keys.generation != generation {
             return;
@@ -235,9 +235,9 @@ impl Jwt {
         };
         let message =
             format!("{}.{}", part(serde_json::to_vec(&header))?, part(serde_json::to_vec(&claims))?);
-        let signed = signer.sign(message.as_bytes());
-        let signed = signed.ok_or_else(|| Error::Other("auth: a token cannot be signed".to_owned()))?;
-        Ok(Secret(format!("{message}.{}", base64_url(signed))))
+        let signature = signer.sign(message.as_bytes());
+        let signature = signature.ok_or_else(|| Error::Other("auth: a token cannot be signed".to_owned()))?;
+        Ok(Secret(format!("{message}.{}", base64_url(signature))))
     }
 }
 
@@ -251,10 +251,11 @@ fn unix_now() -> f64 {
 
 /// Returns the claims of a token if its signature is valid.
 fn read_token(token: &str, method: &str, verifier: &Verifier) -> Option<Claims> {
-    let (message, signed) = token.rsplit_once('.')?;
+    let (message, signature) = token.rsplit_once('.')?;
     let (header, claims) = message.split_once('.')?;
     let header: Header = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(header).ok()?).ok()?;
-    if header.alg != method || !verifier.verify(message.as_bytes(), &URL_SAFE_NO_PAD.decode(signed).ok()?) {
+    if header.alg != method || !verifier.verify(message.as_bytes(), &URL_SAFE_NO_PAD.decode(signature).ok()?)
+    {
         return None;
     }
     serde_json::from_slice(&URL_SAFE_NO_PAD.decode(claims).ok()?).ok()
@@ -308,7 +309,7 @@ fn read_keys(method: Method, files: Vec<Vec<u8>>) -> Result<Keys, String> {
     };
     if let (Some(signer), Some(given)) = (&signer, &given) {
         let probe = b"the two keys are one pair";
-        if !signer.sign(probe).is_some_and(|signed| given.verify(probe, &signed)) {
+        if !signer.sign(probe).is_some_and(|signature| given.verify(probe, &signature)) {
             return Err("auth: public and private keys don't match".to_owned());
         }
     }

@@ -28,7 +28,7 @@ use crate::handle::{Handle, Reply};
 pub(crate) use credentials::{Credentials, basic};
 pub use jwt::{Jwt, JwtOptions};
 pub(crate) use password::Passwords;
-use simple::{Found, SimpleTokens};
+use simple::{Lookup, SimpleTokens};
 
 /// How often a login is attempted if users keep changing while the password is checked.
 const LOGIN_ATTEMPTS: usize = 10;
@@ -87,8 +87,8 @@ impl Authenticator {
     }
 
     /// Records an auth change that the member has applied.
-    pub fn learn(&self, news: AuthUpdate) {
-        match news {
+    pub fn update(&self, update: AuthUpdate) {
+        match update {
             AuthUpdate::State { enabled, revision } => {
                 self.revision.store(revision, Ordering::Release);
                 self.enabled.store(enabled, Ordering::Release);
@@ -143,9 +143,9 @@ impl Authenticator {
         let token = token.strip_prefix("Bearer ").unwrap_or(token);
         let Some(jwt) = &self.jwt else {
             return match self.simple.find(token) {
-                Found::Caller(caller) => Ok(Some(caller)),
-                Found::Nobody => Err(Error::InvalidAuthToken),
-                Found::Later => Ok(None),
+                Lookup::Caller(caller) => Ok(Some(caller)),
+                Lookup::Invalid => Err(Error::InvalidAuthToken),
+                Lookup::NotAppliedYet => Ok(None),
             };
         };
         let (user, revision) = jwt.verify(token).ok_or(Error::InvalidAuthToken)?;
@@ -191,15 +191,15 @@ impl Authenticator {
 
     /// Returns the auth revision at which the password was correct.
     async fn check_password(&self, handle: &Handle, user: &str, password: String) -> Result<u64, Error> {
-        let question = AuthRequest::Credentials { user: user.to_owned() };
-        let reply = handle.request(Request::Auth(question), None).await;
+        let request = AuthRequest::Credentials { user: user.to_owned() };
+        let reply = handle.request(Request::Auth(request), None).await;
         let (hash, checked) = match reply.map(|reply| reply.response.body) {
             Ok(ResponseBody::Auth(AuthResponse::Credentials { hash, revision })) => (hash, revision),
             Ok(_) => return Err(Error::Other("cairn: unexpected reply".to_owned())),
             Err(Error::AuthFailed) => {
                 // Take as long as for an existing user, so that timing does not reveal which users exist.
-                self.passwords.pretend(password).await?;
-                return Err(refused(user));
+                self.passwords.simulate_check(password).await?;
+                return Err(auth_failed(user));
             }
             Err(error) => return Err(error),
         };
@@ -207,7 +207,7 @@ impl Authenticator {
             let text = "auth: authentication failed, password was given for no password user";
             return Err(Error::Other(text.to_owned()));
         };
-        if self.passwords.matches(password, hash).await? { Ok(checked) } else { Err(refused(user)) }
+        if self.passwords.matches(password, hash).await? { Ok(checked) } else { Err(auth_failed(user)) }
     }
 
     async fn issue(&self, handle: &Handle, user: &str, checked: u64) -> Result<(Reply, Secret), Error> {
@@ -237,12 +237,12 @@ impl Authenticator {
 }
 
 /// Parses a hash that the client computed: a bcrypt string in base64, as in etcd's `hashedPassword` field.
-pub(crate) fn given_hash(text: &str) -> Option<Secret> {
+pub(crate) fn parse_client_hash(text: &str) -> Option<Secret> {
     let hash = String::from_utf8(STANDARD.decode(text).ok()?).ok()?;
     hash.parse::<bcrypt::HashParts>().is_ok().then_some(Secret(hash))
 }
 
-fn refused(user: &str) -> Error {
+fn auth_failed(user: &str) -> Error {
     tracing::warn!("user-name" = user, "invalid authentication was requested");
     Error::AuthFailed
 }

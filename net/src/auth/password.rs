@@ -22,15 +22,15 @@ const PASSWORD_BYTES_MAX: usize = 72;
 pub(crate) struct Passwords {
     cost: u32,
     threads: Arc<Semaphore>,
-    places: Arc<Semaphore>,
+    queue_slots: Arc<Semaphore>,
 }
 
 impl Passwords {
     pub(crate) fn new(cost: u32) -> Self {
         // Leave half of the cores for serving other clients.
         let cores = std::thread::available_parallelism().map_or(1, |cores| cores.get().div_ceil(2));
-        let places = Arc::new(Semaphore::new(cores + WAITING_MAX));
-        Self { cost, threads: Arc::new(Semaphore::new(cores)), places }
+        let queue_slots = Arc::new(Semaphore::new(cores + WAITING_MAX));
+        Self { cost, threads: Arc::new(Semaphore::new(cores)), queue_slots }
     }
 
     pub(crate) async fn hash(&self, password: String) -> Result<Secret, Error> {
@@ -50,13 +50,13 @@ impl Passwords {
     }
 
     /// Takes as long as verifying a password, and discards the result.
-    pub(crate) async fn pretend(&self, password: String) -> Result<(), Error> {
+    pub(crate) async fn simulate_check(&self, password: String) -> Result<(), Error> {
         let cost = self.cost;
         self.run(move || drop(bcrypt::hash(&password, cost))).await
     }
 
     async fn run<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> Result<T, Error> {
-        let _place = self.places.clone().try_acquire_owned().map_err(|_| Error::TooManyRequests)?;
+        let _slot = self.queue_slots.clone().try_acquire_owned().map_err(|_| Error::TooManyRequests)?;
         let thread = self.threads.clone().acquire_owned().await.map_err(|_| Error::Stopped)?;
         let source = Source::current().unwrap_or_else(|| Source::new(None));
         let done = tokio::task::spawn_blocking(move || {

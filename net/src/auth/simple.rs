@@ -37,11 +37,11 @@ pub(super) fn prefix() -> Result<Secret, Unspecified> {
 
 /// The result of looking up a token.
 #[derive(Debug)]
-pub(super) enum Found {
+pub(super) enum Lookup {
     Caller(Caller),
-    Nobody,
+    Invalid,
     /// The token's index is above every index seen here, so its entry may not have been applied yet.
-    Later,
+    NotAppliedYet,
 }
 
 #[derive(Debug)]
@@ -83,19 +83,19 @@ impl SimpleTokens {
         self.now().saturating_add(u64::try_from(self.ttl.as_millis()).unwrap_or(u64::MAX))
     }
 
-    pub(super) fn find(&self, token: &str) -> Found {
+    pub(super) fn find(&self, token: &str) -> Lookup {
         let tokens = self.tokens.read().unwrap_or_else(PoisonError::into_inner);
         let name = Secret(token.to_owned());
         if let Some(found) = tokens.by_name.get(&name) {
             if found.expires.load(Ordering::Relaxed) < self.now() {
-                return Found::Nobody;
+                return Lookup::Invalid;
             }
             found.expires.store(self.expiry(), Ordering::Relaxed);
-            return Found::Caller(found.caller.clone());
+            return Lookup::Caller(found.caller.clone());
         }
         match token.split_once('.').map(|(_, index)| index.parse::<u64>()) {
-            Some(Ok(index)) if index > tokens.last => Found::Later,
-            _ => Found::Nobody,
+            Some(Ok(index)) if index > tokens.last => Lookup::NotAppliedYet,
+            _ => Lookup::Invalid,
         }
     }
 

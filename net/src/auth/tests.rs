@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::simple::{Found, SimpleTokens, prefix};
+use super::simple::{Lookup, SimpleTokens, prefix};
 use super::*;
 
 /// Writes `name.key` in PKCS #8 and `name.pub`.
@@ -19,8 +19,8 @@ fn options(method: &str, private_key: Option<PathBuf>, public_key: Option<PathBu
 
 #[test]
 fn every_method_signs_and_verifies() {
-    let folder = tempfile::tempdir().unwrap();
-    let at = |name: &str| Some(folder.path().join(name));
+    let dir = tempfile::tempdir().unwrap();
+    let at = |name: &str| Some(dir.path().join(name));
     for (name, algorithm) in [
         ("rsa", &rcgen::PKCS_RSA_SHA256),
         ("256", &rcgen::PKCS_ECDSA_P256_SHA256),
@@ -28,9 +28,9 @@ fn every_method_signs_and_verifies() {
         ("512", &rcgen::PKCS_ECDSA_P521_SHA512),
         ("ed", &rcgen::PKCS_ED25519),
     ] {
-        key_pair(folder.path(), name, algorithm);
+        key_pair(dir.path(), name, algorithm);
     }
-    std::fs::write(folder.path().join("secret"), "a shared secret\n").unwrap();
+    std::fs::write(dir.path().join("secret"), "a shared secret\n").unwrap();
     let mut tokens: Vec<(&str, String)> = Vec::new();
     for method in [
         "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA", "HS256",
@@ -66,9 +66,9 @@ fn every_method_signs_and_verifies() {
 }
 
 #[test]
-fn malformed_tokens_are_refused() {
-    let folder = tempfile::tempdir().unwrap();
-    let secret = folder.path().join("secret");
+fn malformed_tokens_are_rejected() {
+    let dir = tempfile::tempdir().unwrap();
+    let secret = dir.path().join("secret");
     std::fs::write(&secret, "a shared secret").unwrap();
     let jwt = Jwt::open(options("HS256", Some(secret.clone()), None)).unwrap();
     let signed = |header: &str, claims: &str| {
@@ -106,24 +106,24 @@ fn malformed_tokens_are_refused() {
 }
 
 #[test]
-fn simple_tokens_end_with_their_time_and_their_user() {
+fn simple_tokens_expire_and_can_be_revoked() {
     let made = prefix().unwrap().0;
     assert!(made.len() == 16 && made.bytes().all(|letter| letter.is_ascii_alphabetic()), "{made}");
     let tokens = SimpleTokens::new(Duration::from_secs(60));
     tokens.add("ann", Secret("abc.7".to_owned()), 3);
-    assert!(matches!(tokens.find("abc.7"), Found::Caller(caller) if caller == Caller::user("ann", 3)));
-    assert!(matches!(tokens.find("abc.8"), Found::Later), "another member may have made it");
+    assert!(matches!(tokens.find("abc.7"), Lookup::Caller(caller) if caller == Caller::user("ann", 3)));
+    assert!(matches!(tokens.find("abc.8"), Lookup::NotAppliedYet), "another member may have made it");
     for unknown in ["abc.6", "abd.7", "abc", "abc.x", ""] {
-        assert!(matches!(tokens.find(unknown), Found::Nobody), "{unknown}");
+        assert!(matches!(tokens.find(unknown), Lookup::Invalid), "{unknown}");
     }
     tokens.revoke("bob");
-    assert!(matches!(tokens.find("abc.7"), Found::Caller(_)));
+    assert!(matches!(tokens.find("abc.7"), Lookup::Caller(_)));
     tokens.revoke("ann");
-    assert!(matches!(tokens.find("abc.7"), Found::Nobody));
+    assert!(matches!(tokens.find("abc.7"), Lookup::Invalid));
     let short = SimpleTokens::new(Duration::from_nanos(1));
     short.add("ann", Secret("abc.7".to_owned()), 3);
     let deadline = std::time::Instant::now() + Duration::from_secs(10);
-    while matches!(short.find("abc.7"), Found::Caller(_)) {
+    while matches!(short.find("abc.7"), Lookup::Caller(_)) {
         assert!(std::time::Instant::now() < deadline, "a token outlives its time");
         std::thread::yield_now();
     }

@@ -8,51 +8,51 @@ fn usage(budget: &Budget) -> (usize, usize) {
 }
 
 /// Queues a claim for a new connection.
-fn ask(budget: &Budget, bytes: usize) -> Place<'_> {
+fn enqueue(budget: &Budget, bytes: usize) -> QueuedClaim<'_> {
     budget.queue(Some(Source::new(None)), bytes).unwrap()
 }
 
-fn granted(place: &mut Place<'_>) -> Option<Claim> {
-    place.claim.try_recv().ok()
+fn granted(queued: &mut QueuedClaim<'_>) -> Option<Claim> {
+    queued.claim.try_recv().ok()
 }
 
 #[test]
 fn a_connection_with_a_full_share_delays_only_itself() {
     let budget = Budget::new(80);
-    let mut first = ask(&budget, 1000);
+    let mut first = enqueue(&budget, 1000);
     let held = granted(&mut first).unwrap();
     let mut own: Vec<_> = std::iter::from_fn(|| budget.queue(first.source.clone(), 30)).collect();
     assert_eq!(usage(&budget), (1000, WAITING_MAX));
     assert!(budget.try_claim(first.source.as_ref(), 1).is_none());
     assert!(budget.try_claim(None, 30).is_some());
-    assert!(granted(&mut ask(&budget, 1000)).is_some());
+    assert!(granted(&mut enqueue(&budget, 1000)).is_some());
     drop(held);
-    assert!(own.iter_mut().all(|place| granted(place).is_some()));
+    assert!(own.iter_mut().all(|queued| granted(queued).is_some()));
     assert!(budget.state().accounts.is_empty());
 }
 
 #[test]
 fn small_claims_overtake_a_large_one_but_cannot_starve_it() {
     let budget = Budget::new(80);
-    let [first, second] = [1000, 25].map(|bytes| granted(&mut ask(&budget, bytes)).unwrap());
-    let mut large = ask(&budget, 1000);
-    let mut small = ask(&budget, 20);
+    let [first, second] = [1000, 25].map(|bytes| granted(&mut enqueue(&budget, bytes)).unwrap());
+    let mut large = enqueue(&budget, 1000);
+    let mut small = enqueue(&budget, 20);
     assert_eq!(usage(&budget), (1025, 2), "small claims have their quarter already");
     assert!(budget.try_claim(None, 1).is_none());
     let _grown = second.more(5);
     budget.grant_waiting();
     let _small = granted(&mut small).unwrap();
-    let mut late = ask(&budget, 1);
+    let mut late = enqueue(&budget, 1);
     drop(first);
     let _large = granted(&mut large).unwrap();
     assert!(granted(&mut late).is_none());
 }
 
 #[test]
-fn a_client_that_has_gone_leaves_the_queue_and_returns_its_claim() {
+fn a_disconnected_client_leaves_the_queue_and_returns_its_claim() {
     let budget = Budget::new(80);
-    let held = [20, 20, 20].map(|bytes| ask(&budget, bytes));
-    let (large, small) = (ask(&budget, 30), ask(&budget, 20));
+    let held = [20, 20, 20].map(|bytes| enqueue(&budget, bytes));
+    let (large, small) = (enqueue(&budget, 30), enqueue(&budget, 20));
     assert_eq!(usage(&budget), (60, 2));
     drop(large);
     assert_eq!(usage(&budget), (80, 0));
@@ -63,8 +63,8 @@ fn a_client_that_has_gone_leaves_the_queue_and_returns_its_claim() {
 #[test]
 fn stalled_connections_keep_one_share_while_others_wait() {
     let budget = Budget::new(80);
-    let held = [20; 4].map(|bytes| ask(&budget, bytes));
-    let sources = held.each_ref().map(|place| place.source.clone().unwrap());
+    let held = [20; 4].map(|bytes| enqueue(&budget, bytes));
+    let sources = held.each_ref().map(|queued| queued.source.clone().unwrap());
     let _unsent: Vec<_> = sources[1..].iter().map(|source| source.run(Source::unsent)).collect();
     let closed = |stalled_min| {
         budget.state().stalls_checked = None;
@@ -72,18 +72,18 @@ fn stalled_connections_keep_one_share_while_others_wait() {
         sources.iter().filter(|source| source.is_closed()).count()
     };
     assert_eq!(closed(Duration::ZERO), 0, "no claim waits");
-    let _waiting = ask(&budget, 1);
+    let _waiting = enqueue(&budget, 1);
     assert_eq!(closed(Duration::MAX), 0);
     assert_eq!((closed(Duration::ZERO), closed(Duration::ZERO), budget.usage().closed), (2, 2, 2));
     assert!(!sources[0].is_closed(), "its response is still being built");
 }
 
 #[tokio::test]
-async fn a_client_is_refused_before_its_time_is_over() {
+async fn a_claim_fails_before_the_client_times_out() {
     let budget = Budget::new(80);
     let held = budget.take(100);
-    let limit = Duration::from_millis(500);
-    let claim = timeout(limit, budget.claim(1, Some(limit))).await.unwrap();
+    let client_timeout = Duration::from_millis(500);
+    let claim = timeout(client_timeout, budget.claim(1, Some(client_timeout))).await.unwrap();
     assert_eq!(claim.unwrap_err(), Error::TooManyRequests);
     assert_eq!(budget.usage(), Usage { claimed: 100, waiting: 0, refused: 1, closed: 0 });
     drop(held);

@@ -36,7 +36,7 @@ const SECOND: i64 = 1_000_000_000;
 
 /// The position of an entry, which is the same on every member.
 #[derive(Clone, Copy, Debug)]
-pub struct EntryPlace {
+pub struct EntryPosition {
     /// The cluster id.
     pub cluster_id: u64,
     /// The entry's term.
@@ -45,7 +45,7 @@ pub struct EntryPlace {
     pub index: u64,
 }
 
-fn of_etcd(caller: Caller, op: Op) -> Command {
+fn translated(caller: Caller, op: Op) -> Command {
     Command { id: CommandId::ETCD, caller, op }
 }
 
@@ -65,7 +65,7 @@ pub fn conf_change(data: &[u8]) -> Result<Command, String> {
         ConfChangeType::RemoveNode => MemberChange::Remove(change.node_id),
         ConfChangeType::UpdateNode => MemberChange::Update(change.node_id, member()?.peer_urls),
     };
-    Ok(of_etcd(Caller::Internal, Op::Member(change)))
+    Ok(translated(Caller::Internal, Op::Member(change)))
 }
 
 fn decode<M: prost::Name + Default>(data: &[u8]) -> Result<M, String> {
@@ -85,7 +85,7 @@ fn is_promotion(context: &[u8]) -> Result<bool, String> {
 ///
 /// # Errors
 /// The bytes are not a request of etcd 3.4 to 3.7.
-pub fn request(place: EntryPlace, data: &[u8]) -> Result<Option<Command>, String> {
+pub fn request(position: EntryPosition, data: &[u8]) -> Result<Option<Command>, String> {
     if data.is_empty() {
         return Ok(None);
     }
@@ -100,7 +100,7 @@ pub fn request(place: EntryPlace, data: &[u8]) -> Result<Option<Command>, String
     })?;
     if is_v2 {
         let request: pb::V2Request = decode(data)?;
-        return v2_request(request).map(|op| op.map(|op| of_etcd(Caller::Internal, op)));
+        return v2_request(request).map(|op| op.map(|op| translated(Caller::Internal, op)));
     }
     if let Some(field) = unknown {
         return Err(format!("it holds field {field}, which etcd 3.7 does not know"));
@@ -112,15 +112,15 @@ pub fn request(place: EntryPlace, data: &[u8]) -> Result<Option<Command>, String
         name => Caller::user(name, revision),
     };
     Ok(if let Some(v2) = request.v2 {
-        v2_request(v2)?.map(|op| of_etcd(Caller::Internal, op))
+        v2_request(v2)?.map(|op| translated(Caller::Internal, op))
     } else if let Some(op) = data_op(&request)? {
-        Some(of_etcd(user(header.auth_revision), op))
-    } else if let Some(op) = auth_op(place, &request)? {
+        Some(translated(user(header.auth_revision), op))
+    } else if let Some(op) = auth_op(position, &request)? {
         // etcd checks only whether the user is an administrator, not the auth revision.
-        Some(of_etcd(user(u64::MAX), Op::Auth(op)))
+        Some(translated(user(u64::MAX), Op::Auth(op)))
     } else {
         // etcd checks these requests before proposing them, and not again when it applies them.
-        other_op(request)?.map(|op| of_etcd(Caller::Internal, op))
+        other_op(request)?.map(|op| translated(Caller::Internal, op))
     })
 }
 
@@ -158,8 +158,8 @@ fn other_op(request: pb::InternalRaftRequest) -> Result<Option<Op>, String> {
     })
 }
 
-fn auth_op(place: EntryPlace, request: &pb::InternalRaftRequest) -> Result<Option<AuthOp>, String> {
-    let hash = |name: &str, password: &str, hashed: &str| hash_of(place, name, password, hashed);
+fn auth_op(position: EntryPosition, request: &pb::InternalRaftRequest) -> Result<Option<AuthOp>, String> {
+    let hash = |name: &str, password: &str, hashed: &str| hash_of(position, name, password, hashed);
     Ok(Some(if request.auth_enable.is_some() {
         AuthOp::Enable
     } else if request.auth_disable.is_some() {
@@ -211,7 +211,7 @@ fn permission(wire: authpb::Permission) -> Result<Permission, String> {
 /// the password, which each member hashes with its own salt. Cairn's members must all compute the same hash,
 /// so the salt is derived from the entry's position. The salt need not be secret, but it must not depend on
 /// the password, because it would then allow cheap guessing.
-fn hash_of(place: EntryPlace, name: &str, password: &str, hashed: &str) -> Result<Secret, String> {
+fn hash_of(position: EntryPosition, name: &str, password: &str, hashed: &str) -> Result<Secret, String> {
     if !hashed.is_empty() {
         let hash = STANDARD.decode(hashed).map_err(|error| format!("the hash of a password: {error}"))?;
         return String::from_utf8(hash)
@@ -219,7 +219,7 @@ fn hash_of(place: EntryPlace, name: &str, password: &str, hashed: &str) -> Resul
             .map_err(|_| "the hash of a password is no text".to_owned());
     }
     let mut digest = Sha256::new();
-    for number in [place.cluster_id, place.term, place.index] {
+    for number in [position.cluster_id, position.term, position.index] {
         digest.update(number.to_be_bytes());
     }
     digest.update(name);

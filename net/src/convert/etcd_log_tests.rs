@@ -7,15 +7,15 @@ use cairn_core::v2::Path;
 
 use super::*;
 
-const PLACE: EntryPlace = EntryPlace { cluster_id: 7, term: 2, index: 9 };
+const POSITION: EntryPosition = EntryPosition { cluster_id: 7, term: 2, index: 9 };
 
 fn read(request: pb::InternalRaftRequest) -> Option<Command> {
-    super::request(PLACE, &request.encode_to_vec()).unwrap()
+    super::request(POSITION, &request.encode_to_vec()).unwrap()
 }
 
 fn v2(request: pb::V2Request) -> Option<Op> {
     let bytes = request.encode_to_vec();
-    let bare = super::request(PLACE, &bytes).unwrap();
+    let bare = super::request(POSITION, &bytes).unwrap();
     let wrapped = read(pb::InternalRaftRequest { v2: Some(request), ..Default::default() });
     assert_eq!(bare, wrapped, "both forms mean the same");
     bare.map(|command| command.op)
@@ -25,14 +25,14 @@ fn v2(request: pb::V2Request) -> Option<Op> {
 fn a_put_keeps_its_user() {
     // From the log of an etcd 3.4.23: put foo bar.
     let bytes = b"\x22\x0a\x0a\x03foo\x12\x03bar\xa2\x06\x0a\x08\x85\xf2\x88\xa3\xa1\xd1\xa8\xe2\x76";
-    let command = super::request(PLACE, bytes).unwrap().unwrap();
+    let command = super::request(POSITION, bytes).unwrap().unwrap();
     let put = PutRequest { key: "foo".into(), value: "bar".into(), ..Default::default() };
-    assert_eq!(command, of_etcd(Caller::Anonymous, Op::Put(put.clone())));
+    assert_eq!(command, translated(Caller::Anonymous, Op::Put(put.clone())));
 
     let header = pb::RequestHeader { id: 1, username: "ann".to_owned(), auth_revision: 5 };
     let wire = pb::PutRequest { key: "foo".into(), value: "bar".into(), ..Default::default() };
     let request = pb::InternalRaftRequest { header: Some(header), put: Some(wire), ..Default::default() };
-    assert_eq!(read(request), Some(of_etcd(Caller::user("ann", 5), Op::Put(put))));
+    assert_eq!(read(request), Some(translated(Caller::user("ann", 5), Op::Put(put))));
 }
 
 #[test]
@@ -50,7 +50,7 @@ fn a_password_in_the_log_gets_the_same_hash_everywhere() {
     let first = hash(read(request.clone()));
     assert_eq!(first, hash(read(request.clone())));
     assert!(bcrypt::verify("secret", &first).unwrap());
-    let elsewhere = EntryPlace { index: 10, ..PLACE };
+    let elsewhere = EntryPosition { index: 10, ..POSITION };
     assert_ne!(
         first,
         hash(super::request(elsewhere, &request.encode_to_vec()).unwrap()),
@@ -64,7 +64,7 @@ fn a_password_in_the_log_gets_the_same_hash_everywhere() {
 }
 
 #[test]
-fn changes_of_the_membership() {
+fn membership_changes_are_translated() {
     let change = |kind: ConfChangeType, context: &str| {
         let change =
             pb::ConfChange { r#type: kind.into(), node_id: 10, context: context.as_bytes().to_vec().into() };
@@ -83,7 +83,7 @@ fn changes_of_the_membership() {
 }
 
 #[test]
-fn requests_of_the_v2_api() {
+fn v2_requests_are_translated() {
     let put = |path: &str| pb::V2Request {
         id: 3,
         method: "PUT".to_owned(),
@@ -120,9 +120,9 @@ fn requests_of_the_v2_api() {
 }
 
 #[test]
-fn what_a_later_version_wrote_is_refused() {
-    assert_eq!(super::request(PLACE, b""), Ok(None));
+fn entries_of_a_later_version_are_rejected() {
+    assert_eq!(super::request(POSITION, b""), Ok(None));
     // Field 1400.
-    let error = super::request(PLACE, b"\xc2\x57\x00").unwrap_err();
+    let error = super::request(POSITION, b"\xc2\x57\x00").unwrap_err();
     assert!(error.contains("1400"), "{error}");
 }

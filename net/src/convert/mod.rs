@@ -30,7 +30,7 @@ pub use self::kv::{
 pub use self::lease::leases;
 pub use self::maintenance::{alarm_members, alarm_request, status_response};
 pub use self::migration::{migration_op, migration_status};
-pub use self::watch::{event, watch_create_request, watch_response_rest};
+pub use self::watch::{event, watch_create_request, watch_response_flags};
 
 /// Converts a response header to its protobuf message.
 pub fn header(header: Header) -> pb::ResponseHeader {

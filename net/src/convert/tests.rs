@@ -44,7 +44,7 @@ fn pair(n: i64) -> KeyValue {
 }
 
 #[test]
-fn every_order_and_target_of_a_range_survives() {
+fn every_sort_option_round_trips() {
     for sort_order in [SortOrder::None, SortOrder::Ascend, SortOrder::Descend] {
         for sort_target in
             [SortTarget::Key, SortTarget::Version, SortTarget::Create, SortTarget::Mod, SortTarget::Value]
@@ -65,7 +65,7 @@ fn an_unknown_order_or_target_is_an_invalid_sort_option() {
 }
 
 #[test]
-fn a_transaction_survives_with_every_compare_and_every_operation() {
+fn a_transaction_round_trips_with_every_compare_and_operation() {
     let results =
         [CompareResult::Equal, CompareResult::Greater, CompareResult::Less, CompareResult::NotEqual];
     let targets = [
@@ -122,7 +122,7 @@ fn a_compare_without_its_own_union_compares_with_zero() {
 }
 
 #[test]
-fn a_watcher_and_an_alarm_survive() {
+fn watch_and_alarm_requests_round_trip() {
     let create = WatchCreateRequest {
         key: "a".into(),
         range_end: "b".into(),
@@ -148,7 +148,7 @@ fn a_watcher_and_an_alarm_survive() {
 }
 
 #[test]
-fn a_member_survives() {
+fn a_member_round_trips() {
     let one = Member {
         id: u64::MAX,
         name: "n".into(),
@@ -160,7 +160,7 @@ fn a_member_survives() {
 }
 
 #[test]
-fn a_transactions_inner_responses_carry_what_they_are_given() {
+fn inner_responses_of_a_transaction_keep_their_contents() {
     let top = Header { cluster_id: 1, member_id: 2, revision: 3, raft_term: 4 };
     let response = TxnResponse {
         revision: 3,
@@ -236,7 +236,7 @@ fn a_transactions_inner_headers_change_their_revision_at_the_first_change() {
 }
 
 #[test]
-fn every_error_goes_out_with_etcds_text_and_code() {
+fn every_error_has_etcds_message_and_code() {
     // A copy of the table in etcd's client library, so that a change to either table fails the test.
     for (error, code, text) in [
         (Error::EmptyKey, Code::InvalidArgument, "etcdserver: key is not provided"),
@@ -315,7 +315,7 @@ fn every_error_goes_out_with_etcds_text_and_code() {
 }
 
 #[test]
-fn code_numbers_are_grpcs() {
+fn code_numbers_match_grpc() {
     for (core, grpc) in [
         (CoreCode::Canceled, Code::Cancelled),
         (CoreCode::DeadlineExceeded, Code::DeadlineExceeded),

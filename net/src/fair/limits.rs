@@ -16,7 +16,7 @@ use cairn_core::error::Error;
 use super::Counts;
 
 /// The minimum number of buckets at which full buckets are evicted.
-const ACCOUNTS_KEPT: usize = 1024;
+const EVICTION_MIN: usize = 1024;
 
 /// Requests per second; 0 means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -30,21 +30,21 @@ pub struct Rates {
 /// Enforces the rate limits of users and addresses.
 #[derive(Debug)]
 pub struct RateLimits {
-    users: Accounts<String>,
-    addresses: Accounts<IpAddr>,
+    users: TokenBuckets<String>,
+    addresses: TokenBuckets<IpAddr>,
     counts: Arc<Counts>,
 }
 
 impl RateLimits {
     /// Creates the limiter; `None` if no limit is configured.
     pub fn new(rates: Rates, counts: Arc<Counts>) -> Option<Self> {
-        let (users, addresses) = (Accounts::new(rates.per_user), Accounts::new(rates.per_address));
+        let (users, addresses) = (TokenBuckets::new(rates.per_user), TokenBuckets::new(rates.per_address));
         (rates != Rates::default()).then_some(Self { users, addresses, counts })
     }
 
     /// Counts a request from an address, or rejects it with [`Error::TooManyRequests`].
     pub(crate) fn admit_address(&self, address: IpAddr, now: Instant) -> Result<(), Error> {
-        if !self.addresses.pay(&address, now) {
+        if !self.addresses.try_take(&address, now) {
             Counts::add(&self.counts.address_limited, 1);
             return Err(Error::TooManyRequests);
         }
@@ -53,7 +53,7 @@ impl RateLimits {
 
     /// Counts a request of a user, or rejects it with [`Error::TooManyRequests`].
     pub(crate) fn admit_user(&self, name: &String, now: Instant) -> Result<(), Error> {
-        if !self.users.pay(name, now) {
+        if !self.users.try_take(name, now) {
             Counts::add(&self.counts.user_limited, 1);
             return Err(Error::TooManyRequests);
         }
@@ -62,44 +62,47 @@ impl RateLimits {
 }
 
 #[derive(Debug)]
-struct Accounts<K> {
+struct TokenBuckets<K> {
     rate: f64,
-    open: Mutex<Open<K>>,
+    state: Mutex<State<K>>,
 }
 
 #[derive(Debug)]
-struct Open<K> {
+struct State<K> {
     /// The tokens in each bucket, and when they were counted.
-    accounts: HashMap<K, (f64, Instant)>,
+    buckets: HashMap<K, (f64, Instant)>,
     /// The number of buckets at which full buckets are evicted next.
-    kept: usize,
+    evict_at: usize,
 }
 
-impl<K: Clone + Eq + std::hash::Hash> Accounts<K> {
+impl<K: Clone + Eq + std::hash::Hash> TokenBuckets<K> {
     fn new(rate: u64) -> Self {
-        Self { rate: rate as f64, open: Mutex::new(Open { accounts: HashMap::new(), kept: ACCOUNTS_KEPT }) }
+        Self {
+            rate: rate as f64,
+            state: Mutex::new(State { buckets: HashMap::new(), evict_at: EVICTION_MIN }),
+        }
     }
 
     /// Takes one token from the bucket of `key`. Returns false if the bucket is empty.
-    fn pay(&self, key: &K, now: Instant) -> bool {
+    fn try_take(&self, key: &K, now: Instant) -> bool {
         if self.rate == 0.0 {
             return true;
         }
-        let has = |(had, at): (f64, Instant)| {
-            (had + now.saturating_duration_since(at).as_secs_f64() * self.rate).min(self.rate)
+        let refilled = |(tokens, at): (f64, Instant)| {
+            (tokens + now.saturating_duration_since(at).as_secs_f64() * self.rate).min(self.rate)
         };
-        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(account) = open.accounts.get_mut(key) {
-            let left = has(*account);
-            let pays = left >= 1.0;
-            *account = (if pays { left - 1.0 } else { left }, now);
-            return pays;
+        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(bucket) = state.buckets.get_mut(key) {
+            let left = refilled(*bucket);
+            let allowed = left >= 1.0;
+            *bucket = (if allowed { left - 1.0 } else { left }, now);
+            return allowed;
         }
-        if open.accounts.len() >= open.kept {
-            open.accounts.retain(|_, account| has(*account) < self.rate);
-            open.kept = ACCOUNTS_KEPT.max(2 * open.accounts.len());
+        if state.buckets.len() >= state.evict_at {
+            state.buckets.retain(|_, bucket| refilled(*bucket) < self.rate);
+            state.evict_at = EVICTION_MIN.max(2 * state.buckets.len());
         }
-        open.accounts.insert(key.clone(), (self.rate - 1.0, now));
+        state.buckets.insert(key.clone(), (self.rate - 1.0, now));
         true
     }
 }
@@ -112,27 +115,27 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_account_has_a_second_of_its_rate_and_gets_it_again() {
-        let accounts = Accounts::new(5);
-        let begin = Instant::now();
-        let sent = |key: &str, at| (0..20).filter(|_| accounts.pay(&key.to_owned(), at)).count();
-        assert_eq!((sent("one", begin), sent("other", begin), sent("one", begin)), (5, 5, 0));
-        assert_eq!(sent("one", begin + Duration::from_millis(400)), 2);
-        assert_eq!(sent("one", begin + Duration::from_secs(60)), 5);
+    fn a_bucket_holds_one_second_of_tokens_and_refills() {
+        let buckets = TokenBuckets::new(5);
+        let start = Instant::now();
+        let sent = |key: &str, at| (0..20).filter(|_| buckets.try_take(&key.to_owned(), at)).count();
+        assert_eq!((sent("one", start), sent("other", start), sent("one", start)), (5, 5, 0));
+        assert_eq!(sent("one", start + Duration::from_millis(400)), 2);
+        assert_eq!(sent("one", start + Duration::from_secs(60)), 5);
     }
 
     #[test]
-    fn accounts_of_those_who_rest_are_forgotten() {
-        let accounts = Accounts::new(10);
-        let begin = Instant::now();
-        for number in 0..100 * ACCOUNTS_KEPT {
-            assert!(accounts.pay(&number, begin + Duration::from_millis(number as u64)));
+    fn buckets_of_idle_clients_are_evicted() {
+        let buckets = TokenBuckets::new(10);
+        let start = Instant::now();
+        for number in 0..100 * EVICTION_MIN {
+            assert!(buckets.try_take(&number, start + Duration::from_millis(number as u64)));
         }
-        assert!(accounts.open.lock().unwrap().accounts.len() <= ACCOUNTS_KEPT);
+        assert!(buckets.state.lock().unwrap().buckets.len() <= EVICTION_MIN);
     }
 
     #[test]
-    fn users_and_addresses_are_limited_apart() {
+    fn users_and_addresses_are_limited_separately() {
         let counts = Arc::new(Counts::default());
         assert!(RateLimits::new(Rates::default(), counts.clone()).is_none());
         let limits = RateLimits::new(Rates { per_user: 2, per_address: 3 }, counts.clone()).unwrap();

@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 pub use limits::{RateLimits, Rates};
 pub(crate) use source::Unsent;
-pub use source::{Place, Source, has_many_unanswered};
+pub use source::{InFlight, Source, has_many_in_flight};
 
 /// Counters of how often clients were throttled.
 #[derive(Debug, Default)]

@@ -20,9 +20,9 @@ use futures::task::AtomicWaker;
 use crate::panics;
 
 /// A connection with more calls in flight than this is *heavy*.
-const MUCH: usize = 64;
+const HEAVY_MIN: usize = 64;
 /// The number of heavy connections.
-static ASKING_MUCH: AtomicUsize = AtomicUsize::new(0);
+static HEAVY_CONNECTIONS: AtomicUsize = AtomicUsize::new(0);
 
 thread_local! {
     /// The connection whose task is running on this thread.
@@ -30,12 +30,12 @@ thread_local! {
 }
 
 /// The threshold of [`has_many_in_flight`].
-const MANY: usize = 200;
+const MANY_IN_FLIGHT: usize = 200;
 
 /// Returns whether the current connection has so many calls in flight that its thread, which other
 /// connections share, should leave the member's work to another thread.
-pub fn has_many_unanswered() -> bool {
-    CURRENT.with_borrow(|source| source.as_ref().is_some_and(|source| source.taken() >= MANY))
+pub fn has_many_in_flight() -> bool {
+    CURRENT.with_borrow(|source| source.as_ref().is_some_and(|source| source.in_flight() >= MANY_IN_FLIGHT))
 }
 
 /// A client's connection. Clones refer to the same connection.
@@ -47,7 +47,7 @@ struct Connection {
     number: u64,
     address: Option<IpAddr>,
     /// The number of calls in flight.
-    taken: AtomicUsize,
+    in_flight: AtomicUsize,
     /// The number of calls in flight that the reader is waiting for; `usize::MAX` if it is not waiting.
     awaited: AtomicUsize,
     waiting: AtomicWaker,
@@ -65,7 +65,7 @@ impl Source {
         Self(Arc::new(Connection {
             number: NEXT.fetch_add(1, Ordering::Relaxed),
             address,
-            taken: AtomicUsize::new(0),
+            in_flight: AtomicUsize::new(0),
             awaited: AtomicUsize::new(usize::MAX),
             waiting: AtomicWaker::new(),
             closed: AtomicBool::new(false),
@@ -81,8 +81,8 @@ impl Source {
 
     /// Returns whether any connection of this process has far more calls in flight than ordinary clients
     /// need.
-    pub fn any_asks_much() -> bool {
-        ASKING_MUCH.load(Ordering::Relaxed) > 0
+    pub fn any_is_heavy() -> bool {
+        HEAVY_CONNECTIONS.load(Ordering::Relaxed) > 0
     }
 
     /// Returns the connection's unique number.
@@ -98,8 +98,8 @@ impl Source {
     /// Runs `work` with this connection as the current connection.
     pub(crate) fn run<T>(&self, work: impl FnOnce() -> T) -> T {
         /// Restores the previous connection, even if `work` panics.
-        struct Before(Option<Source>);
-        impl Drop for Before {
+        struct Restore(Option<Source>);
+        impl Drop for Restore {
             fn drop(&mut self) {
                 if let Some(source) = CURRENT.replace(self.0.take())
                     && std::thread::panicking()
@@ -108,7 +108,7 @@ impl Source {
                 }
             }
         }
-        let _before = Before(CURRENT.replace(Some(self.clone())));
+        let _restore = Restore(CURRENT.replace(Some(self.clone())));
         work()
     }
 
@@ -157,17 +157,17 @@ impl Source {
     }
 
     /// Returns the number of calls in flight.
-    pub(crate) fn taken(&self) -> usize {
-        self.0.taken.load(Ordering::SeqCst)
+    pub(crate) fn in_flight(&self) -> usize {
+        self.0.in_flight.load(Ordering::SeqCst)
     }
 
     /// Becomes ready when at most `count` calls are in flight.
-    pub(crate) fn poll_taken(&self, cx: &Context<'_>, count: usize) -> Poll<()> {
-        if self.taken() > count {
+    pub(crate) fn poll_in_flight_at_most(&self, cx: &Context<'_>, count: usize) -> Poll<()> {
+        if self.in_flight() > count {
             self.0.waiting.register(cx.waker());
             self.0.awaited.store(count, Ordering::SeqCst);
             // Check again: a guard may have been dropped before it could see `awaited`.
-            if self.taken() > count {
+            if self.in_flight() > count {
                 return Poll::Pending;
             }
         }
@@ -194,16 +194,16 @@ impl Drop for Unsent {
 
 /// Counts a call as in flight on its connection until it is dropped.
 #[derive(Debug, Default)]
-pub struct Place(Option<Source>);
+pub struct InFlight(Option<Source>);
 
-impl Place {
+impl InFlight {
     /// Counts a call of the current connection.
-    pub(crate) fn take() -> Self {
+    pub(crate) fn start() -> Self {
         let source = Source::current();
         if let Some(source) = &source
-            && source.0.taken.fetch_add(1, Ordering::SeqCst) == MUCH
+            && source.0.in_flight.fetch_add(1, Ordering::SeqCst) == HEAVY_MIN
         {
-            ASKING_MUCH.fetch_add(1, Ordering::Relaxed);
+            HEAVY_CONNECTIONS.fetch_add(1, Ordering::Relaxed);
         }
         Self(source)
     }
@@ -214,12 +214,12 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for InFlight {
     fn drop(&mut self) {
         let Some(Source(connection)) = &self.0 else { return };
-        let left = connection.taken.fetch_sub(1, Ordering::SeqCst) - 1;
-        if left == MUCH {
-            ASKING_MUCH.fetch_sub(1, Ordering::Relaxed);
+        let left = connection.in_flight.fetch_sub(1, Ordering::SeqCst) - 1;
+        if left == HEAVY_MIN {
+            HEAVY_CONNECTIONS.fetch_sub(1, Ordering::Relaxed);
         }
         if left == connection.awaited.load(Ordering::SeqCst) {
             connection.waiting.wake();
@@ -234,35 +234,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn calls_and_tasks_belong_to_the_connection_that_runs() {
-        assert!(Place::take().source().is_none());
+    fn calls_and_tasks_belong_to_the_current_connection() {
+        assert!(InFlight::start().source().is_none());
         let (outer, inner) = (Source::new(None), Source::new(None));
         let numbers = outer.run(|| {
-            let task = Source::inherited(async { Place::take().source().map(Source::number) });
+            let task = Source::inherited(async { InFlight::start().source().map(Source::number) });
             let inside =
-                inner.run(|| (task.now_or_never().flatten(), Place::take().source().map(Source::number)));
-            (inside, Place::take().source().map(Source::number))
+                inner.run(|| (task.now_or_never().flatten(), InFlight::start().source().map(Source::number)));
+            (inside, InFlight::start().source().map(Source::number))
         });
         assert_eq!(numbers, ((Some(outer.number()), Some(inner.number())), Some(outer.number())));
         assert!(Source::current().is_none());
-        assert_eq!((outer.taken(), inner.taken()), (0, 0));
+        assert_eq!((outer.in_flight(), inner.in_flight()), (0, 0));
     }
 
     #[tokio::test]
-    async fn who_waits_hears_when_few_places_are_taken() {
+    async fn a_waiter_is_woken_when_few_calls_are_in_flight() {
         let source = Source::new(None);
-        let mut places: Vec<Place> = (0..10).map(|_| source.run(Place::take)).collect();
+        let mut guards: Vec<InFlight> = (0..10).map(|_| source.run(InFlight::start)).collect();
         let waiting = {
             let source = source.clone();
-            tokio::spawn(poll_fn(move |cx| source.poll_taken(cx, 4)))
+            tokio::spawn(poll_fn(move |cx| source.poll_in_flight_at_most(cx, 4)))
         };
         for _ in 0..5 {
             tokio::task::yield_now().await;
-            places.pop();
+            guards.pop();
         }
         tokio::task::yield_now().await;
         assert!(!waiting.is_finished(), "five are taken");
-        places.pop();
+        guards.pop();
         waiting.await.unwrap();
     }
 }

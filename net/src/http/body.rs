@@ -14,17 +14,17 @@ const DISCARDED_BYTES_MAX: usize = 64 << 20;
 
 /// Why a body cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Unusable {
-    TooLong,
+pub(super) enum BodyError {
+    TooLarge,
     /// The body ended early, or its chunks are malformed.
     Broken(String),
 }
 
 /// Reads a body of at most `bytes_max` bytes.
-pub(super) async fn read(mut body: Body, bytes_max: usize) -> Result<Bytes, Unusable> {
+pub(super) async fn read(mut body: Body, bytes_max: usize) -> Result<Bytes, BodyError> {
     let (mut first, mut all, mut length) = (Bytes::new(), BytesMut::new(), 0_usize);
     while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| Unusable::Broken(cause(&error)))?;
+        let frame = frame.map_err(|error| BodyError::Broken(cause(&error)))?;
         let Ok(data) = frame.into_data() else { continue };
         length += data.len();
         if length > bytes_max {
@@ -43,7 +43,7 @@ pub(super) async fn read(mut body: Body, bytes_max: usize) -> Result<Bytes, Unus
         }
     }
     match length {
-        _ if length > bytes_max => Err(Unusable::TooLong),
+        _ if length > bytes_max => Err(BodyError::TooLarge),
         _ if all.is_empty() => Ok(first),
         _ => Ok(all.freeze()),
     }
@@ -66,25 +66,25 @@ mod tests {
 
     use super::*;
 
-    async fn read_parts(parts: &[&'static [u8]], bytes_max: usize) -> Result<Bytes, Unusable> {
+    async fn read_parts(parts: &[&'static [u8]], bytes_max: usize) -> Result<Bytes, BodyError> {
         let parts = parts.iter().map(|part| Ok::<_, std::io::Error>(Bytes::from_static(part)));
         read(Body::from_stream(stream::iter(parts.collect::<Vec<_>>())), bytes_max).await
     }
 
     #[tokio::test]
-    async fn a_body_is_whole_or_refused() {
+    async fn a_body_is_read_completely_or_rejected() {
         for parts in [&[&b"abcd"[..]][..], &[b"a", b"b", b"cd"], &[b"", b"abc", b"", b"d"]] {
             assert_eq!(read_parts(parts, 4).await, Ok(Bytes::from_static(b"abcd")));
-            assert_eq!(read_parts(parts, 3).await, Err(Unusable::TooLong));
+            assert_eq!(read_parts(parts, 3).await, Err(BodyError::TooLarge));
         }
         assert_eq!(read_parts(&[], 0).await, Ok(Bytes::new()));
         let broken = stream::iter([Ok(Bytes::from_static(b"a")), Err(std::io::Error::other("gone"))]);
-        assert_eq!(read(Body::from_stream(broken), 4).await, Err(Unusable::Broken("gone".to_owned())));
+        assert_eq!(read(Body::from_stream(broken), 4).await, Err(BodyError::Broken("gone".to_owned())));
     }
 
     #[tokio::test]
-    async fn an_endless_body_is_refused() {
+    async fn an_endless_body_is_rejected() {
         let endless = stream::repeat_with(|| Ok::<_, std::io::Error>(Bytes::from_static(&[b'x'; 1 << 16])));
-        assert_eq!(read(Body::from_stream(endless), 1 << 20).await, Err(Unusable::TooLong));
+        assert_eq!(read(Body::from_stream(endless), 1 << 20).await, Err(BodyError::TooLarge));
     }
 }

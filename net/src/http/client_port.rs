@@ -67,7 +67,7 @@ pub struct ClientHttp {
     /// Changes the log level. Returns false if the level is unknown.
     pub set_log_level: fn(&str) -> bool,
     /// Called with the result of every health check.
-    pub checked: Arc<dyn Fn(HealthCheck) + Send + Sync>,
+    pub on_health_check: Arc<dyn Fn(HealthCheck) + Send + Sync>,
     /// The timeout of a health probe. etcd uses 5 s plus two election timeouts.
     pub probe_timeout: Duration,
     /// `--cors`: the allowed origins. An empty list or `*` allows all.
@@ -184,7 +184,7 @@ async fn versions(State(state): State<Arc<ClientHttp>>, method: Method) -> Respo
 
 type Pairs = Query<Vec<(String, String)>>;
 
-fn given<'a>(pairs: &'a Pairs, name: &'a str) -> impl Iterator<Item = &'a str> {
+fn query_values<'a>(pairs: &'a Pairs, name: &'a str) -> impl Iterator<Item = &'a str> {
     pairs.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
 }
 
@@ -198,10 +198,10 @@ async fn health(State(state): State<Arc<ClientHttp>>, method: Method, pairs: Pai
     if let Some(refusal) = refuse_method(&method, false) {
         return refusal;
     }
-    let serializable = given(&pairs, "serializable").next() == Some("true");
-    let excluded: Vec<&str> = given(&pairs, "exclude").collect();
-    let reason = state.ill(serializable, &excluded).await;
-    (state.checked)(HealthCheck::Health { healthy: reason.is_none() });
+    let serializable = query_values(&pairs, "serializable").next() == Some("true");
+    let excluded: Vec<&str> = query_values(&pairs, "exclude").collect();
+    let reason = state.unhealthy_reason(serializable, &excluded).await;
+    (state.on_health_check)(HealthCheck::Health { healthy: reason.is_none() });
     let body = match &reason {
         None => Health { health: "true", reason: "" },
         Some(reason) => Health { health: "false", reason },
@@ -218,7 +218,7 @@ fn alarm_name(kind: AlarmKind) -> &'static str {
 }
 
 impl ClientHttp {
-    fn now(&self) -> MemberStatus {
+    fn status(&self) -> MemberStatus {
         self.admission.status().borrow().clone()
     }
 
@@ -241,8 +241,8 @@ impl ClientHttp {
     }
 
     /// Returns why the member is unhealthy, with etcd's message.
-    async fn ill(&self, serializable: bool, excluded: &[&str]) -> Option<Cow<'static, str>> {
-        let status = self.now();
+    async fn unhealthy_reason(&self, serializable: bool, excluded: &[&str]) -> Option<Cow<'static, str>> {
+        let status = self.status();
         let alarm = status.alarms.iter().map(|alarm| alarm_name(alarm.alarm));
         if let Some(name) = alarm.into_iter().find(|name| !excluded.contains(name)) {
             return Some(format!("ALARM {name}").into());
@@ -258,7 +258,7 @@ impl ClientHttp {
     async fn read(&self, serializable: bool) -> Result<(), String> {
         // Before the cutover, a migration target is live but not ready. Liveness probes use the serializable
         // read.
-        if !serializable && self.now().is_migrating {
+        if !serializable && self.status().is_migrating {
             return Err(cairn_core::error::Error::Migrating.to_string());
         }
         let probe = self.admission.probe(serializable, self.probe_timeout);
@@ -274,10 +274,10 @@ impl ClientHttp {
             SERIALIZABLE_READ => self.read(true).await,
             LINEARIZABLE_READ => self.read(false).await,
             DATA_CORRUPTION => {
-                let corrupt = self.now().alarms.iter().any(|alarm| alarm.alarm == AlarmKind::Corrupt);
+                let corrupt = self.status().alarms.iter().any(|alarm| alarm.alarm == AlarmKind::Corrupt);
                 if corrupt { Err("alarm activated: CORRUPT".to_owned()) } else { Ok(()) }
             }
-            NON_LEARNER if self.now().is_learner => Err("not supported for learner".to_owned()),
+            NON_LEARNER if self.status().is_learner => Err("not supported for learner".to_owned()),
             _ => Ok(()),
         }
     }
@@ -293,7 +293,7 @@ impl ClientHttp {
         if let Some(refusal) = refuse_method(method, false) {
             return refusal;
         }
-        let excluded: Vec<&str> = given(pairs, "exclude").collect();
+        let excluded: Vec<&str> = query_values(pairs, "exclude").collect();
         let mut lines = String::new();
         let mut failed = false;
         for name in checks {
@@ -301,9 +301,9 @@ impl ClientHttp {
                 lines.push_str(&format!("[+]{name} excluded: ok\n"));
                 continue;
             }
-            let found = self.check(name).await;
-            (self.checked)(HealthCheck::Named { kind: probe.0, name, healthy: found.is_ok() });
-            match found {
+            let result = self.check(name).await;
+            (self.on_health_check)(HealthCheck::Named { kind: probe.0, name, healthy: result.is_ok() });
+            match result {
                 Ok(()) => lines.push_str(&format!("[+]{name} ok\n")),
                 Err(reason) => {
                     failed = true;
@@ -318,7 +318,7 @@ impl ClientHttp {
         if failed {
             return error(StatusCode::SERVICE_UNAVAILABLE, lines.trim_end());
         }
-        let verbose = given(pairs, "verbose").next().is_some();
+        let verbose = query_values(pairs, "verbose").next().is_some();
         respond(StatusCode::OK, TEXT, if verbose { lines + "ok\n" } else { "ok\n".to_owned() })
     }
 

@@ -15,12 +15,12 @@ use crate::admission::ClientHandle;
 const BODY_BYTES_MAX: usize = 1 << 16;
 
 #[derive(Deserialize)]
-struct Wanted {
+struct Change {
     #[serde(default, alias = "level", rename = "Level")]
     level: String,
 }
 
-fn refuse(text: &str) -> Response {
+fn bad_request(text: &str) -> Response {
     respond(StatusCode::BAD_REQUEST, JSON, serde_json::json!({ "message": text }).to_string())
 }
 
@@ -36,9 +36,9 @@ pub(super) async fn change(
         return response;
     }
     let body = to_bytes(request.into_body(), BODY_BYTES_MAX).await.unwrap_or_default();
-    let Ok(Wanted { level }) = serde_json::from_slice(&body) else { return refuse("Invalid json body") };
+    let Ok(Change { level }) = serde_json::from_slice(&body) else { return bad_request("Invalid json body") };
     if !(state.set_log_level)(&level) {
-        return refuse(&format!("Invalid log level {level}"));
+        return bad_request(&format!("Invalid log level {level}"));
     }
     client.record("PUT /config/local/log", Some(format!("level {level}")), None);
     let mut response = Response::default();

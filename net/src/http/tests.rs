@@ -27,12 +27,12 @@ fn handle(quorum: bool, status: MemberStatus) -> Handle {
         let Call::Request { request: Request::Range(range), reply, .. } = call else { panic!("{call:?}") };
         let response =
             Response { header: Header::default(), body: ResponseBody::Range(api::RangeResponse::default()) };
-        let answer = if quorum || range.serializable {
-            Ok(Reply { response, view: None, long: None })
+        let reply_of = if quorum || range.serializable {
+            Ok(Reply { response, view: None, large: None })
         } else {
             Err(Error::Timeout)
         };
-        let _ = reply.send(answer.into());
+        let _ = reply.send(reply_of.into());
         Ok(())
     };
     Handle::new(Arc::new(submit), watch::channel(status).1)
@@ -52,7 +52,7 @@ pub(super) fn state(quorum: bool, status: MemberStatus, cors: &str, whitelist: &
     ClientHttp {
         admission: admission.clone(),
         metrics: Arc::new(|| "m 1\n".to_owned()),
-        checked: Arc::new(|_| ()),
+        on_health_check: Arc::new(|_| ()),
         vars: Arc::new(|| "{}".to_owned()),
         set_log_level: |name| name == "DEBUG",
         probe_timeout: Duration::from_secs(5),
@@ -64,7 +64,7 @@ pub(super) fn state(quorum: bool, status: MemberStatus, cors: &str, whitelist: &
     }
 }
 
-async fn ask(router: &Router, method: &str, path: &str, host: &str) -> (u16, http::HeaderMap, String) {
+async fn send(router: &Router, method: &str, path: &str, host: &str) -> (u16, http::HeaderMap, String) {
     let request = http::Request::builder().method(method).uri(path).header("host", host);
     let request = request.header("origin", "http://ok.com").body(Body::empty()).unwrap();
     let response = router.clone().oneshot(request).await.unwrap();
@@ -74,76 +74,76 @@ async fn ask(router: &Router, method: &str, path: &str, host: &str) -> (u16, htt
 }
 
 async fn get(router: &Router, path: &str) -> (u16, String) {
-    let (status, _, body) = ask(router, "GET", path, "x").await;
+    let (status, _, body) = send(router, "GET", path, "x").await;
     (status, body)
 }
 
-pub(super) fn led() -> MemberStatus {
+pub(super) fn with_leader() -> MemberStatus {
     MemberStatus { leader: 1, cluster_id: 0xbabc, ..Default::default() }
 }
 
-fn answer(status: u16, body: &str) -> (u16, String) {
+fn reply_of(status: u16, body: &str) -> (u16, String) {
     (status, body.to_owned())
 }
 
 #[tokio::test]
-async fn health_says_why_not() {
-    let healthy = routes(true, led(), "*", &[]);
-    assert_eq!(get(&healthy, "/health").await, answer(200, r#"{"health":"true","reason":""}"#));
-    let cut = routes(false, led(), "*", &[]);
+async fn health_reports_the_reason_for_a_failure() {
+    let healthy = routes(true, with_leader(), "*", &[]);
+    assert_eq!(get(&healthy, "/health").await, reply_of(200, r#"{"health":"true","reason":""}"#));
+    let without_quorum = routes(false, with_leader(), "*", &[]);
     let reason = r#"{"health":"false","reason":"RANGE ERROR:etcdserver: request timed out"}"#;
-    assert_eq!(get(&cut, "/health").await, answer(503, reason));
-    assert_eq!(get(&cut, "/health?serializable=true").await.0, 200);
-    assert_eq!(get(&cut, "/livez").await, answer(200, "ok\n"));
-    assert_eq!(get(&cut, "/readyz").await.0, 503);
-    assert_eq!(get(&cut, "/readyz/linearizable_read").await.0, 503);
-    assert_eq!(get(&cut, "/readyz?exclude=linearizable_read").await, answer(200, "ok\n"));
-    assert_eq!(get(&cut, "/livez?verbose").await, answer(200, "[+]serializable_read ok\nok\n"));
+    assert_eq!(get(&without_quorum, "/health").await, reply_of(503, reason));
+    assert_eq!(get(&without_quorum, "/health?serializable=true").await.0, 200);
+    assert_eq!(get(&without_quorum, "/livez").await, reply_of(200, "ok\n"));
+    assert_eq!(get(&without_quorum, "/readyz").await.0, 503);
+    assert_eq!(get(&without_quorum, "/readyz/linearizable_read").await.0, 503);
+    assert_eq!(get(&without_quorum, "/readyz?exclude=linearizable_read").await, reply_of(200, "ok\n"));
+    assert_eq!(get(&without_quorum, "/livez?verbose").await, reply_of(200, "[+]serializable_read ok\nok\n"));
     let leaderless = routes(true, MemberStatus::default(), "*", &[]);
     assert_eq!(
         get(&leaderless, "/health").await,
-        answer(503, r#"{"health":"false","reason":"RAFT NO LEADER"}"#)
+        reply_of(503, r#"{"health":"false","reason":"RAFT NO LEADER"}"#)
     );
     let alarms = vec![AlarmMember { member_id: 1, alarm: AlarmKind::NoSpace }];
-    let full = routes(true, MemberStatus { alarms, ..led() }, "*", &[]);
-    assert_eq!(get(&full, "/health").await, answer(503, r#"{"health":"false","reason":"ALARM NOSPACE"}"#));
+    let full = routes(true, MemberStatus { alarms, ..with_leader() }, "*", &[]);
+    assert_eq!(get(&full, "/health").await, reply_of(503, r#"{"health":"false","reason":"ALARM NOSPACE"}"#));
     assert_eq!(get(&full, "/health?exclude=NOSPACE").await.0, 200);
 }
 
 #[tokio::test]
-async fn the_other_client_routes_answer_as_etcd() {
-    let router = routes(true, led(), "*", &[]);
+async fn the_other_client_routes_match_etcd() {
+    let router = routes(true, with_leader(), "*", &[]);
     let (status, body) = get(&router, "/version").await;
     assert_eq!(status, 200);
     assert!(body.starts_with(r#"{"etcdserver":"3.7.1","etcdcluster":"not_decided""#), "{body}");
-    assert_eq!(get(&router, "/metrics").await, answer(200, "m 1\n"));
-    assert_eq!(get(&router, "/members").await, answer(404, "404 page not found\n"));
-    let (status, headers, body) = ask(&router, "POST", "/health", "x").await;
+    assert_eq!(get(&router, "/metrics").await, reply_of(200, "m 1\n"));
+    assert_eq!(get(&router, "/members").await, reply_of(404, "404 page not found\n"));
+    let (status, headers, body) = send(&router, "POST", "/health", "x").await;
     assert_eq!(
         (status, body.as_str(), &headers["allow"]),
         (405, "Method Not Allowed\n", &"GET".parse().unwrap())
     );
     assert_eq!(headers["access-control-allow-origin"], "*");
-    let (status, headers, body) = ask(&router, "OPTIONS", "/nope", "x").await;
+    let (status, headers, body) = send(&router, "OPTIONS", "/nope", "x").await;
     assert_eq!((status, body.as_str()), (200, ""));
     assert_eq!(headers["access-control-allow-methods"], "POST, GET, OPTIONS, PUT, DELETE");
 }
 
 #[tokio::test]
 async fn only_listed_hosts_and_origins_pass() {
-    let router = routes(true, led(), "http://ok.com", &["good.com", "::1"]);
+    let router = routes(true, with_leader(), "http://ok.com", &["good.com", "::1"]);
     for (host, expected) in
         [("good.com:80", 200), ("good.com", 200), ("[::1]:80", 200), ("localhost", 421), ("127.0.0.1", 421)]
     {
-        assert_eq!(ask(&router, "GET", "/health", host).await.0, expected, "{host}");
+        assert_eq!(send(&router, "GET", "/health", host).await.0, expected, "{host}");
     }
-    let (_, headers, _) = ask(&router, "GET", "/health", "good.com").await;
+    let (_, headers, _) = send(&router, "GET", "/health", "good.com").await;
     assert_eq!(headers["access-control-allow-origin"], "http://ok.com");
-    let open = router_of(ClientHttp { cors: Vec::new(), ..state(true, led(), "", &[]) });
-    let (_, headers, body) = ask(&open, "GET", "/debug/vars", "x").await;
+    let open = router_of(ClientHttp { cors: Vec::new(), ..state(true, with_leader(), "", &[]) });
+    let (_, headers, body) = send(&open, "GET", "/debug/vars", "x").await;
     assert_eq!((headers["access-control-allow-origin"].as_bytes(), body.as_str()), (&b"*"[..], "{}"));
-    let strict = routes(true, led(), "http://other.com", &[]);
-    let (_, headers, _) = ask(&strict, "GET", "/health", "x").await;
+    let strict = routes(true, with_leader(), "http://other.com", &[]);
+    let (_, headers, _) = send(&strict, "GET", "/health", "x").await;
     assert!(!headers.contains_key("access-control-allow-origin"));
 }
 
@@ -164,7 +164,7 @@ async fn a_joining_member_fetches_what_a_peer_serves() {
             ..Default::default()
         },
     ];
-    let status = watch::channel(MemberStatus { members: members.clone(), ..led() }).1;
+    let status = watch::channel(MemberStatus { members: members.clone(), ..with_leader() }).1;
     let router = super::peer_port::routes(status).for_port(Port::Peer).0.into_router();
     let (_, body) = get(&router, "/members").await;
     // The bytes that etcd 3.4.23 returns for the same two members.

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_are_found_however_the_bytes_are_cut() {
+    fn frames_are_found_however_the_bytes_are_split() {
         let frame = |length, kind, stream| Frame { length, kind, flags: kind, stream };
         let frames = [
             frame(0, 4, 0),

@@ -94,7 +94,7 @@ impl Strikes {
 }
 
 #[derive(Debug)]
-struct Police {
+struct Tracker {
     strikes: Strikes,
     received: Frames,
     sent: Frames,
@@ -102,7 +102,7 @@ struct Police {
     goaway: Option<(Vec<u8>, usize)>,
 }
 
-impl Police {
+impl Tracker {
     fn received(&mut self, bytes: &[u8]) {
         let (strikes, goaway) = (&mut self.strikes, &mut self.goaway);
         self.received.walk(bytes, |frame| {
@@ -120,30 +120,30 @@ impl Police {
 }
 
 /// Wraps the server's end of a connection, and closes it if the client pings too often.
-pub(crate) struct Policed<S> {
+pub(crate) struct PingLimited<S> {
     stream: S,
-    police: Option<Box<Police>>,
+    tracker: Option<Box<Tracker>>,
 }
 
-impl<S> Policed<S> {
+impl<S> PingLimited<S> {
     /// Wraps a connection that has not been read yet. Without a `min_time`, pings are not limited.
     pub(crate) fn new(stream: S, min_time: Option<Duration>) -> Self {
-        let police = min_time.map(|min_time| {
+        let tracker = min_time.map(|min_time| {
             let (strikes, received) = (Strikes::new(min_time), Frames::after(PREFACE.len()));
-            Box::new(Police { strikes, received, sent: Frames::after(0), goaway: None })
+            Box::new(Tracker { strikes, received, sent: Frames::after(0), goaway: None })
         });
-        Self { stream, police }
+        Self { stream, tracker }
     }
 }
 
-impl<S: AsyncWrite + Unpin> Policed<S> {
+impl<S: AsyncWrite + Unpin> PingLimited<S> {
     /// Writes a pending GOAWAY at the next frame boundary, and then fails the connection.
-    fn poll_punish(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Some(police) = &mut self.police else { return Poll::Ready(Ok(())) };
-        if !police.sent.is_between_frames() {
+    fn poll_goaway(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Some(tracker) = &mut self.tracker else { return Poll::Ready(Ok(())) };
+        if !tracker.sent.is_between_frames() {
             return Poll::Ready(Ok(()));
         }
-        let Some((bytes, written)) = &mut police.goaway else { return Poll::Ready(Ok(())) };
+        let Some((bytes, written)) = &mut tracker.goaway else { return Poll::Ready(Ok(())) };
         while *written < bytes.len() {
             *written += ready!(Pin::new(&mut self.stream).poll_write(cx, &bytes[*written..]))?;
         }
@@ -152,24 +152,24 @@ impl<S: AsyncWrite + Unpin> Policed<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Policed<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for PingLimited<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let before = buf.filled().len();
         let read = Pin::new(&mut this.stream).poll_read(cx, buf);
-        if let Some(police) = &mut this.police {
-            police.received(&buf.filled()[before..]);
+        if let Some(tracker) = &mut this.tracker {
+            tracker.received(&buf.filled()[before..]);
         }
         read
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Policed<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for PingLimited<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let count = ready!(Pin::new(&mut this.stream).poll_write(cx, bytes))?;
-        if let Some(police) = &mut this.police {
-            police.sent(&bytes[..count]);
+        if let Some(tracker) = &mut this.tracker {
+            tracker.sent(&bytes[..count]);
         }
         Poll::Ready(Ok(count))
     }
@@ -181,11 +181,11 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Policed<S> {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let count = ready!(Pin::new(&mut this.stream).poll_write_vectored(cx, parts))?;
-        if let Some(police) = &mut this.police {
+        if let Some(tracker) = &mut this.tracker {
             let mut left = count;
             for part in parts {
                 let written = left.min(part.len());
-                police.sent(&part[..written]);
+                tracker.sent(&part[..written]);
                 left -= written;
             }
         }
@@ -199,7 +199,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Policed<S> {
     /// hyper flushes after it has written all its frames, including the acknowledgement of the last ping.
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        ready!(this.poll_punish(cx))?;
+        ready!(this.poll_goaway(cx))?;
         Pin::new(&mut this.stream).poll_flush(cx)
     }
 
@@ -220,10 +220,10 @@ mod tests {
     }
 
     /// Returns how many pings at this interval it takes to exceed the limit.
-    fn pings_until_punished(strikes: &mut Strikes, apart: Duration) -> Option<u32> {
+    fn pings_until_goaway(strikes: &mut Strikes, interval: Duration) -> Option<u32> {
         let mut now = Instant::now();
         (1..=20).find(|_| {
-            now += apart;
+            now += interval;
             strikes.received(PING, || now)
         })
     }
@@ -231,19 +231,19 @@ mod tests {
     #[test]
     fn the_fourth_early_ping_is_too_many() {
         let mut idle = Strikes::new(MIN_TIME);
-        assert_eq!(pings_until_punished(&mut idle, Duration::from_secs(60)), Some(4), "without streams");
+        assert_eq!(pings_until_goaway(&mut idle, Duration::from_secs(60)), Some(4), "without streams");
         let mut idle = Strikes::new(MIN_TIME);
-        assert_eq!(pings_until_punished(&mut idle, MIN_TIME_WITHOUT_STREAMS), None);
+        assert_eq!(pings_until_goaway(&mut idle, MIN_TIME_WITHOUT_STREAMS), None);
         let mut busy = Strikes::new(MIN_TIME);
         busy.received(headers(1, frame::END_STREAM), Instant::now);
-        assert_eq!(pings_until_punished(&mut busy, MIN_TIME), None, "a stream is open");
+        assert_eq!(pings_until_goaway(&mut busy, MIN_TIME), None, "a stream is open");
         let mut busy = Strikes::new(MIN_TIME);
         busy.received(headers(1, 0), Instant::now);
-        assert_eq!(pings_until_punished(&mut busy, MIN_TIME - Duration::from_millis(1)), Some(4));
+        assert_eq!(pings_until_goaway(&mut busy, MIN_TIME - Duration::from_millis(1)), Some(4));
     }
 
     #[test]
-    fn answers_and_acknowledgements_are_no_strikes() {
+    fn responses_and_acknowledgements_are_not_strikes() {
         let mut strikes = Strikes::new(MIN_TIME);
         let now = Instant::now();
         for stream in (1..40).step_by(2) {
@@ -269,7 +269,7 @@ mod tests {
         strikes.sent(reset(3));
         strikes.sent(reset(3));
         assert!(strikes.open.is_empty());
-        assert_eq!(pings_until_punished(&mut strikes, MIN_TIME), Some(4));
+        assert_eq!(pings_until_goaway(&mut strikes, MIN_TIME), Some(4));
         assert_eq!(strikes.goaway(), b"\0\0\x16\x07\0\0\0\0\0\0\0\0\x03\0\0\0\x0btoo_many_pings");
     }
 }

@@ -13,7 +13,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 
 use super::running::{Call, Running};
-use super::turns::{self, Rest};
+use super::throttle::{self, Cooldown};
 use crate::fair::Source;
 use crate::services::Direct;
 use crate::wake_flag::WakeFlag;
@@ -23,7 +23,7 @@ use crate::wake_flag::WakeFlag;
 const FINISHED_MAX: usize = 64;
 /// The maximum number of calls that start in one turn. Nothing more is read until the remaining calls have
 /// started.
-const BEGUN_MAX: usize = 256;
+const STARTED_MAX: usize = 256;
 
 /// hyper's executor for one connection.
 #[derive(Clone, Debug, Default)]
@@ -31,27 +31,27 @@ pub(super) struct Executor(Arc<Arrived>);
 
 #[derive(Default)]
 struct Arrived {
-    keep: AtomicBool,
+    inline: AtomicBool,
     calls: Mutex<Vec<Call>>,
 }
 
 impl std::fmt::Debug for Arrived {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Arrived").field("keep", &self.keep).finish_non_exhaustive()
+        f.debug_struct("Arrived").field("inline", &self.inline).finish_non_exhaustive()
     }
 }
 
 impl Executor {
     /// Sets whether the next future runs inline in the connection's task. hyper executes a call's future as
     /// soon as the service has created it, so the service calls this method.
-    pub(super) fn keep_next(&self, keep: bool) {
-        self.0.keep.store(keep, Ordering::Relaxed);
+    pub(super) fn run_next_inline(&self, inline: bool) {
+        self.0.inline.store(inline, Ordering::Relaxed);
     }
 }
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
     fn execute(&self, future: F) {
-        if self.0.keep.swap(false, Ordering::Relaxed) {
+        if self.0.inline.swap(false, Ordering::Relaxed) {
             self.0.calls.lock().unwrap_or_else(PoisonError::into_inner).push(Box::pin(future));
         } else {
             tokio::spawn(Source::inherited(future));
@@ -70,7 +70,7 @@ pub(super) struct Calls {
     /// anyway.
     connection_ready: WakeFlag,
     source: Source,
-    rest: Arc<Rest>,
+    cooldown: Arc<Cooldown>,
 }
 
 impl Calls {
@@ -83,7 +83,7 @@ impl Calls {
             running,
             connection_ready: WakeFlag::new(),
             source,
-            rest: Rest::new(),
+            cooldown: Cooldown::new(),
         }
     }
 
@@ -93,30 +93,30 @@ impl Calls {
         cx: &mut Context<'_>,
         mut connection: impl FnMut(&mut Context<'_>) -> Poll<T>,
     ) -> Poll<T> {
-        if !self.rest.is_over(cx) {
+        if !self.cooldown.is_over(cx) {
             return Poll::Pending;
         }
         self.connection_ready.unregister();
         let source = self.source.clone();
-        let (mut left, mut begin) = (FINISHED_MAX, BEGUN_MAX);
+        let (mut left, mut may_start) = (FINISHED_MAX, STARTED_MAX);
         let turn = || loop {
             self.run(&mut left);
             // No new calls start while ready calls are still waiting to be polled.
-            let begun = if left > 0 { begin.min(self.waiting.len()) } else { 0 };
-            if begun > 0 {
-                begin -= begun;
-                self.running.extend(self.waiting.drain(..begun));
+            let started = if left > 0 { may_start.min(self.waiting.len()) } else { 0 };
+            if started > 0 {
+                may_start -= started;
+                self.running.extend(self.waiting.drain(..started));
                 self.run(&mut left);
             }
-            turns::set_waiting(self.waiting.len());
+            throttle::set_waiting(self.waiting.len());
             let ended = connection(&mut self.connection_ready.clear());
-            if ended.is_ready() || !self.take_in() || left == 0 || begin == 0 {
+            if ended.is_ready() || !self.queue_arrivals() || left == 0 || may_start == 0 {
                 return ended;
             }
         };
-        let (ended, used_up) = source.run(|| turns::take(turn));
+        let (ended, used_up) = source.run(|| throttle::run_turn(turn));
         if ended.is_pending() && (used_up || left == 0 || !self.waiting.is_empty()) {
-            self.rest.begin(cx);
+            self.cooldown.start(cx);
         } else {
             self.running.wait(cx);
             self.connection_ready.wait(cx);
@@ -130,14 +130,14 @@ impl Calls {
         for _ in 0..2 {
             match &self.direct {
                 _ if !self.running.is_ready() => return,
-                Some(direct) => direct.gather(&mut || self.running.poll(left)),
+                Some(direct) => direct.batch(&mut || self.running.poll(left)),
                 None => self.running.poll(left),
             }
         }
     }
 
     /// Queues the calls that the connection has delivered. Returns whether any call is waiting to start.
-    fn take_in(&mut self) -> bool {
+    fn queue_arrivals(&mut self) -> bool {
         let mut arrived = self.executor.0.calls.lock().unwrap_or_else(PoisonError::into_inner);
         self.waiting.extend(arrived.drain(..));
         !self.waiting.is_empty()
@@ -153,7 +153,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn kept_calls_are_polled_with_their_connection_and_others_are_tasks() {
+    async fn inline_calls_are_polled_with_their_connection_and_others_are_tasks() {
         let seen = Arc::new(Mutex::new(Vec::new()));
         let note = |what: &'static str| {
             let seen = seen.clone();
@@ -161,10 +161,10 @@ mod tests {
         };
         let executor = Executor::default();
         let mut calls = Calls::new(executor.clone(), None, Source::new(None));
-        executor.keep_next(true);
+        executor.run_next_inline(true);
         executor.execute(note("kept"));
         executor.execute(note("task"));
-        executor.keep_next(true);
+        executor.run_next_inline(true);
         executor.execute(note("kept too"));
         let mut polls = 0;
         poll_fn(|cx| {
@@ -181,18 +181,18 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn calls_that_come_without_a_pause_do_not_pile_up() {
+    async fn continuously_arriving_calls_do_not_pile_up() {
         let executor = Executor::default();
         let mut calls = Calls::new(executor.clone(), None, Source::new(None));
-        let (mut brought, mut most) = (0, 0);
+        let (mut delivered, mut most) = (0, 0);
         poll_fn(|cx| {
             let ended = calls.poll(cx, |_| {
-                for _ in 0..if turns::is_over() { 0 } else { 2 * FINISHED_MAX } {
-                    executor.keep_next(true);
+                for _ in 0..if throttle::is_over() { 0 } else { 2 * FINISHED_MAX } {
+                    executor.run_next_inline(true);
                     executor.execute(std::future::ready(()));
-                    brought += 1;
+                    delivered += 1;
                 }
-                if brought < 100 * FINISHED_MAX { Poll::Pending } else { Poll::Ready(()) }
+                if delivered < 100 * FINISHED_MAX { Poll::Pending } else { Poll::Ready(()) }
             });
             most = most.max(calls.waiting.len() + calls.running.len());
             ended
@@ -202,13 +202,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_wakes_the_connection() {
+    async fn a_response_wakes_the_connection() {
         let executor = Executor::default();
         let mut calls = Calls::new(executor.clone(), None, Source::new(None));
-        let (answer, call) = tokio::sync::oneshot::channel::<()>();
+        let (respond, call) = tokio::sync::oneshot::channel::<()>();
         let done = Arc::new(AtomicBool::new(false));
         let sets = done.clone();
-        executor.keep_next(true);
+        executor.run_next_inline(true);
         executor.execute(async move {
             call.await.unwrap();
             sets.store(true, Ordering::Relaxed);
@@ -220,7 +220,7 @@ mod tests {
             .await;
         });
         tokio::task::yield_now().await;
-        answer.send(()).unwrap();
+        respond.send(()).unwrap();
         connection.await.unwrap();
     }
 }

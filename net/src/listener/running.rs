@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     /// Returns a call that wakes itself this many times before it finishes.
-    fn restless(mut times: usize) -> Call {
+    fn self_waking(mut times: usize) -> Call {
         Box::pin(poll_fn(move |cx| {
             if times == 0 {
                 return Poll::Ready(());
@@ -96,7 +96,7 @@ mod tests {
     #[test]
     fn calls_that_wake_themselves_do_not_end_the_turn() {
         let mut running = Running::new();
-        running.extend((0..10).map(|_| restless(1)));
+        running.extend((0..10).map(|_| self_waking(1)));
         let (finished, task) = turn(&mut running, 64);
         assert_eq!((finished, task.is_set()), (10, false));
     }
@@ -105,20 +105,20 @@ mod tests {
     fn a_turn_is_bounded_and_the_task_is_woken_for_the_rest() {
         for (wakes, expected) in [(0, 3), (usize::MAX, 0)] {
             let mut running = Running::new();
-            running.extend((0..10).map(|_| restless(wakes)));
+            running.extend((0..10).map(|_| self_waking(wakes)));
             let (finished, task) = turn(&mut running, 3);
             assert_eq!((finished, task.is_set()), (expected, true));
         }
     }
 
     #[test]
-    fn an_answer_between_turns_wakes_the_task() {
-        let (answer, answered) = oneshot::channel::<()>();
+    fn a_response_between_turns_wakes_the_task() {
+        let (respond, response) = oneshot::channel::<()>();
         let mut running = Running::new();
-        running.extend(std::iter::once(Box::pin(async { answered.await.unwrap() }) as Call));
+        running.extend(std::iter::once(Box::pin(async { response.await.unwrap() }) as Call));
         let (_, task) = turn(&mut running, 64);
         assert!(!task.is_set());
-        answer.send(()).unwrap();
+        respond.send(()).unwrap();
         assert!(task.is_set());
         assert_eq!(turn(&mut running, 64).0, 1);
     }

@@ -23,9 +23,9 @@ async fn http1_and_grpc_share_a_port() {
     let serving = listener.serve(hello(), Routes::default(), ListenerOptions::default()).unwrap();
     let mut plain = TcpStream::connect(address).await.unwrap();
     plain.write_all(GET).await.unwrap();
-    let mut answer = String::new();
-    plain.read_to_string(&mut answer).await.unwrap();
-    assert!(answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("world"), "{answer}");
+    let mut response = String::new();
+    plain.read_to_string(&mut response).await.unwrap();
+    assert!(response.starts_with("HTTP/1.1 200 OK\r\n") && response.ends_with("world"), "{response}");
 
     let client = hyper_util::client::legacy::Client::builder(TokioExecutor::new())
         .http2_only(true)
@@ -34,28 +34,28 @@ async fn http1_and_grpc_share_a_port() {
         .header("content-type", "application/grpc+proto")
         .body(axum::body::Body::empty())
         .unwrap();
-    let answer = client.request(grpc).await.unwrap();
-    assert_eq!(answer.headers()["grpc-status"], "12");
+    let response = client.request(grpc).await.unwrap();
+    assert_eq!(response.headers()["grpc-status"], "12");
     let plain = Request::get(format!("http://{address}/hello")).body(axum::body::Body::empty()).unwrap();
-    let answer = client.request(plain).await.unwrap();
-    assert_eq!((answer.version(), answer.status().as_u16()), (Version::HTTP_2, 200));
+    let response = client.request(plain).await.unwrap();
+    assert_eq!((response.version(), response.status().as_u16()), (Version::HTTP_2, 200));
     serving.shutdown(Duration::from_secs(5)).await;
     assert!(TcpStream::connect(address).await.is_err());
 }
 
 #[tokio::test]
-async fn an_answer_keeps_its_memory_claimed_until_it_was_sent() {
+async fn a_response_keeps_its_memory_claimed_until_it_is_sent() {
     let budget = crate::budget::Budget::new(100);
-    let answers = budget.clone();
+    let shared = budget.clone();
     // More than the socket buffers hold for a client that does not read.
-    let long = axum::routing::get(move || {
+    let large = axum::routing::get(move || {
         let mut response = Response::new(axum::body::Body::from(vec![0; 64 << 20]));
-        response.extensions_mut().insert(Arc::new(answers.take(100)));
+        response.extensions_mut().insert(Arc::new(shared.take(100)));
         std::future::ready(response)
     });
     let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
     let address = listener.local_addr().unwrap();
-    let routes = axum::Router::new().route("/hello", long);
+    let routes = axum::Router::new().route("/hello", large);
     let _serving = listener.serve(routes, Routes::default(), ListenerOptions::default()).unwrap();
     let mut client = TcpStream::connect(address).await.unwrap();
     client.write_all(GET).await.unwrap();
@@ -68,7 +68,7 @@ async fn an_answer_keeps_its_memory_claimed_until_it_was_sent() {
 }
 
 /// An HTTP/2 client that sends raw frames.
-struct Bare(TcpStream);
+struct RawClient(TcpStream);
 
 /// The header block of `GET /hello`.
 const HELLO: &[u8] = b"\x82\x86\x44\x06/hello\x41\x02ab";
@@ -86,7 +86,7 @@ fn http2_frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     frame
 }
 
-impl Bare {
+impl RawClient {
     async fn connect(address: SocketAddr) -> Self {
         let mut stream = TcpStream::connect(address).await.unwrap();
         stream.write_all(&[prefixed::PREFACE, &http2_frame(4, 0, 0, &[])].concat()).await.unwrap();
@@ -94,14 +94,14 @@ impl Bare {
     }
 
     /// Sends `bytes` and then a request on `stream`, and expects the response.
-    async fn still_answers(&mut self, mut bytes: Vec<u8>, stream: u32) {
+    async fn expect_response_after(&mut self, mut bytes: Vec<u8>, stream: u32) {
         bytes.extend(http2_frame(HEADERS, END_HEADERS | END_STREAM, stream, HELLO));
         self.0.write_all(&bytes).await.unwrap();
-        self.answered(stream).await;
+        self.expect_response(stream).await;
     }
 
     /// Waits for the response on `stream`.
-    async fn answered(&mut self, stream: u32) {
+    async fn expect_response(&mut self, stream: u32) {
         loop {
             let mut header = [0; 9];
             let read = tokio::time::timeout(Duration::from_secs(20), self.0.read_exact(&mut header)).await;
@@ -119,9 +119,9 @@ impl Bare {
 }
 
 #[tokio::test]
-async fn calls_that_are_given_up_or_refused_do_not_end_the_connection() {
+async fn cancelled_and_malformed_calls_do_not_close_the_connection() {
     let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
-    let mut client = Bare::connect(listener.local_addr().unwrap()).await;
+    let mut client = RawClient::connect(listener.local_addr().unwrap()).await;
     let _serving = listener.serve(hello(), Routes::default(), ListenerOptions::default()).unwrap();
     let mut next = (1..).step_by(2);
     let cancelled = next.by_ref().take(2000).flat_map(|stream| {
@@ -129,19 +129,19 @@ async fn calls_that_are_given_up_or_refused_do_not_end_the_connection() {
         [http2_frame(HEADERS, END_HEADERS, stream, HELLO), cancel].concat()
     });
     let cancelled = cancelled.collect();
-    client.still_answers(cancelled, next.next().unwrap()).await;
+    client.expect_response_after(cancelled, next.next().unwrap()).await;
     // These requests have no path, so the library resets their streams.
     let malformed = next.by_ref().take(2000);
     let malformed =
         malformed.flat_map(|stream| http2_frame(HEADERS, END_HEADERS | END_STREAM, stream, b"\x82"));
     let malformed = malformed.collect();
-    client.still_answers(malformed, next.next().unwrap()).await;
+    client.expect_response_after(malformed, next.next().unwrap()).await;
 }
 
 #[tokio::test]
 async fn a_request_may_have_a_mebibyte_of_metadata() {
     let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
-    let mut client = Bare::connect(listener.local_addr().unwrap()).await;
+    let mut client = RawClient::connect(listener.local_addr().unwrap()).await;
     let _serving = listener.serve(hello(), Routes::default(), ListenerOptions::default()).unwrap();
     // A literal header "a" of 2^20 + 127 bytes.
     let block = [HELLO, b"\x00\x01a\x7f\x80\x80\x40", &vec![b'x'; (1 << 20) + 127]].concat();
@@ -152,7 +152,7 @@ async fn a_request_may_have_a_mebibyte_of_metadata() {
     }
     bytes.extend(http2_frame(CONTINUATION, END_HEADERS, 1, &[]));
     client.0.write_all(&bytes).await.unwrap();
-    client.answered(1).await;
+    client.expect_response(1).await;
 }
 
 #[tokio::test]
@@ -162,12 +162,12 @@ async fn a_connection_that_was_used_may_be_idle() {
     let options = ListenerOptions { header_timeout: Duration::from_millis(50), ..Default::default() };
     let _serving = listener.serve(hello(), Routes::default(), options).unwrap();
     let mut used = TcpStream::connect(address).await.unwrap();
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     for _ in 0..2 {
         used.write_all(b"GET /hello HTTP/1.1\r\nHost: x\r\n\r\n").await.unwrap();
-        answer.clear();
-        while !answer.ends_with(b"world") {
-            let read = tokio::time::timeout(Duration::from_secs(10), used.read_buf(&mut answer)).await;
+        response.clear();
+        while !response.ends_with(b"world") {
+            let read = tokio::time::timeout(Duration::from_secs(10), used.read_buf(&mut response)).await;
             assert_ne!(read.expect("an answer comes in time").unwrap(), 0, "it was closed");
         }
         // The timeout has passed once a connection that was opened later is closed.
@@ -193,7 +193,7 @@ async fn a_silent_client_is_closed() {
 }
 
 #[test]
-fn bind_errors_read_as_in_etcd() {
+fn bind_errors_match_etcd() {
     let first = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
     let address = first.local_addr().unwrap();
     let error = Listener::bind(&format!("http://{address}"), &SocketOptions::default()).unwrap_err();
@@ -209,10 +209,10 @@ async fn unix_sockets_serve_too() {
     let _serving = listener.serve(hello(), Routes::default(), ListenerOptions::default()).unwrap();
     let mut stream = UnixStream::connect(&path).await.unwrap();
     stream.write_all(GET).await.unwrap();
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await.unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await.unwrap();
     std::fs::remove_file(&path).unwrap();
-    assert!(answer.ends_with("world"), "{answer}");
+    assert!(response.ends_with("world"), "{response}");
 }
 
 #[tokio::test]

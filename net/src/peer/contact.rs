@@ -13,7 +13,7 @@ use tokio::sync::Notify;
 
 /// The state of our outgoing connection to a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Ours {
+enum Outgoing {
     /// There has been no connection since the peer was last lost.
     #[default]
     None,
@@ -26,11 +26,11 @@ enum Ours {
 
 #[derive(Debug, Default)]
 struct Contact {
-    ours: Ours,
+    outgoing: Outgoing,
     /// The number of open streams from the peer to us.
-    theirs: u32,
+    incoming: u32,
     /// Notifies the task that is waiting to redial the peer that the peer is back.
-    came: Arc<Notify>,
+    redial_signal: Arc<Notify>,
 }
 
 /// The connection state of all peers.
@@ -44,15 +44,15 @@ impl Contacts {
 
     /// Records that our connection is open.
     pub(super) fn opened(&self, id: MemberId) {
-        self.lock().entry(id).or_default().ours = Ours::Open;
+        self.lock().entry(id).or_default().outgoing = Outgoing::Open;
     }
 
     /// Records that our connection broke.
     pub(super) fn broke(&self, id: MemberId) {
         let mut peers = self.lock();
         let contact = peers.entry(id).or_default();
-        if contact.ours == Ours::Open {
-            contact.ours = Ours::Broken;
+        if contact.outgoing == Outgoing::Open {
+            contact.outgoing = Outgoing::Broken;
         }
     }
 
@@ -60,8 +60,8 @@ impl Contacts {
     pub(super) fn refused(&self, id: MemberId) -> bool {
         let mut peers = self.lock();
         let contact = peers.entry(id).or_default();
-        if contact.ours == Ours::Broken {
-            contact.ours = Ours::Refused;
+        if contact.outgoing == Outgoing::Broken {
+            contact.outgoing = Outgoing::Refused;
         }
         contact.lost()
     }
@@ -70,34 +70,34 @@ impl Contacts {
     pub(super) fn accepted(&self, id: MemberId) {
         let mut peers = self.lock();
         let contact = peers.entry(id).or_default();
-        contact.theirs += 1;
-        contact.came.notify_one();
+        contact.incoming += 1;
+        contact.redial_signal.notify_one();
     }
 
     /// Returns whether the peer has an open stream to us.
     pub(super) fn dials_us(&self, id: MemberId) -> bool {
-        self.lock().get(&id).is_some_and(|contact| contact.theirs > 0)
+        self.lock().get(&id).is_some_and(|contact| contact.incoming > 0)
     }
 
     /// Returns the signal that fires when the peer opens a stream to us.
-    pub(super) fn came(&self, id: MemberId) -> Arc<Notify> {
-        self.lock().entry(id).or_default().came.clone()
+    pub(super) fn redial_signal(&self, id: MemberId) -> Arc<Notify> {
+        self.lock().entry(id).or_default().redial_signal.clone()
     }
 
     /// Records that a stream from the peer ended. Returns true if the peer is now lost.
     pub(super) fn ended(&self, id: MemberId) -> bool {
         let mut peers = self.lock();
         let contact = peers.entry(id).or_default();
-        contact.theirs = contact.theirs.saturating_sub(1);
+        contact.incoming = contact.incoming.saturating_sub(1);
         contact.lost()
     }
 }
 
 impl Contact {
     fn lost(&mut self) -> bool {
-        let lost = self.ours == Ours::Refused && self.theirs == 0;
+        let lost = self.outgoing == Outgoing::Refused && self.incoming == 0;
         if lost {
-            self.ours = Ours::None;
+            self.outgoing = Outgoing::None;
         }
         lost
     }
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_is_lost_once_and_only_with_everything() {
+    fn a_peer_is_lost_once_and_only_when_all_connections_fail() {
         let contacts = Contacts::default();
         assert!(!contacts.refused(1), "it was never connected");
         contacts.opened(1);

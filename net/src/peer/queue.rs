@@ -50,8 +50,8 @@ impl Lane {
 
     pub(super) fn push(&self, message: Bytes) -> Pushed {
         let mut state = self.lock();
-        let too_long = !state.waiting.is_empty() && state.bytes + message.len() > self.bytes_max;
-        if state.waiting.len() >= self.messages_max || too_long {
+        let too_large = !state.waiting.is_empty() && state.bytes + message.len() > self.bytes_max;
+        if state.waiting.len() >= self.messages_max || too_large {
             let first = !std::mem::replace(&mut state.overflowed, true);
             return if first { Pushed::Overflow } else { Pushed::Dropped };
         }
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn refuses_beyond_its_bounds_and_keeps_order() {
+    async fn a_lane_rejects_beyond_its_bounds_and_keeps_order() {
         let lane = Lane::new(2, 100);
         assert_eq!(lane.push(Bytes::from_static(b"a")), Pushed::Queued);
         assert_eq!(lane.push(Bytes::from_static(b"b")), Pushed::Queued);

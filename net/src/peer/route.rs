@@ -52,10 +52,10 @@ pub(super) fn add_urls<T>(request: &mut Request<T>, urls: &[String]) {
 /// Returns the sender's peer URLs, omitting any without a scheme and a host.
 pub(super) fn urls(metadata: &MetadataMap) -> Vec<String> {
     let text = metadata.get(PEER_URLS).and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let leads_somewhere = |url: &&str| {
+    let is_complete = |url: &&str| {
         url.parse::<http::Uri>().is_ok_and(|url| url.scheme().is_some() && url.authority().is_some())
     };
-    text.split(',').filter(leads_somewhere).map(str::to_owned).collect()
+    text.split(',').filter(is_complete).map(str::to_owned).collect()
 }
 
 /// Checks the route, and returns the sender.
@@ -112,6 +112,6 @@ pub(super) fn removed() -> Status {
 }
 
 /// Returns whether `status` is the error for a removed member.
-pub(super) fn says_removed(status: &Status) -> bool {
+pub(super) fn is_removed_error(status: &Status) -> bool {
     status.code() == Code::PermissionDenied && status.message() == REMOVED_TEXT
 }

@@ -118,11 +118,11 @@ impl PeerService {
         slot.offers.send_modify(|offers| *offers += 1);
         let mut offers = slot.offers.subscribe();
         let ours = *offers.borrow_and_update();
-        let mut place = slot.parked.lock().await;
+        let mut parked_sink = slot.parked.lock().await;
         if *slot.offers.borrow() != ours {
             return Err(Status::aborted("a newer offer of the same sender took over"));
         }
-        let mut sink = match place.take() {
+        let mut sink = match parked_sink.take() {
             Some(parked) if parked.header == header => parked.sink,
             _ => self.begin(from, header.clone()).await?,
         };
@@ -143,7 +143,7 @@ impl PeerService {
                     }
                     if crc32fast::hash(&data.payload) != data.crc {
                         // Only this chunk is corrupt, so the sender resumes here instead of starting over.
-                        *place = Some(Parked { header, sink });
+                        *parked_sink = Some(Parked { header, sink });
                         return Err(Status::unavailable(format!(
                             "snapshot chunk {} arrived with a wrong checksum",
                             data.seq
@@ -164,7 +164,7 @@ impl PeerService {
                 _ => return Err(Status::invalid_argument("neither a chunk nor the end of a snapshot")),
             }
         }
-        *place = Some(Parked { header, sink });
+        *parked_sink = Some(Parked { header, sink });
         Err(Status::unavailable("the snapshot transfer was interrupted"))
     }
 

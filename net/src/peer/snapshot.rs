@@ -74,7 +74,7 @@ impl From<Status> for Failure {
 }
 
 /// A snapshot transfer in progress.
-pub(super) struct Sending {
+pub(super) struct Transfer {
     config: Arc<PeerConfig>,
     to: MemberId,
     header: Bytes,
@@ -87,7 +87,7 @@ pub(super) struct Sending {
     stored: u64,
 }
 
-impl Sending {
+impl Transfer {
     pub(super) fn new(config: Arc<PeerConfig>, to: MemberId, header: Bytes, chunks: Chunks) -> Self {
         Self {
             config,
@@ -108,10 +108,10 @@ impl Sending {
         mut stopped: watch::Receiver<bool>,
     ) -> Result<(), String> {
         let mut failed = 0;
-        let mut turn = 0;
+        let mut rotation = 0;
         loop {
             let targets = urls.borrow_and_update().clone();
-            let url = targets.get(turn % targets.len().max(1)).ok_or("the peer has no URL")?;
+            let url = targets.get(rotation % targets.len().max(1)).ok_or("the peer has no URL")?;
             let before = self.stored;
             let gone = async { while urls.changed().await.is_ok() {} };
             let attempt = tokio::select! {
@@ -125,13 +125,13 @@ impl Sending {
                 Err(Failure::Retry(reason)) => reason,
             };
             tracing::debug!(peer = self.to, url, reason, stored = self.stored, "a snapshot transfer was cut");
-            turn += 1;
+            rotation += 1;
             failed = if self.stored > before { 1 } else { failed + 1 };
             if failed >= ATTEMPTS_MAX {
                 return Err(reason);
             }
-            let pause = (self.config.backoff_min * (1 << (failed - 1))).min(self.config.backoff_max);
-            tokio::time::sleep(pause).await;
+            let delay = (self.config.backoff_min * (1 << (failed - 1))).min(self.config.backoff_max);
+            tokio::time::sleep(delay).await;
         }
     }
 
@@ -143,7 +143,7 @@ impl Sending {
         let request = route::routed(&self.config, self.to, ReceiverStream::new(body));
         let mut client = client(channel);
         let opened = tokio::time::timeout(ACK_TIMEOUT, client.install_snapshot(request)).await;
-        let mut acks = opened.map_err(|_| late())??.into_inner();
+        let mut acks = opened.map_err(|_| timed_out())??.into_inner();
         let start = next_ack(&mut acks).await?.next_seq;
         self.acknowledge(start)?;
         let mut next = start;
@@ -222,11 +222,11 @@ impl Sending {
     }
 }
 
-fn late() -> Failure {
+fn timed_out() -> Failure {
     Failure::Retry("the receiver did not answer in time".to_owned())
 }
 
 async fn next_ack(acks: &mut Streaming<SnapshotAck>) -> Result<SnapshotAck, Failure> {
-    let ack = tokio::time::timeout(ACK_TIMEOUT, acks.message()).await.map_err(|_| late())??;
+    let ack = tokio::time::timeout(ACK_TIMEOUT, acks.message()).await.map_err(|_| timed_out())??;
     ack.ok_or_else(|| Failure::Retry("the receiver closed the transfer".to_owned()))
 }

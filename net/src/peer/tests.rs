@@ -94,13 +94,13 @@ impl PeerEvents for Shared {
     }
 }
 
-struct Site {
+struct Node {
     member: Arc<Member>,
     events: mpsc::UnboundedReceiver<Event>,
     transport: Transport,
 }
 
-fn site_of(config: PeerConfig) -> Site {
+fn node_with(config: PeerConfig) -> Node {
     let (sender, events) = mpsc::unbounded_channel();
     let member = Arc::new(Member {
         events: sender,
@@ -109,14 +109,14 @@ fn site_of(config: PeerConfig) -> Site {
         offers: Mutex::default(),
     });
     let transport = Transport::new(config, Arc::new(Shared(member.clone())), Handle::current());
-    Site { member, events, transport }
+    Node { member, events, transport }
 }
 
-fn site(id: MemberId) -> Site {
-    site_of(PeerConfig::new(7, id))
+fn node(id: MemberId) -> Node {
+    node_with(PeerConfig::new(7, id))
 }
 
-impl Site {
+impl Node {
     /// Serves on `url`, and returns the URL with the actual port.
     fn serve(&self, url: &str) -> (Serving, String) {
         let listener = Listener::bind(url, &SocketOptions::default()).unwrap();
@@ -142,8 +142,8 @@ impl Site {
 const ANY: &str = "http://127.0.0.1:0";
 
 #[tokio::test]
-async fn messages_arrive_in_order_and_calls_are_answered() {
-    let (mut a, mut b) = (site(1), site(2));
+async fn messages_arrive_in_order_and_calls_get_responses() {
+    let (mut a, mut b) = (node(1), node(2));
     let (_serving, url) = b.serve(ANY);
     // The first URL refuses connections, so the second is tried.
     a.transport.set_peer(2, vec!["http://127.0.0.1:1".to_owned(), url]);
@@ -157,16 +157,16 @@ async fn messages_arrive_in_order_and_calls_are_answered() {
     }
     a.transport.send_urgent(2, Bytes::from_static(b"urgent"));
     b.until(|event| *event == Event::Message(1, Bytes::from_static(b"urgent"))).await;
-    let answer = a.transport.call(2, Bytes::from_static(b"?"), Duration::from_secs(5)).await.unwrap();
-    assert_eq!(&answer[..], [1, b'?']);
+    let response = a.transport.call(2, Bytes::from_static(b"?"), Duration::from_secs(5)).await.unwrap();
+    assert_eq!(&response[..], [1, b'?']);
     a.transport.remove_peer(2);
     assert!(a.transport.call(2, Bytes::from_static(b"?"), Duration::from_secs(5)).await.is_err());
 }
 
 #[tokio::test]
-async fn a_member_that_nobody_has_named_is_answered_until_it_is_gone() {
+async fn an_unknown_member_gets_responses_until_it_disconnects() {
     for named_later in [false, true] {
-        let (mut a, mut b) = (site(1), site(2));
+        let (mut a, mut b) = (node(1), node(2));
         let (to_a, url_a) = a.serve(ANY);
         let (_to_b, url_b) = b.serve(ANY);
         a.transport.set_own_urls(vec![url_a.clone()]);
@@ -205,8 +205,8 @@ async fn a_member_that_nobody_has_named_is_answered_until_it_is_gone() {
 }
 
 #[tokio::test]
-async fn a_sender_that_does_not_say_where_it_is_is_heard() {
-    let mut b = site(2);
+async fn messages_from_a_sender_without_urls_are_delivered() {
+    let mut b = node(2);
     let (_serving, url) = b.serve(ANY);
     let config = PeerConfig::new(7, 1);
     let channel = transport::dial(&config, &url).await.unwrap();
@@ -217,7 +217,7 @@ async fn a_sender_that_does_not_say_where_it_is_is_heard() {
 }
 
 #[test]
-fn only_urls_that_lead_somewhere_are_taken_from_a_stream() {
+fn invalid_announced_urls_are_ignored() {
     let mut request = route::routed(&PeerConfig::new(7, 1), 2, ());
     assert_eq!(route::urls(request.metadata()), [""; 0]);
     let urls = ["http://10.0.0.1:2380", "", "no url", "https://m:2380"].map(str::to_owned);
@@ -226,8 +226,8 @@ fn only_urls_that_lead_somewhere_are_taken_from_a_stream() {
 }
 
 #[tokio::test]
-async fn what_waits_for_a_peer_is_sent_though_it_is_removed_meanwhile() {
-    let (mut a, mut b) = (site(1), site(2));
+async fn queued_messages_are_sent_after_the_peer_is_removed() {
+    let (mut a, mut b) = (node(1), node(2));
     let (_serving, url) = b.serve(ANY);
     for round in 0..30u8 {
         a.transport.set_peer(2, vec![url.clone()]);
@@ -240,7 +240,7 @@ async fn what_waits_for_a_peer_is_sent_though_it_is_removed_meanwhile() {
 
 #[tokio::test]
 async fn reconnects_when_the_server_side_restarts() {
-    let (mut a, mut b) = (site(1), site(2));
+    let (mut a, mut b) = (node(1), node(2));
     let (serving, url) = b.serve(ANY);
     a.transport.set_peer(2, vec![url.clone()]);
     a.until(|event| *event == Event::Connected(2)).await;
@@ -253,10 +253,10 @@ async fn reconnects_when_the_server_side_restarts() {
 }
 
 #[tokio::test]
-async fn a_connection_that_broke_is_redialled_at_once_whatever_the_pause_had_become() {
+async fn a_broken_connection_is_redialled_without_backoff() {
     let long = Duration::from_secs(600);
-    let mut a = site_of(PeerConfig { backoff_min: long, backoff_max: long, ..PeerConfig::new(7, 1) });
-    let b = site(2);
+    let mut a = node_with(PeerConfig { backoff_min: long, backoff_max: long, ..PeerConfig::new(7, 1) });
+    let b = node(2);
     a.transport.set_peer(2, vec!["http://127.0.0.1:1".to_owned()]);
     a.until(|event| *event == Event::Unreachable(2)).await;
     let (serving, url) = b.serve(ANY);
@@ -271,8 +271,8 @@ async fn a_connection_that_broke_is_redialled_at_once_whatever_the_pause_had_bec
 #[tokio::test]
 async fn a_peer_that_comes_back_is_dialled_as_soon_as_it_dials() {
     let long = Duration::from_secs(600);
-    let mut a = site_of(PeerConfig { backoff_min: long, backoff_max: long, ..PeerConfig::new(7, 1) });
-    let b = site(2);
+    let mut a = node_with(PeerConfig { backoff_min: long, backoff_max: long, ..PeerConfig::new(7, 1) });
+    let b = node(2);
     let (_to_a, url_a) = a.serve(ANY);
     let (down, url_b) = b.serve(ANY);
     down.shutdown(Duration::ZERO).await;
@@ -284,8 +284,8 @@ async fn a_peer_that_comes_back_is_dialled_as_soon_as_it_dials() {
 }
 
 #[tokio::test]
-async fn a_peer_is_lost_when_nothing_connects_it_any_more() {
-    let (mut a, mut b) = (site(1), site(2));
+async fn a_peer_is_lost_when_both_directions_are_down() {
+    let (mut a, mut b) = (node(1), node(2));
     let (from_b, url_a) = a.serve(ANY);
     let (from_a, url_b) = b.serve(ANY);
     a.transport.set_peer(2, vec![url_b]);
@@ -310,7 +310,8 @@ async fn a_peer_is_lost_when_nothing_connects_it_any_more() {
 
 #[tokio::test]
 async fn a_message_larger_than_the_queue_arrives() {
-    let (mut a, mut b) = (site_of(PeerConfig { queue_bytes_max: 1 << 20, ..PeerConfig::new(7, 1) }), site(2));
+    let (mut a, mut b) =
+        (node_with(PeerConfig { queue_bytes_max: 1 << 20, ..PeerConfig::new(7, 1) }), node(2));
     let (_serving, url) = b.serve(ANY);
     a.transport.set_peer(2, vec![url]);
     a.until(|event| *event == Event::Connected(2)).await;
@@ -321,7 +322,7 @@ async fn a_message_larger_than_the_queue_arrives() {
 
 #[tokio::test]
 async fn overflow_drops_and_reports() {
-    let mut a = site_of(PeerConfig { queue_messages_max: 2, ..PeerConfig::new(7, 1) });
+    let mut a = node_with(PeerConfig { queue_messages_max: 2, ..PeerConfig::new(7, 1) });
     // Without a URL nothing is dialled, so only the full queue can cause "unreachable".
     a.transport.set_peer(2, Vec::new());
     for _ in 0..2 {
@@ -336,8 +337,8 @@ async fn overflow_drops_and_reports() {
 }
 
 #[tokio::test]
-async fn other_clusters_and_members_are_refused() {
-    let b = site(2);
+async fn other_clusters_and_members_are_rejected() {
+    let b = node(2);
     let (_serving, url) = b.serve(ANY);
     for (config, to, text) in [
         (PeerConfig::new(8, 1), 2, "cluster ID mismatch"),
@@ -350,15 +351,15 @@ async fn other_clusters_and_members_are_refused() {
         assert_eq!(status.code(), tonic::Code::FailedPrecondition);
         assert!(status.message().contains(text), "{status}");
     }
-    let mut stranger = site_of(PeerConfig::new(8, 1));
+    let mut stranger = node_with(PeerConfig::new(8, 1));
     stranger.transport.set_peer(2, vec![url]);
     let first = stranger.until(|event| !matches!(event, Event::Message(..))).await;
     assert_eq!(first, Event::Unreachable(2));
 }
 
 #[tokio::test]
-async fn a_removed_member_learns_so_even_on_an_open_stream() {
-    let (mut a, b) = (site(1), site(2));
+async fn a_removed_member_is_notified_even_on_an_open_stream() {
+    let (mut a, b) = (node(1), node(2));
     let (_serving, url) = b.serve(ANY);
     a.transport.set_peer(2, vec![url]);
     a.until(|event| *event == Event::Connected(2)).await;
@@ -372,8 +373,8 @@ fn pieces(count: u8) -> Vec<Bytes> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_snapshot_resumes_after_a_cut() {
-    let (a, mut b) = (site(1), site(2));
+async fn a_snapshot_resumes_after_an_interruption() {
+    let (a, mut b) = (node(1), node(2));
     let (serving, url) = b.serve(ANY);
     *b.member.cut_at.lock().unwrap() = Some((13, serving));
     a.transport.set_peer(2, vec![url.clone()]);
@@ -402,8 +403,8 @@ async fn a_snapshot_resumes_after_a_cut() {
 }
 
 #[tokio::test]
-async fn a_snapshot_goes_through_and_a_bad_source_is_reported() {
-    let (a, mut b) = (site(1), site(2));
+async fn a_snapshot_is_delivered_and_a_bad_source_is_reported() {
+    let (a, mut b) = (node(1), node(2));
     let (_serving, url) = b.serve(ANY);
     a.transport.set_peer(2, vec![url]);
     let (done, mut outcome) = mpsc::unbounded_channel();
@@ -422,7 +423,7 @@ async fn a_snapshot_goes_through_and_a_bad_source_is_reported() {
     }
     let event = b.until(|event| matches!(event, Event::Snapshot(_))).await;
     assert_eq!(event, Event::Snapshot(pieces(20)));
-    let nobody = Box::new(move |result| done.send(result).unwrap());
-    a.transport.send_snapshot(9, Bytes::new(), Box::new(std::iter::empty()), nobody);
+    let unknown_peer = Box::new(move |result| done.send(result).unwrap());
+    a.transport.send_snapshot(9, Bytes::new(), Box::new(std::iter::empty()), unknown_peer);
     assert_eq!(outcome.recv().await.unwrap(), Err("member 9 is not a peer".to_owned()));
 }

@@ -219,11 +219,11 @@ impl Transport {
         let Some(peer) = self.shared.peers().get(&to).cloned() else {
             return done.call(Err(format!("member {to:x} is not a peer")));
         };
-        let sending = snapshot::Sending::new(self.shared.config.clone(), to, header, chunks);
+        let transfer = snapshot::Transfer::new(self.shared.config.clone(), to, header, chunks);
         let (urls, stopped) = (peer.urls.subscribe(), self.shared.stopped.subscribe());
         let events = self.shared.events.clone();
         self.shared.runtime.spawn(async move {
-            let result = sending.run(urls, stopped).await;
+            let result = transfer.run(urls, stopped).await;
             if result.as_ref().is_err_and(|reason| reason.contains(super::REMOVED_TEXT)) {
                 events.removed();
             }
@@ -242,10 +242,10 @@ impl Transport {
                 link.ok_or_else(|| Status::unavailable(format!("no connection to member {to:x}")))?;
             let request = route::routed(&self.shared.config, to, CallRequest { body });
             let mut client = client(channel);
-            let answer = tokio::time::timeout(timeout, client.call(request)).await;
-            let answer =
-                answer.map_err(|_| Status::deadline_exceeded("the peer did not answer in time"))??;
-            Ok(answer.into_inner().body)
+            let response = tokio::time::timeout(timeout, client.call(request)).await;
+            let response =
+                response.map_err(|_| Status::deadline_exceeded("the peer did not answer in time"))??;
+            Ok(response.into_inner().body)
         })
     }
 
@@ -291,14 +291,14 @@ struct Link {
 
 impl Link {
     async fn run(self, mut urls: watch::Receiver<Vec<String>>) {
-        let mut turn = 0;
-        let mut pause = Duration::ZERO;
+        let mut rotation = 0;
+        let mut delay = Duration::ZERO;
         // When a broken connection was last redialled without a delay.
         let mut redialled: Option<Instant> = None;
-        let came = self.contacts.came(self.id);
+        let redial_signal = self.contacts.redial_signal(self.id);
         // The last reason that was logged. Repeats are suppressed, because a dead peer may be retried twice a
         // second for days.
-        let mut told = String::new();
+        let mut last_logged = String::new();
         loop {
             let targets = urls.borrow_and_update().clone();
             if targets.is_empty() {
@@ -307,7 +307,7 @@ impl Link {
                 }
                 continue;
             }
-            let url = &targets[turn % targets.len()];
+            let url = &targets[rotation % targets.len()];
             let opened = tokio::select! {
                 opened = self.open(url) => opened,
                 // The peer was removed or its URLs changed, so this attempt may be obsolete.
@@ -326,12 +326,12 @@ impl Link {
                     // Limit the rate, in case every connection breaks as soon as it opens.
                     if redialled.is_none_or(|last| last.elapsed() >= self.config.backoff_max) {
                         redialled = Some(Instant::now());
-                        pause = Duration::ZERO;
+                        delay = Duration::ZERO;
                     }
                     status
                 }
                 Err(status) => {
-                    turn += 1;
+                    rotation += 1;
                     if self.contacts.refused(self.id) {
                         self.events.lost(self.id);
                     }
@@ -340,9 +340,9 @@ impl Link {
                 }
             };
             let reason = format!("{url}: {}", status.message());
-            if reason != told {
+            if reason != last_logged {
                 tracing::warn!(peer = self.id, reason, "lost the peer");
-                told = reason;
+                last_logged = reason;
             }
             // The queued messages will be stale by the time the connection is back.
             self.urgent.clear();
@@ -351,18 +351,18 @@ impl Link {
             if gone {
                 return;
             }
-            if route::says_removed(&status) {
+            if route::is_removed_error(&status) {
                 self.events.removed();
-                pause = self.config.backoff_max;
+                delay = self.config.backoff_max;
             }
-            if !pause.is_zero() {
+            if !delay.is_zero() {
                 tokio::select! {
-                    () = tokio::time::sleep(pause) => {}
-                    () = came.notified() => {}
+                    () = tokio::time::sleep(delay) => {}
+                    () = redial_signal.notified() => {}
                     changed = urls.changed() => if changed.is_err() { return },
                 }
             }
-            pause = (pause * 2).clamp(self.config.backoff_min, self.config.backoff_max);
+            delay = (delay * 2).clamp(self.config.backoff_min, self.config.backoff_max);
         }
     }
 
@@ -469,5 +469,5 @@ pub(super) async fn dial(config: &PeerConfig, url: &str) -> Result<Channel, Stat
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
     };
     let connected = config.dialer.channel(url, configure).await;
-    connected.map_err(|why| Status::unavailable(format!("cannot dial {url}: {why}")))
+    connected.map_err(|error| Status::unavailable(format!("cannot dial {url}: {error}")))
 }

@@ -15,8 +15,8 @@ use cairn_core::api::RangeRequest;
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::{Measured, StoreView};
 
+use super::pacing::Permits;
 use super::slices::Slice;
-use super::turns::Turns;
 
 /// The rows of a range, and a cache of their recently read slices.
 #[derive(Debug)]
@@ -29,15 +29,15 @@ pub struct SharedRows {
     /// The cached slices, oldest first.
     recent: Mutex<VecDeque<Slice>>,
     /// Each response in progress holds a clone, so the reference count counts them.
-    pub(super) under_way: Arc<()>,
-    pub(super) turns: Turns,
+    pub(super) in_progress: Arc<()>,
+    pub(super) permits: Permits,
 }
 
 /// The registry of sliced responses in progress.
 #[derive(Debug, Default)]
 pub struct Lists {
     rows: Mutex<Vec<Weak<SharedRows>>>,
-    turns: Turns,
+    permits: Permits,
 }
 
 /// Poisoning is ignored, because no code in this module panics while it holds a lock.
@@ -54,9 +54,9 @@ impl SharedRows {
 
     /// Caches a slice, and evicts the oldest slices if the cache is full.
     pub(super) fn keep(&self, slice: &Slice) {
-        let answers = Arc::strong_count(&self.under_way) - 1;
+        let responses = Arc::strong_count(&self.in_progress) - 1;
         let mut recent = lock(&self.recent);
-        while recent.len() >= answers.max(1) {
+        while recent.len() >= responses.max(1) {
             recent.pop_front();
         }
         recent.push_back(slice.clone());
@@ -87,8 +87,8 @@ impl Lists {
             measured,
             tail: super::slices::tail(&measured),
             recent: Mutex::default(),
-            under_way: Arc::default(),
-            turns: self.turns.clone(),
+            in_progress: Arc::default(),
+            permits: self.permits.clone(),
         });
         let mut lists = lock(&self.rows);
         lists.retain(|rows| rows.strong_count() > 0);

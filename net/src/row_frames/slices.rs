@@ -15,8 +15,8 @@ use cairn_core::mvcc::{Measured, Selected};
 use prost::Message;
 use tokio::sync::mpsc;
 
+use super::pacing::Pacer;
 use super::shared::SharedRows;
-use super::turns::Turn;
 use super::{FRAME_BYTES, PREFIX_BYTES, Part, RowFrames, number_len, put_row};
 use crate::convert;
 
@@ -43,12 +43,12 @@ pub struct RowSlices {
     rows_left: usize,
     ready: mpsc::UnboundedSender<Part>,
     #[expect(dead_code, reason = "it is counted")]
-    under_way: Arc<()>,
+    in_progress: Arc<()>,
 }
 
 /// Starts a sliced response. Returns the frames to send, and the reader that fills them.
-pub fn begin(top: Header, shared: Arc<SharedRows>) -> (RowFrames, RowSlices) {
-    let first = pb::RangeResponse { header: Some(convert::header(top)), ..pb::RangeResponse::default() };
+pub fn start_sliced(header: Header, shared: Arc<SharedRows>) -> (RowFrames, RowSlices) {
+    let first = pb::RangeResponse { header: Some(convert::header(header)), ..pb::RangeResponse::default() };
     let Measured { rows, bytes, .. } = shared.measured;
     let message_len = first.encoded_len() + bytes + shared.tail.len();
     let mut head = Vec::with_capacity(PREFIX_BYTES + first.encoded_len());
@@ -59,10 +59,10 @@ pub fn begin(top: Header, shared: Arc<SharedRows>) -> (RowFrames, RowSlices) {
     let (ready, frames) = mpsc::unbounded_channel();
     // This cannot fail, because the receiver is still alive.
     let _ = ready.send(Part { bytes: head.into(), next: None });
-    let turn = Turn::new(shared.turns.clone());
-    let (start, under_way) = (shared.request.key.clone(), shared.under_way.clone());
-    let slices = RowSlices { shared, number: 0, start, rows_left: rows, ready, under_way };
-    (RowFrames { turn: Some(turn), ..RowFrames::new(message_len, frames) }, slices)
+    let pacer = Pacer::new(shared.permits.clone());
+    let (start, in_progress) = (shared.request.key.clone(), shared.in_progress.clone());
+    let slices = RowSlices { shared, number: 0, start, rows_left: rows, ready, in_progress };
+    (RowFrames { pacer: Some(pacer), ..RowFrames::new(message_len, frames) }, slices)
 }
 
 /// Encodes the fields that follow the rows.
@@ -102,14 +102,14 @@ impl RowSlices {
 
     /// Sends the next slice. When the connection takes it, `resume` is called with the remainder; it must not
     /// block. `resume` is never called if the client disconnects.
-    pub fn send(mut self, slice: Slice, go_on: impl FnOnce(Self) + Send + 'static) {
+    pub fn send(mut self, slice: Slice, resume: impl FnOnce(Self) + Send + 'static) {
         let Slice { rows, bytes, next, .. } = slice;
         (self.number, self.start) = (self.number + 1, next);
         self.rows_left -= rows;
         let ready = self.ready.clone();
         // Sending fails only if the client has disconnected.
         if self.rows_left > 0 {
-            let _ = ready.send(Part { bytes, next: Some(Box::new(move || go_on(self))) });
+            let _ = ready.send(Part { bytes, next: Some(Box::new(move || resume(self))) });
         } else {
             let _ = ready.send(Part { bytes, next: None });
             let _ = ready.send(Part { bytes: self.shared.tail.clone(), next: None });
@@ -119,14 +119,14 @@ impl RowSlices {
 
 fn encoded(selected: &Selected<'_>) -> Result<Bytes, Fatal> {
     let len = (0..selected.len()).map(|number| super::row_bytes(&selected.row(number))).sum();
-    let (mut bytes, mut places) = (Vec::with_capacity(len), Vec::with_capacity(selected.len()));
+    let (mut bytes, mut offsets) = (Vec::with_capacity(len), Vec::with_capacity(selected.len()));
     for number in 0..selected.len() {
         let row = selected.row(number);
         put_row(&mut bytes, &row, None);
-        places.push(bytes.len() - number_len(row.lease) - row.value_len);
+        offsets.push(bytes.len() - number_len(row.lease) - row.value_len);
     }
     selected.values(|number, value| {
-        bytes[places[number]..][..value.len()].copy_from_slice(value);
+        bytes[offsets[number]..][..value.len()].copy_from_slice(value);
         ControlFlow::Continue(())
     })?;
     Ok(bytes.into())

@@ -23,14 +23,14 @@ pub(super) struct AuthService(pub(super) Member);
 type WireHeader = Option<pb::ResponseHeader>;
 
 /// Submits a request about users and roles.
-async fn ask(member: &Member, request: AuthRequest) -> Result<(Header, AuthResponse), Status> {
+async fn submit(member: &Member, request: AuthRequest) -> Result<(Header, AuthResponse), Status> {
     let reply = member.request(Request::Auth(request)).await?;
     Ok(expect_body!(reply, ResponseBody::Auth(body) => body))
 }
 
 /// Submits a change to users or roles.
 async fn change(member: &Member, op: AuthOp) -> Result<WireHeader, Status> {
-    let (header, _) = ask(member, AuthRequest::Change(op)).await?;
+    let (header, _) = submit(member, AuthRequest::Change(op)).await?;
     Ok(Some(convert::header(header)))
 }
 
@@ -38,7 +38,7 @@ async fn change(member: &Member, op: AuthOp) -> Result<WireHeader, Status> {
 async fn hashed(member: &Member, password: String, hash: &str) -> Result<Secret, Status> {
     if password.is_empty() && !hash.is_empty() {
         let text = "auth: authentication failed, password was given for no password user";
-        return crate::auth::given_hash(hash).ok_or_else(|| Status::unknown(text));
+        return crate::auth::parse_client_hash(hash).ok_or_else(|| Status::unknown(text));
     }
     member.info.auth.hash(password).await.map_err(convert::status)
 }
@@ -95,8 +95,8 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthStatusRequest>,
     ) -> Result<Response<pb::AuthStatusResponse>, Status> {
-        let (header, answer) = ask(&self.0.for_caller(&request), AuthRequest::Status).await?;
-        let AuthResponse::Status { enabled, revision } = answer else { return Err(mismatch()) };
+        let (header, response) = submit(&self.0.for_caller(&request), AuthRequest::Status).await?;
+        let AuthResponse::Status { enabled, revision } = response else { return Err(mismatch()) };
         let header = Some(convert::header(header));
         Ok(Response::new(pb::AuthStatusResponse { header, enabled, auth_revision: revision }))
     }
@@ -131,8 +131,9 @@ impl Auth for AuthService {
         request: Incoming<pb::AuthUserGetRequest>,
     ) -> Result<Response<pb::AuthUserGetResponse>, Status> {
         let member = self.0.for_caller(&request);
-        let (header, answer) = ask(&member, AuthRequest::UserGet { name: request.into_inner().name }).await?;
-        let AuthResponse::User { roles } = answer else { return Err(mismatch()) };
+        let (header, response) =
+            submit(&member, AuthRequest::UserGet { name: request.into_inner().name }).await?;
+        let AuthResponse::User { roles } = response else { return Err(mismatch()) };
         Ok(Response::new(pb::AuthUserGetResponse { header: Some(convert::header(header)), roles }))
     }
 
@@ -140,8 +141,8 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthUserListRequest>,
     ) -> Result<Response<pb::AuthUserListResponse>, Status> {
-        let (header, answer) = ask(&self.0.for_caller(&request), AuthRequest::UserList).await?;
-        let AuthResponse::Users(users) = answer else { return Err(mismatch()) };
+        let (header, response) = submit(&self.0.for_caller(&request), AuthRequest::UserList).await?;
+        let AuthResponse::Users(users) = response else { return Err(mismatch()) };
         Ok(Response::new(pb::AuthUserListResponse { header: Some(convert::header(header)), users }))
     }
 
@@ -203,8 +204,9 @@ impl Auth for AuthService {
         request: Incoming<pb::AuthRoleGetRequest>,
     ) -> Result<Response<pb::AuthRoleGetResponse>, Status> {
         let member = self.0.for_caller(&request);
-        let (header, answer) = ask(&member, AuthRequest::RoleGet { role: request.into_inner().role }).await?;
-        let AuthResponse::Role { permissions } = answer else { return Err(mismatch()) };
+        let (header, response) =
+            submit(&member, AuthRequest::RoleGet { role: request.into_inner().role }).await?;
+        let AuthResponse::Role { permissions } = response else { return Err(mismatch()) };
         let perm = permissions.into_iter().map(wire_permission).collect();
         Ok(Response::new(pb::AuthRoleGetResponse { header: Some(convert::header(header)), perm }))
     }
@@ -213,8 +215,8 @@ impl Auth for AuthService {
         &self,
         request: Incoming<pb::AuthRoleListRequest>,
     ) -> Result<Response<pb::AuthRoleListResponse>, Status> {
-        let (header, answer) = ask(&self.0.for_caller(&request), AuthRequest::RoleList).await?;
-        let AuthResponse::Roles(roles) = answer else { return Err(mismatch()) };
+        let (header, response) = submit(&self.0.for_caller(&request), AuthRequest::RoleList).await?;
+        let AuthResponse::Roles(roles) = response else { return Err(mismatch()) };
         Ok(Response::new(pb::AuthRoleListResponse { header: Some(convert::header(header)), roles }))
     }
 

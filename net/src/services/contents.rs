@@ -36,20 +36,20 @@ impl Exchange<'_> {
                 put(&mut text, &PutRequest::decode(request).unwrap_or_default());
                 request_count = 1;
             }
-            Self::Range(answer) => {
+            Self::Range(response) => {
                 range(&mut text, &RangeRequest::decode(request).unwrap_or_default());
-                response_count = read::<RangeResponse>(answer).count;
+                response_count = read::<RangeResponse>(response).count;
             }
-            Self::Txn(answer) => {
+            Self::Txn(response) => {
                 let request = TxnRequest::decode(request).unwrap_or_default();
                 txn(&mut text, &request);
-                let succeeded = read::<TxnResponse>(answer).succeeded;
+                let succeeded = read::<TxnResponse>(response).succeeded;
                 let ops = if succeeded { &request.success } else { &request.failure };
                 request_count = ops.len() as i64;
             }
-            Self::DeleteRange(answer) => {
+            Self::DeleteRange(response) => {
                 delete_range(&mut text, &DeleteRangeRequest::decode(request).unwrap_or_default());
-                response_count = read::<DeleteRangeResponse>(answer).deleted;
+                response_count = read::<DeleteRangeResponse>(response).deleted;
             }
         }
         let request_bytes = request.len();
@@ -57,8 +57,8 @@ impl Exchange<'_> {
     }
 }
 
-fn read<M: Message + Default>(answer: &[u8]) -> M {
-    if answer.len() > REREAD_BYTES_MAX { M::default() } else { M::decode(answer).unwrap_or_default() }
+fn read<M: Message + Default>(response: &[u8]) -> M {
+    if response.len() > REREAD_BYTES_MAX { M::default() } else { M::decode(response).unwrap_or_default() }
 }
 
 /// Writes the fields that are not zero.
@@ -155,15 +155,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_told_and_values_are_not() {
+    fn a_summary_contains_keys_but_no_values() {
         let secret = PutRequest { key: "a\n".into(), value: "secret".into(), lease: 7, ..Default::default() };
-        let told = Exchange::Put.contents(&secret.encode_to_vec(), 5);
-        assert_eq!(told.request, "key:\"a\\n\" value_size:6 lease:7");
-        assert_eq!((told.request_count, told.response_count, told.response_bytes), (1, 0, 5));
+        let summary = Exchange::Put.contents(&secret.encode_to_vec(), 5);
+        assert_eq!(summary.request, "key:\"a\\n\" value_size:6 lease:7");
+        assert_eq!((summary.request_count, summary.response_count, summary.response_bytes), (1, 0, 5));
         let range = RangeRequest { key: "a".into(), range_end: "b".into(), limit: 3, ..Default::default() };
-        let answer = RangeResponse { count: 9, ..Default::default() }.encode_to_vec();
-        let told = Exchange::Range(&answer).contents(&range.encode_to_vec(), answer.len());
-        assert_eq!((told.request.as_str(), told.response_count), ("key:\"a\" range_end:\"b\" limit:3", 9));
+        let response = RangeResponse { count: 9, ..Default::default() }.encode_to_vec();
+        let summary = Exchange::Range(&response).contents(&range.encode_to_vec(), response.len());
+        assert_eq!(
+            (summary.request.as_str(), summary.response_count),
+            ("key:\"a\" range_end:\"b\" limit:3", 9)
+        );
         let put = RequestOp { request: Some(Request::RequestPut(secret)) };
         let compare = Compare {
             key: "k".into(),
@@ -171,10 +174,12 @@ mod tests {
             ..Default::default()
         };
         let txn = TxnRequest { compare: vec![compare], success: vec![put; 20], failure: Vec::new() };
-        let told = Exchange::Txn(&[]).contents(&txn.encode_to_vec(), 0);
+        let summary = Exchange::Txn(&[]).contents(&txn.encode_to_vec(), 0);
         assert!(
-            told.request.starts_with("compare:<target:VALUE key:\"k\"> success:<key:\"a\\n\" value_size:6")
+            summary
+                .request
+                .starts_with("compare:<target:VALUE key:\"k\"> success:<key:\"a\\n\" value_size:6")
         );
-        assert!(told.request.ends_with("lease:7> and 5 more"), "{}", told.request);
+        assert!(summary.request.ends_with("lease:7> and 5 more"), "{}", summary.request);
     }
 }

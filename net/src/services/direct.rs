@@ -26,13 +26,13 @@ use tonic::{Code, Status};
 
 use super::contents::Exchange;
 use super::kv::{self, RangeReply};
-use super::report::{Contents, Watched};
+use super::report::{ActiveCall, Contents};
 use super::{GRPC_OVERHEAD_BYTES, Member, ServerInfo, guard};
 use crate::admission::Admission;
 use crate::budget::{Budget, Claim, UNCLAIMED_BYTES_MAX};
 use crate::convert;
 use crate::row_frames::RowFrames;
-use crate::stages::{self, Asked};
+use crate::stages::{self, Timing};
 
 /// A flag and a length stand before each message.
 const PREFIX_BYTES: usize = 5;
@@ -45,7 +45,7 @@ const PATHS: [&str; 4] = [
 ];
 
 /// Records the metrics of direct calls, which bypass the metrics layer.
-pub trait Calls: Send + Sync {
+pub trait CallMetrics: Send + Sync {
     /// Returns the index that identifies a path in the other methods.
     fn method(&self, path: &str) -> usize;
     /// Records that a call started and its request was read.
@@ -74,7 +74,7 @@ pub struct Direct(Arc<Shared>);
 struct Shared {
     member: Member,
     receive_bytes_max: usize,
-    calls: Arc<dyn Calls>,
+    calls: Arc<dyn CallMetrics>,
     /// The metrics index of each method, in the order of [`PATHS`].
     numbers: [usize; PATHS.len()],
 }
@@ -87,7 +87,7 @@ impl std::fmt::Debug for Direct {
 
 impl Direct {
     /// Creates the fast path to the member behind `admission`.
-    pub fn new(admission: Admission, info: ServerInfo, calls: Arc<dyn Calls>) -> Self {
+    pub fn new(admission: Admission, info: ServerInfo, calls: Arc<dyn CallMetrics>) -> Self {
         let receive_bytes_max = info.max_request_bytes.saturating_add(GRPC_OVERHEAD_BYTES);
         let member = Member { handle: admission.anonymous(), info: Arc::new(info) };
         let numbers = PATHS.map(|path| calls.method(path));
@@ -108,12 +108,12 @@ impl Direct {
     }
 
     /// Runs `work`, whose requests reach the member as one batch.
-    pub(crate) fn gather(&self, work: &mut dyn FnMut()) {
-        self.0.member.handle.admission().gather(work);
+    pub(crate) fn batch(&self, work: &mut dyn FnMut()) {
+        self.0.member.handle.admission().batch(work);
     }
 
     /// Serves a request, or hands it back for the general path.
-    pub(crate) async fn answer(
+    pub(crate) async fn respond(
         &self,
         method: Method,
         request: Request<Incoming>,
@@ -121,9 +121,9 @@ impl Direct {
     ) -> Result<Response<ReplyBody>, Request<axum::body::Body>> {
         let (parts, mut body) = request.into_parts();
         let started = Instant::now();
-        let limit = guard::deadline(&parts.headers);
-        let Some(first) = within(limit, read(&mut body, self.0.receive_bytes_max)).await else {
-            return Ok(refuse(guard::deadline_exceeded()));
+        let client_timeout = guard::deadline(&parts.headers);
+        let Some(first) = within(client_timeout, read(&mut body, self.0.receive_bytes_max)).await else {
+            return Ok(error_response(guard::deadline_exceeded()));
         };
         let decoded = match first {
             Read::Whole(message) => match decode(method, message.slice(PREFIX_BYTES..)) {
@@ -145,11 +145,12 @@ impl Direct {
             .member
             .handle
             .with_status(|status| guard::refusal(status, PATHS[method.0], &parts.headers));
-        let (result, asked) = match refusal {
+        let (result, timing) = match refusal {
             Some(error) => (Err(convert::status(error)), None),
             None => {
-                let left = limit.map(|limit| limit.saturating_sub(started.elapsed()));
-                let answer = pin!(async {
+                let left =
+                    client_timeout.map(|client_timeout| client_timeout.saturating_sub(started.elapsed()));
+                let response = pin!(async {
                     let member = &self.0.member;
                     if !member.handle.admission().is_open() {
                         // Boxed, to keep the future small when admission has nothing to do.
@@ -157,18 +158,18 @@ impl Direct {
                     }
                     perform(member, decoded, left).await
                 });
-                let answer = within(left, stages::told(answer)).await;
-                answer.unwrap_or_else(|| (Err(guard::deadline_exceeded()), None))
+                let response = within(left, stages::timed(response)).await;
+                response.unwrap_or_else(|| (Err(guard::deadline_exceeded()), None))
             }
         };
         Ok(match result {
             Ok(reply) => {
-                counted.end(Code::Ok, Some(&reply), asked);
+                counted.end(Code::Ok, Some(&reply), timing);
                 ReplyBody::response(reply)
             }
             Err(status) => {
-                counted.end(status.code(), None, asked);
-                refuse(status)
+                counted.end(status.code(), None, timing);
+                error_response(status)
             }
         })
     }
@@ -180,40 +181,43 @@ async fn perform_for(
     client: &TcpConnectInfo,
     parts: &Parts,
     call: Call,
-    limit: Option<Duration>,
+    client_timeout: Option<Duration>,
 ) -> Result<Reply, Status> {
     let handle = guard::admit(member, parts, client.remote_addr()).await?;
-    perform(&member.for_client(handle), call, limit).await
+    perform(&member.for_client(handle), call, client_timeout).await
 }
 
 /// Performs a call within the client's timeout.
-async fn perform(member: &Member, call: Call, limit: Option<Duration>) -> Result<Reply, Status> {
+async fn perform(member: &Member, call: Call, client_timeout: Option<Duration>) -> Result<Reply, Status> {
     match call {
         Call::Put(put) => encode(&kv::put(member, put).await?),
-        Call::Range(range) => match kv::range_in_frames(member, range, limit).await? {
+        Call::Range(range) => match kv::range_in_frames(member, range, client_timeout).await? {
             RangeReply::Whole(response) => encode(&response),
             RangeReply::Frames(frames) => {
-                guard::sendable(frames.message_len())?;
+                guard::check_send_size(frames.message_len())?;
                 Ok(Reply::Rows(frames))
             }
         },
         Call::Txn(txn) => {
-            let (response, claim) = kv::txn(member, txn, limit).await?;
-            encode(&response).map(|reply| reply.claimed(claim, &member.info.answers))
+            let (response, claim) = kv::txn(member, txn, client_timeout).await?;
+            encode(&response).map(|reply| reply.claimed(claim, &member.info.budget))
         }
         Call::DeleteRange(delete) => {
             let response = kv::delete_range(member, delete).await?;
-            encode(&response).map(|reply| reply.claimed(None, &member.info.answers))
+            encode(&response).map(|reply| reply.claimed(None, &member.info.budget))
         }
     }
 }
 
 /// Runs `work` with an optional timeout; `None` if it expires. This is not an `async fn`, whose future would
 /// reserve space for `work` three times, which every call would have to copy.
-fn within<T>(limit: Option<Duration>, work: impl Future<Output = T>) -> impl Future<Output = Option<T>> {
-    match limit {
+fn within<T>(
+    client_timeout: Option<Duration>,
+    work: impl Future<Output = T>,
+) -> impl Future<Output = Option<T>> {
+    match client_timeout {
         None => Either::Left(work.map(Some)),
-        Some(limit) => Either::Right(tokio::time::timeout(limit, work).map(Result::ok)),
+        Some(client_timeout) => Either::Right(tokio::time::timeout(client_timeout, work).map(Result::ok)),
     }
 }
 
@@ -276,10 +280,10 @@ enum Reply {
 impl Reply {
     /// Keeps the memory of a large response claimed until it is sent. A write has no claim yet, because its
     /// response was built first, so its memory is claimed here.
-    fn claimed(self, claim: Option<Claim>, answers: &Budget) -> Self {
+    fn claimed(self, claim: Option<Claim>, budget: &Budget) -> Self {
         match self {
             Self::Message(message) if message.len() > UNCLAIMED_BYTES_MAX => {
-                let mut claim = claim.unwrap_or_else(|| answers.take(message.len()));
+                let mut claim = claim.unwrap_or_else(|| budget.take(message.len()));
                 Self::Message(claim.split(message.len()).hold(message))
             }
             reply => reply,
@@ -314,7 +318,7 @@ impl Reply {
 /// The message exceeds etcd's send limit.
 fn encode(message: &impl Message) -> Result<Reply, Status> {
     let len = message.encoded_len();
-    guard::sendable(len)?;
+    guard::check_send_size(len)?;
     // Not `BytesMut`, which calls `memcpy` for each byte of a number.
     let mut out = Vec::with_capacity(PREFIX_BYTES + len);
     out.put_u8(0);
@@ -323,7 +327,7 @@ fn encode(message: &impl Message) -> Result<Reply, Status> {
     Ok(Reply::Message(out.into()))
 }
 
-fn refuse(status: Status) -> Response<ReplyBody> {
+fn error_response(status: Status) -> Response<ReplyBody> {
     status.into_http::<ReplyBody>()
 }
 
@@ -335,7 +339,7 @@ struct Counted<'a> {
     /// The request with its prefix.
     message: &'a Bytes,
     /// `None` once the call has ended.
-    call: Option<Watched>,
+    call: Option<ActiveCall>,
 }
 
 impl<'a> Counted<'a> {
@@ -349,17 +353,17 @@ impl<'a> Counted<'a> {
     ) -> Self {
         let received = message.len() - PREFIX_BYTES;
         shared.calls.started(shared.numbers[method.0], &parts.headers, received);
-        let call = Some(shared.member.info.reports.watch(started, &parts.headers));
+        let call = Some(shared.member.info.reports.start(started, &parts.headers));
         Self { shared, method, client, message, call }
     }
 
-    fn end(&mut self, code: Code, reply: Option<&Reply>, asked: Option<Asked>) {
+    fn end(&mut self, code: Code, reply: Option<&Reply>, timing: Option<Timing>) {
         let Some(call) = self.call.take() else { return };
         let number = self.shared.numbers[self.method.0];
         if let Some(reply) = reply {
             self.shared.calls.sent(number, reply.len());
         }
-        let took = self.shared.member.info.reports.end(call, code, asked, || {
+        let took = self.shared.member.info.reports.end(call, code, timing, || {
             let path = PATHS[self.method.0].to_owned();
             (path, self.client.remote_addr(), Some(self.contents(reply)))
         });
@@ -368,15 +372,15 @@ impl<'a> Counted<'a> {
 
     /// Summarizes the request and its response.
     fn contents(&self, reply: Option<&Reply>) -> Contents {
-        let answer = match reply {
-            Some(Reply::Message(answer)) => &answer[PREFIX_BYTES..],
+        let response = match reply {
+            Some(Reply::Message(message)) => &message[PREFIX_BYTES..],
             _ => &[],
         };
         let exchange = match self.method.0 {
             0 => Exchange::Put,
-            1 => Exchange::Range(answer),
-            2 => Exchange::Txn(answer),
-            _ => Exchange::DeleteRange(answer),
+            1 => Exchange::Range(response),
+            2 => Exchange::Txn(response),
+            _ => Exchange::DeleteRange(response),
         };
         exchange.contents(&self.message[PREFIX_BYTES..], reply.map_or(0, Reply::len))
     }

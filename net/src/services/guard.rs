@@ -19,13 +19,13 @@ use tonic::transport::server::TcpConnectInfo;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
 
-use super::report::Watched;
+use super::report::ActiveCall;
 use super::{METHODS, Member, methods};
 use crate::admission::ClientHandle;
 use crate::auth::Credentials;
 use crate::convert;
 use crate::handle::MemberStatus;
-use crate::stages::{self, Asked};
+use crate::stages::{self, Timing};
 
 /// The metadata key by which a client asks to be rejected while the member has no leader.
 pub(super) const REQUIRE_LEADER: &str = "hasleader";
@@ -107,12 +107,12 @@ where
             return Box::pin(async move { Ok(convert::status(error).into_http()) });
         }
         let mut reported = Reported::new(&self.member, &request);
-        answer_in_kind(request.headers_mut());
+        mirror_compression(request.headers_mut());
         let deadline = deadline(request.headers());
         let (member, mut inner) = (self.member.clone(), self.inner.clone());
         std::mem::swap(&mut inner, &mut self.inner);
         let (mut parts, body) = request.into_parts();
-        let answer = async move {
+        let response = async move {
             match admit(&member, &parts, address(&parts.extensions)).await {
                 Ok(client) => {
                     parts.extensions.insert(client);
@@ -123,12 +123,12 @@ where
         }
         .boxed();
         Box::pin(async move {
-            let mut answer = answer;
-            let answer = stages::told(answer.as_mut());
-            let (response, asked) = match deadline {
-                None => answer.await,
-                Some(limit) => match tokio::time::timeout(limit, answer).await {
-                    Ok(answer) => answer,
+            let mut response = response;
+            let response = stages::timed(response.as_mut());
+            let (response, timing) = match deadline {
+                None => response.await,
+                Some(limit) => match tokio::time::timeout(limit, response).await {
+                    Ok(response) => response,
                     Err(_) => {
                         reported.end(Code::DeadlineExceeded, None);
                         return Ok(deadline_exceeded().into_http());
@@ -142,7 +142,7 @@ where
             };
             // Only errors carry the status in the headers.
             let refused = Status::from_header_map(response.headers());
-            reported.end(refused.map_or(Code::Ok, |status| status.code()), asked);
+            reported.end(refused.map_or(Code::Ok, |status| status.code()), timing);
             Ok(response)
         })
     }
@@ -154,21 +154,21 @@ struct Reported {
     path: String,
     address: Option<SocketAddr>,
     /// `None` once the call has ended, and for streams.
-    call: Option<Watched>,
+    call: Option<ActiveCall>,
 }
 
 impl Reported {
     fn new<T>(member: &Member, request: &Request<T>) -> Self {
         let path = request.uri().path().to_owned();
-        let watch = || member.info.reports.watch(Instant::now(), request.headers());
-        let call = (!STREAMS.contains(&&*path)).then(watch);
+        let start = || member.info.reports.start(Instant::now(), request.headers());
+        let call = (!STREAMS.contains(&&*path)).then(start);
         Self { member: member.clone(), path, address: address(request.extensions()), call }
     }
 
-    fn end(&mut self, code: Code, asked: Option<Asked>) {
+    fn end(&mut self, code: Code, timing: Option<Timing>) {
         if let Some(call) = self.call.take() {
             let describe = || (std::mem::take(&mut self.path), self.address, None);
-            self.member.info.reports.end(call, code, asked, describe);
+            self.member.info.reports.end(call, code, timing, describe);
         }
     }
 }
@@ -182,7 +182,7 @@ impl Drop for Reported {
 /// Makes tonic compress the response if and only if the request is compressed, as grpc-go does. By default,
 /// tonic uses what the client accepts, and nearly every client accepts gzip, so every response would pay for
 /// compression.
-fn answer_in_kind(headers: &mut HeaderMap) {
+fn mirror_compression(headers: &mut HeaderMap) {
     match headers.get("grpc-encoding").cloned() {
         Some(encoding) => headers.insert("grpc-accept-encoding", encoding),
         None => headers.remove("grpc-accept-encoding"),
@@ -301,7 +301,7 @@ const SEND_BYTES_MAX: usize = i32::MAX as usize;
 ///
 /// # Errors
 /// The response exceeds etcd's send limit.
-pub(super) fn sendable(len: usize) -> Result<(), Status> {
+pub(super) fn check_send_size(len: usize) -> Result<(), Status> {
     if len <= SEND_BYTES_MAX {
         return Ok(());
     }
@@ -325,16 +325,16 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_of_two_gibibytes_is_refused() {
-        assert!(sendable(2_147_483_647).is_ok());
-        let status = sendable(2_147_483_648).unwrap_err();
+    fn a_response_of_two_gibibytes_is_rejected() {
+        assert!(check_send_size(2_147_483_647).is_ok());
+        let status = check_send_size(2_147_483_648).unwrap_err();
         assert_eq!(status.code(), Code::ResourceExhausted);
         let text = "grpc: trying to send message larger than max (2147483648 vs. 2147483647)";
         assert_eq!(status.message(), text);
     }
 
     #[test]
-    fn tonics_own_refusals_are_in_the_words_of_grpc_go() {
+    fn tonics_errors_are_translated_to_grpc_gos_wording() {
         let reworded = |refusal: Status, path| {
             let refusal = refusal.into_http::<String>();
             reworded(refusal.headers(), path).map(|status| (status.code(), status.message().to_owned()))
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_and_a_target_refuse_all_but_their_methods_and_the_leader_rule_needs_the_header() {
+    fn learners_migration_targets_and_leaderless_members_reject_requests() {
         let mut headers = HeaderMap::new();
         let learner = MemberStatus { is_learner: true, leader: 1, ..MemberStatus::default() };
         assert_eq!(refusal(&learner, "/etcdserverpb.KV/Put", &headers), Some(Error::NotSupportedForLearner));

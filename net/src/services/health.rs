@@ -14,7 +14,7 @@ use super::Outgoing;
 #[derive(Debug)]
 pub(super) struct HealthService(pub(super) cell::Receiver<bool>);
 
-fn answer(serving: bool) -> HealthCheckResponse {
+fn response(serving: bool) -> HealthCheckResponse {
     let status = if serving { ServingStatus::Serving } else { ServingStatus::NotServing };
     HealthCheckResponse { status: status.into() }
 }
@@ -28,7 +28,7 @@ impl Health for HealthService {
         if !request.get_ref().service.is_empty() {
             return Err(Status::not_found("unknown service"));
         }
-        Ok(Response::new(answer(*self.0.borrow())))
+        Ok(Response::new(response(*self.0.borrow())))
     }
 
     type WatchStream = Outgoing<HealthCheckResponse>;
@@ -48,7 +48,7 @@ impl Health for HealthService {
         }
         // A stopping member never serves again, so NOT_SERVING is the last response.
         let serving = WatchStream::new(self.0.clone()).take_while(|serving| std::future::ready(*serving));
-        let answers = serving.chain(futures::stream::iter([false])).map(|serving| Ok(answer(serving)));
-        Ok(Response::new(Box::pin(answers)))
+        let responses = serving.chain(futures::stream::iter([false])).map(|serving| Ok(response(serving)));
+        Ok(Response::new(Box::pin(responses)))
     }
 }

@@ -40,18 +40,18 @@ pub(super) enum RangeReply {
 }
 
 /// Submits a request whose response may be large.
-fn ask(
+fn submit(
     member: &Member,
     request: Request,
-    limit: Option<Duration>,
+    client_timeout: Option<Duration>,
     in_frames: bool,
 ) -> impl Future<Output = Result<Reply, Status>> + use<> {
-    member.handle.request_long(request, limit, in_frames).map_err(convert::status)
+    member.handle.request_large(request, client_timeout, in_frames).map_err(convert::status)
 }
 
 /// Takes the memory claim out of a reply.
 fn claim(reply: &mut Reply) -> Option<Claim> {
-    match reply.long.take() {
+    match reply.large.take() {
         Some(LargeReply::Claimed(claim)) => Some(claim),
         _ => None,
     }
@@ -70,10 +70,10 @@ fn claimed<T>(message: T, claim: Option<Claim>) -> Response<T> {
 pub(super) async fn range_in_frames(
     member: &Member,
     wire: RangeRequest,
-    limit: Option<Duration>,
+    client_timeout: Option<Duration>,
 ) -> Result<RangeReply, Status> {
-    let reply = ask(member, Request::Range(readable(member, wire)?), limit, true).await?;
-    if let Some(LargeReply::Frames(frames)) = reply.long {
+    let reply = submit(member, Request::Range(readable(member, wire)?), client_timeout, true).await?;
+    if let Some(LargeReply::Frames(frames)) = reply.large {
         return Ok(RangeReply::Frames(frames));
     }
     let (header, rows) = expect_body!(reply, ResponseBody::Range(body) => body);
@@ -102,10 +102,10 @@ pub(super) async fn delete_range(
 pub(super) async fn txn(
     member: &Member,
     wire: TxnRequest,
-    limit: Option<Duration>,
+    client_timeout: Option<Duration>,
 ) -> Result<(TxnResponse, Option<Claim>), Status> {
     let txn = convert::txn_request(wire).map_err(convert::status)?;
-    let mut reply = ask(member, Request::Txn(txn), limit, false).await?;
+    let mut reply = submit(member, Request::Txn(txn), client_timeout, false).await?;
     let claim = claim(&mut reply);
     let (header, body) = expect_body!(reply, ResponseBody::Txn(body) => body);
     Ok((convert::txn_response(header, body), claim))
@@ -115,9 +115,9 @@ pub(super) async fn txn(
 impl Kv for KvService {
     async fn range(&self, request: Incoming<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
         let member = self.0.for_caller(&request);
-        let limit = guard::deadline(request.metadata().as_ref());
+        let client_timeout = guard::deadline(request.metadata().as_ref());
         let range = readable(&member, request.into_inner())?;
-        let mut reply = ask(&member, Request::Range(range), limit, false).await?;
+        let mut reply = submit(&member, Request::Range(range), client_timeout, false).await?;
         let claim = claim(&mut reply);
         let (header, rows) = expect_body!(reply, ResponseBody::Range(body) => body);
         Ok(claimed(convert::range_response(header, rows), claim))
@@ -132,8 +132,8 @@ impl Kv for KvService {
         let member = self.0.for_caller(&request);
         let (metadata, _, wire) = request.into_parts();
         let range = readable(&member, wire)?;
-        let limit = guard::deadline(metadata.as_ref());
-        let (chunks, claim) = range_stream::open(&member, range, limit).await?;
+        let client_timeout = guard::deadline(metadata.as_ref());
+        let (chunks, claim) = range_stream::open(&member, range, client_timeout).await?;
         Ok(claim.attach(member.streaming(&metadata, chunks)))
     }
 
@@ -152,8 +152,8 @@ impl Kv for KvService {
 
     async fn txn(&self, request: Incoming<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
         let member = self.0.for_caller(&request);
-        let limit = guard::deadline(request.metadata().as_ref());
-        let (response, claim) = txn(&member, request.into_inner(), limit).await?;
+        let client_timeout = guard::deadline(request.metadata().as_ref());
+        let (response, claim) = txn(&member, request.into_inner(), client_timeout).await?;
         Ok(claimed(response, claim))
     }
 

@@ -70,7 +70,7 @@ impl Lease for LeaseService {
         let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let request = || Request::LeaseTimeToLive { id, keys };
         let first = member.handle.request(request(), None);
-        let reply = across_leaders(&member, first, request).await.map_err(convert::status)?;
+        let reply = retry_after_leader_change(&member, first, request).await.map_err(convert::status)?;
         let (header, (id, ttl, granted_ttl, keys)) = expect_body!(
             reply,
             ResponseBody::LeaseTimeToLive { id, ttl, granted_ttl, keys } => (id, ttl, granted_ttl, keys)
@@ -105,8 +105,8 @@ fn renewals(
         {
             waiting.push_back(match request {
                 Ok(LeaseKeepAliveRequest { id }) => {
-                    let answer = member.handle.request(Request::LeaseKeepAlive { id }, None);
-                    renewed(member.clone(), id, answer).boxed()
+                    let reply = member.handle.request(Request::LeaseKeepAlive { id }, None);
+                    renewed(member.clone(), id, reply).boxed()
                 }
                 Err(status) => std::future::ready(Err(guard::too_large(&status).unwrap_or(status))).boxed(),
             });
@@ -123,14 +123,14 @@ fn renewals(
 /// Awaits a reply that only the leader can give. After a leader change, the request is submitted once more
 /// and goes to the new leader, because an error would end the keepalive stream for all of the client's
 /// leases.
-async fn across_leaders(
+async fn retry_after_leader_change(
     member: &Member,
     first: impl Future<Output = Result<Reply, Error>>,
     request: impl FnOnce() -> Request,
 ) -> Result<Reply, Error> {
     match first.await {
         Err(Error::LeaderChanged) => {}
-        answer => return answer,
+        reply => return reply,
     }
     Box::pin(member.handle.request(request(), None)).await
 }
@@ -139,9 +139,9 @@ async fn across_leaders(
 async fn renewed(
     member: Arc<Member>,
     id: i64,
-    answer: impl Future<Output = Result<Reply, Error>>,
+    reply: impl Future<Output = Result<Reply, Error>>,
 ) -> Result<LeaseKeepAliveResponse, Status> {
-    match across_leaders(&member, answer, || Request::LeaseKeepAlive { id }).await {
+    match retry_after_leader_change(&member, reply, || Request::LeaseKeepAlive { id }).await {
         Ok(reply) => {
             let (header, (id, ttl)) =
                 expect_body!(reply, ResponseBody::LeaseKeepAlive { id, ttl } => (id, ttl));

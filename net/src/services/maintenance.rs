@@ -92,7 +92,7 @@ impl Maintenance for MaintenanceService {
         let member = self.0.for_caller(&request);
         let mut reply = member.request(Request::Snapshot).await?;
         let Some(view) = reply.view.take() else { return Err(mismatch(&reply)) };
-        let claim = member.info.answers.claim(SNAPSHOT_BYTES, None).await.map_err(convert::status)?;
+        let claim = member.info.budget.claim(SNAPSHOT_BYTES, None).await.map_err(convert::status)?;
         let (messages, out) = mpsc::channel(BATCHES_QUEUED);
         let info = member.info.clone();
         let send = move || {

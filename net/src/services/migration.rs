@@ -13,7 +13,7 @@ use crate::convert;
 #[derive(Debug)]
 pub(super) struct MigrationService(pub(super) Member);
 
-async fn ask(member: &Member, request: MigrationRequest) -> Result<Response<StatusResponse>, Status> {
+async fn submit(member: &Member, request: MigrationRequest) -> Result<Response<StatusResponse>, Status> {
     let reply = member.request(Request::Migrate(request)).await?;
     let (_, status) = expect_body!(reply, ResponseBody::Migration(status) => status);
     Ok(Response::new(convert::migration_status(status)))
@@ -22,12 +22,12 @@ async fn ask(member: &Member, request: MigrationRequest) -> Result<Response<Stat
 #[tonic::async_trait]
 impl Migration for MigrationService {
     async fn status(&self, request: Incoming<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        ask(&self.0.for_caller(&request), MigrationRequest::Status).await
+        submit(&self.0.for_caller(&request), MigrationRequest::Status).await
     }
 
     async fn apply(&self, request: Incoming<Command>) -> Result<Response<StatusResponse>, Status> {
         let member = self.0.for_caller(&request);
         let op = convert::migration_op(request.into_inner())?;
-        ask(&member, MigrationRequest::Change(op)).await
+        submit(&member, MigrationRequest::Change(op)).await
     }
 }

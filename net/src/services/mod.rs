@@ -54,10 +54,10 @@ use crate::convert;
 use crate::handle::{MemberStatus, Reply};
 use crate::wake_flag::WakeFlag;
 
-pub use direct::{Calls, Direct};
+pub use direct::{CallMetrics, Direct};
 pub(crate) use direct::{Method, ReplyBody};
 pub use methods::METHODS;
-pub use report::{CallLog, Contents, Passed, Report, Reports, WatchResponses};
+pub use report::{Breakdown, CallLog, Contents, Report, Reports, WatchResponses};
 
 /// The allowance that etcd adds to `--max-request-bytes` for the gRPC receive limit.
 const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;
@@ -130,7 +130,7 @@ pub struct ServerInfo {
     /// The election timeout.
     pub election_timeout: Duration,
     /// The memory budget for large responses.
-    pub answers: Budget,
+    pub budget: Budget,
     /// Reads pinned views.
     pub views: Arc<dyn Views>,
     /// Authenticates clients.
@@ -235,8 +235,8 @@ impl Member {
     /// leader, after three election timeouts without a leader.
     fn end(&self, metadata: &MetadataMap) -> impl Future<Output = Error> + Send + use<> {
         let required = metadata.get(guard::REQUIRE_LEADER).is_some_and(|value| value.as_bytes() == b"true");
-        let patience = required.then_some(self.info.election_timeout * LEADERLESS_TIMEOUTS);
-        ended(self.info.serving.clone(), self.handle.status(), patience)
+        let timeout = required.then_some(self.info.election_timeout * LEADERLESS_TIMEOUTS);
+        ended(self.info.serving.clone(), self.handle.status(), timeout)
     }
 
     /// Turns `stream` into a response that ends when [`Self::end`] completes.
@@ -264,11 +264,11 @@ impl Member {
 async fn ended(
     mut serving: cell::Receiver<bool>,
     status: cell::Receiver<MemberStatus>,
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
 ) -> Error {
     let leaderless = async {
-        match patience {
-            Some(patience) => leader_lost(status, patience).await,
+        match timeout {
+            Some(timeout) => leader_lost(status, timeout).await,
             None => std::future::pending().await,
         }
     };
@@ -280,13 +280,13 @@ async fn ended(
 }
 
 /// Completes when the member has had no leader for the whole of `timeout`.
-async fn leader_lost(mut status: cell::Receiver<MemberStatus>, patience: Duration) {
+async fn leader_lost(mut status: cell::Receiver<MemberStatus>, timeout: Duration) {
     loop {
         if status.wait_for(|status| status.leader == 0).await.is_err() {
             // The member is stopping; the stream ends for that reason.
             return std::future::pending().await;
         }
-        if tokio::time::timeout(patience, status.wait_for(|status| status.leader != 0)).await.is_err() {
+        if tokio::time::timeout(timeout, status.wait_for(|status| status.leader != 0)).await.is_err() {
             return;
         }
     }

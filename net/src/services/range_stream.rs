@@ -40,7 +40,7 @@ type Chunk = Result<RangeStreamResponse, Status>;
 pub(super) async fn open(
     member: &Member,
     mut range: RangeRequest,
-    limit: Option<Duration>,
+    client_timeout: Option<Duration>,
 ) -> Result<(ReceiverStream<Chunk>, Claim), Status> {
     let filtered = range.min_mod_revision != 0
         || range.max_mod_revision != 0
@@ -69,7 +69,7 @@ pub(super) async fn open(
     if range.revision <= 0 {
         range.revision = header.revision;
     }
-    let claim = member.info.answers.claim(STREAM_BYTES, limit).await.map_err(convert::status)?;
+    let claim = member.info.budget.claim(STREAM_BYTES, client_timeout).await.map_err(convert::status)?;
     let (chunks, out) = mpsc::channel(CHUNKS_QUEUED);
     let member = member.clone();
     tokio::spawn(Source::inherited(async move {

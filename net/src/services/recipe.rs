@@ -58,17 +58,17 @@ pub(super) struct Contender {
 
 /// Waits until the contender is the holder. If the future is dropped, the contender leaves the queue.
 pub(super) async fn contend(handle: &ClientHandle, contender: Contender) -> Result<Held, Error> {
-    let (answer, held) = oneshot::channel();
-    tokio::spawn(Source::inherited(run(handle.clone(), contender, answer)));
+    let (sender, held) = oneshot::channel();
+    tokio::spawn(Source::inherited(run(handle.clone(), contender, sender)));
     held.await.unwrap_or(Err(Error::Stopped))
 }
 
-async fn run(handle: ClientHandle, contender: Contender, mut answer: oneshot::Sender<Result<Held, Error>>) {
+async fn run(handle: ClientHandle, contender: Contender, mut sender: oneshot::Sender<Result<Held, Error>>) {
     let granted = match contender.lease {
         0 => match grant(&handle).await {
             Ok(lease) => Some(lease),
             Err(error) => {
-                let _ = answer.send(Err(error));
+                let _ = sender.send(Err(error));
                 return;
             }
         },
@@ -82,13 +82,13 @@ async fn run(handle: ClientHandle, contender: Contender, mut answer: oneshot::Se
         Ok(entry) => tokio::select! {
             outcome = wait(&handle, &contender, entry) => Some(outcome),
             error = renew(&handle, granted, &contender) => Some(Err(error)),
-            () = answer.closed() => None,
+            () = sender.closed() => None,
         },
     };
     let holds = match outcome {
-        Some(Ok(held)) => answer.send(Ok(held)).is_ok(),
+        Some(Ok(held)) => sender.send(Ok(held)).is_ok(),
         Some(Err(error)) => {
-            let _ = answer.send(Err(error));
+            let _ = sender.send(Err(error));
             false
         }
         None => false,

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant, SystemTime};
 use http::HeaderMap;
 use tonic::Code;
 
-use crate::stages::{Asked, Stages};
+use crate::stages::{Stages, Timing};
 use crate::trace::{Sampled, Tracer};
 
 /// The details of a finished call.
@@ -27,14 +27,14 @@ pub struct Report {
     /// The call's status code.
     pub code: Code,
     /// The breakdown of `took`; `None` if the call did not reach the member or got no reply.
-    pub passed: Option<Passed>,
+    pub breakdown: Option<Breakdown>,
     /// A summary of the request and the response, for direct calls.
     pub contents: Option<Contents>,
 }
 
 /// The breakdown of a call's duration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Passed {
+pub struct Breakdown {
     /// The time to read the request and identify the caller, until it was submitted to the member.
     pub received: Duration,
     /// The time inside the member.
@@ -95,44 +95,44 @@ pub struct Reports {
 
 /// A call in progress.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Watched {
+pub(super) struct ActiveCall {
     pub(super) started: Instant,
     sampled: Option<Sampled>,
 }
 
 impl Reports {
-    pub(super) fn watch(&self, started: Instant, headers: &HeaderMap) -> Watched {
-        Watched { started, sampled: self.tracer.as_ref().and_then(|tracer| tracer.sample(headers)) }
+    pub(super) fn start(&self, started: Instant, headers: &HeaderMap) -> ActiveCall {
+        ActiveCall { started, sampled: self.tracer.as_ref().and_then(|tracer| tracer.sample(headers)) }
     }
 
     /// Reports a finished call, and returns its duration. `describe` returns the method, the client's address
     /// and the summary; it is called only if the call is logged or traced.
     pub(super) fn end(
         &self,
-        call: Watched,
+        call: ActiveCall,
         code: Code,
-        asked: Option<Asked>,
+        timing: Option<Timing>,
         describe: impl FnOnce() -> (String, Option<SocketAddr>, Option<Contents>),
     ) -> Duration {
         let now = Instant::now();
         let took = now - call.started;
-        let sent = asked
-            .map(|Asked { at, stages }| now.saturating_duration_since(at).saturating_sub(stages.total()));
+        let sent = timing
+            .map(|Timing { at, stages }| now.saturating_duration_since(at).saturating_sub(stages.total()));
         if let Some(sent) = sent {
             self.log.sent(sent);
         }
         let slow = took > self.slow_after;
-        let told = (slow || tracing::enabled!(tracing::Level::DEBUG)) && self.log.wants(slow);
-        if told || call.sampled.is_some() {
+        let logged = (slow || tracing::enabled!(tracing::Level::DEBUG)) && self.log.wants(slow);
+        if logged || call.sampled.is_some() {
             let (path, address, contents) = describe();
-            let passed = asked.map(|asked| Passed {
-                received: asked.at.saturating_duration_since(call.started),
-                stages: asked.stages,
+            let breakdown = timing.map(|timing| Breakdown {
+                received: timing.at.saturating_duration_since(call.started),
+                stages: timing.stages,
                 sent: sent.unwrap_or_default(),
             });
             let started = SystemTime::now() - took;
-            let report = Report { path, address, started, took, code, passed, contents };
-            if told {
+            let report = Report { path, address, started, took, code, breakdown, contents };
+            if logged {
                 self.log.ended(&report, slow);
             }
             if let (Some(tracer), Some(sampled)) = (&self.tracer, call.sampled) {

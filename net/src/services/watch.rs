@@ -18,7 +18,7 @@ use cairn_client::proto::etcdserverpb::{WatchRequest, WatchResponse};
 use cairn_core::error::Error;
 use futures::FutureExt;
 use futures::future::BoxFuture;
-use responses::{Responses, Said};
+use responses::{ReaderEvent, Responses};
 use tokio::sync::mpsc;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
@@ -58,22 +58,22 @@ impl Watch for WatchService {
         let member = self.0.for_caller(&request);
         let (metadata, _, requests) = request.into_parts();
         let watcher = WatchStream::open(&member.handle).map_err(convert::status)?;
-        let (to_body, said) = mpsc::channel(1);
-        let (go_on, may_go_on) = mpsc::channel(1);
+        let (to_body, reader_events) = mpsc::channel(1);
+        let (resume, resumed) = mpsc::channel(1);
         let target = watcher.control();
         let end = member.end(&metadata).boxed();
         tokio::spawn(Source::inherited(async move {
             tokio::select! {
-                result = forward(requests, &target, &to_body, may_go_on) => {
+                result = forward(requests, &target, &to_body, resumed) => {
                     if let Err(status) = result {
                         // Sending fails only if the client has disconnected.
-                        let _ = to_body.send(Said::Failed(status)).await;
+                        let _ = to_body.send(ReaderEvent::Failed(status)).await;
                     }
                 }
                 () = to_body.closed() => {}
             }
         }));
-        let body = Responses::new(member.clone(), watcher, said, go_on, end);
+        let body = Responses::new(member.clone(), watcher, reader_events, resume, end);
         let mut response: Response<Self::WatchStream> = Response::new(Box::pin(futures::stream::empty()));
         response.extensions_mut().insert(Prepared(Arc::new(Mutex::new(Some(body)))));
         Ok(response)
@@ -102,9 +102,9 @@ impl Service<http::Request<Body>> for WithBody {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let answer = self.0.call(request);
+        let call = self.0.call(request);
         Box::pin(async move {
-            let mut response = answer.await?;
+            let mut response = call.await?;
             let prepared = response.extensions_mut().remove::<Prepared>();
             let body = prepared.and_then(|body| body.0.lock().unwrap_or_else(PoisonError::into_inner).take());
             Ok(match body {
@@ -129,8 +129,8 @@ fn submit(target: &WatchControl, request: WatchRequest) -> Result<(), Error> {
 async fn forward(
     mut requests: Streaming<WatchRequest>,
     target: &WatchControl,
-    to_body: &mpsc::Sender<Said>,
-    mut may_go_on: mpsc::Receiver<()>,
+    to_body: &mpsc::Sender<ReaderEvent>,
+    mut resumed: mpsc::Receiver<()>,
 ) -> Result<(), Status> {
     let mut unread = 0;
     loop {
@@ -145,7 +145,7 @@ async fn forward(
         unread += 1;
         if unread == REQUESTS_UNREAD {
             unread = 0;
-            if to_body.send(Said::Waits).await.is_err() || may_go_on.recv().await.is_none() {
+            if to_body.send(ReaderEvent::Paused).await.is_err() || resumed.recv().await.is_none() {
                 return Ok(());
             }
         }

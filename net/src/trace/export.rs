@@ -26,7 +26,7 @@ const BATCH_MAX: usize = 512;
 const BATCH_DELAY: Duration = Duration::from_secs(1);
 /// The timeout for connecting and for each export.
 const TIMEOUT: Duration = Duration::from_secs(10);
-const WARNING_PAUSE: Duration = Duration::from_secs(60);
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Sends a [`super::Tracer`]'s traces to the collector.
 #[derive(Debug)]
@@ -124,7 +124,7 @@ impl Exporter {
         };
         let Some(tracer) = self.tracer.upgrade() else { return };
         let lost = tracer.dropped.fetch_add(count, Ordering::Relaxed) + count;
-        if self.warned.is_none_or(|warned| warned.elapsed() >= WARNING_PAUSE) {
+        if self.warned.is_none_or(|warned| warned.elapsed() >= WARNING_INTERVAL) {
             self.warned = Some(Instant::now());
             tracing::warn!(address = self.address, error, lost, "cannot export traces; they are dropped");
         }

@@ -87,9 +87,9 @@ impl Tracer {
         }
         let trace: [u8; 16] = random()?;
         let [.., a, b, c, d, e, f, g, h] = trace;
-        let place = u64::from_be_bytes([a, b, c, d, e, f, g, h]) >> 1;
+        let draw = u64::from_be_bytes([a, b, c, d, e, f, g, h]) >> 1;
         let bound = u128::from(self.0.sampling_rate) * (1 << 63) / u128::from(RATE_UNIT);
-        (u128::from(place) < bound).then_some(Sampled { trace, parent: None })
+        (u128::from(draw) < bound).then_some(Sampled { trace, parent: None })
     }
 
     /// Queues the trace of a finished call.
@@ -155,23 +155,23 @@ mod tests {
     }
 
     #[test]
-    fn a_client_decides_about_its_call() {
+    fn the_traceparent_header_controls_sampling() {
         let ids = "4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7";
         let sampled = tracer(0).sample(&parent(&format!("00-{ids}-01"))).unwrap();
         assert_eq!((sampled.trace[0], sampled.parent.unwrap()[7]), (0x4b, 0xb7));
         assert_eq!(tracer(RATE_UNIT).sample(&parent(&format!("00-{ids}-00"))), None, "not wanted");
         assert!(tracer(0).sample(&parent(&format!("01-{ids}-03-more"))).is_some(), "a later version");
         let zeros = "00-00000000000000000000000000000000-00f067aa0ba902b7-01".to_owned();
-        for wrong in
+        for invalid in
             [zeros, format!("ff-{ids}-01"), format!("00-{ids}-01-more"), "00-4B-1".into(), "x".into()]
         {
-            assert_eq!(tracer(0).sample(&parent(&wrong)), None, "{wrong}");
-            assert_eq!(tracer(RATE_UNIT).sample(&parent(&wrong)).unwrap().parent, None, "{wrong}");
+            assert_eq!(tracer(0).sample(&parent(&invalid)), None, "{invalid}");
+            assert_eq!(tracer(RATE_UNIT).sample(&parent(&invalid)).unwrap().parent, None, "{invalid}");
         }
     }
 
     #[test]
-    fn the_rate_decides_about_the_others() {
+    fn other_calls_are_sampled_at_the_rate() {
         let none = HeaderMap::new();
         let count = |rate| {
             let tracer = tracer(rate);

@@ -46,15 +46,15 @@ const CODES: [&str; 17] = [
 pub(super) fn of(sampled: Sampled, report: &Report) -> Option<Vec<Span>> {
     let ids: [u8; 8 * SPANS_MAX] = random()?;
     let mut ids = ids.chunks(8).map(<[u8]>::to_vec);
-    let began = report.started.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let start = report.started.duration_since(UNIX_EPOCH).unwrap_or_default();
     let mut span = |name: &str, parent: &[u8], from: Duration, to: Duration| Span {
         trace_id: sampled.trace.to_vec().into(),
         span_id: ids.next().unwrap_or_default().into(),
         parent_span_id: parent.to_vec().into(),
         name: name.to_owned(),
         kind: SpanKind::Internal.into(),
-        start_time_unix_nano: nanos(began + from),
-        end_time_unix_nano: nanos(began + to),
+        start_time_unix_nano: nanos(start + from),
+        end_time_unix_nano: nanos(start + to),
         status: Some(Status::default()),
         flags: SAMPLED,
         ..Span::default()
@@ -73,29 +73,29 @@ pub(super) fn of(sampled: Sampled, report: &Report) -> Option<Vec<Span>> {
     }
     let id = call.span_id.to_vec();
     let mut spans = vec![call];
-    if let Some(passed) = &report.passed {
-        let stages = &passed.stages;
-        let queued = passed.received + micros(stages.queue);
-        let given = queued + micros(stages.propose);
-        let durable = given + micros(stages.fsync);
-        let agreed = durable + micros(stages.agree);
-        let applied = agreed + micros(stages.apply);
+    if let Some(breakdown) = &report.breakdown {
+        let stages = &breakdown.stages;
+        let queued = breakdown.received + micros(stages.queue);
+        let appended = queued + micros(stages.propose);
+        let durable = appended + micros(stages.fsync);
+        let committed = durable + micros(stages.agree);
+        let applied = committed + micros(stages.apply);
         let read = applied + micros(stages.read);
-        spans.push(span("queue", &id, passed.received, queued));
-        if agreed > queued {
-            let raft = span("raft", &id, queued, agreed);
-            if durable > given {
-                spans.push(span("fsync", &raft.span_id, given, durable));
+        spans.push(span("queue", &id, breakdown.received, queued));
+        if committed > queued {
+            let raft = span("raft", &id, queued, committed);
+            if durable > appended {
+                spans.push(span("fsync", &raft.span_id, appended, durable));
             }
             spans.push(raft);
         }
-        if applied > agreed {
-            spans.push(span("apply", &id, agreed, applied));
+        if applied > committed {
+            spans.push(span("apply", &id, committed, applied));
         }
         if read > applied {
             spans.push(span("read", &id, applied, read));
         }
-        spans.push(span("send", &id, report.took.saturating_sub(passed.sent), report.took));
+        spans.push(span("send", &id, report.took.saturating_sub(breakdown.sent), report.took));
     }
     Some(spans)
 }

@@ -163,7 +163,7 @@ impl EventLoop {
                         ResponseBody::Snapshot { view } => self.driver.node.take_view(view),
                         _ => None,
                     };
-                    Reply { response, view, long: None }
+                    Reply { response, view, large: None }
                 });
                 if let Some(sender) = self.replies.remove(&id) {
                     // The client may have canceled the request.
@@ -177,7 +177,7 @@ impl EventLoop {
                 }
             }
             Output::CloseWatch { stream } => drop(self.streams.remove(&stream)),
-            Output::Auth(update) => self.auth.learn(update),
+            Output::Auth(update) => self.auth.update(update),
             Output::Fatal(fatal) => panic!("the member failed: {fatal}"),
             // The member has no peers, and its events are not logged.
             _ => {}
@@ -194,7 +194,7 @@ pub(crate) fn server_info(auth: Arc<Authenticator>) -> ServerInfo {
         storage_version: "3.7.0".to_owned(),
         max_request_bytes: REQUEST_BYTES_MAX,
         election_timeout: Duration::from_secs(1),
-        answers: Budget::new(1 << 20),
+        budget: Budget::new(1 << 20),
         views: Arc::new(MemoryViews),
         auth,
         serving: SERVING.subscribe(),

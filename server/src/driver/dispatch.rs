@@ -29,7 +29,7 @@ impl Driver {
                         ResponseBody::Snapshot { view } => self.node.take_view(view),
                         _ => None,
                     };
-                    Reply { response, view, long: None }
+                    Reply { response, view, large: None }
                 });
                 self.respond(id, result);
             }
@@ -73,7 +73,7 @@ impl Driver {
             }
             Output::SetPeer { id, urls } => self.workers.peers.set_peer(id, urls),
             Output::RemovePeer { id } => self.workers.peers.remove_peer(id),
-            Output::Auth(news) => self.workers.auth.learn(news),
+            Output::Auth(news) => self.workers.auth.update(news),
             Output::Event(event) => {
                 self.status_due = true;
                 self.notify(Notice::Node(event));

@@ -26,7 +26,7 @@ pub(crate) enum Client {
 pub(super) fn queue_key(event: &Event) -> Option<QueueKey<Client>> {
     let Event::Call(call) = event else { return None };
     let (caller, request, source) = match call {
-        Call::Request { caller, request, place, .. } => (caller, request, place.source()),
+        Call::Request { caller, request, in_flight, .. } => (caller, request, in_flight.source()),
         Call::WatchOpen { stream, .. }
         | Call::WatchCreate { stream, .. }
         | Call::WatchRefuse { stream, .. }
@@ -54,14 +54,23 @@ pub(super) fn queue_key(event: &Event) -> Option<QueueKey<Client>> {
 mod tests {
     use std::time::Instant;
 
-    use cairn_net::fair::Place;
+    use cairn_net::fair::InFlight;
     use tokio::sync::oneshot;
 
     use super::*;
 
     fn call(caller: Caller, request: Request) -> Event {
-        let (reply, asked, place) = (oneshot::channel().0.into(), Instant::now(), Place::default());
-        Event::Call(Call::Request { caller, request, timeout: None, in_frames: false, asked, place, reply })
+        let (reply, submitted_at, in_flight) =
+            (oneshot::channel().0.into(), Instant::now(), InFlight::default());
+        Event::Call(Call::Request {
+            caller,
+            request,
+            timeout: None,
+            in_frames: false,
+            submitted_at,
+            in_flight,
+            reply,
+        })
     }
 
     #[test]

@@ -20,7 +20,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use cairn_net::fair::has_many_unanswered;
+use cairn_net::fair::has_many_in_flight;
 use cairn_net::panics;
 use crossbeam_channel::{Receiver, Sender};
 
@@ -208,7 +208,7 @@ impl<M: Machine> Shared<M> {
     /// Runs the loop on the calling thread, or hands it over if the caller's connection has many requests in
     /// flight.
     fn run_on_caller(&self) {
-        if has_many_unanswered() { self.hand_over() } else { panics::fatal(|| self.run(Some(CALLER_BUDGET))) }
+        if has_many_in_flight() { self.hand_over() } else { panics::fatal(|| self.run(Some(CALLER_BUDGET))) }
     }
 
     /// Runs the loop until no event is pending. With a `budget`, hands the loop over when that time is used

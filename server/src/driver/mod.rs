@@ -32,8 +32,8 @@ use cairn_core::node::{Input, Node, NodeEvent, Status, WakeupReason};
 use cairn_core::time::Time;
 use cairn_net::auth::Authenticator;
 
-use cairn_net::fair::{Counts, Place, Source};
-use cairn_net::handle::{Answer, Call, Reply, Responder};
+use cairn_net::fair::{Counts, InFlight, Source};
+use cairn_net::handle::{Call, Outcome, Reply, Responder};
 use crossbeam_channel::Sender;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -121,7 +121,7 @@ struct Waiter {
     times: RequestTimes,
     /// The request's slot in its connection's limit, held for writes only. A read may be waiting for its
     /// client to consume earlier responses, so it must not stop the connection from being read.
-    _place: Option<Place>,
+    _in_flight: Option<InFlight>,
 }
 
 /// The node, its workers, and the requests and watch streams that wait for it.
@@ -191,12 +191,13 @@ impl Driver {
 
     fn accept_call(&mut self, batch: BatchTimes, call: Call) {
         let input = match call {
-            Call::Request { caller, request, timeout, in_frames, asked, place, reply } => {
+            Call::Request { caller, request, timeout, in_frames, submitted_at, in_flight, reply } => {
                 self.next_id += 1;
-                let times = RequestTimes::new(self.started, asked, batch, &request);
+                let times = RequestTimes::new(self.started, submitted_at, batch, &request);
                 let writes = matches!(request, Request::Put(_) | Request::DeleteRange(_) | Request::Txn(_));
-                let source = place.source().filter(|_| in_frames).cloned();
-                let waiter = Waiter { reply, source, in_frames, times, _place: writes.then_some(place) };
+                let source = in_flight.source().filter(|_| in_frames).cloned();
+                let waiter =
+                    Waiter { reply, source, in_frames, times, _in_flight: writes.then_some(in_flight) };
                 self.waiters.insert(self.next_id, waiter);
                 Input::Request { id: self.next_id, caller, request, timeout }
             }
@@ -226,7 +227,7 @@ impl Driver {
         if let Some(waiter) = self.waiters.remove(&id) {
             let batch = self.batch();
             let stages = self.timeline.complete(waiter.times, batch);
-            if !waiter.reply.send(Answer { result, stages }) {
+            if !waiter.reply.send(Outcome { result, stages }) {
                 self.workers.slowness.outlived(&stages);
             }
         }
@@ -272,7 +273,7 @@ impl Machine for Driver {
     }
 
     fn is_shared_evenly() -> bool {
-        !Source::any_asks_much()
+        !Source::any_is_heavy()
     }
 
     fn accept(&mut self, event: Event) {

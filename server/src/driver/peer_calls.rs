@@ -13,7 +13,7 @@ use cairn_core::caller::Caller;
 use cairn_core::mvcc::HASH_METHOD;
 use cairn_core::node::Status;
 use cairn_core::types::MemberId;
-use cairn_net::fair::Place;
+use cairn_net::fair::InFlight;
 use cairn_net::handle::{Call, Handle, Reply};
 use cairn_net::peer::Transport;
 use futures::future::BoxFuture;
@@ -101,8 +101,17 @@ pub(crate) fn handle_request(
                 let (reply, response) = oneshot::channel();
                 let stopped = "this member is stopping";
                 let (caller, reply) = (Caller::Internal, reply.into());
-                let (timeout, in_frames, asked, place) = (None, false, Instant::now(), Place::default());
-                if !submit(Call::Request { caller, request, timeout, in_frames, asked, place, reply }) {
+                let (timeout, in_frames, submitted_at, in_flight) =
+                    (None, false, Instant::now(), InFlight::default());
+                if !submit(Call::Request {
+                    caller,
+                    request,
+                    timeout,
+                    in_frames,
+                    submitted_at,
+                    in_flight,
+                    reply,
+                }) {
                     return Err(stopped.to_owned());
                 }
                 let reply = response.await.map_err(|_| stopped)?.result.map_err(|error| error.to_string())?;

@@ -58,13 +58,13 @@ struct Shared {
 }
 
 fn whole(response: Response) -> Reply {
-    Reply { response, view: None, long: None }
+    Reply { response, view: None, large: None }
 }
 
 /// Builds a reply whose body is delivered through a [`LargeReply`].
 fn large(header: Header, long: LargeReply) -> Reply {
     let body = ResponseBody::Range(RangeResponse::default());
-    Reply { long: Some(long), ..whole(Response { header, body }) }
+    Reply { large: Some(long), ..whole(Response { header, body }) }
 }
 
 impl ReadJob {
@@ -213,7 +213,7 @@ impl ReadPool {
                 return Ok(self.wait_for_memory(job, BODY_COPIES * bytes));
             }
             Ok(Bounded::Complete(response)) => {
-                Ok(Reply { long: claim.map(LargeReply::Claimed), ..whole(response) })
+                Ok(Reply { large: claim.map(LargeReply::Claimed), ..whole(response) })
             }
             Err(error) => Err(error),
         };
@@ -241,7 +241,7 @@ impl ReadPool {
     fn start_slices(&self, job: ReadJob, rows: Arc<SharedRows>) -> Result<(), Stopped> {
         let (pool, header) = (self.clone(), job.task.header());
         let begin = move |claim| {
-            let (mut frames, slices) = rows::begin(header, rows);
+            let (mut frames, slices) = rows::start_sliced(header, rows);
             frames.claim(claim);
             pool.slice(slices);
             large(header, LargeReply::Frames(Box::new(frames)))

@@ -5,7 +5,7 @@ use cairn_core::command::Command;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::etcd::log::{EtcdEntry, EtcdEntryKind};
 use cairn_datadir::takeover::{Options, TakenOver, Takeover, begin};
-use cairn_net::convert::etcd_log::{self, EntryPlace};
+use cairn_net::convert::etcd_log::{self, EntryPosition};
 
 use super::preflight::{Report, Verdict};
 use crate::config::Config;
@@ -15,7 +15,7 @@ fn translate(cluster_id: u64, entry: &EtcdEntry) -> Result<Option<Command>, Stri
     match entry.kind {
         EtcdEntryKind::ConfChange => etcd_log::conf_change(&entry.data).map(Some),
         EtcdEntryKind::Normal => {
-            let place = EntryPlace { cluster_id, term: entry.term, index: entry.index };
+            let place = EntryPosition { cluster_id, term: entry.term, index: entry.index };
             etcd_log::request(place, &entry.data)
         }
     }

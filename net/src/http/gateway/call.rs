@@ -19,7 +19,7 @@ use crate::budget::Claim;
 use super::json::{self, Requests};
 
 /// The length of a message's prefix: a compression flag and the message's length.
-const FRAME_HEAD: usize = 5;
+const PREFIX_BYTES: usize = 5;
 /// Converting a message to JSON takes about this many times its size: the decoded fields, and their base64
 /// form.
 const JSON_COPIES: usize = 3;
@@ -38,7 +38,7 @@ impl Failure {
     }
 
     /// The error for a unary call that succeeded without a response.
-    pub(super) fn nothing() -> Self {
+    pub(super) fn no_response() -> Self {
         Self::new(Code::Internal, "the call has no answer")
     }
 
@@ -182,7 +182,7 @@ impl Call {
 
     /// Takes the next complete message out of the buffer.
     fn message(&mut self) -> Result<Option<Bytes>, Failure> {
-        let Some((head, rest)) = self.buffer.split_first_chunk::<FRAME_HEAD>() else { return Ok(None) };
+        let Some((head, rest)) = self.buffer.split_first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
         let length = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
         if head[0] != 0 {
             return Err(Failure::new(Code::Internal, "a compressed answer that nobody asked for"));
@@ -190,7 +190,7 @@ impl Call {
         if rest.len() < length {
             return Ok(None);
         }
-        self.buffer.advance(FRAME_HEAD);
+        self.buffer.advance(PREFIX_BYTES);
         Ok(Some(self.buffer.split_to(length).freeze()))
     }
 
@@ -218,7 +218,7 @@ pub(super) fn result(message: &str) -> String {
 /// Adds the gRPC prefix to an encoded message.
 pub(super) fn frame(message: &[u8]) -> Bytes {
     let length = u32::try_from(message.len()).expect("a request is bounded");
-    let mut frame = Vec::with_capacity(FRAME_HEAD + message.len());
+    let mut frame = Vec::with_capacity(PREFIX_BYTES + message.len());
     frame.push(0);
     frame.extend_from_slice(&length.to_be_bytes());
     frame.extend_from_slice(message);

@@ -21,19 +21,19 @@ type First<'a> = (Vec<u8>, &'a [u8]);
 #[derive(Debug)]
 pub(super) enum Malformed {
     /// The input ends within the document.
-    Unfinished,
+    Incomplete,
     /// The document is invalid, whatever input follows.
-    Wrong(Failure),
+    Invalid(Failure),
 }
 
 /// Parses the first document of `text`. Returns `None` if there is no document.
 pub(super) fn first<'a>(method: &MethodDescriptor, text: &'a [u8]) -> Result<Option<First<'a>>, Malformed> {
     // etcd uses a different code for the documents of a stream.
     let code = if method.is_client_streaming() { Code::Unknown } else { Code::InvalidArgument };
-    let wrong = |error: String| Malformed::Wrong(Failure::new(code, error));
+    let invalid = |error: String| Malformed::Invalid(Failure::new(code, error));
     let malformed = |error: serde_json::Error| match error.is_eof() {
-        true => Malformed::Unfinished,
-        false => wrong(error.to_string()),
+        true => Malformed::Incomplete,
+        false => invalid(error.to_string()),
     };
     let mut documents = serde_json::Deserializer::from_slice(text).into_iter::<&RawValue>();
     let Some(document) = documents.next() else { return Ok(None) };
@@ -45,7 +45,7 @@ pub(super) fn first<'a>(method: &MethodDescriptor, text: &'a [u8]) -> Result<Opt
     if has_enumerations(&method.input(), &mut Vec::new()) {
         let value = serde_json::from_str(document).map_err(malformed)?;
         if let Some(unknown) = unknown_name(&method.input(), &value) {
-            return Err(wrong(unknown));
+            return Err(invalid(unknown));
         }
     }
     let options = DeserializeOptions::new().deny_unknown_fields(false);
@@ -87,8 +87,8 @@ pub(super) fn read(method: &MethodDescriptor, body: Bytes) -> Result<Requests, F
         Ok(Some((request, rest))) => (Some(request), body.slice_ref(rest)),
         // An empty body is an empty document.
         Ok(None) => ((!streaming).then(Vec::new), Bytes::new()),
-        Err(Malformed::Wrong(failure)) => return Err(failure),
-        Err(Malformed::Unfinished) => {
+        Err(Malformed::Invalid(failure)) => return Err(failure),
+        Err(Malformed::Incomplete) => {
             let code = if streaming { Code::Unknown } else { Code::InvalidArgument };
             return Err(Failure::new(code, "unexpected EOF"));
         }

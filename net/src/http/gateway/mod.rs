@@ -19,7 +19,7 @@ use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 use prost_reflect::MethodDescriptor;
 
 use self::call::{Call, Failure};
-use super::body::{self, Unusable};
+use super::body::{self, BodyError};
 use super::{JSON, error, respond};
 
 /// The header by which etcd's gateway shows that the JSON was converted from a gRPC response.
@@ -36,7 +36,7 @@ struct Gateway {
 /// Builds the gateway on top of the gRPC routes, for requests of up to `request_bytes_max` bytes.
 pub fn router(grpc: Router, request_bytes_max: usize) -> Router {
     let body_bytes_max = request_bytes_max.saturating_mul(2).saturating_add(1 << 20);
-    Router::new().fallback(answer).with_state(Gateway { grpc, body_bytes_max })
+    Router::new().fallback(handle).with_state(Gateway { grpc, body_bytes_max })
 }
 
 /// Returns the paths of all methods, and the patterns that catch unknown methods.
@@ -51,11 +51,11 @@ pub(super) fn error_response(error: cairn_core::error::Error) -> Response {
     refuse(&Failure::new(status.code(), status.message()))
 }
 
-async fn answer(State(gateway): State<Gateway>, request: Request) -> Response {
+async fn handle(State(gateway): State<Gateway>, request: Request) -> Response {
     let path = request.uri().path();
     let method = path.strip_prefix("/v3/").or(path.strip_prefix("/v3beta/")).and_then(paths::find);
-    if websocket::is_wanted(&request) {
-        return websocket::answer(gateway, method, request).await;
+    if websocket::is_upgrade(&request) {
+        return websocket::handle(gateway, method, request).await;
     }
     let Some(method) = method else {
         return error(StatusCode::NOT_FOUND, "Not Found");
@@ -63,21 +63,21 @@ async fn answer(State(gateway): State<Gateway>, request: Request) -> Response {
     if request.method() != Method::POST {
         return error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
     }
-    match gateway.carry_out(method, request).await {
+    match gateway.perform(method, request).await {
         Ok(response) => response,
         Err(failure) => refuse(&failure),
     }
 }
 
 impl Gateway {
-    async fn carry_out(self, method: MethodDescriptor, request: Request) -> Result<Response, Failure> {
+    async fn perform(self, method: MethodDescriptor, request: Request) -> Result<Response, Failure> {
         let (head, body) = request.into_parts();
-        let body = body::read(body, self.body_bytes_max).await.map_err(|unusable| match unusable {
-            Unusable::TooLong => {
+        let body = body::read(body, self.body_bytes_max).await.map_err(|error| match error {
+            BodyError::TooLarge => {
                 let text = format!("the request is longer than {} bytes", self.body_bytes_max);
                 Failure::new(tonic::Code::ResourceExhausted, text)
             }
-            Unusable::Broken(why) => Failure::new(tonic::Code::InvalidArgument, why),
+            BodyError::Broken(reason) => Failure::new(tonic::Code::InvalidArgument, reason),
         })?;
         let requests = json::read(&method, body)?;
         let mut call = Call::start(self.grpc, &method, requests, &head).await?;
@@ -89,7 +89,7 @@ impl Gateway {
         } else {
             // The gRPC status follows the message.
             call.next().await?;
-            respond(StatusCode::OK, JSON, first.ok_or_else(Failure::nothing)?)
+            respond(StatusCode::OK, JSON, first.ok_or_else(Failure::no_response)?)
         };
         if let Some(claim) = claim {
             response.extensions_mut().insert(claim);

@@ -32,9 +32,9 @@ fn requests_are_read_in_all_spellings() {
     }
     assert_eq!(read(""), Ok(Vec::new()));
     assert_eq!(read("null"), Ok(Vec::new()));
-    for wrong in ["{", "[]", r#"{"key":1}"#, r#"{"key":"%%%"}"#, r#"{"limit":"x"}"#] {
-        let failure = read(wrong).expect_err(wrong);
-        assert_eq!(failure.code, tonic::Code::InvalidArgument, "{wrong}");
+    for invalid in ["{", "[]", r#"{"key":1}"#, r#"{"key":"%%%"}"#, r#"{"limit":"x"}"#] {
+        let failure = read(invalid).expect_err(invalid);
+        assert_eq!(failure.code, tonic::Code::InvalidArgument, "{invalid}");
     }
     assert_eq!(read("{").expect_err("half a document").message, "unexpected EOF");
 }
@@ -51,7 +51,7 @@ fn a_stream_has_several_documents() {
 }
 
 #[test]
-fn answers_have_the_names_of_the_definitions() {
+fn responses_use_the_proto_field_names() {
     let range = method("kv/range");
     // A count of 1 and a header with a cluster id that does not fit into a double.
     let message = [0x0a, 0x0a, 0x08, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0x20, 0x01];

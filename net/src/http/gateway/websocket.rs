@@ -31,13 +31,13 @@ const WAITING_MAX: usize = 16;
 type Frames = mpsc::Sender<Result<Bytes, std::io::Error>>;
 
 /// Returns whether a request asks for an upgrade to a WebSocket.
-pub(super) fn is_wanted(request: &Request) -> bool {
+pub(super) fn is_upgrade(request: &Request) -> bool {
     let upgrade = request.headers().get(header::UPGRADE);
     upgrade.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
 /// Upgrades the connection and performs the call over the WebSocket.
-pub(super) async fn answer(gateway: Gateway, method: Option<MethodDescriptor>, request: Request) -> Response {
+pub(super) async fn handle(gateway: Gateway, method: Option<MethodDescriptor>, request: Request) -> Response {
     let (mut head, _) = request.into_parts();
     let upgrade = match WebSocketUpgrade::from_request_parts(&mut head, &()).await {
         Ok(upgrade) => upgrade,
@@ -49,13 +49,13 @@ pub(super) async fn answer(gateway: Gateway, method: Option<MethodDescriptor>, r
     let bytes_max = gateway.body_bytes_max;
     let upgrade = upgrade.protocols([BEARER]).max_message_size(bytes_max).max_frame_size(bytes_max);
     let serve = move |socket: WebSocket| async move {
-        let (mut answers, questions) = socket.split();
+        let (mut responses, requests) = socket.split();
         match method {
-            Some(method) => carry_out(gateway, &method, &head, &mut answers, questions).await,
-            None => say(&mut answers, "Not Found".to_owned()).await,
+            Some(method) => perform(gateway, &method, &head, &mut responses, requests).await,
+            None => send_text(&mut responses, "Not Found".to_owned()).await,
         }
         // The client may have disconnected already.
-        let _ = answers.close().await;
+        let _ = responses.close().await;
     };
     // The WebSocket runs in a new task, whose calls must still be attributed to this connection.
     let source = Source::current().unwrap_or_else(|| Source::new(None));
@@ -70,38 +70,38 @@ fn token(head: &Parts) -> Option<HeaderValue> {
 }
 
 /// Sends a text message. Errors are ignored, because the reading side notices a disconnect.
-async fn say(answers: &mut SplitSink<WebSocket, Message>, text: String) {
-    let _ = answers.send(Message::Text(text.into())).await;
+async fn send_text(responses: &mut SplitSink<WebSocket, Message>, text: String) {
+    let _ = responses.send(Message::Text(text.into())).await;
 }
 
-async fn carry_out(
+async fn perform(
     gateway: Gateway,
     method: &MethodDescriptor,
     head: &Parts,
-    answers: &mut SplitSink<WebSocket, Message>,
-    questions: SplitStream<WebSocket>,
+    responses: &mut SplitSink<WebSocket, Message>,
+    requests: SplitStream<WebSocket>,
 ) {
     let (frames, received) = mpsc::channel(WAITING_MAX);
     let body = Body::from_stream(ReceiverStream::new(received));
     let failure = tokio::select! {
-        ended = ask(method, questions, frames, gateway.body_bytes_max) => ended,
-        ended = reply(gateway.grpc, method, body, head, answers) => ended,
+        ended = forward_requests(method, requests, frames, gateway.body_bytes_max) => ended,
+        ended = forward_responses(gateway.grpc, method, body, head, responses) => ended,
     };
     if let Err(failure) = failure {
-        say(answers, failure.document()).await;
+        send_text(responses, failure.document()).await;
     }
 }
 
 /// Forwards the client's documents to the call until the client closes the socket.
-async fn ask(
+async fn forward_requests(
     method: &MethodDescriptor,
-    mut questions: SplitStream<WebSocket>,
+    mut requests: SplitStream<WebSocket>,
     frames: Frames,
     bytes_max: usize,
 ) -> Result<(), Failure> {
     let mut frames = Some(frames);
     let mut text: Vec<u8> = Vec::new();
-    while let Some(Ok(message)) = questions.next().await {
+    while let Some(Ok(message)) = requests.next().await {
         match message {
             Message::Text(part) => text.extend_from_slice(part.as_bytes()),
             Message::Binary(part) => text.extend_from_slice(&part),
@@ -116,8 +116,8 @@ async fn ask(
         while let Some(sender) = &frames {
             let (request, rest) = match json::first(method, &text) {
                 Ok(Some((request, rest))) => (request, rest.len()),
-                Ok(None) | Err(Malformed::Unfinished) => break,
-                Err(Malformed::Wrong(failure)) => return Err(failure),
+                Ok(None) | Err(Malformed::Incomplete) => break,
+                Err(Malformed::Invalid(failure)) => return Err(failure),
             };
             text.drain(..text.len() - rest);
             // If the call has ended, the responding side reports that.
@@ -139,17 +139,17 @@ async fn ask(
 }
 
 /// Sends the call's responses until the call ends.
-async fn reply(
+async fn forward_responses(
     grpc: axum::Router,
     method: &MethodDescriptor,
     body: Body,
     head: &Parts,
-    answers: &mut SplitSink<WebSocket, Message>,
+    responses: &mut SplitSink<WebSocket, Message>,
 ) -> Result<(), Failure> {
     let mut call = Call::open(grpc, method, body, head).await?;
     while let Some(message) = call.next().await? {
         let _unsent = call.claim().and_then(|_| Source::unsent());
-        say(answers, if method.is_server_streaming() { result(&message) } else { message }).await;
+        send_text(responses, if method.is_server_streaming() { result(&message) } else { message }).await;
     }
     Ok(())
 }

@@ -12,7 +12,7 @@ use cairn_core::error::Error;
 use http::request::Parts;
 
 use super::auth::Sender;
-use super::{Answer, V2Http, keys};
+use super::{StoreReply, V2Http, keys};
 use crate::admission::ClientHandle;
 use crate::http::admit;
 
@@ -52,8 +52,8 @@ impl Deref for V2Call {
 
 impl V2Call {
     /// Submits a request for the client.
-    pub(super) async fn ask(&self, request: V2Request) -> Result<Answer, Error> {
-        self.client.request(Request::V2(request), None).await.map(Answer::from)
+    pub(super) async fn submit(&self, request: V2Request) -> Result<StoreReply, Error> {
+        self.client.request(Request::V2(request), None).await.map(StoreReply::from)
     }
 
     /// Writes an audit record for a request that the v2 permissions deny.

@@ -11,7 +11,7 @@ use http::Method;
 
 /// A parsed request for keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Ask {
+pub(super) enum KeysRequest {
     Get {
         path: Path,
         recursive: bool,
@@ -29,7 +29,7 @@ pub(super) enum Ask {
     },
 }
 
-impl Ask {
+impl KeysRequest {
     /// Returns the key or directory that the request concerns.
     pub(super) fn path(&self) -> &Path {
         match self {
@@ -132,7 +132,7 @@ pub(super) fn unescape(text: &[u8], form: bool) -> Result<Cow<'_, [u8]>, String>
 }
 
 /// Parses a request. `path` is the unescaped part of the URL after `/v2/keys`.
-pub(super) fn decode(method: &Method, path: &[u8], form: &Form<'_>) -> Result<Ask, V2Error> {
+pub(super) fn decode(method: &Method, path: &[u8], form: &Form<'_>) -> Result<KeysRequest, V2Error> {
     let deep = || format!("a key may have {DEPTH_MAX} levels at most");
     let levels = |path: &Path| path.as_bytes().iter().filter(|&&byte| byte == b'/').count();
     // An in-order key is created one level below the path.
@@ -178,8 +178,10 @@ pub(super) fn decode(method: &Method, path: &[u8], form: &Form<'_>) -> Result<As
         Method::DELETE if compares => Command::CompareAndDelete { path, expected },
         Method::DELETE => Command::Delete { path, dir, recursive },
         // As in etcd, a quorum read does not wait for changes.
-        _ if wait && !quorum => return Ok(Ask::Wait { watch: Watch { path, recursive, since }, stream }),
-        _ => return Ok(Ask::Get { path, recursive, quorum: quorum && *method == Method::GET }),
+        _ if wait && !quorum => {
+            return Ok(KeysRequest::Wait { watch: Watch { path, recursive, since }, stream });
+        }
+        _ => return Ok(KeysRequest::Get { path, recursive, quorum: quorum && *method == Method::GET }),
     };
-    Ok(Ask::Change { command, quiet })
+    Ok(KeysRequest::Change { command, quiet })
 }

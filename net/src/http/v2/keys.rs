@@ -17,10 +17,10 @@ use futures::stream;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 
-use super::auth::{Sender, Wish, is_reserved};
-use super::form::{Ask, Form, decode, unescape};
-use super::{Answer, CLUSTER_ID, V2Call, json, now, refuse};
-use crate::http::body::{self, Unusable};
+use super::auth::{Access, Sender, is_reserved};
+use super::form::{Form, KeysRequest, decode, unescape};
+use super::{CLUSTER_ID, StoreReply, V2Call, json, now, refuse};
+use crate::http::body::{self, BodyError};
 use crate::http::{JSON, error, respond};
 
 const PREFIX: &str = "/v2/keys";
@@ -85,30 +85,32 @@ pub(super) async fn keys(state: V2Call, request: Request) -> Response {
     };
     let query = parts.uri.query().unwrap_or_default().as_bytes();
     let body = read_form(&parts, body).await;
-    let ask = body.and_then(|body| decode(&parts.method, &path, &Form::parse(&body, query)?));
-    let mut response = match ask {
-        Ok(ask) if is_reserved(ask.path()) => refusal(&V2Error::refusal(Code::KeyNotFound, "")).into(),
-        Ok(ask) if !may(&state.sender, &ask) => {
+    let parsed = body.and_then(|body| decode(&parts.method, &path, &Form::parse(&body, query)?));
+    let mut response = match parsed {
+        Ok(parsed) if is_reserved(parsed.path()) => refusal(&V2Error::refusal(Code::KeyNotFound, "")).into(),
+        Ok(parsed) if !may(&state.sender, &parsed) => {
             state.record_refusal();
             refusal(&V2Error::refusal(Code::Unauthorized, "Insufficient credentials")).into()
         }
-        Ok(Ask::Wait { watch, stream }) => state.wait(watch, stream).await,
-        Ok(ask) => state.serve(&parts.method, ask).await.into(),
+        Ok(KeysRequest::Wait { watch, stream }) => state.wait(watch, stream).await,
+        Ok(parsed) => state.serve(&parts.method, parsed).await.into(),
         Err(error) => refusal(&error).into(),
     };
     response.headers_mut().insert(CLUSTER_ID, state.cluster_id());
     response
 }
 
-fn may(sender: &Sender, ask: &Ask) -> bool {
-    let path = ask.path();
+fn may(sender: &Sender, parsed: &KeysRequest) -> bool {
+    let path = parsed.path();
     let key = if path.is_root() { "/".into() } else { String::from_utf8_lossy(path.as_bytes()) };
-    let (writes, recursive) = match ask {
-        Ask::Get { recursive, .. } => (false, *recursive),
-        Ask::Wait { watch, .. } => (false, watch.recursive),
-        Ask::Change { command, .. } => (true, matches!(command, Command::Delete { recursive: true, .. })),
+    let (writes, recursive) = match parsed {
+        KeysRequest::Get { recursive, .. } => (false, *recursive),
+        KeysRequest::Wait { watch, .. } => (false, watch.recursive),
+        KeysRequest::Change { command, .. } => {
+            (true, matches!(command, Command::Delete { recursive: true, .. }))
+        }
     };
-    sender.may(Wish { key: &key, writes, recursive })
+    sender.may(Access { key: &key, writes, recursive })
 }
 
 /// Reads the body if Go would parse it as a form.
@@ -117,10 +119,10 @@ async fn read_form(parts: &Parts, body: Body) -> Result<Bytes, V2Error> {
     if !has_form(&parts.method, kind.unwrap_or_default()) {
         return Ok(Bytes::new());
     }
-    body::read(body, BODY_BYTES_MAX).await.map_err(|unusable| {
-        let cause = match unusable {
-            Unusable::TooLong => "http: POST too large".to_owned(),
-            Unusable::Broken(why) => why,
+    body::read(body, BODY_BYTES_MAX).await.map_err(|error| {
+        let cause = match error {
+            BodyError::TooLarge => "http: POST too large".to_owned(),
+            BodyError::Broken(reason) => reason,
         };
         V2Error::refusal(Code::InvalidForm, cause)
     })
@@ -133,9 +135,9 @@ fn has_form(method: &Method, content_type: &str) -> bool {
 }
 
 /// Returns the method label under which etcd counts a request.
-fn counted_as(method: &Method, ask: &Ask) -> &'static str {
-    match (method.as_str(), ask) {
-        ("GET", Ask::Get { quorum: true, .. }) => "QGET",
+fn counted_as(method: &Method, parsed: &KeysRequest) -> &'static str {
+    match (method.as_str(), parsed) {
+        ("GET", KeysRequest::Get { quorum: true, .. }) => "QGET",
         ("GET", _) => "GET",
         ("HEAD", _) => "HEAD",
         ("POST", _) => "POST",
@@ -146,40 +148,42 @@ fn counted_as(method: &Method, ask: &Ask) -> &'static str {
 
 impl V2Call {
     /// Serves a request other than a long poll, and reports its metrics.
-    async fn serve(&self, method: &Method, ask: Ask) -> Reply {
-        let begin = Instant::now();
-        let method = counted_as(method, &ask);
-        let (request, quiet, recursive) = match ask {
-            Ask::Get { path, recursive, quorum } => {
+    async fn serve(&self, method: &Method, parsed: KeysRequest) -> Reply {
+        let start = Instant::now();
+        let method = counted_as(method, &parsed);
+        let (request, quiet, recursive) = match parsed {
+            KeysRequest::Get { path, recursive, quorum } => {
                 (V2Request::Get { path, recursive, quorum, now: now() }, false, Some(recursive))
             }
-            Ask::Change { command, quiet } => (V2Request::Change(V2Op { command, now: now() }), quiet, None),
-            Ask::Wait { .. } => unreachable!("a long poll is served by `wait`"),
+            KeysRequest::Change { command, quiet } => {
+                (V2Request::Change(V2Op { command, now: now() }), quiet, None)
+            }
+            KeysRequest::Wait { .. } => unreachable!("a long poll is served by `wait`"),
         };
         let reply = self.run(request, quiet).await;
-        let served = KeysServed { method, status: reply.status, took: begin.elapsed(), recursive };
-        (self.tell)(KeysEvent::Served(served));
+        let served = KeysServed { method, status: reply.status, took: start.elapsed(), recursive };
+        (self.observer)(KeysEvent::Served(served));
         reply
     }
 
     async fn run(&self, request: V2Request, quiet: bool) -> Reply {
         let reads = matches!(request, V2Request::Get { .. });
-        let answer = self.ask(request).await;
+        let stored = self.submit(request).await;
         if reads {
-            self.gets.count(matches!(&answer, Ok(Answer { result: V2Result::Event(_), .. })));
+            self.gets.count(matches!(&stored, Ok(StoreReply { result: V2Result::Event(_), .. })));
         }
-        let answer = match answer {
-            Ok(answer) => answer,
+        let stored = match stored {
+            Ok(stored) => stored,
             Err(error) => return failure(&error),
         };
-        match &answer.result {
+        match &stored.result {
             V2Result::Event(event) => {
                 let status = if event.is_created() { StatusCode::CREATED } else { StatusCode::OK };
                 let writes = !matches!(event.action, Action::Delete | Action::CompareAndDelete | Action::Get);
                 Reply {
                     status,
-                    index: answer.index,
-                    raft: Some((answer.raft_index, answer.raft_term)),
+                    index: stored.index,
+                    raft: Some((stored.raft_index, stored.raft_term)),
                     body: json::event(event, quiet && writes),
                 }
             }
@@ -191,17 +195,17 @@ impl V2Call {
     /// Serves a long poll. An error is returned immediately; otherwise the headers are, and events follow as
     /// they occur.
     async fn wait(&self, watch: Watch, stream: bool) -> Response {
-        let answer = match self.ask(V2Request::Find(watch.clone())).await {
-            Ok(answer) => answer,
+        let stored = match self.submit(V2Request::Find(watch.clone())).await {
+            Ok(stored) => stored,
             Err(error) => return failure(&error).into(),
         };
-        let first = match &answer.result {
+        let first = match &stored.result {
             V2Result::Error(error) => return refusal(error).into(),
             V2Result::Event(event) => Some(Event::clone(event)),
             _ => None,
         };
-        let since = watch.since.max(answer.index + 1);
-        (self.tell)(KeysEvent::PollBegan);
+        let since = watch.since.max(stored.index + 1);
+        (self.observer)(KeysEvent::PollBegan);
         let poll = Poll { state: self.clone(), watch: Watch { since, ..watch }, stream, ended: false };
         let events = stream::unfold((poll, first), |(mut poll, first)| async move {
             let event = match first {
@@ -212,8 +216,8 @@ impl V2Call {
             poll.watch.since = event.index() + 1;
             Some((Ok::<_, Error>(Bytes::from(json::event(&event, false))), (poll, None)))
         });
-        let raft = Some((answer.raft_index, answer.raft_term));
-        response(StatusCode::OK, answer.index, raft, Body::from_stream(events))
+        let raft = Some((stored.raft_index, stored.raft_term));
+        response(StatusCode::OK, stored.index, raft, Body::from_stream(events))
     }
 }
 
@@ -227,7 +231,7 @@ struct Poll {
 
 impl Drop for Poll {
     fn drop(&mut self) {
-        (self.state.tell)(KeysEvent::PollEnded);
+        (self.state.observer)(KeysEvent::PollEnded);
     }
 }
 
@@ -236,10 +240,10 @@ impl Poll {
     /// sent.
     async fn next(&mut self) -> Option<Event> {
         while !self.ended {
-            match self.state.ask(V2Request::Wait(self.watch.clone())).await {
-                Ok(Answer { result: V2Result::Event(event), .. }) => return Some(*event),
+            match self.state.submit(V2Request::Wait(self.watch.clone())).await {
+                Ok(StoreReply { result: V2Result::Event(event), .. }) => return Some(*event),
                 // Advance the index, because changes to other keys may push the old index out of the history.
-                Ok(Answer { result: V2Result::Nothing, index, .. }) => {
+                Ok(StoreReply { result: V2Result::Nothing, index, .. }) => {
                     self.watch.since = self.watch.since.max(index + 1);
                 }
                 Ok(_) | Err(_) => self.ended = true,

@@ -5,14 +5,14 @@ use std::time::SystemTime;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
-use cairn_core::api::{Member, Request as Ask, ResponseBody};
+use cairn_core::api::{Member, Request as ApiRequest, ResponseBody};
 use cairn_core::error::Error;
 use cairn_core::url::parse_urls;
 use http::{HeaderMap, Method, StatusCode, header};
 use serde::{Deserialize, Serialize};
 
 use super::{CLUSTER_ID, V2Call, V2Http, message, refuse};
-use crate::audit::is_refusal;
+use crate::audit::is_auth_error;
 use crate::http::{JSON, TEXT, admit, error, respond};
 
 const BODY_BYTES_MAX: usize = 1 << 20;
@@ -70,7 +70,7 @@ pub(super) async fn members(state: V2Call, request: Request) -> Response {
     let name = path.strip_prefix('/').unwrap_or(path).to_owned();
     let method = request.method().clone();
     if method != Method::GET
-        && let Err(refusal) = state.only_root()
+        && let Err(refusal) = state.require_root()
     {
         return *refusal;
     }
@@ -113,7 +113,7 @@ impl V2Call {
             Err(refusal) => return *refusal,
         };
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let add = Ask::MemberAdd { peer_urls, is_learner: false, unix_seconds: since.as_secs() };
+        let add = ApiRequest::MemberAdd { peer_urls, is_learner: false, unix_seconds: since.as_secs() };
         match self.client.request(add, None).await.map(|reply| reply.response.body) {
             Ok(ResponseBody::MemberAdd { member, .. }) => line(StatusCode::CREATED, &Listed::from(&member)),
             Ok(other) => unreachable!("an added member is not answered by {other:?}"),
@@ -123,15 +123,15 @@ impl V2Call {
 
     async fn change(&self, id: u64, request: Request) -> Response {
         let removes = *request.method() == Method::DELETE;
-        let ask = if removes {
-            Ask::MemberRemove { id }
+        let change = if removes {
+            ApiRequest::MemberRemove { id }
         } else {
             match read_urls(request).await {
-                Ok(peer_urls) => Ask::MemberUpdate { id, peer_urls },
+                Ok(peer_urls) => ApiRequest::MemberUpdate { id, peer_urls },
                 Err(refusal) => return *refusal,
             }
         };
-        match self.client.request(ask, None).await {
+        match self.client.request(change, None).await {
             Ok(_) => {
                 let mut response = Response::default();
                 *response.status_mut() = StatusCode::NO_CONTENT;
@@ -153,7 +153,7 @@ fn failure(error: &Error) -> Response {
     match error {
         Error::MemberExists => message(StatusCode::CONFLICT, "membership: ID exists"),
         Error::PeerUrlExists => message(StatusCode::CONFLICT, "membership: peerURL exists"),
-        error if is_refusal(error) => admit::refusal(error.clone()),
+        error if is_auth_error(error) => admit::refusal(error.clone()),
         error => {
             // As in etcd, the client gets no details. The reason goes to the log.
             tracing::warn!(%error, "refused a change of the membership through the v2 API");

@@ -44,7 +44,7 @@ pub struct V2Http {
     started: SystemTime,
     gets: Arc<Gets>,
     messages: Messages,
-    tell: Arc<dyn Fn(KeysEvent) + Send + Sync>,
+    observer: Arc<dyn Fn(KeysEvent) + Send + Sync>,
     auth: Arc<auth::Store>,
 }
 
@@ -55,14 +55,14 @@ impl std::fmt::Debug for V2Http {
 }
 
 /// The v2 store's result, with the values for the response headers.
-struct Answer {
+struct StoreReply {
     result: V2Result,
     index: u64,
     raft_index: u64,
     raft_term: u64,
 }
 
-impl From<Reply> for Answer {
+impl From<Reply> for StoreReply {
     fn from(Reply { response, .. }: Reply) -> Self {
         let ResponseBody::V2(found) = response.body else {
             unreachable!("a v2 request is not answered by {:?}", response.body)
@@ -81,20 +81,20 @@ impl V2Http {
             started: SystemTime::now(),
             gets: Arc::default(),
             messages,
-            tell: Arc::new(|_| ()),
+            observer: Arc::new(|_| ()),
             auth: Arc::default(),
         }
     }
 
     /// Sets the callback that counts requests for keys.
     #[must_use]
-    pub fn with_observer(self, tell: Arc<dyn Fn(KeysEvent) + Send + Sync>) -> Self {
-        Self { tell, ..self }
+    pub fn with_observer(self, observer: Arc<dyn Fn(KeysEvent) + Send + Sync>) -> Self {
+        Self { observer, ..self }
     }
 
     /// Reads the store with the member's own privileges.
-    async fn read_own(&self, request: V2Request) -> Result<Answer, Error> {
-        self.admission.read_v2(request).await.map(Answer::from)
+    async fn read_own(&self, request: V2Request) -> Result<StoreReply, Error> {
+        self.admission.read_v2(request).await.map(StoreReply::from)
     }
 
     fn cluster_id(&self) -> HeaderValue {

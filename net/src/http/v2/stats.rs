@@ -184,7 +184,7 @@ pub(super) async fn store(State(state): State<Arc<V2Http>>, method: Method) -> R
     if let Some(refusal) = refuse(&method, "GET") {
         return refusal;
     }
-    let (changes, watchers) = match state.read_own(V2Request::Stats).await.map(|answer| answer.result) {
+    let (changes, watchers) = match state.read_own(V2Request::Stats).await.map(|reply| reply.result) {
         Ok(V2Result::Stats { changes, watchers }) => (changes, watchers),
         Ok(other) => unreachable!("a question for counts is not answered by {other:?}"),
         Err(error) => return message(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
@@ -206,6 +206,6 @@ pub(super) async fn store(State(state): State<Arc<V2Http>>, method: Method) -> R
         compare_and_delete_fail: changes.compare_and_delete_fail,
         expire_count: changes.expire_count,
         // The auth cache's own long poll is not a client's watcher.
-        watchers: watchers.saturating_sub(state.auth.waiting()),
+        watchers: watchers.saturating_sub(state.auth.own_watchers()),
     })
 }

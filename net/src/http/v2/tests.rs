@@ -3,26 +3,26 @@
 use cairn_core::v2::{Action, Code, Command, Event, Expected, KeyNode, Path, V2Error, Watch};
 use http::Method;
 
-use super::form::{Ask, Form, decode, unescape};
+use super::form::{Form, KeysRequest, decode, unescape};
 use super::json;
 
 fn path(text: &str) -> Path {
     Path::new(text.as_bytes()).unwrap()
 }
 
-fn ask(method: Method, key: &str, body: &str, query: &str) -> Result<Ask, V2Error> {
+fn parse(method: Method, key: &str, body: &str, query: &str) -> Result<KeysRequest, V2Error> {
     decode(&method, key.as_bytes(), &Form::parse(body.as_bytes(), query.as_bytes())?)
 }
 
 fn change(method: Method, key: &str, body: &str) -> Command {
-    match ask(method, key, body, "") {
-        Ok(Ask::Change { command, .. }) => command,
+    match parse(method, key, body, "") {
+        Ok(KeysRequest::Change { command, .. }) => command,
         other => panic!("{other:?}"),
     }
 }
 
 #[test]
-fn a_put_is_what_its_conditions_say() {
+fn the_conditions_of_a_put_select_its_command() {
     let (k, v) = (|| path("k"), || "v".into());
     let set = |ttl, refresh| Command::Set { path: k(), dir: false, value: v(), ttl, refresh };
     assert_eq!(change(Method::PUT, "/k", "value=v"), set(None, false));
@@ -39,8 +39,8 @@ fn a_put_is_what_its_conditions_say() {
 }
 
 #[test]
-fn the_first_mistake_is_told() {
-    let code = |method, body| ask(method, "/k", body, "").unwrap_err().code;
+fn the_first_error_is_reported() {
+    let code = |method, body| parse(method, "/k", body, "").unwrap_err().code;
     let put = |body| code(Method::PUT, body);
     assert_eq!(put("prevIndex=x&recursive=x"), Code::IndexNotNumber);
     assert_eq!(put("recursive=yes&ttl=x"), Code::InvalidField);
@@ -53,24 +53,24 @@ fn the_first_mistake_is_told() {
     assert_eq!(put("a;b"), Code::InvalidForm);
     assert_eq!(put("value=%g0"), Code::InvalidForm);
     let deepest = "/a".repeat(cairn_core::v2::DEPTH_MAX);
-    assert!(ask(Method::PUT, &deepest, "", "").is_ok());
-    assert_eq!(ask(Method::POST, &deepest, "", "").unwrap_err().code, Code::InvalidField);
+    assert!(parse(Method::PUT, &deepest, "", "").is_ok());
+    assert_eq!(parse(Method::POST, &deepest, "", "").unwrap_err().code, Code::InvalidField);
 }
 
 #[test]
-fn a_read_of_a_quorum_does_not_wait() {
-    let get = |query| ask(Method::GET, "/k", "", query).unwrap();
+fn a_quorum_read_does_not_wait() {
+    let get = |query| parse(Method::GET, "/k", "", query).unwrap();
     let watch = Watch { path: path("k"), recursive: true, since: 9 };
-    assert_eq!(get("wait=1&recursive=t&waitIndex=9"), Ask::Wait { watch, stream: false });
+    assert_eq!(get("wait=1&recursive=t&waitIndex=9"), KeysRequest::Wait { watch, stream: false });
     assert_eq!(
         get("wait=1&quorum=true"),
-        Ask::Get { path: path("k"), recursive: false, quorum: true },
+        KeysRequest::Get { path: path("k"), recursive: false, quorum: true },
         "as etcd"
     );
 }
 
 #[test]
-fn json_is_that_of_go() {
+fn json_is_formatted_as_in_go() {
     let text = |bytes: &[u8]| {
         let mut out = Vec::new();
         json::string(&mut out, bytes);
@@ -153,7 +153,7 @@ impl Bytes {
 }
 
 #[test]
-fn any_request_is_decoded_or_refused() {
+fn any_request_is_decoded_or_rejected() {
     let mut bytes = Bytes(7);
     let (mut decoded, mut refused) = (0, 0);
     for _ in 0..50_000 {

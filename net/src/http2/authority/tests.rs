@@ -7,7 +7,7 @@ use super::*;
 /// The name and value of a field.
 type Pair = (&'static str, String);
 
-const WRONG: &str = "http://127.0.0.1:2379";
+const INVALID: &str = "http://127.0.0.1:2379";
 const SETTINGS: &[u8] = &[0, 0, 0, 4, 0, 0, 0, 0, 0];
 
 fn frame(kind: u8, flags: u8, stream: u8, payload: &[u8]) -> Vec<u8> {
@@ -92,11 +92,11 @@ fn assert_fields(block: &[u8], expected: &[Pair]) {
 
 #[test]
 fn authorities_are_repaired() {
-    for right in ["localhost", "127.0.0.1:2379", "[::1]:2379", "user@host:1"] {
-        assert_eq!(repair(right.as_bytes()), None, "{right}");
+    for valid in ["localhost", "127.0.0.1:2379", "[::1]:2379", "user@host:1"] {
+        assert_eq!(repair(valid.as_bytes()), None, "{valid}");
     }
-    for (wrong, repaired) in [
-        (WRONG, "127.0.0.1:2379"),
+    for (invalid, repaired) in [
+        (INVALID, "127.0.0.1:2379"),
         ("https://etcd.example:1/", "etcd.example:1"),
         ("http://[::1]:2379/a/b?c#d", "[::1]:2379"),
         ("host:1/path", "host:1"),
@@ -105,14 +105,15 @@ fn authorities_are_repaired() {
         ("http://a b", UNKNOWN),
         ("", UNKNOWN),
     ] {
-        assert_eq!(repair(wrong.as_bytes()).unwrap(), repaired, "{wrong}");
+        assert_eq!(repair(invalid.as_bytes()).unwrap(), repaired, "{invalid}");
     }
     assert_eq!(repair(b"http://\xff").unwrap(), UNKNOWN);
 }
 
 #[tokio::test]
 async fn many_requests_share_the_clients_table() {
-    let mut sent = vec![frame(HEADERS, END_HEADERS, 1, &first_block(WRONG)), frame(0, END_STREAM, 1, b"ab")];
+    let mut sent =
+        vec![frame(HEADERS, END_HEADERS, 1, &first_block(INVALID)), frame(0, END_STREAM, 1, b"ab")];
     for stream in [3, 5, 7, 9] {
         // Each request shifts the older table entries by one.
         let age = (stream - 3) / 2;
@@ -138,7 +139,7 @@ async fn many_requests_share_the_clients_table() {
 }
 
 #[tokio::test]
-async fn what_the_clients_send_today_is_read() {
+async fn a_captured_etcdctl_request_is_repaired() {
     // As captured from etcdctl 3.4.23 with `--endpoints=http://127.0.0.1:41399 endpoint status`.
     let hex = "8386459760a924882d9dcb6571afa066a925a87510ac6e48d36a3f41909d29aee30c044eae05c0b86e34165f7f\
                5f8b1d75d0620d263d4c4d65647a8b9acac8b4c7602bb2caecff40027465864d833505b11f40899acac8b24d494f\
@@ -154,7 +155,7 @@ async fn what_the_clients_send_today_is_read() {
 }
 
 #[tokio::test]
-async fn right_connections_pass_untouched() {
+async fn valid_connections_pass_unchanged() {
     for block in [first_block("127.0.0.1:2379"), vec![0x83, 0x86]] {
         // Nothing after the first block is inspected.
         let sent = [
@@ -187,8 +188,8 @@ async fn right_connections_pass_untouched() {
 }
 
 #[tokio::test]
-async fn blocks_in_several_frames_become_whole() {
-    let block = first_block(WRONG);
+async fn blocks_in_several_frames_are_joined() {
+    let block = first_block(INVALID);
     let mut padded = vec![3, 0, 0, 0, 0, 16];
     padded.extend_from_slice(&block[..10]);
     padded.extend_from_slice(&[0; 3]);
@@ -208,7 +209,7 @@ async fn blocks_in_several_frames_become_whole() {
 #[tokio::test]
 async fn large_blocks_are_split() {
     let large = "v".repeat(40_000);
-    let block = [first_block(WRONG), indexed("large", &large)].concat();
+    let block = [first_block(INVALID), indexed("large", &large)].concat();
     let read = frames(&rewritten(&[frame(HEADERS, END_HEADERS | END_STREAM, 1, &block)]).await);
     let shape: Vec<_> = read.iter().map(|(kind, flags, stream, _)| (*kind, *flags, *stream)).collect();
     assert_eq!(shape, [(HEADERS, END_STREAM, 1), (CONTINUATION, 0, 1), (CONTINUATION, END_HEADERS, 1)]);
@@ -221,7 +222,7 @@ async fn large_blocks_are_split() {
 
 #[tokio::test]
 async fn a_rewritten_connection_ends_with_an_error() {
-    let first = frame(HEADERS, END_HEADERS, 1, &first_block(WRONG));
+    let first = frame(HEADERS, END_HEADERS, 1, &first_block(INVALID));
     let empty = frame(CONTINUATION, 0, 3, b"");
     for (bad, error) in [
         (frame(HEADERS, END_HEADERS, 3, b"\xff"), RewriteError::Decode(DecodeError::Truncated)),

@@ -12,7 +12,7 @@ use tonic::Code;
 use tonic::codec::CompressionEncoding;
 
 use super::*;
-use crate::services::{CallLog, Calls, Report, WatchResponses};
+use crate::services::{CallLog, CallMetrics, Report, WatchResponses};
 
 /// Records metrics and reports, in order.
 #[derive(Debug, Default)]
@@ -33,7 +33,7 @@ impl Recorder {
     }
 }
 
-impl Calls for Recorder {
+impl CallMetrics for Recorder {
     fn method(&self, path: &str) -> usize {
         let mut counts = self.0.lock().unwrap();
         counts.paths.push(path.to_owned());
@@ -86,7 +86,7 @@ async fn a_call_is_counted_once_with_its_bytes_and_its_code() {
 }
 
 #[tokio::test]
-async fn every_call_is_reported_once_whatever_way_it_takes() {
+async fn every_call_is_reported_once_on_either_path() {
     let served = serve().await;
     let mut kv = KvClient::new(served.channel.clone());
     kv.put(put(3)).await.unwrap();
@@ -97,7 +97,7 @@ async fn every_call_is_reported_once_whatever_way_it_takes() {
     served.member.fail(Error::NoSpace);
     lease.lease_grant(LeaseGrantRequest { id: 7, ttl: 60 }).await.unwrap_err();
     let reports = served.calls.counts().reports;
-    let told = |report: &Report| {
+    let summary = |report: &Report| {
         let request = report.contents.as_ref().map(|contents| contents.request.clone());
         (report.path.clone(), report.code, request)
     };
@@ -109,12 +109,15 @@ async fn every_call_is_reported_once_whatever_way_it_takes() {
         (range, Code::Ok, Some("key:\"a\" range_end:\"z\"".to_owned())),
         (grant, Code::ResourceExhausted, None),
     ];
-    assert_eq!(reports.iter().map(told).collect::<Vec<_>>(), expected);
-    assert!(reports.iter().all(|report| report.address.is_some() && report.passed.is_some()), "{reports:?}");
+    assert_eq!(reports.iter().map(summary).collect::<Vec<_>>(), expected);
+    assert!(
+        reports.iter().all(|report| report.address.is_some() && report.breakdown.is_some()),
+        "{reports:?}"
+    );
 }
 
 #[tokio::test]
-async fn a_message_in_several_frames_takes_the_general_path_unharmed() {
+async fn a_message_in_several_frames_reaches_the_general_path_intact() {
     let served = serve().await;
     let mut kv = KvClient::new(served.channel.clone());
     // Larger than a 16 KiB frame, but within the receive limit.
@@ -127,7 +130,7 @@ async fn a_message_in_several_frames_takes_the_general_path_unharmed() {
 }
 
 #[tokio::test]
-async fn a_compressed_request_is_answered_compressed() {
+async fn a_compressed_request_gets_a_compressed_response() {
     let served = serve().await;
     let gzip = CompressionEncoding::Gzip;
     let mut kv = KvClient::new(served.channel.clone()).send_compressed(gzip).accept_compressed(gzip);
@@ -150,7 +153,7 @@ async fn a_compressed_request_is_answered_compressed() {
 }
 
 #[tokio::test]
-async fn a_deadline_ends_a_call_in_the_words_of_the_general_path() {
+async fn an_expired_deadline_gives_the_same_error_as_the_general_path() {
     let served = serve().await;
     served.member.mute();
     // tonic's client would enforce the deadline itself.
@@ -162,8 +165,8 @@ async fn a_deadline_ends_a_call_in_the_words_of_the_general_path() {
         .header("grpc-timeout", "20m")
         .body(axum::body::Body::from(&b"\0\0\0\0\x03\x0a\x01k"[..]))
         .unwrap();
-    let answer = client.request(request).await.unwrap();
-    assert_eq!(answer.headers()["grpc-status"], "4");
-    assert_eq!(answer.headers()["grpc-message"], "context%20deadline%20exceeded");
+    let response = client.request(request).await.unwrap();
+    assert_eq!(response.headers()["grpc-status"], "4");
+    assert_eq!(response.headers()["grpc-message"], "context%20deadline%20exceeded");
     assert_eq!(served.calls.counts().handled, [Code::DeadlineExceeded]);
 }

@@ -15,7 +15,7 @@ use tokio::sync::{mpsc, watch as cell};
 use crate::handle::{Call, Handle, MemberStatus, Reply, Responder, StreamId};
 
 /// Bounds every wait, so that a broken test fails instead of hanging.
-const GIVE_UP: Duration = Duration::from_secs(20);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
 pub(super) struct State {
@@ -24,7 +24,7 @@ pub(super) struct State {
     pub(super) leases: BTreeSet<LeaseId>,
     pub(super) requests: Vec<Request>,
     pub(super) fail: Option<Error>,
-    pub(super) answer: Option<ResponseBody>,
+    pub(super) next_response: Option<ResponseBody>,
     pub(super) streams: BTreeMap<StreamId, mpsc::UnboundedSender<WatchBatch>>,
     pub(super) watchers: BTreeMap<(StreamId, i64), WatchCreateRequest>,
     pub(super) credits: u32,
@@ -61,12 +61,12 @@ impl FakeMember {
     pub(super) async fn until(&self, reached: impl Fn(&State) -> bool) {
         let mut calls = self.calls.subscribe();
         let reached = calls.wait_for(|_| reached(&self.state.lock().unwrap()));
-        tokio::time::timeout(GIVE_UP, reached).await.expect("the state is reached in time").unwrap();
+        tokio::time::timeout(WAIT_TIMEOUT, reached).await.expect("the state is reached in time").unwrap();
     }
 
     /// Responds to the next request with `body`.
-    pub(super) fn answer(&self, body: ResponseBody) {
-        self.state.lock().unwrap().answer = Some(body);
+    pub(super) fn respond_with(&self, body: ResponseBody) {
+        self.state.lock().unwrap().next_response = Some(body);
     }
 
     /// Fails the next request.
@@ -119,7 +119,7 @@ impl State {
                 if let Some(muted) = &mut self.muted {
                     return muted.push(reply);
                 }
-                let body = match (self.fail.take(), self.answer.take()) {
+                let body = match (self.fail.take(), self.next_response.take()) {
                     (Some(error), _) => Err(error),
                     (None, Some(body)) => Ok(body),
                     (None, None) => self.perform(request),
@@ -127,7 +127,7 @@ impl State {
                 let header = Header { cluster_id: 11, member_id: 22, revision: self.revision, raft_term: 3 };
                 let result = body.map(|body| {
                     let view = matches!(body, ResponseBody::Snapshot { .. }).then(empty_view);
-                    Reply { response: Response { header, body }, view, long: None }
+                    Reply { response: Response { header, body }, view, large: None }
                 });
                 let _ = reply.send(result.into());
             }

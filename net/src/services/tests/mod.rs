@@ -114,7 +114,7 @@ fn member() -> Services {
         storage_version: "3.7.0".into(),
         max_request_bytes: MAX_REQUEST_BYTES,
         election_timeout: Duration::from_millis(5),
-        answers: Budget::new(1 << 20),
+        budget: Budget::new(1 << 20),
         views: Arc::new(FakeViews(member.clone())),
         serving: watch_serving,
         auth: Arc::new(Authenticator::new(AuthOptions { bcrypt_cost: 4, ..AuthOptions::default() })),

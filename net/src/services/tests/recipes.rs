@@ -49,7 +49,7 @@ async fn the_second_contender_holds_the_lock_after_the_first() {
 }
 
 #[tokio::test]
-async fn a_contender_that_goes_away_leaves_the_queue() {
+async fn a_disconnected_contender_leaves_the_queue() {
     let served = with_leases().await;
     let mut client = LockClient::new(served.channel.clone());
     client.lock(lock(77)).await.unwrap();
@@ -66,7 +66,7 @@ async fn a_contender_that_goes_away_leaves_the_queue() {
 }
 
 #[tokio::test]
-async fn a_contender_whose_lease_ends_does_not_hold() {
+async fn a_contender_whose_lease_expires_does_not_get_the_lock() {
     let served = with_leases().await;
     let mut client = LockClient::new(served.channel.clone());
     let first = client.lock(lock(77)).await.unwrap().into_inner();

@@ -26,7 +26,7 @@ async fn watch(served: &Served, leader: bool) -> (Requests, Streaming<pb::WatchR
     (requests, responses)
 }
 
-fn ask(requests: &Requests, union: RequestUnion) {
+fn send(requests: &Requests, union: RequestUnion) {
     requests.send(pb::WatchRequest { request_union: Some(union) }).unwrap();
 }
 
@@ -42,7 +42,7 @@ async fn next<T>(responses: &mut Streaming<T>) -> T {
 async fn a_watch_stream_creates_reports_cancels_and_returns_credit() {
     let served = serve().await;
     let (requests, mut responses) = watch(&served, false).await;
-    ask(&requests, create("a"));
+    send(&requests, create("a"));
     let created = next(&mut responses).await;
     let header = created.header.unwrap();
     assert!(created.created);
@@ -55,9 +55,9 @@ async fn a_watch_stream_creates_reports_cancels_and_returns_credit() {
     let deleted = next(&mut responses).await;
     assert_eq!(deleted.events[0].r#type(), mvccpb::event::EventType::Delete);
 
-    ask(&requests, RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+    send(&requests, RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
     assert_eq!(next(&mut responses).await.watch_id, -1);
-    ask(&requests, RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 }));
+    send(&requests, RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: 0 }));
     assert!(next(&mut responses).await.canceled);
     served.member.until(|state| state.credits == 5).await;
 
@@ -67,10 +67,10 @@ async fn a_watch_stream_creates_reports_cancels_and_returns_credit() {
 }
 
 #[tokio::test]
-async fn a_half_closed_watch_stream_goes_on() {
+async fn a_half_closed_watch_stream_stays_open() {
     let served = serve().await;
     let (requests, mut responses) = watch(&served, false).await;
-    ask(&requests, create("a"));
+    send(&requests, create("a"));
     drop(requests);
     assert!(next(&mut responses).await.created);
     served.member.put("a", "1");
@@ -81,7 +81,7 @@ async fn a_half_closed_watch_stream_goes_on() {
 async fn a_client_that_does_not_read_gets_no_credit_back() {
     let served = serve().await;
     let (requests, mut responses) = watch(&served, false).await;
-    ask(&requests, create("a"));
+    send(&requests, create("a"));
     assert!(next(&mut responses).await.created);
     // Far more than the HTTP/2 buffers hold.
     let value = "v".repeat(64 * 1024);
@@ -90,16 +90,16 @@ async fn a_client_that_does_not_read_gets_no_credit_back() {
         served.member.put("a", &value);
     }
     // The stream still accepts requests while its responses are blocked, and loses none of them.
-    let asked = 100;
-    for _ in 0..asked {
-        ask(&requests, RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
+    let requested = 100;
+    for _ in 0..requested {
+        send(&requests, RequestUnion::ProgressRequest(pb::WatchProgressRequest {}));
     }
     served.member.until(|state| state.progress > 0).await;
     assert!(served.member.state.lock().unwrap().credits < sent);
-    for _ in 0..sent + asked {
+    for _ in 0..sent + requested {
         next(&mut responses).await;
     }
-    served.member.until(|state| state.credits == sent + asked + 1).await;
+    served.member.until(|state| state.credits == sent + requested + 1).await;
 }
 
 #[tokio::test]
@@ -126,9 +126,9 @@ async fn every_stream_ends_when_the_member_stops_serving() {
 
     served.serving.send_replace(false);
     let stopped = (Code::Unavailable, "etcdserver: server stopped".to_owned());
-    let said = |status: tonic::Status| (status.code(), status.message().to_owned());
-    assert_eq!(said(watched.message().await.unwrap_err()), stopped);
-    assert_eq!(said(renewed.message().await.unwrap_err()), stopped);
+    let describe = |status: tonic::Status| (status.code(), status.message().to_owned());
+    assert_eq!(describe(watched.message().await.unwrap_err()), stopped);
+    assert_eq!(describe(renewed.message().await.unwrap_err()), stopped);
 }
 
 #[tokio::test]
@@ -136,14 +136,14 @@ async fn a_stream_that_requires_a_leader_ends_without_one() {
     let served = serve().await;
     let (requests, mut responses) = watch(&served, true).await;
     let (others, mut indifferent) = watch(&served, false).await;
-    ask(&requests, create("a"));
+    send(&requests, create("a"));
     assert!(next(&mut responses).await.created);
     served.status.send_modify(|status| status.leader = 0);
     let status = responses.message().await.unwrap_err();
     assert_eq!((status.code(), status.message()), (Code::Unavailable, "etcdserver: no leader"));
     // The stream's watcher is removed, and a stream that does not require a leader stays open.
     served.member.until(|state| state.streams.len() == 1).await;
-    ask(&others, create("a"));
+    send(&others, create("a"));
     assert!(next(&mut indifferent).await.created);
     let refused = WatchClient::new(served.channel.clone())
         .watch(requiring_leader(tokio_stream::empty()))
@@ -153,29 +153,29 @@ async fn a_stream_that_requires_a_leader_ends_without_one() {
 }
 
 #[tokio::test]
-async fn keepalives_are_answered_in_order_and_an_unknown_lease_with_zero() {
+async fn keepalive_responses_are_in_order_and_an_unknown_lease_gets_ttl_zero() {
     let served = serve().await;
     served.member.state.lock().unwrap().leases.extend([1, 3]);
     let requests = [1, 2, 3, 1].map(|id| pb::LeaseKeepAliveRequest { id });
     let mut lease = LeaseClient::new(served.channel.clone());
     let mut responses = lease.lease_keep_alive(tokio_stream::iter(requests)).await.unwrap().into_inner();
-    let mut answers = Vec::new();
-    while let Some(answer) = responses.message().await.unwrap() {
-        assert_eq!(answer.header.unwrap().member_id, 22);
-        answers.push((answer.id, answer.ttl));
+    let mut received = Vec::new();
+    while let Some(response) = responses.message().await.unwrap() {
+        assert_eq!(response.header.unwrap().member_id, 22);
+        received.push((response.id, response.ttl));
     }
-    assert_eq!(answers, [(1, 60), (2, 0), (3, 60), (1, 60)]);
+    assert_eq!(received, [(1, 60), (2, 0), (3, 60), (1, 60)]);
 }
 
 #[tokio::test]
-async fn a_keepalive_stream_survives_a_change_of_leader() {
+async fn a_keepalive_stream_survives_a_leader_change() {
     let served = serve().await;
     served.member.state.lock().unwrap().leases.extend([1]);
     served.member.fail(cairn_core::error::Error::LeaderChanged);
     let requests = tokio_stream::iter([pb::LeaseKeepAliveRequest { id: 1 }]);
     let mut lease = LeaseClient::new(served.channel.clone());
     let mut responses = lease.lease_keep_alive(requests).await.unwrap().into_inner();
-    assert_eq!(responses.message().await.unwrap().map(|answer| answer.ttl), Some(60));
+    assert_eq!(responses.message().await.unwrap().map(|response| response.ttl), Some(60));
 }
 
 #[tokio::test]

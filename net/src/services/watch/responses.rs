@@ -41,9 +41,9 @@ const WATCH_ID_KEY: u8 = 2 << 3;
 
 /// A message from the request reader to the body.
 #[derive(Debug)]
-pub(super) enum Said {
+pub(super) enum ReaderEvent {
     /// The reader is waiting for permission to continue.
-    Waits,
+    Paused,
     /// The stream must end with this error.
     Failed(Status),
 }
@@ -52,31 +52,31 @@ pub(super) enum Said {
 pub(super) struct Responses {
     member: Member,
     watcher: WatchStream,
-    said: mpsc::Receiver<Said>,
-    go_on: mpsc::Sender<()>,
+    reader_events: mpsc::Receiver<ReaderEvent>,
+    resume: mpsc::Sender<()>,
     /// Completes when the stream must end, with the reason.
     end: BoxFuture<'static, Error>,
     /// A partly written batch, and the index of its next watcher.
-    begun: Option<(Written, usize)>,
+    partial: Option<(EncodedBatch, usize)>,
     frames: VecDeque<Bytes>,
     ended: bool,
 }
 
 /// A batch, with the encoded parts that all its responses share.
-struct Written {
+struct EncodedBatch {
     batch: WatchBatch,
     header: Vec<u8>,
     rest: Vec<u8>,
     events: Bytes,
 }
 
-impl Written {
+impl EncodedBatch {
     /// Encodes a batch. The header is `top`, with the batch's revision.
     fn new(top: Header, batch: WatchBatch) -> Self {
         let response = &batch.response;
         let header = Some(convert::header(Header { revision: response.revision, ..top }));
         let header = pb::WatchResponse { header, ..pb::WatchResponse::default() }.encode_to_vec();
-        let rest = convert::watch_response_rest(response).encode_to_vec();
+        let rest = convert::watch_response_flags(response).encode_to_vec();
         let events = response.events.encoded(encode_events);
         Self { batch, header, rest, events }
     }
@@ -102,7 +102,7 @@ impl Written {
     }
 }
 
-fn about(response: &WatchResponse) -> WatchResponses {
+fn kind_of(response: &WatchResponse) -> WatchResponses {
     match response.events.len() {
         0 if response.created || response.canceled => WatchResponses::Control,
         0 => WatchResponses::Progress,
@@ -119,11 +119,20 @@ impl Responses {
     pub(super) fn new(
         member: Member,
         watcher: WatchStream,
-        said: mpsc::Receiver<Said>,
-        go_on: mpsc::Sender<()>,
+        reader_events: mpsc::Receiver<ReaderEvent>,
+        resume: mpsc::Sender<()>,
         end: BoxFuture<'static, Error>,
     ) -> Self {
-        Self { member, watcher, said, go_on, end, begun: None, frames: VecDeque::new(), ended: false }
+        Self {
+            member,
+            watcher,
+            reader_events,
+            resume,
+            end,
+            partial: None,
+            frames: VecDeque::new(),
+            ended: false,
+        }
     }
 
     /// Returns the status with which the stream must end now, if any.
@@ -131,13 +140,13 @@ impl Responses {
         if let Poll::Ready(error) = self.end.poll_unpin(context) {
             return Some(convert::status(error));
         }
-        while let Poll::Ready(Some(said)) = self.said.poll_recv(context) {
-            match said {
+        while let Poll::Ready(Some(event)) = self.reader_events.poll_recv(context) {
+            match event {
                 // The channel has room, because the reader waits for each permission.
-                Said::Waits => {
-                    let _ = self.go_on.try_send(());
+                ReaderEvent::Paused => {
+                    let _ = self.resume.try_send(());
                 }
-                Said::Failed(status) => return Some(status),
+                ReaderEvent::Failed(status) => return Some(status),
             }
         }
         None
@@ -148,34 +157,34 @@ impl Responses {
         let mut frame = Vec::new();
         let mut handed = 0;
         while frame.len() < FRAME_BYTES && self.frames.is_empty() {
-            let (written, mut at) = match self.begun.take() {
-                Some(begun) => begun,
+            let (encoded, mut at) = match self.partial.take() {
+                Some(partial) => partial,
                 None => match self.watcher.poll_next(context) {
-                    Poll::Ready(Some(batch)) => (Written::new(self.member.header(0), batch), 0),
+                    Poll::Ready(Some(batch)) => (EncodedBatch::new(self.member.header(0), batch), 0),
                     Poll::Ready(None) if frame.is_empty() => return Err(convert::status(Error::Stopped)),
                     Poll::Ready(None) | Poll::Pending => break,
                 },
             };
-            let begun = Instant::now();
-            let shared = written.events.len() >= SHARED_BYTES_MIN;
-            let each = written.len_max() + if shared { 0 } else { written.events.len() };
-            frame.reserve((each * (written.batch.watch_ids.len() - at)).min(FRAME_BYTES + each));
+            let start = Instant::now();
+            let shared = encoded.events.len() >= SHARED_BYTES_MIN;
+            let each = encoded.len_max() + if shared { 0 } else { encoded.events.len() };
+            frame.reserve((each * (encoded.batch.watch_ids.len() - at)).min(FRAME_BYTES + each));
             while frame.len() < FRAME_BYTES
                 && self.frames.is_empty()
-                && let Some(&watch_id) = written.batch.watch_ids.get(at)
+                && let Some(&watch_id) = encoded.batch.watch_ids.get(at)
             {
-                written.write(watch_id, &mut frame);
+                encoded.write(watch_id, &mut frame);
                 if shared {
                     self.frames.push_back(std::mem::take(&mut frame).into());
-                    self.frames.push_back(written.events.clone());
+                    self.frames.push_back(encoded.events.clone());
                 } else {
-                    frame.extend_from_slice(&written.events);
+                    frame.extend_from_slice(&encoded.events);
                 }
                 (at, handed) = (at + 1, handed + 1);
             }
-            self.member.info.reports.log.watched(about(&written.batch.response), begun.elapsed());
-            if at < written.batch.watch_ids.len() {
-                self.begun = Some((written, at));
+            self.member.info.reports.log.watched(kind_of(&encoded.batch.response), start.elapsed());
+            if at < encoded.batch.watch_ids.len() {
+                self.partial = Some((encoded, at));
             }
         }
         if !frame.is_empty() {
@@ -261,11 +270,11 @@ mod tests {
         let top = Header { cluster_id: 1, member_id: 2, revision: 0, raft_term: 4 };
         let ids = [-1, 0, 1, 127, 128, i64::MAX];
         let batch = WatchBatch { watch_ids: ids.into(), response };
-        let written = Written::new(top, batch);
+        let encoded = EncodedBatch::new(top, batch);
         let mut frame = Vec::new();
         for id in ids {
-            written.write(id, &mut frame);
-            frame.extend_from_slice(&written.events);
+            encoded.write(id, &mut frame);
+            frame.extend_from_slice(&encoded.events);
         }
         let responses = decode(&frame);
         let expected = |watch_id| pb::WatchResponse {

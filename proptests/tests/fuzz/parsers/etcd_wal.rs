@@ -8,7 +8,7 @@ use cairn_core::v2::import::read_store;
 use cairn_core::wal::LogStart;
 use cairn_datadir::etcd::log::EtcdLog;
 use cairn_datadir::etcd::snap::EtcdSnap;
-use cairn_net::convert::etcd_log::{self, EntryPlace};
+use cairn_net::convert::etcd_log::{self, EntryPosition};
 use serde_json::{Value, json};
 
 use super::Format;
@@ -127,7 +127,7 @@ fn translate(entry: &[u8]) -> bool {
     if needs_bcrypt(entry) {
         return false;
     }
-    let request = etcd_log::request(EntryPlace { cluster_id: 1, term: 1, index: 1 }, entry);
+    let request = etcd_log::request(EntryPosition { cluster_id: 1, term: 1, index: 1 }, entry);
     let commands = [request.ok().flatten(), etcd_log::conf_change(entry).ok()];
     for command in commands.iter().flatten() {
         assert_eq!(Command::decode(&command.encode()).unwrap().op, command.op);

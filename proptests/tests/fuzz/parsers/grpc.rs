@@ -16,8 +16,8 @@ use cairn_net::admission::Admission;
 use cairn_net::auth::{AuthOptions, Authenticator};
 use cairn_net::handle::{Call, Handle, MemberStatus};
 use cairn_net::listener::Grpc;
-use cairn_net::routes::Pages;
-use cairn_net::services::{self, Calls, Direct};
+use cairn_net::routes::HttpRouter;
+use cairn_net::services::{self, CallMetrics, Direct};
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use tokio::sync::watch;
@@ -54,7 +54,7 @@ thread_local! {
 
 struct NoMetrics;
 
-impl Calls for NoMetrics {
+impl CallMetrics for NoMetrics {
     fn method(&self, _: &str) -> usize {
         0
     }
@@ -83,7 +83,7 @@ static SERVER: LazyLock<Server> = LazyLock::new(|| {
         std::mem::forget(status);
         let direct = Some(Direct::new(admission.clone(), server_info(auth.clone()), Arc::new(NoMetrics)));
         let routes = services::router(admission, server_info(auth));
-        listener.serve(Pages::default(), Grpc { routes, direct }, options).unwrap()
+        listener.serve(HttpRouter::default(), Grpc { routes, direct }, options).unwrap()
     })
 });
 

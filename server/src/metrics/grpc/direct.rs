@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_net::services::Calls;
+use cairn_net::services::CallMetrics;
 use http::HeaderMap;
 use tonic::Code;
 
@@ -14,7 +14,7 @@ impl GrpcMetrics {
     }
 }
 
-impl Calls for GrpcMetrics {
+impl CallMetrics for GrpcMetrics {
     fn method(&self, path: &str) -> usize {
         let wanted = self.methods.get(path).expect("all methods of etcd are known");
         self.ordered.iter().position(|method| std::ptr::eq(&**method, &**wanted)).expect("it is one of them")

@@ -18,7 +18,7 @@ use http::{HeaderMap, Method, StatusCode, header};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub(super) use self::security::Wish;
+pub(super) use self::security::Access;
 use self::security::{Refusal, Role, Security, User};
 use self::store::Record;
 pub(super) use self::store::{Store, is_reserved};
@@ -31,7 +31,7 @@ const METHODS: &str = "GET,PUT,DELETE";
 
 /// A user as it appears in a response.
 #[derive(Serialize)]
-struct Shown {
+struct UserView {
     user: String,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     roles: Vec<Role>,
@@ -39,7 +39,7 @@ struct Shown {
 
 #[derive(Serialize)]
 struct Users {
-    users: Option<Vec<Shown>>,
+    users: Option<Vec<UserView>>,
 }
 
 #[derive(Serialize)]
@@ -64,7 +64,7 @@ fn failed(error: &Error) -> Response {
 }
 
 /// A successful response or an error response.
-type Answer = Result<Response, Response>;
+type HandlerResult = Result<Response, Response>;
 
 async fn read<T: DeserializeOwned>(request: Request) -> Result<T, Response> {
     let body = axum::body::to_bytes(request.into_body(), BODY_BYTES_MAX).await.unwrap_or_default();
@@ -74,35 +74,35 @@ async fn read<T: DeserializeOwned>(request: Request) -> Result<T, Response> {
 
 /// The identity that a request presents.
 #[derive(Clone)]
-enum Name {
+enum Identity {
     Known(String),
     /// The request has no credentials.
     None,
     /// The user name or the password is wrong.
-    Wrong,
+    Invalid,
 }
 
 /// The sender of a request, with the users and roles at the time of the request.
 #[derive(Clone)]
 pub(super) struct Sender {
     security: Arc<Security>,
-    name: Name,
+    name: Identity,
 }
 
 impl Sender {
     /// Returns whether the sender may access a key in this way.
-    pub(super) fn may(&self, wish: Wish<'_>) -> bool {
+    pub(super) fn may(&self, access: Access<'_>) -> bool {
         match &self.name {
             _ if !self.security.enabled => true,
-            Name::Known(name) => self.security.allows(Some(name), wish),
-            Name::None => self.security.allows(None, wish),
-            Name::Wrong => false,
+            Identity::Known(name) => self.security.allows(Some(name), access),
+            Identity::None => self.security.allows(None, access),
+            Identity::Invalid => false,
         }
     }
 
     /// Returns the authenticated v2 user, if any.
     pub(super) fn user(&self) -> Option<&str> {
-        if let Name::Known(name) = &self.name { Some(name) } else { None }
+        if let Identity::Known(name) = &self.name { Some(name) } else { None }
     }
 
     fn is_root(&self) -> bool {
@@ -119,7 +119,7 @@ impl V2Http {
     ) -> Result<Sender, Error> {
         let security = if self.keys { self.security().await? } else { Arc::default() };
         let name =
-            if security.enabled { self.name(&security, headers, certificate).await? } else { Name::None };
+            if security.enabled { self.name(&security, headers, certificate).await? } else { Identity::None };
         Ok(Sender { security, name })
     }
 
@@ -128,22 +128,22 @@ impl V2Http {
         security: &Security,
         headers: &HeaderMap,
         certificate: Option<&str>,
-    ) -> Result<Name, Error> {
+    ) -> Result<Identity, Error> {
         if !headers.contains_key(header::AUTHORIZATION) {
             let known = certificate.map(str::to_owned).filter(|name| security.users.contains_key(name));
-            return Ok(known.map_or(Name::None, Name::Known));
+            return Ok(known.map_or(Identity::None, Identity::Known));
         }
-        let Some((name, password)) = basic(headers) else { return Ok(Name::Wrong) };
+        let Some((name, password)) = basic(headers) else { return Ok(Identity::Invalid) };
         match security.users.get(&name) {
-            Some(user) if self.is_password(user, &password).await? => Ok(Name::Known(name)),
-            _ => Ok(Name::Wrong),
+            Some(user) if self.is_password(user, &password).await? => Ok(Identity::Known(name)),
+            _ => Ok(Identity::Invalid),
         }
     }
 }
 
 impl V2Call {
     /// Rejects the request unless it comes from a v2 user with the role `root`.
-    pub(super) fn only_root(&self) -> Result<(), Box<Response>> {
+    pub(super) fn require_root(&self) -> Result<(), Box<Response>> {
         if self.sender.is_root() {
             return Ok(());
         }
@@ -155,8 +155,8 @@ impl V2Call {
         self.security().await.map_err(|error| failed(&error))
     }
 
-    fn named(&self, answer: Answer) -> Response {
-        let mut response = answer.unwrap_or_else(|refusal| refusal);
+    fn with_cluster_id(&self, result: HandlerResult) -> Response {
+        let mut response = result.unwrap_or_else(|refusal| refusal);
         if response.status() != StatusCode::UNAUTHORIZED {
             response.headers_mut().insert(CLUSTER_ID, self.cluster_id());
         }
@@ -174,20 +174,20 @@ impl V2Call {
         self.write(record, old.map(text), Some(text(new))).await.map_err(|error| failed(&error))
     }
 
-    async fn remove(&self, record: Record<'_>) -> Answer {
+    async fn remove(&self, record: Record<'_>) -> HandlerResult {
         self.write(record, None, None).await.map_err(|error| failed(&error))?;
         Ok(respond(StatusCode::OK, JSON, ""))
     }
 
-    async fn turn(&self, request: Request) -> Answer {
+    async fn enable_or_disable(&self, request: Request) -> HandlerResult {
         if request.method() == Method::GET {
             let enabled = self.current().await?.enabled;
             return Ok(line(StatusCode::OK, &serde_json::json!({ "enabled": enabled })));
         }
-        self.only_root().map_err(|refusal| *refusal)?;
+        self.require_root().map_err(|refusal| *refusal)?;
         let on = request.method() == Method::PUT;
         let security = self.current().await?;
-        security.check_turns(on).map_err(|refusal| refused(&refusal))?;
+        security.check_enable(on).map_err(|refusal| refused(&refusal))?;
         if on && !security.roles.contains_key(security::GUEST) {
             self.put(Record::Role(security::GUEST), None, &Role::guest()).await?;
         }
@@ -199,35 +199,35 @@ impl V2Call {
         self.remove(Record::Enabled).await
     }
 
-    async fn user(&self, name: &str, request: Request) -> Answer {
+    async fn user(&self, name: &str, request: Request) -> HandlerResult {
         match *request.method() {
             Method::GET => {
                 let security = self.current().await?;
                 let user = security.user(name).map_err(|refusal| refused(&refusal))?;
                 let roles = user.roles.iter().flatten().map(|role| security.role(role));
                 let roles = roles.collect::<Result<_, _>>().map_err(|refusal| refused(&refusal))?;
-                Ok(line(StatusCode::OK, &Shown { user: user.user, roles }))
+                Ok(line(StatusCode::OK, &UserView { user: user.user, roles }))
             }
             Method::DELETE => {
                 self.current().await?.check_removes_user(name).map_err(|refusal| refused(&refusal))?;
                 self.remove(Record::User(name)).await
             }
             _ => {
-                let wanted: User = read(request).await?;
-                if wanted.user != name {
+                let requested: User = read(request).await?;
+                if requested.user != name {
                     let text = "User JSON name does not match the name in the URL";
                     return Err(message(StatusCode::BAD_REQUEST, text));
                 }
                 loop {
                     let security = self.current().await?;
                     let (mut user, creates) =
-                        security.changed_user(&wanted).map_err(|refusal| refused(&refusal))?;
-                    if !wanted.password.is_empty() {
-                        let hash = self.hash(wanted.password.clone()).await;
+                        security.changed_user(&requested).map_err(|refusal| refused(&refusal))?;
+                    if !requested.password.is_empty() {
+                        let hash = self.hash(requested.password.clone()).await;
                         user.password = hash.map_err(|error| failed(&error))?;
                     }
                     if self.put(Record::User(name), security.users.get(name), &user).await? {
-                        let created = creates && wanted.roles.iter().flatten().next().is_none();
+                        let created = creates && requested.roles.iter().flatten().next().is_none();
                         let status = if created { StatusCode::CREATED } else { StatusCode::OK };
                         return Ok(line(status, &User { password: String::new(), ..user }));
                     }
@@ -236,7 +236,7 @@ impl V2Call {
         }
     }
 
-    async fn role(&self, name: &str, request: Request) -> Answer {
+    async fn role(&self, name: &str, request: Request) -> HandlerResult {
         match *request.method() {
             Method::GET => {
                 let role = self.current().await?.role(name).map_err(|refusal| refused(&refusal))?;
@@ -247,15 +247,15 @@ impl V2Call {
                 self.remove(Record::Role(name)).await
             }
             _ => {
-                let wanted: Role = read(request).await?;
-                if wanted.role != name {
+                let requested: Role = read(request).await?;
+                if requested.role != name {
                     let text = "Role JSON name does not match the name in the URL";
                     return Err(message(StatusCode::BAD_REQUEST, text));
                 }
                 loop {
                     let security = self.current().await?;
                     let (role, creates) =
-                        security.changed_role(&wanted).map_err(|refusal| refused(&refusal))?;
+                        security.changed_role(&requested).map_err(|refusal| refused(&refusal))?;
                     if self.put(Record::Role(name), security.roles.get(name), &role).await? {
                         let status = if creates { StatusCode::CREATED } else { StatusCode::OK };
                         return Ok(line(status, &role));
@@ -265,17 +265,17 @@ impl V2Call {
         }
     }
 
-    async fn list(&self, users: bool) -> Answer {
+    async fn list(&self, users: bool) -> HandlerResult {
         let security = self.current().await?;
         if !users {
             return Ok(line(StatusCode::OK, &Roles { roles: security.all_roles() }));
         }
-        let shown = |name: &String| {
+        let view = |name: &String| {
             let user = security.user(name).unwrap_or_default();
             let roles = user.roles.iter().flatten().filter_map(|role| security.role(role).ok()).collect();
-            Shown { user: user.user, roles }
+            UserView { user: user.user, roles }
         };
-        let users: Vec<Shown> = security.users.keys().map(shown).collect();
+        let users: Vec<UserView> = security.users.keys().map(view).collect();
         Ok(line(StatusCode::OK, &Users { users: Some(users).filter(|users| !users.is_empty()) }))
     }
 }
@@ -285,7 +285,7 @@ pub(super) async fn enable(state: V2Call, request: Request) -> Response {
     if let Some(refusal) = refuse(request.method(), METHODS) {
         return refusal;
     }
-    state.named(state.turn(request).await)
+    state.with_cluster_id(state.enable_or_disable(request).await)
 }
 
 /// Handles `/v2/auth/users` and `/v2/auth/roles`, with or without a name.
@@ -302,10 +302,10 @@ pub(super) async fn records(state: V2Call, request: Request) -> Response {
         Ok(Ok(name)) if !name.contains('/') => name,
         _ => return message(StatusCode::BAD_REQUEST, "Invalid path"),
     };
-    if let Err(refusal) = state.only_root() {
+    if let Err(refusal) = state.require_root() {
         return *refusal;
     }
-    state.named(match (name.as_str(), users) {
+    state.with_cluster_id(match (name.as_str(), users) {
         ("", _) => state.list(users).await,
         (name, true) => state.user(name, request).await,
         (name, false) => state.role(name, request).await,

@@ -52,12 +52,12 @@ pub(super) struct Role {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Permissions {
     #[serde(default)]
-    pub(super) kv: Access,
+    pub(super) kv: Patterns,
 }
 
 /// Key patterns for reading and writing. A trailing `*` matches any suffix.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Access {
+pub(super) struct Patterns {
     #[serde(default)]
     read: Option<Vec<String>>,
     #[serde(default)]
@@ -66,7 +66,7 @@ pub(super) struct Access {
 
 /// A requested access to a key.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::http::v2) struct Wish<'a> {
+pub(in crate::http::v2) struct Access<'a> {
     pub(in crate::http::v2) key: &'a str,
     pub(in crate::http::v2) writes: bool,
     /// Whether the access includes everything below the key.
@@ -85,7 +85,7 @@ fn is_empty(list: &Option<Vec<String>>) -> bool {
     list.as_ref().is_none_or(Vec::is_empty)
 }
 
-impl Access {
+impl Patterns {
     fn is_empty(&self) -> bool {
         is_empty(&self.read) && is_empty(&self.write)
     }
@@ -95,11 +95,11 @@ impl Access {
         Self { read: all(), write: all() }
     }
 
-    fn allows(&self, wish: Wish<'_>) -> bool {
-        let patterns = if wish.writes { &self.write } else { &self.read };
+    fn allows(&self, access: Access<'_>) -> bool {
+        let patterns = if access.writes { &self.write } else { &self.read };
         patterns.iter().flatten().any(|pattern| match pattern.strip_suffix('*') {
-            Some(start) => wish.key.starts_with(start),
-            None => !wish.recursive && pattern == wish.key,
+            Some(start) => access.key.starts_with(start),
+            None => !access.recursive && pattern == access.key,
         })
     }
 }
@@ -115,7 +115,7 @@ impl Role {
     fn root() -> Self {
         Self {
             role: ROOT.to_owned(),
-            permissions: Permissions { kv: Access::everything() },
+            permissions: Permissions { kv: Patterns::everything() },
             ..Self::default()
         }
     }
@@ -125,8 +125,8 @@ impl Role {
         Self { role: GUEST.to_owned(), ..Self::root() }
     }
 
-    fn allows(&self, wish: Wish<'_>) -> bool {
-        self.role == ROOT || self.permissions.kv.allows(wish)
+    fn allows(&self, access: Access<'_>) -> bool {
+        self.role == ROOT || self.permissions.kv.allows(access)
     }
 }
 
@@ -176,42 +176,42 @@ impl Security {
 
     /// Returns the record that results from a request for a user, and whether the user is new. The record's
     /// password is still the request's plain password, or the old hash.
-    pub(super) fn changed_user(&self, wanted: &User) -> Result<(User, bool), Refusal> {
-        let name = &wanted.user;
-        let creates = is_empty(&wanted.grant)
-            && is_empty(&wanted.revoke)
-            && (!is_empty(&wanted.roles) || !self.users.contains_key(name));
-        if !is_empty(&wanted.roles) && !creates {
+    pub(super) fn changed_user(&self, request: &User) -> Result<(User, bool), Refusal> {
+        let name = &request.user;
+        let creates = is_empty(&request.grant)
+            && is_empty(&request.revoke)
+            && (!is_empty(&request.roles) || !self.users.contains_key(name));
+        if !is_empty(&request.roles) && !creates {
             let text = "User JSON contains both roles and grant/revoke";
             return Err((StatusCode::BAD_REQUEST, text.to_owned()));
         }
         if creates {
-            if wanted.password.is_empty() {
+            if request.password.is_empty() {
                 let text = format!("Cannot create user {name} with an empty password");
                 return refuse(StatusCode::BAD_REQUEST, text);
             }
             if self.users.contains_key(name) {
                 return refuse(StatusCode::CONFLICT, format!("User {name} already exists."));
             }
-            let mut user = User { grant: None, revoke: None, ..wanted.clone() };
+            let mut user = User { grant: None, revoke: None, ..request.clone() };
             add_root_role(&mut user);
             return Ok((user, true));
         }
         let old = self.user(name)?;
         let mut roles: BTreeSet<String> = old.roles.iter().flatten().cloned().collect();
-        for role in wanted.grant.iter().flatten() {
+        for role in request.grant.iter().flatten() {
             if !roles.insert(role.clone()) {
                 let text = format!("Granting duplicate role {role} for user {name}");
                 return refuse(StatusCode::CONFLICT, text);
             }
         }
-        for role in wanted.revoke.iter().flatten() {
+        for role in request.revoke.iter().flatten() {
             if !roles.remove(role) {
                 let text = format!("Revoking ungranted role {role} for user {name}");
                 return refuse(StatusCode::CONFLICT, text);
             }
         }
-        let password = if wanted.password.is_empty() { &old.password } else { &wanted.password };
+        let password = if request.password.is_empty() { &old.password } else { &request.password };
         let roles = Some(roles.into_iter().collect());
         let new = User { user: name.clone(), password: password.clone(), roles, ..User::default() };
         if new == old {
@@ -222,26 +222,26 @@ impl Security {
     }
 
     /// Returns the record that results from a request for a role, and whether the role is new.
-    pub(super) fn changed_role(&self, wanted: &Role) -> Result<(Role, bool), Refusal> {
-        let name = &wanted.role;
-        if wanted.is_change() && !wanted.permissions.kv.is_empty() {
+    pub(super) fn changed_role(&self, request: &Role) -> Result<(Role, bool), Refusal> {
+        let name = &request.role;
+        if request.is_change() && !request.permissions.kv.is_empty() {
             let text = "Role JSON contains both permissions and grant/revoke";
             return Err((StatusCode::BAD_REQUEST, text.to_owned()));
         }
         self.check_is_not_root(name)?;
-        if !wanted.is_change() {
+        if !request.is_change() {
             if self.roles.contains_key(name) {
                 return refuse(StatusCode::CONFLICT, format!("Role {name} already exists."));
             }
-            return Ok((Role { grant: None, revoke: None, ..wanted.clone() }, true));
+            return Ok((Role { grant: None, revoke: None, ..request.clone() }, true));
         }
         let old = self.role(name)?;
-        let (grant, revoke) = (wanted.grant.as_ref(), wanted.revoke.as_ref());
-        let list = |of: fn(&Access) -> &Option<Vec<String>>, kind: &str| {
+        let (grant, revoke) = (request.grant.as_ref(), request.revoke.as_ref());
+        let list = |of: fn(&Patterns) -> &Option<Vec<String>>, kind: &str| {
             let given = |change: Option<&Permissions>| change.and_then(|change| of(&change.kv).clone());
             patterns(of(&old.permissions.kv), given(grant).as_ref(), given(revoke).as_ref(), kind)
         };
-        let kv = Access { read: list(|kv| &kv.read, "read")?, write: list(|kv| &kv.write, "write")? };
+        let kv = Patterns { read: list(|kv| &kv.read, "read")?, write: list(|kv| &kv.write, "write")? };
         let new = Role { role: name.clone(), permissions: Permissions { kv }, ..Role::default() };
         if new == old {
             let text = "Role not updated. Use grant/revoke to update the role.";
@@ -280,7 +280,7 @@ impl Security {
     }
 
     /// Checks that authentication may be enabled or disabled.
-    pub(super) fn check_turns(&self, on: bool) -> Result<(), Refusal> {
+    pub(super) fn check_enable(&self, on: bool) -> Result<(), Refusal> {
         if on == self.enabled {
             let text = if on { "already enabled" } else { "already disabled" };
             return refuse(StatusCode::CONFLICT, text.to_owned());
@@ -292,13 +292,13 @@ impl Security {
     }
 
     /// Returns whether an authenticated user, or a guest, may access a key in this way.
-    pub(super) fn allows(&self, user: Option<&str>, wish: Wish<'_>) -> bool {
+    pub(super) fn allows(&self, user: Option<&str>, access: Access<'_>) -> bool {
         let Some(user) = user else {
             let guest = self.roles.get(GUEST);
-            return guest.is_some_and(|role| role.allows(Wish { recursive: false, ..wish }));
+            return guest.is_some_and(|role| role.allows(Access { recursive: false, ..access }));
         };
         let roles = self.user(user).ok().and_then(|user| user.roles).unwrap_or_default();
-        roles.iter().filter_map(|role| self.role(role).ok()).any(|role| role.allows(wish))
+        roles.iter().filter_map(|role| self.role(role).ok()).any(|role| role.allows(access))
     }
 
     /// Returns whether an authenticated user has the role `root`.

@@ -62,7 +62,7 @@ pub(in crate::http::v2) struct Store {
     following: OnceCell<()>,
     passwords: Passwords,
     /// For each hash, a digest of the last correct password, because bcrypt takes tens of milliseconds.
-    known: Mutex<BTreeMap<String, [u8; 32]>>,
+    verified: Mutex<BTreeMap<String, [u8; 32]>>,
 }
 
 impl Default for Store {
@@ -71,14 +71,14 @@ impl Default for Store {
             security: RwLock::default(),
             following: OnceCell::new(),
             passwords: Passwords::new(COST),
-            known: Mutex::default(),
+            verified: Mutex::default(),
         }
     }
 }
 
 impl Store {
     /// Returns the number of long polls that this cache has open.
-    pub(in crate::http::v2) fn waiting(&self) -> u64 {
+    pub(in crate::http::v2) fn own_watchers(&self) -> u64 {
         u64::from(self.following.initialized())
     }
 }
@@ -109,10 +109,10 @@ impl V2Http {
     /// Reloads the cache from the directory, and returns the store's index.
     async fn reload(&self) -> Result<u64, Error> {
         let path = Path::new(ROOT).expect("one level is allowed");
-        let answer =
+        let reply =
             self.read_own(V2Request::Get { path, recursive: true, quorum: false, now: now() }).await?;
         let mut security = Security::default();
-        if let V2Result::Event(event) = answer.result {
+        if let V2Result::Event(event) = reply.result {
             for node in &event.node.nodes {
                 match node.key.as_bytes().strip_prefix(ROOT) {
                     Some(b"/enabled") => security.enabled = node.value.as_deref() == Some(b"true"),
@@ -123,7 +123,7 @@ impl V2Http {
             }
         }
         *self.auth.security.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(security);
-        Ok(answer.index)
+        Ok(reply.index)
     }
 
     /// Reloads the cache after every change to the directory, including changes made through other members.
@@ -131,7 +131,7 @@ impl V2Http {
         let path = Path::new(ROOT).expect("one level is allowed");
         loop {
             let watch = Watch { path: path.clone(), recursive: true, since: index + 1 };
-            let found = self.read_own(V2Request::Wait(watch)).await.map(|answer| answer.result);
+            let found = self.read_own(V2Request::Wait(watch)).await.map(|reply| reply.result);
             if matches!(found, Ok(V2Result::Nothing)) {
                 continue;
             }
@@ -153,20 +153,20 @@ impl V2Http {
     /// Returns whether `password` is the user's password.
     pub(super) async fn is_password(&self, user: &User, password: &str) -> Result<bool, Error> {
         let digest: [u8; 32] = Sha256::digest(password).into();
-        let known = || self.auth.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if known().get(&user.password) == Some(&digest) {
+        let verified = || self.auth.verified.lock().unwrap_or_else(PoisonError::into_inner);
+        if verified().get(&user.password) == Some(&digest) {
             return Ok(true);
         }
         let hash = Secret(user.password.clone());
-        let right = self.auth.passwords.matches(password.to_owned(), hash).await?;
-        if right {
+        let correct = self.auth.passwords.matches(password.to_owned(), hash).await?;
+        if correct {
             let hashes =
                 self.security().await?.users.values().map(|user| user.password.clone()).collect::<Vec<_>>();
-            let mut known = known();
-            known.retain(|hash, _| hashes.contains(hash));
-            known.insert(user.password.clone(), digest);
+            let mut verified = verified();
+            verified.retain(|hash, _| hashes.contains(hash));
+            verified.insert(user.password.clone(), digest);
         }
-        Ok(right)
+        Ok(correct)
     }
 }
 
@@ -189,8 +189,8 @@ impl V2Call {
                 Command::CompareAndSwap { path, expected, value, ttl, refresh: false }
             }
         };
-        let answer = self.ask(V2Request::Change(V2Op { command, now: now() })).await?;
+        let reply = self.submit(V2Request::Change(V2Op { command, now: now() })).await?;
         self.reload().await?;
-        Ok(matches!(answer.result, V2Result::Event(_)))
+        Ok(matches!(reply.result, V2Result::Event(_)))
     }
 }

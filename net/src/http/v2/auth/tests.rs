@@ -23,11 +23,11 @@ fn security(users: &[(&str, &[&str])], roles: &[(&str, &str)]) -> Security {
 }
 
 #[test]
-fn patterns_decide_about_keys_and_what_is_below_them() {
+fn patterns_control_access_to_keys_and_their_children() {
     let roles = [("reader", r#"{"read":["/a/*","/b"]}"#), ("writer", r#"{"write":["/c*"]}"#)];
     let security = security(&[("alice", &["reader", "writer", "gone"]), ("root", &[])], &roles);
     let may = |user: Option<&str>, key: &str, writes: bool, recursive: bool| {
-        security.allows(user, Wish { key, writes, recursive })
+        security.allows(user, Access { key, writes, recursive })
     };
     let alice = Some("alice");
     for (key, writes, recursive, expected) in [

@@ -16,18 +16,18 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Room for three HTTP/2 frames of the usual 16 KiB, so that a large response takes one system call per four
 /// frames.
-const HELD_BYTES_MAX: usize = 56 << 10;
+const BUFFERED_BYTES_MAX: usize = 56 << 10;
 /// A buffer above this capacity is freed when it is empty at the end of a turn, because most connections are
 /// idle.
 const KEPT_BYTES_MAX: usize = 16 << 10;
 
 /// A stream that coalesces writes. Clones share the stream.
-pub(super) struct Gathered<S>(Arc<Mutex<Held<S>>>);
+pub(super) struct Coalesced<S>(Arc<Mutex<Buffered<S>>>);
 
-struct Held<S> {
+struct Buffered<S> {
     stream: S,
     /// If false, writes pass through unbuffered.
-    gathers: bool,
+    coalesces: bool,
     bytes: Vec<u8>,
     /// How many of `bytes` have been sent.
     sent: usize,
@@ -37,19 +37,19 @@ struct Held<S> {
     failed: Option<io::Error>,
 }
 
-impl<S> Clone for Gathered<S> {
+impl<S> Clone for Coalesced<S> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<S: AsyncWrite + Unpin> Gathered<S> {
+impl<S: AsyncWrite + Unpin> Coalesced<S> {
     /// Wraps a stream. Only HTTP/2 is coalesced: an HTTP/1.1 connection writes once per response anyway, and
     /// may leave its task when it is upgraded to a WebSocket.
     pub(super) fn new(stream: S, is_http2: bool) -> Self {
-        Self(Arc::new(Mutex::new(Held {
+        Self(Arc::new(Mutex::new(Buffered {
             stream,
-            gathers: is_http2,
+            coalesces: is_http2,
             bytes: Vec::new(),
             sent: 0,
             unflushed: false,
@@ -59,28 +59,28 @@ impl<S: AsyncWrite + Unpin> Gathered<S> {
 
     /// Sends the buffered bytes.
     pub(super) fn flush(&self, context: &mut Context<'_>) {
-        let mut held = self.held();
-        if held.failed.is_none()
-            && let Poll::Ready(Err(error)) = held.flush(context)
+        let mut buffered = self.buffered();
+        if buffered.failed.is_none()
+            && let Poll::Ready(Err(error)) = buffered.flush(context)
         {
-            held.failed = Some(error);
+            buffered.failed = Some(error);
             context.waker().wake_by_ref();
         }
     }
 
     /// Poisoning is ignored: only the connection's task locks the mutex, and a panic ends that task.
-    fn held(&self) -> MutexGuard<'_, Held<S>> {
+    fn buffered(&self) -> MutexGuard<'_, Buffered<S>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<S> Held<S> {
+impl<S> Buffered<S> {
     fn check(&self) -> io::Result<()> {
         self.failed.as_ref().map_or(Ok(()), |error| Err(io::Error::new(error.kind(), error.to_string())))
     }
 }
 
-impl<S: AsyncWrite + Unpin> Held<S> {
+impl<S: AsyncWrite + Unpin> Buffered<S> {
     /// Sends the buffered bytes, and flushes the underlying stream.
     fn flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.bytes.is_empty() {
@@ -100,18 +100,18 @@ impl<S: AsyncWrite + Unpin> Held<S> {
     /// `more` was sent.
     fn send(&mut self, context: &mut Context<'_>, more: &[IoSlice<'_>]) -> Poll<io::Result<usize>> {
         loop {
-            let held = &self.bytes[self.sent..];
+            let buffered = &self.bytes[self.sent..];
             let stream = Pin::new(&mut self.stream);
             // A plain write uses `send`, which skips the kernel's checks for files.
             let len = ready!(match more {
-                [] => stream.poll_write(context, held),
-                _ => stream.poll_write_vectored(context, &[&[IoSlice::new(held)], more].concat()),
+                [] => stream.poll_write(context, buffered),
+                _ => stream.poll_write_vectored(context, &[&[IoSlice::new(buffered)], more].concat()),
             })?;
             if len == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.unflushed = true;
-            if let Some(sent) = len.checked_sub(held.len()) {
+            if let Some(sent) = len.checked_sub(buffered.len()) {
                 self.bytes.clear();
                 self.sent = 0;
                 return Poll::Ready(Ok(sent));
@@ -121,19 +121,19 @@ impl<S: AsyncWrite + Unpin> Held<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Gathered<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for Coalesced<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let mut held = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        held.check()?;
-        Pin::new(&mut held.stream).poll_read(context, buffer)
+        let mut buffered = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        buffered.check()?;
+        Pin::new(&mut buffered.stream).poll_read(context, buffer)
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for Coalesced<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }
@@ -143,24 +143,24 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
         context: &mut Context<'_>,
         slices: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let mut held = self.held();
-        if !held.gathers {
-            return Pin::new(&mut held.stream).poll_write_vectored(context, slices);
+        let mut buffered = self.buffered();
+        if !buffered.coalesces {
+            return Pin::new(&mut buffered.stream).poll_write_vectored(context, slices);
         }
-        held.check()?;
+        buffered.check()?;
         let len: usize = slices.iter().map(|slice| slice.len()).sum();
-        while held.bytes.len() + len > HELD_BYTES_MAX {
-            let sent = ready!(held.send(context, slices))?;
+        while buffered.bytes.len() + len > BUFFERED_BYTES_MAX {
+            let sent = ready!(buffered.send(context, slices))?;
             // The write may have ended exactly at the end of the buffered bytes.
             if sent > 0 || len == 0 {
                 return Poll::Ready(Ok(sent));
             }
         }
-        if held.bytes.len() + len > KEPT_BYTES_MAX {
-            let room = HELD_BYTES_MAX - held.bytes.len();
-            held.bytes.reserve_exact(room);
+        if buffered.bytes.len() + len > KEPT_BYTES_MAX {
+            let room = BUFFERED_BYTES_MAX - buffered.bytes.len();
+            buffered.bytes.reserve_exact(room);
         }
-        slices.iter().for_each(|slice| held.bytes.extend_from_slice(slice));
+        slices.iter().for_each(|slice| buffered.bytes.extend_from_slice(slice));
         Poll::Ready(Ok(len))
     }
 
@@ -170,16 +170,20 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Gathered<S> {
 
     /// Does nothing while coalescing, because [`Coalesced::flush`] sends the bytes.
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut held = self.held();
-        if held.gathers { Poll::Ready(Ok(())) } else { Pin::new(&mut held.stream).poll_flush(context) }
+        let mut buffered = self.buffered();
+        if buffered.coalesces {
+            Poll::Ready(Ok(()))
+        } else {
+            Pin::new(&mut buffered.stream).poll_flush(context)
+        }
     }
 
     fn poll_shutdown(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut held = self.held();
-        if !held.bytes.is_empty() {
-            ready!(held.send(context, &[]))?;
+        let mut buffered = self.buffered();
+        if !buffered.bytes.is_empty() {
+            ready!(buffered.send(context, &[]))?;
         }
-        Pin::new(&mut held.stream).poll_shutdown(context)
+        Pin::new(&mut buffered.stream).poll_shutdown(context)
     }
 }
 
@@ -192,18 +196,18 @@ mod tests {
 
     use super::*;
 
-    async fn flush(stream: &Gathered<impl AsyncWrite + Unpin>) {
+    async fn flush(stream: &Coalesced<impl AsyncWrite + Unpin>) {
         poll_fn(|context| {
             stream.flush(context);
-            if stream.held().bytes.is_empty() { Poll::Ready(()) } else { Poll::Pending }
+            if stream.buffered().bytes.is_empty() { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
     }
 
     #[tokio::test]
-    async fn small_writes_wait_for_the_end_of_the_turn_and_long_ones_take_them_along() {
+    async fn small_writes_are_sent_by_a_flush_or_with_a_large_write() {
         let (near, mut far) = duplex(1 << 20);
-        let mut stream = Gathered::new(near, true);
+        let mut stream = Coalesced::new(near, true);
         stream.write_all(b"one ").await.unwrap();
         AsyncWriteExt::flush(&mut stream).await.unwrap();
         stream.write_all(b"two ").await.unwrap();
@@ -213,17 +217,17 @@ mod tests {
         far.read_exact(&mut got).await.unwrap();
         assert_eq!(got, b"one two ");
         stream.write_all(b"short").await.unwrap();
-        stream.write_all(&[7; 2 * HELD_BYTES_MAX]).await.unwrap();
+        stream.write_all(&[7; 2 * BUFFERED_BYTES_MAX]).await.unwrap();
         flush(&stream.clone()).await;
-        let mut got = vec![0; 5 + 2 * HELD_BYTES_MAX];
+        let mut got = vec![0; 5 + 2 * BUFFERED_BYTES_MAX];
         far.read_exact(&mut got).await.unwrap();
         assert!(got.starts_with(b"short") && got[5..].iter().all(|byte| *byte == 7));
     }
 
     #[tokio::test]
-    async fn nothing_is_lost_or_doubled_when_the_socket_takes_little() {
+    async fn short_writes_lose_and_duplicate_nothing() {
         let (near, mut far) = duplex(100);
-        let stream = Gathered::new(near, true);
+        let stream = Coalesced::new(near, true);
         let bytes: Vec<u8> = (0..200_000_u32).map(|number| (number % 251) as u8).collect();
         let sent = bytes.clone();
         let writer = tokio::spawn(async move {
@@ -243,9 +247,9 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn other_streams_pass() {
+    async fn other_protocols_are_not_buffered() {
         let (near, mut far) = duplex(100);
-        Gathered::new(near, false).write_all(b"at once").await.unwrap();
+        Coalesced::new(near, false).write_all(b"at once").await.unwrap();
         let mut got = [0; 7];
         far.read_exact(&mut got).await.unwrap();
         assert_eq!(&got, b"at once");
@@ -254,9 +258,9 @@ mod tests {
     /// TLS accepts bytes that the socket has no room for, and sends them when it is flushed.
     #[tokio::test]
     async fn a_stream_with_its_own_buffer_is_flushed_until_the_socket_has_everything() {
-        for len in [1000, 2 * HELD_BYTES_MAX] {
+        for len in [1000, 2 * BUFFERED_BYTES_MAX] {
             let (near, mut far) = duplex(100);
-            let mut stream = Gathered::new(BufWriter::with_capacity(2 * len, near), true);
+            let mut stream = Coalesced::new(BufWriter::with_capacity(2 * len, near), true);
             stream.write_all(&vec![7; len]).await.unwrap();
             let mut received = 0;
             while received < len {

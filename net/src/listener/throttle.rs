@@ -31,59 +31,59 @@ const READ_BYTES_MAX: usize = 16 << 10;
 /// requests.
 const BUSY_READ_BYTES: usize = 2 << 10;
 /// Reading pauses at this many calls in flight, and resumes at half as many.
-const UNANSWERED_MAX: usize = 1000;
+const IN_FLIGHT_MAX: usize = 1000;
 /// How long a connection must be busy before it moves to the busy thread, and how long it must then be not
 /// busy before it moves back.
 const BUSY_MIN: Duration = Duration::from_millis(20);
-const RESTED_MIN: Duration = Duration::from_secs(1);
+const NOT_BUSY_MIN: Duration = Duration::from_secs(1);
 /// The maximum length of a pause.
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Tighter limits for a connection on the busy thread, because other clients' writes queue behind its calls
 /// in the log. The pause is short, so that the connection still gets many writes into each sync of a slow
 /// disk.
-const BUSY_UNANSWERED_MAX: usize = 96;
+const BUSY_IN_FLIGHT_MAX: usize = 96;
 const BUSY_PAUSE_MAX: Duration = Duration::from_millis(2);
 /// How long after their last request other clients count as active.
 const ACTIVE_FOR: Duration = Duration::from_millis(50);
 
 thread_local! {
     /// The number of requests that the current connection may still accept in this turn.
-    static LEFT: Cell<usize> = const { Cell::new(usize::MAX) };
+    static REQUESTS_LEFT: Cell<usize> = const { Cell::new(usize::MAX) };
     /// Whether calls of the current connection are waiting to start.
-    static WAITING: Cell<bool> = const { Cell::new(false) };
+    static CALLS_WAITING: Cell<bool> = const { Cell::new(false) };
     /// The number of bytes that the current connection may still read in this turn.
-    static UNREAD: Cell<usize> = const { Cell::new(usize::MAX) };
+    static BYTES_LEFT: Cell<usize> = const { Cell::new(usize::MAX) };
 }
 
 /// Runs `work` as one turn. Also returns whether the turn's quota of requests or bytes was used up.
-pub(super) fn take<T>(work: impl FnOnce() -> T) -> (T, bool) {
-    LEFT.set(REQUESTS_MAX);
-    UNREAD.set(READ_BYTES_MAX);
+pub(super) fn run_turn<T>(work: impl FnOnce() -> T) -> (T, bool) {
+    REQUESTS_LEFT.set(REQUESTS_MAX);
+    BYTES_LEFT.set(READ_BYTES_MAX);
     let (done, left) = crate::panics::finally(work, || {
-        WAITING.set(false);
-        LEFT.replace(usize::MAX).min(UNREAD.replace(usize::MAX))
+        CALLS_WAITING.set(false);
+        REQUESTS_LEFT.replace(usize::MAX).min(BYTES_LEFT.replace(usize::MAX))
     });
     (done, left == 0)
 }
 
 /// Counts a request against the current turn.
 pub(super) fn count_request() {
-    LEFT.set(LEFT.get().saturating_sub(1));
+    REQUESTS_LEFT.set(REQUESTS_LEFT.get().saturating_sub(1));
 }
 
 /// Records how many calls of the current connection are waiting to start. Nothing more is read while any call
 /// is waiting.
 pub(super) fn set_waiting(calls: usize) {
-    WAITING.set(calls > 0);
+    CALLS_WAITING.set(calls > 0);
 }
 
 /// Returns whether the current connection must wait for its next turn before it reads again.
 pub(super) fn is_over() -> bool {
-    LEFT.get() == 0 || UNREAD.get() == 0 || WAITING.get()
+    REQUESTS_LEFT.get() == 0 || BYTES_LEFT.get() == 0 || CALLS_WAITING.get()
 }
 
 fn count_read(bytes: usize) {
-    UNREAD.set(UNREAD.get().saturating_sub(bytes));
+    BYTES_LEFT.set(BYTES_LEFT.get().saturating_sub(bytes));
 }
 
 /// The gap between two turns of a busy connection, during which the runtime polls the sockets and runs all
@@ -92,19 +92,19 @@ fn count_read(bytes: usize) {
 /// Responses wake a busy connection's task constantly. If it ran on every wake-up, the runtime would never
 /// run out of tasks, and would poll the sockets only after dozens of turns.
 #[derive(Debug)]
-pub(super) struct Rest {
+pub(super) struct Cooldown {
     over: AtomicBool,
     task: AtomicWaker,
 }
 
-impl Rest {
+impl Cooldown {
     /// Creates a cooldown that is already over.
     pub(super) fn new() -> Arc<Self> {
         Arc::new(Self { over: AtomicBool::new(true), task: AtomicWaker::new() })
     }
 
     /// Starts the cooldown. The task of `cx` is woken when it ends.
-    pub(super) fn begin(self: &Arc<Self>, cx: &Context<'_>) {
+    pub(super) fn start(self: &Arc<Self>, cx: &Context<'_>) {
         self.over.store(false, Ordering::Relaxed);
         self.task.register(cx.waker());
         let end = Waker::from(self.clone());
@@ -123,7 +123,7 @@ impl Rest {
     }
 }
 
-impl Wake for Rest {
+impl Wake for Cooldown {
     fn wake(self: Arc<Self>) {
         self.over.store(true, Ordering::Release);
         self.task.wake();
@@ -131,7 +131,7 @@ impl Wake for Rest {
 }
 
 /// Wraps the server's end of a connection, and throttles reading from it.
-pub(super) struct InTurn<S> {
+pub(super) struct Throttled<S> {
     stream: S,
     source: Source,
     counts: Option<Arc<Counts>>,
@@ -149,14 +149,14 @@ pub(super) struct InTurn<S> {
     moved: bool,
 }
 
-impl<S> InTurn<S> {
+impl<S> Throttled<S> {
     pub(super) fn new(stream: S, source: Source, counts: Option<Arc<Counts>>) -> Self {
         Self {
             stream,
             source,
             counts,
-            limit: Limit::new(UNANSWERED_MAX, PAUSE_MAX),
-            busy_limit: Limit::new(BUSY_UNANSWERED_MAX, BUSY_PAUSE_MAX),
+            limit: Limit::new(IN_FLIGHT_MAX, PAUSE_MAX),
+            busy_limit: Limit::new(BUSY_IN_FLIGHT_MAX, BUSY_PAUSE_MAX),
             others: (0, None),
             busy: false,
             since: None,
@@ -166,15 +166,15 @@ impl<S> InTurn<S> {
 
     /// Records whether the connection is busy, and moves it to the matching thread once that state has
     /// persisted.
-    fn note(&mut self, busy: bool) {
+    fn set_busy(&mut self, busy: bool) {
         if self.busy != busy {
             (self.busy, self.since) = (busy, None);
         }
         if busy != self.moved {
-            let limit = if busy { BUSY_MIN } else { RESTED_MIN };
+            let limit = if busy { BUSY_MIN } else { NOT_BUSY_MIN };
             if self.since.get_or_insert_with(Instant::now).elapsed() >= limit {
                 (self.moved, self.since) = (busy, None);
-                connection_threads::belongs(if busy { Kind::Busy } else { Kind::Ordinary });
+                connection_threads::move_to(if busy { Kind::Busy } else { Kind::Ordinary });
             }
         }
     }
@@ -189,7 +189,7 @@ impl<S> InTurn<S> {
     }
 
     /// Becomes ready when few enough calls are in flight, or when the pause has timed out.
-    fn poll_answered(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+    fn poll_below_limit(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         ready!(self.limit.poll(cx, &self.source, self.counts.as_deref()));
         if self.moved && self.others_are_active() {
             self.busy_limit.poll(cx, &self.source, self.counts.as_deref())
@@ -218,11 +218,11 @@ impl Limit {
     fn poll(&mut self, cx: &mut Context<'_>, source: &Source, counts: Option<&Counts>) -> Poll<()> {
         let half = self.usual / 2;
         if self.pause.is_none() {
-            let taken = source.taken();
-            if taken <= half {
+            let in_flight = source.in_flight();
+            if in_flight <= half {
                 self.current = self.usual;
             }
-            if taken < self.current {
+            if in_flight < self.current {
                 return Poll::Ready(());
             }
             if let Some(counts) = counts {
@@ -230,28 +230,28 @@ impl Limit {
             }
         }
         let pause = self.pause.get_or_insert_with(|| Box::pin(tokio::time::sleep(self.pause_max)));
-        if source.poll_taken(cx, half).is_pending() {
+        if source.poll_in_flight_at_most(cx, half).is_pending() {
             ready!(pause.as_mut().poll(cx));
         }
-        (self.current, self.pause) = (self.usual.max(source.taken() + half), None);
+        (self.current, self.pause) = (self.usual.max(source.in_flight() + half), None);
         Poll::Ready(())
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for InTurn<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for Throttled<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if is_over() {
             // No waker is needed: the code that runs the turn schedules the next turn.
-            this.note(true);
+            this.set_busy(true);
             return Poll::Pending;
         }
-        if this.poll_answered(cx).is_pending() {
+        if this.poll_below_limit(cx).is_pending() {
             return Poll::Pending;
         }
         if !this.busy {
             if this.moved {
-                this.note(false);
+                this.set_busy(false);
             }
             let before = buf.filled().len();
             let read = Pin::new(&mut this.stream).poll_read(cx, buf);
@@ -269,13 +269,13 @@ impl<S: AsyncRead + Unpin> AsyncRead for InTurn<S> {
         buf.advance(count);
         count_read(count);
         if read.is_pending() {
-            this.note(false);
+            this.set_busy(false);
         }
         read
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for InTurn<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for Throttled<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.get_mut().stream).poll_write(cx, bytes)
     }
@@ -309,23 +309,23 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-    use crate::fair::Place;
+    use crate::fair::InFlight;
 
-    fn places(source: &Source, count: usize) -> Vec<Place> {
-        (0..count).map(|_| source.run(Place::take)).collect()
+    fn guards(source: &Source, count: usize) -> Vec<InFlight> {
+        (0..count).map(|_| source.run(InFlight::start)).collect()
     }
 
     #[tokio::test]
-    async fn a_connection_with_many_unanswered_calls_is_read_when_half_are_answered() {
+    async fn reading_pauses_at_the_in_flight_limit_and_resumes_at_half() {
         let (mut client, server) = tokio::io::duplex(1 << 10);
         let (source, counts) = (Source::new(None), Arc::new(Counts::default()));
-        let mut server = InTurn::new(server, source.clone(), Some(counts.clone()));
+        let mut server = Throttled::new(server, source.clone(), Some(counts.clone()));
         client.write_all(b"one").await.unwrap();
-        let mut unanswered = places(&source, UNANSWERED_MAX - 1);
+        let mut calls = guards(&source, IN_FLIGHT_MAX - 1);
         assert_eq!(server.read(&mut [0; 8]).await.unwrap(), 3);
-        unanswered.extend(places(&source, 1));
+        calls.extend(guards(&source, 1));
         client.write_all(b"more").await.unwrap();
-        let begin = Instant::now();
+        let start = Instant::now();
         assert!(server.read(&mut [0; 8]).now_or_never().is_none(), "too many are unanswered");
         assert_eq!(counts.paused.load(Ordering::Relaxed), 1);
         let reading = tokio::spawn(async move {
@@ -333,23 +333,23 @@ mod tests {
             (server, count)
         });
         tokio::task::yield_now().await;
-        unanswered.truncate(UNANSWERED_MAX / 2);
+        calls.truncate(IN_FLIGHT_MAX / 2);
         let (mut server, count) = reading.await.unwrap();
         assert_eq!(count, 4);
         // Reading resumes after the maximum pause even if the member never responds.
-        unanswered.extend(places(&source, UNANSWERED_MAX));
+        calls.extend(guards(&source, IN_FLIGHT_MAX));
         client.write_all(b"ping").await.unwrap();
         assert_eq!(server.read(&mut [0; 8]).await.unwrap(), 4);
-        assert!(begin.elapsed() >= PAUSE_MAX && counts.paused.load(Ordering::Relaxed) == 2);
+        assert!(start.elapsed() >= PAUSE_MAX && counts.paused.load(Ordering::Relaxed) == 2);
     }
 
     #[tokio::test]
     async fn a_turn_ends_after_some_requests() {
         let (mut client, server) = tokio::io::duplex(1 << 10);
-        let mut server = InTurn::new(server, Source::new(None), None);
+        let mut server = Throttled::new(server, Source::new(None), None);
         client.write_all(b"12").await.unwrap();
         let mut turn = |requests| {
-            take(|| {
+            run_turn(|| {
                 let mut byte = [0];
                 assert!(server.read(&mut byte).now_or_never().is_some());
                 (0..requests).for_each(|_| count_request());
@@ -361,12 +361,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_turn_ends_after_some_bytes_though_no_request_was_handed_out() {
+    async fn a_turn_ends_at_the_byte_limit_without_any_request() {
         let (mut client, server) = tokio::io::duplex(3 * READ_BYTES_MAX);
-        let mut server = InTurn::new(server, Source::new(None), None);
+        let mut server = Throttled::new(server, Source::new(None), None);
         client.write_all(&vec![0; 2 * READ_BYTES_MAX + 1]).await.unwrap();
         let mut turn = || {
-            take(|| {
+            run_turn(|| {
                 let mut buffer = [0; 1 << 10];
                 std::iter::from_fn(|| server.read(&mut buffer).now_or_never())
                     .map(Result::unwrap)
@@ -378,44 +378,44 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn others_have_their_turn_while_one_rests() {
-        let rest = Rest::new();
+    async fn other_tasks_run_during_a_cooldown() {
+        let cooldown = Cooldown::new();
         let (mut client, mut other) = tokio::io::duplex(1 << 10);
         let served = tokio::spawn(async move { other.read(&mut [0; 8]).await.unwrap() });
-        let mut began = false;
+        let mut started = false;
         client.write_all(b"hello").await.unwrap();
         poll_fn(|cx| {
-            if !std::mem::replace(&mut began, true) {
-                assert!(rest.is_over(cx));
-                rest.begin(cx);
+            if !std::mem::replace(&mut started, true) {
+                assert!(cooldown.is_over(cx));
+                cooldown.start(cx);
             }
-            if rest.is_over(cx) { Poll::Ready(()) } else { Poll::Pending }
+            if cooldown.is_over(cx) { Poll::Ready(()) } else { Poll::Pending }
         })
         .await;
         assert!(served.is_finished());
     }
 
     #[tokio::test]
-    async fn a_busy_connection_pauses_sooner_and_may_ask_more_of_a_slow_member() {
+    async fn a_busy_connection_has_a_lower_limit_that_grows_if_the_member_is_slow() {
         let (source, counts) = (Source::new(None), Arc::new(Counts::default()));
-        let mut server = InTurn::new((), source.clone(), Some(counts.clone()));
+        let mut server = Throttled::new((), source.clone(), Some(counts.clone()));
         server.moved = true;
-        let mut unanswered = places(&source, BUSY_UNANSWERED_MAX);
-        assert!(poll_fn(|cx| server.poll_answered(cx)).now_or_never().is_some(), "it is the only client");
-        let mut other = InTurn::new(tokio::io::repeat(0), Source::new(None), Some(counts.clone()));
-        let mut poll = |server: &mut InTurn<()>, cx: &mut Context<'_>| {
+        let mut calls = guards(&source, BUSY_IN_FLIGHT_MAX);
+        assert!(poll_fn(|cx| server.poll_below_limit(cx)).now_or_never().is_some(), "it is the only client");
+        let mut other = Throttled::new(tokio::io::repeat(0), Source::new(None), Some(counts.clone()));
+        let mut poll = |server: &mut Throttled<()>, cx: &mut Context<'_>| {
             assert!(other.read_u8().now_or_never().is_some());
-            server.poll_answered(cx)
+            server.poll_below_limit(cx)
         };
         let idle = &mut Context::from_waker(Waker::noop());
         let paused = || counts.paused.load(Ordering::Relaxed);
         poll_fn(|cx| poll(&mut server, cx)).await;
         assert_eq!(paused(), 1);
-        unanswered.extend(places(&source, BUSY_UNANSWERED_MAX / 2 - 1));
+        calls.extend(guards(&source, BUSY_IN_FLIGHT_MAX / 2 - 1));
         assert!(poll(&mut server, idle).is_ready(), "the limit has grown");
-        unanswered.clear();
+        calls.clear();
         assert!(poll(&mut server, idle).is_ready());
-        unanswered.extend(places(&source, BUSY_UNANSWERED_MAX));
+        calls.extend(guards(&source, BUSY_IN_FLIGHT_MAX));
         poll_fn(|cx| poll(&mut server, cx)).await;
         assert_eq!(paused(), 2, "the member has caught up, so the usual limit applies");
     }

@@ -17,7 +17,7 @@ use tokio::sync::OwnedSemaphorePermit;
 const READ_BYTES_MAX: usize = 4 << 20;
 
 /// Wraps the server's end of a connection, and stops reading while writes are blocked.
-pub(super) struct Unread<S> {
+pub(super) struct Backpressure<S> {
     stream: S,
     /// The bytes read since a write first blocked; `None` while writes succeed.
     blocked: Option<usize>,
@@ -27,7 +27,7 @@ pub(super) struct Unread<S> {
     _permit: Option<OwnedSemaphorePermit>,
 }
 
-impl<S> Unread<S> {
+impl<S> Backpressure<S> {
     pub(super) fn new(stream: S, permit: Option<OwnedSemaphorePermit>) -> Self {
         Self { stream, blocked: None, reader: None, _permit: permit }
     }
@@ -46,7 +46,7 @@ impl<S> Unread<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Unread<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for Backpressure<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let Some(count) = &mut this.blocked else { return Pin::new(&mut this.stream).poll_read(cx, buf) };
@@ -61,7 +61,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Unread<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Unread<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for Backpressure<S> {
     fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let written = Pin::new(&mut this.stream).poll_write(cx, bytes);
@@ -99,9 +99,9 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_client_is_read_as_far_as_it_reads() {
+    async fn reading_stops_while_the_client_does_not_read() {
         let (mut client, server) = tokio::io::duplex(1 << 20);
-        let mut server = Unread::new(server, None);
+        let mut server = Backpressure::new(server, None);
         server.write_all(&vec![1; 1 << 20]).await.unwrap();
         assert!(server.write_all(b"more").now_or_never().is_none(), "the client has not read");
         let mut buffer = vec![0; 1 << 20];

@@ -16,46 +16,46 @@ use crate::wake_flag::WakeFlag;
 
 /// The number of responses that may be runnable at once: enough for each core to continue with the next
 /// response immediately.
-const AT_ONCE: usize = 4;
+const RUNNABLE_MAX: usize = 4;
 
 /// The permits that all sliced responses share.
 #[derive(Clone, Debug)]
-pub(super) struct Turns(Arc<Semaphore>);
+pub(super) struct Permits(Arc<Semaphore>);
 
 type Waiting = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// Makes one response wait for its turn before each slice.
-pub(super) struct Turn {
-    turns: Turns,
+pub(super) struct Pacer {
+    permits: Permits,
     waiting: Option<Waiting>,
     /// Filters out unrelated polls, any of which would end the yield early.
     woken: WakeFlag,
 }
 
-impl fmt::Debug for Turn {
+impl fmt::Debug for Pacer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Turn").field("waits", &self.waiting.is_some()).finish_non_exhaustive()
+        f.debug_struct("Pacer").field("waits", &self.waiting.is_some()).finish_non_exhaustive()
     }
 }
 
-impl Default for Turns {
+impl Default for Permits {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(AT_ONCE)))
+        Self(Arc::new(Semaphore::new(RUNNABLE_MAX)))
     }
 }
 
-impl Turn {
-    pub(super) fn new(turns: Turns) -> Self {
-        Self { turns, waiting: None, woken: WakeFlag::new() }
+impl Pacer {
+    pub(super) fn new(permits: Permits) -> Self {
+        Self { permits, waiting: None, woken: WakeFlag::new() }
     }
 
     /// Acquires a permit, and yields until the thread has served all other ready connections. The permit is
     /// released when this returns, so the next response runs after the caller, or on another thread.
     pub(super) fn poll(&mut self, context: &Context<'_>) -> Poll<()> {
         let waiting = self.waiting.get_or_insert_with(|| {
-            let turns = self.turns.0.clone();
+            let permits = self.permits.0.clone();
             Box::pin(async move {
-                let _turn = turns.acquire().await;
+                let _permit = permits.acquire().await;
                 tokio::task::yield_now().await;
             })
         });
@@ -73,14 +73,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn another_task_waits_for_few_slices_however_many_answers_are_ready() {
-        let (turns, sent) = (Turns::default(), Arc::new(AtomicUsize::new(0)));
+    async fn other_tasks_wait_for_few_slices_however_many_responses_are_ready() {
+        let (permits, sent) = (Permits::default(), Arc::new(AtomicUsize::new(0)));
         for _ in 0..50 {
-            let (mut turn, sent) = (Turn::new(turns.clone()), sent.clone());
+            let (mut pacer, sent) = (Pacer::new(permits.clone()), sent.clone());
             tokio::spawn(async move {
                 for _ in 0..10 {
                     // A connection also polls its response for unrelated reasons.
-                    poll_fn(|cx| if turn.poll(cx).is_ready() { Poll::Ready(()) } else { turn.poll(cx) })
+                    poll_fn(|cx| if pacer.poll(cx).is_ready() { Poll::Ready(()) } else { pacer.poll(cx) })
                         .await;
                     sent.fetch_add(1, Ordering::Relaxed);
                 }
@@ -90,7 +90,7 @@ mod tests {
         while seen < 500 {
             tokio::task::yield_now().await;
             let before = std::mem::replace(&mut seen, sent.load(Ordering::Relaxed));
-            assert!(seen - before <= 2 * AT_ONCE, "{} slices in a row", seen - before);
+            assert!(seen - before <= 2 * RUNNABLE_MAX, "{} slices in a row", seen - before);
         }
     }
 }

@@ -7,30 +7,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant, SystemTime};
 
-use cairn_core::api::{Request, Response, WatchBatch, WatchCreateRequest};
+use cairn_core::api::{Request, WatchBatch, WatchCreateRequest};
 use cairn_core::caller::Caller;
 use cairn_core::error::Error;
-use cairn_core::mvcc::StoreView;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::audit::Entry;
 use crate::fair::InFlight;
-use crate::large_reply::LargeReply;
+use crate::reply::{LargeReply, Reply};
 use crate::stages::{self, Stages};
 
 /// Identifies a watch stream on this member. Ids are never reused.
 pub type StreamId = u64;
-
-/// The member's reply to a request.
-#[derive(Debug)]
-pub struct Reply {
-    /// Header and body.
-    pub response: Response,
-    /// The pinned view; present only for `Request::Snapshot`.
-    pub view: Option<StoreView>,
-    /// Present only if the response is large.
-    pub large: Option<LargeReply>,
-}
 
 /// The outcome of a request, with its timing.
 #[derive(Debug)]

@@ -42,7 +42,6 @@ use hyper_util::server::conn::auto;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
-use tonic::service::Routes;
 use tonic::transport::server::TcpConnectInfo;
 use tower::ServiceExt;
 
@@ -50,7 +49,7 @@ use self::body::OutBody;
 use crate::connection_threads::ConnectionThreads;
 use crate::fair::{Counts, Source};
 use crate::http2::{authority, pings};
-use crate::routes::HttpRouter;
+use crate::routes::{Grpc, HttpRouter};
 use crate::services::{Direct, Method};
 
 pub use bind::{BindError, SocketOptions};
@@ -135,21 +134,6 @@ impl Default for ListenerOptions {
     }
 }
 
-/// The gRPC services of a port.
-#[derive(Clone, Debug)]
-pub struct Grpc {
-    /// The routes of all services.
-    pub routes: Routes,
-    /// The fast path for the most frequent calls.
-    pub direct: Option<Direct>,
-}
-
-impl From<Routes> for Grpc {
-    fn from(routes: Routes) -> Self {
-        Self { routes, direct: None }
-    }
-}
-
 /// A type-erased stream, so that rare kinds of streams share one compiled copy of the serving code.
 trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
@@ -198,19 +182,19 @@ impl Listener {
     /// The runtime cannot register the socket.
     pub fn serve(
         self,
-        pages: impl Into<HttpRouter>,
+        http: impl Into<HttpRouter>,
         grpc: impl Into<Grpc>,
         options: ListenerOptions,
     ) -> io::Result<Serving> {
-        self.start(pages.into(), grpc.into(), options)
+        self.start(http.into(), grpc.into(), options)
     }
 
     /// This function is not generic, so that the serving code is compiled once, in this crate.
-    fn start(self, pages: HttpRouter, grpc: Grpc, options: ListenerOptions) -> io::Result<Serving> {
+    fn start(self, http: HttpRouter, grpc: Grpc, options: ListenerOptions) -> io::Result<Serving> {
         let (phase, phases) = watch::channel(Phase::Serving);
         let Grpc { routes, direct } = grpc;
         let grpc = routes.prepare().into_axum_router();
-        let http = pages.into_router();
+        let http = http.into_router();
         let serve = Arc::new(Serve { http, grpc, direct, options, phases });
         match self.socket {
             Socket::Tcp(socket) => {

@@ -7,11 +7,10 @@
 //! [`fatal`].
 
 use std::cell::Cell;
+use std::net::IpAddr;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
-
-use crate::fair::Source;
 
 static CONTAINED: AtomicU64 = AtomicU64::new(0);
 
@@ -23,12 +22,13 @@ thread_local! {
     static UNREPORTED: Cell<Option<String>> = const { Cell::new(None) };
 }
 
-/// Installs the panic hook of the process.
-pub fn install_hook() {
+/// Installs the panic hook of the process. `in_connection` returns whether the current thread is running a
+/// connection's task.
+pub fn install_hook(in_connection: fn() -> bool) {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         let earlier = UNREPORTED.replace(Some(panic.to_string()));
-        if FATAL.get() || Source::current().is_none() || earlier.is_some() {
+        if FATAL.get() || !in_connection() || earlier.is_some() {
             earlier.inspect(|earlier| eprintln!("{earlier}"));
             print(panic);
             std::process::abort();
@@ -57,11 +57,6 @@ pub fn finally<T, U>(work: impl FnOnce() -> T, finish: impl FnOnce() -> U) -> (T
     (result.unwrap_or_else(|panic| resume_unwind(panic)), finished)
 }
 
-/// Runs `work` for a request that has no task of its own, such as a datagram; `None` if it panics.
-pub fn contain<T>(source: &Source, work: impl FnOnce() -> T) -> Option<T> {
-    catch_unwind(AssertUnwindSafe(|| source.run(work))).ok()
-}
-
 /// Locks shared state that would give other clients wrong results after a partial update. Aborts if the mutex
 /// is poisoned.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -70,12 +65,11 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
         .unwrap_or_else(|_| fatal(|| panic!("an earlier panic has interrupted an update of shared state")))
 }
 
-/// Handles a panic that unwinds out of a task of `source`.
-pub(crate) fn report(source: &Source) {
-    if let Some(panic) = UNREPORTED.take() {
-        CONTAINED.fetch_add(1, Ordering::Relaxed);
-        let remote = source.address().map(tracing::field::display);
-        tracing::error!(remote, panic, "closed a connection after a panic; please report this bug");
-        source.close();
-    }
+/// Logs and counts the panic that is unwinding out of a connection's task. Returns false if it was already reported.
+pub(crate) fn report(address: Option<IpAddr>) -> bool {
+    let Some(panic) = UNREPORTED.take() else { return false };
+    CONTAINED.fetch_add(1, Ordering::Relaxed);
+    let remote = address.map(tracing::field::display);
+    tracing::error!(remote, panic, "closed a connection after a panic; please report this bug");
+    true
 }

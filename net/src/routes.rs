@@ -6,6 +6,8 @@
 //! Invariant: a port serves exactly the routes that are registered for it. The debug log lists them, and a
 //! test checks that list.
 
+pub(crate) mod admit;
+
 use std::sync::Arc;
 
 use axum::Router;
@@ -13,8 +15,8 @@ use axum::routing::MethodRouter;
 use tonic::service::Routes;
 
 use crate::admission::{Admission, Policy};
-use crate::http::{admit, not_found};
-use crate::listener::Grpc;
+use crate::http_response::not_found;
+use crate::services::Direct;
 
 /// A kind of listener. The kinds differ in which clients can connect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,6 +59,21 @@ impl HttpRouter {
 impl From<Router> for HttpRouter {
     fn from(router: Router) -> Self {
         Self(router)
+    }
+}
+
+/// The gRPC services of a port.
+#[derive(Clone, Debug)]
+pub struct Grpc {
+    /// The routes of all services.
+    pub routes: Routes,
+    /// The fast path for the most frequent calls.
+    pub direct: Option<Direct>,
+}
+
+impl From<Routes> for Grpc {
+    fn from(routes: Routes) -> Self {
+        Self { routes, direct: None }
     }
 }
 

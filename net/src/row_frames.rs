@@ -26,8 +26,8 @@ use prost::Message;
 use prost::encoding::encoded_len_varint;
 use tokio::sync::mpsc;
 
-pub use self::shared::{Lists, SharedRows};
-pub use self::slices::{RowSlices, SLICED_BYTES, Slice, start_sliced};
+pub use self::shared::{Lists, SharedRows, Slice};
+pub use self::slices::{RowSlices, SLICED_BYTES, start_sliced};
 use cairn_client::proto::etcdserverpb as pb;
 
 use self::pacing::Pacer;
@@ -111,7 +111,7 @@ impl RowFrames {
                 Some(Ok(bytes))
             }
             None if self.missing == 0 => None,
-            None => Some(Err(format!("{} bytes of the answer could not be read", self.missing))),
+            None => Some(Err(format!("{} bytes of the response could not be read", self.missing))),
         })
     }
 }
@@ -444,7 +444,7 @@ mod tests {
         let (mut frames, writer) = lay_out(HEADER, &selected);
         drop(writer);
         let error = received(&mut frames).await.unwrap_err();
-        assert!(error.ends_with("bytes of the answer could not be read"), "{error}");
+        assert!(error.ends_with("bytes of the response could not be read"), "{error}");
     }
 
     #[test]

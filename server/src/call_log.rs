@@ -7,7 +7,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_net::services::{CallLog, Report, WatchResponses};
+use cairn_net::call_report::Report;
+use cairn_net::services::{CallLog, WatchResponses};
 
 use crate::log::{SAMPLED, Sampler, timestamp};
 use crate::metrics::{Metrics, RequestStage};

@@ -16,7 +16,7 @@ pub fn main() -> ExitCode {
     if pid1::is_pid1() {
         return pid1::run();
     }
-    cairn_net::panics::install_hook();
+    cairn_net::panics::install_hook(cairn_net::fair::Source::is_any_current);
     // Unrelated variables may not be UTF-8, so the conversion is lossy instead of failing.
     let text = |value: OsString| value.to_string_lossy().into_owned();
     let env: BTreeMap<String, String> =

@@ -15,7 +15,8 @@ use tokio::sync::watch;
 use super::{Admission, Policy};
 use crate::audit::{Entry, Record};
 use crate::auth::Credentials;
-use crate::handle::{MemberStatus, Reply, Submission};
+use crate::handle::{MemberStatus, Submission};
+use crate::reply::Reply;
 
 /// A client's access to the member. Only [`Admission`] can create this handle.
 #[derive(Clone, Debug)]

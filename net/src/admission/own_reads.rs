@@ -10,7 +10,7 @@ use cairn_core::error::Error;
 use cairn_core::mvcc::StoreView;
 
 use super::{Admission, ClientHandle};
-use crate::handle::Reply;
+use crate::reply::{Reply, unexpected_reply};
 
 impl Admission {
     /// Performs the read of a health check, and discards the result.
@@ -48,6 +48,6 @@ impl ClientHandle {
             Err(error) => return Err(error),
         }
         let reply = self.admission.0.handle.request(Request::Snapshot, None).await?;
-        reply.view.ok_or_else(|| Error::Other("cairn: unexpected reply".to_owned()))
+        reply.view.ok_or_else(unexpected_reply)
     }
 }

@@ -24,7 +24,8 @@ use cairn_core::caller::Caller;
 use cairn_core::error::Error;
 use cairn_core::node::AuthUpdate;
 
-use crate::handle::{Handle, Reply};
+use crate::handle::Handle;
+use crate::reply::{Reply, unexpected_reply};
 pub(crate) use credentials::{Credentials, basic};
 pub use jwt::{Jwt, JwtOptions};
 pub(crate) use password::Passwords;
@@ -195,7 +196,7 @@ impl Authenticator {
         let reply = handle.request(Request::Auth(request), None).await;
         let (hash, checked) = match reply.map(|reply| reply.response.body) {
             Ok(ResponseBody::Auth(AuthResponse::Credentials { hash, revision })) => (hash, revision),
-            Ok(_) => return Err(Error::Other("cairn: unexpected reply".to_owned())),
+            Ok(_) => return Err(unexpected_reply()),
             Err(Error::AuthFailed) => {
                 // Take as long as for an existing user, so that timing does not reveal which users exist.
                 self.passwords.simulate_check(password).await?;
@@ -223,7 +224,7 @@ impl Authenticator {
                 let token = token.clone();
                 Ok((reply, token))
             }
-            _ => Err(Error::Other("cairn: unexpected reply".to_owned())),
+            _ => Err(unexpected_reply()),
         }
     }
 

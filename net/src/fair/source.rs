@@ -10,6 +10,7 @@
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::net::IpAddr;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll};
@@ -79,6 +80,11 @@ impl Source {
         CURRENT.with_borrow(Clone::clone)
     }
 
+    /// Returns whether a connection's task is running on this thread.
+    pub fn is_any_current() -> bool {
+        CURRENT.with_borrow(Option::is_some)
+    }
+
     /// Returns whether any connection of this process has far more calls in flight than ordinary clients
     /// need.
     pub fn any_is_heavy() -> bool {
@@ -103,13 +109,19 @@ impl Source {
             fn drop(&mut self) {
                 if let Some(source) = CURRENT.replace(self.0.take())
                     && std::thread::panicking()
+                    && panics::report(source.address())
                 {
-                    panics::report(&source);
+                    source.close();
                 }
             }
         }
         let _restore = Restore(CURRENT.replace(Some(self.clone())));
         work()
+    }
+
+    /// Runs `work` for a request that has no task of its own, such as a datagram. Returns `None` if it panics.
+    pub fn catch_panic<T>(&self, work: impl FnOnce() -> T) -> Option<T> {
+        catch_unwind(AssertUnwindSafe(|| self.run(work))).ok()
     }
 
     /// Attributes a task to the current connection. Use this for every task that is spawned for a request.

@@ -19,9 +19,10 @@ use tower::ServiceExt as _;
 
 use super::ui::{self, Ui};
 use super::v2::{self, V2Http};
-use super::{TEXT, error, log_level, not_found, refuse_method, respond, version};
+use super::{log_level, version};
 use crate::admission::{Admission, Policy};
 use crate::handle::MemberStatus;
+use crate::http_response::{TEXT, error, not_found, reject_method, respond};
 use crate::routes::{Port, RouteTable};
 
 const METRICS_TYPE: HeaderValue = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
@@ -103,7 +104,12 @@ pub fn routes(state: ClientHttp) -> RouteTable {
     add("/readyz/{check}", Policy::Public, Port::MONITORING, any(ready_check));
     add("/version", Policy::Public, Port::HTTP, any(versions));
     add("/debug/vars", Policy::Public, Port::HTTP, any(debug_vars));
-    add("/config/local/log", Policy::Root, Port::HTTP, any(log_level::change));
+    add(
+        "/config/local/log",
+        Policy::Root,
+        Port::HTTP,
+        any(log_level::change).with_state(state.set_log_level),
+    );
     for path in super::gateway::paths() {
         add(&path, Policy::Forwarded, Port::HTTP, any(gateway));
     }
@@ -175,7 +181,7 @@ async fn debug_vars(State(state): State<Arc<ClientHttp>>) -> Response {
 }
 
 async fn versions(State(state): State<Arc<ClientHttp>>, method: Method) -> Response {
-    if let Some(refusal) = refuse_method(&method, false) {
+    if let Some(refusal) = reject_method(&method, "GET") {
         return refusal;
     }
     let cluster_version = state.admission.status().borrow().cluster_version.clone();
@@ -195,7 +201,7 @@ struct Health<'a> {
 }
 
 async fn health(State(state): State<Arc<ClientHttp>>, method: Method, pairs: Pairs) -> Response {
-    if let Some(refusal) = refuse_method(&method, false) {
+    if let Some(refusal) = reject_method(&method, "GET") {
         return refusal;
     }
     let serializable = query_values(&pairs, "serializable").next() == Some("true");
@@ -290,7 +296,7 @@ impl ClientHttp {
         method: &Method,
         pairs: &Pairs,
     ) -> Response {
-        if let Some(refusal) = refuse_method(method, false) {
+        if let Some(refusal) = reject_method(method, "GET") {
             return refusal;
         }
         let excluded: Vec<&str> = query_values(pairs, "exclude").collect();

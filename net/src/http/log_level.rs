@@ -1,16 +1,13 @@
 //! `PUT /config/local/log` changes the log level without a restart, as in etcd 3.4.
 
-use std::sync::Arc;
-
 use axum::body::to_bytes;
 use axum::extract::{Extension, Request, State};
 use axum::response::Response;
-use http::{HeaderValue, Method, StatusCode, header};
+use http::StatusCode;
 use serde::Deserialize;
 
-use super::client_port::ClientHttp;
-use super::{JSON, error, respond};
 use crate::admission::ClientHandle;
+use crate::http_response::{JSON, reject_method, respond};
 
 const BODY_BYTES_MAX: usize = 1 << 16;
 
@@ -26,18 +23,16 @@ fn bad_request(text: &str) -> Response {
 
 /// Sets the level that the body names.
 pub(super) async fn change(
-    State(state): State<Arc<ClientHttp>>,
+    State(set_level): State<fn(&str) -> bool>,
     Extension(client): Extension<ClientHandle>,
     request: Request,
 ) -> Response {
-    if request.method() != Method::PUT {
-        let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
-        response.headers_mut().insert(header::ALLOW, HeaderValue::from_static("PUT"));
-        return response;
+    if let Some(refusal) = reject_method(request.method(), "PUT") {
+        return refusal;
     }
     let body = to_bytes(request.into_body(), BODY_BYTES_MAX).await.unwrap_or_default();
     let Ok(Change { level }) = serde_json::from_slice(&body) else { return bad_request("Invalid json body") };
-    if !(state.set_log_level)(&level) {
+    if !set_level(&level) {
         return bad_request(&format!("Invalid log level {level}"));
     }
     client.record("PUT /config/local/log", Some(format!("level {level}")), None);

@@ -8,9 +8,10 @@ use cairn_client::peers::{CLUSTER_ID, MemberJson};
 use http::{HeaderValue, Method, StatusCode};
 use tokio::sync::watch;
 
-use super::{JSON, refuse_method, respond, version};
+use super::version;
 use crate::admission::Policy;
 use crate::handle::MemberStatus;
+use crate::http_response::{JSON, reject_method, respond};
 use crate::routes::{Port, RouteTable};
 
 /// Builds the HTTP routes of the peer port.
@@ -22,7 +23,7 @@ pub fn routes(status: watch::Receiver<MemberStatus>) -> RouteTable {
 }
 
 async fn members(State(status): State<watch::Receiver<MemberStatus>>, method: Method) -> Response {
-    if let Some(refusal) = refuse_method(&method, false) {
+    if let Some(refusal) = reject_method(&method, "GET") {
         return refusal;
     }
     let status = status.borrow().clone();
@@ -35,7 +36,9 @@ async fn members(State(status): State<watch::Receiver<MemberStatus>>, method: Me
 }
 
 async fn versions(State(status): State<watch::Receiver<MemberStatus>>, method: Method) -> Response {
-    if let Some(refusal) = refuse_method(&method, true) {
+    if method != Method::HEAD
+        && let Some(refusal) = reject_method(&method, "GET")
+    {
         return refusal;
     }
     let cluster_version = status.borrow().cluster_version.clone();

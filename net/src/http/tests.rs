@@ -17,8 +17,9 @@ use super::client_port::ClientHttp;
 use super::v2::{MessageStats, V2Http};
 use crate::admission::Admission;
 use crate::auth::{AuthOptions, Authenticator};
-use crate::handle::{Call, Handle, MemberStatus, Reply};
+use crate::handle::{Call, Handle, MemberStatus};
 use crate::listener::{Listener, ListenerOptions, SocketOptions};
+use crate::reply::Reply;
 use crate::routes::Port;
 
 /// Returns a fake member whose linearizable reads fail unless `quorum` is true.

@@ -8,6 +8,7 @@
 //! which they were sent. A broken connection loses the messages in flight, and is reported by
 //! [`PeerEvents::unreachable`].
 
+mod connect;
 mod contact;
 mod queue;
 mod route;
@@ -32,6 +33,8 @@ pub use transport::Transport;
 
 /// The maximum size of a message, snapshot header or call.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
+/// The maximum size of a gRPC message: the largest payload, and an allowance for protobuf framing.
+const ENCODED_BYTES_MAX: usize = MESSAGE_BYTES_MAX + (64 << 10);
 /// The maximum size of a snapshot chunk.
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;
 /// The error for a removed member. The wording is etcd's, because operators search for it.

@@ -20,10 +20,7 @@ use super::proto::peer_server::{self, Peer};
 use super::proto::{
     CallRequest, CallResponse, MessageBatch, MessagesAck, SnapshotAck, SnapshotChunk, snapshot_chunk::Part,
 };
-use super::{MESSAGE_BYTES_MAX, PeerConfig, PeerEvents, SnapshotSink, route};
-
-/// The allowance for protobuf framing around the largest message.
-const FRAMING_BYTES: usize = 64 << 10;
+use super::{ENCODED_BYTES_MAX, PeerConfig, PeerEvents, SnapshotSink, route};
 
 /// The gRPC service to add to the peer listener's routes.
 pub type PeerServer = peer_server::PeerServer<PeerService>;
@@ -75,8 +72,8 @@ impl PeerService {
     /// Returns the service with its size limits, ready for `Routes::add_service`.
     pub fn into_server(self) -> PeerServer {
         PeerServer::new(self)
-            .max_decoding_message_size(MESSAGE_BYTES_MAX + FRAMING_BYTES)
-            .max_encoding_message_size(MESSAGE_BYTES_MAX + FRAMING_BYTES)
+            .max_decoding_message_size(ENCODED_BYTES_MAX)
+            .max_encoding_message_size(ENCODED_BYTES_MAX)
     }
 
     fn slot(&self, from: MemberId) -> Arc<Slot> {

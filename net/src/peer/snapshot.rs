@@ -16,9 +16,9 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
+use super::connect::{client, dial};
 use super::proto::{SnapshotAck, SnapshotChunk, SnapshotData, SnapshotEnd, snapshot_chunk::Part};
-use super::transport::{client, dial};
-use super::{CHUNK_BYTES_MAX, PeerConfig, route};
+use super::{CHUNK_BYTES_MAX, PeerConfig, REMOVED_TEXT, route};
 
 /// The maximum number of chunks in flight.
 const WINDOW_CHUNKS: usize = 8;
@@ -53,18 +53,25 @@ impl Drop for Done {
     }
 }
 
-/// Why an attempt failed.
-enum Failure {
+/// Why a transfer, or one attempt at it, failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
     /// Another attempt may succeed.
+    #[error("{0}")]
     Retry(String),
     /// Retrying cannot help.
+    #[error("{0}")]
     Final(String),
+    /// The receiver reports that this member was removed from the cluster.
+    #[error("{REMOVED_TEXT}")]
+    Removed,
 }
 
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
         let text = status.message().to_owned();
         match status.code() {
+            _ if route::is_removed_error(&status) => Self::Removed,
             Code::PermissionDenied | Code::FailedPrecondition | Code::Aborted | Code::InvalidArgument => {
                 Self::Final(text)
             }
@@ -106,29 +113,36 @@ impl Transfer {
         mut self,
         mut urls: watch::Receiver<Vec<String>>,
         mut stopped: watch::Receiver<bool>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Failure> {
+        let failure = |reason: &str| Failure::Final(reason.to_owned());
         let mut failed = 0;
         let mut rotation = 0;
         loop {
             let targets = urls.borrow_and_update().clone();
-            let url = targets.get(rotation % targets.len().max(1)).ok_or("the peer has no URL")?;
+            let url =
+                targets.get(rotation % targets.len().max(1)).ok_or_else(|| failure("the peer has no URL"))?;
             let before = self.stored;
             let gone = async { while urls.changed().await.is_ok() {} };
             let attempt = tokio::select! {
                 attempt = self.attempt(url) => attempt,
-                () = gone => return Err("the peer was removed".to_owned()),
-                _ = stopped.wait_for(|stopped| *stopped) => return Err("the transport stopped".to_owned()),
+                () = gone => return Err(failure("the peer was removed")),
+                _ = stopped.wait_for(|stopped| *stopped) => return Err(failure("the transport stopped")),
             };
             let reason = match attempt {
-                Ok(()) => return Ok(()),
-                Err(Failure::Final(reason)) => return Err(reason),
                 Err(Failure::Retry(reason)) => reason,
+                result => return result,
             };
-            tracing::debug!(peer = self.to, url, reason, stored = self.stored, "a snapshot transfer was cut");
+            tracing::debug!(
+                peer = self.to,
+                url,
+                reason,
+                stored = self.stored,
+                "a snapshot transfer was interrupted"
+            );
             rotation += 1;
             failed = if self.stored > before { 1 } else { failed + 1 };
             if failed >= ATTEMPTS_MAX {
-                return Err(reason);
+                return Err(Failure::Retry(reason));
             }
             let delay = (self.config.backoff_min * (1 << (failed - 1))).min(self.config.backoff_max);
             tokio::time::sleep(delay).await;
@@ -223,7 +237,7 @@ impl Transfer {
 }
 
 fn timed_out() -> Failure {
-    Failure::Retry("the receiver did not answer in time".to_owned())
+    Failure::Retry("the receiver did not respond in time".to_owned())
 }
 
 async fn next_ack(acks: &mut Streaming<SnapshotAck>) -> Result<SnapshotAck, Failure> {

@@ -209,10 +209,10 @@ async fn messages_from_a_sender_without_urls_are_delivered() {
     let mut b = node(2);
     let (_serving, url) = b.serve(ANY);
     let config = PeerConfig::new(7, 1);
-    let channel = transport::dial(&config, &url).await.unwrap();
+    let channel = connect::dial(&config, &url).await.unwrap();
     let batch = proto::MessageBatch { messages: vec![Bytes::from_static(b"x")] };
     let stream = futures::StreamExt::chain(futures::stream::iter([batch]), futures::stream::pending());
-    let _open = transport::client(channel).messages(route::routed(&config, 2, stream)).await.unwrap();
+    let _open = connect::client(channel).messages(route::routed(&config, 2, stream)).await.unwrap();
     b.until(|event| *event == Event::Message(1, Bytes::from_static(b"x"))).await;
 }
 
@@ -345,9 +345,9 @@ async fn other_clusters_and_members_are_rejected() {
         (PeerConfig::new(7, 1), 3, "member ID mismatch"),
         (PeerConfig::new(7, 2), 2, "cannot be the sender's"),
     ] {
-        let channel = transport::dial(&config, &url).await.unwrap();
+        let channel = connect::dial(&config, &url).await.unwrap();
         let request = route::routed(&config, to, futures::stream::pending());
-        let status = transport::client(channel).messages(request).await.unwrap_err();
+        let status = connect::client(channel).messages(request).await.unwrap_err();
         assert_eq!(status.code(), tonic::Code::FailedPrecondition);
         assert!(status.message().contains(text), "{status}");
     }

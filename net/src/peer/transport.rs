@@ -20,11 +20,11 @@ use futures::future::BoxFuture;
 use futures::stream::{self, Stream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use tonic::transport::{Channel, Endpoint};
+use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
+use super::connect::{client, dial};
 use super::contact::Contacts;
-use super::proto::peer_client::PeerClient;
 use super::proto::{CallRequest, MessageBatch, MessagesAck};
 use super::queue::{Lane, Pushed};
 use super::server::PeerService;
@@ -32,9 +32,6 @@ use super::{MESSAGE_BYTES_MAX, PeerConfig, PeerEvents, route, snapshot};
 
 /// How long the peer may take to accept a stream on an open connection.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
-/// The flow-control windows of a stream and of the connection, sized for many messages in flight.
-const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 /// The maximum number of peers outside the applied membership. This is far more than a cluster adds while a
 /// member is offline.
 const INTRODUCED_MAX: usize = 64;
@@ -132,13 +129,13 @@ impl Transport {
             None => {
                 let introduced = peers.values().filter(|peer| peer.introduced.load(Ordering::Relaxed));
                 if introduced.count() >= INTRODUCED_MAX {
-                    tracing::warn!(peer = id, "too many unknown members: this one is not answered");
+                    tracing::warn!(peer = id, "too many unknown members; not connecting to this peer");
                     return;
                 }
                 tracing::info!(
                     peer = id,
                     urls = urls.join(","),
-                    "added a member that this one does not know yet"
+                    "added a peer that is not in the local membership yet"
                 );
                 self.add(&mut peers, id, urls, true);
             }
@@ -224,10 +221,10 @@ impl Transport {
         let events = self.shared.events.clone();
         self.shared.runtime.spawn(async move {
             let result = transfer.run(urls, stopped).await;
-            if result.as_ref().is_err_and(|reason| reason.contains(super::REMOVED_TEXT)) {
+            if matches!(result, Err(snapshot::Failure::Removed)) {
                 events.removed();
             }
-            done.call(result);
+            done.call(result.map_err(|failure| failure.to_string()));
         });
     }
 
@@ -244,7 +241,7 @@ impl Transport {
             let mut client = client(channel);
             let response = tokio::time::timeout(timeout, client.call(request)).await;
             let response =
-                response.map_err(|_| Status::deadline_exceeded("the peer did not answer in time"))??;
+                response.map_err(|_| Status::deadline_exceeded("the peer did not respond in time"))??;
             Ok(response.into_inner().body)
         })
     }
@@ -451,23 +448,4 @@ fn batches(lane: Arc<Lane>, open: watch::Receiver<()>) -> impl Stream<Item = Mes
             _ = open.changed() => lane.take().map(|messages| (MessageBatch { messages }, None)),
         }
     })
-}
-
-pub(super) fn client(channel: Channel) -> PeerClient<Channel> {
-    PeerClient::new(channel).max_decoding_message_size(MESSAGE_BYTES_MAX + (64 << 10))
-}
-
-/// Connects to one peer URL.
-pub(super) async fn dial(config: &PeerConfig, url: &str) -> Result<Channel, Status> {
-    let configure = |endpoint: Endpoint| {
-        endpoint
-            .connect_timeout(config.dial_timeout)
-            .http2_keep_alive_interval(config.keepalive_interval)
-            .keep_alive_timeout(config.keepalive_timeout)
-            .keep_alive_while_idle(true)
-            .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-    };
-    let connected = config.dialer.channel(url, configure).await;
-    connected.map_err(|error| Status::unavailable(format!("cannot dial {url}: {error}")))
 }

@@ -11,12 +11,23 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use bytes::Bytes;
+use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::RangeRequest;
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::{Measured, StoreView};
+use prost::Message;
 
 use super::pacing::Permits;
-use super::slices::Slice;
+
+/// A run of encoded rows.
+#[derive(Clone, Debug)]
+pub struct Slice {
+    pub(super) number: usize,
+    pub(super) rows: usize,
+    pub(super) bytes: Bytes,
+    /// The key at which the next slice starts.
+    pub(super) next: Bytes,
+}
 
 /// The rows of a range, and a cache of their recently read slices.
 #[derive(Debug)]
@@ -43,6 +54,12 @@ pub struct Lists {
 /// Poisoning is ignored, because no code in this module panics while it holds a lock.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Encodes the fields that follow the rows.
+fn tail(measured: &Measured) -> Bytes {
+    let Measured { more, count, .. } = *measured;
+    pb::RangeResponse { more, count, ..pb::RangeResponse::default() }.encode_to_vec().into()
 }
 
 impl SharedRows {
@@ -85,7 +102,7 @@ impl Lists {
             request: request.clone(),
             view: view.clone(),
             measured,
-            tail: super::slices::tail(&measured),
+            tail: tail(&measured),
             recent: Mutex::default(),
             in_progress: Arc::default(),
             permits: self.permits.clone(),

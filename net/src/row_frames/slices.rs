@@ -16,22 +16,12 @@ use prost::Message;
 use tokio::sync::mpsc;
 
 use super::pacing::Pacer;
-use super::shared::SharedRows;
+use super::shared::{SharedRows, Slice};
 use super::{FRAME_BYTES, PREFIX_BYTES, Part, RowFrames, number_len, put_row};
 use crate::convert;
 
 /// The memory of a sliced response: one queued slice, the connection's buffer, and one cached slice.
 pub const SLICED_BYTES: usize = 4 * FRAME_BYTES;
-
-/// A run of encoded rows.
-#[derive(Clone, Debug)]
-pub struct Slice {
-    pub(super) number: usize,
-    rows: usize,
-    bytes: Bytes,
-    /// The key at which the next slice starts.
-    next: Bytes,
-}
 
 /// The unsent remainder of a sliced response.
 #[derive(Debug)]
@@ -65,12 +55,6 @@ pub fn start_sliced(header: Header, shared: Arc<SharedRows>) -> (RowFrames, RowS
     (RowFrames { pacer: Some(pacer), ..RowFrames::new(message_len, frames) }, slices)
 }
 
-/// Encodes the fields that follow the rows.
-pub(super) fn tail(measured: &Measured) -> Bytes {
-    let Measured { more, count, .. } = *measured;
-    pb::RangeResponse { more, count, ..pb::RangeResponse::default() }.encode_to_vec().into()
-}
-
 impl RowSlices {
     /// Returns the next slice if another response has read it recently.
     pub fn recent(&self) -> Option<Slice> {
@@ -88,7 +72,7 @@ impl RowSlices {
         let SharedRows { request, view, measured, .. } = &*self.shared;
         let selected = view.slice(request, measured.revision, &self.start, self.rows_left, FRAME_BYTES)?;
         let Some(last) = selected.len().checked_sub(1) else {
-            return Err(Fatal(format!("{} rows of a long answer are gone", self.rows_left)));
+            return Err(Fatal(format!("{} rows of a large response are missing", self.rows_left)));
         };
         let slice = Slice {
             number: self.number,

@@ -10,7 +10,7 @@ use cairn_client::proto::etcdserverpb::{
 };
 use prost::Message;
 
-use super::report::Contents;
+use crate::call_report::Contents;
 
 /// The maximum number of comparisons and operations listed for a transaction. The rest are only counted.
 const PARTS_MAX: usize = 16;

@@ -26,10 +26,11 @@ use tonic::{Code, Status};
 
 use super::contents::Exchange;
 use super::kv::{self, RangeReply};
-use super::report::{ActiveCall, Contents};
+use super::report::ActiveCall;
 use super::{GRPC_OVERHEAD_BYTES, Member, ServerInfo, guard};
 use crate::admission::Admission;
 use crate::budget::{Budget, Claim, UNCLAIMED_BYTES_MAX};
+use crate::call_report::Contents;
 use crate::convert;
 use crate::row_frames::RowFrames;
 use crate::stages::{self, Timing};

@@ -15,8 +15,7 @@ use tonic::{Request as Incoming, Response, Status};
 use super::{Member, Outgoing, expect_body, guard, range_stream};
 use crate::budget::Claim;
 use crate::convert;
-use crate::handle::Reply;
-use crate::large_reply::LargeReply;
+use crate::reply::{LargeReply, Reply};
 use crate::row_frames::RowFrames;
 
 /// Implements `etcdserverpb.KV`.

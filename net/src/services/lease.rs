@@ -17,7 +17,7 @@ use tonic::{Request as Incoming, Response, Status, Streaming};
 
 use super::{Member, Outgoing, expect_body, guard};
 use crate::convert;
-use crate::handle::Reply;
+use crate::reply::Reply;
 use crate::wake_flag::WakeFlag;
 
 /// The maximum number of renewals in flight on one stream. Responses keep the order of the requests.

@@ -51,13 +51,14 @@ use crate::admission::{Admission, ClientHandle};
 use crate::auth::Authenticator;
 use crate::budget::Budget;
 use crate::convert;
-use crate::handle::{MemberStatus, Reply};
+use crate::handle::MemberStatus;
+use crate::reply::Reply;
 use crate::wake_flag::WakeFlag;
 
 pub use direct::{CallMetrics, Direct};
 pub(crate) use direct::{Method, ReplyBody};
 pub use methods::METHODS;
-pub use report::{Breakdown, CallLog, Contents, Report, Reports, WatchResponses};
+pub use report::{CallLog, Reports, WatchResponses};
 
 /// The allowance that etcd adds to `--max-request-bytes` for the gRPC receive limit.
 const GRPC_OVERHEAD_BYTES: usize = 512 * 1024;

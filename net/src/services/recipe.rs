@@ -24,6 +24,7 @@ use tonic::Status;
 
 use crate::admission::{ClientHandle, WatchStream};
 use crate::fair::Source;
+use crate::reply::unexpected_reply;
 
 /// The TTL in seconds of the lease that is granted to a contender without a lease.
 const SESSION_TTL: i64 = 60;
@@ -113,7 +114,7 @@ async fn grant(handle: &ClientHandle) -> Result<LeaseId, Error> {
     let reply = handle.request(Request::LeaseGrant { id: 0, ttl: SESSION_TTL }, None).await?;
     match reply.response.body {
         ResponseBody::LeaseGrant { id, .. } => Ok(id),
-        _ => Err(unexpected()),
+        _ => Err(unexpected_reply()),
     }
 }
 
@@ -150,8 +151,10 @@ async fn enter(handle: &ClientHandle, contender: &Contender, lease: LeaseId) -> 
     if txn.succeeded {
         return Ok(entry);
     }
-    let Some(ResponseOp::Range(rows)) = txn.responses.into_iter().next() else { return Err(unexpected()) };
-    let Some(row) = rows.kvs.into_iter().next() else { return Err(unexpected()) };
+    let Some(ResponseOp::Range(rows)) = txn.responses.into_iter().next() else {
+        return Err(unexpected_reply());
+    };
+    let Some(row) = rows.kvs.into_iter().next() else { return Err(unexpected_reply()) };
     entry.create_revision = row.create_revision;
     if let Some(value) = &contender.value
         && *value != row.value
@@ -318,7 +321,7 @@ async fn txn(handle: &ClientHandle, request: TxnRequest) -> Result<(Header, TxnR
     let response = handle.request(Request::Txn(request), None).await?.response;
     match response.body {
         ResponseBody::Txn(txn) => Ok((response.header, txn)),
-        _ => Err(unexpected()),
+        _ => Err(unexpected_reply()),
     }
 }
 
@@ -326,12 +329,8 @@ async fn range(handle: &ClientHandle, request: RangeRequest) -> Result<(Header, 
     let response = handle.request(Request::Range(request), None).await?.response;
     match response.body {
         ResponseBody::Range(rows) => Ok((response.header, rows)),
-        _ => Err(unexpected()),
+        _ => Err(unexpected_reply()),
     }
-}
-
-fn unexpected() -> Error {
-    Error::Other("cairn: a reply does not answer its request".to_owned())
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use cairn_client::proto::otlp::Span;
 use http::HeaderMap;
 use tokio::sync::mpsc;
 
-use crate::services::Report;
+use crate::call_report::Report;
 
 pub use export::Exporter;
 

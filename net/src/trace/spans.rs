@@ -12,7 +12,7 @@ use cairn_client::proto::otlp::{AnyValue, KeyValue, Span, Status};
 use tonic::Code;
 
 use super::{Sampled, random};
-use crate::services::Report;
+use crate::call_report::Report;
 use crate::stages::micros;
 
 /// One span for the call, and seven for stages.

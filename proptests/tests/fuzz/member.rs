@@ -20,8 +20,10 @@ use cairn_core::time::Time;
 use cairn_core::types::{KeyValue, Revision};
 use cairn_net::auth::Authenticator;
 use cairn_net::budget::Budget;
-use cairn_net::handle::{Call, Handle, MemberStatus, Reply, Responder, StreamId};
-use cairn_net::services::{CallLog, Export, Report, Reports, ServerInfo, Views, WatchResponses};
+use cairn_net::call_report::Report;
+use cairn_net::handle::{Call, Handle, MemberStatus, Responder, StreamId};
+use cairn_net::reply::Reply;
+use cairn_net::services::{CallLog, Export, Reports, ServerInfo, Views, WatchResponses};
 use tokio::sync::{mpsc as channel, watch};
 
 /// The size of the largest request that the member accepts.

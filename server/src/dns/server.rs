@@ -12,7 +12,6 @@ use std::time::Duration;
 use cairn_client::name_servers::NameServers;
 use cairn_net::fair::Source;
 use cairn_net::listener::{BindError, Slot, Slots};
-use cairn_net::panics;
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, ResponseCode};
 use hickory_proto::rr::{DNSClass, Record};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -120,7 +119,7 @@ impl Server {
         loop {
             let Ok((len, route)) = socket.receive(&mut buffer).await else { continue };
             let (packet, source) = (&buffer[..len], Source::new(route.client()));
-            match panics::contain(&source, || self.next(packet, true)).unwrap_or(Next::Ignore) {
+            match source.catch_panic(|| self.next(packet, true)).unwrap_or(Next::Ignore) {
                 Next::Ignore => {}
                 Next::Send(answer) => socket.respond(&answer, &route).await,
                 next => {

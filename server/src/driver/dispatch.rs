@@ -5,7 +5,7 @@ use cairn_core::error::Error;
 use cairn_core::node::Output;
 use cairn_core::types::Index;
 use cairn_core::wal::Append;
-use cairn_net::handle::Reply;
+use cairn_net::reply::Reply;
 
 use super::reads::ReadJob;
 use super::{Driver, Notice, StorageJob, WalJob};

@@ -33,7 +33,8 @@ use cairn_core::time::Time;
 use cairn_net::auth::Authenticator;
 
 use cairn_net::fair::{Counts, InFlight, Source};
-use cairn_net::handle::{Call, Outcome, Reply, Responder};
+use cairn_net::handle::{Call, Outcome, Responder};
+use cairn_net::reply::Reply;
 use crossbeam_channel::Sender;
 use tokio::sync::{mpsc, oneshot, watch};
 

@@ -57,7 +57,7 @@ fn request(handler: impl Fn() + Clone + Send + Sync + 'static) {
 }
 
 fn panic_in(place: &str) {
-    panics::install_hook();
+    panics::install_hook(cairn_net::fair::Source::is_any_current);
     let inbox = Inbox::new();
     inbox.start("node", Runner).unwrap();
     let thread_of_loop = |inbox: &Inbox<Runner>| {

@@ -16,8 +16,7 @@ use cairn_core::mvcc::{Bounded, Planned};
 use cairn_core::node::{Input, Job, ReadTask};
 use cairn_net::budget::{Budget, Claim, UNCLAIMED_BYTES_MAX};
 use cairn_net::fair::Source;
-use cairn_net::handle::Reply;
-use cairn_net::large_reply::{DeferredReply, LargeReply, ReplySender};
+use cairn_net::reply::{DeferredReply, LargeReply, Reply, ReplySender};
 use cairn_net::row_frames::{self as rows, Lists, RowSlices, SharedRows, Slice};
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 

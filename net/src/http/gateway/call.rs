@@ -7,7 +7,7 @@ use axum::body::Body;
 use bytes::{Buf as _, Bytes, BytesMut};
 use futures::{StreamExt as _, stream};
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, StatusCode, header};
+use http::{HeaderMap, HeaderName, HeaderValue, Request, header};
 use http_body_util::BodyExt as _;
 use prost_reflect::MethodDescriptor;
 use tonic::Code;
@@ -17,6 +17,7 @@ use tower::ServiceExt as _;
 use crate::budget::Claim;
 
 use super::json::{self, Requests};
+use crate::http_response::Failure;
 
 /// The length of a message's prefix: a compression flag and the message's length.
 const PREFIX_BYTES: usize = 5;
@@ -24,61 +25,6 @@ const PREFIX_BYTES: usize = 5;
 /// form.
 const JSON_COPIES: usize = 3;
 const TOKEN: HeaderName = HeaderName::from_static("token");
-
-/// A gRPC error that is reported over HTTP.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Failure {
-    pub(super) code: Code,
-    pub(super) message: String,
-}
-
-impl Failure {
-    pub(super) fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into() }
-    }
-
-    /// The error for a unary call that succeeded without a response.
-    pub(super) fn no_response() -> Self {
-        Self::new(Code::Internal, "the call has no answer")
-    }
-
-    /// Returns the equivalent HTTP status.
-    pub(super) fn status(&self) -> StatusCode {
-        match self.code {
-            Code::Ok => StatusCode::OK,
-            Code::Cancelled => StatusCode::REQUEST_TIMEOUT,
-            Code::InvalidArgument | Code::OutOfRange => StatusCode::BAD_REQUEST,
-            Code::DeadlineExceeded => StatusCode::GATEWAY_TIMEOUT,
-            Code::NotFound => StatusCode::NOT_FOUND,
-            Code::AlreadyExists | Code::Aborted => StatusCode::CONFLICT,
-            Code::PermissionDenied => StatusCode::FORBIDDEN,
-            Code::Unauthenticated => StatusCode::UNAUTHORIZED,
-            Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
-            Code::FailedPrecondition => StatusCode::PRECONDITION_FAILED,
-            Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
-            Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
-            Code::Unknown | Code::Internal | Code::DataLoss => StatusCode::INTERNAL_SERVER_ERROR,
-        }
-    }
-
-    /// Formats the error as a JSON document, with the fields in etcd's order.
-    pub(super) fn document(&self) -> String {
-        let message = serde_json::Value::from(self.message.as_str());
-        format!("{{\"error\":{message},\"message\":{message},\"code\":{}}}", self.code as i32)
-    }
-
-    /// Formats the error as the last line of a stream.
-    fn line(&self) -> String {
-        let status = self.status();
-        let reason = status.canonical_reason().unwrap_or_default();
-        let message = serde_json::Value::from(self.message.as_str());
-        format!(
-            "{{\"error\":{{\"grpc_code\":{},\"http_code\":{},\"message\":{message},\"http_status\":\"{reason}\"}}}}\n",
-            self.code as i32,
-            status.as_u16()
-        )
-    }
-}
 
 /// A call whose responses are being read.
 pub(super) struct Call {
@@ -185,7 +131,7 @@ impl Call {
         let Some((head, rest)) = self.buffer.split_first_chunk::<PREFIX_BYTES>() else { return Ok(None) };
         let length = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;
         if head[0] != 0 {
-            return Err(Failure::new(Code::Internal, "a compressed answer that nobody asked for"));
+            return Err(Failure::new(Code::Internal, "the response is unexpectedly compressed"));
         }
         if rest.len() < length {
             return Ok(None);
@@ -206,7 +152,7 @@ impl Call {
                 Err(failure) => Some((Ok(Bytes::from(failure.line())), None)),
             }
         });
-        super::lines(first.chain(rest))
+        Body::from_stream(first.chain(rest))
     }
 }
 

@@ -12,7 +12,7 @@ use serde_json::Value;
 use serde_json::value::RawValue;
 use tonic::Code;
 
-use super::call::Failure;
+use crate::http_response::Failure;
 
 /// An encoded request, and the input that follows it.
 type First<'a> = (Vec<u8>, &'a [u8]);

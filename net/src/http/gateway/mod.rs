@@ -12,15 +12,14 @@ mod tests;
 mod websocket;
 
 use axum::Router;
-use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::Response;
-use http::{HeaderName, HeaderValue, Method, StatusCode, header};
+use http::{HeaderName, HeaderValue, Method, StatusCode};
 use prost_reflect::MethodDescriptor;
 
-use self::call::{Call, Failure};
+use self::call::Call;
 use super::body::{self, BodyError};
-use super::{JSON, error, respond};
+use crate::http_response::{Failure, JSON, error, respond};
 
 /// The header by which etcd's gateway shows that the JSON was converted from a gRPC response.
 const GRPC_TYPE: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
@@ -45,12 +44,6 @@ pub(super) fn paths() -> impl Iterator<Item = String> {
     methods.flat_map(|method| [format!("/v3/{method}"), format!("/v3beta/{method}")])
 }
 
-/// Builds the JSON gateway's response for an error.
-pub(super) fn error_response(error: cairn_core::error::Error) -> Response {
-    let status = crate::convert::status(error);
-    refuse(&Failure::new(status.code(), status.message()))
-}
-
 async fn handle(State(gateway): State<Gateway>, request: Request) -> Response {
     let path = request.uri().path();
     let method = path.strip_prefix("/v3/").or(path.strip_prefix("/v3beta/")).and_then(paths::find);
@@ -65,7 +58,7 @@ async fn handle(State(gateway): State<Gateway>, request: Request) -> Response {
     }
     match gateway.perform(method, request).await {
         Ok(response) => response,
-        Err(failure) => refuse(&failure),
+        Err(failure) => failure.response(),
     }
 }
 
@@ -74,7 +67,7 @@ impl Gateway {
         let (head, body) = request.into_parts();
         let body = body::read(body, self.body_bytes_max).await.map_err(|error| match error {
             BodyError::TooLarge => {
-                let text = format!("the request is longer than {} bytes", self.body_bytes_max);
+                let text = format!("the request is larger than {} bytes", self.body_bytes_max);
                 Failure::new(tonic::Code::ResourceExhausted, text)
             }
             BodyError::Broken(reason) => Failure::new(tonic::Code::InvalidArgument, reason),
@@ -97,20 +90,4 @@ impl Gateway {
         response.headers_mut().insert(GRPC_TYPE, HeaderValue::from_static("application/grpc"));
         Ok(response)
     }
-}
-
-fn refuse(failure: &Failure) -> Response {
-    let mut response = respond(failure.status(), JSON, failure.document());
-    if failure.code == tonic::Code::Unauthenticated {
-        response.headers_mut().insert(header::WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
-    }
-    response
-}
-
-fn lines<S, E>(stream: S) -> Body
-where
-    S: futures::Stream<Item = Result<bytes::Bytes, E>> + Send + 'static,
-    E: Into<Box<dyn std::error::Error + Send + Sync>> + 'static,
-{
-    Body::from_stream(stream)
 }

@@ -19,9 +19,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::Gateway;
-use super::call::{Call, Failure, frame, result};
+use super::call::{Call, frame, result};
 use super::json::{self, Malformed};
 use crate::fair::Source;
+use crate::http_response::Failure;
 
 /// The protocol name that precedes the token.
 const BEARER: &str = "Bearer";
@@ -109,7 +110,7 @@ async fn forward_requests(
             Message::Ping(_) | Message::Pong(_) => continue,
         }
         if text.len() > bytes_max {
-            let message = format!("a document is longer than {bytes_max} bytes");
+            let message = format!("a document is larger than {bytes_max} bytes");
             return Err(Failure::new(tonic::Code::ResourceExhausted, message));
         }
         // Input after the request of a unary call is ignored.

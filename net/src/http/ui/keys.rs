@@ -20,7 +20,8 @@ use serde_json::{Value, json};
 
 use crate::admission::ClientHandle;
 use crate::http::client_port::ClientHttp;
-use crate::http::{JSON, error, gateway, not_found, respond};
+use crate::http::gateway;
+use crate::http_response::{JSON, error, not_found, respond};
 use crate::services::Views;
 
 /// The maximum number of groups in a response.

@@ -23,8 +23,8 @@ use tokio::sync::Semaphore;
 use tower::ServiceExt as _;
 
 use super::client_port::ClientHttp;
-use super::{JSON, error, respond};
 use crate::admission::Policy;
+use crate::http_response::{JSON, error, respond};
 use crate::routes::{Port, RouteTable};
 use crate::services::Views;
 

@@ -19,9 +19,9 @@ use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 
 use super::auth::{Access, Sender, is_reserved};
 use super::form::{Form, KeysRequest, decode, unescape};
-use super::{CLUSTER_ID, StoreReply, V2Call, json, now, refuse};
+use super::{CLUSTER_ID, StoreReply, V2Call, json, now};
 use crate::http::body::{self, BodyError};
-use crate::http::{JSON, error, respond};
+use crate::http_response::{JSON, error, reject_method, respond};
 
 const PREFIX: &str = "/v2/keys";
 const FORM: &str = "application/x-www-form-urlencoded";
@@ -76,7 +76,7 @@ impl From<Reply> for Response {
 /// Handles `/v2/keys` for all methods.
 pub(super) async fn keys(state: V2Call, request: Request) -> Response {
     let (parts, body) = request.into_parts();
-    if let Some(refusal) = refuse(&parts.method, "HEAD,GET,PUT,POST,DELETE") {
+    if let Some(refusal) = reject_method(&parts.method, "HEAD,GET,PUT,POST,DELETE") {
         return refusal;
     }
     let path = parts.uri.path().strip_prefix(PREFIX).unwrap_or_default();

@@ -11,9 +11,10 @@ use cairn_core::url::parse_urls;
 use http::{HeaderMap, Method, StatusCode, header};
 use serde::{Deserialize, Serialize};
 
-use super::{CLUSTER_ID, V2Call, V2Http, message, refuse};
+use super::{CLUSTER_ID, V2Call, V2Http, message};
 use crate::audit::is_auth_error;
-use crate::http::{JSON, TEXT, admit, error, respond};
+use crate::http_response::{JSON, TEXT, error, reject_method, respond};
+use crate::routes::admit;
 
 const BODY_BYTES_MAX: usize = 1 << 20;
 
@@ -51,7 +52,7 @@ struct Urls {
 
 /// Lists the members' client URLs, for the oldest clients.
 pub(super) async fn machines(State(state): State<Arc<V2Http>>, method: Method) -> Response {
-    if let Some(refusal) = refuse(&method, "GET,HEAD") {
+    if let Some(refusal) = reject_method(&method, "GET,HEAD") {
         return refusal;
     }
     let mut urls: Vec<String> = state.admission.with_status(|status| {
@@ -63,7 +64,7 @@ pub(super) async fn machines(State(state): State<Arc<V2Http>>, method: Method) -
 
 /// Lists, adds, changes and removes members.
 pub(super) async fn members(state: V2Call, request: Request) -> Response {
-    if let Some(refusal) = refuse(request.method(), "GET,POST,DELETE,PUT") {
+    if let Some(refusal) = reject_method(request.method(), "GET,POST,DELETE,PUT") {
         return refusal;
     }
     let path = request.uri().path().strip_prefix("/v2/members").unwrap_or_default();

@@ -22,11 +22,11 @@ use axum::routing::{MethodRouter, any};
 use cairn_core::api::{ResponseBody, V2Request, V2Result};
 use cairn_core::error::Error;
 use cairn_core::v2::UnixNanos;
-use http::{HeaderName, HeaderValue, Method, StatusCode, header};
+use http::{HeaderName, HeaderValue, StatusCode};
 
-use super::{JSON, error, respond};
 use crate::admission::{Admission, Policy};
-use crate::handle::Reply;
+use crate::http_response::{JSON, respond};
+use crate::reply::Reply;
 use crate::routes::{Port, RouteTable};
 use call::V2Call;
 pub use keys::{KeysEvent, KeysServed};
@@ -126,16 +126,6 @@ pub(super) fn register(table: &mut RouteTable, state: V2Http) {
             add(&format!("/v2/auth/roles{rest}"), Policy::V2, any(auth::records));
         }
     }
-}
-
-/// Returns a 405 response unless the method is in the comma-separated list `allowed`.
-fn refuse(method: &Method, allowed: &'static str) -> Option<Response> {
-    if allowed.split(',').any(|allowed| allowed == method.as_str()) {
-        return None;
-    }
-    let mut response = error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
-    response.headers_mut().insert(header::ALLOW, HeaderValue::from_static(allowed));
-    Some(response)
 }
 
 /// Builds an error response in the format that all routes except `/v2/keys` use.

@@ -13,8 +13,8 @@ use cairn_core::types::MemberId;
 use http::{Method, StatusCode};
 use serde::Serialize;
 
-use super::{V2Http, json, message, refuse};
-use crate::http::{JSON, respond};
+use super::{V2Http, json, message};
+use crate::http_response::{JSON, reject_method, respond};
 
 /// Returns the current statistics of peer messages.
 pub(super) type Messages = Arc<dyn Fn() -> MessageStats + Send + Sync>;
@@ -137,7 +137,7 @@ fn timestamp(time: SystemTime) -> String {
 
 /// Handles `/v2/stats/self`.
 pub(super) async fn member(State(state): State<Arc<V2Http>>, method: Method) -> Response {
-    if let Some(refusal) = refuse(&method, "GET") {
+    if let Some(refusal) = reject_method(&method, "GET") {
         return refusal;
     }
     let status = state.admission.status().borrow().clone();
@@ -162,7 +162,7 @@ pub(super) async fn member(State(state): State<Arc<V2Http>>, method: Method) -> 
 
 /// Handles `/v2/stats/leader`.
 pub(super) async fn leader(State(state): State<Arc<V2Http>>, method: Method) -> Response {
-    if let Some(refusal) = refuse(&method, "GET") {
+    if let Some(refusal) = reject_method(&method, "GET") {
         return refusal;
     }
     let status = state.admission.status().borrow().clone();
@@ -181,7 +181,7 @@ pub(super) async fn leader(State(state): State<Arc<V2Http>>, method: Method) -> 
 /// Handles `/v2/stats/store`. Changes are counted since the cluster was created, and reads since this member
 /// started.
 pub(super) async fn store(State(state): State<Arc<V2Http>>, method: Method) -> Response {
-    if let Some(refusal) = refuse(&method, "GET") {
+    if let Some(refusal) = reject_method(&method, "GET") {
         return refusal;
     }
     let (changes, watchers) = match state.read_own(V2Request::Stats).await.map(|reply| reply.result) {

@@ -12,7 +12,8 @@ use tonic::Code;
 use tonic::codec::CompressionEncoding;
 
 use super::*;
-use crate::services::{CallLog, CallMetrics, Report, WatchResponses};
+use crate::call_report::Report;
+use crate::services::{CallLog, CallMetrics, WatchResponses};
 
 /// Records metrics and reports, in order.
 #[derive(Debug, Default)]

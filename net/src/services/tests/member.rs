@@ -12,7 +12,8 @@ use cairn_core::mvcc::StoreView;
 use cairn_core::types::{Event, EventKind, KeyRange, KeyValue, LeaseId};
 use tokio::sync::{mpsc, watch as cell};
 
-use crate::handle::{Call, Handle, MemberStatus, Reply, Responder, StreamId};
+use crate::handle::{Call, Handle, MemberStatus, Responder, StreamId};
+use crate::reply::Reply;
 
 /// Bounds every wait, so that a broken test fails instead of hanging.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(20);

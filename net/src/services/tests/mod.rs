@@ -23,7 +23,8 @@ use super::{Direct, Export, Reports, ServerInfo, Views};
 use crate::auth::{AuthOptions, Authenticator};
 use crate::budget::Budget;
 use crate::handle::MemberStatus;
-use crate::listener::{Grpc, Listener, ListenerOptions, Serving, SocketOptions};
+use crate::listener::{Listener, ListenerOptions, Serving, SocketOptions};
+use crate::routes::Grpc;
 
 const MAX_REQUEST_BYTES: usize = 4096;
 /// A multiple of 512, because etcd's client would otherwise not find the trailing digest.

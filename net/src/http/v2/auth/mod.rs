@@ -22,9 +22,9 @@ pub(super) use self::security::Access;
 use self::security::{Refusal, Role, Security, User};
 use self::store::Record;
 pub(super) use self::store::{Store, is_reserved};
-use super::{CLUSTER_ID, V2Call, V2Http, message, refuse};
+use super::{CLUSTER_ID, V2Call, V2Http, message};
 use crate::auth::basic;
-use crate::http::{JSON, respond};
+use crate::http_response::{JSON, reject_method, respond};
 
 const BODY_BYTES_MAX: usize = 1 << 20;
 const METHODS: &str = "GET,PUT,DELETE";
@@ -282,7 +282,7 @@ impl V2Call {
 
 /// Handles `/v2/auth/enable`.
 pub(super) async fn enable(state: V2Call, request: Request) -> Response {
-    if let Some(refusal) = refuse(request.method(), METHODS) {
+    if let Some(refusal) = reject_method(request.method(), METHODS) {
         return refusal;
     }
     state.with_cluster_id(state.enable_or_disable(request).await)
@@ -293,7 +293,7 @@ pub(super) async fn records(state: V2Call, request: Request) -> Response {
     let path = request.uri().path().trim_start_matches("/v2/auth/").to_owned();
     let (kind, name) = path.split_once('/').unwrap_or((&path, ""));
     let users = kind == "users";
-    if let Some(refusal) = refuse(request.method(), if name.is_empty() { "GET" } else { METHODS }) {
+    if let Some(refusal) = reject_method(request.method(), if name.is_empty() { "GET" } else { METHODS }) {
         return refusal;
     }
     let name = match super::form::unescape(name.as_bytes(), false)

@@ -5,12 +5,29 @@
 use std::fmt;
 use std::time::Duration;
 
+use cairn_core::api::Response;
 use cairn_core::error::Error;
+use cairn_core::mvcc::StoreView;
 use tokio::sync::oneshot;
 
 use crate::budget::{Budget, Claim};
-use crate::handle::Reply;
 use crate::row_frames::RowFrames;
+
+/// The member's reply to a request.
+#[derive(Debug)]
+pub struct Reply {
+    /// Header and body.
+    pub response: Response,
+    /// The pinned view; present only for `Request::Snapshot`.
+    pub view: Option<StoreView>,
+    /// Present only if the response is large.
+    pub large: Option<LargeReply>,
+}
+
+/// Returns the error for a reply whose body does not match its request, which is a bug in the driver.
+pub(crate) fn unexpected_reply() -> Error {
+    Error::Other("cairn: unexpected reply".to_owned())
+}
 
 /// The additional part of a reply whose response is large.
 #[derive(Debug)]
@@ -37,7 +54,7 @@ pub struct DeferredReply {
 
 impl fmt::Debug for DeferredReply {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Later").field("bytes", &self.bytes).finish_non_exhaustive()
+        f.debug_struct("DeferredReply").field("bytes", &self.bytes).finish_non_exhaustive()
     }
 }
 

@@ -11,9 +11,9 @@ use http::request::Parts;
 use http::{Method, StatusCode};
 use tonic::transport::server::TcpConnectInfo;
 
-use super::gateway;
 use crate::admission::{Admission, ClientHandle, Policy};
 use crate::auth::Credentials;
+use crate::http_response::json_error;
 
 /// Limits for reading the body of a rejected request.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -63,16 +63,16 @@ async fn admit(admission: &Admission, policy: Policy, head: &Parts) -> Result<Cl
 }
 
 /// Returns the name of a request in the audit log. The query is omitted, because it may contain a value.
-pub(super) fn audited_method(head: &Parts) -> String {
+pub(crate) fn audited_method(head: &Parts) -> String {
     [head.method.as_str(), head.uri.path()].join(" ")
 }
 
 /// Builds the response to a rejected request. It has the JSON gateway's format, whose `message` field v2
 /// clients also read.
-pub(super) fn refusal(error: Error) -> Response {
+pub(crate) fn refusal(error: Error) -> Response {
     let needs_login =
         matches!(error, Error::UserEmpty | Error::UserNotFound | Error::AuthFailed | Error::AuthOldRevision);
-    let mut response = gateway::error_response(error);
+    let mut response = json_error(error);
     if needs_login {
         *response.status_mut() = StatusCode::UNAUTHORIZED;
     }

@@ -1,0 +1,31 @@
+//! Opens gRPC connections to peers, for messages and for snapshots.
+
+use tonic::Status;
+use tonic::transport::{Channel, Endpoint};
+
+use super::proto::peer_client::PeerClient;
+use super::{ENCODED_BYTES_MAX, PeerConfig};
+
+/// The flow-control windows of a stream and of the connection, sized for many messages in flight.
+const STREAM_WINDOW_BYTES: u32 = 4 << 20;
+const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
+
+/// Connects to one peer URL.
+pub(super) async fn dial(config: &PeerConfig, url: &str) -> Result<Channel, Status> {
+    let configure = |endpoint: Endpoint| {
+        endpoint
+            .connect_timeout(config.dial_timeout)
+            .http2_keep_alive_interval(config.keepalive_interval)
+            .keep_alive_timeout(config.keepalive_timeout)
+            .keep_alive_while_idle(true)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+    };
+    let connected = config.dialer.channel(url, configure).await;
+    connected.map_err(|error| Status::unavailable(format!("cannot dial {url}: {error}")))
+}
+
+/// Returns a client for a connection.
+pub(super) fn client(channel: Channel) -> PeerClient<Channel> {
+    PeerClient::new(channel).max_decoding_message_size(ENCODED_BYTES_MAX)
+}

@@ -17,7 +17,7 @@ use std::fmt;
 use std::ops::ControlFlow;
 use std::task::{Context, Poll, ready};
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use cairn_core::api::Header;
 use cairn_core::bolt::message::put_varint;
 use cairn_core::error::Fatal;
@@ -33,6 +33,7 @@ use cairn_client::proto::etcdserverpb as pb;
 use self::pacing::Pacer;
 use crate::budget::Claim;
 use crate::convert;
+use crate::framing::{PREFIX_BYTES, put_prefix};
 
 /// Responses with fewer rows are cheaper to encode in the usual way.
 pub const ROWS_MIN: usize = 256;
@@ -46,9 +47,6 @@ const MOD_REVISION: u8 = 3 << 3;
 const VERSION: u8 = 4 << 3;
 const VALUE: u8 = 5 << 3 | 2;
 const LEASE: u8 = 6 << 3;
-
-/// A flag and a length stand before each message.
-const PREFIX_BYTES: usize = 5;
 
 /// A gRPC message with its prefix, as a stream of frames.
 #[derive(Debug)]
@@ -171,9 +169,8 @@ pub fn lay_out<'a>(header: Header, selected: &'a Selected<'a>) -> (RowFrames, Ro
     let len: usize = frames.iter().map(|frame| frame.len).sum();
     let message_len = len - PREFIX_BYTES;
     let first = &mut frames[0].bytes;
-    first.put_u8(0);
     // A message whose length overflows is rejected before it is sent.
-    first.put_u32(message_len as u32);
+    put_prefix(first, message_len as u32);
     head.encode(first).expect("a vector grows");
     let (ready, received) = mpsc::unbounded_channel();
     let writer = RowWriter { selected, positions, frames, sent: 0, tail, ready, claim: None };

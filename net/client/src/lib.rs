@@ -17,6 +17,7 @@ pub mod dial;
 pub mod error;
 pub mod escape;
 pub mod follow;
+mod forward;
 pub mod http1;
 pub mod name_servers;
 pub mod nesting;

@@ -10,8 +10,8 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bcrypt::Version;
-use cairn_client::proto::{authpb, etcdserverpb as pb};
-use cairn_core::api::{AuthOp, Member, Permission, PermissionKind, Secret, V2Op};
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_core::api::{AuthOp, Member, Secret, V2Op};
 use cairn_core::bolt::message::fields;
 use cairn_core::bolt::rows::decode_member;
 use cairn_core::caller::Caller;
@@ -21,7 +21,7 @@ use cairn_core::v2::import::{read_attributes, translate_path};
 use cairn_core::v2::{Command as V2Command, Expected};
 use sha2::{Digest as _, Sha256};
 
-use super::{alarm_request, delete_range_request, put_request, txn_request};
+use super::{alarm_request, delete_range_request, permission, put_request, txn_request};
 use pb::conf_change::ConfChangeType;
 
 /// The request fields that etcd 3.7 knows. Any other field comes from a later version and must not be
@@ -57,7 +57,11 @@ pub fn conf_change(data: &[u8]) -> Result<Command, String> {
     let change: pb::ConfChange = decode(data)?;
     let member = || -> Result<Member, String> {
         let member = decode_member(&change.context)?;
-        if member.id == change.node_id { Ok(member) } else { Err("it names two members".to_owned()) }
+        if member.id == change.node_id {
+            Ok(member)
+        } else {
+            Err("the change names two different members".to_owned())
+        }
     };
     let change = match ConfChangeType::try_from(change.r#type).map_err(|error| error.to_string())? {
         ConfChangeType::AddNode if is_promotion(&change.context)? => MemberChange::Promote(change.node_id),
@@ -103,7 +107,7 @@ pub fn request(position: EntryPosition, data: &[u8]) -> Result<Option<Command>, 
         return v2_request(request).map(|op| op.map(|op| translated(Caller::Internal, op)));
     }
     if let Some(field) = unknown {
-        return Err(format!("it holds field {field}, which etcd 3.7 does not know"));
+        return Err(format!("the entry contains field {field}, which etcd 3.7 does not know"));
     }
     let request: pb::InternalRaftRequest = decode(data)?;
     let header = request.header.clone().unwrap_or_default();
@@ -187,7 +191,8 @@ fn auth_op(position: EntryPosition, request: &pb::InternalRaftRequest) -> Result
     } else if let Some(delete) = &request.auth_role_delete {
         AuthOp::RoleDelete { name: delete.role.clone() }
     } else if let Some(grant) = &request.auth_role_grant_permission {
-        let permission = permission(grant.perm.clone().unwrap_or_default())?;
+        let permission = permission(grant.perm.clone().unwrap_or_default())
+            .map_err(|_| "the permission type is unknown")?;
         AuthOp::RoleGrantPermission { role: grant.name.clone(), permission }
     } else if let Some(revoke) = &request.auth_role_revoke_permission {
         let range = KeyRange::new(revoke.key.clone(), revoke.range_end.clone());
@@ -197,26 +202,14 @@ fn auth_op(position: EntryPosition, request: &pb::InternalRaftRequest) -> Result
     }))
 }
 
-fn permission(wire: authpb::Permission) -> Result<Permission, String> {
-    use authpb::permission::Type;
-    let kind = match Type::try_from(wire.perm_type).map_err(|error| error.to_string())? {
-        Type::Read => PermissionKind::Read,
-        Type::Write => PermissionKind::Write,
-        Type::Readwrite => PermissionKind::ReadWrite,
-    };
-    Ok(Permission { kind, range: KeyRange::new(wire.key, wire.range_end) })
-}
-
 /// Returns the password hash for an entry. From etcd 3.5 on, the entry contains the hash. In 3.4 it contains
 /// the password, which each member hashes with its own salt. Cairn's members must all compute the same hash,
 /// so the salt is derived from the entry's position. The salt need not be secret, but it must not depend on
 /// the password, because it would then allow cheap guessing.
 fn hash_of(position: EntryPosition, name: &str, password: &str, hashed: &str) -> Result<Secret, String> {
     if !hashed.is_empty() {
-        let hash = STANDARD.decode(hashed).map_err(|error| format!("the hash of a password: {error}"))?;
-        return String::from_utf8(hash)
-            .map(Secret)
-            .map_err(|_| "the hash of a password is no text".to_owned());
+        let hash = STANDARD.decode(hashed).map_err(|error| format!("invalid password hash: {error}"))?;
+        return String::from_utf8(hash).map(Secret).map_err(|_| "the password hash is not UTF-8".to_owned());
     }
     let mut digest = Sha256::new();
     for number in [position.cluster_id, position.term, position.index] {
@@ -251,7 +244,7 @@ fn v2_request(request: pb::V2Request) -> Result<Option<Op>, String> {
         return Ok(None);
     }
     let path = translate_path(&request.path)?
-        .ok_or_else(|| format!("the v2 store has no place for {}", request.path))?;
+        .ok_or_else(|| format!("{} is not a path of the v2 store", request.path))?;
     // The entry contains an expiry time, whereas a command contains a TTL.
     let expires = request.expiration != 0;
     let (ttl, now) = if expires { (Some(1), request.expiration.saturating_sub(SECOND)) } else { (None, 0) };

@@ -1,7 +1,5 @@
 //! Conversions of the steps of a live migration.
 
-use std::time::SystemTime;
-
 use cairn_client::proto::migrationpb as pb;
 use cairn_core::api::{MigrationOp, MigrationStatus, SourceAuth, SourceChange, SwitchOp, V2Op};
 use cairn_core::bolt::auth::{decode_role, decode_user};
@@ -9,6 +7,8 @@ use cairn_core::switch::Attempt;
 use cairn_core::types::{KeyValue, Revision};
 use cairn_core::v2;
 use tonic::Status;
+
+use crate::clock;
 
 /// Converts a migration command to the core's operation.
 ///
@@ -49,7 +49,7 @@ fn switch_op(switch: pb::Switch) -> Result<SwitchOp, Status> {
         }
         Step::V2Keys(pb::V2Keys { keys, index, .. }) => {
             let nodes = keys.into_iter().map(v2_node).collect::<Result<_, _>>()?;
-            SwitchOp::V2 { attempt, index, nodes, now: unix_now() }
+            SwitchOp::V2 { attempt, index, nodes, now: clock::now() }
         }
         Step::Open(pb::Open { revision, auth: source }) => {
             SwitchOp::Open { attempt, revision, auth: source.map(auth).transpose()? }
@@ -84,12 +84,7 @@ fn v2_node(key: pb::V2Key) -> Result<v2::CopiedNode, Status> {
 fn v2_op(key: pb::V2Key) -> Result<V2Op, Status> {
     let v2::CopiedNode { path, value, ttl, .. } = v2_node(key)?;
     let (dir, value) = (value.is_none(), value.unwrap_or_default());
-    Ok(V2Op { command: v2::Command::Set { path, dir, value, ttl, refresh: false }, now: unix_now() })
-}
-
-fn unix_now() -> v2::UnixNanos {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
+    Ok(V2Op { command: v2::Command::Set { path, dir, value, ttl, refresh: false }, now: clock::now() })
 }
 
 fn auth(auth: pb::Auth) -> Result<SourceAuth, Status> {

@@ -6,6 +6,7 @@
 //!
 //! Invariant: converting a request to protobuf and back yields the same request.
 
+mod auth;
 mod cluster;
 pub mod etcd_log;
 mod kv;
@@ -22,6 +23,7 @@ use cairn_core::api::Header;
 
 pub use cairn_client::convert::status;
 
+pub(crate) use self::auth::{permission, wire_permission};
 pub use self::cluster::{member, members};
 pub use self::kv::{
     compare, delete_range_request, delete_range_response, key_value, put_request, put_response,

@@ -7,7 +7,7 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::Header;
 use cairn_core::error::Fatal;
@@ -17,8 +17,9 @@ use tokio::sync::mpsc;
 
 use super::pacing::Pacer;
 use super::shared::{SharedRows, Slice};
-use super::{FRAME_BYTES, PREFIX_BYTES, Part, RowFrames, number_len, put_row};
+use super::{FRAME_BYTES, Part, RowFrames, number_len, put_row};
 use crate::convert;
+use crate::framing::{PREFIX_BYTES, put_prefix};
 
 /// The memory of a sliced response: one queued slice, the connection's buffer, and one cached slice.
 pub const SLICED_BYTES: usize = 4 * FRAME_BYTES;
@@ -42,9 +43,8 @@ pub fn start_sliced(header: Header, shared: Arc<SharedRows>) -> (RowFrames, RowS
     let Measured { rows, bytes, .. } = shared.measured;
     let message_len = first.encoded_len() + bytes + shared.tail.len();
     let mut head = Vec::with_capacity(PREFIX_BYTES + first.encoded_len());
-    head.put_u8(0);
     // A message whose length overflows is rejected before it is sent.
-    head.put_u32(message_len as u32);
+    put_prefix(&mut head, message_len as u32);
     first.encode(&mut head).expect("a vector grows");
     let (ready, frames) = mpsc::unbounded_channel();
     // This cannot fail, because the receiver is still alive.

@@ -3,11 +3,8 @@
 //! Passwords are hashed and checked here, before anything is proposed, so that no password ever reaches the
 //! log.
 
-use cairn_client::proto::authpb;
 use cairn_client::proto::etcdserverpb as pb;
-use cairn_core::api::{
-    AuthOp, AuthRequest, AuthResponse, Header, Permission, PermissionKind, Request, ResponseBody, Secret,
-};
+use cairn_core::api::{AuthOp, AuthRequest, AuthResponse, Header, Request, ResponseBody, Secret};
 use cairn_core::error::Error;
 use cairn_core::types::KeyRange;
 use tonic::{Request as Incoming, Response, Status};
@@ -45,32 +42,6 @@ async fn hashed(member: &Member, password: String, hash: &str) -> Result<Secret,
 
 fn mismatch() -> Status {
     Status::internal("cairn: unexpected reply")
-}
-
-fn permission(wire: authpb::Permission) -> Result<Permission, Error> {
-    use authpb::permission::Type;
-    let kind = match Type::try_from(wire.perm_type) {
-        Ok(Type::Read) => PermissionKind::Read,
-        Ok(Type::Write) => PermissionKind::Write,
-        Ok(Type::Readwrite) => PermissionKind::ReadWrite,
-        Err(_) => return Err(Error::InvalidAuthManagement),
-    };
-    Ok(Permission { kind, range: KeyRange::new(wire.key, wire.range_end) })
-}
-
-fn wire_permission(permission: Permission) -> authpb::Permission {
-    use authpb::permission::Type;
-    let kind = match permission.kind {
-        PermissionKind::Read => Type::Read,
-        PermissionKind::Write => Type::Write,
-        PermissionKind::ReadWrite => Type::Readwrite,
-    };
-    let (key, range_end) = match permission.range {
-        KeyRange::Single(key) => (key, Default::default()),
-        KeyRange::HalfOpen(key, end) => (key, end),
-        KeyRange::From(key) => (key, vec![0].into()),
-    };
-    authpb::Permission { perm_type: kind.into(), key, range_end }
 }
 
 #[tonic::async_trait]
@@ -207,7 +178,7 @@ impl Auth for AuthService {
         let (header, response) =
             submit(&member, AuthRequest::RoleGet { role: request.into_inner().role }).await?;
         let AuthResponse::Role { permissions } = response else { return Err(mismatch()) };
-        let perm = permissions.into_iter().map(wire_permission).collect();
+        let perm = permissions.into_iter().map(convert::wire_permission).collect();
         Ok(Response::new(pb::AuthRoleGetResponse { header: Some(convert::header(header)), perm }))
     }
 
@@ -235,7 +206,7 @@ impl Auth for AuthService {
     ) -> Result<Response<pb::AuthRoleGrantPermissionResponse>, Status> {
         let member = self.0.for_caller(&request);
         let pb::AuthRoleGrantPermissionRequest { name, perm } = request.into_inner();
-        let permission = perm.ok_or(Error::PermissionNotGiven).and_then(permission);
+        let permission = perm.ok_or(Error::PermissionNotGiven).and_then(convert::permission);
         let op = AuthOp::RoleGrantPermission { role: name, permission: permission.map_err(convert::status)? };
         let header = change(&member, op).await?;
         Ok(Response::new(pb::AuthRoleGrantPermissionResponse { header }))

@@ -1,7 +1,5 @@
 //! The cluster service. As in etcd, its response headers contain no revision.
 
-use std::time::SystemTime;
-
 use cairn_client::proto::etcdserverpb::cluster_server::Cluster;
 use cairn_client::proto::etcdserverpb::{
     Member as WireMember, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
@@ -12,6 +10,7 @@ use cairn_core::api::{Header, Request, ResponseBody};
 use tonic::{Request as Incoming, Response, Status};
 
 use super::{Member, expect_body};
+use crate::clock;
 use crate::convert;
 
 /// Implements `etcdserverpb.Cluster`.
@@ -41,9 +40,7 @@ impl Cluster for ClusterService {
         let member = self.0.for_caller(&request);
         let MemberAddRequest { peer_ur_ls, is_learner } = request.into_inner();
         // The time makes the new member's id differ from that of an earlier member with the same URLs.
-        let unix_seconds = SystemTime::now()
-            .duration_since(SystemTime::UNIX_EPOCH)
-            .map_or(0, |since_epoch| since_epoch.as_secs());
+        let unix_seconds = clock::now_seconds();
         let add = Request::MemberAdd { peer_urls: peer_ur_ls, is_learner, unix_seconds };
         let (header, (member, members)) = expect_body!(
             member.request(add).await?,

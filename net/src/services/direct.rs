@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
-use bytes::{BufMut, Bytes};
+use bytes::Bytes;
 use cairn_client::nesting;
 use cairn_client::proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
 use futures::future::{Either, FutureExt};
@@ -32,11 +32,10 @@ use crate::admission::Admission;
 use crate::budget::{Budget, Claim, UNCLAIMED_BYTES_MAX};
 use crate::call_report::Contents;
 use crate::convert;
+use crate::framing::{PREFIX_BYTES, put_prefix};
 use crate::row_frames::RowFrames;
 use crate::stages::{self, Timing};
 
-/// A flag and a length stand before each message.
-const PREFIX_BYTES: usize = 5;
 static ENCODING: HeaderName = HeaderName::from_static("grpc-encoding");
 const PATHS: [&str; 4] = [
     "/etcdserverpb.KV/Put",
@@ -322,8 +321,7 @@ fn encode(message: &impl Message) -> Result<Reply, Status> {
     guard::check_send_size(len)?;
     // Not `BytesMut`, which calls `memcpy` for each byte of a number.
     let mut out = Vec::with_capacity(PREFIX_BYTES + len);
-    out.put_u8(0);
-    out.put_u32(len as u32);
+    put_prefix(&mut out, len as u32);
     message.encode(&mut out).expect("there is room for it");
     Ok(Reply::Message(out.into()))
 }

@@ -17,10 +17,9 @@ use tower::ServiceExt as _;
 use crate::budget::Claim;
 
 use super::json::{self, Requests};
+use crate::framing::{PREFIX_BYTES, put_prefix};
 use crate::http_response::Failure;
 
-/// The length of a message's prefix: a compression flag and the message's length.
-const PREFIX_BYTES: usize = 5;
 /// Converting a message to JSON takes about this many times its size: the decoded fields, and their base64
 /// form.
 const JSON_COPIES: usize = 3;
@@ -165,8 +164,7 @@ pub(super) fn result(message: &str) -> String {
 pub(super) fn frame(message: &[u8]) -> Bytes {
     let length = u32::try_from(message.len()).expect("a request is bounded");
     let mut frame = Vec::with_capacity(PREFIX_BYTES + message.len());
-    frame.push(0);
-    frame.extend_from_slice(&length.to_be_bytes());
+    put_prefix(&mut frame, length);
     frame.extend_from_slice(message);
     frame.into()
 }

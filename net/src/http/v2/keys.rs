@@ -19,7 +19,8 @@ use http::{HeaderName, HeaderValue, Method, StatusCode, header};
 
 use super::auth::{Access, Sender, is_reserved};
 use super::form::{Form, KeysRequest, decode, unescape};
-use super::{CLUSTER_ID, StoreReply, V2Call, json, now};
+use super::{CLUSTER_ID, StoreReply, V2Call, json};
+use crate::clock::now;
 use crate::http::body::{self, BodyError};
 use crate::http_response::{JSON, error, reject_method, respond};
 

@@ -1,7 +1,6 @@
 //! `/v2/members` and `/v2/machines`: the membership API of etcd 2.
 
 use std::sync::Arc;
-use std::time::SystemTime;
 
 use axum::extract::{Request, State};
 use axum::response::Response;
@@ -13,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{CLUSTER_ID, V2Call, V2Http, message};
 use crate::audit::is_auth_error;
+use crate::clock;
 use crate::http_response::{JSON, TEXT, error, reject_method, respond};
 use crate::routes::admit;
 
@@ -113,8 +113,7 @@ impl V2Call {
             Ok(urls) => urls,
             Err(refusal) => return *refusal,
         };
-        let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-        let add = ApiRequest::MemberAdd { peer_urls, is_learner: false, unix_seconds: since.as_secs() };
+        let add = ApiRequest::MemberAdd { peer_urls, is_learner: false, unix_seconds: clock::now_seconds() };
         match self.client.request(add, None).await.map(|reply| reply.response.body) {
             Ok(ResponseBody::MemberAdd { member, .. }) => line(StatusCode::CREATED, &Listed::from(&member)),
             Ok(other) => unreachable!("an added member is not answered by {other:?}"),

@@ -21,7 +21,6 @@ use axum::response::Response;
 use axum::routing::{MethodRouter, any};
 use cairn_core::api::{ResponseBody, V2Request, V2Result};
 use cairn_core::error::Error;
-use cairn_core::v2::UnixNanos;
 use http::{HeaderName, HeaderValue, StatusCode};
 
 use crate::admission::{Admission, Policy};
@@ -134,9 +133,4 @@ fn message(status: StatusCode, text: &str) -> Response {
     json::string(&mut body, text.as_bytes());
     body.push(b'}');
     respond(status, JSON, body)
-}
-
-fn now() -> UnixNanos {
-    let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    i64::try_from(since.as_nanos()).unwrap_or(i64::MAX)
 }

@@ -14,6 +14,7 @@ use http::{Method, StatusCode};
 use serde::Serialize;
 
 use super::{V2Http, json, message};
+use crate::clock;
 use crate::http_response::{JSON, reject_method, respond};
 
 /// Returns the current statistics of peer messages.
@@ -131,8 +132,7 @@ fn page(body: &impl Serialize) -> Response {
 }
 
 fn timestamp(time: SystemTime) -> String {
-    let since = time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
-    json::timestamp(i64::try_from(since.as_nanos()).unwrap_or(i64::MAX))
+    json::timestamp(clock::unix_nanos(time))
 }
 
 /// Handles `/v2/stats/self`.

@@ -29,13 +29,12 @@ use tonic::Status;
 use super::super::{Member, WatchResponses};
 use crate::admission::WatchStream;
 use crate::convert;
+use crate::framing::{PREFIX_BYTES, put_prefix};
 
 /// The target size of a frame.
 const FRAME_BYTES: usize = 64 << 10;
 /// Events of at least this size are sent as a shared frame instead of being copied.
 const SHARED_BYTES_MIN: usize = 16 << 10;
-/// A flag and a length stand before each message.
-const PREFIX_BYTES: usize = 5;
 /// The protobuf tag of the varint field `watch_id`.
 const WATCH_ID_KEY: u8 = 2 << 3;
 
@@ -91,8 +90,7 @@ impl EncodedBatch {
         let id = watch_id as u64;
         let id_len = if id == 0 { 0 } else { 1 + encoded_len_varint(id) };
         let len = self.header.len() + id_len + self.rest.len() + self.events.len();
-        frame.put_u8(0);
-        frame.put_u32(u32::try_from(len).expect("a response is smaller than 4 GiB"));
+        put_prefix(frame, u32::try_from(len).expect("a response is smaller than 4 GiB"));
         frame.extend_from_slice(&self.header);
         if id != 0 {
             frame.put_u8(WATCH_ID_KEY);

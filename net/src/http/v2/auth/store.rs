@@ -18,9 +18,10 @@ use serde::de::DeserializeOwned;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::OnceCell;
 
-use super::super::{V2Call, V2Http, now};
+use super::super::{V2Call, V2Http};
 use super::security::{Role, Security, User};
 use crate::auth::Passwords;
+use crate::clock::now;
 
 /// The reserved directory. A client that names it gets "key not found".
 const ROOT: &[u8] = AUTH_DIRECTORY;

@@ -19,7 +19,6 @@ use cairn_net::auth::{AuthOptions, Authenticator, Jwt};
 use cairn_net::budget::Budget;
 use cairn_net::fair::RateLimits;
 use cairn_net::handle::{Handle, MemberStatus};
-use cairn_net::http::client_port::ClientHttp;
 use cairn_net::peer::{PeerConfig, Transport};
 use cairn_net::services::{Reports, ServerInfo};
 use cairn_net::trace::Tracer;
@@ -174,13 +173,12 @@ impl Member {
             log: Arc::new(SlowCalls::new(metrics.clone())),
             tracer,
         };
-        let info = server_info(config, &inbox, &metrics, serving_status, auth.clone(), answers, reports);
+        let views = store_views(&inbox, &metrics);
+        let info = server_info(config, views.clone(), serving_status, auth.clone(), answers, reports);
         let admission = Admission::new(handle.clone(), auth.clone(), limits, audit);
         let client_services = ClientServices {
-            http: ClientHttp {
-                ui: ui::page(config, &peers, &status, &metrics, &info.views),
-                ..ports::pages(config, admission, metrics.clone(), status.clone())
-            },
+            http: ports::pages(config, admission, metrics.clone(), status.clone()),
+            ui: ui::Ui::new(config, &peers, &status, &metrics, views),
             info,
             handle,
             metrics,
@@ -282,26 +280,29 @@ fn handle(inbox: &Inbox, log: &WalQueue) -> (watch::Sender<MemberStatus>, Handle
     (sender, Handle::new(Arc::new(submit), receiver).with_batching(Arc::new(batch)))
 }
 
-fn server_info(
-    config: &Config,
-    inbox: &Inbox,
-    metrics: &Arc<Metrics>,
-    serving: watch::Receiver<bool>,
-    auth: Arc<Authenticator>,
-    answers: Budget,
-    reports: Reports,
-) -> ServerInfo {
+fn store_views(inbox: &Inbox, metrics: &Arc<Metrics>) -> StoreViews {
     let inbox = inbox.clone();
     let on_fatal = Arc::new(move |fatal| {
         let _ = inbox.send(Event::Fatal(fatal));
     });
+    StoreViews::new(on_fatal, metrics.clone())
+}
+
+fn server_info(
+    config: &Config,
+    views: StoreViews,
+    serving: watch::Receiver<bool>,
+    auth: Arc<Authenticator>,
+    budget: Budget,
+    reports: Reports,
+) -> ServerInfo {
     ServerInfo {
         api_version: API_VERSION.to_owned(),
         storage_version: CLUSTER_VERSION.to_owned(),
         max_request_bytes: usize::try_from(config.max_request_bytes).unwrap_or(usize::MAX),
         election_timeout: Duration::from_millis(config.election_ms),
-        answers,
-        views: Arc::new(StoreViews::new(on_fatal, metrics.clone())),
+        budget,
+        views: Arc::new(views),
         serving,
         auth,
         reports,

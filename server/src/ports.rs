@@ -32,6 +32,7 @@ use crate::log;
 use crate::metrics::Metrics;
 use crate::profile;
 use crate::security::Security;
+use crate::ui::Ui;
 
 /// How long requests in flight may take to complete at shutdown.
 const GRACE: Duration = Duration::from_secs(2);
@@ -145,6 +146,8 @@ pub(crate) struct ClientServices {
     pub(crate) handle: Handle,
     pub(crate) info: ServerInfo,
     pub(crate) http: ClientHttp,
+    /// The status page, if it is enabled.
+    pub(crate) ui: Option<Ui>,
     pub(crate) metrics: Arc<Metrics>,
 }
 
@@ -260,7 +263,12 @@ impl Listeners {
             client_services.info.clone(),
             client_services.metrics.calls(),
         ));
-        let mut table = client_port::routes(ClientHttp { gateway, ..client_services.http.clone() });
+        let ui = client_services.ui.clone().zip(gateway.clone());
+        let page = ui.as_ref().map(|(ui, _)| ui.page.clone());
+        let mut table = client_port::routes(ClientHttp { gateway, page, ..client_services.http.clone() });
+        if let Some((ui, gateway)) = ui {
+            ui.register(&mut table, gateway);
+        }
         table.grpc(services::METHODS.iter().copied(), Kind::GRPC, Grpc { routes, direct });
         if self.profiles {
             profile::register(&mut table);
@@ -317,6 +325,6 @@ pub(crate) fn pages(
         cors: config.cors.clone(),
         host_whitelist: config.host_whitelist.clone(),
         gateway: None,
-        ui: None,
+        page: None,
     }
 }

@@ -53,6 +53,24 @@ impl StoreViews {
         Self { on_fatal, metrics }
     }
 
+    /// Lists the keys below a prefix in groups, for the status page.
+    pub(crate) fn groups(&self, view: &StoreView, request: &GroupsRequest) -> Result<Groups, Error> {
+        let _open = self.metrics.view_opened();
+        view.groups(request).map_err(|fatal| self.stopping(fatal))
+    }
+
+    /// Returns a key's changes, newest first, and the revision at which older changes continue.
+    pub(crate) fn key_changes(
+        &self,
+        view: &StoreView,
+        key: &[u8],
+        from: Option<Revision>,
+        changes_max: usize,
+    ) -> Result<(Vec<KeyChange>, Option<Revision>), Error> {
+        let _open = self.metrics.view_opened();
+        view.key_changes(key, from, changes_max).map_err(|fatal| self.stopping(fatal))
+    }
+
     fn fatal(&self, fatal: Fatal) -> io::Error {
         tracing::error!(error = %fatal, "a view of the state database cannot be read");
         let error = io::Error::other(fatal.0.clone());
@@ -90,22 +108,6 @@ impl Views for StoreViews {
         let rows = view.slice(request, request.revision, &request.key, rows_max, bytes_max);
         let response = rows.and_then(Selected::response).map_err(|fatal| self.stopping(fatal))?;
         Ok(response.kvs)
-    }
-
-    fn groups(&self, view: &StoreView, request: &GroupsRequest) -> Result<Groups, Error> {
-        let _open = self.metrics.view_opened();
-        view.groups(request).map_err(|fatal| self.stopping(fatal))
-    }
-
-    fn key_changes(
-        &self,
-        view: &StoreView,
-        key: &[u8],
-        from: Option<Revision>,
-        changes_max: usize,
-    ) -> Result<(Vec<KeyChange>, Option<Revision>), Error> {
-        let _open = self.metrics.view_opened();
-        view.key_changes(key, from, changes_max).map_err(|fatal| self.stopping(fatal))
     }
 
     fn export(&self, view: StoreView) -> io::Result<Export> {

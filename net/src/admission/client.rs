@@ -20,7 +20,7 @@ use crate::reply::Reply;
 
 /// A client's access to the member. Only [`Admission`] can create this handle.
 #[derive(Clone, Debug)]
-pub(crate) struct ClientHandle {
+pub struct ClientHandle {
     pub(super) admission: Admission,
     pub(super) policy: Policy,
     pub(super) address: Option<SocketAddr>,

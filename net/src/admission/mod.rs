@@ -20,7 +20,7 @@ use cairn_core::caller::Caller;
 use cairn_core::error::Error;
 use tokio::sync::watch;
 
-pub(crate) use self::client::ClientHandle;
+pub use self::client::ClientHandle;
 pub use self::policy::Policy;
 pub(crate) use self::watch_stream::{WatchControl, WatchStream};
 use crate::audit::Audit;

@@ -39,7 +39,7 @@ impl ClientHandle {
     ///
     /// # Errors
     /// The caller may not read the range, or the member has stopped.
-    pub(crate) async fn view_for(&self, key: Bytes, range_end: Bytes) -> Result<StoreView, Error> {
+    pub async fn view_for(&self, key: Bytes, range_end: Bytes) -> Result<StoreView, Error> {
         // Permissions are checked before the revision, so this request reads nothing.
         let check =
             RangeRequest { key, range_end, revision: i64::MAX, serializable: true, ..Default::default() };

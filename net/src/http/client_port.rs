@@ -17,7 +17,7 @@ use http::{HeaderValue, Method, StatusCode, header};
 use serde::Serialize;
 use tower::ServiceExt as _;
 
-use super::ui::{self, Ui};
+use super::origin::{WebPage, host_name, request_host};
 use super::v2::{self, V2Http};
 use super::{log_level, version};
 use crate::admission::{Admission, Policy};
@@ -79,8 +79,8 @@ pub struct ClientHttp {
     pub v2: V2Http,
     /// The JSON gateway, if it is enabled.
     pub gateway: Option<Router>,
-    /// The status page, unless it is turned off. It needs the gateway.
-    pub ui: Option<Ui>,
+    /// The member's own web page, if it has one. The caller registers the page's routes.
+    pub page: Option<WebPage>,
 }
 
 impl std::fmt::Debug for ClientHttp {
@@ -113,9 +113,6 @@ pub fn routes(state: ClientHttp) -> RouteTable {
     for path in super::gateway::paths() {
         add(&path, Policy::Forwarded, Port::HTTP, any(gateway));
     }
-    if state.ui.is_some() && state.gateway.is_some() {
-        ui::register(&mut table, &state);
-    }
     v2::register(&mut table, state.v2.clone());
     table.wrap(Port::HTTP, move |router| router.layer(from_fn_with_state(state.clone(), guard)));
     table
@@ -123,12 +120,13 @@ pub fn routes(state: ClientHttp) -> RouteTable {
 
 /// Rejects unknown hosts and foreign origins, and adds the CORS headers, in etcd's order.
 async fn guard(State(state): State<Arc<ClientHttp>>, request: Request, next: Next) -> Response {
+    let page = state.page.as_ref();
     let origin = match state.check_host(&request) {
         // The member's own page is never shared with other origins.
-        Ok(origin) => origin.filter(|_| !is_ui(request.uri().path())),
+        Ok(origin) => origin.filter(|_| !page.is_some_and(|page| page.contains(request.uri().path()))),
         Err(refusal) => return *refusal,
     };
-    if state.is_foreign(&request) {
+    if page.is_some_and(|page| page.rejects(&request, &state.cors, &state.host_whitelist)) {
         return error(StatusCode::FORBIDDEN, "This page may not use the member: add its origin to --cors.");
     }
     let mut response = match *request.method() {
@@ -148,18 +146,6 @@ async fn guard(State(state): State<Arc<ClientHttp>>, request: Request, next: Nex
         );
     }
     response
-}
-
-fn is_ui(path: &str) -> bool {
-    path == "/ui" || path.starts_with("/ui/")
-}
-
-/// Strips the port from a `Host` header, and the brackets from an IPv6 address.
-pub(super) fn host_name(host: &str) -> &str {
-    if let Some(rest) = host.strip_prefix('[') {
-        return rest.split(']').next().unwrap_or_default();
-    }
-    host.split(':').next().unwrap_or_default()
 }
 
 async fn gateway(State(state): State<Arc<ClientHttp>>, request: Request) -> Response {
@@ -230,9 +216,7 @@ impl ClientHttp {
 
     /// Rejects a host that is not in the whitelist. Otherwise returns the origin to allow, if any.
     fn check_host(&self, request: &Request) -> Result<Option<HeaderValue>, Box<Response>> {
-        let text = |name| request.headers().get(name).and_then(|value: &HeaderValue| value.to_str().ok());
-        let host = text(header::HOST).or(request.uri().authority().map(|authority| authority.as_str()));
-        let host = host_name(host.unwrap_or_default());
+        let host = host_name(request_host(request));
         let listed = |list: &[String], name: &str| list.iter().any(|entry| entry == "*" || entry == name);
         if !self.host_whitelist.is_empty() && !listed(&self.host_whitelist, host) {
             tracing::warn!(host, "refused a request: its Host is not in the whitelist");
@@ -242,8 +226,8 @@ impl ClientHttp {
         if self.cors.is_empty() || listed(&self.cors, "*") {
             return Ok(Some(HeaderValue::from_static("*")));
         }
-        let known = text(header::ORIGIN).is_some_and(|origin| listed(&self.cors, origin));
-        Ok(request.headers().get(header::ORIGIN).filter(|_| known).cloned())
+        let origin = request.headers().get(header::ORIGIN);
+        Ok(origin.filter(|origin| origin.to_str().is_ok_and(|origin| listed(&self.cors, origin))).cloned())
     }
 
     /// Returns why the member is unhealthy, with etcd's message.

@@ -11,11 +11,10 @@ mod body;
 pub mod client_port;
 pub mod gateway;
 mod log_level;
-mod origin;
+pub mod origin;
 pub mod peer_port;
 #[cfg(test)]
 mod tests;
-pub mod ui;
 pub mod v2;
 
 use axum::response::Response;

@@ -14,6 +14,7 @@ use tonic::service::Routes;
 use tower::ServiceExt;
 
 use super::client_port::ClientHttp;
+use super::origin::WebPage;
 use super::v2::{MessageStats, V2Http};
 use crate::admission::Admission;
 use crate::auth::{AuthOptions, Authenticator};
@@ -39,7 +40,7 @@ fn handle(quorum: bool, status: MemberStatus) -> Handle {
     Handle::new(Arc::new(submit), watch::channel(status).1)
 }
 
-pub(super) fn router_of(state: ClientHttp) -> Router {
+fn router_of(state: ClientHttp) -> Router {
     super::client_port::routes(state).for_port(Port::Client).0.into_router()
 }
 
@@ -47,7 +48,7 @@ fn routes(quorum: bool, status: MemberStatus, cors: &str, whitelist: &[&str]) ->
     router_of(state(quorum, status, cors, whitelist))
 }
 
-pub(super) fn state(quorum: bool, status: MemberStatus, cors: &str, whitelist: &[&str]) -> ClientHttp {
+fn state(quorum: bool, status: MemberStatus, cors: &str, whitelist: &[&str]) -> ClientHttp {
     let auth = Arc::new(Authenticator::new(AuthOptions::default()));
     let admission = Admission::new(handle(quorum, status), auth, None, None);
     ClientHttp {
@@ -61,14 +62,25 @@ pub(super) fn state(quorum: bool, status: MemberStatus, cors: &str, whitelist: &
         v2: V2Http::new(admission, false, Arc::new(MessageStats::default)),
         host_whitelist: whitelist.iter().map(|&name| name.to_owned()).collect(),
         gateway: None,
-        ui: None,
+        page: None,
     }
 }
 
+async fn send_with(
+    router: &Router,
+    method: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+) -> http::Response<Body> {
+    let mut request = http::Request::builder().method(method).uri(path);
+    for (name, value) in headers {
+        request = request.header(*name, *value);
+    }
+    router.clone().oneshot(request.body(Body::empty()).unwrap()).await.unwrap()
+}
+
 async fn send(router: &Router, method: &str, path: &str, host: &str) -> (u16, http::HeaderMap, String) {
-    let request = http::Request::builder().method(method).uri(path).header("host", host);
-    let request = request.header("origin", "http://ok.com").body(Body::empty()).unwrap();
-    let response = router.clone().oneshot(request).await.unwrap();
+    let response = send_with(router, method, path, &[("host", host), ("origin", "http://ok.com")]).await;
     let (status, headers) = (response.status().as_u16(), response.headers().clone());
     let body = response.into_body().collect().await.unwrap().to_bytes();
     (status, headers, String::from_utf8(body.to_vec()).unwrap())
@@ -79,7 +91,7 @@ async fn get(router: &Router, path: &str) -> (u16, String) {
     (status, body)
 }
 
-pub(super) fn with_leader() -> MemberStatus {
+fn with_leader() -> MemberStatus {
     MemberStatus { leader: 1, cluster_id: 0xbabc, ..Default::default() }
 }
 
@@ -189,4 +201,63 @@ async fn a_joining_member_fetches_what_a_peer_serves() {
     assert_eq!(found, Ok((0xbabc, members)));
     let error = cairn_client::peers::fetch_members(&Dialer::default(), &[bad], wait).await.unwrap_err();
     assert_eq!(error.to_string(), "could not retrieve cluster information from the given URLs");
+}
+
+/// Returns the routes of a member with a web page, and with a gateway that accepts every request.
+fn with_page(writable: bool, cors: &str) -> Router {
+    let page = Some(WebPage { path: "/ui", writable, hosts: vec!["m0.example.org".to_owned()] });
+    let gateway = Some(Router::new().fallback(async || ()));
+    router_of(ClientHttp { page, gateway, ..state(true, with_leader(), cors, &[]) })
+}
+
+#[tokio::test]
+async fn the_page_is_not_shared_with_other_origins() {
+    let router = with_page(false, "*");
+    for (path, shared) in [("/ui", false), ("/ui/app.js", false), ("/uix", true), ("/version", true)] {
+        let (_, headers, _) = send(&router, "GET", path, "x").await;
+        assert_eq!(headers.contains_key("access-control-allow-origin"), shared, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn a_writable_page_blocks_untrusted_origins() {
+    let cases = [
+        // Non-browser clients.
+        ("m0:2379", None, true),
+        // The page itself, under one of the member's names.
+        ("127.0.0.1:2379", Some("http://127.0.0.1:2379"), true),
+        ("[::1]:2379", Some("https://[::1]:2379"), true),
+        ("localhost:2379", Some("http://localhost:2379"), true),
+        ("m0.example.org", Some("https://m0.example.org"), true),
+        // Foreign pages. The last one uses DNS rebinding.
+        ("127.0.0.1:2379", Some("http://evil.org"), false),
+        ("127.0.0.1:2379", Some("http://127.0.0.1:8080"), false),
+        ("127.0.0.1:2379", Some("null"), false),
+        ("evil.org:2379", Some("http://evil.org:2379"), false),
+        // An origin listed in `--cors`.
+        ("127.0.0.1:2379", Some("http://ok.com"), true),
+    ];
+    let (writable, plain) = (with_page(true, "http://ok.com"), with_page(false, "http://ok.com"));
+    for (host, origin, passes) in cases {
+        let mut headers = vec![("host", host)];
+        headers.extend(origin.map(|origin| ("origin", origin)));
+        for (method, path) in [("POST", "/v3/kv/put"), ("OPTIONS", "/v3/kv/put"), ("PUT", "/v2/keys/a")] {
+            let response = send_with(&writable, method, path, &headers).await;
+            assert_eq!(response.status() != 403, passes, "{method} {path} at {host} from {origin:?}");
+        }
+        assert_eq!(send_with(&plain, "POST", "/v3/kv/put", &headers).await.status(), 200, "as in etcd");
+    }
+    let balanced = with_page(true, "https://etcd.example.org:443");
+    let page_of = |origin| [("host", "etcd.example.org"), ("origin", origin)];
+    for (origin, status) in [("https://etcd.example.org", 200), ("http://etcd.example.org", 403)] {
+        let response = send_with(&balanced, "POST", "/v3/kv/put", &page_of(origin)).await;
+        assert_eq!(response.status(), status, "{origin}");
+    }
+    let wildcard = with_page(true, "*");
+    let foreign = [("host", "127.0.0.1:2379"), ("origin", "http://evil.org")];
+    assert_eq!(
+        send_with(&wildcard, "POST", "/v3/kv/put", &foreign).await.status(),
+        403,
+        "* trusts no origin"
+    );
 }

@@ -38,8 +38,8 @@ use std::time::Duration;
 use cairn_client::proto::{etcdserverpb, health as healthpb, migrationpb, v3electionpb, v3lockpb};
 use cairn_core::api::{Header, RangeRequest, RangeResponse, Request};
 use cairn_core::error::Error;
-use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, StoreView};
-use cairn_core::types::{KeyValue, Revision};
+use cairn_core::mvcc::StoreView;
+use cairn_core::types::KeyValue;
 use futures::{Stream, TryFutureExt};
 use tokio::sync::watch as cell;
 use tonic::codec::CompressionEncoding;
@@ -92,24 +92,6 @@ pub trait Views: Send + Sync {
         rows_max: usize,
         bytes_max: usize,
     ) -> Result<Vec<KeyValue>, Error>;
-
-    /// Lists the keys below a prefix in groups.
-    ///
-    /// # Errors
-    /// The view cannot be read, and the member stops.
-    fn groups(&self, view: &StoreView, request: &GroupsRequest) -> Result<Groups, Error>;
-
-    /// Returns a key's changes, newest first, and the revision at which older changes continue.
-    ///
-    /// # Errors
-    /// The view cannot be read, and the member stops.
-    fn key_changes(
-        &self,
-        view: &StoreView,
-        key: &[u8],
-        from: Option<Revision>,
-        changes_max: usize,
-    ) -> Result<(Vec<KeyChange>, Option<Revision>), Error>;
 
     /// Exports the view as a database file. The size must be a multiple of 512, because etcd's client takes
     /// the remainder to be the trailing digest.

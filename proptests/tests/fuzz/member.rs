@@ -13,11 +13,11 @@ use cairn_core::api::{RangeRequest, RangeResponse, ResponseBody, WatchBatch};
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::cluster::Cluster;
 use cairn_core::error::Error;
-use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, RangeOutcome, Selected, StoreView};
+use cairn_core::mvcc::{RangeOutcome, Selected, StoreView};
 use cairn_core::node::{Config, Input, Output};
 use cairn_core::testing::{Driver, NoLog, bootstrap};
 use cairn_core::time::Time;
-use cairn_core::types::{KeyValue, Revision};
+use cairn_core::types::KeyValue;
 use cairn_net::auth::Authenticator;
 use cairn_net::budget::Budget;
 use cairn_net::call_report::Report;
@@ -224,20 +224,6 @@ impl Views for MemoryViews {
     ) -> Result<Vec<KeyValue>, Error> {
         let rows = view.slice(request, request.revision, &request.key, rows_max, bytes_max);
         Ok(rows.and_then(Selected::response).expect("memory does not fail").kvs)
-    }
-
-    fn groups(&self, view: &StoreView, request: &GroupsRequest) -> Result<Groups, Error> {
-        Ok(view.groups(request).expect("memory does not fail"))
-    }
-
-    fn key_changes(
-        &self,
-        view: &StoreView,
-        key: &[u8],
-        from: Option<Revision>,
-        changes_max: usize,
-    ) -> Result<(Vec<KeyChange>, Option<Revision>), Error> {
-        Ok(view.key_changes(key, from, changes_max).expect("memory does not fail"))
     }
 
     fn export(&self, _: StoreView) -> io::Result<Export> {

@@ -1,108 +1,114 @@
-//! What the status page shows of the cluster: this member's report, those of the others, and latencies.
+//! The status page at `/ui`.
 //!
-//! The others are asked over the connections between members, so only members of the cluster are ever asked, and only
-//! for their reports. It happens when a page asks, and once for all pages that ask within a second: without an open
-//! page nothing runs here.
+//! The page consists of plain JavaScript modules in `server/ui`, which `assets` compiles in. It reads and writes
+//! keys through the JSON gateway, and has its own endpoints only for the cluster's status (`cluster`) and for
+//! browsing keys (`keys`).
+//!
+//! Invariant: the page's requests are admitted like those of any other client, and nothing runs here while no
+//! page is open.
 
+mod assets;
+mod cluster;
+mod keys;
 mod latency;
 mod report;
+#[cfg(test)]
+mod tests;
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
+use axum::Router;
+use axum::body::Body;
+use axum::extract::State;
+use axum::response::Response;
+use axum::routing::{get, post};
 use cairn_core::node::Status;
-use cairn_net::http::ui::Ui;
-use cairn_net::services::Views;
+use cairn_net::admission::Policy;
+use cairn_net::http::origin::WebPage;
+use cairn_net::http_response::{JSON, respond};
+use cairn_net::routes::{Port, RouteTable};
 use futures::FutureExt as _;
-use futures::future::join_all;
-use serde_json::{Value, json};
-use tokio::sync::{Mutex, Semaphore, watch};
+use futures::future::BoxFuture;
+use http::request::Parts;
+use http::{HeaderValue, Request, StatusCode, header};
+use tokio::sync::{Semaphore, watch};
+use tower::ServiceExt as _;
 
+use self::cluster::ClusterView;
 pub(crate) use self::report::report;
 use crate::config::Config;
-use crate::driver::{Peers, peer_calls};
-use crate::log::hex;
+use crate::driver::Peers;
 use crate::metrics::Metrics;
+use crate::views::StoreViews;
 
-/// How long an answer serves all pages.
-const FRESH: Duration = Duration::from_millis(900);
-/// How long the page waits for a member that may be gone.
-const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+const PATH: &str = "/ui";
 
-/// Where the page's knowledge comes from.
-struct ClusterView {
-    peers: Arc<Peers>,
-    status: watch::Receiver<Status>,
-    metrics: Arc<Metrics>,
-    last: Mutex<Option<(Instant, Arc<str>)>>,
+/// The state of the status page's routes.
+#[derive(Clone)]
+pub(crate) struct Ui {
+    /// The settings that the client port needs for its origin checks.
+    pub(crate) page: WebPage,
+    /// Describes the cluster as this member sees it, in JSON.
+    cluster: Arc<dyn Fn() -> BoxFuture<'static, Arc<str>> + Send + Sync>,
+    views: StoreViews,
+    /// Has one permit, so that only one request scans keys at a time.
+    scan: Arc<Semaphore>,
 }
 
-/// The page, unless it is turned off.
-pub(crate) fn page(
-    config: &Config,
-    peers: &Arc<Peers>,
-    status: &watch::Receiver<Status>,
-    metrics: &Arc<Metrics>,
-    views: &Arc<dyn Views>,
-) -> Option<Ui> {
-    let view = Arc::new(ClusterView {
-        peers: peers.clone(),
-        status: status.clone(),
-        metrics: metrics.clone(),
-        last: Mutex::default(),
-    });
-    config.enable_ui.then(|| Ui {
-        writable: config.ui_writable,
-        hosts: config.advertise_client_urls.iter().map(|url| url.host.clone()).collect(),
-        cluster: Arc::new(move || {
-            let view = view.clone();
-            async move { view.describe().await }.boxed()
-        }),
-        views: views.clone(),
-        counting: Arc::new(Semaphore::new(1)),
-    })
-}
-
-impl ClusterView {
-    async fn describe(&self) -> Arc<str> {
-        let mut last = self.last.lock().await;
-        if let Some((at, text)) = &*last
-            && at.elapsed() < FRESH
-        {
-            return text.clone();
-        }
-        let text: Arc<str> = self.ask().await.to_string().into();
-        *last = Some((Instant::now(), text.clone()));
-        text
-    }
-
-    async fn ask(&self) -> Value {
-        let status = self.status.borrow().clone();
-        let own = status.member_id;
-        let members = status.members.iter().map(|member| async move {
-            let answer = match member.id == own {
-                true => Ok(report(&self.metrics)),
-                false => peer_calls::peer_report(self.peers.transport(), member.id, PEER_TIMEOUT).await,
-            };
-            let (up, why, report) = match answer {
-                Ok(report) => (true, String::new(), report),
-                Err(absent) => (absent.responded, absent.why, Value::Null),
-            };
-            json!({
-                "id": hex(member.id), "name": member.name, "learner": member.is_learner,
-                "clientURLs": member.client_urls, "peerURLs": member.peer_urls,
-                "up": up, "why": why, "report": report,
-            })
-        });
-        let members = join_all(members).await;
-        let alarms = status.alarms.iter().map(|alarm| {
-            json!({ "member": hex(alarm.member_id), "alarm": format!("{:?}", alarm.alarm).to_uppercase() })
-        });
-        json!({
-            "id": hex(status.cluster_id), "member": hex(status.member_id), "leader": hex(status.leader),
-            "heldLeases": status.held_leases,
-            "migrating": status.is_migrating, "alarms": alarms.collect::<Vec<_>>(), "members": members,
-            "stages": latency::stages(&self.metrics.encode()),
+impl Ui {
+    /// Creates the status page; `None` if it is disabled.
+    pub(crate) fn new(
+        config: &Config,
+        peers: &Arc<Peers>,
+        status: &watch::Receiver<Status>,
+        metrics: &Arc<Metrics>,
+        views: StoreViews,
+    ) -> Option<Self> {
+        let cluster = Arc::new(ClusterView::new(peers.clone(), status.clone(), metrics.clone()));
+        let hosts = config.advertise_client_urls.iter().map(|url| url.host.clone()).collect();
+        config.enable_ui.then(|| Self {
+            page: WebPage { path: PATH, writable: config.ui_writable, hosts },
+            cluster: Arc::new(move || {
+                let cluster = cluster.clone();
+                async move { cluster.describe().await }.boxed()
+            }),
+            views,
+            scan: Arc::new(Semaphore::new(1)),
         })
     }
+
+    /// Registers the page's routes. The page needs the JSON gateway.
+    pub(crate) fn register(self, table: &mut RouteTable, gateway: Router) {
+        let ui = Arc::new(self);
+        for (path, policy, handler) in [
+            ("", Policy::Public, get(assets::index)),
+            ("/", Policy::Public, get(assets::index)),
+            ("/{file}", Policy::Public, get(assets::file)),
+            ("/api/status", Policy::Forwarded, get(move |ui, head| status(ui, gateway, head))),
+            ("/api/groups", Policy::Keys, post(keys::groups)),
+            ("/api/changes", Policy::Keys, post(keys::changes)),
+        ] {
+            table.http(&format!("{PATH}{path}"), policy, Port::HTTP, handler.with_state(ui.clone()));
+        }
+    }
+}
+
+/// Handles `/ui/api/status`. The client must be allowed to call `Maintenance.Status`, which is checked by making
+/// that call through the gateway with the client's token and address.
+async fn status(State(ui): State<Arc<Ui>>, gateway: Router, head: Parts) -> Response {
+    let mut check =
+        Request::post("/v3/maintenance/status").body(Body::from("{}")).expect("the path is valid");
+    *check.extensions_mut() = head.extensions;
+    if let Some(token) = head.headers.get(header::AUTHORIZATION) {
+        check.headers_mut().insert(header::AUTHORIZATION, token.clone());
+    }
+    let Ok(checked) = gateway.oneshot(check).await;
+    if !checked.status().is_success() {
+        return checked;
+    }
+    let cluster = (ui.cluster)().await;
+    let body = format!("{{\"writable\":{},\"cluster\":{cluster}}}", ui.page.writable);
+    let mut response = respond(StatusCode::OK, JSON, body);
+    response.headers_mut().insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    response
 }

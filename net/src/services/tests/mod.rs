@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use cairn_core::api::{RangeRequest, RangeResponse};
 use cairn_core::error::Error;
-use cairn_core::mvcc::{Groups, GroupsRequest, KeyChange, StoreView};
-use cairn_core::types::{KeyValue, Revision};
+use cairn_core::mvcc::StoreView;
+use cairn_core::types::KeyValue;
 use tokio::sync::watch as cell;
 use tonic::transport::{Channel, Endpoint};
 
@@ -59,20 +59,6 @@ impl Views for FakeViews {
         let mut rows = self.0.read(&RangeRequest { limit: 0, ..request.clone() }).kvs;
         rows.truncate(rows_max.min(bytes_max / 300));
         Ok(rows)
-    }
-
-    fn groups(&self, _: &StoreView, _: &GroupsRequest) -> Result<Groups, Error> {
-        Ok(Groups::default())
-    }
-
-    fn key_changes(
-        &self,
-        _: &StoreView,
-        _: &[u8],
-        _: Option<Revision>,
-        _: usize,
-    ) -> Result<(Vec<KeyChange>, Option<Revision>), Error> {
-        Ok((Vec::new(), None))
     }
 
     fn export(&self, _: StoreView) -> std::io::Result<Export> {

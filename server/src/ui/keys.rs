@@ -13,16 +13,15 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use cairn_core::error::Error;
 use cairn_core::mvcc::{GroupsRequest, StoreView};
-use cairn_core::types::Revision;
+use cairn_core::types::{Revision, prefix_end};
+use cairn_net::admission::ClientHandle;
+use cairn_net::http_response::{JSON, error, json_error, not_found, respond};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::admission::ClientHandle;
-use crate::http::client_port::ClientHttp;
-use crate::http::gateway;
-use crate::http_response::{JSON, error, not_found, respond};
-use crate::services::Views;
+use super::Ui;
+use crate::views::StoreViews;
 
 /// The maximum number of groups in a response.
 const GROUPS_MAX: usize = 200;
@@ -32,7 +31,7 @@ const ROWS_MAX: usize = 5_000_000;
 const CHANGES_MAX: usize = 50;
 
 #[derive(Deserialize)]
-pub(super) struct GroupsOf {
+pub(super) struct GroupsQuery {
     #[serde(default)]
     prefix: Encoded,
     #[serde(default)]
@@ -42,7 +41,7 @@ pub(super) struct GroupsOf {
 }
 
 #[derive(Deserialize)]
-pub(super) struct ChangesOf {
+pub(super) struct ChangesQuery {
     key: Encoded,
     /// The revision to start from, as `main.sub`.
     from: Option<String>,
@@ -67,93 +66,79 @@ impl From<Encoded> for String {
     }
 }
 
-/// Returns the `key` and `range_end` that cover all keys with a prefix.
-fn range_of(prefix: &[u8]) -> (Vec<u8>, Vec<u8>) {
-    let start = if prefix.is_empty() { vec![0] } else { prefix.to_vec() };
-    let mut end = prefix.to_vec();
-    while let Some(last) = end.pop() {
-        if last < u8::MAX {
-            end.push(last + 1);
-            return (start, end);
-        }
-    }
-    (start, vec![0])
-}
-
 pub(super) async fn groups(
-    State(state): State<Arc<ClientHttp>>,
+    State(ui): State<Arc<Ui>>,
     Extension(client): Extension<ClientHandle>,
-    Json(asked): Json<GroupsOf>,
+    Json(query): Json<GroupsQuery>,
 ) -> Response {
-    let (key, range_end) = range_of(&asked.prefix.0);
+    // The API rejects an empty key, so the range of all keys starts at the zero byte.
+    let key = if query.prefix.0.is_empty() { Bytes::from_static(&[0]) } else { query.prefix.0.clone() };
+    let range_end = prefix_end(&query.prefix.0);
     let request = GroupsRequest {
-        prefix: asked.prefix.0,
-        delimiter: asked.delimiter.0,
-        from: asked.from.0,
+        prefix: query.prefix.0,
+        delimiter: query.delimiter.0,
+        from: query.from.0,
         groups_max: GROUPS_MAX,
         rows_max: ROWS_MAX,
     };
-    state
-        .browse(&client, &key, &range_end, move |views, view| {
-            let found = views.groups(view, &request)?;
-            let groups = found.groups.into_iter().map(|group| {
-                json!({
-                    "name": Encoded(group.name), "modified": group.modified, "keys": group.keys,
-                    "bytes": group.bytes, "complete": group.complete,
-                })
-            });
-            let groups: Vec<Value> = groups.collect();
-            Ok(json!({ "groups": groups, "next": found.next.map(Encoded), "revision": view.revision() }))
-        })
-        .await
+    ui.browse(&client, &key, &range_end, move |views, view| {
+        let found = views.groups(view, &request)?;
+        let groups = found.groups.into_iter().map(|group| {
+            json!({
+                "name": Encoded(group.name), "modified": group.modified, "keys": group.keys,
+                "bytes": group.bytes, "complete": group.complete,
+            })
+        });
+        let groups: Vec<Value> = groups.collect();
+        Ok(json!({ "groups": groups, "next": found.next.map(Encoded), "revision": view.revision() }))
+    })
+    .await
 }
 
 pub(super) async fn changes(
-    State(state): State<Arc<ClientHttp>>,
+    State(ui): State<Arc<Ui>>,
     Extension(client): Extension<ClientHandle>,
-    Json(asked): Json<ChangesOf>,
+    Json(query): Json<ChangesQuery>,
 ) -> Response {
-    let key = asked.key.0;
-    let from = asked.from.and_then(|text| {
+    let key = query.key.0;
+    let from = query.from.and_then(|text| {
         let (main, sub) = text.split_once('.')?;
         Some(Revision::new(main.parse().ok()?, sub.parse().ok()?))
     });
-    state
-        .browse(&client, &key.clone(), &[], move |views, view| {
-            let (changes, next) = views.key_changes(view, &key, from, CHANGES_MAX)?;
-            let changes = changes.into_iter().map(|change| {
-                json!({
-                    "revision": change.revision.main, "version": change.version, "bytes": change.bytes,
-                    "lease": change.lease.to_string(), "deleted": change.deleted,
-                })
-            });
-            let changes: Vec<Value> = changes.collect();
-            let next = next.map(|revision| format!("{}.{}", revision.main, revision.sub));
-            Ok(json!({ "changes": changes, "next": next, "compacted": view.compact_revision() }))
-        })
-        .await
+    ui.browse(&client, &key.clone(), &[], move |views, view| {
+        let (changes, next) = views.key_changes(view, &key, from, CHANGES_MAX)?;
+        let changes = changes.into_iter().map(|change| {
+            json!({
+                "revision": change.revision.main, "version": change.version, "bytes": change.bytes,
+                "lease": change.lease.to_string(), "deleted": change.deleted,
+            })
+        });
+        let changes: Vec<Value> = changes.collect();
+        let next = next.map(|revision| format!("{}.{}", revision.main, revision.sub));
+        Ok(json!({ "changes": changes, "next": next, "compacted": view.compact_revision() }))
+    })
+    .await
 }
 
-impl ClientHttp {
+impl Ui {
     /// Runs `read` on a current view and responds with its result, if the caller may read the range.
     async fn browse(
         &self,
         client: &ClientHandle,
         key: &[u8],
         range_end: &[u8],
-        look: impl FnOnce(&dyn Views, &StoreView) -> Result<Value, Error> + Send + 'static,
+        read: impl FnOnce(&StoreViews, &StoreView) -> Result<Value, Error> + Send + 'static,
     ) -> Response {
-        let Some(ui) = &self.ui else { return not_found().await };
-        let Ok(turn) = ui.counting.clone().acquire_owned().await else { return not_found().await };
+        let Ok(permit) = self.scan.clone().acquire_owned().await else { return not_found().await };
         let view = match client.view_for(key.to_vec().into(), range_end.to_vec().into()).await {
             Ok(view) => view,
-            Err(refusal) => return gateway::error_response(refusal),
+            Err(error) => return json_error(error),
         };
-        let views = ui.views.clone();
+        let views = self.views.clone();
         // The scan continues even if the client disconnects, so it must own the permit.
         let work = move || {
-            let _turn = turn;
-            look(&*views, &view)
+            let _permit = permit;
+            read(&views, &view)
         };
         match tokio::task::spawn_blocking(work).await {
             Ok(Ok(found)) => respond(StatusCode::OK, JSON, found.to_string()),

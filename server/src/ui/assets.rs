@@ -7,10 +7,9 @@ use std::sync::LazyLock;
 
 use axum::extract::Path;
 use axum::response::Response;
+use cairn_net::http_response::{not_found, respond};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use sha2::{Digest as _, Sha256};
-
-use crate::http_response::{not_found, respond};
 
 const HTML: &str = "text/html; charset=utf-8";
 const SCRIPT: &str = "text/javascript; charset=utf-8";
@@ -57,18 +56,18 @@ static TAGS: LazyLock<Vec<HeaderValue>> = LazyLock::new(|| {
 });
 
 pub(super) async fn index(headers: HeaderMap) -> Response {
-    answer("index.html", &headers).await
+    serve("index.html", &headers).await
 }
 
 pub(super) async fn file(Path(name): Path<String>, headers: HeaderMap) -> Response {
-    answer(&name, &headers).await
+    serve(&name, &headers).await
 }
 
-async fn answer(name: &str, asked: &HeaderMap) -> Response {
+async fn serve(name: &str, request_headers: &HeaderMap) -> Response {
     let Some(at) = FILES.iter().position(|(known, ..)| *known == name) else { return not_found().await };
     let (_, kind, bytes) = FILES[at];
-    let known = asked.get(header::IF_NONE_MATCH).is_some_and(|tag| *tag == TAGS[at]);
-    let (status, body) = if known { (StatusCode::NOT_MODIFIED, &[][..]) } else { (StatusCode::OK, bytes) };
+    let cached = request_headers.get(header::IF_NONE_MATCH).is_some_and(|tag| *tag == TAGS[at]);
+    let (status, body) = if cached { (StatusCode::NOT_MODIFIED, &[][..]) } else { (StatusCode::OK, bytes) };
     let mut response = respond(status, HeaderValue::from_static(kind), body);
     let headers = response.headers_mut();
     headers.insert(header::ETAG, TAGS[at].clone());

@@ -1,0 +1,80 @@
+//! Describes the cluster for the status page: each member's report, the alarms, and this member's latencies.
+//!
+//! Reports are fetched over the peer connections, so only members of the cluster are ever contacted. They are
+//! fetched on demand, and one result serves all pages for about a second.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cairn_core::node::Status;
+use futures::future::join_all;
+use serde_json::{Value, json};
+use tokio::sync::{Mutex, watch};
+
+use super::latency;
+use super::report::report;
+use crate::driver::{Peers, peer_calls};
+use crate::log::hex;
+use crate::metrics::Metrics;
+
+/// How long a description is cached.
+const CACHE_TTL: Duration = Duration::from_millis(900);
+/// The timeout for fetching a peer's report.
+const PEER_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Collects and caches the description of the cluster.
+pub(super) struct ClusterView {
+    peers: Arc<Peers>,
+    status: watch::Receiver<Status>,
+    metrics: Arc<Metrics>,
+    last: Mutex<Option<(Instant, Arc<str>)>>,
+}
+
+impl ClusterView {
+    pub(super) fn new(peers: Arc<Peers>, status: watch::Receiver<Status>, metrics: Arc<Metrics>) -> Self {
+        Self { peers, status, metrics, last: Mutex::default() }
+    }
+
+    /// Returns the description as JSON.
+    pub(super) async fn describe(&self) -> Arc<str> {
+        let mut last = self.last.lock().await;
+        if let Some((at, text)) = &*last
+            && at.elapsed() < CACHE_TTL
+        {
+            return text.clone();
+        }
+        let text: Arc<str> = self.collect().await.to_string().into();
+        *last = Some((Instant::now(), text.clone()));
+        text
+    }
+
+    async fn collect(&self) -> Value {
+        let status = self.status.borrow().clone();
+        let own = status.member_id;
+        let members = status.members.iter().map(|member| async move {
+            let fetched = match member.id == own {
+                true => Ok(report(&self.metrics)),
+                false => peer_calls::peer_report(self.peers.transport(), member.id, PEER_TIMEOUT).await,
+            };
+            let (up, why, report) = match fetched {
+                Ok(report) => (true, String::new(), report),
+                Err(absent) => (absent.responded, absent.why, Value::Null),
+            };
+            json!({
+                "id": hex(member.id), "name": member.name, "learner": member.is_learner,
+                "clientURLs": member.client_urls, "peerURLs": member.peer_urls,
+                "up": up, "why": why, "report": report,
+            })
+        });
+        let members = join_all(members).await;
+        let alarms = status.alarms.iter().map(|alarm| {
+            json!({ "member": hex(alarm.member_id), "alarm": format!("{:?}", alarm.alarm).to_uppercase() })
+        });
+        json!({
+            "id": hex(status.cluster_id), "member": hex(status.member_id), "leader": hex(status.leader),
+            "heldLeases": status.held_leases,
+            "migrating": status.is_migrating, "alarms": alarms.collect::<Vec<_>>(), "members": members,
+            "stages": latency::stages(&self.metrics.encode()),
+        })
+    }
+}

@@ -218,7 +218,7 @@ impl Budget {
             tracing::warn!(
                 remote,
                 bytes,
-                "closed a connection that does not read its responses; others need the memory"
+                "closed a connection that does not read its responses; other clients need the memory"
             );
         }
     }
@@ -319,7 +319,7 @@ impl Claim {
 
     /// Wraps `bytes` so that this claim lives until the last reference to them is dropped.
     pub fn hold(self, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
-        struct Held<T>(T, #[expect(dead_code, reason = "it is there to be dropped")] Claim);
+        struct Held<T>(T, #[expect(dead_code, reason = "held only to be dropped")] Claim);
         impl<T: AsRef<[u8]>> AsRef<[u8]> for Held<T> {
             fn as_ref(&self) -> &[u8] {
                 self.0.as_ref()

@@ -304,8 +304,8 @@ impl Serve {
                     if full && warned.is_none_or(|at| at.elapsed() >= FULL_WARNING_INTERVAL) {
                         warned = Some(Instant::now());
                         tracing::warn!(
-                            "clients have as many connections as the limit on open files allows; more are \
-                             served when others have gone"
+                            "client connections have reached the limit on open files; new connections wait until \
+                             others close"
                         );
                     }
                     tokio::select! {
@@ -443,7 +443,7 @@ impl Serve {
             }
         };
         if let Err(error) = ended {
-            tracing::debug!(error, "a connection ended early");
+            tracing::debug!(error, "a connection ended with an error");
         }
     }
 

@@ -335,7 +335,7 @@ mod tests {
 
     fn whole(view: &StoreView, request: &RangeRequest) -> Vec<u8> {
         let Ok(RangeOutcome::Done(response)) = view.range(request, None).unwrap() else {
-            panic!("no answer")
+            panic!("the range failed")
         };
         convert::range_response(HEADER, response).encode_to_vec()
     }
@@ -427,9 +427,9 @@ mod tests {
                 assert_eq!(frames.message_len(), expected.len());
                 assert!(message[5..] == expected, "{keys}, {limit}");
             }
-            assert!(responses[0].4 > 0 && responses[1].4 == 0, "the second one has read nothing itself");
+            assert!(responses[0].4 > 0 && responses[1].4 == 0, "the second response uses only cached slices");
             drop(responses);
-            assert!(lists.find(&range, &view).unwrap().is_none(), "nobody needs the rows any more");
+            assert!(lists.find(&range, &view).unwrap().is_none(), "no response is in progress");
         }
     }
 

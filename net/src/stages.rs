@@ -94,6 +94,6 @@ mod tests {
         let (first, second, third) = tokio::join!(timed(first), timed(second), timed(third));
         assert_eq!((first.0, first.1.unwrap().stages.queue), (10, 10));
         assert_eq!((second.0, second.1.unwrap().stages.total()), (200, Duration::from_micros(201)));
-        assert_eq!(third, (0, None), "it has waited since");
+        assert_eq!(third, (0, None), "its reply came before its final poll");
     }
 }

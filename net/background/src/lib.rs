@@ -79,7 +79,7 @@ fn sleep_briefly() {
 fn reduce_timer_slack() {
     const SLACK_NANOSECONDS: NonZeroU64 = NonZeroU64::MIN;
     if let Err(error) = rustix::thread::set_current_timer_slack(Some(SLACK_NANOSECONDS)) {
-        tracing::debug!(%error, "a thread rests longer than it should");
+        tracing::debug!(%error, "cannot reduce the timer slack of a background thread");
     }
 }
 
@@ -90,7 +90,7 @@ fn lower_priority() {
     NEXT_PAUSE.set(Some(Instant::now()));
     // On Linux the priority is per thread, and lowering it needs no privilege.
     if let Err(error) = rustix::process::setpriority_process(None, LOWEST_PRIORITY) {
-        tracing::debug!(%error, "a thread keeps its priority");
+        tracing::debug!(%error, "cannot lower the priority of a background thread");
     }
 }
 
@@ -129,11 +129,11 @@ mod tests {
     #[test]
     fn work_sleeps_after_the_grace_period_and_each_slice() {
         pause();
-        assert_eq!(NEXT_PAUSE.get(), None, "this thread does not work in bulk");
+        assert_eq!(NEXT_PAUSE.get(), None, "this is not a background thread");
         run(GRACE, || {
             let start = NEXT_PAUSE.get();
             pause();
-            assert_eq!(NEXT_PAUSE.get(), start, "it is short yet");
+            assert_eq!(NEXT_PAUSE.get(), start, "the grace period has not passed");
             let work = || {
                 let start = cpu_time();
                 while cpu_time() < start + SLICE {}
@@ -146,13 +146,13 @@ mod tests {
             assert!(slept_at > Duration::ZERO);
             NEXT_PAUSE.set(Some(Instant::now()));
             pause();
-            assert_eq!(CPU_AT_LAST_SLEEP.get(), slept_at, "it has hardly worked since");
+            assert_eq!(CPU_AT_LAST_SLEEP.get(), slept_at, "the slice is not used up");
             work();
             NEXT_PAUSE.set(Some(Instant::now()));
             pause();
             assert!(CPU_AT_LAST_SLEEP.get() > slept_at);
             #[cfg(target_os = "linux")]
-            assert_eq!(rustix::thread::current_timer_slack().unwrap(), 1, "its rests are short");
+            assert_eq!(rustix::thread::current_timer_slack().unwrap(), 1, "the timer slack is reduced");
         });
         assert_eq!(NEXT_PAUSE.get(), None);
     }

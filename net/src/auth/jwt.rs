@@ -183,9 +183,9 @@ impl Jwt {
                 let mut current = self.keys.write().unwrap_or_else(PoisonError::into_inner);
                 *current = Keys { generation: current.generation + 1, ..keys };
                 drop(current);
-                tracing::info!("reloaded the keys of JWT tokens");
+                tracing::info!("reloaded the JWT keys");
             }
-            Err(error) => tracing::warn!(error, "the keys of JWT tokens changed and cannot be used"),
+            Err(error) => tracing::warn!(error, "the changed JWT keys are invalid; keeping the old keys"),
         }
     }
 

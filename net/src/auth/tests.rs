@@ -79,7 +79,7 @@ fn malformed_tokens_are_rejected() {
     };
     let header = r#"{"alg":"HS256","typ":"JWT"}"#;
     let whole = signed(header, r#"{"username":"ann","revision":3}"#);
-    assert_eq!(jwt.verify(&whole), Some(("ann".to_owned(), 3)), "without an end it holds for ever");
+    assert_eq!(jwt.verify(&whole), Some(("ann".to_owned(), 3)), "a token without `exp` never expires");
     for claims in [
         r#"{"revision":3}"#,
         r#"{"username":"ann"}"#,
@@ -99,10 +99,10 @@ fn malformed_tokens_are_rejected() {
     }
     std::fs::write(&secret, "another secret").unwrap();
     jwt.reload();
-    assert_eq!(jwt.verify(&whole), None, "a new key ends the tokens of the old one");
+    assert_eq!(jwt.verify(&whole), None, "a new key invalidates old tokens");
     std::fs::remove_file(&secret).unwrap();
     jwt.reload();
-    assert!(jwt.sign("ann", 1).is_ok(), "a file that is gone changes nothing");
+    assert!(jwt.sign("ann", 1).is_ok(), "a missing file keeps the old key");
 }
 
 #[test]
@@ -112,7 +112,7 @@ fn simple_tokens_expire_and_can_be_revoked() {
     let tokens = SimpleTokens::new(Duration::from_secs(60));
     tokens.add("ann", Secret("abc.7".to_owned()), 3);
     assert!(matches!(tokens.find("abc.7"), Lookup::Caller(caller) if caller == Caller::user("ann", 3)));
-    assert!(matches!(tokens.find("abc.8"), Lookup::NotAppliedYet), "another member may have made it");
+    assert!(matches!(tokens.find("abc.8"), Lookup::NotAppliedYet), "its entry may not be applied yet");
     for unknown in ["abc.6", "abd.7", "abc", "abc.x", ""] {
         assert!(matches!(tokens.find(unknown), Lookup::Invalid), "{unknown}");
     }
@@ -124,7 +124,7 @@ fn simple_tokens_expire_and_can_be_revoked() {
     short.add("ann", Secret("abc.7".to_owned()), 3);
     let deadline = std::time::Instant::now() + Duration::from_secs(10);
     while matches!(short.find("abc.7"), Lookup::Caller(_)) {
-        assert!(std::time::Instant::now() < deadline, "a token outlives its time");
+        assert!(std::time::Instant::now() < deadline, "the token did not expire");
         std::thread::yield_now();
     }
 }

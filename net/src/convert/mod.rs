@@ -1,8 +1,8 @@
 //! Conversions between protobuf messages and the core's types.
 //!
-//! Requests convert in both directions, because clients and proxies also build them. Responses convert only
-//! to protobuf. A conversion moves bytes without copying them and applies no policy. It validates only what
-//! the core's types cannot represent: unknown enum values and unset oneofs.
+//! This module converts requests from protobuf, and responses to protobuf; `cairn_client::convert` has the
+//! opposite direction. A conversion moves bytes without copying them and applies no policy. It validates only
+//! what the core's types cannot represent: unknown enum values and unset oneofs.
 //!
 //! Invariant: converting a request to protobuf and back yields the same request.
 

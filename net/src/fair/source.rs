@@ -273,7 +273,7 @@ mod tests {
             guards.pop();
         }
         tokio::task::yield_now().await;
-        assert!(!waiting.is_finished(), "five are taken");
+        assert!(!waiting.is_finished(), "five calls are in flight");
         guards.pop();
         waiting.await.unwrap();
     }

@@ -127,7 +127,7 @@ async fn guard(State(state): State<Arc<ClientHttp>>, request: Request, next: Nex
         Err(refusal) => return *refusal,
     };
     if page.is_some_and(|page| page.rejects(&request, &state.cors, &state.host_whitelist)) {
-        return error(StatusCode::FORBIDDEN, "This page may not use the member: add its origin to --cors.");
+        return error(StatusCode::FORBIDDEN, "This origin is not allowed: add it to --cors.");
     }
     let mut response = match *request.method() {
         Method::OPTIONS => Response::default(),
@@ -219,7 +219,7 @@ impl ClientHttp {
         let host = host_name(request_host(request));
         let listed = |list: &[String], name: &str| list.iter().any(|entry| entry == "*" || entry == name);
         if !self.host_whitelist.is_empty() && !listed(&self.host_whitelist, host) {
-            tracing::warn!(host, "refused a request: its Host is not in the whitelist");
+            tracing::warn!(host, "rejected a request whose Host is not in the whitelist");
             let text = format!("The host name {host:?} is not accepted here: add it to --host-whitelist.");
             return Err(Box::new(error(StatusCode::MISDIRECTED_REQUEST, &text)));
         }

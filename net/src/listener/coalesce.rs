@@ -266,7 +266,7 @@ mod tests {
             while received < len {
                 flush(&stream).await;
                 let read = far.read(&mut [0; 100]).now_or_never();
-                received += read.expect("the rest of the answer is sent").unwrap();
+                received += read.expect("the rest of the response is sent").unwrap();
                 tokio::task::yield_now().await;
             }
         }

@@ -105,11 +105,11 @@ impl RawClient {
         loop {
             let mut header = [0; 9];
             let read = tokio::time::timeout(Duration::from_secs(20), self.0.read_exact(&mut header)).await;
-            read.expect("an answer comes in time").expect("the connection stays open");
+            read.expect("a response arrives in time").expect("the connection stays open");
             let [a, b, c, kind, _, stream_bytes @ ..] = header;
             let mut payload = vec![0; u32::from_be_bytes([0, a, b, c]) as usize];
             self.0.read_exact(&mut payload).await.unwrap();
-            assert_ne!(kind, 7, "gone away: {:?}", String::from_utf8_lossy(&payload));
+            assert_ne!(kind, 7, "GOAWAY: {:?}", String::from_utf8_lossy(&payload));
             if kind == 0 && u32::from_be_bytes(stream_bytes) == stream {
                 assert_eq!(payload, b"world");
                 return;
@@ -168,7 +168,7 @@ async fn a_connection_that_was_used_may_be_idle() {
         response.clear();
         while !response.ends_with(b"world") {
             let read = tokio::time::timeout(Duration::from_secs(10), used.read_buf(&mut response)).await;
-            assert_ne!(read.expect("an answer comes in time").unwrap(), 0, "it was closed");
+            assert_ne!(read.expect("a response arrives in time").unwrap(), 0, "the connection was closed");
         }
         // The timeout has passed once a connection that was opened later is closed.
         let mut silent = TcpStream::connect(address).await.unwrap();
@@ -231,11 +231,11 @@ async fn an_authority_with_a_scheme_is_served() {
     while worlds < 2 {
         let mut header = [0; 9];
         let read = tokio::time::timeout(Duration::from_secs(10), stream.read_exact(&mut header)).await;
-        read.expect("two answers come in time").expect("the connection stays open");
+        read.expect("two responses arrive in time").expect("the connection stays open");
         let [_, high, low, kind, ..] = header;
         let mut payload = vec![0; usize::from(u16::from_be_bytes([high, low]))];
         stream.read_exact(&mut payload).await.unwrap();
-        assert!(![3, 7].contains(&kind), "reset or gone away: {payload:?}");
+        assert!(![3, 7].contains(&kind), "RST_STREAM or GOAWAY: {payload:?}");
         worlds += usize::from(kind == 0 && payload == b"world");
     }
 }

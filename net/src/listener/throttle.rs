@@ -302,7 +302,7 @@ mod tests {
         calls.extend(guards(&source, 1));
         client.write_all(b"more").await.unwrap();
         let start = Instant::now();
-        assert!(server.read(&mut [0; 8]).now_or_never().is_none(), "too many are unanswered");
+        assert!(server.read(&mut [0; 8]).now_or_never().is_none(), "too many calls are in flight");
         assert_eq!(counts.paused.load(Ordering::Relaxed), 1);
         let reading = tokio::spawn(async move {
             let count = server.read(&mut [0; 8]).await.unwrap();
@@ -377,7 +377,10 @@ mod tests {
         let mut server = Throttled::new((), source.clone(), Some(counts.clone()));
         server.moved = true;
         let mut calls = guards(&source, BUSY_IN_FLIGHT_MAX);
-        assert!(poll_fn(|cx| server.poll_below_limit(cx)).now_or_never().is_some(), "it is the only client");
+        assert!(
+            poll_fn(|cx| server.poll_below_limit(cx)).now_or_never().is_some(),
+            "no other client is active"
+        );
         let mut other = Throttled::new(tokio::io::repeat(0), Source::new(None), Some(counts.clone()));
         let mut poll = |server: &mut Throttled<()>, cx: &mut Context<'_>| {
             assert!(other.read_u8().now_or_never().is_some());

@@ -110,22 +110,22 @@ mod tests {
     #[test]
     fn a_peer_is_lost_once_and_only_when_all_connections_fail() {
         let contacts = Contacts::default();
-        assert!(!contacts.refused(1), "it was never connected");
+        assert!(!contacts.refused(1), "the peer was never connected");
         contacts.opened(1);
         contacts.accepted(1);
         contacts.accepted(1);
         contacts.broke(1);
-        assert!(!contacts.refused(1), "its streams to us are open");
+        assert!(!contacts.refused(1), "the peer's streams are open");
         assert!(!contacts.ended(1));
         assert!(contacts.ended(1));
-        assert!(!contacts.refused(1), "it is known");
+        assert!(!contacts.refused(1), "the loss was already reported");
 
         contacts.opened(1);
         contacts.broke(1);
         contacts.opened(1);
-        assert!(!contacts.refused(1), "it could be reached again");
+        assert!(!contacts.refused(1), "the reconnect succeeded");
         contacts.accepted(1);
-        assert!(!contacts.ended(1), "we are still connected to it");
+        assert!(!contacts.ended(1), "our connection is still open");
         contacts.broke(1);
         assert!(contacts.refused(1));
     }

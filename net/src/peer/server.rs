@@ -117,7 +117,7 @@ impl PeerService {
         let ours = *offers.borrow_and_update();
         let mut parked_sink = slot.parked.lock().await;
         if *slot.offers.borrow() != ours {
-            return Err(Status::aborted("a newer offer of the same sender took over"));
+            return Err(Status::aborted("superseded by a newer offer from the same sender"));
         }
         let mut sink = match parked_sink.take() {
             Some(parked) if parked.header == header => parked.sink,

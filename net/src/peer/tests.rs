@@ -129,13 +129,13 @@ impl Node {
     async fn until(&mut self, wanted: impl Fn(&Event) -> bool) -> Event {
         let wait = async {
             loop {
-                let event = self.events.recv().await.expect("the member lives");
+                let event = self.events.recv().await.expect("the member is running");
                 if wanted(&event) {
                     return event;
                 }
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), wait).await.expect("the event came")
+        tokio::time::timeout(Duration::from_secs(20), wait).await.expect("the event arrives in time")
     }
 }
 
@@ -200,7 +200,7 @@ async fn an_unknown_member_gets_responses_until_it_disconnects() {
                 }
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), forgotten).await.expect("it is forgotten");
+        tokio::time::timeout(Duration::from_secs(20), forgotten).await.expect("the peer is dropped");
     }
 }
 
@@ -299,7 +299,7 @@ async fn a_peer_is_lost_when_both_directions_are_down() {
     a.until(|event| *event == Event::Unreachable(2)).await;
     b.transport.send(1, Bytes::from_static(b"alive"));
     a.until(|event| match event {
-        Event::Lost(_) => panic!("the peer is there"),
+        Event::Lost(_) => panic!("the peer is still connected"),
         event => *event == Event::Message(2, Bytes::from_static(b"alive")),
     })
     .await;

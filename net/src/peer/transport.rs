@@ -195,7 +195,11 @@ impl Transport {
     fn push(&self, to: MemberId, message: Bytes, lane: impl Fn(&Peer) -> &Lane) {
         let Some(peer) = self.shared.peers().get(&to).cloned() else { return };
         if message.len() > MESSAGE_BYTES_MAX {
-            tracing::error!(peer = to, bytes = message.len(), "dropped a message that no peer would accept");
+            tracing::error!(
+                peer = to,
+                bytes = message.len(),
+                "dropped a message that exceeds the size limit"
+            );
             self.shared.events.unreachable(to);
         } else if lane(&peer).push(message) == Pushed::Overflow {
             tracing::warn!(peer = to, "the peer is too slow: dropping messages");
@@ -413,7 +417,7 @@ impl Link {
                 ended = session.bulk.message() => break end_of(ended),
                 changed = urls.changed() => match changed {
                     Ok(()) if urls.borrow().contains(url) => {}
-                    Ok(()) => break Status::cancelled("the peer has other URLs now"),
+                    Ok(()) => break Status::cancelled("the peer's URLs changed"),
                     Err(_) => return None,
                 },
             }

@@ -33,7 +33,7 @@ pub struct RowSlices {
     start: Bytes,
     rows_left: usize,
     ready: mpsc::UnboundedSender<Part>,
-    #[expect(dead_code, reason = "it is counted")]
+    #[expect(dead_code, reason = "held for its reference count")]
     in_progress: Arc<()>,
 }
 

@@ -322,7 +322,7 @@ fn encode(message: &impl Message) -> Result<Reply, Status> {
     // Not `BytesMut`, which calls `memcpy` for each byte of a number.
     let mut out = Vec::with_capacity(PREFIX_BYTES + len);
     put_prefix(&mut out, len as u32);
-    message.encode(&mut out).expect("there is room for it");
+    message.encode(&mut out).expect("a vector grows");
     Ok(Reply::Message(out.into()))
 }
 

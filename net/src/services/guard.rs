@@ -112,7 +112,7 @@ where
         let (member, mut inner) = (self.member.clone(), self.inner.clone());
         std::mem::swap(&mut inner, &mut self.inner);
         let (mut parts, body) = request.into_parts();
-        let response = async move {
+        let call = async move {
             match admit(&member, &parts, address(&parts.extensions)).await {
                 Ok(client) => {
                     parts.extensions.insert(client);
@@ -123,12 +123,12 @@ where
         }
         .boxed();
         Box::pin(async move {
-            let mut response = response;
-            let response = stages::timed(response.as_mut());
+            let mut call = call;
+            let call = stages::timed(call.as_mut());
             let (response, timing) = match deadline {
-                None => response.await,
-                Some(limit) => match tokio::time::timeout(limit, response).await {
-                    Ok(response) => response,
+                None => call.await,
+                Some(limit) => match tokio::time::timeout(limit, call).await {
+                    Ok(timed) => timed,
                     Err(_) => {
                         reported.end(Code::DeadlineExceeded, None);
                         return Ok(deadline_exceeded().into_http());

@@ -47,7 +47,7 @@ impl Exporter {
         tracer: Weak<Shared>,
     ) -> Result<Self, String> {
         let endpoint = Endpoint::from_shared(format!("http://{}", options.address))
-            .map_err(|_| format!("{:?} is no address of a collector", options.address))?;
+            .map_err(|_| format!("{:?} is not a valid collector address", options.address))?;
         let endpoint = endpoint.connect_timeout(TIMEOUT).timeout(TIMEOUT);
         let named = [("service.instance.id", &options.instance_id), ("service.name", &options.service_name)];
         let attributes = named.into_iter().filter(|(_, value)| !value.is_empty()).map(|(key, value)| {

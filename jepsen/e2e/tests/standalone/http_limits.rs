@@ -69,7 +69,7 @@ fn invalid_requests_are_rejected_with_a_reason() {
         ("a broken chunk of a form", format!("{SET}{CHUNKED}zz\r\n"), 400, "\"errorCode\":210"),
         ("nested arrays", nested, 400, "\"code\":3"),
         ("nested arrays in an unknown field", in_unknown, 400, "\"code\":3"),
-        ("a large document", large(PUT, 20 << 20), 429, "the request is longer than"),
+        ("a large document", large(PUT, 20 << 20), 429, "the request is larger than"),
         ("a large form", large(SET, 20 << 20), 400, "http: POST too large"),
     ] {
         let stream = dial(&url);

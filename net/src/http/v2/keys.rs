@@ -189,7 +189,7 @@ impl V2Call {
                 }
             }
             V2Result::Error(error) => refusal(error),
-            other => unreachable!("a read or a change is not answered by {other:?}"),
+            other => unreachable!("unexpected result of a read or a change: {other:?}"),
         }
     }
 

@@ -116,7 +116,7 @@ impl V2Call {
         let add = ApiRequest::MemberAdd { peer_urls, is_learner: false, unix_seconds: clock::now_seconds() };
         match self.client.request(add, None).await.map(|reply| reply.response.body) {
             Ok(ResponseBody::MemberAdd { member, .. }) => line(StatusCode::CREATED, &Listed::from(&member)),
-            Ok(other) => unreachable!("an added member is not answered by {other:?}"),
+            Ok(other) => unreachable!("unexpected response to MemberAdd: {other:?}"),
             Err(error) => failure(&error),
         }
     }
@@ -156,7 +156,7 @@ fn failure(error: &Error) -> Response {
         error if is_auth_error(error) => admit::refusal(error.clone()),
         error => {
             // As in etcd, the client gets no details. The reason goes to the log.
-            tracing::warn!(%error, "refused a change of the membership through the v2 API");
+            tracing::warn!(%error, "rejected a membership change through the v2 API");
             message(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error")
         }
     }

@@ -64,7 +64,7 @@ struct StoreReply {
 impl From<Reply> for StoreReply {
     fn from(Reply { response, .. }: Reply) -> Self {
         let ResponseBody::V2(found) = response.body else {
-            unreachable!("a v2 request is not answered by {:?}", response.body)
+            unreachable!("unexpected response to a v2 request: {:?}", response.body)
         };
         let raft_term = response.header.raft_term;
         Self { result: found.result, index: found.index, raft_index: found.raft_index, raft_term }

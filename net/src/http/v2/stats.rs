@@ -186,7 +186,7 @@ pub(super) async fn store(State(state): State<Arc<V2Http>>, method: Method) -> R
     }
     let (changes, watchers) = match state.read_own(V2Request::Stats).await.map(|reply| reply.result) {
         Ok(V2Result::Stats { changes, watchers }) => (changes, watchers),
-        Ok(other) => unreachable!("a question for counts is not answered by {other:?}"),
+        Ok(other) => unreachable!("unexpected result of a request for statistics: {other:?}"),
         Err(error) => return message(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string()),
     };
     page(&StorePage {

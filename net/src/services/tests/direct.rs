@@ -60,7 +60,7 @@ impl CallLog for Recorder {
     }
     fn watched(&self, _: WatchResponses, _: Duration) {}
     fn ended(&self, report: &Report, slow: bool) {
-        assert!(slow, "every call takes longer than nothing");
+        assert!(slow, "the threshold is zero");
         self.0.lock().unwrap().reports.push(report.clone());
     }
 }
@@ -125,7 +125,7 @@ async fn a_message_in_several_frames_reaches_the_general_path_intact() {
     kv.put(put(200_000)).await.unwrap();
     let found = kv.range(RangeRequest { key: "k".into(), ..RangeRequest::default() }).await.unwrap();
     assert_eq!(found.into_inner().kvs[0].value, put(200_000).value);
-    assert_eq!(served.calls.counts().started.len(), 1, "the range alone is small");
+    assert_eq!(served.calls.counts().started.len(), 1, "only the range takes the fast path");
     let status = kv.put(put(MAX_REQUEST_BYTES + (512 << 10))).await.unwrap_err();
     assert!(status.message().starts_with("grpc: received message larger than max ("), "{status}");
 }

@@ -198,7 +198,7 @@ impl State {
                 ResponseBody::Status(StatusResponse { leader: 22, ..StatusResponse::default() })
             }
             Request::Snapshot => ResponseBody::Snapshot { view: 1 },
-            other => panic!("the test must say what answers {other:?}"),
+            other => panic!("the test must supply the response to {other:?}"),
         })
     }
 

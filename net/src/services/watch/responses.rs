@@ -65,7 +65,7 @@ pub(super) struct Responses {
 struct EncodedBatch {
     batch: WatchBatch,
     header: Vec<u8>,
-    rest: Vec<u8>,
+    flags: Vec<u8>,
     events: Bytes,
 }
 
@@ -75,28 +75,28 @@ impl EncodedBatch {
         let response = &batch.response;
         let header = Some(convert::header(Header { revision: response.revision, ..top }));
         let header = pb::WatchResponse { header, ..pb::WatchResponse::default() }.encode_to_vec();
-        let rest = convert::watch_response_flags(response).encode_to_vec();
+        let flags = convert::watch_response_flags(response).encode_to_vec();
         let events = response.events.encoded(encode_events);
-        Self { batch, header, rest, events }
+        Self { batch, header, flags, events }
     }
 
     /// Returns the maximum size of one watcher's response, excluding the events.
     fn len_max(&self) -> usize {
-        PREFIX_BYTES + self.header.len() + 11 + self.rest.len()
+        PREFIX_BYTES + self.header.len() + 11 + self.flags.len()
     }
 
     /// Writes one watcher's response, excluding the events.
     fn write(&self, watch_id: i64, frame: &mut Vec<u8>) {
         let id = watch_id as u64;
         let id_len = if id == 0 { 0 } else { 1 + encoded_len_varint(id) };
-        let len = self.header.len() + id_len + self.rest.len() + self.events.len();
+        let len = self.header.len() + id_len + self.flags.len() + self.events.len();
         put_prefix(frame, u32::try_from(len).expect("a response is smaller than 4 GiB"));
         frame.extend_from_slice(&self.header);
         if id != 0 {
             frame.put_u8(WATCH_ID_KEY);
             encode_varint(id, frame);
         }
-        frame.extend_from_slice(&self.rest);
+        frame.extend_from_slice(&self.flags);
     }
 }
 

@@ -1,23 +1,23 @@
-// What is wrong with the cluster, and what to do about it. `docs/alarms.md` and `docs/members.md` say more.
+// Detects problems in the cluster and suggests remedies. `docs/alarms.md` and `docs/members.md` have the details.
 
 import { duration, plural, size } from "./dom.js";
 
-/** Days before the end of a certificate from which on it is a problem. */
+/** A certificate that expires within this many days is reported. */
 const CERTIFICATE_DAYS = 30;
-/** Seconds that a backup may be late. */
+/** A backup that is overdue by more than this many seconds is reported. */
 const BACKUP_LATE = 900;
-/** Entries that a member may be behind. */
+/** A member that lags by more than this many entries is reported. */
 const BEHIND_MAX = 5000;
 
 const ALARMS = {
   NOSPACE: {
-    title: "NOSPACE: the database is full, and writes are refused",
-    text: "Reads and deletions work. Remove old revisions, give their space back, then disarm the alarm. If the keys themselves need the space, start the members with a larger --quota-backend-bytes first.",
+    title: "NOSPACE: the database is full, and writes are rejected",
+    text: "Reads and deletions still work. Compact old revisions, defragment, then disarm the alarm. If the keys themselves need the space, restart the members with a larger --quota-backend-bytes first.",
     commands: (report) => [`cairnctl compact ${report?.revision ?? "REVISION"}`, "cairnctl defrag --cluster", "cairnctl alarm disarm"],
   },
   CORRUPT: {
-    title: "CORRUPT: the data of a member differs from that of the others",
-    text: "Writes are refused. Compare the members, replace the one whose hash differs, then disarm the alarm. If no majority agrees, restore a backup.",
+    title: "CORRUPT: a member's data differs from the other members'",
+    text: "Writes are rejected. Compare the hashes, replace the member whose hash differs, then disarm the alarm. If no majority agrees, restore a backup.",
     commands: () => ["cairnctl endpoint hashkv --cluster", "cairnctl alarm disarm"],
   },
 };
@@ -28,20 +28,20 @@ export const name = (member) => member.name || member.id;
 /** The highest index that any member knows to be committed. */
 export const committed = (cluster) => Math.max(0, ...cluster.members.map((member) => member.report?.committed ?? 0));
 
-/** When a backup was written, by its name; null if it has none. */
+/** The Unix time in a backup's name; null if the name contains no time. */
 export function writtenAt(backup) {
   const [, ...parts] = backup.match(/^backup-(\d{4})(\d\d)(\d\d)T(\d\d)(\d\d)(\d\d)Z/) ?? [];
   return parts.length ? Date.UTC(parts[0], parts[1] - 1, ...parts.slice(2)) / 1000 : null;
 }
 
-/** The newest backup that any member knows, with when one was due and what failed; null without a schedule. */
+/** The newest backup that any member knows, the last due time and the failure counts; null without a schedule. */
 export function backups(cluster) {
   const known = cluster.members.map((member) => member.report?.backup).filter(Boolean);
   if (!known.length) return null;
   const sum = (field) => known.reduce((total, backup) => total + backup[field], 0);
   const leader = cluster.members.find((member) => member.id === cluster.leader);
   return {
-    // Who does not lead may know old ones only.
+    // Only the leader is certain to know the newest backup.
     current: Boolean(leader?.report?.backup),
     newest: known.map((backup) => backup.newest).sort().at(-1),
     due: Math.max(...known.map((backup) => backup.due)),
@@ -50,7 +50,7 @@ export function backups(cluster) {
   };
 }
 
-/** All certificates, those that end first first. The same one on several members is one. */
+/** All certificates, sorted by expiry. A certificate that several members share is listed once. */
 export function certificates(cluster) {
   const found = new Map();
   for (const member of cluster.members) {
@@ -63,68 +63,83 @@ export function certificates(cluster) {
   return [...found.values()].sort((one, other) => one.days - other.days);
 }
 
-function ofMembers(cluster) {
+const hasLeader = (cluster) => !/^0*$/.test(cluster.leader);
+
+/** The numbers of voters, of reachable voters and of voters needed, and whether this member has lost the quorum. */
+export function quorum(cluster) {
   const voters = cluster.members.filter((member) => !member.learner);
   const up = voters.filter((member) => member.up).length;
   const majority = Math.floor(voters.length / 2) + 1;
+  return { voters: voters.length, up, majority, lost: up < majority && !hasLeader(cluster) };
+}
+
+function memberProblems(cluster) {
+  const { voters, up, majority, lost } = quorum(cluster);
   const found = [];
-  if (/^0*$/.test(cluster.leader)) {
+  if (lost) {
+    found.push({
+      alarm: true, title: "There is no quorum, and writes fail",
+      text: `This member reaches ${up} of ${plural(voters, "voting member")}, and a quorum needs ${majority}. `
+        + "Restart the other members and check the network: they may still have a quorum without this member. "
+        + "If a majority is permanently lost, restart one surviving member with --force-new-cluster, or restore a backup.",
+    });
+  } else if (!hasLeader(cluster)) {
     found.push({
       alarm: true, title: "There is no leader, and writes fail",
-      text: up < majority
-        ? `${up} of ${plural(voters.length, "voting member")} can be reached, and ${majority} are needed. Start the others.`
-        : "This lasts for a moment after the loss of a leader. Otherwise look at the connections between the members, and at their disks.",
+      text: "This is normal during an election. If it persists, check the connections between the members, and their disks.",
     });
   }
+  // Replacing a member is a membership change, which needs a quorum.
+  const canReplace = up >= majority;
   for (const member of cluster.members.filter((member) => !member.up)) {
     found.push({
-      title: `${name(member)} does not answer`,
+      title: `${name(member)} is unreachable`,
       text: [
         up === majority && !member.learner && "The cluster stops if one more member fails.",
-        "Start it again; if its disk is lost, replace it.",
+        canReplace ? "Restart it. If its disk is lost, replace it." : "Restart it. The membership cannot change without a quorum.",
       ].filter(Boolean).join(" "),
-      commands: [`cairnctl member replace ${member.id} NEWNAME --peer-urls=URL`],
+      commands: canReplace ? [`cairnctl member replace ${member.id} NEWNAME --peer-urls=URL`] : [],
     });
   }
   for (const member of cluster.members) {
     const { applied, leader } = member.report ?? {};
     const behind = committed(cluster) - applied;
     if (behind > BEHIND_MAX) {
-      found.push({ title: `${name(member)} is far behind`, text: "It catches up by itself, unless its disk or its network is too slow." });
+      found.push({ title: `${name(member)} is far behind`, text: "It will catch up unless its disk or its network is too slow." });
     }
-    if (leader && leader !== cluster.leader && !/^0*$/.test(cluster.leader)) {
-      found.push({ title: `${name(member)} does not follow the leader`, text: "This lasts for a moment after an election. Otherwise look at its connections to the other members." });
+    if (leader && leader !== cluster.leader && hasLeader(cluster)) {
+      found.push({ title: `${name(member)} does not follow the leader`, text: "This is normal just after an election. If it persists, check its connections to the other members." });
     }
   }
   return found;
 }
 
-function ofDatabase(cluster) {
+function databaseProblems(cluster) {
   return cluster.members.flatMap((member) => {
     const { dbSize, quota } = member.report ?? {};
     if (!(quota > 0) || dbSize < 0.8 * quota || cluster.alarms.some(({ alarm }) => alarm === "NOSPACE")) return [];
     return [{
       title: `The database of ${name(member)} has nearly reached its quota`,
-      text: `It has ${size(dbSize)} of ${size(quota)}. Writes stop when it is full. Remove old revisions and defragment, or raise --quota-backend-bytes; --auto-compaction-retention removes old revisions regularly.`,
+      text: `It uses ${size(dbSize)} of ${size(quota)}. Writes stop when it is full. Compact old revisions and defragment, or raise --quota-backend-bytes; --auto-compaction-retention compacts periodically.`,
       commands: [`cairnctl compact ${member.report.revision}`, "cairnctl defrag --cluster"],
     }];
   });
 }
 
-function ofBackups(cluster, now) {
+function backupProblems(cluster, now) {
   const found = [];
   const state = backups(cluster);
   if (!state) return found;
   if (state.current && (writtenAt(state.newest) ?? 0) < state.due && now - state.due > BACKUP_LATE) {
-    found.push({ title: "A backup is missing", text: `One was due ${duration(now - state.due)} ago. The leader's log says why.` });
+    found.push({ title: "A backup is missing", text: `A backup was due ${duration(now - state.due)} ago. See the leader's log for the reason.` });
   }
   if (state.commandFailures) {
-    found.push({ title: "The command after a backup has failed", text: "The backup itself is sound. The leader's log has the command's last words." });
+    found.push({ title: "The backup command failed", text: "The backup itself is intact. See the leader's log for the command's output." });
   }
   return found;
 }
 
-/** Everything that an operator should know, alarms first. */
+/** All current problems, alarms first. */
 export function problems(cluster, now) {
   const alarms = cluster.alarms.map(({ alarm, member }) => {
     const { title, text, commands } = ALARMS[alarm] ?? { title: alarm, text: "", commands: () => [] };
@@ -136,7 +151,7 @@ export function problems(cluster, now) {
     title: certificate.days < 0
       ? `A certificate has expired (${certificate.usage})`
       : `A certificate expires in ${plural(certificate.days, "day")} (${certificate.usage})`,
-    text: `${certificate.subject}, used by ${certificate.members.join(", ")}. Replace its files: members read them again by themselves.`,
+    text: `${certificate.subject}, used by ${certificate.members.join(", ")}. Replace its files: members reload them automatically.`,
   }));
   const migrating = cluster.migrating
     ? [{ title: "This cluster is the target of a migration", text: "It serves no clients until the migration is finished." }]
@@ -144,6 +159,6 @@ export function problems(cluster, now) {
   const held = cluster.heldLeases > 0 && !cluster.migrating
     ? [{ title: "Leases copied by a migration do not expire", text: "Stop the old cluster, then run cairnctl migrate --to URL --source-stopped." }]
     : [];
-  const found = [...alarms, ...ofMembers(cluster), ...ofDatabase(cluster), ...expiring, ...ofBackups(cluster, now), ...migrating, ...held];
+  const found = [...alarms, ...memberProblems(cluster), ...databaseProblems(cluster), ...expiring, ...backupProblems(cluster, now), ...migrating, ...held];
   return found.sort((one, other) => Boolean(other.alarm) - Boolean(one.alarm));
 }

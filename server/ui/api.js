@@ -1,19 +1,16 @@
-// Requests to this member. All of them go to the origin of the page, with the token of the login, which lasts as long
-// as the browser's tab.
+// Requests to the member that serves the page. They carry the login token, which is kept until the browser tab closes.
 
 const TOKEN = "cairn-token";
 const USER = "cairn-user";
 
-/** The member refused a request, or did not answer it. */
-export class Refused extends Error {
+/** The member rejected a request or did not respond. The status is 0 without a response. */
+export class RequestError extends Error {
   constructor(status, message) {
     super(message);
     this.status = status;
-    /** Whether a login may help. */
+    /** Whether logging in may help. */
     this.login = status === 401 || /user name is empty|invalid auth token/.test(message);
     this.denied = status === 403;
-    /** Whether there was no answer at all. */
-    this.silent = status === 0;
   }
 }
 
@@ -41,17 +38,17 @@ async function send(path, body, signal) {
   try {
     response = await fetch(path, { method, headers, body: JSON.stringify(body), signal, cache: "no-store" });
   } catch (error) {
-    throw new Refused(0, error.name === "TimeoutError" ? "This member does not answer in time." : "This member does not answer.");
+    throw new RequestError(0, error.name === "TimeoutError" ? "The request to this member timed out." : "This member is unreachable.");
   }
   if (response.ok) return response;
-  const said = await response.text();
-  let message = said.trim();
+  const reason = await response.text();
+  let message = reason.trim();
   try {
-    message = JSON.parse(said).message ?? message;
+    message = JSON.parse(reason).message ?? message;
   } catch {
-    // It is not JSON but words.
+    // The body is plain text.
   }
-  throw new Refused(response.status, message || `The member answered with status ${response.status}.`);
+  throw new RequestError(response.status, message || `The member responded with status ${response.status}.`);
 }
 
 async function json(path, body, seconds) {
@@ -60,14 +57,14 @@ async function json(path, body, seconds) {
   try {
     return await response.json();
   } catch {
-    throw new Refused(0, "The answer of this member ended early.");
+    throw new RequestError(0, "This member's response was incomplete.");
   }
 }
 
 export const get = (path) => json(path, undefined, 5);
 export const post = (path, body) => json(path, body, 30);
 
-/** Documents of a stream, one a line, until `signal` ends it. */
+/** Yields the JSON documents of a stream, one per line, until `signal` aborts it. */
 export async function* stream(path, body, signal) {
   const response = await send(path, body, signal);
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();

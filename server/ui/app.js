@@ -1,5 +1,5 @@
-// Starts the page, shows the part that the address names, and asks for a login when the member wants one. What is not
-// seen does nothing: a hidden tab sends no requests.
+// Starts the application, shows the page that the URL selects, and prompts for a login if the member requires one.
+// A hidden page or browser tab sends no requests.
 
 import { get, login, logout, user } from "./api.js";
 import { el } from "./dom.js";
@@ -10,7 +10,7 @@ const main = document.getElementById("main");
 const session = document.getElementById("session");
 const RETRY = 3000;
 
-/** The parts by their names; none before the member has let us in. */
+/** The pages by name; null until the member has accepted our credentials. */
 let pages = null;
 
 function current() {
@@ -38,58 +38,58 @@ function part(make) {
   return { root, page: make(root) };
 }
 
-async function begin() {
+async function start() {
   let writable;
   try {
     ({ writable } = await get("/ui/api/status"));
   } catch (error) {
-    if (error.login) return ask(user() ? "The login has expired." : "");
-    main.replaceChildren(el("div", { class: "verdict alarm", role: "alert" }, el("strong", {}, error.message), " The page asks again by itself."));
-    setTimeout(begin, RETRY);
+    if (error.login) return showLogin(user() ? "The login has expired." : "");
+    main.replaceChildren(el("div", { class: "verdict alarm", role: "alert" }, el("strong", {}, error.message), " Retrying automatically."));
+    setTimeout(start, RETRY);
     return;
   }
   pages = {
-    status: part((root) => new StatusPage(root, again)),
-    keys: part((root) => new KeysPage(root, writable, again)),
+    status: part((root) => new StatusPage(root, restart)),
+    keys: part((root) => new KeysPage(root, writable, restart)),
   };
   main.replaceChildren(pages.status.root, pages.keys.root);
   const leave = () => {
     logout();
-    again();
+    restart();
   };
   session.replaceChildren(...(user() ? [el("span", {}, user()), el("button", { type: "button", on: { click: leave } }, "Log out")] : []));
   show();
 }
 
-/** Drops what is shown, which may be another user's, and starts over. */
-function again() {
+/** Discards the displayed data, which may be another user's, and starts over. */
+function restart() {
   for (const { page } of Object.values(pages ?? {})) page.stop();
   pages = null;
   session.replaceChildren();
-  begin();
+  start();
 }
 
-function ask(why) {
+function showLogin(reason) {
   logout();
   const name = el("input", { id: "user", autocomplete: "username", autocapitalize: "off", spellcheck: "false", required: true });
   const password = el("input", { id: "password", type: "password", autocomplete: "current-password" });
-  const said = el("p", { role: "alert", class: "error" }, why);
+  const message = el("p", { role: "alert", class: "error" }, reason);
   const submit = async (event) => {
     event.preventDefault();
     try {
       await login(name.value, password.value);
     } catch (error) {
-      said.textContent = error.message;
+      message.textContent = error.message;
       return;
     }
-    await begin();
+    await start();
     main.focus();
   };
   main.replaceChildren(el("form", { class: "login", on: { submit } },
     el("h1", {}, "Log in"),
     el("label", { for: "user" }, "User"), name,
     el("label", { for: "password" }, "Password"), password,
-    el("button", { type: "submit", class: "primary" }, "Log in"), said));
+    el("button", { type: "submit", class: "primary" }, "Log in"), message));
   name.focus();
 }
 
@@ -103,4 +103,4 @@ addEventListener("hashchange", () => {
 });
 document.addEventListener("visibilitychange", show);
 show();
-begin();
+start();

@@ -1,5 +1,5 @@
-// Builds and updates elements. Text only ever becomes text nodes and attributes: nothing here reads markup, so
-// nothing that a key or a value contains can be more than text.
+// Builds and updates DOM elements. Strings become only text nodes and attributes, and are never parsed as markup, so
+// keys and values cannot inject HTML.
 
 const SVG = "http://www.w3.org/2000/svg";
 
@@ -15,23 +15,23 @@ function fill(element, attributes, children) {
   return element;
 }
 
-/** An element with attributes, listeners under `on`, and children, of which strings become text. */
+/** Creates an element. `attributes.on` holds its event listeners, and string children become text nodes. */
 export function el(name, attributes = {}, ...children) {
   return fill(document.createElement(name), attributes, children);
 }
 
-/** The same for drawings. */
+/** Creates an SVG element. */
 export function svg(name, attributes = {}, ...children) {
   return fill(document.createElementNS(SVG, name), attributes, children);
 }
 
 /**
- * Makes `current` look like `next` and keeps what has not changed, with its focus and selection. Listeners do not
- * come along.
+ * Updates `current` to match `next`. Unchanged nodes are kept, with their focus and selection. Event listeners are not
+ * copied.
  */
 export function patch(current, next) {
   for (const { name } of [...current.attributes]) {
-    // Whether details are open is the reader's decision.
+    // The user controls whether a <details> element is open.
     if (!next.hasAttribute(name) && name !== "open") current.removeAttribute(name);
   }
   for (const { name, value } of next.attributes) {
@@ -54,15 +54,15 @@ export function patch(current, next) {
 }
 
 /**
- * A table that becomes a list of cards on a phone. `headers` are texts, and `rows` have as many cells, each a text, a
- * node or a list of them. The roles say again what the tags mean, because browsers forget it when the layout changes.
+ * Creates a table that becomes a list of cards on a phone. Each row has one cell per header: a string, a node or a list
+ * of them. The ARIA roles are explicit, because browsers drop the implicit roles when the CSS layout changes.
  */
 export function table(caption, headers, rows) {
   const cell = (content, at) => {
     const label = { role: at === 0 ? "rowheader" : "cell", "data-label": headers[at] };
     return at === 0 ? el("th", { scope: "row", ...label }, content) : el("td", label, content);
   };
-  // One that fits on a phone stays as it is.
+  // A narrow table fits on a phone as it is.
   return el("table", { role: "table", class: headers.length > 3 && "folds" },
     el("caption", {}, caption),
     el("thead", { role: "rowgroup" },
@@ -76,14 +76,14 @@ const short = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
 
 export const count = (value) => number.format(value);
 
-/** What happens a second, without digits that nobody reads. */
+/** Formats a rate per second, with a decimal only below 10. */
 export const rate = (value) => (value === null ? "…" : number.format(value < 10 ? value : Math.round(value)));
 
 export function plural(value, one, many = one + "s") {
   return `${count(value)} ${value === 1 ? one : many}`;
 }
 
-/** Bytes as operators read them: 1 KB is 1024 bytes, as in --quota-backend-bytes and cairnctl. */
+/** Formats a size. 1 KB is 1024 bytes, as in --quota-backend-bytes and cairnctl. */
 export function size(bytes) {
   const units = ["B", "KB", "MB", "GB", "TB"];
   let unit = 0;

@@ -1,5 +1,5 @@
-// One key: its value in several forms, its history, and, if the member allows it, ways to change it. A change is a
-// transaction that does nothing when somebody else has changed the key meanwhile.
+// The view of one key: its value in several formats, its history and, with --ui-writable, controls to change it. Each
+// change is a transaction that fails if another client has changed the key in the meantime.
 
 import { post } from "./api.js";
 import { count, el, size, table } from "./dom.js";
@@ -11,7 +11,7 @@ export class KeyView {
   #writable;
   #onWritten;
   #key = null;
-  #turn = 0;
+  #generation = 0;
   #editing = false;
 
   constructor(writable, onWritten) {
@@ -20,9 +20,9 @@ export class KeyView {
     this.element = el("section", { class: "key", tabindex: -1, "aria-label": "Key", hidden: true });
   }
 
-  /** Shows a key, at a revision of the past if one is given. */
+  /** Shows a key, at a past revision if one is given. */
   async open(key, revision = null, focus = true) {
-    const turn = ++this.#turn;
+    const generation = ++this.#generation;
     this.#key = key;
     this.#editing = false;
     const encoded = encode(key);
@@ -34,13 +34,13 @@ export class KeyView {
     } catch (error) {
       parts = [el("p", { role: "alert", class: "error" }, error.message)];
     }
-    if (turn !== this.#turn) return;
+    if (generation !== this.#generation) return;
     this.element.hidden = false;
     this.element.replaceChildren(el("h2", { class: "name" }, visible(key)), ...parts.flat(Infinity).filter(Boolean));
     if (focus) this.element.focus();
   }
 
-  /** Some keys have changed; `keys` are in base64. */
+  /** Reloads the view if its key is among the changed `keys`, which are in base64. */
   changed(keys) {
     if (this.#key && !this.#editing && keys.includes(encode(this.#key))) this.open(this.#key, null, false);
   }
@@ -77,7 +77,7 @@ export class KeyView {
       table("History", ["Revision", "Change", "Size"], show(all)),
       next
         ? el("button", { type: "button", on: { click: () => more(next) } }, "Show older changes")
-        : el("p", { class: "note" }, compacted > 0 ? `Changes before revision ${count(compacted)} were compacted.` : "That is all."));
+        : el("p", { class: "note" }, compacted > 0 ? `Changes before revision ${count(compacted)} were compacted.` : "There are no older changes."));
     const more = async (from) => {
       try {
         const older = await post("/ui/api/changes", { key: encode(this.#key), from });
@@ -94,73 +94,73 @@ export class KeyView {
 
   #controls(kv, value) {
     const box = el("div", { class: "controls" });
-    const said = el("p", { role: "alert", class: "error" });
+    const message = el("p", { role: "alert", class: "error" });
     const button = (label, click, kind = "") => el("button", { type: "button", class: kind, on: { click } }, label);
     const written = text(value);
-    // A text field changes other line breaks.
+    // A <textarea> would normalize carriage returns.
     const editable = written !== null && !written.includes("\r") && value.length <= SHOWN_MAX;
-    const write = (operation) => this.#write(kv.key, "MOD", kv.mod_revision, operation, said);
+    const write = (operation) => this.#write(kv.key, "MOD", kv.mod_revision, operation, message);
     const idle = () => {
       this.#editing = false;
-      box.replaceChildren(...[editable && button("Edit", edit), button("Delete", ask)].filter(Boolean), said);
+      box.replaceChildren(...[editable && button("Edit", edit), button("Delete", confirmDelete)].filter(Boolean), message);
     };
     const edit = () => {
       this.#editing = true;
       const field = el("textarea", { rows: 10, spellcheck: "false", "aria-label": "New value" });
       field.value = written;
       const save = () => write({ request_put: { key: kv.key, value: encode(new TextEncoder().encode(field.value)), ignore_lease: true } });
-      box.replaceChildren(field, button("Save", save, "primary"), button("Cancel", idle), said);
+      box.replaceChildren(field, button("Save", save, "primary"), button("Cancel", idle), message);
       field.focus();
     };
-    const ask = () => {
+    const confirmDelete = () => {
       this.#editing = true;
       const keep = button("Keep it", idle);
-      box.replaceChildren(el("p", {}, "Delete this key?"), button("Delete it", () => write({ request_delete_range: { key: kv.key } }), "danger"), keep, said);
+      box.replaceChildren(el("p", {}, "Delete this key?"), button("Delete it", () => write({ request_delete_range: { key: kv.key } }), "danger"), keep, message);
       keep.focus();
     };
     idle();
     return box;
   }
 
-  /** Carries out one operation if the key is as it was seen. */
-  async #write(key, target, revision, operation, said) {
+  /** Performs one operation, if the key still has the given revision. */
+  async #write(key, target, revision, operation, message) {
     const field = target === "MOD" ? "mod_revision" : "create_revision";
     try {
       const compare = [{ key, target, result: "EQUAL", [field]: revision }];
       const { succeeded } = await post("/v3/kv/txn", { compare, success: [operation] });
       if (!succeeded) {
-        said.textContent = target === "MOD" ? "Nothing was done: the key has changed since it was shown." : "Nothing was done: the key exists already.";
+        message.textContent = target === "MOD" ? "Not applied: the key has changed since it was shown." : "Not applied: the key already exists.";
         return;
       }
     } catch (error) {
-      said.textContent = error.message;
+      message.textContent = error.message;
       return;
     }
     await this.open(decode(key));
     this.#onWritten();
   }
 
-  /** Asks for a new key's value. */
+  /** Shows the form for a new key's value. */
   create(key) {
-    this.#turn++;
+    this.#generation++;
     this.#key = key;
     this.#editing = true;
-    const said = el("p", { role: "alert", class: "error" });
+    const message = el("p", { role: "alert", class: "error" });
     const field = el("textarea", { rows: 10, spellcheck: "false", "aria-label": `Value of ${plain(key)}` });
     const encoded = encode(key);
-    const save = () => this.#write(encoded, "CREATE", "0", { request_put: { key: encoded, value: encode(new TextEncoder().encode(field.value)) } }, said);
+    const save = () => this.#write(encoded, "CREATE", "0", { request_put: { key: encoded, value: encode(new TextEncoder().encode(field.value)) } }, message);
     this.element.hidden = false;
     this.element.replaceChildren(el("h2", { class: "name" }, visible(key)), el("p", {}, "A new key"), field,
-      el("button", { type: "button", class: "primary", on: { click: save } }, "Create"), said);
+      el("button", { type: "button", class: "primary", on: { click: save } }, "Create"), message);
     field.focus();
   }
 }
 
-/** A value with a choice of forms. */
+/** Shows a value with a choice of formats. */
 function valueView(bytes) {
   const forms = views(bytes);
   const shown = el("pre", { class: "value", tabindex: 0, "aria-label": "Value" });
-  const rest = el("button", { type: "button", hidden: true }, "Show all of it");
+  const rest = el("button", { type: "button", hidden: true }, "Show all");
   const show = (form) => {
     const whole = forms[form]();
     shown.textContent = whole.slice(0, SHOWN_MAX);

@@ -1,5 +1,5 @@
-// The key browser: a tree that loads a level when it is opened. The member counts and measures the keys of each
-// branch; a page of a level has 200 entries, whatever the cluster holds.
+// The key browser: a tree whose levels load when they are expanded. The member computes the count and size of each
+// branch, and returns at most 200 entries per request, however many keys exist.
 
 import { post, user } from "./api.js";
 import { count, el, plural, size } from "./dom.js";
@@ -11,14 +11,14 @@ export class KeysPage {
   #prefix = el("input", { id: "prefix", autocomplete: "off", autocapitalize: "off", spellcheck: "false", "aria-describedby": "prefix-help" });
   #delimiter = el("input", { id: "delimiter", value: "/", size: 3, autocomplete: "off" });
   #tree = el("div", { class: "tree", "aria-busy": "false" });
-  #onRefused;
+  #onLoginRequired;
   #key;
   #live;
   #opened = null;
-  #turn = 0;
+  #generation = 0;
 
-  constructor(root, writable, onRefused) {
-    this.#onRefused = onRefused;
+  constructor(root, writable, onLoginRequired) {
+    this.#onLoginRequired = onLoginRequired;
     this.#key = new KeyView(writable, () => this.#load());
     this.#live = new Live((keys) => this.#key.changed(keys), (key) => this.#key.open(key));
     const submit = (event) => {
@@ -30,10 +30,10 @@ export class KeysPage {
       el("h1", {}, "Keys"),
       el("form", { class: "where", on: { submit } },
         el("label", { for: "prefix" }, "Prefix"), this.#prefix,
-        el("label", { for: "delimiter" }, "Cut at"), this.#delimiter,
+        el("label", { for: "delimiter" }, "Delimiter"), this.#delimiter,
         el("button", { type: "submit", class: "primary" }, "Open"),
         writable && el("button", { type: "button", on: { click: create } }, "New key"),
-        el("p", { id: "prefix-help", class: "note" }, "Other bytes are written as \\x00, a backslash as \\\\.")),
+        el("p", { id: "prefix-help", class: "note" }, "Write other bytes as \\x00, and a backslash as \\\\.")),
       el("div", { class: "browser" },
         el("section", { "aria-label": "Keys by prefix" }, this.#tree),
         el("div", {}, this.#key.element, this.#live.element)));
@@ -56,7 +56,7 @@ export class KeysPage {
   }
 
   async #load() {
-    const turn = ++this.#turn;
+    const generation = ++this.#generation;
     this.#tree.setAttribute("aria-busy", "true");
     const list = el("ul");
     const head = el("p", { class: "note", role: "status" });
@@ -69,16 +69,16 @@ export class KeysPage {
         ? `${all ? "" : "More than "}${plural(sum("keys"), "key")}, ${size(sum("bytes"))}`
         : "There are no keys with this prefix.";
     } catch (error) {
-      if (error.login) return this.#onRefused(error);
+      if (error.login) return this.#onLoginRequired(error);
       parts = [el("p", { role: "alert", class: "error" }, error.message), error.denied && (await this.#readable())];
     }
-    if (turn !== this.#turn) return;
-    const reload = parts[0] === head && el("button", { type: "button", class: "reload", on: { click: () => this.#load() } }, "Count again");
+    if (generation !== this.#generation) return;
+    const reload = parts[0] === head && el("button", { type: "button", class: "reload", on: { click: () => this.#load() } }, "Refresh");
     this.#tree.replaceChildren(...[...parts, reload].filter(Boolean));
     this.#tree.setAttribute("aria-busy", "false");
   }
 
-  /** Appends a page of a level; its last entry leads to the next one. */
+  /** Appends one page of a level, followed by a button for the next page if there is one. */
   async #fill(list, prefix, from = "") {
     const delimiter = encode(parse(this.#delimiter.value));
     const page = await post("/ui/api/groups", { prefix: encode(prefix), delimiter, from });
@@ -88,7 +88,7 @@ export class KeysPage {
       const more = el("li", {}, el("button", { type: "button", on: { click: () => this.#more(more, list, prefix, page.next) } }, "Show more"));
       list.append(more);
     }
-    // A level with nothing but one branch says nothing.
+    // Expand a level's only branch automatically.
     if (!from && rows.length === 1 && !page.next && page.groups[0].modified === null) rows[0].firstChild.click();
     return { ...page, rows };
   }
@@ -135,18 +135,18 @@ export class KeysPage {
     return el("li", {}, el("button", { type: "button", class: "row branch", "aria-expanded": "false", on: { click: toggle } }, label, keys, bytes));
   }
 
-  /** What the user may read instead. */
+  /** Lists the ranges that the user may read. */
   async #readable() {
     const name = user();
     if (!name) return null;
     try {
       const { roles = [] } = await post("/v3/auth/user/get", { name });
-      const answers = await Promise.all(roles.map((role) => post("/v3/auth/role/get", { role })));
-      const readable = answers.flatMap(({ perm = [] }) => perm).filter(({ permType = "READ" }) => permType !== "WRITE");
-      if (!readable.length) return el("p", {}, `The roles of ${name} allow no reading.`);
+      const responses = await Promise.all(roles.map((role) => post("/v3/auth/role/get", { role })));
+      const readable = responses.flatMap(({ perm = [] }) => perm).filter(({ permType = "READ" }) => permType !== "WRITE");
+      if (!readable.length) return el("p", {}, `The roles of ${name} grant no read access.`);
       return el("div", {}, el("p", {}, `${name} may read:`), el("ul", { class: "links" }, readable.map((range) => this.#range(range))));
     } catch {
-      // The refusal itself is shown.
+      // The caller already shows the original error.
       return null;
     }
   }

@@ -1,17 +1,17 @@
-// Changes as they happen: a watcher of the opened prefix, which ends when the page is hidden. More changes than
-// anybody can read pause it, so that a page never becomes a load for the member.
+// The live list of changes: a watch on the opened prefix, which ends when the page is hidden. It pauses if changes
+// arrive too fast to read, so that the page never puts significant load on the member.
 
 import { stream } from "./api.js";
 import { count, el, size } from "./dom.js";
 import { decode, encode, visible } from "./value.js";
 
 const SHOWN_MAX = 50;
-/** Changes a second that are still followed. */
+/** The watch pauses above this many changes per second. */
 const CHANGES_MAX = 200;
-/** Milliseconds until a broken stream is opened again. */
+/** The delay in milliseconds before a broken stream is reopened. */
 const RETRY = 3000;
 
-/** The end of the range of all keys with a prefix, as the API names it. */
+/** The `range_end` that covers all keys with a prefix. */
 export function rangeEnd(prefix) {
   const end = [...prefix];
   while (end.length) {
@@ -24,9 +24,9 @@ export function rangeEnd(prefix) {
 const clock = () => new Date().toLocaleTimeString();
 
 export class Live {
-  #list = el("ol", { class: "changes", "aria-label": "Latest changes, the newest first" });
+  #list = el("ol", { class: "changes", "aria-label": "Latest changes, newest first" });
   #note = el("p", { class: "note", role: "status" });
-  #resume = el("button", { type: "button", hidden: true, on: { click: () => this.start() } }, "Go on");
+  #resume = el("button", { type: "button", hidden: true, on: { click: () => this.start() } }, "Resume");
   #prefix = null;
   #stop = null;
   #onChange;
@@ -54,39 +54,39 @@ export class Live {
     if (this.#prefix === null) return;
     const stop = (this.#stop = new AbortController());
     this.#resume.hidden = true;
-    this.#say("Connecting …");
+    this.#setNote("Connecting …");
     try {
       const key = this.#prefix.length ? this.#prefix : Uint8Array.from([0]);
       const watch = { create_request: { key: encode(key), range_end: encode(rangeEnd(this.#prefix)) } };
       await this.#read(stream("/v3/watch", watch, stop.signal), stop);
     } catch (error) {
       if (stop.signal.aborted) return;
-      if (error.login || error.denied) return this.#say(error.message);
+      if (error.login || error.denied) return this.#setNote(error.message);
     }
     if (stop.signal.aborted) return;
-    this.#say("The connection has ended and is made again.");
+    this.#setNote("Connection lost. Reconnecting …");
     setTimeout(() => stop === this.#stop && this.start(), RETRY);
   }
 
-  async #read(answers, stop) {
+  async #read(responses, stop) {
     let [second, seen] = [0, 0];
-    for await (const { result, error } of answers) {
+    for await (const { result, error } of responses) {
       if (stop.signal.aborted) return;
       if (error) throw new Error(error.message);
       if (result.canceled) {
         stop.abort();
-        // The reason has the form of grpc-go's errors.
+        // Strip the prefix of grpc-go's error format.
         const reason = result.cancel_reason?.replace(/^rpc error: code = \w+ desc = /, "");
-        return this.#say(reason || "The member has ended the watcher.");
+        return this.#setNote(reason || "The member cancelled the watch.");
       }
-      if (result.created) this.#say(`Followed since ${clock()}.`);
+      if (result.created) this.#setNote(`Watching since ${clock()}.`);
       const events = result.events ?? [];
       const now = Math.floor(Date.now() / 1000);
       [second, seen] = [now, (now === second ? seen : 0) + events.length];
       if (seen > CHANGES_MAX) {
         stop.abort();
         this.#resume.hidden = false;
-        return this.#say(`Paused: there are more than ${count(CHANGES_MAX)} changes a second.`);
+        return this.#setNote(`Paused: more than ${count(CHANGES_MAX)} changes per second.`);
       }
       if (events.length) this.#show(events);
     }
@@ -107,7 +107,7 @@ export class Live {
     this.#onChange(events.map(({ kv }) => kv.key));
   }
 
-  #say(text) {
+  #setNote(text) {
     this.#note.textContent = text;
   }
 }

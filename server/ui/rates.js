@@ -1,10 +1,10 @@
-// Rates and latencies out of counters that only grow: what happened between the oldest and the newest look that are
-// kept. A member that has started again begins again.
+// Computes rates and latencies from monotonic counters, as the difference between the oldest and the newest retained
+// sample. A member's samples are discarded when it restarts.
 
-/** Looks that a rate is made of, and those that a latency is made of. */
-const RATE_LOOKS = 5;
-const LATENCY_LOOKS = 20;
-/** Points of the drawings. */
+/** The numbers of samples retained for rates and for latencies. */
+const RATE_SAMPLES = 5;
+const LATENCY_SAMPLES = 20;
+/** The maximum number of points in a chart. */
 const POINTS_MAX = 100;
 
 export class Rates {
@@ -18,15 +18,15 @@ export class Rates {
         this.#members.delete(id);
         continue;
       }
-      let looks = this.#members.get(id) ?? [];
-      if (looks.at(-1)?.at > report.at) looks = [];
-      if (looks.at(-1)?.at !== report.at) looks.push(report);
-      this.#members.set(id, looks.slice(-RATE_LOOKS));
+      let samples = this.#members.get(id) ?? [];
+      if (samples.at(-1)?.at > report.at) samples = [];
+      if (samples.at(-1)?.at !== report.at) samples.push(report);
+      this.#members.set(id, samples.slice(-RATE_SAMPLES));
     }
     if (this.#stages.at(-1)?.some((stage, at) => stage.counts.at(-1) > (cluster.stages[at]?.counts.at(-1) ?? 0))) {
       this.#stages = [];
     }
-    this.#stages = [...this.#stages, cluster.stages].slice(-LATENCY_LOOKS);
+    this.#stages = [...this.#stages, cluster.stages].slice(-LATENCY_SAMPLES);
     const reads = this.total("reads");
     if (reads !== null) {
       const writes = this.writes(cluster);
@@ -34,37 +34,37 @@ export class Rates {
     }
   }
 
-  /** What a member counts a second, by the name of the count; null before it is known. */
+  /** The rate per second of a member's counter; null until there are two samples. */
   of(id, name) {
-    const looks = this.#members.get(id) ?? [];
-    if (looks.length < 2) return null;
-    const [first, last] = [looks[0], looks.at(-1)];
+    const samples = this.#members.get(id) ?? [];
+    if (samples.length < 2) return null;
+    const [first, last] = [samples[0], samples.at(-1)];
     return (1000 * (last[name] - first[name])) / (last.at - first.at);
   }
 
-  /** All members together. */
+  /** The sum of a rate over all members. */
   total(name) {
     const rates = [...this.#members.keys()].map((id) => this.of(id, name)).filter((rate) => rate !== null);
     return rates.length ? rates.reduce((sum, rate) => sum + rate, 0) : null;
   }
 
-  /** Every member applies every write, so the one that leads, or else this one, counts them all. */
+  /** Every member applies every write, so this is the leader's rate, or else this member's. */
   writes(cluster) {
     return this.of(cluster.leader, "writes") ?? this.of(cluster.member, "writes");
   }
 
-  /** The stages with the durations that half and all but one of a hundred stayed below; null without any. */
+  /** The median and p99 latency of each stage; both are null for a stage without requests. */
   latencies() {
     const [first, last] = [this.#stages[0], this.#stages.at(-1) ?? []];
     return last.map(({ name, bounds, counts }) => {
       const before = this.#stages.length > 1 ? first.find((stage) => stage.name === name)?.counts : null;
       const now = counts.map((count, at) => count - (before?.[at] ?? (this.#stages.length > 1 ? 0 : count)));
-      return { name, half: quantile(0.5, bounds, now), most: quantile(0.99, bounds, now) };
+      return { name, median: quantile(0.5, bounds, now), p99: quantile(0.99, bounds, now) };
     });
   }
 }
 
-/** As Prometheus' histogram_quantile: evenly spread within a bucket. */
+/** Like Prometheus' histogram_quantile: interpolates linearly within a bucket. */
 export function quantile(part, bounds, counts) {
   const total = counts.at(-1) ?? 0;
   if (total === 0) return null;

@@ -1,56 +1,56 @@
-// The page about the cluster. It is drawn anew from each answer and patched into place, so that focus, selection and
-// what a screen reader has read stay.
+// The cluster status page. It is rendered from each response and patched into the DOM, which preserves the focus, the
+// selection and a screen reader's position.
 
-import { backups, certificates, committed, name, own, problems, writtenAt } from "./advice.js";
+import { backups, certificates, committed, name, own, problems, quorum, writtenAt } from "./advice.js";
 import { get } from "./api.js";
 import { count, duration, el, patch, plural, rate, size, svg, table } from "./dom.js";
 import { Rates } from "./rates.js";
 
-/** Milliseconds between two looks at the cluster. */
+/** The polling interval in milliseconds. */
 const INTERVAL = 3000;
 
 const STAGES = {
-  queue: "waits for its turn",
-  raft: "is agreed on by the members",
+  queue: "waiting to be processed",
+  raft: "replication to a quorum",
   network: "round trip to another member",
-  fsync: "the log becomes durable",
-  apply: "takes effect",
-  read: "keys are read",
-  send: "the answer is sent",
-  commit: "the database is written, in the background",
+  fsync: "syncing the log to disk",
+  apply: "applying to the store",
+  read: "reading keys",
+  send: "sending the response",
+  commit: "writing the database, in the background",
 };
 
 export class StatusPage {
   #root;
-  #onRefused;
+  #onLoginRequired;
   #timer = null;
   #rates = new Rates();
-  /** The last answer. */
+  /** The latest response. */
   cluster = null;
 
-  constructor(root, onRefused) {
+  constructor(root, onLoginRequired) {
     this.#root = root;
-    this.#onRefused = onRefused;
+    this.#onLoginRequired = onLoginRequired;
   }
 
   start() {
     this.stop();
-    const look = async () => {
-      const turn = this.#timer;
+    const poll = async () => {
+      const timer = this.#timer;
       try {
         const { cluster } = await get("/ui/api/status");
-        if (turn !== this.#timer) return;
+        if (timer !== this.#timer) return;
         this.cluster = cluster;
         this.#rates.add(cluster);
         this.#draw(render(cluster, this.#rates));
       } catch (error) {
-        if (turn !== this.#timer) return;
-        if (error.login) return this.#onRefused(error);
-        this.#draw(silence(error, this.cluster));
+        if (timer !== this.#timer) return;
+        if (error.login) return this.#onLoginRequired(error);
+        this.#draw(renderError(error, this.cluster));
       }
-      this.#timer = setTimeout(look, INTERVAL);
+      this.#timer = setTimeout(poll, INTERVAL);
     };
-    this.#timer = setTimeout(look, 0);
+    this.#timer = setTimeout(poll, 0);
   }
 
   stop() {
@@ -64,19 +64,19 @@ export class StatusPage {
   }
 }
 
-/** A link to the page of a member; nothing if its address is none. */
+/** The URL of a member's status page; undefined if the member has no HTTP client URL. */
 function page(member) {
   const url = member.clientURLs.find((url) => /^https?:\/\//.test(url));
   return url && `${url.replace(/\/$/, "")}/ui`;
 }
 
-function silence(error, cluster) {
+function renderError(error, cluster) {
   const others = (cluster?.members ?? []).filter((member) => member.id !== cluster.member && page(member));
   return [
     el("h1", {}, "Status"),
-    el("div", { class: "verdict alarm", role: "alert" }, el("strong", {}, error.message), " The page asks again by itself."),
+    el("div", { class: "verdict alarm", role: "alert" }, el("strong", {}, error.message), " Retrying automatically."),
     others.length > 0 && el("section", {},
-      el("h2", {}, "Ask another member"),
+      el("h2", {}, "Try another member"),
       el("ul", { class: "links" }, others.map((member) => el("li", {}, el("a", { href: page(member) }, name(member)))))),
   ];
 }
@@ -99,14 +99,15 @@ function verdict(cluster, found) {
   const alarm = found.some((problem) => problem.alarm);
   const up = cluster.members.filter((member) => member.up).length;
   const all = plural(cluster.members.length, "member");
-  const [kind, word, text] = alarm
-    ? ["alarm", "Alarm", `${up} of ${all} answer.`]
+  const reachable = `${up} of ${all} reachable.`;
+  const [kind, word] = alarm
+    ? ["alarm", quorum(cluster).lost ? "Quorum lost" : "Alarm"]
     : found.length
-      ? ["warning", up < cluster.members.length ? "Degraded" : "Attention", `${up} of ${all} answer.`]
-      : ["good", "Healthy", up === 1 ? "The only member answers." : `All ${all} answer.`];
+      ? ["warning", up < cluster.members.length ? "Degraded" : "Attention"]
+      : ["good", "Healthy"];
   const leader = cluster.members.find((member) => member.id === cluster.leader);
   return el("div", { class: `verdict ${kind}`, role: "status" },
-    el("strong", {}, word), ` ${text}`, leader && cluster.members.length > 1 && ` ${name(leader)} leads.`);
+    el("strong", {}, `${word}:`), ` ${reachable}`, leader && cluster.members.length > 1 && ` The leader is ${name(leader)}.`);
 }
 
 function advice(found) {
@@ -128,26 +129,29 @@ function figures(cluster, rates) {
     figure("Reads per second", rate(rates.total("reads")), line(rates.points, "reads")),
     figure("Database", size(report.dbSize),
       limit && el("meter", { min: 0, max: limit, high: 0.8 * limit, optimum: 0, value: report.dbSize, "aria-label": "Share of the quota" }),
-      el("span", { class: "note" }, limit ? `of ${size(limit)}` : "no quota", reusable > 0.1 * report.dbSize && `, ${size(reusable)} can be used again`)),
+      el("span", { class: "note" }, limit ? `of ${size(limit)}` : "no quota", reusable > 0.1 * report.dbSize && `, ${size(reusable)} reusable`)),
     figure("Keys", count(report.keys), el("span", { class: "note" }, `revision ${count(report.revision)}`)),
     figure("Leases", count(report.leases), el("span", { class: "note" }, plural(report.watchers, "watcher"))));
 }
 
-/** A drawing of the last minutes; the figure beside it says the same in words. */
+/** A chart of the last few minutes. Screen readers skip it, because the figure next to it has the current value. */
 function line(points, field) {
-  const values = points.map((point) => point[field] ?? 0);
+  const values = points.map((sample) => sample[field] ?? 0);
   const highest = Math.max(1, ...values);
-  const place = (value, at) => `${(100 * at) / Math.max(1, values.length - 1)},${(22 - (20 * value) / highest).toFixed(1)}`;
+  const point = (value, at) => `${(100 * at) / Math.max(1, values.length - 1)},${(22 - (20 * value) / highest).toFixed(1)}`;
   return svg("svg", { viewBox: "0 0 100 24", preserveAspectRatio: "none", class: "line", "aria-hidden": "true" },
-    svg("polyline", { points: values.map(place).join(" ") }));
+    svg("polyline", { points: values.map(point).join(" ") }));
 }
 
-const ROLES = { leader: "Leader", follower: "Follower", learner: "Learner", candidate: "Asks for votes" };
+const ROLES = { leader: "Leader", follower: "Follower", learner: "Learner", candidate: "Candidate" };
+
+/** The release and the commit of a member. Releases before 0.2.0 report no commit. */
+const version = (report) => [report.version, report.commit && [" ", el("span", { class: "note" }, `(${report.commit})`)]];
 
 function members(cluster, rates) {
   const last = committed(cluster);
-  // Members are asked at the same time, but their counts are up to a tenth of a second old.
-  const unknown = 0.2 * (rates.writes(cluster) ?? 0);
+  // Members are polled concurrently, but their counters are up to 100 ms old, so a small lag is only noise.
+  const noise = 0.2 * (rates.writes(cluster) ?? 0);
   const sorted = [...cluster.members].sort((one, other) => name(one).localeCompare(name(other), "en", { numeric: true }));
   const rows = sorted.map((member) => {
     const { report } = member;
@@ -155,17 +159,17 @@ function members(cluster, rates) {
     const link = page(member);
     const label = here || !link ? name(member) : el("a", { href: link }, name(member));
     const state = !member.up
-      ? el("span", { class: "state down" }, "Does not answer")
-      : el("span", { class: "state up" }, ROLES[report?.role] ?? "Answers");
+      ? el("span", { class: "state down" }, "Unreachable")
+      : el("span", { class: "state up" }, ROLES[report?.role] ?? "Reachable");
     const behind = report ? Math.max(0, last - report.applied) : null;
     const reads = rates.of(member.id, "reads");
     return [
-      [label, here && el("span", { class: "note" }, " (this one)")],
+      [label, here && el("span", { class: "note" }, " (this member)")],
       state,
-      behind === null ? "–" : behind <= unknown ? "none" : plural(behind, "entry", "entries"),
+      behind === null ? "–" : behind <= noise ? "none" : plural(behind, "entry", "entries"),
       report ? rate(reads) : "–",
       report ? size(report.dbSize) : "–",
-      report ? report.version : member.up ? "an older one" : "–",
+      report ? version(report) : member.up ? "older release" : "–",
     ];
   });
   return table("Members", ["Member", "State", "Replication lag", "Reads per second", "Database", "Version"], rows);
@@ -173,23 +177,23 @@ function members(cluster, rates) {
 
 function latencies(rates) {
   const shown = (seconds) => (seconds === null ? "–" : duration(seconds));
-  const rows = rates.latencies().map(({ name, half, most }) => [
+  const rows = rates.latencies().map(({ name, median, p99 }) => [
     [el("span", { class: "stage" }, name), " ", el("span", { class: "note" }, STAGES[name] ?? "")],
-    shown(half),
-    shown(most),
+    shown(median),
+    shown(p99),
   ]);
   return [
     table("Latency by stage", ["Stage", "Median", "p99"], rows),
-    el("p", { class: "note" }, "Of this member, during the last minute."),
+    el("p", { class: "note" }, "Measured on this member during the last minute."),
   ];
 }
 
 function backupState(cluster) {
   const state = backups(cluster);
-  if (!state) return el("p", {}, "None are scheduled. ", el("code", {}, "--backup-dir"), " turns them on.");
+  if (!state) return el("p", {}, "No backups are scheduled. ", el("code", {}, "--backup-dir"), " enables them.");
   const written = writtenAt(state.newest);
-  const none = state.current ? "There is none yet." : "Only the leader knows, and there is none.";
-  const age = written === null ? none : `The newest was written ${duration(Math.max(0, Math.round(Date.now() / 1000 - written)))} ago.`;
+  const none = state.current ? "There is no backup yet." : "Unknown: the leader tracks backups, and no leader is reachable.";
+  const age = written === null ? none : `The newest backup was written ${duration(Math.max(0, Math.round(Date.now() / 1000 - written)))} ago.`;
   return [
     el("p", {}, age),
     state.failures > 0 && el("p", {}, `${plural(state.failures, "attempt")} failed since the members started.`),

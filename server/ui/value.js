@@ -1,13 +1,13 @@
-// Bytes as something to read: keys on one line, values as text, JSON or a dump. What would not be seen, or would
-// change how its surroundings look, is written as an escape; `parse` reads what `visible` shows.
+// Formats bytes for display: keys on one line, and values as text, JSON or a hex dump. Characters that are invisible or
+// affect the surrounding text are escaped. `parse` is the inverse of `visible`.
 
 import { el } from "./dom.js";
 
 const UTF8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
-/** Controls, formats such as the change of direction, separators but the space, and what is not assigned. */
+/** Control, format (such as direction overrides), unassigned and separator characters, except the space. */
 const HIDDEN = /[\p{Cc}\p{Cf}\p{Cn}\p{Co}\p{Cs}\p{Zl}\p{Zp}]|(?! )\p{Zs}/u;
 const SHORT = { "\n": "\\n", "\r": "\\r", "\t": "\\t", "\\": "\\\\" };
-/** Bytes of a value that are shown at first. */
+/** How much of a value is shown initially. */
 export const SHOWN_MAX = 65536;
 
 export function encode(bytes) {
@@ -20,7 +20,7 @@ export function decode(text = "") {
   return Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
 }
 
-/** The text, if the bytes are one. */
+/** Decodes UTF-8; null if the bytes are not valid UTF-8. */
 export function text(bytes) {
   try {
     return UTF8.decode(bytes);
@@ -31,7 +31,7 @@ export function text(bytes) {
 
 const hex = (byte) => byte.toString(16).padStart(2, "0");
 
-/** Pieces of a text, with a mark for those that are escapes. */
+/** Splits bytes into runs of plain text and runs of escapes. */
 function pieces(bytes) {
   const whole = text(bytes);
   const characters = whole === null ? [...bytes].map((byte) => [byte, String.fromCharCode(byte)]) : [...whole].map((character) => [character.codePointAt(0), character]);
@@ -48,16 +48,16 @@ function pieces(bytes) {
   return found;
 }
 
-/** A key as nodes. */
+/** Formats a key as DOM nodes. */
 export function visible(bytes) {
   if (bytes.length === 0) return el("span", { class: "escape" }, "(empty)");
   return pieces(bytes).map((piece) => (piece.escape ? el("span", { class: "escape" }, piece.text) : piece.text));
 }
 
-/** A key as one text, for labels and fields. */
+/** Formats a key as a string, for labels and input fields. */
 export const plain = (bytes) => pieces(bytes).map((piece) => piece.text).join("");
 
-/** The bytes of a text with escapes. */
+/** Parses a string with escapes into bytes. */
 export function parse(written) {
   const bytes = [];
   const encoder = new TextEncoder();
@@ -80,7 +80,7 @@ export function parse(written) {
   return Uint8Array.from(bytes);
 }
 
-/** JSON with line breaks. It moves the text only, so that long numbers keep their digits. */
+/** Indents JSON without parsing it, so that large numbers keep all their digits. */
 function pretty(json) {
   let out = "";
   let depth = 0;
@@ -88,7 +88,7 @@ function pretty(json) {
   for (const [token] of json.matchAll(/"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g)) {
     if (token === "}" || token === "]") {
       depth--;
-      // Nothing stands between the brackets.
+      // An empty object or array stays on one line.
       out = /[{[]\s*$/.test(out) ? out.trimEnd() + token : out + line() + token;
     } else {
       out += token === ":" ? ": " : token;
@@ -110,7 +110,7 @@ function dump(bytes) {
   return lines.join("\n");
 }
 
-/** Text of several lines: line breaks and tabs stay, everything else that is hidden is escaped. */
+/** Escapes the hidden characters of multi-line text, except for newlines and tabs. */
 function lines(written) {
   return written.replace(new RegExp(HIDDEN.source, "gu"), (character) => {
     if (character === "\n" || character === "\t") return character;
@@ -119,7 +119,7 @@ function lines(written) {
   });
 }
 
-/** The ways to show a value, by name; the first one fits best. */
+/** The available formats of a value, by name, with the best fit first. */
 export function views(bytes) {
   const written = text(bytes);
   const found = {};

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use crate::log::hex;
 use crate::metrics::Metrics;
+use crate::version;
 
 /// The origin of the report's timestamp, from which the page computes rates.
 static STARTED: LazyLock<Instant> = LazyLock::new(Instant::now);
@@ -28,7 +29,8 @@ pub(crate) fn report(metrics: &Metrics) -> Value {
         .collect();
     json!({
         "at": at,
-        "version": env!("CARGO_PKG_VERSION"),
+        "version": version::CAIRN_VERSION,
+        "commit": version::COMMIT,
         "role": format!("{:?}", status.role).to_lowercase(),
         "leader": hex(status.leader),
         "term": status.term,

@@ -93,9 +93,15 @@ pub(crate) fn run() {
     browser.eval(LOAD);
     // The charts and latencies need a few polls before they show data.
     browser.until("document.querySelector('.line polyline')?.points.numberOfItems > 7");
-    for known in
-        ["All 3 members answer", "infra0", "infra1", "infra2", "Leader", "fsync", "The newest was written"]
-    {
+    for known in [
+        "3 of 3 members reachable",
+        "infra0",
+        "infra1",
+        "infra2",
+        "Leader",
+        "fsync",
+        "The newest backup was written",
+    ] {
         let text = browser.text("main");
         assert!(text.contains(known), "{known} is missing: {text}");
     }
@@ -119,7 +125,7 @@ pub(crate) fn run() {
     let noticed = browser.until_text(".verdict", "Degraded");
     println!("the page showed the lost leader after {noticed:?}");
     assert!(noticed < NOTICED);
-    browser.until_text(".problem", &format!("infra{leader} does not answer"));
+    browser.until_text(".problem", &format!("infra{leader} is unreachable"));
     browser.until_text("tbody", "Leader");
     browser.until("document.querySelectorAll('.problem').length === 1");
     browser.check_accessible();
@@ -129,13 +135,23 @@ pub(crate) fn run() {
     members.start_stopped();
     browser.until_text(".verdict", "Healthy");
     members.cluster.members[here].kill();
-    browser.until_text(".verdict", "does not answer");
+    browser.until_text(".verdict", "is unreachable");
     // The links are ordered by member id, so sort them for the comparison.
     let links = browser.eval("[...document.querySelectorAll('.links a')].map(a => a.href).sort()");
     let others = [0, 1, 2].into_iter().filter(|at| *at != here).map(|at| members.page(at));
     let mut others: Vec<String> = others.collect();
     others.sort();
     assert_eq!(links, json!(others));
+    members.start_stopped();
+    browser.until_text(".verdict", "Healthy");
+
+    // Without a quorum the membership cannot change, so the page must not suggest `member replace`.
+    for other in (0..3).filter(|at| *at != here) {
+        members.cluster.members[other].kill();
+    }
+    browser.until_text(".verdict", "Quorum lost: 1 of 3 members reachable");
+    let text = browser.text("main");
+    assert!(text.contains("--force-new-cluster") && !text.contains("member replace"), "{text}");
     members.start_stopped();
     browser.until_text(".verdict", "Healthy");
 

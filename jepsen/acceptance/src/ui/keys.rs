@@ -38,7 +38,7 @@ pub(crate) fn run() {
     browser.until_text(".tree", "There are no keys");
     browser.eval(STRANGE);
     browser.until_text(".live", "changed");
-    browser.click("button", "Count again");
+    browser.click("button", "Refresh");
     // A single branch expands automatically.
     browser.until("document.querySelectorAll('.leaf').length === 5");
     strange(&mut browser);

@@ -43,7 +43,7 @@ pub(crate) fn run() {
     browser.until_text(".verdict", "Healthy");
     browser.click("nav a", "Keys");
     browser.until_text(".tree", "permission denied");
-    browser.until_text(".tree", "The roles of bob allow no reading.");
+    browser.until_text(".tree", "The roles of bob grant no read access.");
     browser.until_text(".live", "permission denied");
     assert!(!browser.text("body").contains("/app"));
     browser.click("button", "Log out");

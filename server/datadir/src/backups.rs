@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cairn_core::bolt::rows::parse_revision_key;
 use cairn_core::bolt::v2;
-use cairn_core::time::civil;
+use time::UtcDateTime;
 
 use crate::data_dir::{private_file, sync_parent};
 use crate::import::Source;
@@ -86,9 +86,9 @@ impl Position {
 
 /// Returns the file name for a backup taken at `time`.
 pub fn name(time: SystemTime) -> String {
-    let seconds = time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-    let (year, month, day) = civil(seconds / 86_400);
-    let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+    let time = UtcDateTime::UNIX_EPOCH + time.duration_since(UNIX_EPOCH).unwrap_or_default();
+    let (year, month, day) = (time.year(), u8::from(time.month()), time.day());
+    let (hour, minute, second) = time.as_hms();
     format!("backup-{year:04}{month:02}{day:02}T{hour:02}{minute:02}{second:02}Z.db")
 }
 

@@ -3,10 +3,8 @@
 
 use std::io::Write as _;
 
-use cairn_core::time::civil;
 use cairn_core::v2::{Event, KeyNode, UnixNanos, V2Error};
-
-const SECOND: i64 = 1_000_000_000;
+use time::UtcDateTime;
 
 /// Appends a quoted string. `<`, `>`, `&` and invalid UTF-8 are escaped as in Go.
 pub(super) fn string(out: &mut Vec<u8>, text: &[u8]) {
@@ -47,10 +45,10 @@ pub(super) fn string(out: &mut Vec<u8>, text: &[u8]) {
 
 /// Formats a time like Go's `RFC3339Nano`, without trailing zeros.
 pub(super) fn timestamp(at: UnixNanos) -> String {
-    let at = at.max(0).unsigned_abs();
-    let (seconds, nanos) = (at / SECOND.unsigned_abs(), at % SECOND.unsigned_abs());
-    let (year, month, day) = civil(seconds / 86_400);
-    let (hour, minute, second) = (seconds / 3600 % 24, seconds / 60 % 60, seconds % 60);
+    let time = UtcDateTime::UNIX_EPOCH + time::Duration::nanoseconds(at.max(0));
+    let (year, month, day) = (time.year(), u8::from(time.month()), time.day());
+    let (hour, minute, second) = time.as_hms();
+    let nanos = time.nanosecond();
     let fraction = if nanos == 0 { String::new() } else { format!(".{nanos:09}") };
     let fraction = fraction.trim_end_matches('0');
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}{fraction}Z")

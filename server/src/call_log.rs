@@ -49,7 +49,7 @@ impl CallLog for SlowCalls {
                 // Like etcd, log -1 for methods whose counts and sizes are not recorded.
                 let number = |number: Option<i64>| number.unwrap_or(-1);
                 let bytes = |bytes: Option<usize>| bytes.map_or(-1, |bytes| bytes as i64);
-                let passed = report.breakdown.as_ref();
+                let breakdown = report.breakdown.as_ref();
                 let time = |time: Option<Duration>| time.map(|time| format!("{time:?}"));
                 let micros = |micros: u32| Duration::from_micros(micros.into());
                 tracing::$level!(
@@ -65,13 +65,13 @@ impl CallLog for SlowCalls {
                         "response size" = bytes(contents.map(|contents| contents.response_bytes)),
                         "request content" = contents.map_or("", |contents| contents.request.as_str()),
                         "status" = format!("{:?}", report.code),
-                        "receive" = time(passed.map(|passed| passed.received)),
-                        "queue" = time(passed.map(|passed| micros(passed.stages.queue))),
-                        "raft" = time(passed.map(|passed| passed.stages.raft())),
-                        "fsync" = time(passed.map(|passed| micros(passed.stages.fsync))),
-                        "apply" = time(passed.map(|passed| micros(passed.stages.apply))),
-                        "read" = time(passed.map(|passed| micros(passed.stages.read))),
-                        "send" = time(passed.map(|passed| passed.sent)),
+                        "receive" = time(breakdown.map(|breakdown| breakdown.received)),
+                        "queue" = time(breakdown.map(|breakdown| micros(breakdown.stages.queue))),
+                        "raft" = time(breakdown.map(|breakdown| breakdown.stages.raft())),
+                        "fsync" = time(breakdown.map(|breakdown| micros(breakdown.stages.fsync))),
+                        "apply" = time(breakdown.map(|breakdown| micros(breakdown.stages.apply))),
+                        "read" = time(breakdown.map(|breakdown| micros(breakdown.stages.read))),
+                        "send" = time(breakdown.map(|breakdown| breakdown.sent)),
                     },
                     "request stats"
                 );

@@ -136,12 +136,12 @@ impl Member {
             metrics: metrics.clone(),
         };
         let auth = Arc::new(authenticator(config)?);
-        let answers = Budget::new(config.response_bytes_max);
+        let budget = Budget::new(config.response_bytes_max);
         let workers = Workers {
             auth: auth.clone(),
             log,
             storage,
-            reads: ReadPool::start_threads(2, answers.clone(), &inbox, &metrics).map_err(spawned)?,
+            reads: ReadPool::start_threads(2, budget.clone(), &inbox, &metrics).map_err(spawned)?,
             peers: peers.clone(),
             slowness: SlownessMonitor::new(metrics.clone(), config),
             notices: notice_sender,
@@ -174,7 +174,7 @@ impl Member {
             tracer,
         };
         let views = store_views(&inbox, &metrics);
-        let info = server_info(config, views.clone(), serving_status, auth.clone(), answers, reports);
+        let info = server_info(config, views.clone(), serving_status, auth.clone(), budget, reports);
         let admission = Admission::new(handle.clone(), auth.clone(), limits, audit);
         let client_services = ClientServices {
             http: ports::pages(config, admission, metrics.clone(), status.clone()),

@@ -73,7 +73,7 @@ impl Driver {
             }
             Output::SetPeer { id, urls } => self.workers.peers.set_peer(id, urls),
             Output::RemovePeer { id } => self.workers.peers.remove_peer(id),
-            Output::Auth(news) => self.workers.auth.update(news),
+            Output::Auth(update) => self.workers.auth.update(update),
             Output::Event(event) => {
                 self.status_due = true;
                 self.notify(Notice::Node(event));

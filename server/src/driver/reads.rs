@@ -61,9 +61,9 @@ fn whole(response: Response) -> Reply {
 }
 
 /// Builds a reply whose body is delivered through a [`LargeReply`].
-fn large(header: Header, long: LargeReply) -> Reply {
+fn large(header: Header, large: LargeReply) -> Reply {
     let body = ResponseBody::Range(RangeResponse::default());
-    Reply { large: Some(long), ..whole(Response { header, body }) }
+    Reply { large: Some(large), ..whole(Response { header, body }) }
 }
 
 impl ReadJob {

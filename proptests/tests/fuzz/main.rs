@@ -88,12 +88,12 @@ fn client_router(member: &Member, auth: Arc<Authenticator>) -> Router {
         metrics: Arc::new(String::new),
         vars: Arc::new(String::new),
         set_log_level: |_| false,
-        checked: Arc::new(|_| ()),
+        on_health_check: Arc::new(|_| ()),
         probe_timeout: RESPONSE_TIMEOUT,
         cors: Vec::new(),
         host_whitelist: Vec::new(),
         gateway: Some(json_gateway::router(grpc, REQUEST_BYTES_MAX)),
-        ui: None,
+        page: None,
     });
     routes.for_port(Port::Client).0.into_router()
 }

@@ -386,7 +386,7 @@ fn replicated_state_has_one_owner() {
 /// Only a `Handle` can act as the member, and code that serves clients is given none. This finds who asks for one.
 #[test]
 fn clients_reach_the_member_through_admission_only() {
-    for folder in ["net/src/http", "net/src/services", "server/src/ui"] {
+    for folder in ["net/src/http", "net/src/routes", "net/src/services", "server/src/ui"] {
         let mut sources = sources(folder);
         sources.retain(|file, _| !file.contains("/tests"));
         assert!(!sources.is_empty(), "{folder}");

@@ -65,7 +65,8 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
         .unwrap_or_else(|_| fatal(|| panic!("an earlier panic has interrupted an update of shared state")))
 }
 
-/// Logs and counts the panic that is unwinding out of a connection's task. Returns false if it was already reported.
+/// Logs and counts the panic that is unwinding out of a connection's task. Returns false if it was already
+/// reported.
 pub(crate) fn report(address: Option<IpAddr>) -> bool {
     let Some(panic) = UNREPORTED.take() else { return false };
     CONTAINED.fetch_add(1, Ordering::Relaxed);

@@ -119,7 +119,8 @@ impl Source {
         work()
     }
 
-    /// Runs `work` for a request that has no task of its own, such as a datagram. Returns `None` if it panics.
+    /// Runs `work` for a request that has no task of its own, such as a datagram. Returns `None` if it
+    /// panics.
     pub fn catch_panic<T>(&self, work: impl FnOnce() -> T) -> Option<T> {
         catch_unwind(AssertUnwindSafe(|| self.run(work))).ok()
     }

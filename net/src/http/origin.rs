@@ -1,9 +1,9 @@
 //! Protects the member's own web page, and blocks cross-origin requests if that page can change keys.
 //!
-//! A browser sends the origin of the page that makes a request. With `--ui-writable`, that origin must be this
-//! member under a known host name, or be listed in `--cors`; `*` does not count. With DNS rebinding, a foreign
-//! page has an origin that matches the request, but not a known host name. Non-browser clients send no origin
-//! and are unaffected.
+//! A browser sends the origin of the page that makes a request. With `--ui-writable`, that origin must be
+//! this member under a known host name, or be listed in `--cors`; `*` does not count. With DNS rebinding, a
+//! foreign page has an origin that matches the request, but not a known host name. Non-browser clients send
+//! no origin and are unaffected.
 
 use std::net::IpAddr;
 

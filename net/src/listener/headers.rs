@@ -27,7 +27,8 @@ pub(super) fn refusal(headers: &HeaderMap, is_grpc: bool) -> Option<Response> {
     })
 }
 
-/// Empties the trailers of a gRPC request. The protocol defines none, but tonic would add them to the headers.
+/// Empties the trailers of a gRPC request. The protocol defines none, but tonic would add them to the
+/// headers.
 pub(super) fn clear_trailers(body: Body) -> Body {
     Body::new(body.map_frame(|mut frame| {
         if let Some(trailers) = frame.trailers_mut() {

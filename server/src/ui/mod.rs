@@ -1,8 +1,8 @@
 //! The status page at `/ui`.
 //!
-//! The page consists of plain JavaScript modules in `server/ui`, which `assets` compiles in. It reads and writes
-//! keys through the JSON gateway, and has its own endpoints only for the cluster's status (`cluster`) and for
-//! browsing keys (`keys`).
+//! The page consists of plain JavaScript modules in `server/ui`, which `assets` compiles in. It reads and
+//! writes keys through the JSON gateway, and has its own endpoints only for the cluster's status (`cluster`)
+//! and for browsing keys (`keys`).
 //!
 //! Invariant: the page's requests are admitted like those of any other client, and nothing runs here while no
 //! page is open.
@@ -93,8 +93,8 @@ impl Ui {
     }
 }
 
-/// Handles `/ui/api/status`. The client must be allowed to call `Maintenance.Status`, which is checked by making
-/// that call through the gateway with the client's token and address.
+/// Handles `/ui/api/status`. The client must be allowed to call `Maintenance.Status`, which is checked by
+/// making that call through the gateway with the client's token and address.
 async fn status(State(ui): State<Arc<Ui>>, gateway: Router, head: Parts) -> Response {
     let mut check =
         Request::post("/v3/maintenance/status").body(Body::from("{}")).expect("the path is valid");

@@ -1,4 +1,5 @@
-//! Tests of the page's files, headers and access control. The acceptance tests check its contents in a browser.
+//! Tests of the page's files, headers and access control. The acceptance tests check its contents in a
+//! browser.
 
 use cairn_core::error::Error;
 use cairn_net::admission::Admission;

@@ -1,6 +1,7 @@
 //! An admitted request of the v2 API, with its v2 user.
 //!
-//! Handlers change the store and the membership only through a [`V2Call`], so each change has its client's identity.
+//! Handlers change the store and the membership only through a [`V2Call`], so each change has its client's
+//! identity.
 
 use std::ops::Deref;
 use std::sync::Arc;

@@ -13,6 +13,7 @@ use cairn_core::node::{self, Node, Status};
 use cairn_core::time::Time;
 use cairn_core::types::MemberId;
 use cairn_datadir::data_dir::DataDir;
+use cairn_datadir::takeover::undo;
 use cairn_net::admission::Admission;
 use cairn_net::audit::Audit;
 use cairn_net::auth::{AuthOptions, Authenticator, Jwt};
@@ -92,8 +93,12 @@ impl Member {
             report: ui::report,
         });
         let runtime = tokio::runtime::Handle::current();
-        let peer_config =
-            PeerConfig { dialer: security.dialer.clone(), ..PeerConfig::new(cluster_id, member_id) };
+        let peer_config = PeerConfig {
+            dialer: security.dialer.clone(),
+            created_at: undo::created_at(dir)?,
+            undone_at: undo::undone_at(dir, cluster_id),
+            ..PeerConfig::new(cluster_id, member_id)
+        };
         let transport = Transport::new(peer_config, receiver, runtime);
         transport.set_own_urls(config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect());
         for member in &initial_state.peers {

@@ -102,6 +102,11 @@ pub struct PeerConfig {
     pub member_id: MemberId,
     /// The features that this member supports.
     pub features: BTreeSet<Feature>,
+    /// When this member's data directory was created, in Unix milliseconds.
+    pub created_at: u64,
+    /// When an undo of a takeover last discarded this member's log, in Unix milliseconds, or 0. A peer with an
+    /// older data directory still has the discarded history, and is rejected.
+    pub undone_at: u64,
     /// Opens the connections.
     pub dialer: Dialer,
     /// The maximum number of queued messages per peer and lane. Further messages are dropped.
@@ -127,6 +132,8 @@ impl PeerConfig {
             cluster_id,
             member_id,
             features: BTreeSet::from(Feature::ALL),
+            created_at: 0,
+            undone_at: 0,
             dialer: Dialer::default(),
             queue_messages_max: 4096,
             queue_bytes_max: 2 * MESSAGE_BYTES_MAX,

@@ -22,6 +22,9 @@ const PROTOCOL: &str = "x-cairn-peer-protocol";
 const PROTOCOL_VERSION: u64 = 1;
 /// The features that the sender supports. Release 0.1.0 does not send this field.
 const FEATURES: &str = "x-cairn-features";
+/// [`PeerConfig::created_at`] and [`PeerConfig::undone_at`]. Releases before 0.2.0 do not send these fields.
+const CREATED_AT: &str = "x-cairn-created-at";
+const UNDONE_AT: &str = "x-cairn-undone-at";
 
 /// Wraps `body` in a request with the route from this member to `to`.
 pub(super) fn routed<T>(config: &PeerConfig, to: MemberId, body: T) -> Request<T> {
@@ -32,6 +35,8 @@ pub(super) fn routed<T>(config: &PeerConfig, to: MemberId, body: T) -> Request<T
         (TO, format!("{to:x}")),
         (PROTOCOL, PROTOCOL_VERSION.to_string()),
         (FEATURES, Feature::announce(&config.features)),
+        (CREATED_AT, config.created_at.to_string()),
+        (UNDONE_AT, config.undone_at.to_string()),
     ];
     for (name, text) in fields {
         let value = MetadataValue::try_from(text).expect("digits and names are valid in metadata");
@@ -94,10 +99,26 @@ pub(super) fn check(
     if from == 0 || from == config.member_id {
         return Err(Status::failed_precondition(format!("member ID {from:x} cannot be the sender's")));
     }
+    // After an undo, etcd reuses the terms and indexes of the discarded entries, so Raft cannot detect the conflict.
+    if let (Ok(created_at), Ok(undone_at)) = (field(CREATED_AT, 10), field(UNDONE_AT, 10)) {
+        if created_at < config.undone_at {
+            return Err(missed_undo(from, to));
+        }
+        if config.created_at < undone_at {
+            return Err(missed_undo(to, from));
+        }
+    }
     if events.is_removed(from) {
         return Err(removed());
     }
     Ok(from)
+}
+
+fn missed_undo(stale: MemberId, undone: MemberId) -> Status {
+    Status::failed_precondition(format!(
+        "member {stale:x} missed the takeover undo on member {undone:x}, so their histories differ: replace the \
+         members that are in the minority"
+    ))
 }
 
 /// Returns the features that the sender supports.

@@ -49,6 +49,11 @@ impl DataDir {
         self.snap().join("db")
     }
 
+    /// Returns the path of the file that a running member locks.
+    pub(crate) fn lock_file(&self) -> PathBuf {
+        self.root.join("member/lock")
+    }
+
     /// Returns the path `db.SUFFIX` beside the database.
     pub fn backend_with_suffix(&self, suffix: &str) -> PathBuf {
         self.snap().join(format!("db.{suffix}"))
@@ -67,7 +72,7 @@ impl DataDir {
     /// Removes the empty directories of a member that has stored nothing, so that a proxy can use the data
     /// directory.
     pub fn remove_empty_member(&self) {
-        let _ = fs::remove_file(self.root.join("member/lock"));
+        let _ = fs::remove_file(self.lock_file());
         // A directory that is not empty is kept.
         for directory in [self.wal.clone(), self.snap(), self.root.join("member")] {
             let _ = fs::remove_dir(directory);
@@ -134,7 +139,7 @@ impl DataDir {
             create_dir(&dir)
                 .map_err(|error| format!("cannot create directory {}: {error}", dir.display()))?;
         }
-        let path = self.root.join("member/lock");
+        let path = self.lock_file();
         let file = private_file(&path).map_err(|error| format!("cannot open {}: {error}", path.display()))?;
         match file.try_lock() {
             Ok(()) => Ok(Locked { _file: file }),

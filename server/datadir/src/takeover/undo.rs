@@ -3,10 +3,14 @@
 //! The first step renames them to `undo`. While that name exists Cairn does not start, and another undo
 //! continues with the remaining steps. Cairn's files are set aside under the name `cairn`; nothing is
 //! deleted.
+//!
+//! An undo that discards votes or entries records its time. After another takeover, members compare that time
+//! with the age of each peer's data directory, which reveals a peer that still has the discarded history.
 
 use std::fs::{self, File};
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use cairn_core::api::Member;
@@ -19,13 +23,15 @@ use cairn_core::wal::Recovered;
 use super::exchange::version_of;
 use super::layout::{self, Layout, kept_name, move_files, rename, unused};
 use super::plan;
-use crate::data_dir::{DataDir, sync_dir};
+use crate::data_dir::{DataDir, new_private_file, sync_dir};
 use crate::etcd::log::{EtcdLog, is_segment};
 use crate::import::Source;
 use crate::{etcd, verify};
 
 /// The name of etcd's files during an undo.
 pub(super) const UNDO: &str = "undo";
+/// The name of the file that records the cluster ID and the time of the last undo.
+const UNDONE: &str = "undone";
 
 /// An undo that holds the locks of the data directory and has changed nothing yet.
 #[derive(Debug)]
@@ -35,12 +41,14 @@ pub struct Undo {
     /// The changes that the undo discards; `None` if it continues an interrupted undo.
     pub loss: Option<Loss>,
     layout: Layout,
+    dir: DataDir,
     _locks: Vec<File>,
 }
 
 /// The changes since the takeover, which an undo discards.
 #[derive(Debug)]
 pub struct Loss {
+    cluster_id: u64,
     /// The revision of etcd's database.
     pub etcd_revision: i64,
     /// The revision of Cairn's database, or why it cannot be read.
@@ -63,7 +71,7 @@ impl Undo {
     pub fn prepare(dir: &DataDir) -> Result<Self, String> {
         let root = dir.root().display();
         let mut locks = layout::lock(dir)?;
-        if let Ok(file) = File::open(dir.root().join("member/lock")) {
+        if let Ok(file) = File::open(dir.lock_file()) {
             if layout::is_taken(&file) {
                 return Err(format!(
                     "data directory {root} is in use by another process: stop the member first"
@@ -77,7 +85,7 @@ impl Undo {
             if !layout.log.clone().unwrap_or_else(|| kept.join("wal")).exists() {
                 return Err(format!("an undo in {root} was interrupted: repeat it with the same --wal-dir"));
             }
-            return Ok(Self { kept, loss: None, layout, _locks: locks });
+            return Ok(Self { kept, loss: None, layout, dir: dir.clone(), _locks: locks });
         }
         if etcd::is_etcd_data(dir).map_err(|error| format!("{root}: {error}"))? {
             return Err(format!("{root} holds the files of an etcd: there is no takeover to undo"));
@@ -85,7 +93,7 @@ impl Undo {
         let log = if dir.wal().exists() { verify::read_log(dir) } else { Err("it is missing".to_owned()) };
         let (layout, kept, old_log) = newest_kept(dir, log.as_ref().ok())?;
         let loss = loss(dir, &log, &layout.database(&kept), &old_log)?;
-        Ok(Self { kept, loss: Some(loss), layout, _locks: locks })
+        Ok(Self { kept, loss: Some(loss), layout, dir: dir.clone(), _locks: locks })
     }
 
     /// Restores etcd's files. Returns the directories to which Cairn's files were moved.
@@ -95,7 +103,16 @@ impl Undo {
     pub fn run(self) -> io::Result<Vec<PathBuf>> {
         let layout = &self.layout;
         let (undo, mut aside) = (layout.beside(UNDO), vec![unused(&layout.beside("cairn"))]);
+        if let Some(loss) = self.loss.as_ref().filter(|loss| loss.participated) {
+            let mut record = new_private_file(&layout.beside(UNDONE))?;
+            writeln!(record, "{:x} {}", loss.cluster_id, unix_millis(SystemTime::now()))?;
+            record.sync_all()?;
+        }
         rename(&self.kept, &undo)?;
+        // The next takeover must create a new lock file, which dates the directory.
+        if self.dir.lock_file().exists() {
+            fs::remove_file(self.dir.lock_file())?;
+        }
         // The database moves last, so that each step before it can be repeated.
         let database = layout.database(&undo);
         let old_log = kept_log(layout, &undo);
@@ -127,6 +144,29 @@ impl Undo {
         aside.retain(|path| path.exists());
         Ok(aside)
     }
+}
+
+/// Returns when Cairn created a member's files, in Unix milliseconds. This is the time of the lock file, which
+/// is never written.
+///
+/// # Errors
+/// The directory has not been opened.
+pub fn created_at(dir: &DataDir) -> Result<u64, String> {
+    let time = fs::metadata(dir.lock_file()).and_then(|lock| lock.modified());
+    time.map(unix_millis).map_err(|error| format!("{}: {error}", dir.lock_file().display()))
+}
+
+/// Returns when an undo last discarded votes or entries of a cluster, in Unix milliseconds, or 0.
+pub fn undone_at(dir: &DataDir, cluster_id: u64) -> u64 {
+    let recorded = |layout: &Layout| {
+        let record = fs::read_to_string(layout.beside(UNDONE)).ok()?;
+        record.trim().strip_prefix(&format!("{cluster_id:x} "))?.parse().ok()
+    };
+    Layout::both(dir).iter().filter_map(recorded).max().unwrap_or(0)
+}
+
+fn unix_millis(time: SystemTime) -> u64 {
+    time.duration_since(UNIX_EPOCH).map_or(0, |elapsed| elapsed.as_millis() as u64)
 }
 
 /// Returns the directory of the WAL that belongs to the kept files.
@@ -204,7 +244,15 @@ fn loss(
     let known =
         stored.members().filter(|member| latest.member(member.id).is_some() || latest.is_removed(member.id));
     let etcd_peers = known.filter(|member| member.id != old.metadata.member_id).cloned().collect();
-    Ok(Loss { etcd_revision, revision, entries, participated, peers, etcd_peers })
+    Ok(Loss {
+        cluster_id: old.metadata.cluster_id,
+        etcd_revision,
+        revision,
+        entries,
+        participated,
+        peers,
+        etcd_peers,
+    })
 }
 
 /// Returns the revision and the members in Cairn's database.

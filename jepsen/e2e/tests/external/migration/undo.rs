@@ -127,3 +127,25 @@ fn the_undo_names_the_members_that_etcd_had() {
     site.stop();
     undo(&site, 0, &["--whole-cluster"], &format!("{added} was added after the takeover"));
 }
+
+#[test]
+fn a_member_that_missed_an_undo_cannot_bring_back_the_discarded_history() {
+    let mut site = Site::of_etcd(3);
+    ctl(&site.url(0), &["put", "key", "etcd"]);
+    site.kill();
+    site.start(Side::Cairn);
+    for _ in 0..20 {
+        ctl(&site.url(2), &["put", "key", "discarded"]);
+    }
+    site.kill();
+    (0..2).for_each(|member| undo(&site, member, &["--yes", "--whole-cluster"], UNDONE));
+    let mut stale = site.0.members.pop().unwrap();
+    site.start(Side::Etcd);
+    ctl(&site.url(0), &["put", "key", "acknowledged"]);
+    site.kill();
+
+    stale.spawn().unwrap();
+    site.start(Side::Cairn);
+    stale.process().wait_for_log("missed the takeover undo").unwrap();
+    assert_eq!(value(&site), "acknowledged\n");
+}

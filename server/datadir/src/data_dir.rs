@@ -87,7 +87,9 @@ impl DataDir {
         if !self.has_member() {
             return Err(format!("{} is not a member's data directory", self.root.display()));
         }
-        self.open()
+        let locked = self.lock_existing()?;
+        self.check_complete()?;
+        Ok(locked)
     }
 
     /// Creates any missing directories and takes the lock.
@@ -139,6 +141,10 @@ impl DataDir {
             create_dir(&dir)
                 .map_err(|error| format!("cannot create directory {}: {error}", dir.display()))?;
         }
+        self.lock_existing()
+    }
+
+    fn lock_existing(&self) -> Result<Locked, String> {
         let path = self.lock_file();
         let file = private_file(&path).map_err(|error| format!("cannot open {}: {error}", path.display()))?;
         match file.try_lock() {

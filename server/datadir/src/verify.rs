@@ -87,6 +87,9 @@ pub fn verify(dir: &DataDir) -> Result<Verified, String> {
 /// # Errors
 /// The WAL cannot be read, or is damaged beyond repair.
 pub fn read_log(dir: &DataDir) -> Result<Recovered, String> {
+    if !dir.wal().exists() {
+        return Err(format!("{} does not exist; pass --wal-dir if the member has one", dir.wal().display()));
+    }
     let disk = FsDisk::read_only(dir.wal()).map_err(|error| format!("{}: {error}", dir.wal().display()))?;
     let options = WalOptions { fsync: false, ..WalOptions::default() };
     Wal::open(CowDisk::over(disk), options).map(|(_, log)| log).map_err(|error| error.to_string())

@@ -90,3 +90,14 @@ fn verify_reports_a_damaged_log() {
     assert_eq!(verify(), found, "verify must not modify the files");
     assert!(std::fs::read(&segments[0]).unwrap() == bytes);
 }
+
+#[test]
+fn verify_creates_no_wal_directory() {
+    let wal = tempfile::tempdir().unwrap();
+    let mut cluster = Side::Cairn.start(1, &[&format!("--wal-dir={}", wal.path().join("wal").display())]);
+    cluster.kill_all();
+    let data = &cluster.members[0].data_dir;
+    let finished = run(Tool::Cairnctl.command("verify --data-dir").arg(data));
+    assert!(!finished.success() && finished.text().contains("--wal-dir"), "{}", finished.text());
+    assert!(!data.join("member/wal").exists());
+}

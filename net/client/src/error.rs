@@ -3,7 +3,7 @@
 //! etcd identifies its errors by their message, because many of them share a gRPC code. [`parse`] is the only function
 //! that interprets such a message; callers match on the resulting [`Error`] or on the code.
 
-use cairn_core::error::Error;
+use cairn_core::error::{Code as EtcdCode, Error};
 use tonic::{Code, Status};
 
 /// Returns the error that a status message or a watch's cancel reason describes, or [`Error::Other`].
@@ -33,7 +33,22 @@ pub fn is_refusal(status: &Status) -> bool {
 
 /// Returns whether the error may be specific to one endpoint, so that another endpoint may succeed.
 pub fn is_endpoint_failure(status: &Status) -> bool {
-    matches!(status.code(), Code::Unavailable | Code::Internal | Code::Unknown | Code::Cancelled)
+    match status.code() {
+        Code::Unavailable | Code::Internal | Code::Cancelled => true,
+        // The lock and election services send every error with this code. A repeated call gets a new token.
+        Code::Unknown => match of(status) {
+            Error::Other(_) | Error::InvalidAuthToken | Error::AuthOldRevision => true,
+            error => matches!(
+                error.code(),
+                EtcdCode::Unavailable
+                    | EtcdCode::Unknown
+                    | EtcdCode::Canceled
+                    | EtcdCode::DeadlineExceeded
+                    | EtcdCode::ResourceExhausted
+            ),
+        },
+        _ => false,
+    }
 }
 
 /// Returns whether the status describes a local transport error rather than a response from the server.

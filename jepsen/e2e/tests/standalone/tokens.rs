@@ -1,4 +1,4 @@
-//! Long-running commands continue after their token has become invalid.
+//! Long-running commands continue after their token has become invalid, and fail without permission.
 
 use cairn_e2e::ctl::{Tool, ctl, enable_auth, invalidate_tokens};
 use cairn_e2e::servers::Side;
@@ -23,4 +23,18 @@ fn cairnctl_logs_in_again_to_renew_a_lease() {
     client
         .wait_for("a renewal with a new token", |client| (renewals(client) >= count).then_some(()))
         .unwrap();
+}
+
+#[test]
+fn lock_and_elect_fail_without_permission() {
+    let cluster = Side::Cairn.start(1, &["--bcrypt-cost=4"]);
+    let url = cluster.client_url(0);
+    ctl(&url, "user add alice:a");
+    enable_auth(&url);
+    for command in ["lock", "elect"] {
+        let mut line = Tool::Cairnctl.command_at(&url, &format!("--user=alice:a {command} secret true"));
+        let mut client = Process::spawn(&mut line, &cluster.directory().join(command)).unwrap();
+        assert_eq!(client.wait_exit().unwrap().code(), Some(1));
+        assert!(client.log().contains("permission denied"), "{}", client.log());
+    }
 }

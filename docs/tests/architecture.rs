@@ -240,7 +240,7 @@ fn packages_depend_in_one_direction() {
 #[test]
 fn modules_do_not_import_each_other() {
     let mut found = Vec::new();
-    for package in packages().iter().filter(|name| name.starts_with("net") || name.starts_with("server")) {
+    for package in packages().iter().filter(|name| ["net", "server", "sim"].iter().any(|top| name.starts_with(top))) {
         found.extend(cycles::find(package, &sources(&format!("{package}/src"))));
     }
     assert_none("sibling modules must not import each other", &found);
@@ -309,8 +309,13 @@ fn the_documents_name_what_exists() {
     let words: BTreeSet<&str> = text.split(|c| !is_word(c)).collect();
     let packages = packages();
     let mut wrong = Vec::new();
-    for document in ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "papers/README.md"] {
-        let read = fs::read_to_string(root().join(document)).expect("the document is there");
+    let mut documents = ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"].map(str::to_owned).to_vec();
+    for directory in ["docs/internals", "papers"] {
+        let entries = fs::read_dir(root().join(directory)).expect("the directory exists").flatten();
+        documents.extend(entries.map(|entry| format!("{directory}/{}", entry.file_name().display())));
+    }
+    for document in documents {
+        let read = fs::read_to_string(root().join(&document)).expect("the document is there");
         for name in quoted(&read) {
             let in_package = packages.iter().any(|package| name.starts_with(&format!("{package}/")));
             let exists = if name.ends_with(".rs") || in_package {

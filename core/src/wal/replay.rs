@@ -198,7 +198,7 @@ impl State {
             let what = format!(
                 "{}, and batch {} at offset {later} was written after batch {} was durable",
                 what.unwrap_or("a batch is missing"),
-                number + 1,
+                number.saturating_add(1),
                 link.number + 1
             );
             (offset, link) = self

@@ -163,6 +163,7 @@ fn invalid_logs_with_valid_checksums_are_refused() {
         ("gap between entries", 2, HEAD + 36 + 8, 7),
         ("offset of an entry", 2, HEAD + 72 + ROW + 16, u64::MAX),
         ("log start", 3, 48, u64::MAX),
+        ("batch number", 3, 16, u64::MAX),
     ];
     for (what, part, at, value) in cases {
         let mut parts = valid.clone();

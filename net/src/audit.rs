@@ -119,6 +119,16 @@ impl Entry {
                 }
             }
             Ok(response) => {
+                // The server usually chooses the ID of a new lease, and always that of a new member.
+                match &response.body {
+                    ResponseBody::LeaseGrant { id, .. } => {
+                        self.record.subject = Some(format!("lease {id:x}"))
+                    }
+                    ResponseBody::MemberAdd { member, .. } => {
+                        self.record.subject = Some(format!("member {:x}", member.id))
+                    }
+                    _ => {}
+                }
                 self.record.revision = Some(response.header.revision).filter(|revision| *revision > 0)
             }
             Err(_) => {}

@@ -48,9 +48,12 @@ async fn no_secret_is_written_anywhere() {
     }
     texts.push(auth.authenticate(login("ann", PASSWORDS[3])).await.unwrap_err().to_string());
     let put = pb::PutRequest { key: "audited-key".into(), value: VALUE.into(), ..Default::default() };
-    let mut kv = KvClient::new(channel);
+    let mut kv = KvClient::new(channel.clone());
     kv.put(grpc::with_token(put.clone(), &token)).await.unwrap();
     texts.push(kv.put(grpc::with_token(put.clone(), &secrets[4])).await.unwrap_err().to_string());
+    let grant = grpc::with_token(pb::LeaseGrantRequest { ttl: 60, id: 0 }, &token);
+    let granted = pb::lease_client::LeaseClient::new(channel).lease_grant(grant).await.unwrap();
+    let lease = format!("lease {:x}", granted.into_inner().id);
     let invalid = "abcdefghijklmnop.999999";
     secrets.push(invalid.to_owned());
     texts.push(kv.put(grpc::with_token(put.clone(), invalid)).await.unwrap_err().to_string());
@@ -64,8 +67,14 @@ async fn no_secret_is_written_anywhere() {
         texts.push(send_json(&cluster.client_url(0), "GET", path, "", "").text());
     }
     let read_audit = || std::fs::read_to_string(&audit_log).unwrap();
-    let wanted =
-        ["KV/Put", "audited-key", "Auth/UserChangePassword", "permission denied", "invalid auth token"];
+    let wanted = [
+        "KV/Put",
+        "audited-key",
+        "Auth/UserChangePassword",
+        "permission denied",
+        "invalid auth token",
+        &lease,
+    ];
     wait_until("all requests are audited", || wanted.iter().all(|wanted| read_audit().contains(wanted)));
     cluster.members[0].restart().unwrap();
     texts.push(cluster.members[0].full_log());

@@ -31,6 +31,8 @@ pub struct Tree {
 pub struct Binaries {
     /// The core's unit tests.
     pub tests: PathBuf,
+    /// The model tests of `proptests`.
+    pub models: PathBuf,
     /// The simulator.
     pub simulator: PathBuf,
 }
@@ -140,6 +142,7 @@ impl Tree {
         };
         Ok(Binaries {
             tests: binary(&["test", "--no-run", "--lib", "--package", "cairn-core"], true)?,
+            models: binary(&["test", "--no-run", "--test", "models", "--package", "cairn-proptests"], true)?,
             simulator: binary(&["build", "--package", "cairn-sim"], false)?,
         })
     }

@@ -1,4 +1,4 @@
-//! Runs the unit tests and then the simulator with one mutant enabled, until one of them detects it.
+//! Runs the unit tests, the model tests and then the simulator with one mutant enabled, until one of them detects it.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -77,8 +77,9 @@ fn check(binaries: &Binaries, number: usize, file: &str, seeds: u64) -> Verdict 
     let near = format!("{module}::");
     let tests =
         |arguments: &[&str]| run(&binaries.tests, &[arguments, &["--test-threads=1"]].concat(), number);
+    let models = || run(&binaries.models, &["--test-threads=1"], number);
     let seeds = seeds.to_string();
-    tests(&[&near]).or_else(|| tests(&["--skip", &near])).or_else(|| {
+    tests(&[&near]).or_else(|| tests(&["--skip", &near])).or_else(models).or_else(|| {
         run(&binaries.simulator, &["batch", "--start", "1", "--seeds", &seeds, "--seconds", "20"], number)
     })
 }

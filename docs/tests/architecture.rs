@@ -1,8 +1,8 @@
-//! The rules of ARCHITECTURE.md that a compiler does not check: who may depend on whom, and who may
-//! name what.
+//! Checks the rules of ARCHITECTURE.md that the compiler cannot check, such as the dependencies between
+//! packages.
 //!
-//! Manifests and sources are read as text; comments and the contents of literals are left out first,
-//! so a rule may be explained where it holds. A rule that is broken is reported with every place.
+//! Manifests and sources are scanned as text, without comments and string contents. A failure lists every
+//! violation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -33,7 +33,7 @@ const USES: &[(&str, &[&str])] = &[
 const RESTRICTED: [(&str, &str); 4] =
     [("raft", "core"), ("protobuf", "core"), ("slog", "core"), ("madsim", "sim")];
 
-/// What makes a run depend on anything but its inputs.
+/// Paths that would make the core depend on something other than its inputs.
 const NOT_DETERMINISTIC: [&str; 21] = [
     "tokio::",
     "tonic::",
@@ -62,7 +62,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
 }
 
-/// The folders of the workspace's members.
+/// Returns the directories of the workspace's members.
 fn packages() -> Vec<String> {
     let manifest = manifest(".");
     let (_, list) = manifest.split_once("members = [").expect("the workspace lists its members");
@@ -70,7 +70,7 @@ fn packages() -> Vec<String> {
     list.split('"').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
-/// All Rust files of a folder, by their path from the root, with their text.
+/// Returns the text of all Rust files in a directory, keyed by their path from the root.
 fn sources(folder: &str) -> BTreeMap<String, String> {
     fn walk(path: &Path, root: &Path, found: &mut BTreeMap<String, String>) {
         for entry in fs::read_dir(path).unwrap_or_else(|error| panic!("{}: {error}", path.display())) {
@@ -93,7 +93,7 @@ fn all_sources() -> BTreeMap<String, String> {
     packages().iter().flat_map(|package| sources(package)).collect()
 }
 
-/// The text without comments and without the contents of strings; lines stay where they are.
+/// Removes comments and string contents, and preserves line numbers.
 fn code(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     let mut rest = text;
@@ -121,14 +121,14 @@ fn code(text: &str) -> String {
     out
 }
 
-/// The number of hashes of the raw string that begins here, if one does.
+/// Returns the number of hashes if a raw string starts here.
 fn raw_string(rest: &str) -> Option<usize> {
     let after = rest.strip_prefix("br").or_else(|| rest.strip_prefix('r'))?;
     let hashes = after.chars().take_while(|c| *c == '#').count();
     after[hashes..].starts_with('"').then_some(hashes)
 }
 
-/// Where the string that begins with `rest` ends.
+/// Returns the offset after the string literal at the start of `rest`.
 fn closing_quote(rest: &str) -> usize {
     let mut escaped = true; // The opening quote closes nothing.
     for (at, c) in rest.char_indices() {
@@ -146,8 +146,8 @@ fn is_word(c: char) -> bool {
     c.is_alphanumeric() || c == '_'
 }
 
-/// The lines of `code` that name `path`, not as a part of a longer word. `tokio::` is found where a path
-/// begins, `std::fs` also in `std::{fs, io}`, `Instant::now` and `HashMap` anywhere.
+/// Returns the lines of `code` that contain `path` as a whole word. `tokio::` matches only at the start of a
+/// path, and `std::fs` also matches `std::{fs, io}`.
 fn lines_naming(code: &str, path: &str) -> Vec<usize> {
     let mut lines = Vec::new();
     for (number, line) in code.lines().enumerate() {
@@ -174,7 +174,7 @@ fn lines_naming(code: &str, path: &str) -> Vec<usize> {
     lines
 }
 
-/// Every place of `sources` that names one of `paths`.
+/// Returns every line in `sources` that contains one of `paths`.
 fn places(sources: &BTreeMap<String, String>, paths: &[&str]) -> Vec<String> {
     let mut places = Vec::new();
     for (file, text) in sources {
@@ -194,7 +194,7 @@ fn manifest(package: &str) -> String {
     fs::read_to_string(root().join(package).join("Cargo.toml")).expect("each package has a manifest")
 }
 
-/// The dependencies of every kind that a manifest names.
+/// Returns a manifest's dependencies of every kind.
 fn dependencies(manifest: &str) -> Vec<String> {
     let mut section = String::new();
     let mut names = Vec::new();
@@ -240,7 +240,9 @@ fn packages_depend_in_one_direction() {
 #[test]
 fn modules_do_not_import_each_other() {
     let mut found = Vec::new();
-    for package in packages().iter().filter(|name| ["net", "server", "sim"].iter().any(|top| name.starts_with(top))) {
+    for package in
+        packages().iter().filter(|name| ["net", "server", "sim"].iter().any(|top| name.starts_with(top)))
+    {
         found.extend(cycles::find(package, &sources(&format!("{package}/src"))));
     }
     assert_none("sibling modules must not import each other", &found);
@@ -251,7 +253,7 @@ fn versions_and_lints_are_set_by_the_workspace() {
     let mut broken = Vec::new();
     for package in packages() {
         let manifest = manifest(&package);
-        // The workspace forbids `unsafe`, which leaves no way to allow it.
+        // The workspace forbids `unsafe`, and a package cannot override that.
         if !manifest.contains("[lints]\nworkspace = true") && package != "server/allocator" {
             broken.push(format!("{package} does not take the workspace's lints"));
         }
@@ -262,7 +264,7 @@ fn versions_and_lints_are_set_by_the_workspace() {
 }
 
 #[test]
-fn every_dependency_has_its_reason() {
+fn every_dependency_has_a_documented_reason() {
     let reasons = fs::read_to_string(root().join("ARCHITECTURE.md")).expect("the document is there");
     let (_, table) = reasons.split_once("\n## Dependencies").expect("the document has the chapter");
     let rows: Vec<&str> =
@@ -278,7 +280,7 @@ fn every_dependency_has_its_reason() {
     assert_none("ARCHITECTURE.md says why each dependency is there", &broken);
 }
 
-/// What stands in backticks in a document, outside of blocks of code.
+/// Returns a document's inline code spans.
 fn quoted(document: &str) -> Vec<String> {
     let mut found = Vec::new();
     let mut in_block = false;
@@ -292,7 +294,7 @@ fn quoted(document: &str) -> Vec<String> {
     found
 }
 
-/// `a/{b,c}.rs` as `a/b.rs` and `a/c.rs`.
+/// Expands `a/{b,c}.rs` to `a/b.rs` and `a/c.rs`.
 fn expanded(path: &str) -> Vec<String> {
     match path.split_once('{').and_then(|(before, rest)| Some((before, rest.split_once('}')?))) {
         Some((before, (names, after))) => {
@@ -303,7 +305,7 @@ fn expanded(path: &str) -> Vec<String> {
 }
 
 #[test]
-fn the_documents_name_what_exists() {
+fn the_documents_name_only_existing_files_and_functions() {
     let sources = all_sources();
     let text: String = sources.values().map(String::as_str).collect();
     let words: BTreeSet<&str> = text.split(|c| !is_word(c)).collect();
@@ -343,7 +345,7 @@ fn the_core_depends_on_its_inputs_alone() {
 }
 
 #[test]
-fn unsafe_names_the_allocators_settings_only() {
+fn unsafe_code_is_only_in_the_allocator() {
     let mut found = Vec::new();
     for (file, text) in all_sources() {
         for (number, line) in code(&text).lines().enumerate() {
@@ -369,8 +371,8 @@ fn the_raft_crate_has_one_owner() {
     );
 }
 
-/// The fields of `Replicated` are private, so the compiler refuses whoever wants to change one. This finds those
-/// who open a part of the state for themselves, or name a table to write to.
+/// The fields of `Replicated` are private, so the compiler prevents direct changes. This test finds code that
+/// bypasses them by opening a part of the state or writing to a table.
 #[test]
 fn replicated_state_has_one_owner() {
     let mut node = sources("core/src/node");
@@ -379,7 +381,7 @@ fn replicated_state_has_one_owner() {
     others.retain(|file, _| !file.starts_with("core/") && !file.starts_with("benches/"));
     // Model tests check each part of the state on its own.
     others.retain(|file, _| !file.starts_with("proptests/tests/models/"));
-    // It takes the place of a node, and changes the state by commands only.
+    // This file replaces a node, and changes the state only through commands.
     others.remove("sim/src/migration/site.rs").expect("the file exists");
     let opened = ["Store::open", "Lessor::new", "V2Store::load", "Auth::load", "Cluster::load"];
     let mut found = places(&node, &opened);
@@ -388,7 +390,7 @@ fn replicated_state_has_one_owner() {
     assert_none("replicated state is changed by commands, in `core/src/state`", &found);
 }
 
-/// Only a `Handle` can act as the member, and code that serves clients is given none. This finds who asks for one.
+/// Only a `Handle` can act as the member, so code that serves clients must not use that type.
 #[test]
 fn clients_reach_the_member_through_admission_only() {
     for folder in ["net/src/http", "net/src/routes", "net/src/services", "server/src/ui"] {
@@ -400,7 +402,7 @@ fn clients_reach_the_member_through_admission_only() {
 }
 
 #[test]
-fn the_wire_is_known_to_net_and_to_clients_only() {
+fn only_net_and_clients_use_protobuf_types() {
     for package in ["core", "server/src", "sim"] {
         let mut sources = sources(package);
         // A test may be a client.
@@ -411,7 +413,7 @@ fn the_wire_is_known_to_net_and_to_clients_only() {
 }
 
 #[test]
-fn files_can_be_read_and_are_finished() {
+fn files_are_short_and_have_no_stubs() {
     let sources = all_sources();
     let long = sources.iter().map(|(file, text)| (file, text.lines().count()));
     let long = long.filter(|(_, lines)| *lines > LINES_MAX);
@@ -427,12 +429,11 @@ fn files_can_be_read_and_are_finished() {
             }
         }
     }
-    assert_none("nothing is left out", &unfinished);
+    assert_none("no test is ignored and no code is a stub", &unfinished);
 }
 
-/// The scanner finds what is there and nothing that is only spoken of.
 #[test]
-fn the_scanner_tells_code_from_words() {
+fn the_scanner_ignores_comments_and_strings() {
     let text = concat!(
         "//! tokio in a comment\n",
         "let a = \"tokio \\\" tokio\"; /* tokio\n tokio */\n",

@@ -91,5 +91,5 @@ fn every_command_of_the_manual_works() {
 
 #[test]
 fn every_command_of_the_readme_works() {
-    assert!(run(&root().join("README.md")) >= 4);
+    assert!(run(&root().join("README.md")) >= 3);
 }

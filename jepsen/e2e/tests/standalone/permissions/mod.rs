@@ -10,7 +10,6 @@ mod secrets;
 mod setup;
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
@@ -62,10 +61,16 @@ impl Decoder for Raw {
     }
 }
 
+fn all_descriptors() -> FileDescriptorSet {
+    prost::Message::decode(cairn_client::proto::DESCRIPTORS).expect("the descriptors are valid")
+}
+
+/// Returns the definitions of etcd's client API.
 fn descriptors() -> FileDescriptorSet {
-    let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../net/client/proto");
-    protox::compile(["rpc.proto", "lock.proto", "election.proto"], [directory])
-        .expect("the definitions compile")
+    let packages = ["etcdserverpb", "mvccpb", "authpb", "v3lockpb", "v3electionpb"];
+    let mut set = all_descriptors();
+    set.file.retain(|file| packages.contains(&file.package()));
+    set
 }
 
 /// Returns all methods with their full names.

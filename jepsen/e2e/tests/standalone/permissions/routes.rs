@@ -6,7 +6,6 @@
 //! Each listener also receives requests for all routes that it does not list, and must not serve them.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
 use cairn_client::proto::migrationpb;
 use cairn_e2e::ctl::ctl;
@@ -228,11 +227,7 @@ impl Server {
     }
 
     async fn check_grpc(&mut self, name: &str, port: u16, routes: &Routes) -> Vec<String> {
-        let directory = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../net/client/proto");
-        let files = std::fs::read_dir(&directory).unwrap().map(|entry| entry.unwrap().path());
-        let files = files.filter(|file| file.extension().is_some_and(|extension| extension == "proto"));
-        let defined =
-            methods(&protox::compile(files, [&directory]).unwrap()).into_iter().map(|(method, _)| method);
+        let defined = methods(&super::all_descriptors()).into_iter().map(|(method, _)| method);
         // Cairn is only a client of the trace collector.
         let defined = defined.filter(|method| !method.starts_with("opentelemetry.")).collect();
         let (channel, mut wrong) = (connect(port).await, Vec::new());

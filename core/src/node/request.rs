@@ -426,21 +426,36 @@ fn space_needed(request: &Request) -> Option<u64> {
 /// that state or has effects before it is applied. Other reads are authorized when they run, and all writes
 /// when they are applied.
 fn is_authorized_on_arrival(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::MemberList { linearizable: false }
-            | Request::LeaseLeases
-            | Request::Status
-            | Request::Snapshot
-            | Request::Defragment
-            | Request::MoveLeader { .. }
-            | Request::Downgrade { .. }
-            | Request::MemberAdd { .. }
-            | Request::MemberRemove { .. }
-            | Request::MemberUpdate { .. }
-            | Request::MemberPromote { .. }
-            | Request::Alarm(AlarmRequest { alarm: None, .. })
-    )
+    // No wildcard: a new request that is served locally would otherwise skip its permission check.
+    match request {
+        Request::MemberList { linearizable } => !linearizable,
+        Request::Alarm(alarm) => alarm.alarm.is_none(),
+        Request::LeaseLeases
+        | Request::Status
+        | Request::Snapshot
+        | Request::Defragment
+        | Request::MoveLeader { .. }
+        | Request::Downgrade { .. }
+        | Request::MemberAdd { .. }
+        | Request::MemberRemove { .. }
+        | Request::MemberUpdate { .. }
+        | Request::MemberPromote { .. } => true,
+        Request::Range(_)
+        | Request::Put(_)
+        | Request::DeleteRange(_)
+        | Request::Txn(_)
+        | Request::Compact { .. }
+        | Request::LeaseGrant { .. }
+        | Request::LeaseRevoke { .. }
+        | Request::LeaseKeepAlive { .. }
+        | Request::LeaseTimeToLive { .. }
+        | Request::HashKv { .. }
+        | Request::Hash
+        | Request::EnableFeature(_)
+        | Request::Auth(_)
+        | Request::V2(_)
+        | Request::Migrate(_) => false,
+    }
 }
 
 fn op_of(request: &Request) -> Option<Op> {

@@ -40,16 +40,21 @@ impl Alarms {
             return None;
         }
         let active = |kind| self.0.iter().any(|alarm| alarm.alarm == kind);
-        let writes = match op {
-            Op::Put(_) | Op::LeaseGrant { .. } => true,
-            Op::Txn(txn) => mvcc::txn_cost(txn) > 0,
-            Op::V2(op) => op.command.space_needed() > 0,
-            Op::Migrate(op) => op.space_needed() > 0,
-            _ => false,
+        let (writes, uses_v3_store) = match op {
+            Op::Put(_) | Op::LeaseGrant { .. } => (true, true),
+            Op::Txn(txn) => (mvcc::txn_cost(txn) > 0, true),
+            Op::DeleteRange(_) | Op::Compact { .. } | Op::LeaseRevoke { .. } => (false, true),
+            Op::V2(op) => (op.command.space_needed() > 0, false),
+            Op::Migrate(op) => (op.space_needed() > 0, false),
+            Op::LeaseCheckpoint(_)
+            | Op::Alarm { .. }
+            | Op::Member(_)
+            | Op::Publish { .. }
+            | Op::ClusterVersion(_)
+            | Op::EnableFeature(_)
+            | Op::Auth(_) => (false, false),
         };
-        let replicated = writes
-            || matches!(op, Op::DeleteRange(_) | Op::Txn(_) | Op::Compact { .. } | Op::LeaseRevoke { .. });
-        if replicated && active(AlarmKind::Corrupt) {
+        if (writes || uses_v3_store) && active(AlarmKind::Corrupt) {
             Some(Error::Corrupt)
         } else if writes && active(AlarmKind::NoSpace) {
             Some(Error::NoSpace)

@@ -54,11 +54,11 @@ impl Bench {
 
     fn put(&mut self, number: u64) {
         let put = PutRequest { key: key(number), value: vec![7; 16].into(), ..PutRequest::default() };
-        self.store.put(&put, &|_| true).expect("the disk works").result.expect("a valid put");
+        self.store.put(&put, &|_| true).expect("the disk works").result.expect("the put is valid");
     }
 
     fn flush(&mut self) {
-        let flush = self.store.take_flush().expect("there is something to flush");
+        let flush = self.store.take_flush().expect("the store has unflushed changes");
         self.backend.commit(&flush.into_batch()).expect("the disk works");
         self.store.flushed().expect("the disk works");
     }
@@ -83,7 +83,7 @@ impl Bench {
     fn get(&mut self) {
         let range = RangeRequest { key: key(self.rng.below(self.keys)), ..RangeRequest::default() };
         let ranged = self.store.view().range(&range, None).expect("the disk works");
-        ranged.expect("a valid range");
+        ranged.expect("the range is valid");
     }
 }
 

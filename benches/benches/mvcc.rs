@@ -62,11 +62,11 @@ impl Bench {
 
     fn put(&mut self, number: u64) {
         let put = self.put_request(number);
-        self.store.put(&put, &|_| true).expect("memory does not fail").result.expect("a valid put");
+        self.store.put(&put, &|_| true).expect("memory does not fail").result.expect("the put is valid");
     }
 
     fn flush(&mut self) {
-        let flush = self.store.take_flush().expect("there is something to flush");
+        let flush = self.store.take_flush().expect("the store has unflushed changes");
         self.backend.commit(&flush.into_batch()).expect("memory does not fail");
         self.store.flushed().expect("memory does not fail");
     }
@@ -74,13 +74,13 @@ impl Bench {
     /// Compacts logically to the newest revision.
     fn start_compaction(&mut self) {
         let newest = self.store.revision();
-        self.store.compact(newest).expect("memory does not fail").expect("it is not compacted");
+        self.store.compact(newest).expect("memory does not fail").expect("the revision is not compacted");
         self.flush();
     }
 
     /// Removes the superseded rows, as the storage thread does.
     fn finish_compaction(&mut self) {
-        let due = self.store.compaction_due().expect("its revision is flushed");
+        let due = self.store.compaction_due().expect("the revision is flushed");
         self.store.compaction_started();
         let mut cursor = Some(due.start());
         while let Some(from) = cursor {
@@ -107,7 +107,7 @@ impl Bench {
             success: vec![RequestOp::Put(self.put_request(number)), RequestOp::Range(range)],
             failure: Vec::new(),
         };
-        self.store.txn(&txn, &|_| true).expect("memory does not fail").result.expect("a valid txn");
+        self.store.txn(&txn, &|_| true).expect("memory does not fail").result.expect("the txn is valid");
     }
 
     fn range(&mut self, rows: u64) {
@@ -115,7 +115,7 @@ impl Bench {
         let range_end = if rows == 1 { Bytes::new() } else { key(first + rows) };
         let range = RangeRequest { key: key(first), range_end, ..RangeRequest::default() };
         let ranged = self.store.view().range(&range, None).expect("memory does not fail");
-        ranged.expect("a valid range");
+        ranged.expect("the range is valid");
     }
 }
 

@@ -76,7 +76,10 @@ impl Bench {
         let mut events = 0;
         while let Some((stream, batch)) = self.hub.poll() {
             events += (batch.watch_ids.len() * batch.response.events.len()) as u64;
-            self.hub.credit(stream, u32::try_from(batch.watch_ids.len()).expect("few watchers"));
+            self.hub.credit(
+                stream,
+                u32::try_from(batch.watch_ids.len()).expect("the number of watchers is small"),
+            );
         }
         events
     }

@@ -23,7 +23,7 @@ use tonic::body::Body;
 use tower::Service;
 
 use crate::error::BenchError;
-use crate::unary::Unary;
+use crate::unary::UnaryClient;
 
 /// The gRPC path of the `Range` method.
 pub(crate) const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -64,7 +64,7 @@ impl Link for Connection {
     }
 }
 
-impl Link for Unary {
+impl Link for UnaryClient {
     async fn open(endpoint: &str, access: &Access) -> Result<Self, BenchError> {
         let (stream, scheme, authority) = dial(endpoint, access).await?;
         Ok(Self::start(stream, authority.as_str(), scheme == Scheme::HTTPS, access.token.as_ref()))

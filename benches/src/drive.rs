@@ -42,7 +42,7 @@ pub struct Plan {
 
 /// The measurements of a load. The histograms are in microseconds.
 #[derive(Clone, Debug)]
-pub struct Measured {
+pub struct Measurements {
     /// The time from an operation's due time (in a closed loop, from sending) to its response.
     pub latency: Histogram<u64>,
     /// The time from sending an operation to its response.
@@ -65,7 +65,7 @@ pub fn record(histogram: &mut Histogram<u64>, time: Duration) {
     histogram.saturating_record(u64::try_from(time.as_micros()).unwrap_or(u64::MAX).max(1));
 }
 
-impl Measured {
+impl Measurements {
     fn new() -> Self {
         Self {
             latency: histogram(),
@@ -81,7 +81,7 @@ impl Measured {
         self.latency.len()
     }
 
-    fn add(&mut self, other: &Measured) {
+    fn add(&mut self, other: &Measurements) {
         self.latency.add(&other.latency).expect("all histograms have the same bounds");
         self.service.add(&other.service).expect("all histograms have the same bounds");
         for (text, count) in &other.errors {
@@ -176,7 +176,7 @@ pub async fn drive<'a, W: Worker>(
     workers: Vec<W>,
     runtime: impl Fn(usize) -> &'a Handle,
     plan: Plan,
-) -> Measured {
+) -> Measurements {
     let start = Instant::now();
     let clients = workers.len();
     let (mut total, mut deadline) = (plan.total.unwrap_or(u64::MAX), plan.duration.map(|time| start + time));
@@ -194,7 +194,7 @@ pub async fn drive<'a, W: Worker>(
         .map(|(number, mut worker)| {
             let tickets = tickets.clone();
             runtime(number).spawn(async move {
-                let mut measured = Measured::new();
+                let mut measured = Measurements::new();
                 while let Some((number, due)) = tickets.take().await {
                     let sent = Instant::now();
                     let result = worker.operate(number).await;
@@ -208,7 +208,7 @@ pub async fn drive<'a, W: Worker>(
         let tickets = tickets.clone();
         move || tickets.pace(clients)
     });
-    let mut all = Measured::new();
+    let mut all = Measurements::new();
     for task in tasks {
         all.add(&task.await.expect("a client does not panic"));
     }
@@ -234,7 +234,7 @@ mod tests {
         }
     }
 
-    fn run(workers: Vec<Slow>, plan: Plan) -> Measured {
+    fn run(workers: Vec<Slow>, plan: Plan) -> Measurements {
         let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).build().unwrap();
         runtime.block_on(drive(workers, |_| runtime.handle(), plan))
     }

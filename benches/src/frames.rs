@@ -40,6 +40,6 @@ pub(crate) fn grpc_message(message: &impl Message) -> Vec<u8> {
     let mut body = Vec::with_capacity(PREFIX_BYTES + message.encoded_len());
     body.push(0);
     body.extend(u32::try_from(message.encoded_len()).expect("a message is below 4 GiB").to_be_bytes());
-    message.encode(&mut body).expect("a vector grows as needed");
+    message.encode(&mut body).expect("encoding into a Vec cannot fail");
     body
 }

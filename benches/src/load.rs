@@ -10,9 +10,9 @@ use crate::drive::{Plan, drive};
 use crate::error::BenchError;
 use crate::http1::HttpWorker;
 use crate::options::{HttpCall, Kind, LoadOptions};
-use crate::report::{Report, Used};
+use crate::report::{Report, ResourceUsage};
 use crate::session::{ConnectWorker, LeaseWorker, LockWorker};
-use crate::unary::Unary;
+use crate::unary::UnaryClient;
 use crate::watch::Watchers;
 use crate::workload::{Keys, KvWorker};
 
@@ -87,7 +87,7 @@ async fn run_kv(
     access: &Access,
     plan: Plan,
 ) -> Result<Report, BenchError> {
-    let connections = Connections::<Unary>::open(&options.endpoints, options.conns, access).await?;
+    let connections = Connections::<UnaryClient>::open(&options.endpoints, options.conns, access).await?;
     connections.warm_up().await?;
     let epoch = Instant::now();
     let worker = |client: usize| {
@@ -132,7 +132,7 @@ pub async fn fill(kind: Kind, options: &LoadOptions) -> Result<(), BenchError> {
         }
     } else if kind.reads_keys() {
         let access = options.access.open(&options.endpoints[0]).await?;
-        let server = Unary::open(&options.endpoints[0], &access).await?;
+        let server = UnaryClient::open(&options.endpoints[0], &access).await?;
         let mut worker = KvWorker::new(server, kind, Keys::new(options)?, options, 0, Instant::now());
         worker.fill(0..options.keys).await?;
     }
@@ -174,8 +174,8 @@ fn used(
     options: &LoadOptions,
     before: (Usage, Option<Usage>),
     operations: u64,
-) -> Result<(Used, Option<Used>), BenchError> {
+) -> Result<(ResourceUsage, Option<ResourceUsage>), BenchError> {
     let after = read_usage(options)?;
-    let server = before.1.zip(after.1).map(|(before, after)| Used::new(before, after, operations));
-    Ok((Used::new(before.0, after.0, operations), server))
+    let server = before.1.zip(after.1).map(|(before, after)| ResourceUsage::new(before, after, operations));
+    Ok((ResourceUsage::new(before.0, after.0, operations), server))
 }

@@ -7,9 +7,9 @@ use comfy_table::{CellAlignment, Table, presets};
 use hdrhistogram::Histogram;
 use serde::Serialize;
 
-use crate::drive::Measured;
+use crate::drive::Measurements;
 use crate::options::{Kind, LoadOptions};
-use crate::watch::Watched;
+use crate::watch::WatchMeasurements;
 
 /// The number of reported quantiles per halving of the distance to 100%.
 const QUANTILE_TICKS: u32 = 5;
@@ -51,7 +51,7 @@ impl From<&Histogram<u64>> for Summary {
 
 /// The resources that a process used during the load.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
-pub struct Used {
+pub struct ResourceUsage {
     /// User and system microseconds per successful operation.
     pub cpu_us_per_op: f64,
     /// Page cache dirtied per successful operation; see [`Usage::dirtied_bytes`].
@@ -62,7 +62,7 @@ pub struct Used {
     pub rss_peak_bytes: u64,
 }
 
-impl Used {
+impl ResourceUsage {
     /// Computes the usage between two readings.
     pub fn new(before: Usage, after: Usage, operations: u64) -> Self {
         let operations = operations.max(1) as f64;
@@ -110,14 +110,19 @@ pub struct Report {
     /// The number of successful operations in each second.
     pub per_second: Vec<u64>,
     /// The generator's resource usage.
-    pub generator: Used,
+    pub generator: ResourceUsage,
     /// The servers' resource usage.
-    pub server: Option<Used>,
+    pub server: Option<ResourceUsage>,
 }
 
 impl Report {
     /// Creates the report of a finished load.
-    pub fn new(kind: Kind, options: &LoadOptions, measured: &Measured, used: (Used, Option<Used>)) -> Self {
+    pub fn new(
+        kind: Kind,
+        options: &LoadOptions,
+        measured: &Measurements,
+        used: (ResourceUsage, Option<ResourceUsage>),
+    ) -> Self {
         let seconds = measured.elapsed.as_secs_f64();
         let latency = &measured.latency;
         let closed = options.rate.is_none() && !latency.is_empty();
@@ -146,7 +151,7 @@ impl Report {
     }
 
     /// Adds the watchers' measurements.
-    pub fn add_watched(&mut self, watched: Watched) {
+    pub fn add_watched(&mut self, watched: WatchMeasurements) {
         self.watch_us = Some((&watched.latency).into());
         self.errors.extend(watched.errors);
     }
@@ -243,7 +248,7 @@ mod tests {
         for micros in 1..=1000 {
             record(&mut latency, Duration::from_micros(micros));
         }
-        let measured = Measured {
+        let measured = Measurements {
             service: latency.clone(),
             latency,
             errors: BTreeMap::from([("Unavailable: x".to_owned(), 2)]),
@@ -252,9 +257,9 @@ mod tests {
         };
         let before = Usage::default();
         let after = Usage { cpu: Duration::from_millis(50), rss_bytes: 3 << 20, ..before };
-        let server = Used::new(before, after, measured.done());
+        let server = ResourceUsage::new(before, after, measured.done());
         let options = LoadOptions::default();
-        let report = Report::new(Kind::Put, &options, &measured, (Used::default(), Some(server)));
+        let report = Report::new(Kind::Put, &options, &measured, (ResourceUsage::default(), Some(server)));
         assert_eq!(report.throughput, 500.0);
         assert_eq!((report.latency_us.p50, report.latency_us.p99), (500, 990));
         let table = report.table();
@@ -276,8 +281,8 @@ mod tests {
         record(&mut latency, Duration::from_secs(1));
         let (errors, elapsed) = (BTreeMap::new(), Duration::from_secs(2));
         let measured =
-            Measured { service: latency.clone(), latency, errors, elapsed, per_second: vec![500, 500] };
-        let used = || (Used::default(), None);
+            Measurements { service: latency.clone(), latency, errors, elapsed, per_second: vec![500, 500] };
+        let used = || (ResourceUsage::default(), None);
         let closed = Report::new(Kind::Put, &LoadOptions::default(), &measured, used());
         // The one-second stall suppressed a thousand operations, which would have waited half a second on
         // average.

@@ -61,7 +61,7 @@ impl Testbed {
         self.cluster.client_url(0)
     }
 
-    /// Returns the members' process ids.
+    /// Returns the members' process IDs.
     pub fn pids(&self) -> Vec<u32> {
         self.cluster.members.iter().filter_map(Member::pid).collect()
     }

@@ -36,9 +36,9 @@ const READ_BYTES: usize = 64 << 10;
 const FRAME_BYTES_MAX: usize = 16 << 10;
 
 /// The receive window. It is so large that no response waits for flow control.
-const GRANTED_BYTES: u32 = i32::MAX as u32;
+const RECEIVE_WINDOW_BYTES: u32 = i32::MAX as u32;
 /// The connection's receive window is replenished after this many bytes.
-const GRANT_BYTES: u32 = 1 << 29;
+const WINDOW_UPDATE_BYTES: u32 = 1 << 29;
 /// The size of the server's HPACK table, and the overhead of an entry.
 const TABLE_BYTES: usize = 4096;
 const ENTRY_BYTES: usize = 32;
@@ -50,7 +50,7 @@ const SETTING_WINDOW: u16 = 4;
 
 /// A connection. Clones share the connection, which closes when the last clone is dropped.
 #[derive(Clone)]
-pub struct Unary(Arc<Callers>);
+pub struct UnaryClient(Arc<Callers>);
 
 struct Callers(Arc<Mutex<Shared>>);
 
@@ -62,9 +62,9 @@ impl Drop for Callers {
     }
 }
 
-impl std::fmt::Debug for Unary {
+impl std::fmt::Debug for UnaryClient {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Unary").finish_non_exhaustive()
+        f.debug_struct("UnaryClient").finish_non_exhaustive()
     }
 }
 
@@ -80,24 +80,24 @@ struct Shared {
     next_stream: u32,
     out: Vec<u8>,
     /// Request bodies that are not completely sent.
-    sending: VecDeque<Sending>,
+    sending: VecDeque<PendingBody>,
     window: i64,
     stream_window: i64,
-    waiting: HashMap<u32, Waiting>,
+    waiting: HashMap<u32, PendingCall>,
     /// Wakes the connection's task.
     task: Option<Waker>,
     /// The reason why the connection has closed.
     closed: Option<Status>,
 }
 
-struct Sending {
+struct PendingBody {
     stream: u32,
     body: Vec<u8>,
     sent: usize,
     window: i64,
 }
 
-struct Waiting {
+struct PendingCall {
     message: Vec<u8>,
     responder: oneshot::Sender<Response>,
 }
@@ -119,7 +119,7 @@ fn string_literal(block: &mut Vec<u8>, text: &[u8]) {
     block.extend_from_slice(text);
 }
 
-impl Unary {
+impl UnaryClient {
     /// Takes over a new connection and runs it on the current runtime.
     pub fn start(
         stream: impl AsyncRead + AsyncWrite + Send + 'static,
@@ -135,9 +135,9 @@ impl Unary {
         let token = token.map(|token| String::from_utf8_lossy(token.as_bytes()).into_owned());
         fields.extend(token.map(|token| ("token", token)));
         let mut out = PREFACE.to_vec();
-        let window = [&SETTING_WINDOW.to_be_bytes()[..], &GRANTED_BYTES.to_be_bytes()].concat();
+        let window = [&SETTING_WINDOW.to_be_bytes()[..], &RECEIVE_WINDOW_BYTES.to_be_bytes()].concat();
         frame(&mut out, SETTINGS, 0, 0, &window);
-        frame(&mut out, WINDOW_UPDATE, 0, 0, &(GRANTED_BYTES - WINDOW_BYTES as u32).to_be_bytes());
+        frame(&mut out, WINDOW_UPDATE, 0, 0, &(RECEIVE_WINDOW_BYTES - WINDOW_BYTES as u32).to_be_bytes());
         let shared = Arc::new(Mutex::new(Shared {
             fields,
             table: Vec::new(),
@@ -191,8 +191,8 @@ impl Shared {
         fields.iter().for_each(|(name, value)| self.field(&mut block, name, value));
         self.fields = fields;
         frame(&mut self.out, HEADERS, END_HEADERS, stream, &block);
-        self.sending.push_back(Sending { stream, body, sent: 0, window: self.stream_window });
-        self.waiting.insert(stream, Waiting { message: Vec::new(), responder });
+        self.sending.push_back(PendingBody { stream, body, sent: 0, window: self.stream_window });
+        self.waiting.insert(stream, PendingCall { message: Vec::new(), responder });
         self.send_bodies();
         self.wake();
         Ok(())
@@ -255,7 +255,7 @@ impl Shared {
 }
 
 /// The state of the connection's receiving side.
-struct Incoming {
+struct FrameReader {
     bytes: Vec<u8>,
     headers: Decoder,
     /// A header block that may continue in the next frame.
@@ -265,10 +265,10 @@ struct Incoming {
     taken: u32,
 }
 
-/// Runs a connection until it fails or the last [`Unary`] handle is dropped.
+/// Runs a connection until it fails or the last [`UnaryClient`] handle is dropped.
 async fn serve(connection: Arc<Mutex<Shared>>, stream: impl AsyncRead + AsyncWrite) {
     let mut stream = pin!(stream);
-    let mut incoming = Incoming {
+    let mut incoming = FrameReader {
         bytes: Vec::new(),
         headers: Decoder::default(),
         block: Vec::new(),
@@ -331,7 +331,7 @@ fn read(
     stream.poll_read(cx, &mut buffer).map_ok(|()| buffer.filled().len())
 }
 
-impl Incoming {
+impl FrameReader {
     /// Processes all complete frames.
     fn take(&mut self, shared: &mut Shared) -> Result<(), String> {
         let mut bytes = std::mem::take(&mut self.bytes);
@@ -363,7 +363,7 @@ impl Incoming {
         match kind {
             DATA => {
                 self.taken += payload.len() as u32;
-                if self.taken >= GRANT_BYTES {
+                if self.taken >= WINDOW_UPDATE_BYTES {
                     frame(
                         &mut shared.out,
                         WINDOW_UPDATE,

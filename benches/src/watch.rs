@@ -27,7 +27,7 @@ const EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The watchers' measurements.
 #[derive(Clone, Debug)]
-pub struct Watched {
+pub struct WatchMeasurements {
     /// The time from sending a put to receiving its event, in microseconds.
     pub latency: Histogram<u64>,
     /// The number of received events.
@@ -46,7 +46,7 @@ struct Stream {
 pub struct Watchers {
     received: Arc<AtomicU64>,
     stop: watch::Sender<bool>,
-    tasks: Vec<JoinHandle<Watched>>,
+    tasks: Vec<JoinHandle<WatchMeasurements>>,
 }
 
 impl Watchers {
@@ -74,7 +74,7 @@ impl Watchers {
     }
 
     /// Waits for `expected` events, closes the streams and returns their measurements.
-    pub async fn finish(self, expected: u64) -> Watched {
+    pub async fn finish(self, expected: u64) -> WatchMeasurements {
         let mut last = (self.received.load(Ordering::Relaxed), Instant::now());
         while last.0 < expected && last.1.elapsed() < EVENT_TIMEOUT {
             tokio::time::sleep(Duration::from_millis(5)).await;
@@ -84,7 +84,7 @@ impl Watchers {
             }
         }
         self.stop.send_replace(true);
-        let mut all = Watched { latency: histogram(), events: 0, errors: BTreeMap::new() };
+        let mut all = WatchMeasurements { latency: histogram(), events: 0, errors: BTreeMap::new() };
         for task in self.tasks {
             let one = task.await.expect("a watcher does not panic");
             all.latency.add(&one.latency).expect("all histograms have the same bounds");
@@ -125,8 +125,8 @@ async fn read(
     received: Arc<AtomicU64>,
     mut stopped: watch::Receiver<bool>,
     epoch: Instant,
-) -> Watched {
-    let mut watched = Watched { latency: histogram(), events: 0, errors: BTreeMap::new() };
+) -> WatchMeasurements {
+    let mut watched = WatchMeasurements { latency: histogram(), events: 0, errors: BTreeMap::new() };
     loop {
         let message = tokio::select! {
             message = stream.responses.message() => message,

@@ -18,7 +18,7 @@ use crate::error::BenchError;
 use crate::options::{Consistency, Kind, LoadOptions};
 use crate::range_rows;
 use crate::size::Size;
-use crate::unary::Unary;
+use crate::unary::UnaryClient;
 use crate::zipf::Zipf;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
@@ -104,7 +104,7 @@ impl Keys {
 /// A client of the KV service.
 #[derive(Debug)]
 pub struct KvWorker {
-    server: Unary,
+    server: UnaryClient,
     kind: Kind,
     keys: Keys,
     rng: Rng,
@@ -118,7 +118,7 @@ pub struct KvWorker {
 impl KvWorker {
     /// Creates client `number` of a load.
     pub fn new(
-        server: Unary,
+        server: UnaryClient,
         kind: Kind,
         keys: Keys,
         options: &LoadOptions,

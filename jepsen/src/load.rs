@@ -304,7 +304,7 @@ impl Writer {
 
 async fn read(client: &Client, key: &str) -> Known {
     match client.read(key).await {
-        Outcome::Ok(response) => saw(&response),
+        Outcome::Ok(response) => read_outcome(&response),
         other => not_known(other),
     }
 }
@@ -327,7 +327,7 @@ async fn swap(client: &Client, compared: i64, value: &str) -> Known {
             Some(pb::response_op::Response::ResponseRange(mut range)) => {
                 // Only the outer header has the transaction's revision.
                 range.header = response.header;
-                saw(&range)
+                read_outcome(&range)
             }
             other => Known::Unknown(format!("unexpected transaction response: {other:?}")),
         },
@@ -335,7 +335,7 @@ async fn swap(client: &Client, compared: i64, value: &str) -> Known {
     }
 }
 
-fn saw(response: &pb::RangeResponse) -> Known {
+fn read_outcome(response: &pb::RangeResponse) -> Known {
     Known::Saw(revision(&response.header), response.kvs.first().map(kv))
 }
 
@@ -343,7 +343,7 @@ fn not_known<T>(outcome: Outcome<T>) -> Known {
     match outcome {
         Outcome::Refused(error) => Known::Refused(error),
         Outcome::Unknown(error) => Known::Unknown(error),
-        Outcome::Ok(_) => Known::Unknown("an unexpected kind of response".to_owned()),
+        Outcome::Ok(_) => Known::Unknown("unexpected response type".to_owned()),
     }
 }
 

@@ -68,10 +68,10 @@ struct State {
 struct Account {
     source: Option<Source>,
     held: usize,
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<Waiter>,
 }
 
-struct Waiting {
+struct Waiter {
     bytes: usize,
     granted: oneshot::Sender<Claim>,
 }
@@ -163,7 +163,7 @@ impl Budget {
         // A connection can always queue one claim, however many claims of other connections are waiting.
         let room = if state.usage.waiting < ALL_WAITING_MAX { WAITING_MAX } else { 1 };
         state.update(source.as_ref(), |account| {
-            (account.waiting.len() < room).then(|| account.waiting.push_back(Waiting { bytes, granted }))
+            (account.waiting.len() < room).then(|| account.waiting.push_back(Waiter { bytes, granted }))
         })?;
         drop(state);
         self.grant_waiting();
@@ -265,7 +265,7 @@ impl State {
     }
 
     /// Dequeues the next claim that can be granted.
-    fn pop_grantable(&mut self) -> Option<(Option<Source>, Waiting)> {
+    fn pop_grantable(&mut self) -> Option<(Option<Source>, Waiter)> {
         let mut room = self.bytes_max.saturating_sub(self.charged);
         let room_to_overtake = (self.bytes_max - 2 * self.share).saturating_sub(self.charged_below_share);
         let position = self.round_robin.iter().position(|key| {
@@ -319,13 +319,13 @@ impl Claim {
 
     /// Wraps `bytes` so that this claim lives until the last reference to them is dropped.
     pub fn hold(self, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
-        struct Held<T>(T, #[expect(dead_code, reason = "held only to be dropped")] Claim);
-        impl<T: AsRef<[u8]>> AsRef<[u8]> for Held<T> {
+        struct ClaimedBytes<T>(T, #[expect(dead_code, reason = "held only to be dropped")] Claim);
+        impl<T: AsRef<[u8]>> AsRef<[u8]> for ClaimedBytes<T> {
             fn as_ref(&self) -> &[u8] {
                 self.0.as_ref()
             }
         }
-        Bytes::from_owner(Held(bytes, self))
+        Bytes::from_owner(ClaimedBytes(bytes, self))
     }
 
     /// Makes the listener keep this claim until `response` has been sent.

@@ -17,7 +17,7 @@ use crate::fair::InFlight;
 use crate::reply::{LargeReply, Reply};
 use crate::stages::{self, Stages};
 
-/// Identifies a watch stream on this member. Ids are never reused.
+/// Identifies a watch stream on this member. IDs are never reused.
 pub type StreamId = u64;
 
 /// The outcome of a request, with its timing.
@@ -145,11 +145,11 @@ pub enum Call {
 /// The status that the member publishes through a watch channel, so that readers never wait for the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// The cluster id.
+    /// The cluster ID.
     pub cluster_id: u64,
-    /// This member's id.
+    /// This member's ID.
     pub member_id: u64,
-    /// The leader's id, or 0.
+    /// The leader's ID, or 0.
     pub leader: u64,
     /// The Raft term.
     pub term: u64,
@@ -163,7 +163,7 @@ pub struct MemberStatus {
     pub alarms: Vec<cairn_core::api::AlarmMember>,
     /// The members of the cluster.
     pub members: Vec<cairn_core::api::Member>,
-    /// The ids of removed members.
+    /// The IDs of removed members.
     pub removed_members: Vec<u64>,
     /// The wall-clock time of the last leader change.
     pub leader_since: Option<SystemTime>,
@@ -269,7 +269,7 @@ impl Handle {
         (self.submit)(call)
     }
 
-    /// Returns a new stream id.
+    /// Returns a new stream ID.
     pub fn next_stream(&self) -> StreamId {
         self.next_stream.fetch_add(1, Ordering::Relaxed)
     }

@@ -139,7 +139,7 @@ trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> Stream for S {}
 
-type Boxed = Box<dyn Stream>;
+type BoxedStream = Box<dyn Stream>;
 
 enum Socket {
     Tcp(std::net::TcpListener),
@@ -215,7 +215,8 @@ impl Listener {
                 tokio::spawn(serve.accept(async move || {
                     let stream = socket.accept().await?.0.into_std()?;
                     let info = TcpConnectInfo { local_addr: None, remote_addr: None };
-                    let open = move || UnixStream::from_std(stream).map(|stream| Box::new(stream) as Boxed);
+                    let open =
+                        move || UnixStream::from_std(stream).map(|stream| Box::new(stream) as BoxedStream);
                     Ok((open, info))
                 }));
             }
@@ -273,7 +274,7 @@ struct Client {
 }
 
 /// Completes when `phase` is reached or the handle is dropped.
-async fn reached(phases: &mut watch::Receiver<Phase>, phase: Phase) {
+async fn wait_for_phase(phases: &mut watch::Receiver<Phase>, phase: Phase) {
     let _ = phases.wait_for(|now| *now >= phase).await;
 }
 
@@ -309,13 +310,13 @@ impl Serve {
                         );
                     }
                     tokio::select! {
-                        () = reached(&mut phases, Phase::Draining) => return,
+                        () = wait_for_phase(&mut phases, Phase::Draining) => return,
                         permit = connections.clone().acquire_owned() => permit.ok(),
                     }
                 }
             };
             let accepted = tokio::select! {
-                () = reached(&mut phases, Phase::Draining) => return,
+                () = wait_for_phase(&mut phases, Phase::Draining) => return,
                 accepted = accept() => accepted,
             };
             match accepted {
@@ -368,10 +369,10 @@ impl Serve {
         let mut phases = self.phases.clone();
         let (timeout, max) = (self.options.header_timeout, self.options.handshakes_max);
         let accepted = tokio::select! {
-            () = reached(&mut phases, Phase::Draining) => return,
+            () = wait_for_phase(&mut phases, Phase::Draining) => return,
             accepted = tls.accept(stream, client.info.remote_addr, timeout, max) => accepted,
         };
-        let (stream, certificate): (Boxed, _) = match accepted {
+        let (stream, certificate): (BoxedStream, _) = match accepted {
             Ok(Accepted::Tls(stream, certificate)) => (stream, certificate),
             Ok(Accepted::Plain(stream)) if plain => (Box::new(stream), None),
             Ok(Accepted::Plain(_)) => return plain_text().log(client.info.remote_addr),
@@ -386,7 +387,7 @@ impl Serve {
     {
         let mut phases = self.phases.clone();
         let prefixed = tokio::select! {
-            () = reached(&mut phases, Phase::Draining) => return,
+            () = wait_for_phase(&mut phases, Phase::Draining) => return,
             prefixed = tokio::time::timeout(self.options.header_timeout, prefixed::read(stream)) => prefixed,
         };
         let Ok(Ok(stream)) = prefixed else { return };
@@ -394,19 +395,20 @@ impl Serve {
         let Client { info, source, permit, slot } = client;
         // `FuturesUnordered` polls the future only when it was woken, rather than on every read.
         let mut draining: FuturesUnordered<_> =
-            std::iter::once(reached(&mut phases, Phase::Draining)).collect();
+            std::iter::once(wait_for_phase(&mut phases, Phase::Draining)).collect();
         let has_request = Arc::new(AtomicBool::new(false));
         let mut silent: FuturesUnordered<_> = (!is_http2)
             .then(|| no_request_within(has_request.clone(), self.options.header_timeout))
             .into_iter()
             .collect();
         let mut closing = self.phases.clone();
-        let stream = throttle::Throttled::new(stream, source.clone(), self.options.throttled.clone());
+        let stream = throttle::ThrottledStream::new(stream, source.clone(), self.options.throttled.clone());
         let stream = pings::PingLimited::new(
             backpressure::Backpressure::new(stream, permit),
             self.options.keepalive_min_time.filter(|_| is_http2),
         );
-        let stream = coalesce::Coalesced::new(authority::Repaired::new(stream, is_http2), is_http2);
+        let stream =
+            coalesce::CoalescedStream::new(authority::RepairedStream::new(stream, is_http2), is_http2);
         let out = stream.clone();
         let executor = calls::Executor::default();
         let service = {
@@ -438,7 +440,7 @@ impl Serve {
                 connection.as_mut().graceful_shutdown();
                 tokio::select! {
                     ended = poll_fn(|cx| turn(&mut calls, &out, connection.as_mut(), cx)) => ended,
-                    () = reached(&mut closing, Phase::Closed) => Ok(()),
+                    () = wait_for_phase(&mut closing, Phase::Closed) => Ok(()),
                 }
             }
         };
@@ -455,7 +457,7 @@ impl Serve {
         info: TcpConnectInfo,
         certificate: Option<PeerCertificate>,
     ) -> Result<Response<OutBody>, Infallible> {
-        if let Some(refusal) = headers::refusal(request.headers(), is_grpc) {
+        if let Some(refusal) = headers::check_field_count(request.headers(), is_grpc) {
             return Ok(refusal.map(|body| OutBody::Routed(body, None)));
         }
         if let Some(certificate) = certificate {
@@ -510,7 +512,7 @@ impl Serve {
 /// Runs one turn of a connection and its calls, and then flushes their output.
 fn turn<C: Future>(
     calls: &mut calls::Calls,
-    out: &coalesce::Coalesced<impl AsyncWrite + Unpin>,
+    out: &coalesce::CoalescedStream<impl AsyncWrite + Unpin>,
     mut connection: Pin<&mut C>,
     cx: &mut Context<'_>,
 ) -> Poll<C::Output> {

@@ -18,7 +18,7 @@ use crate::row_frames::RowFrames;
 pub struct Reply {
     /// Header and body.
     pub response: Response,
-    /// The pinned view; present only for `Request::Snapshot`.
+    /// The store view; present only for `Request::Snapshot`.
     pub view: Option<StoreView>,
     /// Present only if the response is large.
     pub large: Option<LargeReply>,

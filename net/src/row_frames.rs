@@ -171,7 +171,7 @@ pub fn lay_out<'a>(header: Header, selected: &'a Selected<'a>) -> (RowFrames, Ro
     let first = &mut frames[0].bytes;
     // A message whose length overflows is rejected before it is sent.
     put_prefix(first, message_len as u32);
-    head.encode(first).expect("a vector grows");
+    head.encode(first).expect("encoding into a Vec cannot fail");
     let (ready, received) = mpsc::unbounded_channel();
     let writer = RowWriter { selected, positions, frames, sent: 0, tail, ready, claim: None };
     (RowFrames::new(message_len, received), writer)

@@ -45,8 +45,8 @@ impl Backups {
         let failed = |error| format!("cannot create --backup-dir {}: {error}", options.directory.display());
         data_dir::create_dir(&options.directory).map_err(failed)?;
         let newest = newest_name(&options.directory)?;
-        metrics.backups().scheduled(options.schedule);
-        metrics.backups().found(&newest);
+        metrics.backups().set_schedule(options.schedule);
+        metrics.backups().set_newest(&newest);
         Ok(Self { handle: handle.clone(), options, metrics })
     }
 
@@ -68,7 +68,7 @@ impl Backups {
             let written = match newest_name(&self.options.directory) {
                 Ok(found) => {
                     newest = found;
-                    self.metrics.backups().found(&newest);
+                    self.metrics.backups().set_newest(&newest);
                     if newest >= due {
                         continue;
                     }
@@ -78,7 +78,7 @@ impl Backups {
             };
             match written {
                 Ok(name) => {
-                    self.metrics.backups().found(&name);
+                    self.metrics.backups().set_newest(&name);
                     newest = name;
                 }
                 Err(error) => {

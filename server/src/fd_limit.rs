@@ -6,7 +6,7 @@
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Descriptors reserved for files and peers, as in etcd. At most half of the limit is reserved.
-const RESERVED: u64 = 150;
+const RESERVED_DESCRIPTORS: u64 = 150;
 
 /// Raises the soft limit to the hard limit, and returns the maximum number of client connections.
 pub(crate) fn connections_max() -> usize {
@@ -19,7 +19,7 @@ pub(crate) fn connections_max() -> usize {
         }
     };
     let connections = raised.map_or(u64::MAX, for_clients);
-    if connections < RESERVED {
+    if connections < RESERVED_DESCRIPTORS {
         tracing::warn!(
             limit = raised,
             connections,
@@ -30,7 +30,7 @@ pub(crate) fn connections_max() -> usize {
 }
 
 fn for_clients(limit: u64) -> u64 {
-    limit - RESERVED.min(limit / 2)
+    limit - RESERVED_DESCRIPTORS.min(limit / 2)
 }
 
 #[cfg(test)]

@@ -46,10 +46,10 @@ use crate::version::{API_VERSION, CLUSTER_VERSION};
 use crate::views::StoreViews;
 
 /// How often the JWT key files are checked for changes.
-const KEYS_CHECKED_EVERY: Duration = Duration::from_secs(2);
+const JWT_KEY_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The timeout for exporting the remaining traces at shutdown.
-const LAST_TRACES: Duration = Duration::from_secs(1);
+const TRACE_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a stopping member waits for its last flush.
 const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
@@ -256,7 +256,7 @@ impl Member {
         let _ = self.inbox.send(Event::Stop);
         if let Some((stop, mut exporter)) = self.exporter {
             drop(stop);
-            if tokio::time::timeout(LAST_TRACES, &mut exporter).await.is_err() {
+            if tokio::time::timeout(TRACE_FLUSH_TIMEOUT, &mut exporter).await.is_err() {
                 exporter.abort();
             }
         }
@@ -326,7 +326,7 @@ fn authenticator(config: &Config) -> Result<Authenticator, String> {
 /// Periodically reloads the JWT keys if their files have changed.
 async fn reload_keys(auth: Arc<Authenticator>) {
     loop {
-        tokio::time::sleep(KEYS_CHECKED_EVERY).await;
+        tokio::time::sleep(JWT_KEY_CHECK_INTERVAL).await;
         let auth = auth.clone();
         // This fails only when the runtime is shutting down.
         let _ = tokio::task::spawn_blocking(move || auth.reload()).await;

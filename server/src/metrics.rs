@@ -63,7 +63,7 @@ use v2_keys::KeysMetrics;
 use watch::WatchMetrics;
 
 use crate::config::{Features, Stage};
-use crate::security::{Expiring, Security};
+use crate::security::{CertificateExpiry, Security};
 
 /// All metrics of a member.
 #[derive(Debug)]
@@ -161,7 +161,7 @@ impl Metrics {
     }
 
     /// Returns the certificates in use, with the days until each expires.
-    pub(crate) fn expiring(&self) -> Vec<Expiring> {
+    pub(crate) fn expiring(&self) -> Vec<CertificateExpiry> {
         self.certificates.expiring()
     }
 

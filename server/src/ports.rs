@@ -35,7 +35,7 @@ use crate::security::Security;
 use crate::ui::Ui;
 
 /// How long requests in flight may take to complete at shutdown.
-const GRACE: Duration = Duration::from_secs(2);
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// gRPC's default for the minimum time between a client's pings.
 const PINGS_MIN_TIME: Duration = Duration::from_secs(5 * 60);
 
@@ -279,7 +279,7 @@ impl Listeners {
     /// Shuts down all client ports concurrently, with a grace period.
     pub(crate) async fn stop_clients(&mut self) {
         self.waiting = None;
-        join_all(self.clients.drain(..).map(|serving| serving.shutdown(GRACE))).await;
+        join_all(self.clients.drain(..).map(|serving| serving.shutdown(GRACE_PERIOD))).await;
     }
 
     /// Shuts down the peer ports without a grace period, because peers never close their streams.

@@ -24,7 +24,7 @@ pub(crate) struct Security {
 }
 
 /// A certificate in use, with the days until it expires.
-pub(crate) struct Expiring {
+pub(crate) struct CertificateExpiry {
     /// The certificate's role: `client`, `client-ca`, `peer`, `peer-ca` or `peer-client`.
     pub(crate) usage: &'static str,
     pub(crate) certificate: Certificate,
@@ -68,13 +68,13 @@ impl Security {
     }
 
     /// Returns the member's own certificates and its CA certificates, with the days until each expires.
-    pub(crate) fn expiring(&self) -> Vec<Expiring> {
+    pub(crate) fn expiring(&self) -> Vec<CertificateExpiry> {
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         let now = i64::try_from(now).unwrap_or(i64::MAX);
         let mut found = Vec::new();
         let mut add = |usage, certificate: Certificate| {
             let days = certificate.days_left(now);
-            found.push(Expiring { usage, certificate, days });
+            found.push(CertificateExpiry { usage, certificate, days });
         };
         let client = self.client.as_ref().or(self.metrics.as_ref());
         for (own, ca, acceptor) in [("client", "client-ca", client), ("peer", "peer-ca", self.peer.as_ref())]

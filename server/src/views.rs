@@ -1,4 +1,4 @@
-//! Reads pinned views for the services: ranges, and exports of the store in etcd's database format.
+//! Reads store views for the services: ranges, and exports of the store in etcd's database format.
 //!
 //! An export is streamed, so it needs neither memory nor disk in proportion to the store. A first pass over
 //! the rows counts the pages. A second pass, on its own thread, writes them into a short queue that the
@@ -154,7 +154,7 @@ type Chunk = io::Result<Bytes>;
 fn write(plan: &Plan, rows: &Snapshot, sender: &Sender<Chunk>) -> Result<(), WriteError> {
     let send = |chunk: Vec<u8>| {
         let sent = sender.blocking_send(Ok(chunk.into()));
-        sent.map_err(|_| WriteError::Sink("the reader has gone away".to_owned()))
+        sent.map_err(|_| WriteError::Sink("the reader was dropped".to_owned()))
     };
     let mut chunk = Vec::with_capacity(CHUNK_BYTES);
     plan.write(&rows.buckets(), rows, &mut |bytes| {

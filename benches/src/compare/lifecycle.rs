@@ -18,7 +18,7 @@ use crate::load;
 use crate::options::{Consistency, Kind, LoadOptions};
 use crate::report::mebibytes;
 use crate::testbed::Testbed;
-use crate::unary::Unary;
+use crate::unary::UnaryClient;
 use crate::workload::{Keys, KvWorker};
 
 /// The number of clients that write the keys.
@@ -30,7 +30,7 @@ const STARTS: usize = 5;
 /// The number of restarts when two medians of a few dozen milliseconds are compared.
 const STARTS_COMPARED: usize = 11;
 /// Keys that are rewritten before each kill, so that the restart has unflushed entries to replay. The number
-/// is too low to trigger a flush. At 20,000 keys some members flush, depending on their ids, and then use
+/// is too low to trigger a flush. At 20,000 keys some members flush, depending on their IDs, and then use
 /// half the memory.
 const KEYS_BEFORE_KILL: u64 = 15_000;
 /// How often the loads of `scale` alternate.
@@ -47,7 +47,8 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Writes `keys` keys, each once.
 async fn fill(testbed: &Testbed, keys: u64) -> Result<(), BenchError> {
     let endpoints = vec![testbed.endpoint()];
-    let connections = Connections::<Unary>::open(&endpoints, FILLERS as usize, &Access::default()).await?;
+    let connections =
+        Connections::<UnaryClient>::open(&endpoints, FILLERS as usize, &Access::default()).await?;
     let options = LoadOptions { keys, endpoints, ..LoadOptions::default() };
     let names = Keys::new(&options)?;
     let share = keys.div_ceil(FILLERS);

@@ -69,7 +69,7 @@ pub(super) fn svg(servers: &[(&'static str, Vec<Point>)]) -> String {
                 })
                 .collect();
             for pair in &path {
-                let (x, y) = pair.split_once(',').expect("just written");
+                let (x, y) = pair.split_once(',').expect("each point was formatted with a comma above");
                 let _ = writeln!(out, "<circle cx=\"{x}\" cy=\"{y}\" r=\"3\" fill=\"{color}\"/>");
             }
             let _ = write!(

@@ -10,7 +10,7 @@ use crate::options::HttpCall;
 use crate::security::Security;
 
 /// A run of one row on one server.
-pub(super) type Measuring<'a> = Pin<Box<dyn Future<Output = Result<Sample, BenchError>> + Send + 'a>>;
+pub(super) type RowFuture<'a> = Pin<Box<dyn Future<Output = Result<Sample, BenchError>> + Send + 'a>>;
 
 /// A bound on a figure.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -70,7 +70,7 @@ pub struct Row {
     /// Whether the row takes minutes. Such a row runs only on request, only for Cairn and only in the first
     /// round.
     pub long: bool,
-    pub(super) measure: for<'a> fn(Target<'a>) -> Measuring<'a>,
+    pub(super) measure: for<'a> fn(Target<'a>) -> RowFuture<'a>,
 }
 
 impl std::fmt::Debug for Row {

@@ -43,14 +43,14 @@ pub struct HalfOpen {
     #[arg(long, default_value_t = 4)]
     pub rounds: usize,
     /// Duration of a phase in milliseconds.
-    #[arg(long, default_value_t = 4_000)]
-    pub phase: u64,
+    #[arg(long = "phase", default_value_t = 4_000)]
+    pub phase_ms: u64,
     /// Fail if the half-open connections multiply a p99 by this factor or more.
     #[arg(long, default_value_t = 2.0)]
     pub p99_ratio_max: f64,
     /// Member memory that each half-open connection may use, in KiB.
-    #[arg(long, default_value_t = 20)]
-    pub kib_each: u64,
+    #[arg(long = "kib-each", default_value_t = 20)]
+    pub kib_per_connection: u64,
 }
 
 /// The latencies of puts and of new connections.
@@ -90,13 +90,13 @@ impl HalfOpen {
             clients.push(connect(&dialer, &url).await?);
         }
         // Warm up, so that buffers and threads exist before the first measured phase.
-        self.phase(&clients, &dialer, &url, &mut Latencies::default()).await?;
+        self.run_phase(&clients, &dialer, &url, &mut Latencies::default()).await?;
         let (mut control, mut loaded, mut grown) = (Latencies::default(), Latencies::default(), 0);
         for _ in 0..self.rounds {
-            self.phase(&clients, &dialer, &url, &mut control).await?;
+            self.run_phase(&clients, &dialer, &url, &mut control).await?;
             let before = server.usage()?.rss_bytes;
             let stalled = StalledConnections::open(address, self.connections).await?;
-            self.phase(&clients, &dialer, &url, &mut loaded).await?;
+            self.run_phase(&clients, &dialer, &url, &mut loaded).await?;
             grown = server.usage()?.rss_bytes.saturating_sub(before).max(grown);
             stalled.check(self.connections)?;
         }
@@ -116,7 +116,7 @@ impl HalfOpen {
             }
         }
         figures.add("server memory growth", mib(grown));
-        if grown > (self.connections as u64 * self.kib_each) << 10 {
+        if grown > (self.connections as u64 * self.kib_per_connection) << 10 {
             violations.push(format!("the server's memory grew by {}", mib(grown)));
         }
         match violations.is_empty() {
@@ -125,14 +125,14 @@ impl HalfOpen {
         }
     }
 
-    async fn phase(
+    async fn run_phase(
         &self,
         clients: &[KvClient<Channel>],
         dialer: &Dialer,
         url: &str,
         times: &mut Latencies,
     ) -> Result<()> {
-        let end = Instant::now() + Duration::from_millis(self.phase);
+        let end = Instant::now() + Duration::from_millis(self.phase_ms);
         let mut putters = JoinSet::new();
         for (number, client) in clients.iter().enumerate() {
             let mut client = client.clone();

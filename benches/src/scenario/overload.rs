@@ -1,8 +1,9 @@
 //! One greedy client sends far more than the server can process, while ordinary clients use the same server.
 //!
 //! The ordinary clients' throughput and latency are compared with a control phase, in which the greedy client
-//! loads a second server on the same machine and so uses the same CPU time. Both kinds of phase alternate, so
-//! that a slowdown of the machine affects both. Several leases are renewed throughout, and none may expire.
+//! loads a second server on the same machine, so both phases have the same CPU contention. The phases
+//! alternate, so that a slowdown of the machine affects both. Several leases are renewed throughout, and none
+//! may expire.
 
 mod flood;
 
@@ -26,8 +27,8 @@ const RAMP_UP: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug, clap::Args)]
 pub struct Overload {
     /// The greedy client's request rate, as a multiple of the server's capacity.
-    #[arg(long, default_value_t = 20.0)]
-    pub times: f64,
+    #[arg(long = "times", default_value_t = 20.0)]
+    pub load_factor: f64,
     /// Number of ordinary clients; each alternates puts and gets and waits for every response.
     #[arg(long, default_value_t = 8)]
     pub clients: usize,
@@ -41,8 +42,8 @@ pub struct Overload {
     #[arg(long, default_value_t = 4)]
     pub rounds: usize,
     /// Duration of a phase in milliseconds.
-    #[arg(long, default_value_t = 4_000)]
-    pub phase: u64,
+    #[arg(long = "phase", default_value_t = 4_000)]
+    pub phase_ms: u64,
     /// Fraction of their throughput that the ordinary clients must keep.
     #[arg(long, default_value_t = 0.8)]
     pub throughput_min: f64,
@@ -94,11 +95,11 @@ impl Overload {
         let measuring = Flood::start(other, None)?;
         tokio::time::sleep(CAPACITY_INTERVAL).await;
         let capacity = measuring.stop().rate();
-        let rate = capacity * self.times;
+        let rate = capacity * self.load_factor;
         let (mut control, mut overload) = (Phases::default(), Phases::default());
         for _ in 0..self.rounds {
-            self.phase(url, other, rate, &mut control).await?;
-            self.phase(url, url, rate, &mut overload).await?;
+            self.run_phase(url, other, rate, &mut control).await?;
+            self.run_phase(url, url, rate, &mut overload).await?;
         }
         stop.store(true, Ordering::Relaxed);
         let lost = renewing.await??;
@@ -147,11 +148,11 @@ impl Overload {
     }
 
     /// Measures the ordinary clients at `url` while the greedy client floods the server at `loaded`.
-    async fn phase(&self, url: &str, loaded: &str, rate: f64, phases: &mut Phases) -> Result<()> {
+    async fn run_phase(&self, url: &str, loaded: &str, rate: f64, phases: &mut Phases) -> Result<()> {
         let greedy = Flood::start(loaded, Some(rate))?;
         tokio::time::sleep(RAMP_UP).await;
         let begin = Instant::now();
-        let end = begin + Duration::from_millis(self.phase);
+        let end = begin + Duration::from_millis(self.phase_ms);
         let mut clients = JoinSet::new();
         for number in 0..self.clients {
             clients.spawn(ordinary_client(Client::new(url, TIMEOUT), number, end));

@@ -27,12 +27,12 @@ async fn a_full_range_returns_every_key_and_causes_no_election() {
 async fn a_greedy_client_does_not_starve_other_clients() {
     let _machine = MACHINE.lock().await;
     let scenario = Overload {
-        times: 20.0,
+        load_factor: 20.0,
         clients: 8,
         leases: 10,
         ttl: 3,
         rounds: 2,
-        phase: 1_500,
+        phase_ms: 1_500,
         throughput_min: 0.5,
         p99_ratio_max: 5.0,
         members: 1,
@@ -61,7 +61,13 @@ async fn expensive_requests_cause_no_election() {
 #[tokio::test(flavor = "multi_thread")]
 async fn half_open_connections_do_not_block_other_clients() {
     let _machine = MACHINE.lock().await;
-    let scenario =
-        HalfOpen { connections: 500, clients: 4, rounds: 2, phase: 700, p99_ratio_max: 20.0, kib_each: 60 };
+    let scenario = HalfOpen {
+        connections: 500,
+        clients: 4,
+        rounds: 2,
+        phase_ms: 700,
+        p99_ratio_max: 20.0,
+        kib_per_connection: 60,
+    };
     println!("{}", scenario.run(&Binary::under_test().unwrap()).await.unwrap());
 }

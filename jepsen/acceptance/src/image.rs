@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use crate::support::{build, output, until, version_and_commit};
 
-/// A user id that owns no other file on this machine.
+/// A user ID that owns no other file on this machine.
 const USER: u32 = 47_112;
 const FLAGS: [&str; 13] = [
     "--data-dir=/etcd-data",

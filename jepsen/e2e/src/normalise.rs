@@ -1,7 +1,7 @@
 //! Replaces values that may legitimately differ between two servers with stable names.
 //!
-//! Known strings are replaced first: addresses, member ids and captured lease ids. Patterns follow: times,
-//! durations, sizes, versions, and Raft terms and indexes. Unknown ids, such as a lock's session lease, are
+//! Known strings are replaced first: addresses, member IDs and captured lease IDs. Patterns follow: times,
+//! durations, sizes, versions, and Raft terms and indexes. Unknown IDs, such as a lock's session lease, are
 //! numbered in order of appearance. Equal outputs must stay equal, and nothing that a client could rely on
 //! may be removed here.
 
@@ -36,7 +36,7 @@ static PATTERNS: LazyLock<Vec<(Regex, &'static str)>> = LazyLock::new(|| {
         ),
         // When etcdctl itself panics, only the message is the same each time.
         (r"(?s)\n(\[signal [^\n]*\n)?\ngoroutine \d+ \[running\].*$", "\n<stack>\n"),
-        // Ids are printed with %16x, so short ids are padded.
+        // IDs are printed with %16x, so short IDs are padded.
         (r"(?m)^(Member) +(<\w+>) (.*cluster) +(<\w+>)$", "$1 $2 $3 $4"),
         // Durations and sizes.
         (r"took = [0-9.]+(ns|\x{b5}s|ms|s)\b", "took = <duration>"),
@@ -81,7 +81,7 @@ impl Names {
         self.texts.sort_by_key(|(text, _)| std::cmp::Reverse(text.len()));
     }
 
-    /// Shows the id, in hexadecimal or decimal, as `<name>` from now on.
+    /// Shows the ID, in hexadecimal or decimal, as `<name>` from now on.
     pub fn id(&mut self, id: u64, name: &str) {
         self.ids.insert(id, format!("<{name}>"));
     }
@@ -96,7 +96,7 @@ impl Names {
         output = ID
             .replace_all(&output, |found: &Captures<'_>| {
                 let digits = &found[1];
-                // The digits are decimal if they match a known id or are too many for hex. Ids may have
+                // The digits are decimal if they match a known ID or are too many for hex. IDs may have
                 // leading zeros.
                 let decimal: Option<u64> = digits.parse().ok();
                 let decimal = decimal.filter(|id| digits.len() > 16 || ids.contains_key(id));
@@ -117,7 +117,7 @@ impl Names {
         }
         output = INITIAL_CLUSTER
             .replace_all(&output, |found: &Captures<'_>| {
-                // Members are ordered by id, and the id of a member added at run time depends on the clock.
+                // Members are ordered by ID, and the ID of a member added at run time depends on the clock.
                 let mut members: Vec<&str> = found[1].split(',').collect();
                 members.sort_unstable();
                 format!("ETCD_INITIAL_CLUSTER=\"{}\"", members.join(","))
@@ -125,7 +125,7 @@ impl Names {
             .into_owned();
         output = JSON_MEMBERS
             .replace_all(&output, |found: &Captures<'_>| {
-                // These are ordered by id too.
+                // These are ordered by ID too.
                 let mut members: Vec<&str> = found[1].split("},{").collect();
                 members.sort_unstable();
                 format!(r#""members":[{{{}}}]"#, members.join("},{"))

@@ -3,7 +3,7 @@
 //! A [`Script`] is a list of [`Step`]s and the shape of a cluster. Command lines may contain placeholders,
 //! which are filled in when the step runs:
 //!
-//! - `{EP0}`, `{PEER0}` and `{ID0}`: a member's client URL, peer URL and hexadecimal id
+//! - `{EP0}`, `{PEER0}` and `{ID0}`: a member's client URL, peer URL and hexadecimal ID
 //! - `{EPS}`: all client URLs
 //! - `{SPARE}` and `{SPARE_EP}`: the peer and client URL of a member that may join later
 //! - `{PORT1}` to `{PORT4}`: ports that nothing listens on
@@ -194,7 +194,7 @@ impl Step {
         self.change(|command| command.stdin = text.into())
     }
 
-    /// Remembers a word of stdout under a name. If the word is an id, later output shows the name instead.
+    /// Remembers a word of stdout under a name. If the word is an ID, later output shows the name instead.
     pub fn capture(self, name: &str, line: usize, word: usize) -> Step {
         self.change(|command| command.captures.push((name.to_owned(), line, word)))
     }

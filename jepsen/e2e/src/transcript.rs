@@ -1,6 +1,6 @@
 //! Runs a [`Script`] against etcd and against Cairn, and compares the output of `etcdctl`.
 //!
-//! The two servers run one after the other on the same ports, so ids derived from peer URLs must be equal.
+//! The two servers run one after the other on the same ports, so IDs derived from peer URLs must be equal.
 //! Every step is recorded in normalised form. All steps run even after a difference, and the failure shows a
 //! diff of each step that differs. A wait that times out is recorded too.
 
@@ -72,7 +72,7 @@ fn proxied(script: &Script) -> Script {
     script
 }
 
-/// Runs the script against both servers concurrently on different ports, so ids are not compared.
+/// Runs the script against both servers concurrently on different ports, so IDs are not compared.
 pub fn compare_concurrently(script: &Script) {
     let [etcd, ours] = std::thread::scope(|scope| {
         Side::BOTH
@@ -128,7 +128,7 @@ pub fn ports(script: &Script) -> Vec<Ports> {
     Ports::for_members(script.members + 4)
 }
 
-/// Runs the script against one server. If `ids` is set, the raw member and cluster ids are recorded as the
+/// Runs the script against one server. If `ids` is set, the raw member and cluster IDs are recorded as the
 /// first step.
 pub fn run_script(side: Side, script: &Script, ports: &[Ports], ids: bool) -> Transcript {
     run_with_client(Tool::Etcdctl.binary(), side, script, ports, ids)
@@ -173,7 +173,7 @@ struct Runner {
 }
 
 impl Runner {
-    /// Defines the placeholders for addresses and ids. Returns the raw ids, which must be equal for both
+    /// Defines the placeholders for addresses and IDs. Returns the raw IDs, which must be equal for both
     /// servers.
     fn define_names(&mut self, members: usize) -> String {
         let mut endpoints = Vec::new();

@@ -378,7 +378,7 @@ pub fn revision(header: &Option<pb::ResponseHeader>) -> i64 {
     header.as_ref().map_or(0, |header| header.revision)
 }
 
-/// Returns the id of the member that sent a response, or zero if the header is missing.
+/// Returns the ID of the member that sent a response, or zero if the header is missing.
 pub fn member_id(header: &Option<pb::ResponseHeader>) -> u64 {
     header.as_ref().map_or(0, |header| header.member_id)
 }

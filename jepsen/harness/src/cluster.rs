@@ -17,7 +17,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 pub struct Leader {
     /// The leader's index in [`Cluster::members`].
     pub index: usize,
-    /// The leader's member id.
+    /// The leader's member ID.
     pub id: u64,
     /// The leader's Raft term.
     pub term: u64,
@@ -43,7 +43,8 @@ impl Cluster {
 
     /// Like [`Self::start`], on the given ports.
     ///
-    /// Member and cluster ids are hashes of the peer URLs, so Cairn and etcd get the same ids on the same ports.
+    /// Member and cluster IDs are hashes of the peer URLs, so Cairn and etcd get the same IDs on the same
+    /// ports.
     ///
     /// # Errors
     /// A member does not become healthy.
@@ -126,7 +127,7 @@ impl Cluster {
         block_on(self.leader_async()).map(|leader| leader.index)
     }
 
-    /// The async form of [`Self::leader`], which also returns the leader's id and term.
+    /// The async form of [`Self::leader`], which also returns the leader's ID and term.
     ///
     /// # Errors
     /// As [`Self::leader`].

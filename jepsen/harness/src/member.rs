@@ -157,7 +157,7 @@ impl Member {
         self.process.as_mut().unwrap_or_else(|| panic!("{} was never started", self.name))
     }
 
-    /// Returns the process id of the latest start.
+    /// Returns the process ID of the latest start.
     pub fn pid(&self) -> Option<u32> {
         self.process.as_ref().map(Process::pid)
     }

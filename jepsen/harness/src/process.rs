@@ -53,7 +53,7 @@ impl Process {
         Ok(Self { child, log: log.to_owned(), log_offset })
     }
 
-    /// Returns the process id.
+    /// Returns the process ID.
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
@@ -76,7 +76,7 @@ impl Process {
 
     /// Sends a signal, unless the process has exited.
     pub fn signal(&mut self, kind: Signal) {
-        // Once the exit status is collected, the id may belong to another process.
+        // Once the exit status is collected, the ID may belong to another process.
         if self.exit_status().is_none() {
             signal(self.pid(), kind);
         }
@@ -188,7 +188,7 @@ impl Drop for Process {
     }
 }
 
-/// Sends a signal to a process by id. A process that no longer exists is ignored.
+/// Sends a signal to a process by ID. A process that no longer exists is ignored.
 pub fn signal(pid: u32, kind: Signal) {
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
         let _ = kill_process(pid, kind);

@@ -97,7 +97,7 @@ fn corrupt_log(member: &Member) -> Result<()> {
     let padding = [b'.'; VALUE_BYTES];
     // Skip the last values: corruption in the final batch looks like a torn write.
     let offset = (0..bytes.len()).rev().filter(|at| bytes[*at..].starts_with(&padding)).nth(20);
-    let offset = offset.ok_or_else(|| Error::new("no values in the log"))?;
+    let offset = offset.ok_or_else(|| Error::new("the log contains no values"))?;
     bytes[offset + 5] ^= 4;
     fs::write(segment, bytes)?;
     Ok(())

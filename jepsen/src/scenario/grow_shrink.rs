@@ -83,7 +83,7 @@ impl GrowShrink {
             control::fault(&cluster.members[index], "removed from the cluster");
             removed.push(cluster.members.remove(index));
             load.set_endpoints(&cluster.client_urls());
-            let member = removed.last_mut().expect("just pushed");
+            let member = removed.last_mut().expect("a member was pushed above");
             let status = member.process().wait_exit_async(TIMEOUT).await?;
             figures.add(format!("{step} ({}) removed, exited after", member.name), ms(begin.elapsed()));
             if !status.success() || !member.log().contains(REMOVED) {
@@ -120,7 +120,7 @@ async fn grow(cluster: &mut Cluster, load: &Load, name: &str, learner: bool) -> 
     Ok(begin.elapsed())
 }
 
-/// Adds a member and returns its id. Does nothing if an earlier attempt, whose response was lost, already
+/// Adds a member and returns its ID. Does nothing if an earlier attempt, whose response was lost, already
 /// added the member.
 async fn add_once(client: &Client, peer_url: &str, learner: bool) -> Outcome<u64> {
     let known = match client.member_list().await {

@@ -314,7 +314,7 @@ fn not_known<T>(outcome: Outcome<T>) -> Known {
     match outcome {
         Outcome::Refused(error) => Known::Refused { error },
         Outcome::Unknown(why) => Known::Unknown { why },
-        Outcome::Ok(_) => Known::Unknown { why: "an unexpected kind of response".to_owned() },
+        Outcome::Ok(_) => Known::Unknown { why: "unexpected response type".to_owned() },
     }
 }
 

@@ -25,10 +25,10 @@ use std::time::{Duration, Instant};
 /// The nice value of background threads. They still get a small share of a busy core.
 const LOWEST_PRIORITY: i32 = 19;
 /// The CPU time that background work may use between two sleeps.
-const SLICE: Duration = Duration::from_micros(250);
+const TIME_SLICE: Duration = Duration::from_micros(250);
 /// The length of a sleep. Setting a timer takes 10 us or more in a virtual machine, so a shorter sleep could
 /// end before the thread has left its core.
-const SLEEP: Duration = Duration::from_micros(30);
+const SLEEP_TIME: Duration = Duration::from_micros(30);
 
 thread_local! {
     /// When [`pause`] next considers sleeping; `None` outside background work.
@@ -52,12 +52,12 @@ pub fn run<T>(grace: Duration, work: impl FnOnce() -> T) -> T {
 pub fn pause() {
     if NEXT_PAUSE.get().is_some_and(|due| due <= Instant::now()) {
         // Time spent off the CPU does not count towards the slice.
-        let left = SLICE.saturating_sub(cpu_time().saturating_sub(CPU_AT_LAST_SLEEP.get()));
+        let left = TIME_SLICE.saturating_sub(cpu_time().saturating_sub(CPU_AT_LAST_SLEEP.get()));
         if left.is_zero() {
             sleep_briefly();
             CPU_AT_LAST_SLEEP.set(cpu_time());
         }
-        NEXT_PAUSE.set(Some(Instant::now() + if left.is_zero() { SLICE } else { left }));
+        NEXT_PAUSE.set(Some(Instant::now() + if left.is_zero() { TIME_SLICE } else { left }));
     }
 }
 
@@ -71,7 +71,7 @@ fn sleep_briefly() {
     if !SLACK_REDUCED.replace(true) {
         reduce_timer_slack();
     }
-    thread::sleep(SLEEP);
+    thread::sleep(SLEEP_TIME);
 }
 
 /// By default, Linux lets a timer fire up to 50 us late to save wake-ups.
@@ -136,7 +136,7 @@ mod tests {
             assert_eq!(NEXT_PAUSE.get(), start, "the grace period has not passed");
             let work = || {
                 let start = cpu_time();
-                while cpu_time() < start + SLICE {}
+                while cpu_time() < start + TIME_SLICE {}
             };
             work();
             NEXT_PAUSE.set(Some(Instant::now()));

@@ -63,7 +63,7 @@ pub(crate) async fn cluster_of(channel: Channel) -> Result<ClusterId, String> {
     let (_open, rest) = mpsc::channel(1);
     let requests = tokio_stream::once(request).chain(ReceiverStream::new(rest));
     let response = async { WatchClient::new(channel).watch(requests).await?.into_inner().message().await };
-    let response = timeout(TIMEOUT, response).await.map_err(|_| "no response in time")?;
+    let response = timeout(TIMEOUT, response).await.map_err(|_| "timed out waiting for a response")?;
     let response = response.map_err(|status| status.message().to_owned())?;
     Ok(response.and_then(|response| response.header).map_or(0, |header| header.cluster_id))
 }

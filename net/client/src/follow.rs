@@ -119,7 +119,7 @@ async fn follow_once(source: &impl Source, out: &mpsc::Sender<Change>) -> Result
     };
     tokio::select! {
         status = changes => Ok(status),
-        result = forwarding => result.map(|()| Status::unavailable("the source has ended")),
+        result = forwarding => result.map(|()| Status::unavailable("the source of changes has stopped")),
         () = out.closed() => Err(ReceiverGone),
     }
 }

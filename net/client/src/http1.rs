@@ -35,7 +35,7 @@ pub struct SendError {
 impl SendError {
     /// Returns the error for a request whose caller stopped waiting for the response.
     pub fn timed_out() -> Self {
-        Self { why: "no response in time".to_owned(), sent: true }
+        Self { why: "timed out waiting for a response".to_owned(), sent: true }
     }
 }
 
@@ -198,7 +198,7 @@ pub async fn send(dialer: &Dialer, mut request: Request) -> Result<Reply, SendEr
             None => return Ok(reply),
         }
     }
-    Err(unsent(format!("{} leads to more than {REDIRECTS_MAX} redirects", request.url)))
+    Err(unsent(format!("{} redirects more than {REDIRECTS_MAX} times", request.url)))
 }
 
 /// Resolves a redirect's location, which may be just a path.

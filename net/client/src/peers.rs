@@ -72,7 +72,7 @@ pub fn fetch_members<'a>(
     Box::pin(async move {
         let requests = peer_urls.iter().map(|url| async move {
             let result = tokio::time::timeout(timeout, members_at(dialer, url)).await;
-            (url, result.unwrap_or_else(|_| Err("no response in time".to_owned())))
+            (url, result.unwrap_or_else(|_| Err("timed out waiting for a response".to_owned())))
         });
         let mut results: FuturesUnordered<_> = requests.collect();
         let mut reasons = Vec::new();
@@ -112,7 +112,7 @@ pub fn probe_peers<'a>(
             Ok(Ok(response)) if response.status() / 100 == 2 => PeerKind::Etcd,
             Ok(Ok(_)) => PeerKind::Other,
             Ok(Err(reason)) => PeerKind::Silent(reason),
-            Err(_) => PeerKind::Silent("no response in time".to_owned()),
+            Err(_) => PeerKind::Silent("timed out waiting for a response".to_owned()),
         };
         (url, kind)
     };

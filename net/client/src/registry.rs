@@ -18,9 +18,9 @@ use crate::proto::etcdserverpb as pb;
 use pb::kv_client::KvClient;
 
 /// The pause between two reads of the registered members, and after a failure.
-const PAUSE: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of failures between two warnings.
-const FAILURES_QUIET: u32 = 20;
+const FAILURES_PER_WARNING: u32 = 20;
 
 /// A new cluster's entry in the discovery service.
 #[derive(Clone, Debug)]
@@ -50,7 +50,7 @@ pub enum RegistryError {
     Refused(String),
 }
 
-struct Registered {
+struct Registrations {
     key: String,
     member: String,
     revision: i64,
@@ -87,13 +87,13 @@ impl Registry {
                 if registered.len() >= size {
                     return Ok(list(&registered[..size]));
                 }
-                sleep(PAUSE).await;
+                sleep(POLL_INTERVAL).await;
             }
         })
     }
 
     /// Checks that this member is, or can still become, one of the first `size` members.
-    fn check(&self, own: &str, size: usize, registered: &[Registered]) -> Result<(), RegistryError> {
+    fn check(&self, own: &str, size: usize, registered: &[Registrations]) -> Result<(), RegistryError> {
         match registered.iter().position(|other| other.key == own).unwrap_or(registered.len()) < size {
             true => Ok(()),
             false => Err(RegistryError::Full(list(&registered[..size]))),
@@ -110,12 +110,12 @@ impl Registry {
     }
 
     /// Returns the registered members in order of registration.
-    async fn registered(&self) -> Result<Vec<Registered>, RegistryError> {
+    async fn registered(&self) -> Result<Vec<Registrations>, RegistryError> {
         let key = format!("{}/members/", self.prefix());
         let range_end = prefix_end(key.as_bytes()).into();
         let range = pb::RangeRequest { key: key.into(), range_end, ..Default::default() };
-        let mut found: Vec<Registered> = (self.range(&range).await?.into_iter())
-            .map(|kv| Registered {
+        let mut found: Vec<Registrations> = (self.range(&range).await?.into_iter())
+            .map(|kv| Registrations {
                 key: String::from_utf8_lossy(&kv.key).into_owned(),
                 member: String::from_utf8_lossy(&kv.value).trim().to_owned(),
                 revision: kv.create_revision,
@@ -147,21 +147,21 @@ impl Registry {
             let status = match timeout(self.request_timeout, response).await {
                 Ok(Ok(response)) => return Ok(response.into_inner()),
                 Ok(Err(status)) => status,
-                Err(_) => Status::deadline_exceeded("no response in time"),
+                Err(_) => Status::deadline_exceeded("timed out waiting for a response"),
             };
             if is_refusal(&status) {
                 return Err(RegistryError::Refused(status.message().to_owned()));
             }
-            if failures % FAILURES_QUIET == 0 {
+            if failures % FAILURES_PER_WARNING == 0 {
                 let endpoints = self.pool.urls().join(",");
                 tracing::warn!(endpoints, error = status.message(), "retry connecting to discovery service");
             }
             failures += 1;
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
 
-fn list(registered: &[Registered]) -> String {
+fn list(registered: &[Registrations]) -> String {
     registered.iter().map(|registered| registered.member.as_str()).collect::<Vec<_>>().join(",")
 }

@@ -2,7 +2,7 @@
 //! directory.
 //!
 //! Each member translates its own copy of the log, so the result depends only on the entry: no clock,
-//! randomness or configuration. The commands carry an id that marks them as translated
+//! randomness or configuration. The commands carry an ID that marks them as translated
 //! (`core/src/state/translated.rs`).
 //!
 //! Invariant: a command has the same effect as the entry has in etcd, or the translation fails with a reason.
@@ -32,12 +32,12 @@ const KNOWN_FIELDS: [std::ops::RangeInclusive<u64>; 8] =
 const V2_METHODS: [&[u8]; 5] = [b"PUT", b"POST", b"DELETE", b"QGET", b"SYNC"];
 /// etcd's default cost. Passwords are hashed here only if etcd 3.4 has left a plain password in the log.
 const BCRYPT_COST: u32 = 10;
-const SECOND: i64 = 1_000_000_000;
+const NANOS_PER_SECOND: i64 = 1_000_000_000;
 
 /// The position of an entry, which is the same on every member.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryPosition {
-    /// The cluster id.
+    /// The cluster ID.
     pub cluster_id: u64,
     /// The entry's term.
     pub term: u64,
@@ -107,7 +107,7 @@ pub fn request(position: EntryPosition, data: &[u8]) -> Result<Option<Command>, 
         return v2_request(request).map(|op| op.map(|op| translated(Caller::Internal, op)));
     }
     if let Some(field) = unknown {
-        return Err(format!("the entry contains field {field}, which etcd 3.7 does not know"));
+        return Err(format!("the entry contains field {field}, which is not defined in etcd 3.7"));
     }
     let request: pb::InternalRaftRequest = decode(data)?;
     let header = request.header.clone().unwrap_or_default();
@@ -247,7 +247,8 @@ fn v2_request(request: pb::V2Request) -> Result<Option<Op>, String> {
         .ok_or_else(|| format!("{} is not a path of the v2 store", request.path))?;
     // The entry contains an expiry time, whereas a command contains a TTL.
     let expires = request.expiration != 0;
-    let (ttl, now) = if expires { (Some(1), request.expiration.saturating_sub(SECOND)) } else { (None, 0) };
+    let (ttl, now) =
+        if expires { (Some(1), request.expiration.saturating_sub(NANOS_PER_SECOND)) } else { (None, 0) };
     let pb::V2Request { val: value, dir, recursive, refresh, .. } = request;
     let expected = Expected { value: request.prev_value, index: request.prev_index };
     let compares = expected != Expected::default();

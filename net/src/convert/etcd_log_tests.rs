@@ -95,9 +95,10 @@ fn v2_requests_are_translated() {
     let set = V2Command::Set { path: path.clone(), dir: false, value: "v".into(), ttl: None, refresh: false };
     assert_eq!(v2(put("/1/d/k")), Some(Op::V2(V2Op { command: set, now: 0 })));
 
-    let expiring = pb::V2Request { expiration: 5 * SECOND, prev_exist: Some(true), ..put("/1/d/k") };
+    let expiring =
+        pb::V2Request { expiration: 5 * NANOS_PER_SECOND, prev_exist: Some(true), ..put("/1/d/k") };
     let update = V2Command::Update { path: path.clone(), value: "v".into(), ttl: Some(1), refresh: false };
-    assert_eq!(v2(expiring), Some(Op::V2(V2Op { command: update, now: 4 * SECOND })));
+    assert_eq!(v2(expiring), Some(Op::V2(V2Op { command: update, now: 4 * NANOS_PER_SECOND })));
 
     let expected = Expected { value: "u".into(), index: 0 };
     let swap = pb::V2Request { prev_value: "u".into(), prev_exist: Some(true), ..put("/1/d/k") };

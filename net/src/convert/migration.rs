@@ -75,7 +75,7 @@ fn change(change: pb::Change) -> SourceChange {
 
 fn v2_node(key: pb::V2Key) -> Result<v2::CopiedNode, Status> {
     let path =
-        v2::Path::new(&key.path).ok_or_else(|| Status::invalid_argument("a path has too many levels"))?;
+        v2::Path::new(&key.path).ok_or_else(|| Status::invalid_argument("a v2 path has too many levels"))?;
     let ttl = Some(key.ttl).filter(|ttl| *ttl > 0);
     let value = (!key.directory).then_some(key.value);
     Ok(v2::CopiedNode { path, value, ttl, created: key.created_index, modified: key.modified_index })

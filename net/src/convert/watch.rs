@@ -44,7 +44,7 @@ pub fn event(event: Event) -> mvccpb::Event {
     }
 }
 
-/// Converts a watch response to protobuf, without the header, watch id and events, which are encoded
+/// Converts a watch response to protobuf, without the header, watch ID and events, which are encoded
 /// separately.
 pub fn watch_response_flags(response: &WatchResponse) -> pb::WatchResponse {
     pb::WatchResponse {

@@ -199,7 +199,7 @@ async fn health(State(state): State<Arc<ClientHttp>>, method: Method, pairs: Pai
         Some(reason) => Health { health: "false", reason },
     };
     let status = if reason.is_none() { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    respond(status, TEXT, serde_json::to_string(&body).expect("strings become JSON"))
+    respond(status, TEXT, serde_json::to_string(&body).expect("strings always serialize to JSON"))
 }
 
 fn alarm_name(kind: AlarmKind) -> &'static str {

@@ -45,5 +45,5 @@ fn version(cluster_version: &str) -> Response {
         storage: cluster_version,
         cairn: env!("CARGO_PKG_VERSION"),
     };
-    respond(StatusCode::OK, JSON, serde_json::to_string(&versions).expect("strings become JSON"))
+    respond(StatusCode::OK, JSON, serde_json::to_string(&versions).expect("strings always serialize to JSON"))
 }

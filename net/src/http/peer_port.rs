@@ -28,9 +28,10 @@ async fn members(State(status): State<watch::Receiver<MemberStatus>>, method: Me
     }
     let status = status.borrow().clone();
     let members: Vec<MemberJson> = status.members.into_iter().map(MemberJson::from).collect();
-    let body = serde_json::to_string(&members).expect("members become JSON");
+    let body = serde_json::to_string(&members).expect("members always serialize to JSON");
     let mut response = respond(StatusCode::OK, JSON, body + "\n");
-    let id = HeaderValue::try_from(format!("{:x}", status.cluster_id)).expect("digits are a header value");
+    let id =
+        HeaderValue::try_from(format!("{:x}", status.cluster_id)).expect("digits form a valid header value");
     response.headers_mut().insert(CLUSTER_ID, id);
     response
 }

@@ -45,7 +45,7 @@ const UNKNOWN: &str = "localhost";
 /// Why a connection whose headers are rewritten must be closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 enum RewriteError {
-    #[error("a header block takes more than {BLOCK_BYTES_MAX} bytes")]
+    #[error("a header block exceeds {BLOCK_BYTES_MAX} bytes")]
     TooLarge,
     #[error("a header block is interrupted by another frame")]
     Interrupted,
@@ -76,7 +76,7 @@ enum Mode {
 }
 
 #[derive(Debug)]
-enum At {
+enum Position {
     /// Within the preface or a frame that passes through, with this many bytes left.
     Opaque(usize),
     /// Within a frame header, which starts at this offset in `held`.
@@ -89,7 +89,7 @@ enum At {
 #[derive(Debug)]
 struct Rewriter {
     mode: Mode,
-    at: At,
+    at: Position,
     decoder: hpack::Decoder,
     /// The incomplete frame header, or the original frames of the incomplete block.
     held: Vec<u8>,
@@ -101,7 +101,7 @@ impl Rewriter {
     fn new() -> Self {
         Self {
             mode: Mode::Undecided,
-            at: At::Opaque(PREFACE.len()),
+            at: Position::Opaque(PREFACE.len()),
             decoder: hpack::Decoder::default(),
             held: Vec::new(),
             stream: None,
@@ -136,19 +136,20 @@ impl Rewriter {
     /// block.
     fn step(&mut self, rest: &mut &[u8], output: &mut Vec<u8>) -> Result<bool, RewriteError> {
         match self.at {
-            At::Opaque(left) => {
+            Position::Opaque(left) => {
                 let count = left.min(rest.len());
                 output.extend_from_slice(split(rest, count));
-                self.at = if count == left { At::FrameHeader(0) } else { At::Opaque(left - count) };
+                self.at =
+                    if count == left { Position::FrameHeader(0) } else { Position::Opaque(left - count) };
             }
-            At::FrameHeader(start) => {
+            Position::FrameHeader(start) => {
                 let count = (start + frame::HEADER - self.held.len()).min(rest.len());
                 self.held.extend_from_slice(split(rest, count));
                 if self.held.len() == start + frame::HEADER {
                     return self.frame(start, output);
                 }
             }
-            At::BlockFrame(frame, end) => {
+            Position::BlockFrame(frame, end) => {
                 let count = (end - self.held.len()).min(rest.len());
                 self.held.extend_from_slice(split(rest, count));
                 if self.held.len() == end {
@@ -168,7 +169,7 @@ impl Rewriter {
             }
             None if frame.kind != HEADERS => {
                 output.append(&mut self.held);
-                self.at = At::Opaque(frame.length);
+                self.at = Position::Opaque(frame.length);
                 return Ok(false);
             }
             _ => self.stream = Some(frame.stream),
@@ -178,7 +179,7 @@ impl Rewriter {
         if end > BLOCK_BYTES_MAX {
             return Err(RewriteError::TooLarge);
         }
-        self.at = At::BlockFrame(frame, end);
+        self.at = Position::BlockFrame(frame, end);
         // A frame without a payload is already complete.
         if frame.length == 0 { self.block_frame(frame, output) } else { Ok(false) }
     }
@@ -186,10 +187,10 @@ impl Rewriter {
     /// Handles `last`, a complete frame of a header block at the end of `held`.
     fn block_frame(&mut self, last: Frame, output: &mut Vec<u8>) -> Result<bool, RewriteError> {
         if last.flags & END_HEADERS == 0 {
-            self.at = At::FrameHeader(self.held.len());
+            self.at = Position::FrameHeader(self.held.len());
             return Ok(false);
         }
-        self.at = At::FrameHeader(0);
+        self.at = Position::FrameHeader(0);
         let mut block = Vec::with_capacity(self.held.len());
         let (mut frames, mut flags) = (self.held.as_slice(), 0);
         while let Some(frame) = Frame::read(frames) {
@@ -264,7 +265,7 @@ fn fragment(frame: Frame, payload: &[u8]) -> Result<&[u8], RewriteError> {
 }
 
 /// Wraps the server's end of an HTTP/2 connection, and repairs the authorities that are read from it.
-pub(crate) struct Repaired<S> {
+pub(crate) struct RepairedStream<S> {
     stream: S,
     /// `None` once the bytes pass through unchanged.
     rewrite: Option<Box<Rewrite>>,
@@ -280,7 +281,7 @@ struct Rewrite {
     given: usize,
 }
 
-impl<S> Repaired<S> {
+impl<S> RepairedStream<S> {
     /// Wraps a connection that has not been read yet. Other protocols than HTTP/2 pass through unchanged.
     pub(crate) fn new(stream: S, is_http2: bool) -> Self {
         let rewrite = || {
@@ -291,7 +292,7 @@ impl<S> Repaired<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Repaired<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for RepairedStream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         while let Some(rewrite) = &mut this.rewrite {
@@ -328,4 +329,4 @@ impl<S: AsyncRead + Unpin> AsyncRead for Repaired<S> {
     }
 }
 
-cairn_client::forward_async_write!(Repaired);
+cairn_client::forward_async_write!(RepairedStream);

@@ -39,13 +39,13 @@ pub enum DecodeError {
     #[error("an integer is too large")]
     Integer,
     /// An index is in neither the static nor the dynamic table.
-    #[error("no header has this index")]
+    #[error("header index is out of range")]
     Index,
     /// A table size update is too large, or not at the start of the block.
-    #[error("the table size update is misplaced or above the setting")]
+    #[error("the table size update is misplaced or exceeds the maximum size")]
     TableSize,
     /// A Huffman string has an invalid code or invalid padding.
-    #[error("a string is not a Huffman code")]
+    #[error("invalid Huffman encoding in a string")]
     Huffman,
     /// The decoded fields exceed the caller's limit.
     #[error("the decoded headers are too large")]
@@ -130,7 +130,7 @@ impl Decoder {
 
     fn evict(&mut self) {
         while self.table_bytes > self.table_bytes_max {
-            let (name, value) = self.table.pop_back().expect("a table without entries counts for 0");
+            let (name, value) = self.table.pop_back().expect("a table with a nonzero size has entries");
             self.table_bytes -= name.len() + value.len() + ENTRY_OVERHEAD;
         }
     }

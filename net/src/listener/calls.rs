@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 
-use super::running::{Call, Running};
+use super::running::{Call, RunningCalls};
 use super::throttle::{self, Cooldown};
 use crate::fair::Source;
 use crate::services::Direct;
@@ -27,17 +27,17 @@ const STARTED_MAX: usize = 256;
 
 /// hyper's executor for one connection.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Executor(Arc<Arrived>);
+pub(super) struct Executor(Arc<ArrivedCall>);
 
 #[derive(Default)]
-struct Arrived {
+struct ArrivedCall {
     inline: AtomicBool,
     calls: Mutex<Vec<Call>>,
 }
 
-impl std::fmt::Debug for Arrived {
+impl std::fmt::Debug for ArrivedCall {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Arrived").field("inline", &self.inline).finish_non_exhaustive()
+        f.debug_struct("ArrivedCall").field("inline", &self.inline).finish_non_exhaustive()
     }
 }
 
@@ -65,7 +65,7 @@ pub(super) struct Calls {
     direct: Option<Direct>,
     /// The calls that have not started yet.
     waiting: VecDeque<Call>,
-    running: Running,
+    running: RunningCalls,
     /// Absorbs the wake-up that each response sends to the connection, which is polled later in the same turn
     /// anyway.
     connection_ready: WakeFlag,
@@ -75,7 +75,7 @@ pub(super) struct Calls {
 
 impl Calls {
     pub(super) fn new(executor: Executor, direct: Option<Direct>, source: Source) -> Self {
-        let (waiting, running) = (VecDeque::new(), Running::new());
+        let (waiting, running) = (VecDeque::new(), RunningCalls::new());
         Self {
             executor,
             direct,

@@ -2,7 +2,7 @@
 //!
 //! The HTTP/2 library flushes after each response of 256 bytes or more. Ten small reads on one connection
 //! would take ten system calls, a quarter of their CPU time. Here writes and flushes only buffer bytes, and
-//! [`Coalesced::flush`] sends them.
+//! [`CoalescedStream::flush`] sends them.
 //!
 //! Invariant: the connection's task calls `flush` before it waits. At most [`BUFFERED_BYTES_MAX`] are
 //! buffered; a write beyond that is sent immediately, together with the buffered bytes.
@@ -22,9 +22,9 @@ const BUFFERED_BYTES_MAX: usize = 56 << 10;
 const KEPT_BYTES_MAX: usize = 16 << 10;
 
 /// A stream that coalesces writes. Clones share the stream.
-pub(super) struct Coalesced<S>(Arc<Mutex<Buffered<S>>>);
+pub(super) struct CoalescedStream<S>(Arc<Mutex<BufferedStream<S>>>);
 
-struct Buffered<S> {
+struct BufferedStream<S> {
     stream: S,
     /// If false, writes pass through unbuffered.
     coalesces: bool,
@@ -37,17 +37,17 @@ struct Buffered<S> {
     failed: Option<io::Error>,
 }
 
-impl<S> Clone for Coalesced<S> {
+impl<S> Clone for CoalescedStream<S> {
     fn clone(&self) -> Self {
         Self(self.0.clone())
     }
 }
 
-impl<S: AsyncWrite + Unpin> Coalesced<S> {
+impl<S: AsyncWrite + Unpin> CoalescedStream<S> {
     /// Wraps a stream. Only HTTP/2 is coalesced: an HTTP/1.1 connection writes once per response anyway, and
     /// may leave its task when it is upgraded to a WebSocket.
     pub(super) fn new(stream: S, is_http2: bool) -> Self {
-        Self(Arc::new(Mutex::new(Buffered {
+        Self(Arc::new(Mutex::new(BufferedStream {
             stream,
             coalesces: is_http2,
             bytes: Vec::new(),
@@ -69,18 +69,18 @@ impl<S: AsyncWrite + Unpin> Coalesced<S> {
     }
 
     /// Poisoning is ignored: only the connection's task locks the mutex, and a panic ends that task.
-    fn buffered(&self) -> MutexGuard<'_, Buffered<S>> {
+    fn buffered(&self) -> MutexGuard<'_, BufferedStream<S>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<S> Buffered<S> {
+impl<S> BufferedStream<S> {
     fn check(&self) -> io::Result<()> {
         self.failed.as_ref().map_or(Ok(()), |error| Err(io::Error::new(error.kind(), error.to_string())))
     }
 }
 
-impl<S: AsyncWrite + Unpin> Buffered<S> {
+impl<S: AsyncWrite + Unpin> BufferedStream<S> {
     /// Sends the buffered bytes, and flushes the underlying stream.
     fn flush(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         if !self.bytes.is_empty() {
@@ -121,7 +121,7 @@ impl<S: AsyncWrite + Unpin> Buffered<S> {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Coalesced<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for CoalescedStream<S> {
     fn poll_read(
         self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -133,7 +133,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Coalesced<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for Coalesced<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for CoalescedStream<S> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         self.poll_write_vectored(context, &[IoSlice::new(bytes)])
     }
@@ -168,7 +168,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for Coalesced<S> {
         true
     }
 
-    /// Does nothing while coalescing, because [`Coalesced::flush`] sends the bytes.
+    /// Does nothing while coalescing, because [`CoalescedStream::flush`] sends the bytes.
     fn poll_flush(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut buffered = self.buffered();
         if buffered.coalesces {
@@ -196,7 +196,7 @@ mod tests {
 
     use super::*;
 
-    async fn flush(stream: &Coalesced<impl AsyncWrite + Unpin>) {
+    async fn flush(stream: &CoalescedStream<impl AsyncWrite + Unpin>) {
         poll_fn(|context| {
             stream.flush(context);
             if stream.buffered().bytes.is_empty() { Poll::Ready(()) } else { Poll::Pending }
@@ -207,7 +207,7 @@ mod tests {
     #[tokio::test]
     async fn small_writes_are_sent_by_a_flush_or_with_a_large_write() {
         let (near, mut far) = duplex(1 << 20);
-        let mut stream = Coalesced::new(near, true);
+        let mut stream = CoalescedStream::new(near, true);
         stream.write_all(b"one ").await.unwrap();
         AsyncWriteExt::flush(&mut stream).await.unwrap();
         stream.write_all(b"two ").await.unwrap();
@@ -227,7 +227,7 @@ mod tests {
     #[tokio::test]
     async fn short_writes_lose_and_duplicate_nothing() {
         let (near, mut far) = duplex(100);
-        let stream = Coalesced::new(near, true);
+        let stream = CoalescedStream::new(near, true);
         let bytes: Vec<u8> = (0..200_000_u32).map(|number| (number % 251) as u8).collect();
         let sent = bytes.clone();
         let writer = tokio::spawn(async move {
@@ -249,7 +249,7 @@ mod tests {
     #[tokio::test]
     async fn other_protocols_are_not_buffered() {
         let (near, mut far) = duplex(100);
-        Coalesced::new(near, false).write_all(b"at once").await.unwrap();
+        CoalescedStream::new(near, false).write_all(b"at once").await.unwrap();
         let mut got = [0; 7];
         far.read_exact(&mut got).await.unwrap();
         assert_eq!(&got, b"at once");
@@ -260,7 +260,7 @@ mod tests {
     async fn a_stream_with_its_own_buffer_is_flushed_until_the_socket_has_everything() {
         for len in [1000, 2 * BUFFERED_BYTES_MAX] {
             let (near, mut far) = duplex(100);
-            let mut stream = Coalesced::new(BufWriter::with_capacity(2 * len, near), true);
+            let mut stream = CoalescedStream::new(BufWriter::with_capacity(2 * len, near), true);
             stream.write_all(&vec![7; len]).await.unwrap();
             let mut received = 0;
             while received < len {

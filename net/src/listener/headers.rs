@@ -16,7 +16,7 @@ pub(super) const BYTES_MAX: u32 = 16 << 20;
 const FIELDS_MAX: usize = 4096;
 
 /// Returns an error response if a request has too many header fields.
-pub(super) fn refusal(headers: &HeaderMap, is_grpc: bool) -> Option<Response> {
+pub(super) fn check_field_count(headers: &HeaderMap, is_grpc: bool) -> Option<Response> {
     (headers.len() > FIELDS_MAX).then(|| {
         let message = format!("the request has more than {FIELDS_MAX} header fields");
         if is_grpc {

@@ -4,7 +4,7 @@
 //! itself whenever it sends. The connection would then write only two responses at a time. So the set has its
 //! own waker, which distinguishes an early return from having no work.
 //!
-//! Invariant: a woken call is polled in this turn, or [`Running::wait`] wakes the connection's task.
+//! Invariant: a woken call is polled in this turn, or [`RunningCalls::wait`] wakes the connection's task.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -19,12 +19,12 @@ const RETURNS_MAX: usize = 32;
 pub(super) type Call = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// A set of started calls.
-pub(super) struct Running {
+pub(super) struct RunningCalls {
     calls: FuturesUnordered<Call>,
     ready: WakeFlag,
 }
 
-impl Running {
+impl RunningCalls {
     pub(super) fn new() -> Self {
         Self { calls: FuturesUnordered::new(), ready: WakeFlag::new() }
     }
@@ -86,7 +86,7 @@ mod tests {
     }
 
     /// Runs one turn. Returns the number of finished calls, and a flag that records wake-ups of the task.
-    fn turn(running: &mut Running, finished_max: usize) -> (usize, WakeFlag) {
+    fn turn(running: &mut RunningCalls, finished_max: usize) -> (usize, WakeFlag) {
         let (mut left, task) = (finished_max, WakeFlag::new());
         running.poll(&mut left);
         running.wait(&task.take().unwrap());
@@ -95,7 +95,7 @@ mod tests {
 
     #[test]
     fn calls_that_wake_themselves_do_not_end_the_turn() {
-        let mut running = Running::new();
+        let mut running = RunningCalls::new();
         running.extend((0..10).map(|_| self_waking(1)));
         let (finished, task) = turn(&mut running, 64);
         assert_eq!((finished, task.is_set()), (10, false));
@@ -104,7 +104,7 @@ mod tests {
     #[test]
     fn a_turn_is_bounded_and_the_task_is_woken_for_the_rest() {
         for (wakes, expected) in [(0, 3), (usize::MAX, 0)] {
-            let mut running = Running::new();
+            let mut running = RunningCalls::new();
             running.extend((0..10).map(|_| self_waking(wakes)));
             let (finished, task) = turn(&mut running, 3);
             assert_eq!((finished, task.is_set()), (expected, true));
@@ -114,7 +114,7 @@ mod tests {
     #[test]
     fn a_response_between_turns_wakes_the_task() {
         let (respond, response) = oneshot::channel::<()>();
-        let mut running = Running::new();
+        let mut running = RunningCalls::new();
         running.extend(std::iter::once(Box::pin(async { response.await.unwrap() }) as Call));
         let (_, task) = turn(&mut running, 64);
         assert!(!task.is_set());

@@ -17,7 +17,7 @@ use crate::panics::lock;
 /// waiting.
 const IDLE_MIN: Duration = Duration::from_millis(500);
 /// How often a waiting connection checks for an idle connection to close.
-const RETRY: Duration = Duration::from_millis(50);
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A fixed number of connection slots.
 #[derive(Debug)]
@@ -47,7 +47,9 @@ impl Slots {
             if self.free.available_permits() == 0 {
                 self.close_idle();
             }
-            if let Ok(Ok(permit)) = tokio::time::timeout(RETRY, self.free.clone().acquire_owned()).await {
+            if let Ok(Ok(permit)) =
+                tokio::time::timeout(RETRY_INTERVAL, self.free.clone().acquire_owned()).await
+            {
                 break permit;
             }
         };
@@ -73,14 +75,14 @@ impl Slots {
 impl Slot {
     /// Marks the connection as busy until the result is dropped.
     pub fn busy(self: Arc<Self>) -> impl Send {
-        struct Busy(Arc<Slot>);
-        impl Drop for Busy {
+        struct BusyGuard(Arc<Slot>);
+        impl Drop for BusyGuard {
             fn drop(&mut self) {
                 let mut requests = lock(&self.0.requests);
                 *requests = (requests.0 - 1, Instant::now());
             }
         }
         lock(&self.requests).0 += 1;
-        Busy(self)
+        BusyGuard(self)
     }
 }

@@ -131,7 +131,7 @@ impl Wake for Cooldown {
 }
 
 /// Wraps the server's end of a connection, and throttles reading from it.
-pub(super) struct Throttled<S> {
+pub(super) struct ThrottledStream<S> {
     stream: S,
     source: Source,
     counts: Option<Arc<Counts>>,
@@ -149,7 +149,7 @@ pub(super) struct Throttled<S> {
     moved: bool,
 }
 
-impl<S> Throttled<S> {
+impl<S> ThrottledStream<S> {
     pub(super) fn new(stream: S, source: Source, counts: Option<Arc<Counts>>) -> Self {
         Self {
             stream,
@@ -238,7 +238,7 @@ impl Limit {
     }
 }
 
-impl<S: AsyncRead + Unpin> AsyncRead for Throttled<S> {
+impl<S: AsyncRead + Unpin> AsyncRead for ThrottledStream<S> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if is_over() {
@@ -275,7 +275,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for Throttled<S> {
     }
 }
 
-cairn_client::forward_async_write!(Throttled);
+cairn_client::forward_async_write!(ThrottledStream);
 
 #[cfg(test)]
 mod tests {
@@ -295,7 +295,7 @@ mod tests {
     async fn reading_pauses_at_the_in_flight_limit_and_resumes_at_half() {
         let (mut client, server) = tokio::io::duplex(1 << 10);
         let (source, counts) = (Source::new(None), Arc::new(Counts::default()));
-        let mut server = Throttled::new(server, source.clone(), Some(counts.clone()));
+        let mut server = ThrottledStream::new(server, source.clone(), Some(counts.clone()));
         client.write_all(b"one").await.unwrap();
         let mut calls = guards(&source, IN_FLIGHT_MAX - 1);
         assert_eq!(server.read(&mut [0; 8]).await.unwrap(), 3);
@@ -322,7 +322,7 @@ mod tests {
     #[tokio::test]
     async fn a_turn_ends_after_some_requests() {
         let (mut client, server) = tokio::io::duplex(1 << 10);
-        let mut server = Throttled::new(server, Source::new(None), None);
+        let mut server = ThrottledStream::new(server, Source::new(None), None);
         client.write_all(b"12").await.unwrap();
         let mut turn = |requests| {
             run_turn(|| {
@@ -339,7 +339,7 @@ mod tests {
     #[tokio::test]
     async fn a_turn_ends_at_the_byte_limit_without_any_request() {
         let (mut client, server) = tokio::io::duplex(3 * READ_BYTES_MAX);
-        let mut server = Throttled::new(server, Source::new(None), None);
+        let mut server = ThrottledStream::new(server, Source::new(None), None);
         client.write_all(&vec![0; 2 * READ_BYTES_MAX + 1]).await.unwrap();
         let mut turn = || {
             run_turn(|| {
@@ -374,15 +374,15 @@ mod tests {
     #[tokio::test]
     async fn a_busy_connection_has_a_lower_limit_that_grows_if_the_member_is_slow() {
         let (source, counts) = (Source::new(None), Arc::new(Counts::default()));
-        let mut server = Throttled::new((), source.clone(), Some(counts.clone()));
+        let mut server = ThrottledStream::new((), source.clone(), Some(counts.clone()));
         server.moved = true;
         let mut calls = guards(&source, BUSY_IN_FLIGHT_MAX);
         assert!(
             poll_fn(|cx| server.poll_below_limit(cx)).now_or_never().is_some(),
             "no other client is active"
         );
-        let mut other = Throttled::new(tokio::io::repeat(0), Source::new(None), Some(counts.clone()));
-        let mut poll = |server: &mut Throttled<()>, cx: &mut Context<'_>| {
+        let mut other = ThrottledStream::new(tokio::io::repeat(0), Source::new(None), Some(counts.clone()));
+        let mut poll = |server: &mut ThrottledStream<()>, cx: &mut Context<'_>| {
             assert!(other.read_u8().now_or_never().is_some());
             server.poll_below_limit(cx)
         };

@@ -70,7 +70,7 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// Handles a peer's call. The default implementation declines every call.
     fn call(&self, from: MemberId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
         let _ = (from, body);
-        Box::pin(std::future::ready(Err("calls are not served by this member".to_owned())))
+        Box::pin(std::future::ready(Err("this member does not serve peer calls".to_owned())))
     }
 }
 
@@ -96,9 +96,9 @@ pub trait SnapshotSink: Send {
 /// The identity, limits and timeouts of the transport.
 #[derive(Clone, Debug)]
 pub struct PeerConfig {
-    /// Our cluster id. Peers of other clusters are rejected.
+    /// Our cluster ID. Peers of other clusters are rejected.
     pub cluster_id: ClusterId,
-    /// This member's id.
+    /// This member's ID.
     pub member_id: MemberId,
     /// The features that this member supports.
     pub features: BTreeSet<Feature>,

@@ -15,7 +15,7 @@ const BATCH_BYTES: usize = 1 << 20;
 
 /// The result of a push.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Pushed {
+pub(super) enum PushOutcome {
     /// The message was queued.
     Queued,
     /// The message was dropped, as the first since the lane last had room.
@@ -48,18 +48,18 @@ impl Lane {
         self.state.lock().expect("no code panics while it holds the lane")
     }
 
-    pub(super) fn push(&self, message: Bytes) -> Pushed {
+    pub(super) fn push(&self, message: Bytes) -> PushOutcome {
         let mut state = self.lock();
         let too_large = !state.waiting.is_empty() && state.bytes + message.len() > self.bytes_max;
         if state.waiting.len() >= self.messages_max || too_large {
             let first = !std::mem::replace(&mut state.overflowed, true);
-            return if first { Pushed::Overflow } else { Pushed::Dropped };
+            return if first { PushOutcome::Overflow } else { PushOutcome::Dropped };
         }
         state.bytes += message.len();
         state.waiting.push_back(message);
         drop(state);
         self.filled.notify_one();
-        Pushed::Queued
+        PushOutcome::Queued
     }
 
     /// Discards all queued messages, which are stale after a broken connection.
@@ -106,18 +106,18 @@ mod tests {
     #[tokio::test]
     async fn a_lane_rejects_beyond_its_bounds_and_keeps_order() {
         let lane = Lane::new(2, 100);
-        assert_eq!(lane.push(Bytes::from_static(b"a")), Pushed::Queued);
-        assert_eq!(lane.push(Bytes::from_static(b"b")), Pushed::Queued);
-        assert_eq!(lane.push(Bytes::from_static(b"c")), Pushed::Overflow);
-        assert_eq!(lane.push(Bytes::from_static(b"d")), Pushed::Dropped);
+        assert_eq!(lane.push(Bytes::from_static(b"a")), PushOutcome::Queued);
+        assert_eq!(lane.push(Bytes::from_static(b"b")), PushOutcome::Queued);
+        assert_eq!(lane.push(Bytes::from_static(b"c")), PushOutcome::Overflow);
+        assert_eq!(lane.push(Bytes::from_static(b"d")), PushOutcome::Dropped);
         assert_eq!(lane.batch().await, vec![Bytes::from_static(b"a"), Bytes::from_static(b"b")]);
-        assert_eq!(lane.push(Bytes::from(vec![0; 101])), Pushed::Queued);
-        assert_eq!(lane.push(Bytes::from_static(b"e")), Pushed::Overflow);
+        assert_eq!(lane.push(Bytes::from(vec![0; 101])), PushOutcome::Queued);
+        assert_eq!(lane.push(Bytes::from_static(b"e")), PushOutcome::Overflow);
         lane.clear();
-        assert_eq!(lane.push(Bytes::from_static(b"f")), Pushed::Queued);
-        assert_eq!(lane.push(Bytes::from(vec![0; 100])), Pushed::Overflow);
+        assert_eq!(lane.push(Bytes::from_static(b"f")), PushOutcome::Queued);
+        assert_eq!(lane.push(Bytes::from(vec![0; 100])), PushOutcome::Overflow);
         lane.clear();
-        assert_eq!(lane.push(Bytes::from(vec![1; 100])), Pushed::Queued);
+        assert_eq!(lane.push(Bytes::from(vec![1; 100])), PushOutcome::Queued);
         assert_eq!(lane.batch().await, vec![Bytes::from(vec![1; 100])]);
     }
 

@@ -97,7 +97,7 @@ pub(super) fn check(
         )));
     }
     if from == 0 || from == config.member_id {
-        return Err(Status::failed_precondition(format!("member ID {from:x} cannot be the sender's")));
+        return Err(Status::failed_precondition(format!("member ID {from:x} is not a valid sender ID")));
     }
     // After an undo, etcd reuses the terms and indexes of the discarded entries, so Raft cannot detect the conflict.
     if let (Ok(created_at), Ok(undone_at)) = (field(CREATED_AT, 10), field(UNDONE_AT, 10)) {

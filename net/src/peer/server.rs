@@ -26,20 +26,20 @@ use super::{ENCODED_BYTES_MAX, PeerConfig, PeerEvents, SnapshotSink, route};
 pub type PeerServer = peer_server::PeerServer<PeerService>;
 
 /// An interrupted transfer, kept so that its sender can resume it.
-struct Parked {
+struct InterruptedTransfer {
     header: Bytes,
     sink: Box<dyn SnapshotSink>,
 }
 
 /// The snapshot state of one sender. The transfer in progress holds the lock.
 struct Slot {
-    parked: tokio::sync::Mutex<Option<Parked>>,
+    parked: tokio::sync::Mutex<Option<InterruptedTransfer>>,
     /// The number of offers so far. A transfer stops when a newer offer arrives.
     offers: watch::Sender<u64>,
 }
 
 /// Receives the URLs that a peer announces when it opens a stream.
-pub(super) type Introduce = Arc<dyn Fn(MemberId, Vec<String>) + Send + Sync>;
+pub(super) type UrlsCallback = Arc<dyn Fn(MemberId, Vec<String>) + Send + Sync>;
 
 /// The gRPC service for peers. Clones share their state.
 #[derive(Clone)]
@@ -48,7 +48,7 @@ pub struct PeerService {
     events: Arc<dyn PeerEvents>,
     slots: Arc<Mutex<BTreeMap<MemberId, Arc<Slot>>>>,
     contacts: Arc<Contacts>,
-    introduce: Introduce,
+    introduce: UrlsCallback,
     stopped: watch::Receiver<bool>,
 }
 
@@ -63,7 +63,7 @@ impl PeerService {
         config: Arc<PeerConfig>,
         events: Arc<dyn PeerEvents>,
         contacts: Arc<Contacts>,
-        introduce: Introduce,
+        introduce: UrlsCallback,
         stopped: watch::Receiver<bool>,
     ) -> Self {
         Self { config, events, slots: Arc::default(), contacts, introduce, stopped }
@@ -109,7 +109,7 @@ impl PeerService {
         acks: mpsc::Sender<Result<SnapshotAck, Status>>,
     ) -> Result<(), Status> {
         let Some(Part::Offer(header)) = inbound.message().await?.and_then(|chunk| chunk.part) else {
-            return Err(Status::invalid_argument("a snapshot starts with its offer"));
+            return Err(Status::invalid_argument("the first snapshot message must be an offer"));
         };
         let slot = self.slot(from);
         slot.offers.send_modify(|offers| *offers += 1);
@@ -140,7 +140,7 @@ impl PeerService {
                     }
                     if crc32fast::hash(&data.payload) != data.crc {
                         // Only this chunk is corrupt, so the sender resumes here instead of starting over.
-                        *parked_sink = Some(Parked { header, sink });
+                        *parked_sink = Some(InterruptedTransfer { header, sink });
                         return Err(Status::unavailable(format!(
                             "snapshot chunk {} arrived with a wrong checksum",
                             data.seq
@@ -158,10 +158,10 @@ impl PeerService {
                     let _ = acks.send(Ok(SnapshotAck { next_seq: end.chunks, complete: true })).await;
                     return Ok(());
                 }
-                _ => return Err(Status::invalid_argument("neither a chunk nor the end of a snapshot")),
+                _ => return Err(Status::invalid_argument("expected a snapshot chunk or an end marker")),
             }
         }
-        *parked_sink = Some(Parked { header, sink });
+        *parked_sink = Some(InterruptedTransfer { header, sink });
         Err(Status::unavailable("the snapshot transfer was interrupted"))
     }
 

@@ -31,9 +31,9 @@ type Report = Box<dyn FnOnce(Result<(), String>) + Send>;
 type Chunks = Box<dyn Iterator<Item = Result<Bytes, String>> + Send>;
 
 /// Reports the outcome exactly once, even when the runtime drops the task.
-pub(super) struct Done(Option<Report>);
+pub(super) struct OutcomeReporter(Option<Report>);
 
-impl Done {
+impl OutcomeReporter {
     pub(super) fn new(done: Report) -> Self {
         Self(Some(done))
     }
@@ -45,7 +45,7 @@ impl Done {
     }
 }
 
-impl Drop for Done {
+impl Drop for OutcomeReporter {
     fn drop(&mut self) {
         if let Some(done) = self.0.take() {
             done(Err("the transport stopped".to_owned()));
@@ -225,7 +225,7 @@ impl Transfer {
         if next_seq < first_kept {
             // The receiver lost chunks that it had acknowledged, for example in a restart.
             return Err(Failure::Final(format!(
-                "the receiver wants chunk {next_seq}, but the earliest kept is {first_kept}"
+                "the receiver requested chunk {next_seq}, but the earliest buffered chunk is {first_kept}"
             )));
         }
         self.stored = next_seq;

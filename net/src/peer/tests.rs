@@ -344,7 +344,7 @@ async fn other_clusters_and_members_are_rejected() {
         (PeerConfig::new(8, 1), 2, "cluster ID mismatch"),
         (PeerConfig::new(7, 1), 3, "member ID mismatch"),
         (PeerConfig { undone_at: 1, ..PeerConfig::new(7, 1) }, 2, "member 2 missed the takeover undo"),
-        (PeerConfig::new(7, 2), 2, "cannot be the sender's"),
+        (PeerConfig::new(7, 2), 2, "is not a valid sender ID"),
     ] {
         let channel = connect::dial(&config, &url).await.unwrap();
         let request = route::routed(&config, to, futures::stream::pending());

@@ -26,7 +26,7 @@ use tonic::{Status, Streaming};
 use super::connect::{client, dial};
 use super::contact::Contacts;
 use super::proto::{CallRequest, MessageBatch, MessagesAck};
-use super::queue::{Lane, Pushed};
+use super::queue::{Lane, PushOutcome};
 use super::server::PeerService;
 use super::{MESSAGE_BYTES_MAX, PeerConfig, PeerEvents, route, snapshot};
 
@@ -107,7 +107,7 @@ impl Transport {
         *self.shared.own_urls.write().unwrap_or_else(PoisonError::into_inner) = urls;
     }
 
-    /// Adds a peer or changes its URLs, which are tried in rotation. This member's own id is ignored.
+    /// Adds a peer or changes its URLs, which are tried in rotation. This member's own ID is ignored.
     pub fn set_peer(&self, id: MemberId, urls: Vec<String>) {
         let mut peers = self.shared.peers();
         match peers.get(&id) {
@@ -201,7 +201,7 @@ impl Transport {
                 "dropped a message that exceeds the size limit"
             );
             self.shared.events.unreachable(to);
-        } else if lane(&peer).push(message) == Pushed::Overflow {
+        } else if lane(&peer).push(message) == PushOutcome::Overflow {
             tracing::warn!(peer = to, "the peer is too slow: dropping messages");
             self.shared.events.unreachable(to);
         }
@@ -216,7 +216,7 @@ impl Transport {
         chunks: Box<dyn Iterator<Item = Result<Bytes, String>> + Send>,
         done: Box<dyn FnOnce(Result<(), String>) + Send>,
     ) {
-        let done = snapshot::Done::new(done);
+        let done = snapshot::OutcomeReporter::new(done);
         let Some(peer) = self.shared.peers().get(&to).cloned() else {
             return done.call(Err(format!("member {to:x} is not a peer")));
         };
@@ -342,7 +342,7 @@ impl Link {
             };
             let reason = format!("{url}: {}", status.message());
             if reason != last_logged {
-                tracing::warn!(peer = self.id, reason, "lost the peer");
+                tracing::warn!(peer = self.id, reason, "lost the connection to the peer");
                 last_logged = reason;
             }
             // The queued messages will be stale by the time the connection is back.

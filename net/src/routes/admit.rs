@@ -39,7 +39,7 @@ async fn middleware(
         Err(error) => {
             // An unread body resets an HTTP/2 stream, and curl 7 then drops the response.
             let _ = tokio::time::timeout(DRAIN_TIMEOUT, axum::body::to_bytes(body, DRAIN_BYTES_MAX)).await;
-            refusal(error)
+            rejection_response(error)
         }
     }
 }
@@ -69,7 +69,7 @@ pub(crate) fn audited_method(head: &Parts) -> String {
 
 /// Builds the response to a rejected request. It has the JSON gateway's format, whose `message` field v2
 /// clients also read.
-pub(crate) fn refusal(error: Error) -> Response {
+pub(crate) fn rejection_response(error: Error) -> Response {
     let needs_login =
         matches!(error, Error::UserEmpty | Error::UserNotFound | Error::AuthFailed | Error::AuthOldRevision);
     let mut response = json_error(error);

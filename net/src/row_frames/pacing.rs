@@ -3,7 +3,7 @@
 //! With hundreds of such responses in progress, a put would otherwise wait until each of them had filled its
 //! socket. Here only a few responses are runnable at a time, and each sends one slice per turn.
 //!
-//! Invariant: a response holds a permit only while it waits for its own thread.
+//! Invariant: a response holds a permit only during its yield, never while it waits for the client.
 
 use std::fmt;
 use std::pin::Pin;
@@ -28,7 +28,7 @@ type Waiting = Pin<Box<dyn Future<Output = ()> + Send>>;
 pub(super) struct Pacer {
     permits: Permits,
     waiting: Option<Waiting>,
-    /// Filters out unrelated polls, any of which would end the yield early.
+    /// Lets `waiting` be polled only after its own waker fired; another poll would end `yield_now` early.
     woken: WakeFlag,
 }
 

@@ -45,7 +45,7 @@ pub fn start_sliced(header: Header, shared: Arc<SharedRows>) -> (RowFrames, RowS
     let mut head = Vec::with_capacity(PREFIX_BYTES + first.encoded_len());
     // A message whose length overflows is rejected before it is sent.
     put_prefix(&mut head, message_len as u32);
-    first.encode(&mut head).expect("a vector grows");
+    first.encode(&mut head).expect("encoding into a Vec cannot fail");
     let (ready, frames) = mpsc::unbounded_channel();
     // This cannot fail, because the receiver is still alive.
     let _ = ready.send(Part { bytes: head.into(), next: None });

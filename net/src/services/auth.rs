@@ -7,7 +7,7 @@ use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::{AuthOp, AuthRequest, AuthResponse, Header, Request, ResponseBody, Secret};
 use cairn_core::error::Error;
 use cairn_core::types::KeyRange;
-use tonic::{Request as Incoming, Response, Status};
+use tonic::{Response, Status};
 
 use super::{Member, expect_body};
 use crate::convert;
@@ -32,7 +32,7 @@ async fn change(member: &Member, op: AuthOp) -> Result<WireHeader, Status> {
 }
 
 /// Hashes a new password, or validates the hash that the client supplied instead.
-async fn hashed(member: &Member, password: String, hash: &str) -> Result<Secret, Status> {
+async fn hash_password(member: &Member, password: String, hash: &str) -> Result<Secret, Status> {
     if password.is_empty() && !hash.is_empty() {
         let text = "auth: authentication failed, password was given for no password user";
         return crate::auth::parse_client_hash(hash).ok_or_else(|| Status::unknown(text));
@@ -48,25 +48,25 @@ fn mismatch() -> Status {
 impl Auth for AuthService {
     async fn auth_enable(
         &self,
-        request: Incoming<pb::AuthEnableRequest>,
+        request: tonic::Request<pb::AuthEnableRequest>,
     ) -> Result<Response<pb::AuthEnableResponse>, Status> {
-        let header = change(&self.0.for_caller(&request), AuthOp::Enable).await?;
+        let header = change(&self.0.for_request(&request), AuthOp::Enable).await?;
         Ok(Response::new(pb::AuthEnableResponse { header }))
     }
 
     async fn auth_disable(
         &self,
-        request: Incoming<pb::AuthDisableRequest>,
+        request: tonic::Request<pb::AuthDisableRequest>,
     ) -> Result<Response<pb::AuthDisableResponse>, Status> {
-        let header = change(&self.0.for_caller(&request), AuthOp::Disable).await?;
+        let header = change(&self.0.for_request(&request), AuthOp::Disable).await?;
         Ok(Response::new(pb::AuthDisableResponse { header }))
     }
 
     async fn auth_status(
         &self,
-        request: Incoming<pb::AuthStatusRequest>,
+        request: tonic::Request<pb::AuthStatusRequest>,
     ) -> Result<Response<pb::AuthStatusResponse>, Status> {
-        let (header, response) = submit(&self.0.for_caller(&request), AuthRequest::Status).await?;
+        let (header, response) = submit(&self.0.for_request(&request), AuthRequest::Status).await?;
         let AuthResponse::Status { enabled, revision } = response else { return Err(mismatch()) };
         let header = Some(convert::header(header));
         Ok(Response::new(pb::AuthStatusResponse { header, enabled, auth_revision: revision }))
@@ -74,9 +74,9 @@ impl Auth for AuthService {
 
     async fn authenticate(
         &self,
-        request: Incoming<pb::AuthenticateRequest>,
+        request: tonic::Request<pb::AuthenticateRequest>,
     ) -> Result<Response<pb::AuthenticateResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         let (reply, token) = member.handle.login(&name, password).await.map_err(convert::status)?;
         let header = Some(convert::header(reply.response.header));
@@ -85,13 +85,13 @@ impl Auth for AuthService {
 
     async fn user_add(
         &self,
-        request: Incoming<pb::AuthUserAddRequest>,
+        request: tonic::Request<pb::AuthUserAddRequest>,
     ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let pb::AuthUserAddRequest { name, password, options, hashed_password } = request.into_inner();
         let password = match options {
             Some(options) if options.no_password => None,
-            _ => Some(hashed(&member, password, &hashed_password).await?),
+            _ => Some(hash_password(&member, password, &hashed_password).await?),
         };
         let header = change(&member, AuthOp::UserAdd { name, password }).await?;
         Ok(Response::new(pb::AuthUserAddResponse { header }))
@@ -99,9 +99,9 @@ impl Auth for AuthService {
 
     async fn user_get(
         &self,
-        request: Incoming<pb::AuthUserGetRequest>,
+        request: tonic::Request<pb::AuthUserGetRequest>,
     ) -> Result<Response<pb::AuthUserGetResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let (header, response) =
             submit(&member, AuthRequest::UserGet { name: request.into_inner().name }).await?;
         let AuthResponse::User { roles } = response else { return Err(mismatch()) };
@@ -110,32 +110,32 @@ impl Auth for AuthService {
 
     async fn user_list(
         &self,
-        request: Incoming<pb::AuthUserListRequest>,
+        request: tonic::Request<pb::AuthUserListRequest>,
     ) -> Result<Response<pb::AuthUserListResponse>, Status> {
-        let (header, response) = submit(&self.0.for_caller(&request), AuthRequest::UserList).await?;
+        let (header, response) = submit(&self.0.for_request(&request), AuthRequest::UserList).await?;
         let AuthResponse::Users(users) = response else { return Err(mismatch()) };
         Ok(Response::new(pb::AuthUserListResponse { header: Some(convert::header(header)), users }))
     }
 
     async fn user_delete(
         &self,
-        request: Incoming<pb::AuthUserDeleteRequest>,
+        request: tonic::Request<pb::AuthUserDeleteRequest>,
     ) -> Result<Response<pb::AuthUserDeleteResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let header = change(&member, AuthOp::UserDelete { name: request.into_inner().name }).await?;
         Ok(Response::new(pb::AuthUserDeleteResponse { header }))
     }
 
     async fn user_change_password(
         &self,
-        request: Incoming<pb::AuthUserChangePasswordRequest>,
+        request: tonic::Request<pb::AuthUserChangePasswordRequest>,
     ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let pb::AuthUserChangePasswordRequest { name, password, hashed_password } = request.into_inner();
         // As in etcd, a change to the empty password stores an empty hash, which no password matches.
         let password = match password.is_empty() && hashed_password.is_empty() {
             true => Secret(String::new()),
-            false => hashed(&member, password, &hashed_password).await?,
+            false => hash_password(&member, password, &hashed_password).await?,
         };
         let header = change(&member, AuthOp::UserChangePassword { name, password }).await?;
         Ok(Response::new(pb::AuthUserChangePasswordResponse { header }))
@@ -143,9 +143,9 @@ impl Auth for AuthService {
 
     async fn user_grant_role(
         &self,
-        request: Incoming<pb::AuthUserGrantRoleRequest>,
+        request: tonic::Request<pb::AuthUserGrantRoleRequest>,
     ) -> Result<Response<pb::AuthUserGrantRoleResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let pb::AuthUserGrantRoleRequest { user, role } = request.into_inner();
         let header = change(&member, AuthOp::UserGrantRole { user, role }).await?;
         Ok(Response::new(pb::AuthUserGrantRoleResponse { header }))
@@ -153,9 +153,9 @@ impl Auth for AuthService {
 
     async fn user_revoke_role(
         &self,
-        request: Incoming<pb::AuthUserRevokeRoleRequest>,
+        request: tonic::Request<pb::AuthUserRevokeRoleRequest>,
     ) -> Result<Response<pb::AuthUserRevokeRoleResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let pb::AuthUserRevokeRoleRequest { name, role } = request.into_inner();
         let header = change(&member, AuthOp::UserRevokeRole { user: name, role }).await?;
         Ok(Response::new(pb::AuthUserRevokeRoleResponse { header }))
@@ -163,18 +163,18 @@ impl Auth for AuthService {
 
     async fn role_add(
         &self,
-        request: Incoming<pb::AuthRoleAddRequest>,
+        request: tonic::Request<pb::AuthRoleAddRequest>,
     ) -> Result<Response<pb::AuthRoleAddResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let header = change(&member, AuthOp::RoleAdd { name: request.into_inner().name }).await?;
         Ok(Response::new(pb::AuthRoleAddResponse { header }))
     }
 
     async fn role_get(
         &self,
-        request: Incoming<pb::AuthRoleGetRequest>,
+        request: tonic::Request<pb::AuthRoleGetRequest>,
     ) -> Result<Response<pb::AuthRoleGetResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let (header, response) =
             submit(&member, AuthRequest::RoleGet { role: request.into_inner().role }).await?;
         let AuthResponse::Role { permissions } = response else { return Err(mismatch()) };
@@ -184,27 +184,27 @@ impl Auth for AuthService {
 
     async fn role_list(
         &self,
-        request: Incoming<pb::AuthRoleListRequest>,
+        request: tonic::Request<pb::AuthRoleListRequest>,
     ) -> Result<Response<pb::AuthRoleListResponse>, Status> {
-        let (header, response) = submit(&self.0.for_caller(&request), AuthRequest::RoleList).await?;
+        let (header, response) = submit(&self.0.for_request(&request), AuthRequest::RoleList).await?;
         let AuthResponse::Roles(roles) = response else { return Err(mismatch()) };
         Ok(Response::new(pb::AuthRoleListResponse { header: Some(convert::header(header)), roles }))
     }
 
     async fn role_delete(
         &self,
-        request: Incoming<pb::AuthRoleDeleteRequest>,
+        request: tonic::Request<pb::AuthRoleDeleteRequest>,
     ) -> Result<Response<pb::AuthRoleDeleteResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let header = change(&member, AuthOp::RoleDelete { name: request.into_inner().role }).await?;
         Ok(Response::new(pb::AuthRoleDeleteResponse { header }))
     }
 
     async fn role_grant_permission(
         &self,
-        request: Incoming<pb::AuthRoleGrantPermissionRequest>,
+        request: tonic::Request<pb::AuthRoleGrantPermissionRequest>,
     ) -> Result<Response<pb::AuthRoleGrantPermissionResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let pb::AuthRoleGrantPermissionRequest { name, perm } = request.into_inner();
         let permission = perm.ok_or(Error::PermissionNotGiven).and_then(convert::permission);
         let op = AuthOp::RoleGrantPermission { role: name, permission: permission.map_err(convert::status)? };
@@ -214,9 +214,9 @@ impl Auth for AuthService {
 
     async fn role_revoke_permission(
         &self,
-        request: Incoming<pb::AuthRoleRevokePermissionRequest>,
+        request: tonic::Request<pb::AuthRoleRevokePermissionRequest>,
     ) -> Result<Response<pb::AuthRoleRevokePermissionResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let pb::AuthRoleRevokePermissionRequest { role, key, range_end } = request.into_inner();
         let op = AuthOp::RoleRevokePermission { role, range: KeyRange::new(key, range_end) };
         let header = change(&member, op).await?;

@@ -7,7 +7,7 @@ use cairn_client::proto::etcdserverpb::{
     MemberUpdateRequest, MemberUpdateResponse, ResponseHeader,
 };
 use cairn_core::api::{Header, Request, ResponseBody};
-use tonic::{Request as Incoming, Response, Status};
+use tonic::{Response, Status};
 
 use super::{Member, expect_body};
 use crate::clock;
@@ -35,11 +35,11 @@ fn without_revision(header: Header) -> Option<ResponseHeader> {
 impl Cluster for ClusterService {
     async fn member_add(
         &self,
-        request: Incoming<MemberAddRequest>,
+        request: tonic::Request<MemberAddRequest>,
     ) -> Result<Response<MemberAddResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let MemberAddRequest { peer_ur_ls, is_learner } = request.into_inner();
-        // The time makes the new member's id differ from that of an earlier member with the same URLs.
+        // The time makes the new member's ID differ from that of an earlier member with the same URLs.
         let unix_seconds = clock::now_seconds();
         let add = Request::MemberAdd { peer_urls: peer_ur_ls, is_learner, unix_seconds };
         let (header, (member, members)) = expect_body!(
@@ -55,9 +55,9 @@ impl Cluster for ClusterService {
 
     async fn member_remove(
         &self,
-        request: Incoming<MemberRemoveRequest>,
+        request: tonic::Request<MemberRemoveRequest>,
     ) -> Result<Response<MemberRemoveResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let (header, members) =
             members(&member, Request::MemberRemove { id: request.into_inner().id }).await?;
         Ok(Response::new(MemberRemoveResponse { header, members }))
@@ -65,9 +65,9 @@ impl Cluster for ClusterService {
 
     async fn member_update(
         &self,
-        request: Incoming<MemberUpdateRequest>,
+        request: tonic::Request<MemberUpdateRequest>,
     ) -> Result<Response<MemberUpdateResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let MemberUpdateRequest { id, peer_ur_ls } = request.into_inner();
         let (header, members) = members(&member, Request::MemberUpdate { id, peer_urls: peer_ur_ls }).await?;
         Ok(Response::new(MemberUpdateResponse { header, members }))
@@ -75,9 +75,9 @@ impl Cluster for ClusterService {
 
     async fn member_list(
         &self,
-        request: Incoming<MemberListRequest>,
+        request: tonic::Request<MemberListRequest>,
     ) -> Result<Response<MemberListResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let linearizable = request.into_inner().linearizable;
         let (header, members) = members(&member, Request::MemberList { linearizable }).await?;
         Ok(Response::new(MemberListResponse { header, members }))
@@ -85,9 +85,9 @@ impl Cluster for ClusterService {
 
     async fn member_promote(
         &self,
-        request: Incoming<MemberPromoteRequest>,
+        request: tonic::Request<MemberPromoteRequest>,
     ) -> Result<Response<MemberPromoteResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let (header, members) =
             members(&member, Request::MemberPromote { id: request.into_inner().id }).await?;
         Ok(Response::new(MemberPromoteResponse { header, members }))

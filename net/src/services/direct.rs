@@ -122,7 +122,8 @@ impl Direct {
         let (parts, mut body) = request.into_parts();
         let started = Instant::now();
         let client_timeout = guard::deadline(&parts.headers);
-        let Some(first) = within(client_timeout, read(&mut body, self.0.receive_bytes_max)).await else {
+        let Some(first) = with_timeout(client_timeout, read(&mut body, self.0.receive_bytes_max)).await
+        else {
             return Ok(error_response(guard::deadline_exceeded()));
         };
         let decoded = match first {
@@ -135,16 +136,16 @@ impl Direct {
         let (message, decoded) = match decoded {
             Ok(decoded) => decoded,
             Err(first) => {
-                let body = Replayed { first, rest: body };
+                let body = ReplayedBody { first, rest: body };
                 return Err(Request::from_parts(parts, axum::body::Body::new(body)));
             }
         };
-        let mut counted = Counted::start(&self.0, method, client, &parts, &message, started);
+        let mut counted = CallRecorder::start(&self.0, method, client, &parts, &message, started);
         let refusal = self
             .0
             .member
             .handle
-            .with_status(|status| guard::refusal(status, PATHS[method.0], &parts.headers));
+            .with_status(|status| guard::check_member_state(status, PATHS[method.0], &parts.headers));
         let (result, timing) = match refusal {
             Some(error) => (Err(convert::status(error)), None),
             None => {
@@ -158,7 +159,7 @@ impl Direct {
                     }
                     perform(member, decoded, left).await
                 });
-                let response = within(left, stages::timed(response)).await;
+                let response = with_timeout(left, stages::timed(response)).await;
                 response.unwrap_or_else(|| (Err(guard::deadline_exceeded()), None))
             }
         };
@@ -184,7 +185,7 @@ async fn perform_for(
     client_timeout: Option<Duration>,
 ) -> Result<Reply, Status> {
     let handle = guard::admit(member, parts, client.remote_addr()).await?;
-    perform(&member.for_client(handle), call, client_timeout).await
+    perform(&member.with_handle(handle), call, client_timeout).await
 }
 
 /// Performs a call within the client's timeout.
@@ -211,7 +212,7 @@ async fn perform(member: &Member, call: Call, client_timeout: Option<Duration>) 
 
 /// Runs `work` with an optional timeout; `None` if it expires. This is not an `async fn`, whose future would
 /// reserve space for `work` three times, which every call would have to copy.
-fn within<T>(
+fn with_timeout<T>(
     client_timeout: Option<Duration>,
     work: impl Future<Output = T>,
 ) -> impl Future<Output = Option<T>> {
@@ -322,7 +323,7 @@ fn encode(message: &impl Message) -> Result<Reply, Status> {
     // Not `BytesMut`, which calls `memcpy` for each byte of a number.
     let mut out = Vec::with_capacity(PREFIX_BYTES + len);
     put_prefix(&mut out, len as u32);
-    message.encode(&mut out).expect("a vector grows");
+    message.encode(&mut out).expect("encoding into a Vec cannot fail");
     Ok(Reply::Message(out.into()))
 }
 
@@ -330,8 +331,9 @@ fn error_response(status: Status) -> Response<ReplyBody> {
     status.into_http::<ReplyBody>()
 }
 
-/// Records the end of a call exactly once. Dropping it first records a cancellation.
-struct Counted<'a> {
+/// Records the end of a call exactly once. If the value is dropped before the call has ended, the call is
+/// recorded as cancelled.
+struct CallRecorder<'a> {
     shared: &'a Shared,
     method: Method,
     client: &'a TcpConnectInfo,
@@ -341,7 +343,7 @@ struct Counted<'a> {
     call: Option<ActiveCall>,
 }
 
-impl<'a> Counted<'a> {
+impl<'a> CallRecorder<'a> {
     fn start(
         shared: &'a Shared,
         method: Method,
@@ -385,7 +387,7 @@ impl<'a> Counted<'a> {
     }
 }
 
-impl Drop for Counted<'_> {
+impl Drop for CallRecorder<'_> {
     fn drop(&mut self) {
         self.end(Code::Cancelled, None, None);
     }
@@ -449,12 +451,12 @@ impl Body for ReplyBody {
 }
 
 /// A request body that replays the frames that have already been read.
-struct Replayed {
+struct ReplayedBody {
     first: Vec<Frame<Bytes>>,
     rest: Incoming,
 }
 
-impl Body for Replayed {
+impl Body for ReplayedBody {
     type Data = Bytes;
     type Error = hyper::Error;
 

@@ -12,7 +12,7 @@ use cairn_core::types::prefix_end;
 use cairn_core::types::{EventKind, KeyValue};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request as Incoming, Response, Status};
+use tonic::{Response, Status};
 
 use super::recipe;
 use super::{Member, Outgoing};
@@ -27,7 +27,7 @@ const CHANGES_QUEUED: usize = 16;
 #[derive(Debug)]
 pub(super) struct ElectionService(pub(super) Member);
 
-fn required(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
+fn require_leader_key(leader: Option<LeaderKey>) -> Result<LeaderKey, Status> {
     leader.ok_or_else(|| Status::unknown("\"leader\" field must be provided"))
 }
 
@@ -39,9 +39,9 @@ fn response(header: Header, kv: KeyValue) -> LeaderResponse {
 impl Election for ElectionService {
     async fn campaign(
         &self,
-        request: Incoming<CampaignRequest>,
+        request: tonic::Request<CampaignRequest>,
     ) -> Result<Response<CampaignResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let CampaignRequest { name, lease, value } = request.into_inner();
         let contender = recipe::Contender {
             name: name.clone(),
@@ -58,19 +58,22 @@ impl Election for ElectionService {
 
     async fn proclaim(
         &self,
-        request: Incoming<ProclaimRequest>,
+        request: tonic::Request<ProclaimRequest>,
     ) -> Result<Response<ProclaimResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let ProclaimRequest { leader, value } = request.into_inner();
-        let leader = required(leader)?;
+        let leader = require_leader_key(leader)?;
         let header = recipe::proclaim(&member.handle, leader.key, leader.rev, leader.lease, value)
             .await
             .map_err(recipe::unknown)?;
         Ok(Response::new(ProclaimResponse { header: Some(convert::header(header)) }))
     }
 
-    async fn leader(&self, request: Incoming<LeaderRequest>) -> Result<Response<LeaderResponse>, Status> {
-        let member = self.0.for_caller(&request);
+    async fn leader(
+        &self,
+        request: tonic::Request<LeaderRequest>,
+    ) -> Result<Response<LeaderResponse>, Status> {
+        let member = self.0.for_request(&request);
         let prefix = recipe::prefix(&request.into_inner().name);
         let (header, rows) = recipe::oldest(&member.handle, &prefix).await.map_err(recipe::unknown)?;
         match rows.kvs.into_iter().next() {
@@ -83,9 +86,9 @@ impl Election for ElectionService {
 
     async fn observe(
         &self,
-        request: Incoming<LeaderRequest>,
+        request: tonic::Request<LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let (metadata, _, request) = request.into_parts();
         let (changes, out) = mpsc::channel(CHANGES_QUEUED);
         let observed = member.clone();
@@ -101,9 +104,12 @@ impl Election for ElectionService {
         Ok(member.streaming(&metadata, ReceiverStream::new(out)))
     }
 
-    async fn resign(&self, request: Incoming<ResignRequest>) -> Result<Response<ResignResponse>, Status> {
-        let member = self.0.for_caller(&request);
-        let leader = required(request.into_inner().leader)?;
+    async fn resign(
+        &self,
+        request: tonic::Request<ResignRequest>,
+    ) -> Result<Response<ResignResponse>, Status> {
+        let member = self.0.for_request(&request);
+        let leader = require_leader_key(request.into_inner().leader)?;
         let header = recipe::resign(&member.handle, leader.key, leader.rev).await.map_err(recipe::unknown)?;
         Ok(Response::new(ResignResponse { header: Some(convert::header(header)) }))
     }

@@ -3,7 +3,7 @@
 //! errors into grpc-go's wording.
 //!
 //! The layer looks only at the path and the headers. It lets a range on a learner pass, because only the body
-//! says whether the range is serializable; the KV service checks that.
+//! shows whether the range is serializable; the KV service checks that.
 
 use std::net::SocketAddr;
 use std::task::{Context, Poll};
@@ -14,7 +14,7 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{Extensions, HeaderMap, HeaderName, Request, Response};
-use tokio::sync::watch as cell;
+use tokio::sync::watch;
 use tonic::transport::server::TcpConnectInfo;
 use tonic::{Code, Status};
 use tower::{Layer, Service};
@@ -61,12 +61,12 @@ const STREAMS: [&str; 6] = [
 /// Wraps every service in a [`Guard`].
 #[derive(Clone, Debug)]
 pub(super) struct GuardLayer {
-    status: cell::Receiver<MemberStatus>,
+    status: watch::Receiver<MemberStatus>,
     member: Member,
 }
 
 impl GuardLayer {
-    pub(super) fn new(status: cell::Receiver<MemberStatus>, member: Member) -> Self {
+    pub(super) fn new(status: watch::Receiver<MemberStatus>, member: Member) -> Self {
         Self { status, member }
     }
 }
@@ -82,7 +82,7 @@ impl<S> Layer<S> for GuardLayer {
 #[derive(Clone, Debug)]
 pub(super) struct Guard<S> {
     inner: S,
-    status: cell::Receiver<MemberStatus>,
+    status: watch::Receiver<MemberStatus>,
     member: Member,
 }
 
@@ -103,10 +103,12 @@ where
     }
 
     fn call(&mut self, mut request: Request<In>) -> Self::Future {
-        if let Some(error) = refusal(&self.status.borrow(), request.uri().path(), request.headers()) {
+        if let Some(error) =
+            check_member_state(&self.status.borrow(), request.uri().path(), request.headers())
+        {
             return Box::pin(async move { Ok(convert::status(error).into_http()) });
         }
-        let mut reported = Reported::new(&self.member, &request);
+        let mut reporter = CallReporter::new(&self.member, &request);
         mirror_compression(request.headers_mut());
         let deadline = deadline(request.headers());
         let (member, mut inner) = (self.member.clone(), self.inner.clone());
@@ -130,26 +132,27 @@ where
                 Some(limit) => match tokio::time::timeout(limit, call).await {
                     Ok(timed) => timed,
                     Err(_) => {
-                        reported.end(Code::DeadlineExceeded, None);
+                        reporter.end(Code::DeadlineExceeded, None);
                         return Ok(deadline_exceeded().into_http());
                     }
                 },
             };
             let response = response?;
-            let response = match reworded(response.headers(), &reported.path) {
+            let response = match translate_tonic_error(response.headers(), &reporter.path) {
                 Some(status) => status.into_http(),
                 None => response,
             };
             // Only errors carry the status in the headers.
             let refused = Status::from_header_map(response.headers());
-            reported.end(refused.map_or(Code::Ok, |status| status.code()), timing);
+            reporter.end(refused.map_or(Code::Ok, |status| status.code()), timing);
             Ok(response)
         })
     }
 }
 
-/// Reports the end of a call exactly once. Dropping it first reports a cancellation.
-struct Reported {
+/// Reports the end of a call exactly once. If the value is dropped before `end`, the call is reported as
+/// cancelled.
+struct CallReporter {
     member: Member,
     path: String,
     address: Option<SocketAddr>,
@@ -157,7 +160,7 @@ struct Reported {
     call: Option<ActiveCall>,
 }
 
-impl Reported {
+impl CallReporter {
     fn new<T>(member: &Member, request: &Request<T>) -> Self {
         let path = request.uri().path().to_owned();
         let start = || member.info.reports.start(Instant::now(), request.headers());
@@ -173,7 +176,7 @@ impl Reported {
     }
 }
 
-impl Drop for Reported {
+impl Drop for CallReporter {
     fn drop(&mut self) {
         self.end(Code::Cancelled, None);
     }
@@ -212,7 +215,7 @@ pub(super) fn address(extensions: &Extensions) -> Option<SocketAddr> {
 
 /// Returns the client's timeout, if it sent one.
 pub(super) fn deadline(headers: &HeaderMap) -> Option<Duration> {
-    headers.get(&TIMEOUT).and_then(|value| timeout(value.to_str().ok()?))
+    headers.get(&TIMEOUT).and_then(|value| parse_timeout(value.to_str().ok()?))
 }
 
 /// Returns the error for an expired deadline.
@@ -221,7 +224,7 @@ pub(super) fn deadline_exceeded() -> Status {
 }
 
 /// Returns the error for a request that must be rejected before it reaches a service.
-pub(super) fn refusal(status: &MemberStatus, path: &str, headers: &HeaderMap) -> Option<Error> {
+pub(super) fn check_member_state(status: &MemberStatus, path: &str, headers: &HeaderMap) -> Option<Error> {
     if status.is_learner && !LEARNER_METHODS.contains(&path) {
         return Some(Error::NotSupportedForLearner);
     }
@@ -234,7 +237,7 @@ pub(super) fn refusal(status: &MemberStatus, path: &str, headers: &HeaderMap) ->
 }
 
 /// Parses a `grpc-timeout`: at most eight digits and a unit.
-fn timeout(value: &str) -> Option<Duration> {
+fn parse_timeout(value: &str) -> Option<Duration> {
     let (digits, unit) = value.split_at_checked(value.len().checked_sub(1)?)?;
     if digits.len() > 8 || !digits.bytes().all(|digit| digit.is_ascii_digit()) {
         return None;
@@ -253,7 +256,7 @@ fn timeout(value: &str) -> Option<Duration> {
 
 /// Returns grpc-go's equivalent of an error that tonic itself produced, rather than a service. tonic exposes
 /// these errors only as a status, so they are recognized by their messages.
-fn reworded(headers: &HeaderMap, path: &str) -> Option<Status> {
+fn translate_tonic_error(headers: &HeaderMap, path: &str) -> Option<Status> {
     // Only errors carry the status in the headers.
     headers.get("grpc-status")?;
     let status = Status::from_header_map(headers)?;
@@ -315,12 +318,12 @@ mod tests {
 
     #[test]
     fn timeouts_follow_the_grpc_grammar() {
-        assert_eq!(timeout("5S"), Some(Duration::from_secs(5)));
-        assert_eq!(timeout("250m"), Some(Duration::from_millis(250)));
-        assert_eq!(timeout("1H"), Some(Duration::from_secs(3600)));
-        assert_eq!(timeout("99999999n"), Some(Duration::from_nanos(99_999_999)));
+        assert_eq!(parse_timeout("5S"), Some(Duration::from_secs(5)));
+        assert_eq!(parse_timeout("250m"), Some(Duration::from_millis(250)));
+        assert_eq!(parse_timeout("1H"), Some(Duration::from_secs(3600)));
+        assert_eq!(parse_timeout("99999999n"), Some(Duration::from_nanos(99_999_999)));
         for bad in ["", "S", "5", "5x", "123456789S", "-1S", "1\u{e9}"] {
-            assert_eq!(timeout(bad), None, "{bad:?}");
+            assert_eq!(parse_timeout(bad), None, "{bad:?}");
         }
     }
 
@@ -335,42 +338,46 @@ mod tests {
 
     #[test]
     fn tonics_errors_are_translated_to_grpc_gos_wording() {
-        let reworded = |refusal: Status, path| {
+        let translate = |refusal: Status, path| {
             let refusal = refusal.into_http::<String>();
-            reworded(refusal.headers(), path).map(|status| (status.code(), status.message().to_owned()))
+            translate_tonic_error(refusal.headers(), path)
+                .map(|status| (status.code(), status.message().to_owned()))
         };
-        let nameless = reworded(Status::unimplemented(""), "/nope").unwrap();
+        let nameless = translate(Status::unimplemented(""), "/nope").unwrap();
         assert_eq!(nameless, (Code::ResourceExhausted, "malformed method name: \"/nope\"".to_owned()));
-        let unknown = reworded(Status::unimplemented(""), "/etcdserverpb.KV/Fly").unwrap();
+        let unknown = translate(Status::unimplemented(""), "/etcdserverpb.KV/Fly").unwrap();
         assert_eq!(unknown.1, "unknown method Fly for service etcdserverpb.KV");
         let compressed = Status::unimplemented("Content is compressed with `snappy` which isn't supported");
-        let compressed = reworded(compressed, "/etcdserverpb.KV/Range").unwrap();
+        let compressed = translate(compressed, "/etcdserverpb.KV/Range").unwrap();
         assert_eq!(compressed.1, "grpc: Decompressor is not installed for grpc-encoding \"snappy\"");
         let unpacked = "Error decompressing: size limit, of 9 bytes, exceeded while decompressing message";
-        let unpacked = reworded(Status::resource_exhausted(unpacked), "/etcdserverpb.KV/Range").unwrap();
+        let unpacked = translate(Status::resource_exhausted(unpacked), "/etcdserverpb.KV/Range").unwrap();
         let text = "grpc: received message after decompression larger than max 9";
         assert_eq!(unpacked, (Code::ResourceExhausted, text.to_owned()));
-        assert_eq!(reworded(Status::not_found("etcdserver: x"), "/etcdserverpb.KV/Range"), None);
+        assert_eq!(translate(Status::not_found("etcdserver: x"), "/etcdserverpb.KV/Range"), None);
     }
 
     #[test]
     fn learners_migration_targets_and_leaderless_members_reject_requests() {
         let mut headers = HeaderMap::new();
         let learner = MemberStatus { is_learner: true, leader: 1, ..MemberStatus::default() };
-        assert_eq!(refusal(&learner, "/etcdserverpb.KV/Put", &headers), Some(Error::NotSupportedForLearner));
-        assert_eq!(refusal(&learner, "/etcdserverpb.Maintenance/Status", &headers), None);
+        assert_eq!(
+            check_member_state(&learner, "/etcdserverpb.KV/Put", &headers),
+            Some(Error::NotSupportedForLearner)
+        );
+        assert_eq!(check_member_state(&learner, "/etcdserverpb.Maintenance/Status", &headers), None);
 
         let target = MemberStatus { is_migrating: true, leader: 1, ..MemberStatus::default() };
         for path in ["/etcdserverpb.KV/Range", "/etcdserverpb.Watch/Watch", "/etcdserverpb.Auth/UserAdd"] {
-            assert_eq!(refusal(&target, path, &headers), Some(Error::Migrating), "{path}");
+            assert_eq!(check_member_state(&target, path, &headers), Some(Error::Migrating), "{path}");
         }
         for path in ["/etcdserverpb.Maintenance/HashKV", "/migrationpb.Migration/Apply"] {
-            assert_eq!(refusal(&target, path, &headers), None, "{path}");
+            assert_eq!(check_member_state(&target, path, &headers), None, "{path}");
         }
 
         let leaderless = MemberStatus::default();
-        assert_eq!(refusal(&leaderless, "/etcdserverpb.KV/Put", &headers), None);
+        assert_eq!(check_member_state(&leaderless, "/etcdserverpb.KV/Put", &headers), None);
         headers.insert(REQUIRE_LEADER, "true".parse().unwrap());
-        assert_eq!(refusal(&leaderless, "/etcdserverpb.KV/Put", &headers), Some(Error::NoLeader));
+        assert_eq!(check_member_state(&leaderless, "/etcdserverpb.KV/Put", &headers), Some(Error::NoLeader));
     }
 }

@@ -4,15 +4,15 @@ use cairn_client::proto::health::health_check_response::ServingStatus;
 use cairn_client::proto::health::health_server::Health;
 use cairn_client::proto::health::{HealthCheckRequest, HealthCheckResponse};
 use futures::StreamExt;
-use tokio::sync::watch as cell;
+use tokio::sync::watch;
 use tokio_stream::wrappers::WatchStream;
-use tonic::{Request as Incoming, Response, Status};
+use tonic::{Response, Status};
 
 use super::Outgoing;
 
 /// Implements `grpc.health.v1.Health`.
 #[derive(Debug)]
-pub(super) struct HealthService(pub(super) cell::Receiver<bool>);
+pub(super) struct HealthService(pub(super) watch::Receiver<bool>);
 
 fn response(serving: bool) -> HealthCheckResponse {
     let status = if serving { ServingStatus::Serving } else { ServingStatus::NotServing };
@@ -23,7 +23,7 @@ fn response(serving: bool) -> HealthCheckResponse {
 impl Health for HealthService {
     async fn check(
         &self,
-        request: Incoming<HealthCheckRequest>,
+        request: tonic::Request<HealthCheckRequest>,
     ) -> Result<Response<HealthCheckResponse>, Status> {
         if !request.get_ref().service.is_empty() {
             return Err(Status::not_found("unknown service"));
@@ -35,7 +35,7 @@ impl Health for HealthService {
 
     async fn watch(
         &self,
-        request: Incoming<HealthCheckRequest>,
+        request: tonic::Request<HealthCheckRequest>,
     ) -> Result<Response<Self::WatchStream>, Status> {
         if !request.get_ref().service.is_empty() {
             // The protocol allows the service to be registered later, so the stream stays open.

@@ -10,7 +10,7 @@ use cairn_client::proto::etcdserverpb::{
 use cairn_core::api::{Request, ResponseBody};
 use cairn_core::error::Error;
 use futures::TryFutureExt;
-use tonic::{Request as Incoming, Response, Status};
+use tonic::{Response, Status};
 
 use super::{Member, Outgoing, expect_body, guard, range_stream};
 use crate::budget::Claim;
@@ -57,7 +57,7 @@ fn claim(reply: &mut Reply) -> Option<Claim> {
 }
 
 /// Builds a response whose claim, if any, the listener keeps until the response is sent.
-fn claimed<T>(message: T, claim: Option<Claim>) -> Response<T> {
+fn response_with_claim<T>(message: T, claim: Option<Claim>) -> Response<T> {
     let response = Response::new(message);
     match claim {
         Some(claim) => claim.attach(response),
@@ -112,23 +112,23 @@ pub(super) async fn txn(
 
 #[tonic::async_trait]
 impl Kv for KvService {
-    async fn range(&self, request: Incoming<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
-        let member = self.0.for_caller(&request);
+    async fn range(&self, request: tonic::Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
+        let member = self.0.for_request(&request);
         let client_timeout = guard::deadline(request.metadata().as_ref());
         let range = readable(&member, request.into_inner())?;
         let mut reply = submit(&member, Request::Range(range), client_timeout, false).await?;
         let claim = claim(&mut reply);
         let (header, rows) = expect_body!(reply, ResponseBody::Range(body) => body);
-        Ok(claimed(convert::range_response(header, rows), claim))
+        Ok(response_with_claim(convert::range_response(header, rows), claim))
     }
 
     type RangeStreamStream = Outgoing<RangeStreamResponse>;
 
     async fn range_stream(
         &self,
-        request: Incoming<RangeRequest>,
+        request: tonic::Request<RangeRequest>,
     ) -> Result<Response<Self::RangeStreamStream>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let (metadata, _, wire) = request.into_parts();
         let range = readable(&member, wire)?;
         let client_timeout = guard::deadline(metadata.as_ref());
@@ -136,31 +136,31 @@ impl Kv for KvService {
         Ok(claim.attach(member.streaming(&metadata, chunks)))
     }
 
-    async fn put(&self, request: Incoming<PutRequest>) -> Result<Response<PutResponse>, Status> {
-        let member = self.0.for_caller(&request);
+    async fn put(&self, request: tonic::Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
+        let member = self.0.for_request(&request);
         put(&member, request.into_inner()).await.map(Response::new)
     }
 
     async fn delete_range(
         &self,
-        request: Incoming<DeleteRangeRequest>,
+        request: tonic::Request<DeleteRangeRequest>,
     ) -> Result<Response<DeleteRangeResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         delete_range(&member, request.into_inner()).await.map(Response::new)
     }
 
-    async fn txn(&self, request: Incoming<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        let member = self.0.for_caller(&request);
+    async fn txn(&self, request: tonic::Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
+        let member = self.0.for_request(&request);
         let client_timeout = guard::deadline(request.metadata().as_ref());
         let (response, claim) = txn(&member, request.into_inner(), client_timeout).await?;
-        Ok(claimed(response, claim))
+        Ok(response_with_claim(response, claim))
     }
 
     async fn compact(
         &self,
-        request: Incoming<CompactionRequest>,
+        request: tonic::Request<CompactionRequest>,
     ) -> Result<Response<CompactionResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let CompactionRequest { revision, physical } = request.into_inner();
         let reply = member.request(Request::Compact { revision, physical }).await?;
         let (header, ()) = expect_body!(reply, ResponseBody::Compact => ());

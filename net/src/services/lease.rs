@@ -13,7 +13,7 @@ use cairn_client::proto::etcdserverpb::{
 use cairn_core::api::{Request, ResponseBody};
 use cairn_core::error::Error;
 use futures::{FutureExt, Stream, StreamExt};
-use tonic::{Request as Incoming, Response, Status, Streaming};
+use tonic::{Response, Status, Streaming};
 
 use super::{Member, Outgoing, expect_body, guard};
 use crate::convert;
@@ -31,9 +31,9 @@ pub(super) struct LeaseService(pub(super) Member);
 impl Lease for LeaseService {
     async fn lease_grant(
         &self,
-        request: Incoming<LeaseGrantRequest>,
+        request: tonic::Request<LeaseGrantRequest>,
     ) -> Result<Response<LeaseGrantResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let LeaseGrantRequest { id, ttl } = request.into_inner();
         let reply = member.request(Request::LeaseGrant { id, ttl }).await?;
         let (header, (id, ttl)) = expect_body!(reply, ResponseBody::LeaseGrant { id, ttl } => (id, ttl));
@@ -43,9 +43,9 @@ impl Lease for LeaseService {
 
     async fn lease_revoke(
         &self,
-        request: Incoming<LeaseRevokeRequest>,
+        request: tonic::Request<LeaseRevokeRequest>,
     ) -> Result<Response<LeaseRevokeResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let reply = member.request(Request::LeaseRevoke { id: request.into_inner().id }).await?;
         let (header, ()) = expect_body!(reply, ResponseBody::LeaseRevoke => ());
         Ok(Response::new(LeaseRevokeResponse { header: Some(convert::header(header)) }))
@@ -55,18 +55,18 @@ impl Lease for LeaseService {
 
     async fn lease_keep_alive(
         &self,
-        request: Incoming<Streaming<LeaseKeepAliveRequest>>,
+        request: tonic::Request<Streaming<LeaseKeepAliveRequest>>,
     ) -> Result<Response<Self::LeaseKeepAliveStream>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let (metadata, _, requests) = request.into_parts();
         Ok(member.streaming(&metadata, renewals(member.clone(), requests)))
     }
 
     async fn lease_time_to_live(
         &self,
-        request: Incoming<LeaseTimeToLiveRequest>,
+        request: tonic::Request<LeaseTimeToLiveRequest>,
     ) -> Result<Response<LeaseTimeToLiveResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let LeaseTimeToLiveRequest { id, keys } = request.into_inner();
         let request = || Request::LeaseTimeToLive { id, keys };
         let first = member.handle.request(request(), None);
@@ -81,9 +81,9 @@ impl Lease for LeaseService {
 
     async fn lease_leases(
         &self,
-        request: Incoming<LeaseLeasesRequest>,
+        request: tonic::Request<LeaseLeasesRequest>,
     ) -> Result<Response<LeaseLeasesResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let reply = member.request(Request::LeaseLeases).await?;
         let (header, leases) = expect_body!(reply, ResponseBody::LeaseLeases { leases } => leases);
         let header = Some(convert::header(header));
@@ -106,7 +106,7 @@ fn renewals(
             waiting.push_back(match request {
                 Ok(LeaseKeepAliveRequest { id }) => {
                     let reply = member.handle.request(Request::LeaseKeepAlive { id }, None);
-                    renewed(member.clone(), id, reply).boxed()
+                    renewal_response(member.clone(), id, reply).boxed()
                 }
                 Err(status) => std::future::ready(Err(guard::too_large(&status).unwrap_or(status))).boxed(),
             });
@@ -136,7 +136,7 @@ async fn retry_after_leader_change(
 }
 
 /// Builds the response to a renewal. An unknown or expired lease gets a TTL of 0, and the stream stays open.
-async fn renewed(
+async fn renewal_response(
     member: Arc<Member>,
     id: i64,
     reply: impl Future<Output = Result<Reply, Error>>,

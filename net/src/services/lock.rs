@@ -4,7 +4,7 @@ use cairn_client::proto::v3lockpb::lock_server::Lock;
 use cairn_client::proto::v3lockpb::{LockRequest, LockResponse, UnlockRequest, UnlockResponse};
 use cairn_core::api::{DeleteRangeRequest, Request, ResponseBody};
 use cairn_core::error::Error;
-use tonic::{Request as Incoming, Response, Status};
+use tonic::{Response, Status};
 
 use super::{Member, expect_body, recipe};
 use crate::convert;
@@ -15,8 +15,8 @@ pub(super) struct LockService(pub(super) Member);
 
 #[tonic::async_trait]
 impl Lock for LockService {
-    async fn lock(&self, request: Incoming<LockRequest>) -> Result<Response<LockResponse>, Status> {
-        let member = self.0.for_caller(&request);
+    async fn lock(&self, request: tonic::Request<LockRequest>) -> Result<Response<LockResponse>, Status> {
+        let member = self.0.for_request(&request);
         let LockRequest { name, lease } = request.into_inner();
         let expired = Error::Other("mutex: session is expired".to_owned());
         let contender = recipe::Contender { name, lease, value: None, expired };
@@ -24,8 +24,11 @@ impl Lock for LockService {
         Ok(Response::new(LockResponse { header: Some(convert::header(held.header)), key: held.key }))
     }
 
-    async fn unlock(&self, request: Incoming<UnlockRequest>) -> Result<Response<UnlockResponse>, Status> {
-        let member = self.0.for_caller(&request);
+    async fn unlock(
+        &self,
+        request: tonic::Request<UnlockRequest>,
+    ) -> Result<Response<UnlockResponse>, Status> {
+        let member = self.0.for_request(&request);
         let delete = DeleteRangeRequest { key: request.into_inner().key, ..DeleteRangeRequest::default() };
         let reply =
             member.handle.request(Request::DeleteRange(delete), None).await.map_err(recipe::unknown)?;

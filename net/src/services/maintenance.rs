@@ -15,7 +15,7 @@ use futures::StreamExt;
 use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request as Incoming, Response, Status};
+use tonic::{Response, Status};
 
 use super::{Export, Member, Outgoing, expect_body, mismatch};
 use crate::convert;
@@ -36,8 +36,8 @@ pub(super) struct MaintenanceService(pub(super) Member);
 
 #[tonic::async_trait]
 impl Maintenance for MaintenanceService {
-    async fn alarm(&self, request: Incoming<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
-        let member = self.0.for_caller(&request);
+    async fn alarm(&self, request: tonic::Request<AlarmRequest>) -> Result<Response<AlarmResponse>, Status> {
+        let member = self.0.for_request(&request);
         let alarm = convert::alarm_request(request.into_inner()).map_err(convert::status)?;
         let reply = member.request(Request::Alarm(alarm)).await?;
         let (header, alarms) = expect_body!(reply, ResponseBody::Alarm { alarms } => alarms);
@@ -45,8 +45,11 @@ impl Maintenance for MaintenanceService {
         Ok(Response::new(AlarmResponse { header, alarms: convert::alarm_members(alarms) }))
     }
 
-    async fn status(&self, request: Incoming<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        let member = self.0.for_caller(&request);
+    async fn status(
+        &self,
+        request: tonic::Request<StatusRequest>,
+    ) -> Result<Response<StatusResponse>, Status> {
+        let member = self.0.for_request(&request);
         let reply = member.request(Request::Status).await?;
         let (header, status) = expect_body!(reply, ResponseBody::Status(status) => status);
         let info = &member.info;
@@ -55,24 +58,27 @@ impl Maintenance for MaintenanceService {
 
     async fn defragment(
         &self,
-        request: Incoming<DefragmentRequest>,
+        request: tonic::Request<DefragmentRequest>,
     ) -> Result<Response<DefragmentResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let reply = member.request(Request::Defragment).await?;
         expect_body!(reply, ResponseBody::Defragment => ());
         // The header is absent, as in etcd.
         Ok(Response::new(DefragmentResponse { header: None }))
     }
 
-    async fn hash(&self, request: Incoming<HashRequest>) -> Result<Response<HashResponse>, Status> {
-        let member = self.0.for_caller(&request);
+    async fn hash(&self, request: tonic::Request<HashRequest>) -> Result<Response<HashResponse>, Status> {
+        let member = self.0.for_request(&request);
         let reply = member.request(Request::Hash).await?;
         let (header, hash) = expect_body!(reply, ResponseBody::Hash { hash } => hash);
         Ok(Response::new(HashResponse { header: Some(convert::header(header)), hash }))
     }
 
-    async fn hash_kv(&self, request: Incoming<HashKvRequest>) -> Result<Response<HashKvResponse>, Status> {
-        let member = self.0.for_caller(&request);
+    async fn hash_kv(
+        &self,
+        request: tonic::Request<HashKvRequest>,
+    ) -> Result<Response<HashKvResponse>, Status> {
+        let member = self.0.for_request(&request);
         let reply = member.request(Request::HashKv { revision: request.into_inner().revision }).await?;
         let (header, (hash, compact_revision, hash_revision)) = expect_body!(
             reply,
@@ -87,9 +93,9 @@ impl Maintenance for MaintenanceService {
 
     async fn snapshot(
         &self,
-        request: Incoming<SnapshotRequest>,
+        request: tonic::Request<SnapshotRequest>,
     ) -> Result<Response<Self::SnapshotStream>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let mut reply = member.request(Request::Snapshot).await?;
         let Some(view) = reply.view.take() else { return Err(mismatch(&reply)) };
         let claim = member.info.budget.claim(SNAPSHOT_BYTES, None).await.map_err(convert::status)?;
@@ -113,9 +119,9 @@ impl Maintenance for MaintenanceService {
 
     async fn move_leader(
         &self,
-        request: Incoming<MoveLeaderRequest>,
+        request: tonic::Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let reply = member.request(Request::MoveLeader { target: request.into_inner().target_id }).await?;
         expect_body!(reply, ResponseBody::MoveLeader => ());
         Ok(Response::new(MoveLeaderResponse { header: None }))
@@ -123,9 +129,9 @@ impl Maintenance for MaintenanceService {
 
     async fn downgrade(
         &self,
-        request: Incoming<DowngradeRequest>,
+        request: tonic::Request<DowngradeRequest>,
     ) -> Result<Response<DowngradeResponse>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let DowngradeRequest { action, version } = request.into_inner();
         let action = match Action::try_from(action) {
             Ok(Action::Validate) => DowngradeAction::Validate,

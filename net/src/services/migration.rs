@@ -4,7 +4,7 @@
 use cairn_client::proto::migrationpb::migration_server::Migration;
 use cairn_client::proto::migrationpb::{Command, StatusRequest, StatusResponse};
 use cairn_core::api::{MigrationRequest, Request, ResponseBody};
-use tonic::{Request as Incoming, Response, Status};
+use tonic::{Response, Status};
 
 use super::{Member, expect_body};
 use crate::convert;
@@ -21,12 +21,15 @@ async fn submit(member: &Member, request: MigrationRequest) -> Result<Response<S
 
 #[tonic::async_trait]
 impl Migration for MigrationService {
-    async fn status(&self, request: Incoming<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        submit(&self.0.for_caller(&request), MigrationRequest::Status).await
+    async fn status(
+        &self,
+        request: tonic::Request<StatusRequest>,
+    ) -> Result<Response<StatusResponse>, Status> {
+        submit(&self.0.for_request(&request), MigrationRequest::Status).await
     }
 
-    async fn apply(&self, request: Incoming<Command>) -> Result<Response<StatusResponse>, Status> {
-        let member = self.0.for_caller(&request);
+    async fn apply(&self, request: tonic::Request<Command>) -> Result<Response<StatusResponse>, Status> {
+        let member = self.0.for_request(&request);
         let op = convert::migration_op(request.into_inner())?;
         submit(&member, MigrationRequest::Change(op)).await
     }

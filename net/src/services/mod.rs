@@ -41,7 +41,6 @@ use cairn_core::error::Error;
 use cairn_core::mvcc::StoreView;
 use cairn_core::types::KeyValue;
 use futures::{Stream, TryFutureExt};
-use tokio::sync::watch as cell;
 use tonic::codec::CompressionEncoding;
 use tonic::metadata::MetadataMap;
 use tonic::service::Routes;
@@ -72,7 +71,7 @@ type Outgoing<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 /// A snapshot's size and contents.
 pub type Export = (u64, Box<dyn Read + Send>);
 
-/// Reads pinned views. All methods are called on threads that may block.
+/// Reads store views. All methods are called on threads that may block.
 pub trait Views: Send + Sync {
     /// Reads keys at the revision that `request` names.
     ///
@@ -114,7 +113,7 @@ pub struct ServerInfo {
     pub election_timeout: Duration,
     /// The memory budget for large responses.
     pub budget: Budget,
-    /// Reads pinned views.
+    /// Reads store views.
     pub views: Arc<dyn Views>,
     /// Authenticates clients.
     pub auth: Arc<Authenticator>,
@@ -122,7 +121,7 @@ pub struct ServerInfo {
     pub reports: Reports,
     /// Becomes false when the member is stopping. The health service then reports NOT_SERVING, and open
     /// streams end.
-    pub serving: cell::Receiver<bool>,
+    pub serving: tokio::sync::watch::Receiver<bool>,
 }
 
 impl std::fmt::Debug for ServerInfo {
@@ -174,7 +173,7 @@ pub fn router(admission: Admission, info: ServerInfo) -> Routes {
     routes.prepare()
 }
 
-/// A service's access to the member.
+/// The handle through which a service submits requests to the member, and the server's configuration.
 #[derive(Clone, Debug)]
 struct Member {
     handle: ClientHandle,
@@ -182,13 +181,13 @@ struct Member {
 }
 
 impl Member {
-    /// Returns the access on behalf of the client that sent `request`.
-    fn for_caller<T>(&self, request: &tonic::Request<T>) -> Self {
-        self.for_client(request.extensions().get().cloned().expect("the guard admits every call"))
+    /// Returns a `Member` whose requests run as the client that sent `request`.
+    fn for_request<T>(&self, request: &tonic::Request<T>) -> Self {
+        self.with_handle(request.extensions().get().cloned().expect("the guard admits every call"))
     }
 
-    /// Returns the access on behalf of an admitted client.
-    fn for_client(&self, handle: ClientHandle) -> Self {
+    /// Returns a `Member` whose requests run as the admitted client of `handle`.
+    fn with_handle(&self, handle: ClientHandle) -> Self {
         Self { handle, info: self.info.clone() }
     }
 
@@ -216,20 +215,20 @@ impl Member {
 
     /// Completes with etcd's error when a stream must end: when the member stops or, if the client requires a
     /// leader, after three election timeouts without a leader.
-    fn end(&self, metadata: &MetadataMap) -> impl Future<Output = Error> + Send + use<> {
+    fn stream_end(&self, metadata: &MetadataMap) -> impl Future<Output = Error> + Send + use<> {
         let required = metadata.get(guard::REQUIRE_LEADER).is_some_and(|value| value.as_bytes() == b"true");
         let timeout = required.then_some(self.info.election_timeout * LEADERLESS_TIMEOUTS);
-        ended(self.info.serving.clone(), self.handle.status(), timeout)
+        wait_for_stream_end(self.info.serving.clone(), self.handle.status(), timeout)
     }
 
-    /// Turns `stream` into a response that ends when [`Self::end`] completes.
+    /// Turns `stream` into a response that ends when [`Self::stream_end`] completes.
     fn streaming<T: Send + 'static>(
         &self,
         metadata: &MetadataMap,
         stream: impl Stream<Item = Result<T, Status>> + Send + 'static,
     ) -> Response<Outgoing<T>> {
         // Poll `end` only after a wake-up, because each poll takes locks that all streams share.
-        let (mut end, may_end) = (Box::pin(self.end(metadata)), WakeFlag::new());
+        let (mut end, may_end) = (Box::pin(self.stream_end(metadata)), WakeFlag::new());
         let mut open = Some(Box::pin(stream));
         let bounded = futures::stream::poll_fn(move |cx| {
             let Some(stream) = &mut open else { return Poll::Ready(None) };
@@ -244,14 +243,14 @@ impl Member {
 }
 
 /// Completes when an open stream must end, with the reason.
-async fn ended(
-    mut serving: cell::Receiver<bool>,
-    status: cell::Receiver<MemberStatus>,
+async fn wait_for_stream_end(
+    mut serving: tokio::sync::watch::Receiver<bool>,
+    status: tokio::sync::watch::Receiver<MemberStatus>,
     timeout: Option<Duration>,
 ) -> Error {
     let leaderless = async {
         match timeout {
-            Some(timeout) => leader_lost(status, timeout).await,
+            Some(timeout) => wait_for_leader_loss(status, timeout).await,
             None => std::future::pending().await,
         }
     };
@@ -263,7 +262,7 @@ async fn ended(
 }
 
 /// Completes when the member has had no leader for the whole of `timeout`.
-async fn leader_lost(mut status: cell::Receiver<MemberStatus>, timeout: Duration) {
+async fn wait_for_leader_loss(mut status: tokio::sync::watch::Receiver<MemberStatus>, timeout: Duration) {
     loop {
         if status.wait_for(|status| status.leader == 0).await.is_err() {
             // The member is stopping; the stream ends for that reason.

@@ -1,4 +1,4 @@
-//! `RangeStream`: a range that is sent in chunks from one pinned view, as in etcd 3.7.
+//! `RangeStream`: a range that is sent in chunks from one store view, as in etcd 3.7.
 //!
 //! The view is pinned after a read with the same consistency and caller has succeeded, and is read at that
 //! read's revision. So a stream is as linearizable as a range, and reveals no more than a range would. The

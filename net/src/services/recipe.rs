@@ -28,8 +28,8 @@ use crate::reply::unexpected_reply;
 
 /// The TTL in seconds of the lease that is granted to a contender without a lease.
 const SESSION_TTL: i64 = 60;
-/// How often such a lease is renewed while its contender waits.
-const RENEWAL: Duration = Duration::from_secs(SESSION_TTL as u64 / 3);
+/// How often a session lease is renewed while its contender waits.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(SESSION_TTL as u64 / 3);
 
 /// Converts an error as etcd does for these services: the code is `Unknown`, and the message is unchanged.
 pub(super) fn unknown(error: Error) -> Status {
@@ -38,7 +38,7 @@ pub(super) fn unknown(error: Error) -> Status {
 
 /// A holder's key, with the header of the request that created or confirmed it.
 #[derive(Clone, Debug)]
-pub(super) struct Held {
+pub(super) struct HeldKey {
     pub(super) header: Header,
     pub(super) key: Bytes,
     pub(super) create_revision: i64,
@@ -58,13 +58,17 @@ pub(super) struct Contender {
 }
 
 /// Waits until the contender is the holder. If the future is dropped, the contender leaves the queue.
-pub(super) async fn contend(handle: &ClientHandle, contender: Contender) -> Result<Held, Error> {
+pub(super) async fn contend(handle: &ClientHandle, contender: Contender) -> Result<HeldKey, Error> {
     let (sender, held) = oneshot::channel();
     tokio::spawn(Source::inherited(run(handle.clone(), contender, sender)));
     held.await.unwrap_or(Err(Error::Stopped))
 }
 
-async fn run(handle: ClientHandle, contender: Contender, mut sender: oneshot::Sender<Result<Held, Error>>) {
+async fn run(
+    handle: ClientHandle,
+    contender: Contender,
+    mut sender: oneshot::Sender<Result<HeldKey, Error>>,
+) {
     let granted = match contender.lease {
         0 => match grant(&handle).await {
             Ok(lease) => Some(lease),
@@ -122,7 +126,7 @@ async fn grant(handle: &ClientHandle) -> Result<LeaseId, Error> {
 async fn renew(handle: &ClientHandle, granted: Option<LeaseId>, contender: &Contender) -> Error {
     let Some(id) = granted else { return std::future::pending().await };
     loop {
-        tokio::time::sleep(RENEWAL).await;
+        tokio::time::sleep(RENEWAL_INTERVAL).await;
         // A failed renewal may succeed a little later; a TTL of 0 is final.
         if let Ok(reply) = handle.request(Request::LeaseKeepAlive { id }, None).await
             && matches!(reply.response.body, ResponseBody::LeaseKeepAlive { ttl: ..=0, .. })
@@ -165,8 +169,8 @@ async fn enter(handle: &ClientHandle, contender: &Contender, lease: LeaseId) -> 
 }
 
 /// Waits until the contender's key is the oldest under its prefix, and checks that it still exists.
-async fn wait(handle: &ClientHandle, contender: &Contender, entry: &Entry) -> Result<Held, Error> {
-    let held = |header| Held {
+async fn wait(handle: &ClientHandle, contender: &Contender, entry: &Entry) -> Result<HeldKey, Error> {
+    let held = |header| HeldKey {
         header,
         key: entry.key.clone(),
         create_revision: entry.create_revision,
@@ -298,7 +302,7 @@ pub(super) fn prefix(name: &[u8]) -> Bytes {
     [name, b"/"].concat().into()
 }
 
-/// Returns a lease's key: the prefix and the lease id in signed hexadecimal, as Go formats it.
+/// Returns a lease's key: the prefix and the lease ID in signed hexadecimal, as Go formats it.
 fn lease_key(prefix: &[u8], lease: LeaseId) -> Bytes {
     let sign = if lease < 0 { "-" } else { "" };
     [prefix, format!("{sign}{:x}", lease.unsigned_abs()).as_bytes()].concat().into()

@@ -12,7 +12,7 @@ use tonic::Code;
 
 use crate::call_report::{Breakdown, Contents, Report};
 use crate::stages::Timing;
-use crate::trace::{Sampled, Tracer};
+use crate::trace::{TraceContext, Tracer};
 
 /// Receives the reports of calls.
 pub trait CallLog: Send + Sync {
@@ -53,7 +53,7 @@ pub struct Reports {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ActiveCall {
     pub(super) started: Instant,
-    sampled: Option<Sampled>,
+    sampled: Option<TraceContext>,
 }
 
 impl Reports {

@@ -23,7 +23,7 @@ use tokio::sync::mpsc;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
 use tonic::server::NamedService;
-use tonic::{Code, Request as Incoming, Response, Status, Streaming};
+use tonic::{Code, Response, Status, Streaming};
 use tower::Service;
 
 use super::{Member, Outgoing, guard};
@@ -33,18 +33,18 @@ use crate::fair::Source;
 
 /// After this many requests, the reader waits until the body is polled again, because each request may add a
 /// response. If the client is not reading, flow control then stops its requests.
-const REQUESTS_UNREAD: u32 = 16;
+const UNREAD_REQUESTS_MAX: u32 = 16;
 
 /// Implements `etcdserverpb.Watch`.
 #[derive(Debug)]
 struct WatchService(Member);
 
 /// Builds the service with its custom response body.
-pub(super) fn server(member: Member, receive_bytes_max: usize) -> WithBody {
+pub(super) fn server(member: Member, receive_bytes_max: usize) -> WatchServerWrapper {
     let service = WatchServer::new(WatchService(member))
         .max_decoding_message_size(receive_bytes_max)
         .accept_compressed(CompressionEncoding::Gzip);
-    WithBody(service)
+    WatchServerWrapper(service)
 }
 
 #[tonic::async_trait]
@@ -53,15 +53,15 @@ impl Watch for WatchService {
 
     async fn watch(
         &self,
-        request: Incoming<Streaming<WatchRequest>>,
+        request: tonic::Request<Streaming<WatchRequest>>,
     ) -> Result<Response<Self::WatchStream>, Status> {
-        let member = self.0.for_caller(&request);
+        let member = self.0.for_request(&request);
         let (metadata, _, requests) = request.into_parts();
         let watcher = WatchStream::open(&member.handle).map_err(convert::status)?;
         let (to_body, reader_events) = mpsc::channel(1);
         let (resume, resumed) = mpsc::channel(1);
         let target = watcher.control();
-        let end = member.end(&metadata).boxed();
+        let end = member.stream_end(&metadata).boxed();
         tokio::spawn(Source::inherited(async move {
             tokio::select! {
                 result = forward(requests, &target, &to_body, resumed) => {
@@ -75,24 +75,24 @@ impl Watch for WatchService {
         }));
         let body = Responses::new(member.clone(), watcher, reader_events, resume, end);
         let mut response: Response<Self::WatchStream> = Response::new(Box::pin(futures::stream::empty()));
-        response.extensions_mut().insert(Prepared(Arc::new(Mutex::new(Some(body)))));
+        response.extensions_mut().insert(ResponseBodySlot(Arc::new(Mutex::new(Some(body)))));
         Ok(response)
     }
 }
 
 /// Carries the body that replaces the generated service's body.
 #[derive(Clone)]
-struct Prepared(Arc<Mutex<Option<Responses>>>);
+struct ResponseBodySlot(Arc<Mutex<Option<Responses>>>);
 
 /// Wraps the generated service and replaces its response body, which would encode each response separately.
 #[derive(Clone, Debug)]
-pub(super) struct WithBody(WatchServer<WatchService>);
+pub(super) struct WatchServerWrapper(WatchServer<WatchService>);
 
-impl NamedService for WithBody {
+impl NamedService for WatchServerWrapper {
     const NAME: &'static str = <WatchServer<WatchService> as NamedService>::NAME;
 }
 
-impl Service<http::Request<Body>> for WithBody {
+impl Service<http::Request<Body>> for WatchServerWrapper {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = BoxFuture<'static, Result<http::Response<Body>, Infallible>>;
@@ -105,8 +105,8 @@ impl Service<http::Request<Body>> for WithBody {
         let call = self.0.call(request);
         Box::pin(async move {
             let mut response = call.await?;
-            let prepared = response.extensions_mut().remove::<Prepared>();
-            let body = prepared.and_then(|body| body.0.lock().unwrap_or_else(PoisonError::into_inner).take());
+            let slot = response.extensions_mut().remove::<ResponseBodySlot>();
+            let body = slot.and_then(|body| body.0.lock().unwrap_or_else(PoisonError::into_inner).take());
             Ok(match body {
                 Some(body) => response.map(|_| Body::new(body)),
                 None => response,
@@ -143,7 +143,7 @@ async fn forward(
             Err(status) => return Err(guard::too_large(&status).unwrap_or(status)),
         }
         unread += 1;
-        if unread == REQUESTS_UNREAD {
+        if unread == UNREAD_REQUESTS_MAX {
             unread = 0;
             if to_body.send(ReaderEvent::Paused).await.is_err() || resumed.recv().await.is_none() {
                 return Ok(());

@@ -52,7 +52,7 @@ struct Shared {
 
 /// The trace context of a sampled call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Sampled {
+pub(crate) struct TraceContext {
     trace: [u8; 16],
     /// The client's span.
     parent: Option<[u8; 8]>,
@@ -77,7 +77,7 @@ impl Tracer {
     }
 
     /// Decides whether to trace a call.
-    pub(crate) fn sample(&self, headers: &HeaderMap) -> Option<Sampled> {
+    pub(crate) fn sample(&self, headers: &HeaderMap) -> Option<TraceContext> {
         let parent = headers.get("traceparent").and_then(|parent| parse_parent(parent.as_bytes()));
         if let Some((sampled, wanted)) = parent {
             return wanted.then_some(sampled);
@@ -89,11 +89,11 @@ impl Tracer {
         let [.., a, b, c, d, e, f, g, h] = trace;
         let draw = u64::from_be_bytes([a, b, c, d, e, f, g, h]) >> 1;
         let bound = u128::from(self.0.sampling_rate) * (1 << 63) / u128::from(RATE_UNIT);
-        (u128::from(draw) < bound).then_some(Sampled { trace, parent: None })
+        (u128::from(draw) < bound).then_some(TraceContext { trace, parent: None })
     }
 
     /// Queues the trace of a finished call.
-    pub(crate) fn record(&self, sampled: Sampled, report: &Report) {
+    pub(crate) fn record(&self, sampled: TraceContext, report: &Report) {
         let sent = spans::of(sampled, report).map(|spans| self.0.traces.try_send(spans).is_ok());
         if sent != Some(true) {
             self.0.dropped.fetch_add(1, Ordering::Relaxed);
@@ -109,14 +109,14 @@ fn random<const N: usize>() -> Option<[u8; N]> {
 }
 
 /// Parses `version-trace-parent-flags`. Also returns whether the sampled flag is set.
-fn parse_parent(text: &[u8]) -> Option<(Sampled, bool)> {
+fn parse_parent(text: &[u8]) -> Option<(TraceContext, bool)> {
     let mut parts = text.split(|byte| *byte == b'-');
     let [version] = hex(parts.next()?)?;
     let (trace, parent, [flags]) = (hex(parts.next()?)?, hex(parts.next()?)?, hex(parts.next()?)?);
     // Later versions may have more parts.
     let well_formed = version != 0xff && (version > 0 || parts.next().is_none());
     let valid = well_formed && trace != [0; 16] && parent != [0; 8];
-    valid.then_some((Sampled { trace, parent: Some(parent) }, flags & 1 == 1))
+    valid.then_some((TraceContext { trace, parent: Some(parent) }, flags & 1 == 1))
 }
 
 /// Parses exactly `N` bytes of lower-case hexadecimal.

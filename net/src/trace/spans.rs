@@ -11,7 +11,7 @@ use cairn_client::proto::otlp::status::StatusCode;
 use cairn_client::proto::otlp::{AnyValue, KeyValue, Span, Status};
 use tonic::Code;
 
-use super::{Sampled, random};
+use super::{TraceContext, random};
 use crate::call_report::Report;
 use crate::stages::micros;
 
@@ -42,8 +42,8 @@ const CODES: [&str; 17] = [
     "UNAUTHENTICATED",
 ];
 
-/// Builds all spans of a call; `None` if no random ids can be generated.
-pub(super) fn of(sampled: Sampled, report: &Report) -> Option<Vec<Span>> {
+/// Builds all spans of a call; `None` if no random IDs can be generated.
+pub(super) fn of(sampled: TraceContext, report: &Report) -> Option<Vec<Span>> {
     let ids: [u8; 8 * SPANS_MAX] = random()?;
     let mut ids = ids.chunks(8).map(<[u8]>::to_vec);
     let start = report.started.duration_since(UNIX_EPOCH).unwrap_or_default();

@@ -30,17 +30,17 @@ pub(crate) fn run(tool: Tool, command: Command, shell: &CompletionCommand) -> Ou
         CompletionCommand::Powershell(_) => Shell::PowerShell,
     };
     let mut script = Vec::new();
-    generate(shell, &mut shown(tool, command), tool.name(), &mut script);
+    generate(shell, &mut hide_extensions(tool, command), tool.name(), &mut script);
     output::print(&script)
 }
 
 /// Hides Cairn's own commands and flags when the binary is invoked as `etcdctl`.
-fn shown(tool: Tool, command: Command) -> Command {
+fn hide_extensions(tool: Tool, command: Command) -> Command {
     let hidden = |order| tool == Tool::Etcdctl && order >= BEYOND_ETCDCTL;
     command
         .mut_args(|flag| if hidden(flag.get_display_order()) { flag.hide(true) } else { flag })
         .mut_subcommands(|command| {
             let hide = hidden(command.get_display_order());
-            shown(tool, if hide { command.hide(true) } else { command })
+            hide_extensions(tool, if hide { command.hide(true) } else { command })
         })
 }

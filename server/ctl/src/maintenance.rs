@@ -18,8 +18,8 @@ use crate::parse::member_id;
 use crate::progress::Progress;
 
 /// A snapshot consists of whole database pages followed by a SHA-256 digest.
-const PAGE: u64 = 512;
-const DIGEST: u64 = 32;
+const PAGE_BYTES: u64 = 512;
+const DIGEST_BYTES: u64 = 32;
 
 /// The flags of `defrag`.
 #[derive(Debug, Args)]
@@ -154,7 +154,7 @@ pub(crate) async fn save(client: &Client, endpoint: &str, mut file: File) -> Out
         progress.set(size, Some(size + part.remaining_bytes));
     }
     drop(progress);
-    if size % PAGE != DIGEST {
+    if size % PAGE_BYTES != DIGEST_BYTES {
         let text = format!("sha256 checksum not found [bytes: {size}]");
         return Err(CtlError::new(EXIT_INTERRUPTED, text));
     }

@@ -28,7 +28,7 @@ use crate::usage::BEYOND_ETCDCTL;
 use crate::watch::ResumingWatcher;
 
 /// The number of keys per range request.
-const PAGE: i64 = 1000;
+const PAGE_KEYS: i64 = 1000;
 /// The interval between lines that show the number of copied changes.
 const REPORT_PERIOD: Duration = Duration::from_secs(30);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -159,7 +159,7 @@ impl Mirror<'_> {
             let request = pb::RangeRequest {
                 key,
                 range_end: range_end.clone(),
-                limit: PAGE,
+                limit: PAGE_KEYS,
                 revision,
                 ..Default::default()
             };

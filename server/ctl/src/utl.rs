@@ -37,12 +37,12 @@ struct Utl {
     #[arg(short = 'w', long, global = true, default_value = "simple")]
     write_out: String,
     #[command(subcommand)]
-    command: Own,
+    command: EtcdutlCommand,
 }
 
 /// The commands when the binary is invoked as `etcdutl`.
 #[derive(Debug, Subcommand)]
-enum Own {
+enum EtcdutlCommand {
     #[command(flatten)]
     Utl(UtlCommand),
     /// Prints the version of etcdutl
@@ -140,12 +140,14 @@ pub(crate) fn main(line: &[OsString]) -> Outcome {
     };
     let utl: Utl = crate::parsed(&matches)?;
     match utl.command {
-        Own::Utl(command) => run(&utl.write_out, command),
-        Own::Version(_) => {
+        EtcdutlCommand::Utl(command) => run(&utl.write_out, command),
+        EtcdutlCommand::Version(_) => {
             let version = crate::ETCDCTL_VERSION;
             output::print_line(&format!("etcdutl version: {version}\nAPI version: 3.4"))
         }
-        Own::Help(words) => output::print(usage::topic(Tool::Etcdutl, &command, &words.args).as_bytes()),
+        EtcdutlCommand::Help(words) => {
+            output::print(usage::topic(Tool::Etcdutl, &command, &words.args).as_bytes())
+        }
     }
 }
 

@@ -224,7 +224,7 @@ impl Hub {
         if requested_id != 0 && state.watchers.contains_key(&requested_id) {
             return self.refuse(client, "mvcc: duplicate watch ID provided on the WatchStream".to_owned());
         }
-        let id = if requested_id != 0 { requested_id } else { state.free_id() };
+        let id = if requested_id != 0 { requested_id } else { state.allocate_id() };
         state.watchers.insert(id, 0);
         let watcher = Watcher {
             client,
@@ -586,7 +586,9 @@ impl Hub {
         let done = self.feeds[&main].done;
         let same = |id: &i64| *id != main && self.feeds[id].created && self.feeds[id].done == done;
         for id in ids.iter().copied().filter(same).collect::<Vec<_>>() {
-            for watcher in mem::take(&mut self.feeds.get_mut(&id).expect("it was just found").watchers) {
+            for watcher in
+                mem::take(&mut self.feeds.get_mut(&id).expect("the entry was found above").watchers)
+            {
                 self.attached -= 1;
                 self.attach(main, watcher);
             }

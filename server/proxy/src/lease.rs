@@ -20,15 +20,15 @@ use tower::service_fn;
 use super::{Pool, credentials, token_metadata};
 
 /// The maximum number of concurrent renewals per stream.
-const CONCURRENT: usize = 32;
+const CONCURRENT_RENEWALS_MAX: usize = 32;
 /// Above this number of slots, the slots of idle leases are removed.
-const KEPT: usize = 4096;
+const SLOT_EVICTION_THRESHOLD: usize = 4096;
 /// The maximum time for which a response is reused.
 const SHARED_MAX: Duration = Duration::from_secs(60);
 
 /// A client's credentials and a lease ID.
 type Key = (Vec<u8>, i64);
-type Last = Option<(Instant, LeaseKeepAliveResponse)>;
+type LastRenewal = Option<(Instant, LeaseKeepAliveResponse)>;
 
 /// The LeaseKeepAlive service, with the latest response for each lease.
 #[derive(Clone, Debug, Default)]
@@ -37,7 +37,7 @@ pub(crate) struct Renewals(Arc<Mutex<HashMap<Key, Arc<Slot>>>>);
 #[derive(Debug, Default)]
 struct Slot {
     /// Locked during the upstream request.
-    last: tokio::sync::Mutex<Last>,
+    last: tokio::sync::Mutex<LastRenewal>,
 }
 
 impl Renewals {
@@ -59,7 +59,7 @@ impl Renewals {
                         renewals.renew((credentials(&metadata), id), pool, token_metadata(&metadata)).await
                     }
                 });
-                Ok::<_, Status>(Response::new(responses.buffered(CONCURRENT)))
+                Ok::<_, Status>(Response::new(responses.buffered(CONCURRENT_RENEWALS_MAX)))
             }
         });
         Grpc::new(MessageCodec::<LeaseKeepAliveResponse, LeaseKeepAliveRequest>::default())
@@ -71,10 +71,10 @@ impl Renewals {
 
     fn slot(&self, key: Key) -> Arc<Slot> {
         let mut slots = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if slots.len() >= KEPT {
+        if slots.len() >= SLOT_EVICTION_THRESHOLD {
             let now = Instant::now();
             slots.retain(|_, slot| {
-                let idle = |last: &Last| last.as_ref().is_none_or(|(at, _)| now > *at + SHARED_MAX);
+                let idle = |last: &LastRenewal| last.as_ref().is_none_or(|(at, _)| now > *at + SHARED_MAX);
                 Arc::strong_count(slot) > 1 || !slot.last.try_lock().is_ok_and(|last| idle(&last))
             });
         }

@@ -33,7 +33,7 @@ use pb::response_op::Response as OpResponse;
 /// transaction.
 const TARGETS_MAX: usize = 120;
 /// The maximum number of leasing keys that are removed concurrently.
-pub(crate) const CONCURRENT: usize = 16;
+pub(crate) const CONCURRENT_REMOVALS_MAX: usize = 16;
 /// The value with which a writer asks the owner to release a key.
 pub(crate) const REVOKE: &[u8] = b"REVOKE";
 
@@ -328,14 +328,15 @@ impl GrpcProxy {
             let mut ops = reply.responses.into_iter();
             if reply.succeeded {
                 let result = ops.next().and_then(|op| op.response);
-                let result = result
-                    .ok_or_else(|| Status::internal("the member's response lacks the result of the write"))?;
+                let result = result.ok_or_else(|| {
+                    Status::internal("the member's response does not contain the result of the write")
+                })?;
                 write.succeeded(header, ops);
                 return Ok((reply.header, result));
             }
             let blockers = write.refused(ops);
             let removals = blockers.into_iter().map(|row| self.remove(leasing, metadata, row));
-            let mut removals = stream::iter(removals).buffer_unordered(CONCURRENT);
+            let mut removals = stream::iter(removals).buffer_unordered(CONCURRENT_REMOVALS_MAX);
             while let Some(removed) = removals.next().await {
                 removed?;
             }

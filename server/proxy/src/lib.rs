@@ -146,7 +146,7 @@ impl GrpcProxy {
             Ok(Err(status)) if status.code() == Code::PermissionDenied => Ok(()),
             Ok(Err(status)) if error::of(&status) == Error::UserEmpty => Ok(()),
             Ok(Err(status)) => Err(status.message().to_owned()),
-            Err(_) => Err("no response in time".to_owned()),
+            Err(_) => Err("timed out waiting for a response".to_owned()),
         }
     }
 

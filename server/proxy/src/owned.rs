@@ -25,7 +25,7 @@ const BYTES_MAX: usize = 64 << 20;
 /// time.
 const BACKOFF: Duration = Duration::from_secs(2);
 /// A key that has not been read for this long is released.
-const IDLE: Duration = Duration::from_secs(60);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The ownership state of all keys.
 #[derive(Debug, Default)]
@@ -277,8 +277,9 @@ impl Owned {
 
     /// Releases idle keys, and removes entries that hold no state.
     pub(crate) fn remove_idle(&mut self, now: Instant) {
-        let idle =
-            |state: &Key| state.writes == 0 && state.row.as_ref().is_some_and(|row| row.used + IDLE < now);
+        let idle = |state: &Key| {
+            state.writes == 0 && state.row.as_ref().is_some_and(|row| row.used + IDLE_TIMEOUT < now)
+        };
         let idle: Vec<_> = self.keys.iter().filter(|(_, state)| idle(state)).collect();
         let idle: Vec<(Bytes, i64)> =
             idle.into_iter().map(|(key, state)| (key.clone(), state.created)).collect();
@@ -426,9 +427,9 @@ mod tests {
         assert_eq!(owned.attempt(&key, now), None);
         assert!(owned.attempt(&key, now + BACKOFF).is_some());
         let (mut owned, key) = owner(now);
-        owned.remove_idle(now + IDLE);
+        owned.remove_idle(now + IDLE_TIMEOUT);
         assert_eq!(owned.take_released(), []);
-        owned.remove_idle(now + 2 * IDLE);
+        owned.remove_idle(now + 2 * IDLE_TIMEOUT);
         assert_eq!((owned.take_released(), owned.keys.len(), owned.bytes), (vec![(key, 5)], 0, 0));
     }
 }

@@ -18,17 +18,17 @@ use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
 
 use super::GrpcProxy;
-use super::leasing::{CONCURRENT, Leasing, REVOKE, delete, is_created};
+use super::leasing::{CONCURRENT_REMOVALS_MAX, Leasing, REVOKE, delete, is_created};
 use pb::kv_client::KvClient;
 use pb::lease_client::LeaseClient;
 
 /// The TTL of the proxy's lease, in seconds. Writers wait this long for a proxy that was killed.
-const TTL: i64 = 10;
+const TTL_SECONDS: i64 = 10;
 /// How long the proxy relies on the lease after it has sent a renewal. The rest of the TTL allows for clock
 /// drift.
-const TRUST: Duration = Duration::from_secs(6);
+const TRUST_PERIOD: Duration = Duration::from_secs(6);
 /// The interval between renewals, and the timeout of each renewal.
-const RENEWAL: Duration = Duration::from_secs(2);
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(2);
 /// The pause before a failed request is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The pause before a new session is started.
@@ -75,7 +75,7 @@ impl GrpcProxy {
             let lease = self.leasing.as_ref().and_then(|leasing| leasing.owned().close());
             if let Some(id) = lease {
                 let mut client = LeaseClient::new(self.pool.clone());
-                let _ = timeout(RENEWAL, client.lease_revoke(pb::LeaseRevokeRequest { id })).await;
+                let _ = timeout(RENEWAL_INTERVAL, client.lease_revoke(pb::LeaseRevokeRequest { id })).await;
             }
         })
     }
@@ -84,9 +84,9 @@ impl GrpcProxy {
     async fn open_session(&self, leasing: &Leasing) -> Result<(i64, i64), Status> {
         let revision = self.read_revision(leasing).await?;
         let start = Instant::now();
-        let grant = pb::LeaseGrantRequest { id: 0, ttl: TTL };
+        let grant = pb::LeaseGrantRequest { id: 0, ttl: TTL_SECONDS };
         let lease = LeaseClient::new(self.pool.clone()).lease_grant(grant).await?.into_inner().id;
-        leasing.owned().open(lease, start + TRUST);
+        leasing.owned().open(lease, start + TRUST_PERIOD);
         Ok((lease, revision))
     }
 
@@ -110,19 +110,19 @@ impl GrpcProxy {
     /// Renews the lease until it expires or anonymous reads are refused. Returns the reason.
     async fn keep_session(&self, leasing: &Leasing, lease: i64) -> Status {
         loop {
-            sleep(RENEWAL).await;
+            sleep(RENEWAL_INTERVAL).await;
             leasing.owned().remove_idle(Instant::now());
             leasing.released.notify_one();
             let start = Instant::now();
-            match timeout(RENEWAL, self.pool.renew_lease(lease, MetadataMap::new())).await {
+            match timeout(RENEWAL_INTERVAL, self.pool.renew_lease(lease, MetadataMap::new())).await {
                 Ok(Ok(renewed)) if renewed.ttl == 0 => {
                     return Status::not_found("the proxy's lease has ended");
                 }
-                Ok(Ok(_)) => leasing.owned().renewed(start + TRUST),
-                // The lease may still be alive. The proxy stops relying on it after `TRUST` in any case.
+                Ok(Ok(_)) => leasing.owned().renewed(start + TRUST_PERIOD),
+                // The lease may still be alive. The proxy stops relying on it after `TRUST_PERIOD` anyway.
                 Ok(Err(_)) | Err(_) => continue,
             }
-            if let Ok(Err(status)) = timeout(RENEWAL, self.read_revision(leasing)).await
+            if let Ok(Err(status)) = timeout(RENEWAL_INTERVAL, self.read_revision(leasing)).await
                 && is_refusal(&status)
             {
                 return status;
@@ -181,7 +181,7 @@ impl GrpcProxy {
                     leasing.owned().release(key, created);
                 }
             });
-            stream::iter(deletions).buffer_unordered(CONCURRENT).collect::<Vec<()>>().await;
+            stream::iter(deletions).buffer_unordered(CONCURRENT_REMOVALS_MAX).collect::<Vec<()>>().await;
         }
     }
 }

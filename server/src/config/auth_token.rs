@@ -19,7 +19,7 @@ pub(super) fn parse(spec: &str) -> Result<Option<JwtOptions>, (&'static str, Str
     let mut options: Vec<(&str, &str)> = Vec::new();
     for part in parts {
         let pair = part.split_once('=').filter(|(_, value)| !value.contains('='));
-        let (name, value) = pair.ok_or_else(|| (INVALID, format!("not an option: {part}")))?;
+        let (name, value) = pair.ok_or_else(|| (INVALID, format!("malformed option: {part}")))?;
         if options.iter().any(|(other, _)| *other == name) {
             return Err((INVALID, format!("given twice: {name}")));
         }
@@ -59,8 +59,8 @@ mod tests {
         for (spec, note) in [
             ("token", "unknown token type: token"),
             ("jwt", "sign-method is missing"),
-            ("jwt,sign-method", "not an option: sign-method"),
-            ("jwt,sign-method=a=b", "not an option: sign-method=a=b"),
+            ("jwt,sign-method", "malformed option: sign-method"),
+            ("jwt,sign-method=a=b", "malformed option: sign-method=a=b"),
             ("jwt,ttl=1m,ttl=2m", "given twice: ttl"),
             ("jwt,sign-method=RS256,ttl=-1m", "ttl is negative"),
         ] {

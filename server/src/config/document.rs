@@ -16,14 +16,15 @@ use serde_yaml_ng::{Mapping, Value};
 pub fn decode(bytes: Vec<u8>) -> io::Result<String> {
     let wide = |unit: fn([u8; 2]) -> u16| {
         let units = bytes[2..].chunks(2).map(|pair| unit([pair[0], pair.get(1).copied().unwrap_or(0)]));
-        char::decode_utf16(units).collect::<Result<String, _>>().map_err(|_| "it is not valid UTF-16")
+        char::decode_utf16(units).collect::<Result<String, _>>().map_err(|_| "the file is not valid UTF-16")
     };
     let text = match &bytes[..] {
         [0xff, 0xfe, ..] => wide(u16::from_le_bytes),
         [0xfe, 0xff, ..] => wide(u16::from_be_bytes),
         _ => {
             let text = bytes.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&bytes);
-            String::from_utf8(text.to_vec()).map_err(|_| "it is not UTF-8: save it in that encoding")
+            String::from_utf8(text.to_vec())
+                .map_err(|_| "the file is not valid UTF-8: save the file as UTF-8")
         }
     };
     text.map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))

@@ -9,7 +9,7 @@ use cairn_core::go::quote;
 
 use super::args::REMOVED;
 use super::table::{FLAGS, Flag, Kind, Status};
-use super::values::{Source, Values, suspicious};
+use super::values::{Source, Values, typo_hint};
 use super::{ConfigError, Notice};
 use crate::log::LogLevel;
 
@@ -49,7 +49,7 @@ pub(super) fn apply(
             // Report an invalid boolean with the same reason as the flag parser.
             let why = if flag.kind == Kind::Bool { "parse error".to_owned() } else { why };
             let error = ConfigError::new(format!("invalid value {} for {key}: {why}", quote(value)));
-            failure = Some(suspicious(value).into_iter().fold(error, ConfigError::note));
+            failure = Some(typo_hint(value).into_iter().fold(error, ConfigError::note));
             continue;
         }
         if flag.status == Status::Legacy {
@@ -60,7 +60,7 @@ pub(super) fn apply(
             "recognized and used environment variable",
             &[("variable-name", &key), ("variable-value", if secret(flag.name) { "***" } else { value })],
         ));
-        if let Some(hint) = suspicious(value).filter(|_| flag.name != "log-rotation-config-json") {
+        if let Some(hint) = typo_hint(value).filter(|_| flag.name != "log-rotation-config-json") {
             notices.push(Notice::new(LogLevel::Warn, hint, &[("environment-variable", &key)]));
         }
         values.insert(flag, Source::Env(key.clone()), value.clone());

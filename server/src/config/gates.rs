@@ -42,7 +42,11 @@ impl Default for Features {
 impl Features {
     /// Returns whether the gate is enabled. Panics if the name is unknown.
     pub fn enabled(&self, gate: &str) -> bool {
-        self.0.iter().find(|(name, ..)| *name == gate).map(|(.., on)| *on).expect("gate is in GATES")
+        self.0
+            .iter()
+            .find(|(name, ..)| *name == gate)
+            .map(|(.., on)| *on)
+            .expect("the gate is listed in GATES")
     }
 
     /// Returns the name, stage and state of every gate.
@@ -71,12 +75,12 @@ impl Features {
 pub(super) fn no_effect(gate: &str, on: bool) -> Option<&'static str> {
     match (gate, on) {
         ("StopGRPCServiceOnDefrag", true) => Some("requests are always served during a defragmentation"),
-        ("TxnModeWriteWithSharedBuffer", false) => Some("there is no such buffer"),
+        ("TxnModeWriteWithSharedBuffer", false) => Some("transactions do not use a shared read buffer"),
         ("LeaseCheckpoint" | "LeaseCheckpointPersist", false) => {
             Some("remaining TTLs are always checkpointed")
         }
-        ("SetMemberLocalAddr", true) => Some("peer connections leave from any local address"),
-        ("FastLeaseKeepAlive", false) => Some("a renewal only ever waits for leadership to be confirmed"),
+        ("SetMemberLocalAddr", true) => Some("peer connections are not bound to a local address"),
+        ("FastLeaseKeepAlive", false) => Some("a renewal waits only for the leadership check"),
         ("PriorityRequest", true) => Some("requests have no priorities"),
         _ => None,
     }

@@ -218,7 +218,7 @@ pub static FLAGS: &[Flag] = &[
     flag("Clustering", "v2-deprecation", "write-only", Enum(&["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"]), "3.5", NoOp("the v2 store is always kept"), "Phase of the v2 store's removal."),
     flag("Clustering", "enable-v2", "false", Bool, "3.4", Works, "Serve the keys of the v2 API."),
     flag("Clustering", "auto-promote", "false", Bool, "cairn", Works, "Promote learners as soon as they have caught up."),
-    flag("Clustering", "next-cluster-version-compatible", "false", Bool, "3.4.45", NoOp("data files of the next version are always refused"), "Accept data of the next version."),
+    flag("Clustering", "next-cluster-version-compatible", "false", Bool, "3.4.45", NoOp("a release opens any data whose features it knows"), "Accept data of the next version."),
     // Backups
     flag("Backups", "backup-dir", "", Str, "cairn", Works, "Directory for scheduled backups; the leader writes them."),
     flag("Backups", "backup-schedule", "24h", Str, "cairn", Works, "Interval such as 6h, or time of day in UTC such as 02:30."),

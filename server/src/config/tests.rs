@@ -593,7 +593,7 @@ fn a_byte_order_mark_selects_the_encoding() {
         assert_eq!(decode_text(bytes).unwrap(), text);
     }
     assert_eq!(decode_text(Vec::new()).unwrap(), "");
-    assert!(decode_text(b"name: \xe4".to_vec()).unwrap_err().to_string().contains("not UTF-8"));
+    assert!(decode_text(b"name: \xe4".to_vec()).unwrap_err().to_string().contains("not valid UTF-8"));
 }
 
 /// Images set `ETCD_VERSION`, and Kubernetes sets `ETCD_PORT` for a service named etcd.

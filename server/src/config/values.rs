@@ -70,27 +70,28 @@ impl Values {
     /// Applies the status of each flag that is set: copies aliases to their targets, warns about flags
     /// without effect, and fails on refused flags.
     pub(super) fn apply_statuses(&mut self, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
-        let explicit = gates::parse(self.str("feature-gates")).expect("checked when it was set");
+        let explicit =
+            gates::parse(self.str("feature-gates")).expect("the value was validated when it was set");
         for (name, (source, value)) in self.set.clone() {
             let flag = table::find(name).expect("only table flags are inserted");
             match flag.status {
                 Status::Works | Status::Legacy => {}
-                Status::NoOp(_) if same(flag, &value, flag.default) => {}
+                Status::NoOp(_) if is_same_value(flag, &value, flag.default) => {}
                 Status::NoOp(why) => notices.push(no_effect(&source, why)),
-                Status::Refused(_) if same(flag, &value, flag.default) => {}
-                Status::Refused(why) => return Err(refused(name, why, &source)),
+                Status::Refused(_) if is_same_value(flag, &value, flag.default) => {}
+                Status::Refused(why) => return Err(unsupported_flag_error(name, why, &source)),
                 Status::Alias(target) => {
                     notices.push(Notice::warn(format!("{source} is deprecated, use --{target}")));
-                    let to = table::find(target).expect("the table's test checks targets");
+                    let to = table::find(target).expect("a unit test checks that every alias target exists");
                     if let Some((other, theirs)) = self.set.get(target)
-                        && !same(to, theirs, &value)
+                        && !is_same_value(to, theirs, &value)
                     {
                         let text = format!("--{name} and --{target} are set to different values");
                         return Err(ConfigError::new(text).note(format!("set by {source} and by {other}")));
                     }
                     match to.status {
-                        Status::Refused(why) if !same(to, &value, to.default) => {
-                            return Err(refused(name, why, &source));
+                        Status::Refused(why) if !is_same_value(to, &value, to.default) => {
+                            return Err(unsupported_flag_error(name, why, &source));
                         }
                         Status::NoOp(why) => notices.push(no_effect(&source, why)),
                         _ => {}
@@ -107,7 +108,10 @@ impl Values {
                              at the same time, please just use --feature-gates={gate}=(true|false)"
                         )));
                     }
-                    self.gates.push((gate.to_owned(), parse_bool(&value).expect("checked when it was set")));
+                    self.gates.push((
+                        gate.to_owned(),
+                        parse_bool(&value).expect("the value was validated when it was set"),
+                    ));
                 }
             }
         }
@@ -145,26 +149,26 @@ impl Values {
     }
 
     pub(super) fn bool(&self, name: &str) -> bool {
-        parse_bool(self.str(name)).expect("checked when it was set")
+        parse_bool(self.str(name)).expect("the value was validated when it was set")
     }
 
     pub(super) fn uint(&self, name: &str) -> u64 {
-        parse_uint(self.str(name), 64).expect("checked when it was set")
+        parse_uint(self.str(name), 64).expect("the value was validated when it was set")
     }
 
     pub(super) fn int(&self, name: &str) -> i64 {
-        parse_int(self.str(name)).expect("checked when it was set")
+        parse_int(self.str(name)).expect("the value was validated when it was set")
     }
 
     /// Returns a duration. A negative value becomes zero, because both mean "off" or "immediately" for every
     /// flag.
     pub(super) fn duration(&self, name: &str) -> Duration {
-        let nanos = parse_duration(self.str(name)).expect("checked when it was set");
+        let nanos = parse_duration(self.str(name)).expect("the value was validated when it was set");
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))
     }
 
     pub(super) fn urls(&self, name: &str) -> Vec<Url> {
-        urls::parse_list(self.str(name)).expect("checked when it was set")
+        urls::parse_list(self.str(name)).expect("the value was validated when it was set")
     }
 
     /// Like [`Values::error`], for a message that etcd prints without its usual wrapper.
@@ -178,7 +182,7 @@ impl Values {
         match self.set.get(name) {
             Some((source, value)) => {
                 let error = error.note(format!("{source} is {}", quote(value)));
-                suspicious(value).into_iter().fold(error, ConfigError::note)
+                typo_hint(value).into_iter().fold(error, ConfigError::note)
             }
             None => error.note(format!("--{name} has its default {}", quote(self.str(name)))),
         }
@@ -186,7 +190,7 @@ impl Values {
 }
 
 /// Returns a hint if the value looks mistyped. Environment files are the usual cause.
-pub(super) fn suspicious(value: &str) -> Option<String> {
+pub(super) fn typo_hint(value: &str) -> Option<String> {
     let has_comment = |mark: &str| {
         value.starts_with(mark) || value.contains(&format!(" {mark}")) || value.contains(&format!("\t{mark}"))
     };
@@ -201,7 +205,7 @@ pub(super) fn suspicious(value: &str) -> Option<String> {
     }
 }
 
-fn refused(name: &str, why: &str, source: &Source) -> ConfigError {
+fn unsupported_flag_error(name: &str, why: &str, source: &Source) -> ConfigError {
     ConfigError::bare(format!("cairn does not support --{name} yet: {why}; remove the flag"))
         .note(format!("set by {source}"))
 }
@@ -211,7 +215,7 @@ fn no_effect(source: &Source, why: &str) -> Notice {
 }
 
 /// Returns whether two strings denote the same value of this flag.
-fn same(flag: &Flag, a: &str, b: &str) -> bool {
+fn is_same_value(flag: &Flag, a: &str, b: &str) -> bool {
     match flag.kind {
         Kind::Bool => parse_bool(a) == parse_bool(b),
         Kind::Duration => parse_duration(a) == parse_duration(b),

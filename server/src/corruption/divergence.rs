@@ -60,7 +60,7 @@ impl Checks {
             let (complete, suspects) = (compared.len() == peers.len(), suspects(local, &compared));
             if suspects.is_empty() && complete {
                 if !peers.is_empty() {
-                    tracing::info!("this member's keys agree with those of its peers");
+                    tracing::info!("this member's keys match its peers' keys");
                 }
                 return;
             }
@@ -76,7 +76,7 @@ impl Checks {
                 }
             }
         }
-        tracing::info!("this member's keys could not be compared with those of every peer");
+        tracing::info!("could not compare this member's keys with every peer");
     }
 
     /// Returns `None` if the peer cannot be compared at the moment. `own` caches this member's hash for the

@@ -97,7 +97,7 @@ enum Failure {
 
 /// The directory's contents: the members in order of registration, the cluster size, and the response's etcd
 /// index.
-struct Registered {
+struct Registrations {
     nodes: Vec<Node>,
     size: usize,
     index: u64,
@@ -147,7 +147,7 @@ impl Discovery {
     async fn wait(&self, id: Option<&str>) -> Result<String, DiscoveryError> {
         let mut announced = 0;
         loop {
-            let Registered { nodes, size, index } = self.registered(id).await?;
+            let Registrations { nodes, size, index } = self.registered(id).await?;
             for node in nodes.iter().skip(announced) {
                 let what = if Some(node.id()) == id { "self" } else { "peer" };
                 tracing::info!(
@@ -182,7 +182,7 @@ impl Discovery {
     }
 
     /// Reads the directory, with retries. Fails if the cluster is full and does not include the member `id`.
-    async fn registered(&self, id: Option<&str>) -> Result<Registered, DiscoveryError> {
+    async fn registered(&self, id: Option<&str>) -> Result<Registrations, DiscoveryError> {
         let mut attempt = 0;
         loop {
             match self.read().await {
@@ -199,7 +199,7 @@ impl Discovery {
         }
     }
 
-    async fn read(&self) -> Result<Registered, Failure> {
+    async fn read(&self) -> Result<Registrations, Failure> {
         let get = |path: &str| {
             self.send_request(Request::new("GET", &format!("{}{path}", self.url)), Some(REQUEST_TIMEOUT))
         };
@@ -210,7 +210,7 @@ impl Discovery {
         let mut nodes = directory.nodes;
         nodes.retain(|node| node.id() != "_config");
         nodes.sort_by_key(|node| node.created_index);
-        Ok(Registered { nodes, size, index })
+        Ok(Registrations { nodes, size, index })
     }
 
     async fn send_request(
@@ -254,7 +254,7 @@ impl Discovery {
 }
 
 /// Fails if the cluster is full and does not include the member `id`.
-fn check_not_full(found: Registered, id: Option<&str>) -> Result<Registered, DiscoveryError> {
+fn check_not_full(found: Registrations, id: Option<&str>) -> Result<Registrations, DiscoveryError> {
     let first = &found.nodes[..found.size.min(found.nodes.len())];
     let belongs = first.iter().any(|node| Some(node.id()) == id);
     if first.len() == found.size && !belongs {
@@ -284,7 +284,7 @@ mod tests {
 
     #[test]
     fn only_late_members_find_the_cluster_full() {
-        let found = |size| Registered { nodes: three(), size, index: 9 };
+        let found = |size| Registrations { nodes: three(), size, index: 9 };
         assert!(check_not_full(found(3), Some("c")).is_ok());
         assert!(check_not_full(found(4), Some("d")).is_ok());
         match check_not_full(found(2), Some("c")) {

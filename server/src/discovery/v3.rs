@@ -39,7 +39,9 @@ pub(super) async fn members(config: &Config, options: &RegistryOptions) -> Resul
                 format!("/_etcd/registry/{token}/_config/size must be a number above 0")
             }
             RegistryError::Full(members) => {
-                format!("it has {members}; add this member with etcdctl member add, or use a new token")
+                format!(
+                    "the cluster has {members}; add this member with etcdctl member add, or use a new token"
+                )
             }
             RegistryError::Refused(_) => "check --discovery-user".to_owned(),
         };

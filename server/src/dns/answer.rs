@@ -13,12 +13,12 @@ use hickory_proto::rr::rdata::{A, AAAA, CNAME, MX, NS, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 
 use super::service::Kind;
-use super::table::{Found, Missing, Table, Work, grouped};
+use super::table::{LookupError, ServiceRecord, Table, Work, filter_by_group};
 
 /// The maximum length of an alias chain.
 const ALIASES_MAX: usize = 8;
 /// The TTL of a negative answer, in seconds.
-const MISSING_TTL: u32 = 30;
+const NEGATIVE_TTL_SECONDS: u32 = 30;
 
 /// A part of an answer.
 #[derive(Clone, Debug, PartialEq)]
@@ -47,7 +47,7 @@ pub(super) struct Zones {
     table: Arc<Table>,
 }
 
-type Records = Result<Vec<Item>, Missing>;
+type Records = Result<Vec<Item>, LookupError>;
 
 fn labels(name: &Name) -> Vec<String> {
     name.iter().map(|label| String::from_utf8_lossy(label).to_ascii_lowercase()).collect()
@@ -60,7 +60,7 @@ fn host_name(host: &str) -> Option<Name> {
     Some(name)
 }
 
-fn below(label: &str, zone: &Name) -> Name {
+fn subdomain(label: &str, zone: &Name) -> Name {
     Name::from_ascii(label).and_then(|name| name.append_domain(zone)).unwrap_or_else(|_| zone.clone())
 }
 
@@ -88,7 +88,8 @@ impl Zones {
     }
 }
 
-/// The state of one query. Aliases can multiply each other, so its work is limited as well as its depth.
+/// The state of one query. Each alias can expand to several aliases, so the query limits its total work as
+/// well as its depth.
 struct Query<'a> {
     table: &'a Table,
     work: Work,
@@ -112,8 +113,8 @@ impl Query<'_> {
         };
         let (code, answers) = match self.work.check().and(found) {
             Ok(answers) => (ResponseCode::NoError, answers),
-            Err(Missing::Name) => (ResponseCode::NXDomain, Vec::new()),
-            Err(Missing::Failure(why)) => {
+            Err(LookupError::Name) => (ResponseCode::NXDomain, Vec::new()),
+            Err(LookupError::Failure(why)) => {
                 tracing::warn!(name = %name, why, "cannot answer a DNS query");
                 additionals.clear();
                 (ResponseCode::ServFail, Vec::new())
@@ -124,19 +125,19 @@ impl Query<'_> {
     }
 
     /// Returns the services of a name that are relevant to this record type.
-    fn find(&self, name: &Name, exact: bool, kind: RecordType) -> Result<Vec<Found>, Missing> {
+    fn find(&self, name: &Name, exact: bool, kind: RecordType) -> Result<Vec<ServiceRecord>, LookupError> {
         let mut found = self.table.find(&labels(name), exact, &self.work)?;
         found.retain(|found| {
             (kind == RecordType::TXT && !found.service.text.is_empty()) || !found.service.host.is_empty()
         });
-        Ok(grouped(found))
+        Ok(filter_by_group(found))
     }
 
     /// Returns a name's address or TXT records, following aliases. `path` holds the aliases followed so far.
     fn resolve(&self, zone: &Name, name: &Name, kind: RecordType, path: &mut Vec<Name>) -> Records {
         // The addresses of the domain itself are stored under `apex.dns`.
         let apex = (name == zone && kind != RecordType::TXT)
-            .then(|| self.find(&below("apex.dns", zone), false, kind).ok())
+            .then(|| self.find(&subdomain("apex.dns", zone), false, kind).ok())
             .flatten();
         let found = match apex {
             Some(found) => found,
@@ -145,7 +146,7 @@ impl Query<'_> {
         let mut records = Vec::new();
         let mut seen = HashSet::new();
         let is_wanted = |ip: IpAddr| kind == if ip.is_ipv4() { RecordType::A } else { RecordType::AAAA };
-        for Found { service, ttl, .. } in found {
+        for ServiceRecord { service, ttl, .. } in found {
             match service.kind() {
                 Kind::Address(ip) if is_wanted(ip) && seen.insert(service.host.clone()) => {
                     records.push(Item::Record(address(name, ttl, ip)));
@@ -206,7 +207,7 @@ impl Query<'_> {
 
     /// Returns a service's target in SRV, MX and NS records: its host name, or the name of its key if the
     /// host is an address.
-    fn target(&self, found: &Found) -> Option<Name> {
+    fn target(&self, found: &ServiceRecord) -> Option<Name> {
         let name = match found.service.kind() {
             Kind::Address(_) => {
                 let mut name =
@@ -237,9 +238,9 @@ impl Query<'_> {
         &self,
         zone: &Name,
         name: &Name,
-        found: Vec<Found>,
+        found: Vec<ServiceRecord>,
         additionals: &mut Vec<Item>,
-        data: impl Fn(&Found, Name) -> RData,
+        data: impl Fn(&ServiceRecord, Name) -> RData,
     ) -> Vec<Item> {
         let (mut records, mut resolved) = (Vec::new(), HashSet::new());
         for found in found {
@@ -260,14 +261,15 @@ impl Query<'_> {
     fn services(&self, zone: &Name, name: &Name, additionals: &mut Vec<Item>) -> Records {
         let mut found = self.find(name, false, RecordType::SRV)?;
         // Stored weights can be any 64-bit number.
-        let weight =
-            |found: &Found| if found.service.weight == 0 { 100 } else { i128::from(found.service.weight) };
+        let weight = |found: &ServiceRecord| {
+            if found.service.weight == 0 { 100 } else { i128::from(found.service.weight) }
+        };
         let mut totals = HashMap::<i64, i128>::new();
         for found in &found {
             *totals.entry(found.service.priority).or_default() += weight(found);
         }
         found.retain(|found| found.service.port != -1);
-        let record = |found: &Found, target: Name| {
+        let record = |found: &ServiceRecord, target: Name| {
             // Weights are scaled to percentages.
             let total = totals.get(&found.service.priority).copied().unwrap_or(1).max(1);
             let share = (100 * weight(found) / total).max(1);
@@ -285,15 +287,16 @@ impl Query<'_> {
     fn mail(&self, zone: &Name, name: &Name, additionals: &mut Vec<Item>) -> Records {
         let mut found = self.find(name, false, RecordType::MX)?;
         found.retain(|found| found.service.mail);
-        let record = |found: &Found, target: Name| RData::MX(MX::new(found.service.priority as u16, target));
+        let record =
+            |found: &ServiceRecord, target: Name| RData::MX(MX::new(found.service.priority as u16, target));
         Ok(self.target_records(zone, name, found, additionals, record))
     }
 
     fn name_servers(&self, zone: &Name, additionals: &mut Vec<Item>) -> Records {
-        let found = self.find(&below("ns.dns", zone), false, RecordType::NS)?;
+        let found = self.find(&subdomain("ns.dns", zone), false, RecordType::NS)?;
         if let Some(found) = found.iter().find(|found| !matches!(found.service.kind(), Kind::Address(_))) {
             let host = &found.service.host;
-            return Err(Missing::Failure(format!("NS record must be an IP address: {host}")));
+            return Err(LookupError::Failure(format!("NS record must be an IP address: {host}")));
         }
         Ok(self.target_records(zone, zone, found, additionals, |_, target| RData::NS(NS(target))))
     }
@@ -312,7 +315,7 @@ fn deduplicate(items: &mut Vec<Item>) {
 /// Returns a domain's SOA record.
 fn authority(zone: &Name) -> Record {
     let serial = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs() as u32);
-    let (server, mailbox) = (below("ns.dns", zone), below("hostmaster", zone));
-    let soa = SOA::new(server, mailbox, serial, 7200, 1800, 86400, MISSING_TTL);
-    Record::from_rdata(zone.clone(), MISSING_TTL, RData::SOA(soa))
+    let (server, mailbox) = (subdomain("ns.dns", zone), subdomain("hostmaster", zone));
+    let soa = SOA::new(server, mailbox, serial, 7200, 1800, 86400, NEGATIVE_TTL_SECONDS);
+    Record::from_rdata(zone.clone(), NEGATIVE_TTL_SECONDS, RData::SOA(soa))
 }

@@ -53,7 +53,7 @@ struct Server {
 }
 
 /// The next step in handling a packet.
-enum Next {
+enum NextStep {
     Ignore,
     Send(Vec<u8>),
     /// Other name servers are needed to complete the answer to this query.
@@ -119,9 +119,9 @@ impl Server {
         loop {
             let Ok((len, route)) = socket.receive(&mut buffer).await else { continue };
             let (packet, source) = (&buffer[..len], Source::new(route.client()));
-            match source.catch_panic(|| self.next(packet, true)).unwrap_or(Next::Ignore) {
-                Next::Ignore => {}
-                Next::Send(answer) => socket.respond(&answer, &route).await,
+            match source.catch_panic(|| self.next(packet, true)).unwrap_or(NextStep::Ignore) {
+                NextStep::Ignore => {}
+                NextStep::Send(answer) => socket.respond(&answer, &route).await,
                 next => {
                     let Ok(permit) = self.forwarded.clone().try_acquire_owned() else { continue };
                     let (server, socket, packet) = (self.clone(), socket.clone(), packet.to_vec());
@@ -171,10 +171,10 @@ impl Server {
     }
 
     /// Parses a packet, and builds the response if no upstream lookup is needed.
-    fn next(&self, packet: &[u8], over_udp: bool) -> Next {
+    fn next(&self, packet: &[u8], over_udp: bool) -> NextStep {
         // Responding to a response could cause an endless loop.
         if packet.len() < HEADER_BYTES || packet[2] & 0x80 != 0 {
-            return Next::Ignore;
+            return NextStep::Ignore;
         }
         let Ok(query) = Message::from_vec(packet) else {
             let id = u16::from_be_bytes([packet[0], packet[1]]);
@@ -194,26 +194,26 @@ impl Server {
                     let (answers, additionals) = (records(answer.answers), records(answer.additionals));
                     return encode(&query, answer.code, answers, additionals, answer.authority, over_udp);
                 }
-                Next::Complete(Box::new(query), Box::new(answer))
+                NextStep::Complete(Box::new(query), Box::new(answer))
             }
             _ if self.forwarder.is_empty() => refuse_question(&query, ResponseCode::Refused, over_udp),
-            _ => Next::Forward,
+            _ => NextStep::Forward,
         }
     }
 
     /// Performs any upstream lookups and returns the response to send.
-    async fn finish(&self, next: Next, packet: &[u8], over_udp: bool) -> Option<Vec<u8>> {
+    async fn finish(&self, next: NextStep, packet: &[u8], over_udp: bool) -> Option<Vec<u8>> {
         match next {
-            Next::Ignore => None,
-            Next::Send(answer) => Some(answer),
-            Next::Forward => match self.forwarder.pass(packet, !over_udp).await {
+            NextStep::Ignore => None,
+            NextStep::Send(answer) => Some(answer),
+            NextStep::Forward => match self.forwarder.pass(packet, !over_udp).await {
                 Some(answer) => Some(answer),
                 None => {
                     let query = Message::from_vec(packet).ok()?;
                     sent(refuse_question(&query, ResponseCode::ServFail, over_udp))
                 }
             },
-            Next::Complete(query, answer) => {
+            NextStep::Complete(query, answer) => {
                 let Ok(answers) = timeout(LOOKUPS_TIMEOUT, self.complete(answer.answers)).await else {
                     return sent(refuse_question(&query, ResponseCode::ServFail, over_udp));
                 };
@@ -252,19 +252,19 @@ fn record(item: Item) -> Option<Record> {
     if let Item::Record(record) = item { Some(record) } else { None }
 }
 
-fn sent(next: Next) -> Option<Vec<u8>> {
-    if let Next::Send(answer) = next { Some(answer) } else { None }
+fn sent(next: NextStep) -> Option<Vec<u8>> {
+    if let NextStep::Send(answer) = next { Some(answer) } else { None }
 }
 
 /// Builds an error response without the question section.
-fn refuse(query: Metadata, code: ResponseCode) -> Next {
+fn refuse(query: Metadata, code: ResponseCode) -> NextStep {
     let mut response = Message::response(query.id, query.op_code);
     response.metadata = Metadata::response_from_request(&query);
     response.metadata.response_code = code;
-    response.to_vec().map_or(Next::Ignore, Next::Send)
+    response.to_vec().map_or(NextStep::Ignore, NextStep::Send)
 }
 
-fn refuse_question(query: &Message, code: ResponseCode, over_udp: bool) -> Next {
+fn refuse_question(query: &Message, code: ResponseCode, over_udp: bool) -> NextStep {
     encode(query, code, Vec::new(), Vec::new(), None, over_udp)
 }
 
@@ -276,7 +276,7 @@ fn encode(
     additionals: Vec<Record>,
     authority: Option<Record>,
     over_udp: bool,
-) -> Next {
+) -> NextStep {
     let mut response = Message::response(query.metadata.id, query.metadata.op_code);
     response.metadata = Metadata::response_from_request(&query.metadata);
     response.metadata.response_code = code;
@@ -294,12 +294,12 @@ fn encode(
     let max = if over_udp { query.max_payload().min(UDP_BYTES_MAX).into() } else { usize::from(u16::MAX) };
     let fits = |response: &Message| response.to_vec().ok().filter(|bytes| bytes.len() <= max);
     if let Some(bytes) = fits(&response) {
-        return Next::Send(bytes);
+        return NextStep::Send(bytes);
     }
     // The additional section is optional, so it is dropped first.
     response.additionals.clear();
     match fits(&response).or_else(|| fits(&response.truncate())) {
-        Some(bytes) => Next::Send(bytes),
+        Some(bytes) => NextStep::Send(bytes),
         None => refuse(query.metadata, ResponseCode::ServFail),
     }
 }

@@ -35,7 +35,7 @@ struct Entry {
 
 /// A service with its key and effective TTL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Found {
+pub(super) struct ServiceRecord {
     pub(super) key: String,
     pub(super) service: Service,
     pub(super) ttl: u32,
@@ -43,7 +43,7 @@ pub(super) struct Found {
 
 /// Why there is no answer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Missing {
+pub(super) enum LookupError {
     /// No such name.
     Name,
     /// The keys are not loaded yet, a value is invalid, or the query exceeded its work limit.
@@ -60,15 +60,15 @@ const RECORD_WORK: usize = 1024;
 pub(super) struct Work(Cell<usize>);
 
 impl Work {
-    fn add(&self, work: usize) -> Result<(), Missing> {
+    fn add(&self, work: usize) -> Result<(), LookupError> {
         self.0.set(self.0.get() + work);
         self.check()
     }
 
     /// Fails if the query has exceeded its limit.
-    pub(super) fn check(&self) -> Result<(), Missing> {
+    pub(super) fn check(&self) -> Result<(), LookupError> {
         if self.0.get() > RECORDS_MAX * RECORD_WORK {
-            return Err(Missing::Failure("the name resolves to too many records".to_owned()));
+            return Err(LookupError::Failure("the name resolves to too many records".to_owned()));
         }
         Ok(())
     }
@@ -120,14 +120,19 @@ impl Table {
 
     /// Returns the services below a name, or with `exact` only the service at the name. The labels `*` and
     /// `any` are wildcards.
-    pub(super) fn find(&self, labels: &[String], exact: bool, work: &Work) -> Result<Vec<Found>, Missing> {
+    pub(super) fn find(
+        &self,
+        labels: &[String],
+        exact: bool,
+        work: &Work,
+    ) -> Result<Vec<ServiceRecord>, LookupError> {
         work.add(RECORD_WORK)?;
         let is_wild = |label: &String| label == "*" || label == "any";
         let fixed = labels.iter().rposition(is_wild).map_or(0, |last| last + 1);
         let path = self.path(&labels[fixed..]);
         let rows = self.rows.read().unwrap_or_else(PoisonError::into_inner);
         if !rows.loaded {
-            return Err(Missing::Failure("the records are not loaded yet".to_owned()));
+            return Err(LookupError::Failure("the records are not loaded yet".to_owned()));
         }
         let below = format!("{path}/");
         let mut found: Vec<(&String, &Entry)> = match exact {
@@ -142,7 +147,7 @@ impl Table {
             found.extend(rows.services.get_key_value(&path));
         }
         if found.is_empty() {
-            return Err(Missing::Name);
+            return Err(LookupError::Name);
         }
         if fixed > 0 {
             let wanted: Vec<&String> = labels.iter().rev().collect();
@@ -156,9 +161,9 @@ impl Table {
             Ok(service) => {
                 work.add(RECORD_WORK + service.host.len() + service.text.len() + service.group.len())?;
                 let ttl = service.ttl(rows.leases.get(&entry.lease).copied());
-                Ok(Found { key: key.clone(), service: service.clone(), ttl })
+                Ok(ServiceRecord { key: key.clone(), service: service.clone(), ttl })
             }
-            Err(why) => work.add(why.len()).and(Err(Missing::Failure(format!("{key}: {why}")))),
+            Err(why) => work.add(why.len()).and(Err(LookupError::Failure(format!("{key}: {why}")))),
         };
         found.into_iter().map(entry).collect()
     }
@@ -177,8 +182,8 @@ fn text(key: &Bytes) -> String {
 
 /// Filters services by group. If the services closest to the queried name belong to one group, only that
 /// group and services without a group are kept.
-pub(super) fn grouped(mut found: Vec<Found>) -> Vec<Found> {
-    let depth = |found: &Found| found.key.matches('/').count();
+pub(super) fn filter_by_group(mut found: Vec<ServiceRecord>) -> Vec<ServiceRecord> {
+    let depth = |found: &ServiceRecord| found.key.matches('/').count();
     let Some(first) = found.first() else { return found };
     let (mut top, mut group) = (depth(first), first.service.group.clone());
     for other in &found {
@@ -189,7 +194,7 @@ pub(super) fn grouped(mut found: Vec<Found>) -> Vec<Found> {
             (top, group) = (depth(other), other.service.group.clone());
         }
     }
-    let is_other = |found: &Found| !found.service.group.is_empty() && found.service.group != group;
+    let is_other = |found: &ServiceRecord| !found.service.group.is_empty() && found.service.group != group;
     // If the closest services have different groups, nothing is filtered.
     if !group.is_empty() && !found.iter().any(|found| depth(found) == top && is_other(found)) {
         found.retain(|found| !is_other(found));

@@ -45,7 +45,7 @@ use inbox::{Machine, QueueKey};
 pub(crate) use peers::{Peers, Receiver};
 pub(crate) use reads::ReadPool;
 pub(crate) use slowness::SlownessMonitor;
-pub(crate) use storage_thread::{Incoming, Storage, StorageJob, Transfers, spawn as spawn_storage};
+pub(crate) use storage_thread::{ReceivedSnapshot, Storage, StorageJob, Transfers, spawn as spawn_storage};
 use timeline::{BatchTimes, RequestTimes, Timeline};
 pub(crate) use wal_queue::{WalQueue, WalSender, spawn as spawn_wal};
 use wal_writer::WalJob;

@@ -20,7 +20,7 @@ use futures::future::BoxFuture;
 
 use super::peer_calls;
 use super::storage_thread::reopen_durable;
-use super::{Event, Inbox, Incoming, Transfers};
+use super::{Event, Inbox, ReceivedSnapshot, Transfers};
 use crate::log::hex;
 use crate::metrics::Metrics;
 
@@ -274,7 +274,7 @@ struct Sink {
 
 impl Sink {
     fn commit(&mut self) -> Result<(), String> {
-        let backend = self.backend.as_ref().ok_or("the snapshot is finished")?;
+        let backend = self.backend.as_ref().ok_or("the snapshot transfer has already finished")?;
         self.uncommitted_bytes = 0;
         backend.commit(&std::mem::take(&mut self.uncommitted)).map_err(|fatal| fatal.0)
     }
@@ -304,21 +304,24 @@ impl SnapshotSink for Sink {
 
     fn finish(mut self: Box<Self>, total_crc: u32) -> Result<(), String> {
         if self.crc != total_crc {
-            return Err(format!("the snapshot's checksum is {:08x}, the sender's {total_crc:08x}", self.crc));
+            return Err(format!(
+                "the snapshot's checksum is {:08x}, but the sender's checksum is {total_crc:08x}",
+                self.crc
+            ));
         }
         self.commit()?;
-        let backend = self.backend.take().ok_or("the snapshot is finished")?;
+        let backend = self.backend.take().ok_or("the snapshot transfer has already finished")?;
         backend.seal().map_err(|fatal| fatal.0)?;
         drop(backend);
         let mut transfers = self.incoming.lock().unwrap_or_else(PoisonError::into_inner);
         if transfers.started_count != self.number {
-            return Err("a newer snapshot transfer has replaced this one".to_owned());
+            return Err("a newer snapshot transfer has replaced this transfer".to_owned());
         }
         let path = self.dir.backend_with_suffix("incoming");
         let synced = Instant::now();
         let (backend, file) = reopen_durable(&path, true).map_err(|fatal| fatal.0)?;
         self.metrics.snapshot_saved(self.started.elapsed(), synced.elapsed());
-        transfers.complete = Some(Incoming { backend, file });
+        transfers.complete = Some(ReceivedSnapshot { backend, file });
         drop(transfers);
         self.complete = true;
         let input = Input::SnapshotReceived { from: self.from, header: self.header.clone() };
@@ -373,7 +376,7 @@ mod tests {
         let crc = crc32fast::hash(&of_first);
         first.chunk(0, of_first).unwrap();
         let refused = first.finish(crc).unwrap_err();
-        assert_eq!(refused, "a newer snapshot transfer has replaced this one");
+        assert_eq!(refused, "a newer snapshot transfer has replaced this transfer");
         let crc = crc32fast::hash(&of_second);
         second.chunk(0, of_second).unwrap();
         second.finish(crc).unwrap();

@@ -56,14 +56,14 @@ struct Shared {
     lists: Lists,
 }
 
-fn whole(response: Response) -> Reply {
+fn whole_reply(response: Response) -> Reply {
     Reply { response, view: None, large: None }
 }
 
 /// Builds a reply whose body is delivered through a [`LargeReply`].
-fn large(header: Header, large: LargeReply) -> Reply {
+fn large_reply(header: Header, large: LargeReply) -> Reply {
     let body = ResponseBody::Range(RangeResponse::default());
-    Reply { large: Some(large), ..whole(Response { header, body }) }
+    Reply { large: Some(large), ..whole_reply(Response { header, body }) }
 }
 
 impl ReadJob {
@@ -179,7 +179,7 @@ impl ReadPool {
         if selected.len() < rows::ROWS_MIN && bytes() <= UNCLAIMED_BYTES_MAX {
             let body = ResponseBody::Range(selected.response()?);
             let sender = job.granted.map(|(_, sender)| sender);
-            return Ok(self.respond(job.id, sender, Ok(whole(Response { header, body }))));
+            return Ok(self.respond(job.id, sender, Ok(whole_reply(Response { header, body }))));
         }
         let (frames, mut writer) = rows::lay_out(header, &selected);
         let bytes = frames.message_len();
@@ -196,7 +196,8 @@ impl ReadPool {
             },
         };
         writer.claim(claim);
-        let sent = self.respond(job.id, sender, Ok(large(header, LargeReply::Frames(Box::new(frames)))));
+        let sent =
+            self.respond(job.id, sender, Ok(large_reply(header, LargeReply::Frames(Box::new(frames)))));
         writer.write()?;
         Ok(sent)
     }
@@ -212,7 +213,7 @@ impl ReadPool {
                 return Ok(self.wait_for_memory(job, BODY_COPIES * bytes));
             }
             Ok(Bounded::Complete(response)) => {
-                Ok(Reply { large: claim.map(LargeReply::Claimed), ..whole(response) })
+                Ok(Reply { large: claim.map(LargeReply::Claimed), ..whole_reply(response) })
             }
             Err(error) => Err(error),
         };
@@ -243,7 +244,7 @@ impl ReadPool {
             let (mut frames, slices) = rows::start_sliced(header, rows);
             frames.claim(claim);
             pool.slice(slices);
-            large(header, LargeReply::Frames(Box::new(frames)))
+            large_reply(header, LargeReply::Frames(Box::new(frames)))
         };
         match self.0.budget.try_claim(job.source.as_ref(), rows::SLICED_BYTES) {
             Some(claim) => self.respond(job.id, None, Ok(begin(claim))),
@@ -276,7 +277,7 @@ impl ReadPool {
         begin: impl FnOnce(Claim, ReplySender) + Send + 'static,
     ) -> Result<(), Stopped> {
         let deferred = DeferredReply::new(self.0.budget.clone(), bytes, begin);
-        self.respond(id, None, Ok(large(header, LargeReply::Deferred(deferred))))
+        self.respond(id, None, Ok(large_reply(header, LargeReply::Deferred(deferred))))
     }
 
     /// Sends the next slice immediately if it is cached, and otherwise queues it for a reader thread.

@@ -27,7 +27,7 @@ use super::{Event, Inbox};
 use crate::metrics::Metrics;
 
 /// The retry interval while the disk is full.
-const FULL_RETRY: Duration = Duration::from_secs(1);
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The error for a defragmentation that was abandoned because of the write load.
 const TOO_MUCH: &str = "too much was written during the defragmentation: try again when there is less load";
@@ -44,7 +44,7 @@ pub(crate) enum StorageJob {
 
 /// A received snapshot that is complete on disk, beside the current database.
 #[derive(Debug)]
-pub(crate) struct Incoming {
+pub(crate) struct ReceivedSnapshot {
     pub(crate) backend: TreeBackend,
     pub(crate) file: FileState,
 }
@@ -53,7 +53,7 @@ pub(crate) struct Incoming {
 #[derive(Debug, Default)]
 pub(crate) struct Transfers {
     pub(crate) started_count: u64,
-    pub(crate) complete: Option<Incoming>,
+    pub(crate) complete: Option<ReceivedSnapshot>,
 }
 
 /// The database and settings that the storage thread works with.
@@ -211,7 +211,7 @@ impl Worker {
             }
             was_full = true;
             self.report(Input::StorageFull)?;
-            let retry = Instant::now() + FULL_RETRY;
+            let retry = Instant::now() + DISK_FULL_RETRY_INTERVAL;
             while self.receive_until(retry)? {}
         }
         if was_full {
@@ -339,12 +339,12 @@ impl Storage {
         // Hold the lock until the path is free for the next snapshot.
         let mut transfers = incoming.lock().unwrap_or_else(PoisonError::into_inner);
         match transfers.complete.take() {
-            Some(Incoming { backend, file }) => {
+            Some(ReceivedSnapshot { backend, file }) => {
                 let sync = self.swap(&self.dir.backend_with_suffix("incoming"), backend, file)?;
                 self.metrics.snapshot_placed(started.elapsed(), sync);
                 Ok(())
             }
-            None => Err(Fatal("a snapshot is to be installed but none has been received".to_owned())),
+            None => Err(Fatal("cannot install a snapshot: no snapshot has been received".to_owned())),
         }
     }
 
@@ -448,7 +448,7 @@ mod tests {
             let path = self.layout.backend_with_suffix("incoming");
             let (file, state) = BackendFile::for_copy(&path).unwrap();
             let backend = TreeBackend::open(file, backend_file::options(false)).unwrap();
-            self.incoming.lock().unwrap().complete = Some(Incoming { backend, file: state });
+            self.incoming.lock().unwrap().complete = Some(ReceivedSnapshot { backend, file: state });
         }
     }
 

@@ -74,7 +74,7 @@ enum Thread {
 
 /// Why the WAL thread woke up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Woken {
+pub(super) enum WakeReason {
     Jobs,
     Time,
     Closed,
@@ -234,7 +234,7 @@ impl WalQueue {
     }
 
     /// Waits for a job, for at most `limit`.
-    fn wait(&self, limit: Option<Duration>) -> Woken {
+    fn wait(&self, limit: Option<Duration>) -> WakeReason {
         let mut queue = lock(&self.0.queue);
         if queue.jobs.is_empty() && !queue.closed {
             queue.thread = if limit.is_some() { Thread::Waiting } else { Thread::WaitingForever };
@@ -249,9 +249,9 @@ impl WalQueue {
             queue.thread = Thread::Running;
         }
         match (queue.jobs.is_empty(), queue.closed) {
-            (false, _) => Woken::Jobs,
-            (true, true) => Woken::Closed,
-            (true, false) => Woken::Time,
+            (false, _) => WakeReason::Jobs,
+            (true, true) => WakeReason::Closed,
+            (true, false) => WakeReason::Time,
         }
     }
 
@@ -263,12 +263,12 @@ impl WalQueue {
             let mut slot = lock(&self.0.writer);
             let Some(writer) = slot.as_mut() else { return };
             let result = match woken {
-                Woken::Jobs => {
+                WakeReason::Jobs => {
                     self.run_next(slot);
                     continue;
                 }
-                Woken::Time => writer.maintain(&self.0.events),
-                Woken::Closed => {
+                WakeReason::Time => writer.maintain(&self.0.events),
+                WakeReason::Closed => {
                     let sealed = writer.seal();
                     *slot = None;
                     sealed

@@ -17,17 +17,17 @@ use crate::metrics::{LogTimes, Metrics};
 
 /// The idle time after which the WAL is sealed, so that damage to its tail can be distinguished from a torn
 /// write.
-const SEAL_AFTER: Duration = Duration::from_secs(1);
+const SEAL_AFTER_IDLE: Duration = Duration::from_secs(1);
 
 /// A slower sync is logged as a warning.
-const SYNC_EXPECTED: Duration = Duration::from_secs(1);
+const SLOW_SYNC_THRESHOLD: Duration = Duration::from_secs(1);
 
 /// After this many appended bytes, preparation of the next segment is checked again.
-const PREPARE_EVERY: u64 = 1 << 20;
+const PREPARE_CHECK_BYTES: u64 = 1 << 20;
 /// The idle time after which the next segment is prepared.
-const PREPARE_AFTER: Duration = Duration::from_millis(5);
+const PREPARE_AFTER_IDLE: Duration = Duration::from_millis(5);
 /// The retry interval for that preparation while the disk is full. Each failure is reported to the node.
-const FULL_RETRY: Duration = Duration::from_secs(1);
+const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A job for the WAL.
 #[derive(Debug)]
@@ -71,10 +71,10 @@ impl Writer {
         self.last = Instant::now();
         let sync = self.times.sync() - sync_before;
         let write = (self.last - started).saturating_sub(sync);
-        if sync > SYNC_EXPECTED {
+        if sync > SLOW_SYNC_THRESHOLD {
             tracing::warn!(
                 "took" = format!("{sync:?}"),
-                "expected-duration" = format!("{SYNC_EXPECTED:?}"),
+                "expected-duration" = format!("{SLOW_SYNC_THRESHOLD:?}"),
                 "slow fdatasync"
             );
         }
@@ -87,22 +87,22 @@ impl Writer {
     /// Returns how much longer the WAL must stay idle before [`Writer::maintain`] has work, or `None` if it has
     /// none.
     pub(super) fn idle_timeout(&self) -> Option<Duration> {
-        let after = match (self.unprepared >= PREPARE_EVERY, self.sealed) {
+        let after = match (self.unprepared >= PREPARE_CHECK_BYTES, self.sealed) {
             (true, _) => self.prepare_after(),
-            (false, false) => SEAL_AFTER,
+            (false, false) => SEAL_AFTER_IDLE,
             (false, true) => return None,
         };
         Some(after.saturating_sub(self.last.elapsed()))
     }
 
     fn prepare_after(&self) -> Duration {
-        if self.full { FULL_RETRY } else { PREPARE_AFTER }
+        if self.full { DISK_FULL_RETRY_INTERVAL } else { PREPARE_AFTER_IDLE }
     }
 
     /// Uses idle time to prepare the next segment or to seal the WAL.
     pub(super) fn maintain(&mut self, events: &Inbox) -> Result<(), WalError> {
         let idle = self.last.elapsed();
-        if self.unprepared >= PREPARE_EVERY {
+        if self.unprepared >= PREPARE_CHECK_BYTES {
             if idle >= self.prepare_after() {
                 if self.full && !self.sealed {
                     self.seal()?;
@@ -111,7 +111,7 @@ impl Writer {
                 self.unprepared = if more { self.unprepared } else { 0 };
                 self.last = Instant::now();
             }
-        } else if !self.sealed && idle >= SEAL_AFTER {
+        } else if !self.sealed && idle >= SEAL_AFTER_IDLE {
             self.seal()?;
         }
         Ok(())

@@ -193,7 +193,7 @@ pub(crate) fn set_level(name: &str) -> bool {
         name => LogLevel::parse(name),
     };
     if let (Some(level), Some(threshold)) = (level, THRESHOLD.get()) {
-        let announce = || tracing::info!("the log level becomes {}", level.as_str());
+        let announce = || tracing::info!("changing the log level to {}", level.as_str());
         // Log the change while the more verbose of the two levels is in effect.
         let before = threshold.load(Ordering::Relaxed) <= level as u8;
         if before {

@@ -8,9 +8,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
 
 /// The number of lines per second that are written before sampling starts.
-const FIRST: u64 = 100;
+const INITIAL_LINES: u64 = 100;
 /// After that, one in this many lines is written.
-const EACH: u64 = 100;
+const SAMPLE_INTERVAL: u64 = 100;
 
 /// Counts the lines of one kind in the current second.
 #[derive(Debug, Default)]
@@ -18,8 +18,8 @@ pub(crate) struct Sampler(AtomicU64);
 
 impl Sampler {
     /// Counts a line, and returns whether to write it.
-    pub(crate) fn admits(&self, since_start: Instant) -> bool {
-        self.count(since_start.elapsed().as_secs())
+    pub(crate) fn admits(&self, start: Instant) -> bool {
+        self.count(start.elapsed().as_secs())
     }
 
     /// The counter's upper 32 bits hold the second, and the lower 32 bits the number of lines in that second.
@@ -27,7 +27,7 @@ impl Sampler {
         let next = |before: u64| if before >> 32 == second { before + 1 } else { second << 32 | 1 };
         let before = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |before| Some(next(before)));
         let count = next(before.expect("the closure always returns a value")) & u64::from(u32::MAX);
-        count <= FIRST || (count - FIRST).is_multiple_of(EACH)
+        count <= INITIAL_LINES || (count - INITIAL_LINES).is_multiple_of(SAMPLE_INTERVAL)
     }
 }
 

@@ -23,13 +23,13 @@ pub(crate) struct BackupMetrics {
 
 impl BackupMetrics {
     /// Enables these metrics, which are exported only if backups are scheduled.
-    pub(crate) fn scheduled(&self, schedule: Schedule) {
+    pub(crate) fn set_schedule(&self, schedule: Schedule) {
         // Set once, when the member starts.
         let _ = self.schedule.set(schedule);
     }
 
     /// Records the name of the newest backup.
-    pub(crate) fn found(&self, newest: &str) {
+    pub(crate) fn set_newest(&self, newest: &str) {
         newest.clone_into(&mut self.newest.lock().unwrap_or_else(PoisonError::into_inner));
     }
 

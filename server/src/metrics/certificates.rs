@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::OnceLock;
 
 use super::text::{Kind, Page};
-use crate::security::{Expiring, Security};
+use crate::security::{CertificateExpiry, Security};
 
 /// The member's certificates, once they are known.
 #[derive(Default)]
@@ -22,7 +22,7 @@ impl Certificates {
         let _ = self.0.set(security);
     }
 
-    pub(super) fn expiring(&self) -> Vec<Expiring> {
+    pub(super) fn expiring(&self) -> Vec<CertificateExpiry> {
         self.0.get().map(Security::expiring).unwrap_or_default()
     }
 

@@ -238,11 +238,11 @@ pub(crate) struct GrpcMetricsService<S> {
 
 impl<S, In, Out> Service<Request<In>> for GrpcMetricsService<S>
 where
-    S: Service<Request<Counted<In>>, Response = Response<Out>>,
+    S: Service<Request<CountedBody<In>>, Response = Response<Out>>,
     S::Future: Send + 'static,
     Out: Body + Send + 'static,
 {
-    type Response = Response<Counted<Out>>;
+    type Response = Response<CountedBody<Out>>;
     type Error = S::Error;
     type Future = BoxFuture<'static, Result<Self::Response, S::Error>>;
 
@@ -253,7 +253,7 @@ where
     fn call(&mut self, request: Request<In>) -> Self::Future {
         let call = Call::start(&self.metrics, request.uri().path(), request.headers());
         let received = call.as_ref().map(|call| Counts::Received(call.metrics.clone(), call.method.clone()));
-        let request = request.map(|body| Counted::new(body, received));
+        let request = request.map(|body| CountedBody::new(body, received));
         let future = self.inner.call(request);
         Box::pin(async move {
             let mut call = call;
@@ -266,7 +266,7 @@ where
                 }
                 call.handled(code);
             }
-            Ok(response.map(|body| Counted::new(body, call.map(Counts::Sent))))
+            Ok(response.map(|body| CountedBody::new(body, call.map(Counts::Sent))))
         })
     }
 }
@@ -337,19 +337,19 @@ impl Counts {
 
 /// A body whose messages are counted.
 #[derive(Debug)]
-pub(crate) struct Counted<B> {
+pub(crate) struct CountedBody<B> {
     body: B,
     counts: Option<Counts>,
     prefixes: Prefixes,
 }
 
-impl<B> Counted<B> {
+impl<B> CountedBody<B> {
     fn new(body: B, counts: Option<Counts>) -> Self {
         Self { body, counts, prefixes: Prefixes::default() }
     }
 }
 
-impl<B: Body<Data = Bytes> + Unpin> Body for Counted<B> {
+impl<B: Body<Data = Bytes> + Unpin> Body for CountedBody<B> {
     type Data = Bytes;
     type Error = B::Error;
 

@@ -31,14 +31,14 @@ pub(super) fn encode(page: &mut Page, runtimes: &[Handle]) {
     gauge("process_virtual_memory_max_bytes", "Maximum amount of virtual memory in bytes.", address_space);
 
     let status = read("/proc/self/status");
-    let kilobytes = |name| status.as_deref().and_then(|status| field_kilobytes(status, name));
-    gauge("process_resident_memory_bytes", "Resident memory size in bytes.", kilobytes("VmRSS:"));
+    let bytes = |name| status.as_deref().and_then(|status| field_bytes(status, name));
+    gauge("process_resident_memory_bytes", "Resident memory size in bytes.", bytes("VmRSS:"));
     let threads = status.as_deref().and_then(|status| field(status, "Threads:"));
     // Dashboards expect these two Go metrics. Tokio tasks are reported as goroutines.
     gauge("go_threads", "Number of OS threads.", threads);
     let tasks: usize = runtimes.iter().map(|runtime| runtime.metrics().num_alive_tasks()).sum();
     gauge("go_goroutines", "Number of live tokio tasks.", Some(tasks as f64));
-    gauge("process_virtual_memory_bytes", "Virtual memory size in bytes.", kilobytes("VmSize:"));
+    gauge("process_virtual_memory_bytes", "Virtual memory size in bytes.", bytes("VmSize:"));
 
     let Some(stat) = read("/proc/self/stat").as_deref().and_then(Stat::parse) else { return };
     if let Some(boot) = read("/proc/stat").as_deref().and_then(boot_seconds) {
@@ -91,7 +91,7 @@ fn soft_limit(limits: &str, name: &str) -> Option<f64> {
 }
 
 /// Reads a size from `/proc/self/status`, in bytes.
-fn field_kilobytes(status: &str, name: &str) -> Option<f64> {
+fn field_bytes(status: &str, name: &str) -> Option<f64> {
     field(status, name).map(|kilobytes| kilobytes * 1024.0)
 }
 
@@ -139,7 +139,7 @@ mod tests {
             Max address space  unlimited  unlimited bytes\n";
         assert_eq!(soft_limit(limits, "Max open files"), Some(1024.0));
         assert_eq!(soft_limit(limits, "Max address space"), Some(-1.0));
-        assert_eq!(field_kilobytes("Name:\tx\nVmRSS:\t  12 kB\n", "VmRSS:"), Some(12_288.0));
+        assert_eq!(field_bytes("Name:\tx\nVmRSS:\t  12 kB\n", "VmRSS:"), Some(12_288.0));
         assert_eq!(boot_seconds("cpu 1\nbtime 99\n"), Some(99.0));
         let netstat = "TcpExt: InOctets\nTcpExt: 1\nIpExt: InNoRoutes InOctets OutOctets\nIpExt: 0 22 333\n";
         assert_eq!(octets_of(netstat, "OutOctets"), Some(333));

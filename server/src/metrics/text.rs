@@ -101,7 +101,7 @@ impl Histogram {
 
     /// Replaces the contents with observations that were counted elsewhere, with one count per bucket.
     pub(super) fn load(&self, counts: &[u64], sum: f64) {
-        assert_eq!(counts.len(), self.counts.len(), "one count per bucket");
+        assert_eq!(counts.len(), self.counts.len(), "each bucket must have one count");
         for (bucket, count) in self.counts.iter().zip(counts) {
             bucket.store(*count, Relaxed);
         }

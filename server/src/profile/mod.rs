@@ -19,7 +19,7 @@ use http::{HeaderValue, StatusCode, header};
 pub(crate) use heap::restart_with_profiles;
 
 /// The default duration of a CPU profile.
-const SECONDS: u64 = 30;
+const DEFAULT_SECONDS: u64 = 30;
 
 /// The available profiles with their descriptions.
 const PROFILES: [(&str, &str); 3] = [
@@ -59,7 +59,7 @@ async fn profile(Path(name): Path<String>, Query(query): Query<Vec<(String, Stri
     let seconds = query.iter().find(|(name, _)| name == "seconds").and_then(|(_, value)| value.parse().ok());
     let profile = match name.as_str() {
         "profile" => {
-            let seconds = seconds.filter(|seconds| *seconds > 0).unwrap_or(SECONDS);
+            let seconds = seconds.filter(|seconds| *seconds > 0).unwrap_or(DEFAULT_SECONDS);
             cpu::profile(Duration::from_secs(seconds)).await
         }
         "heap" => heap::profile().await,

@@ -21,7 +21,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-use super::learned::{Learned, is_own, list_members};
+use super::learned::{AdvertisedUrl, is_own, list_members};
 use crate::config::parse_go_duration;
 use crate::sd_notify;
 use crate::signals::Signals;
@@ -33,7 +33,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 /// The minimum time between two refreshes.
 const REFRESH_PAUSE: Duration = Duration::from_secs(1);
 /// The priority of discovered members, which ranks below that of any SRV record.
-const LEARNED: u32 = u32::MAX;
+const LEARNED_PRIORITY: u32 = u32::MAX;
 
 /// The flags of `gateway start`.
 #[derive(Clone, Debug, Args)]
@@ -74,7 +74,7 @@ struct Backend {
     /// After a failed connection, the member is skipped until this time.
     inactive_until: Option<Instant>,
     /// `None` for a configured endpoint.
-    learned: Option<Arc<Learned>>,
+    learned: Option<Arc<AdvertisedUrl>>,
 }
 
 /// Chooses members by priority and weight.
@@ -117,14 +117,15 @@ impl Balancer {
         }
     }
 
-    fn learned(&self, address: &str) -> Option<Arc<Learned>> {
+    fn learned(&self, address: &str) -> Option<Arc<AdvertisedUrl>> {
         self.backends.iter().find(|backend| backend.address == address)?.learned.clone()
     }
 
     /// Replaces the discovered members. Each is given with its address.
-    fn learn(&mut self, members: Vec<(String, Learned)>) {
-        let is_listed =
-            |old: &Learned| members.iter().any(|(_, new)| new.url == old.url && new.cluster == old.cluster);
+    fn learn(&mut self, members: Vec<(String, AdvertisedUrl)>) {
+        let is_listed = |old: &AdvertisedUrl| {
+            members.iter().any(|(_, new)| new.url == old.url && new.cluster == old.cluster)
+        };
         self.backends.retain(|backend| backend.learned.as_deref().is_none_or(is_listed));
         for (address, learned) in members {
             if !self.backends.iter().any(|backend| backend.address == address) {
@@ -132,7 +133,7 @@ impl Balancer {
                 let learned = Some(Arc::new(learned));
                 self.backends.push(Backend {
                     address,
-                    priority: LEARNED,
+                    priority: LEARNED_PRIORITY,
                     weight: 0,
                     inactive_until: None,
                     learned,
@@ -313,7 +314,7 @@ async fn follow(
                     address(&url).filter(|_| url.starts_with("http") && !given.contains(&url))
                     && !is_own(&address, own).await
                 {
-                    learned.push((address, Learned::new(url, cluster, dialer.clone())));
+                    learned.push((address, AdvertisedUrl::new(url, cluster, dialer.clone())));
                 }
             }
             urls = given.iter().chain(learned.iter().map(|(_, member)| &member.url)).cloned().collect();
@@ -372,8 +373,9 @@ mod tests {
     #[test]
     fn members_that_left_are_forgotten() {
         let mut balancer = balancer(&[("a", 0, 0)]);
-        let member =
-            |name: &str| (name.to_owned(), Learned::new(format!("http://{name}"), 1, Dialer::default()));
+        let member = |name: &str| {
+            (name.to_owned(), AdvertisedUrl::new(format!("http://{name}"), 1, Dialer::default()))
+        };
         balancer.learn(vec![member("a"), member("b")]);
         assert_eq!(balancer.pick(&["a".to_owned()], Instant::now()).as_deref(), Some("b"));
         balancer.learn(vec![member("c")]);

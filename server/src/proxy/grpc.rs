@@ -40,7 +40,7 @@ const METRICS_BYTES_MAX: usize = 16 << 20;
 /// The request size limit, which is above the largest valid `--max-request-bytes`.
 const REQUEST_BYTES_MAX: usize = 64 << 20;
 /// How long calls in flight may take to complete at shutdown.
-const GRACE: Duration = Duration::from_secs(2);
+const GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// The default interval for refreshing the member list.
 const SYNC_PERIOD: Duration = Duration::from_secs(5);
 
@@ -257,7 +257,7 @@ async fn start(options: GrpcProxyOptions) -> Result<(), String> {
     tracing::info!(address = options.listen_addr, "started gRPC proxy");
     sd_notify::ready();
     signals.next().await;
-    futures::future::join_all(serving.into_iter().map(|serving| serving.shutdown(GRACE))).await;
+    futures::future::join_all(serving.into_iter().map(|serving| serving.shutdown(GRACE_PERIOD))).await;
     owning.abort();
     let _ = owning.await;
     proxy.disown_keys().await;

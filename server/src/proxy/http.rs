@@ -216,7 +216,7 @@ async fn without_other_clusters(dialer: &Dialer, cluster: ClusterId, urls: Vec<S
     let checks = urls.into_iter().map(|url| async move {
         let is_other = cluster_at(dialer, &url).await.is_ok_and(|found| found != cluster);
         if is_other {
-            tracing::warn!(url, "ignored an advertised URL that leads to another cluster");
+            tracing::warn!(url, "ignored an advertised URL that belongs to another cluster");
         }
         (!is_other).then_some(url)
     });

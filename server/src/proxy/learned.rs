@@ -21,7 +21,7 @@ const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An advertised client URL.
 #[derive(Debug)]
-pub(super) struct Learned {
+pub(super) struct AdvertisedUrl {
     pub(super) url: String,
     pub(super) cluster: ClusterId,
     dialer: Dialer,
@@ -29,7 +29,7 @@ pub(super) struct Learned {
     checked: Mutex<Option<(Instant, Result<(), String>)>>,
 }
 
-impl Learned {
+impl AdvertisedUrl {
     pub(super) fn new(url: String, cluster: ClusterId, dialer: Dialer) -> Self {
         Self { url, cluster, dialer, checked: Mutex::default() }
     }

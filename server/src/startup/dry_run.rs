@@ -80,7 +80,7 @@ async fn check_data(
                 format!("there is space for the new log and about {space} MiB of data"),
             );
             if report.running {
-                report.add(Verdict::Unchecked, "what the running etcd writes until it is stopped");
+                report.add(Verdict::Unchecked, "data that the running etcd writes until it is stopped");
             }
             report.check_peers(dialer, &takeover::peer_urls(config, &found)).await;
         }
@@ -89,13 +89,13 @@ async fn check_data(
         }
         Found::Nothing if report.running => report.add(Verdict::Unchecked, "the files of the running Cairn"),
         Found::Nothing if has_log => {
-            report.check("the log and the database belong together", check_member(dir));
+            report.check("the log is consistent with the database", check_member(dir));
         }
         Found::Nothing => match missing_wal::find(dir)? {
             Some(_) if config.force_new_cluster => {
-                report.add(Verdict::Unchecked, "a new cluster from the database alone")
+                report.add(Verdict::Unchecked, "whether a new cluster can be created from the database alone")
             }
-            Some(found) => return Err(missing_wal::refusal(dir, &found)),
+            Some(found) => return Err(missing_wal::error_message(dir, &found)),
             None => check_new_member(report, config, dialer).await?,
         },
         Found::Unused => check_new_member(report, config, dialer).await?,

@@ -42,11 +42,11 @@ pub(super) fn find(dir: &DataDir) -> Result<Option<String>, String> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(format!("{}: {error}", path.display())),
     };
-    Ok(if len <= HEADS_BYTES { None } else { used(dir).unwrap_or_else(|error| Some(error.0)) })
+    Ok(if len <= HEADS_BYTES { None } else { describe_use(dir).unwrap_or_else(|error| Some(error.0)) })
 }
 
 /// Returns the error message for a used database without a WAL.
-pub(super) fn refusal(dir: &DataDir, found: &str) -> String {
+pub(super) fn error_message(dir: &DataDir, found: &str) -> String {
     format!(
         "there is no log in {}, but {} holds a member's data ({found}). Nothing was changed. Is the log's volume \
          mounted, and is --wal-dir the same as at the last start? If the log is lost, remove this member and add \
@@ -58,7 +58,7 @@ pub(super) fn refusal(dir: &DataDir, found: &str) -> String {
 }
 
 /// Describes the database's revision and applied index if they show that a member has run on it.
-fn used(dir: &DataDir) -> Result<Option<String>, Fatal> {
+fn describe_use(dir: &DataDir) -> Result<Option<String>, Fatal> {
     let backend = cairn_datadir::verify::open_read_only(dir).map_err(Fatal)?;
     let rows = backend.view()?;
     let mut members = 0;

@@ -110,7 +110,7 @@ pub(crate) async fn open_member(
             if config.force_new_cluster {
                 return start_without_wal(config, dir, disk);
             }
-            return Err(missing_wal::refusal(dir, &found));
+            return Err(missing_wal::error_message(dir, &found));
         }
         if config.force_new_cluster {
             tracing::warn!(
@@ -322,7 +322,7 @@ fn open_backend(config: &Config, dir: &DataDir) -> Result<(Arc<TreeBackend>, Fil
     let backend = TreeBackend::open(file, backend_file::options(!config.unsafe_no_fsync))
         .map_err(|fatal| format!("cannot open backend {}: {}", path.display(), fatal.0))?;
     if let Some(damage) = backend.damaged_head() {
-        tracing::warn!(path = %path.display(), error = damage, "a head of the backend is lost; it may have recorded the last commit");
+        tracing::warn!(path = %path.display(), error = damage, "a head block of the backend is lost; the lost block may have recorded the last commit");
     }
     Ok((Arc::new(backend), state))
 }

@@ -83,33 +83,33 @@ impl Report {
         self.check_certificates(config, dir)
     }
 
-    /// Checks that no peer is an etcd. A peer that cannot be reached does not block the start.
+    /// Checks that no peer runs etcd. A peer that cannot be reached does not block the start.
     pub(super) async fn check_peers(&mut self, dialer: &Dialer, urls: &[String]) {
         for (url, kind) in probe_peers(dialer, urls, PROBE_TIMEOUT).await {
             match kind {
                 PeerKind::Etcd => self.add(
                     if self.running { Verdict::Warning } else { Verdict::Failed },
                     format!(
-                        "the peer at {url} is an etcd, and members of etcd and Cairn cannot work together: stop etcd on all \
+                        "the peer at {url} runs etcd, and members of etcd and Cairn cannot work together: stop etcd on all \
                          members before Cairn starts on any"
                     ),
                 ),
-                PeerKind::Other => self.add(Verdict::Passed, format!("the peer at {url} is not an etcd")),
+                PeerKind::Other => self.add(Verdict::Passed, format!("the peer at {url} does not run etcd")),
                 PeerKind::Silent(why) => self.add(Verdict::Unchecked, format!("the peer at {url} cannot be reached: {why}")),
             }
         }
     }
 
     pub(super) fn check_directory(&mut self, what: &str, path: &Path) {
-        let result = if path.is_file() { Err("it is a file".to_owned()) } else { check_writable(path) };
+        let result = if path.is_file() { Err("the path is a file".to_owned()) } else { check_writable(path) };
         self.check_path(what, path, result);
     }
 
     fn check_file(&mut self, what: &str, path: &Path) {
         let has_parent = path.parent().is_none_or(|parent| parent.as_os_str().is_empty() || parent.is_dir());
         let result = match (path.is_dir(), has_parent) {
-            (true, _) => Err("it is a directory".to_owned()),
-            (_, false) => Err("its directory does not exist".to_owned()),
+            (true, _) => Err("the path is a directory".to_owned()),
+            (_, false) => Err("the parent directory does not exist".to_owned()),
             _ => check_writable(path),
         };
         self.check_path(what, path, result);

@@ -52,7 +52,7 @@ pub(crate) async fn take_over(config: &Config, dir: &DataDir) -> Result<(), Stri
     let mut announced = false;
     let mut progress = |changes: u64, _| {
         if !std::mem::replace(&mut announced, true) {
-            tracing::info!(data_dir = %dir.root().display(), changes, "importing the data of an etcd");
+            tracing::info!(data_dir = %dir.root().display(), changes, "importing etcd's data");
         }
     };
     let taken = locked.convert(&mut progress)?;

@@ -50,7 +50,7 @@ static TAGS: LazyLock<Vec<HeaderValue>> = LazyLock::new(|| {
     let tag = |(_, _, bytes): &File| {
         let digest = Sha256::digest(bytes);
         let text: String = digest.iter().take(8).map(|byte| format!("{byte:02x}")).collect();
-        HeaderValue::try_from(format!("\"{text}\"")).expect("digits are a header value")
+        HeaderValue::try_from(format!("\"{text}\"")).expect("digits form a valid header value")
     };
     FILES.iter().map(tag).collect()
 });

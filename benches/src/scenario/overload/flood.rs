@@ -117,7 +117,7 @@ fn write(mut stream: TcpStream, counters: &Counters, address: &str, rate: Option
             let (request, stream) = (&requests[sent % REQUESTS], (2 * sent as u32 + 1).to_be_bytes());
             let first = bytes.len();
             bytes.extend_from_slice(request);
-            // Set the stream id in the HEADERS frame and in the DATA frame.
+            // Set the stream ID in the HEADERS frame and in the DATA frame.
             let second = first + FRAME_HEADER_BYTES + length(&request[..FRAME_HEADER_BYTES]);
             for at in [first, second] {
                 bytes[at + 5..at + FRAME_HEADER_BYTES].copy_from_slice(&stream);
@@ -170,7 +170,7 @@ fn length(frame: &[u8]) -> usize {
     usize::from(frame[0]) << 16 | usize::from(frame[1]) << 8 | usize::from(frame[2])
 }
 
-/// Encodes the frames of a put or a get, with a stream id of zero.
+/// Encodes the frames of a put or a get, with a stream ID of zero.
 fn request(address: &str, number: usize) -> Vec<u8> {
     let key = format!("flood/{:04}", number / 2).into_bytes();
     let (path, message) = if number.is_multiple_of(2) {

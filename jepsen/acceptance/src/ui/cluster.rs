@@ -136,7 +136,7 @@ pub(crate) fn run() {
     browser.until_text(".verdict", "Healthy");
     members.cluster.members[here].kill();
     browser.until_text(".verdict", "is unreachable");
-    // The links are ordered by member id, so sort them for the comparison.
+    // The links are ordered by member ID, so sort them for the comparison.
     let links = browser.eval("[...document.querySelectorAll('.links a')].map(a => a.href).sort()");
     let others = [0, 1, 2].into_iter().filter(|at| *at != here).map(|at| members.page(at));
     let mut others: Vec<String> = others.collect();

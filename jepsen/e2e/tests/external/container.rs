@@ -7,7 +7,7 @@ use cairn_e2e::servers::Side;
 use cairn_e2e::wait::wait_until;
 use cairn_harness::{Cluster, Ports, Signal, programs};
 
-/// Returns the id and name of each child of a process.
+/// Returns the ID and name of each child of a process.
 fn children(parent: u32) -> Vec<(u32, String)> {
     let stat = |entry: fs::DirEntry| {
         let pid = entry.file_name().to_str()?.parse().ok()?;

@@ -95,7 +95,7 @@ fn a_diverged_member_is_detected_with_default_flags() {
         let mut cluster = Side::Cairn.start(3, &[]);
         for member in &mut cluster.members {
             eventually("a put succeeds", || try_ctl(&member.client_url(), "put key value").ok());
-            member.process().wait_for_log("keys agree").unwrap();
+            member.process().wait_for_log("keys match").unwrap();
         }
         let (url, victim) = (cluster.client_url(0), &mut cluster.members[2]);
         flush_and_kill(victim);

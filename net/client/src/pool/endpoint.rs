@@ -97,7 +97,7 @@ impl Endpoint {
         {
             let mut health = HealthClient::new(channel.clone());
             if timeout(options.dial_timeout, health.check(HealthCheckRequest::default())).await.is_err() {
-                return Err("no response in time".to_owned());
+                return Err("timed out waiting for a response".to_owned());
             }
         }
         Ok(channel)

@@ -266,7 +266,7 @@ impl Pool {
         let Some(login) = &self.login else { return Ok(Ok(connection)) };
 
         let token = timeout(mode.login_timeout(), login.token(&connection.link, mode.waits())).await;
-        match token.unwrap_or_else(|_| Err(Status::unavailable("no response to the login in time"))) {
+        match token.unwrap_or_else(|_| Err(Status::unavailable("the login timed out"))) {
             Ok(token) => Ok(Ok(Connection { token, ..connection })),
             Err(status) if !mode.waits() && error::is_transport_failure(&status) => {
                 connection.close();

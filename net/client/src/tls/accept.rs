@@ -29,7 +29,7 @@ use super::{PeerCertificate, TlsError, TlsOptions};
 use crate::prefixed::Prefixed;
 
 /// The first byte of a TLS handshake.
-const HANDSHAKE: u8 = 0x16;
+const HANDSHAKE_FIRST_BYTE: u8 = 0x16;
 
 /// Performs server-side handshakes. Clones share the configuration.
 #[derive(Clone, Debug)]
@@ -54,9 +54,9 @@ pub enum Accepted<S> {
 
 /// Presents the most recently loaded certificate.
 #[derive(Debug)]
-struct Presented(Arc<Reloaded<Identity>>);
+struct CertificateResolver(Arc<Reloaded<Identity>>);
 
-impl ResolvesServerCert for Presented {
+impl ResolvesServerCert for CertificateResolver {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         record(|details| details.server_name = hello.server_name().unwrap_or_default().to_owned());
         Some(self.0.current().key.clone())
@@ -86,7 +86,7 @@ impl Acceptor {
             Some(policy) => Arc::new(ClientVerifier(policy.clone())),
             None => WebPkiClientVerifier::no_client_auth(),
         };
-        let resolver = Arc::new(Presented(identity.clone()));
+        let resolver = Arc::new(CertificateResolver(identity.clone()));
         let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(resolver);
         // A client that offers both protocols gets HTTP/2. Without ALPN, the first bytes decide.
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
@@ -145,7 +145,7 @@ impl Shared {
             let silent = error.kind() == std::io::ErrorKind::UnexpectedEof;
             Rejection { silent, ..Rejection::new(super::reject::reason(&error)) }
         })?;
-        if stream.ahead() != [HANDSHAKE] {
+        if stream.ahead() != [HANDSHAKE_FIRST_BYTE] {
             return Ok(Accepted::Plain(stream));
         }
         self.refresh().await;

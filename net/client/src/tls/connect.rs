@@ -39,9 +39,9 @@ struct Shared {
 
 /// Presents the most recently loaded certificate.
 #[derive(Debug)]
-struct Presented(Option<Arc<Reloaded<Identity>>>);
+struct CertificateResolver(Option<Arc<Reloaded<Identity>>>);
 
-impl ResolvesClientCert for Presented {
+impl ResolvesClientCert for CertificateResolver {
     fn resolve(&self, _hints: &[&[u8]], _schemes: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         self.0.as_ref().map(|identity| identity.current().key.clone())
     }
@@ -77,7 +77,7 @@ impl Connector {
             .map_err(|error| TlsError(format!("tls: {error}")))?
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(ServerVerifier(policy.clone())))
-            .with_client_cert_resolver(Arc::new(Presented(identity.clone())));
+            .with_client_cert_resolver(Arc::new(CertificateResolver(identity.clone())));
         // A resumed session would bypass later changes to the CAs and the revocation list.
         config.resumption = Resumption::disabled();
         let mut http1 = config.clone();

@@ -102,15 +102,15 @@ pub(super) fn trust_store(path: &Path) -> Result<TrustStore, TlsError> {
     if listed.is_empty() {
         return Err(TlsError(format!("no CA certificate in {}", path.display())));
     }
-    Ok(trusting(listed))
+    Ok(build_trust_store(listed))
 }
 
 /// Loads the system's CAs. An empty store is not an error, but then every certificate is rejected.
 pub(super) fn system_trust_store() -> TrustStore {
-    trusting(rustls_native_certs::load_native_certs().certs)
+    build_trust_store(rustls_native_certs::load_native_certs().certs)
 }
 
-fn trusting(listed: Vec<CertificateDer<'static>>) -> TrustStore {
+fn build_trust_store(listed: Vec<CertificateDer<'static>>) -> TrustStore {
     let mut found = TrustStore::default();
     for der in &listed {
         if let (Ok(anchor), Some(certificate)) =

@@ -63,7 +63,7 @@ impl Rejection {
             omitted
         };
         if omitted > 0 {
-            tracing::warn!(omitted, "rejected more connections than are logged");
+            tracing::warn!(omitted, "too many rejected connections; some were not logged");
         }
         tracing::warn!(
             "remote-addr" = remote,

@@ -14,16 +14,16 @@ use std::time::{Duration, Instant};
 use super::TlsError;
 
 /// The minimum time between two checks of the files.
-const INTERVAL: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a handshake waits for a slow file system before it continues with the current value.
-const WAIT: Duration = Duration::from_secs(1);
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Identifies a version of a file. A replaced file has a new inode; an edited file has a new mtime or length.
 type Fingerprint = Option<(u64, u64, i64, i64, u64)>;
 
 type Load<T> = Box<dyn Fn() -> Result<T, TlsError> + Send + Sync>;
 
-/// A value that follows its files.
+/// A value that is reloaded when its files change.
 pub(super) struct Reloaded<T> {
     files: Vec<PathBuf>,
     load: Load<T>,
@@ -68,7 +68,7 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
     pub(super) async fn refresh(self: &Arc<Self>) {
         {
             let mut last_check = self.last_check.lock().unwrap_or_else(PoisonError::into_inner);
-            if self.files.is_empty() || last_check.elapsed() < INTERVAL {
+            if self.files.is_empty() || last_check.elapsed() < CHECK_INTERVAL {
                 return;
             }
             *last_check = Instant::now();
@@ -76,7 +76,7 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
         let this = self.clone();
         let check = tokio::task::spawn_blocking(move || this.reload_if_changed());
         // A slower reload takes effect when it finishes.
-        let _ = tokio::time::timeout(WAIT, check).await;
+        let _ = tokio::time::timeout(RELOAD_TIMEOUT, check).await;
     }
 
     fn reload_if_changed(&self) {
@@ -96,7 +96,7 @@ impl<T: Send + Sync + 'static> Reloaded<T> {
             }
             Err(error) => {
                 if state.error.as_ref() != Some(&error) {
-                    tracing::warn!(files = files(), %error, "cannot reload TLS files; the last ones stay in use");
+                    tracing::warn!(files = files(), %error, "cannot reload TLS files; keeping the previous files");
                 }
                 state.error = Some(error);
             }

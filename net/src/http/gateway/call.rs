@@ -162,7 +162,7 @@ pub(super) fn result(message: &str) -> String {
 
 /// Adds the gRPC prefix to an encoded message.
 pub(super) fn frame(message: &[u8]) -> Bytes {
-    let length = u32::try_from(message.len()).expect("a request is bounded");
+    let length = u32::try_from(message.len()).expect("the request size is limited");
     let mut frame = Vec::with_capacity(PREFIX_BYTES + message.len());
     put_prefix(&mut frame, length);
     frame.extend_from_slice(message);

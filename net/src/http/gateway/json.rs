@@ -15,11 +15,11 @@ use tonic::Code;
 use crate::http_response::Failure;
 
 /// An encoded request, and the input that follows it.
-type First<'a> = (Vec<u8>, &'a [u8]);
+type FirstRequest<'a> = (Vec<u8>, &'a [u8]);
 
 /// Why the first document of an input cannot be parsed.
 #[derive(Debug)]
-pub(super) enum Malformed {
+pub(super) enum ParseError {
     /// The input ends within the document.
     Incomplete,
     /// The document is invalid, whatever input follows.
@@ -27,12 +27,15 @@ pub(super) enum Malformed {
 }
 
 /// Parses the first document of `text`. Returns `None` if there is no document.
-pub(super) fn first<'a>(method: &MethodDescriptor, text: &'a [u8]) -> Result<Option<First<'a>>, Malformed> {
+pub(super) fn first<'a>(
+    method: &MethodDescriptor,
+    text: &'a [u8],
+) -> Result<Option<FirstRequest<'a>>, ParseError> {
     // etcd uses a different code for the documents of a stream.
     let code = if method.is_client_streaming() { Code::Unknown } else { Code::InvalidArgument };
-    let invalid = |error: String| Malformed::Invalid(Failure::new(code, error));
+    let invalid = |error: String| ParseError::Invalid(Failure::new(code, error));
     let malformed = |error: serde_json::Error| match error.is_eof() {
-        true => Malformed::Incomplete,
+        true => ParseError::Incomplete,
         false => invalid(error.to_string()),
     };
     let mut documents = serde_json::Deserializer::from_slice(text).into_iter::<&RawValue>();
@@ -87,8 +90,8 @@ pub(super) fn read(method: &MethodDescriptor, body: Bytes) -> Result<Requests, F
         Ok(Some((request, rest))) => (Some(request), body.slice_ref(rest)),
         // An empty body is an empty document.
         Ok(None) => ((!streaming).then(Vec::new), Bytes::new()),
-        Err(Malformed::Invalid(failure)) => return Err(failure),
-        Err(Malformed::Incomplete) => {
+        Err(ParseError::Invalid(failure)) => return Err(failure),
+        Err(ParseError::Incomplete) => {
             let code = if streaming { Code::Unknown } else { Code::InvalidArgument };
             return Err(Failure::new(code, "unexpected EOF"));
         }

@@ -53,7 +53,7 @@ fn a_stream_has_several_documents() {
 #[test]
 fn responses_use_the_proto_field_names() {
     let range = method("kv/range");
-    // A count of 1 and a header with a cluster id that does not fit into a double.
+    // A count of 1 and a header with a cluster ID that does not fit into a double.
     let message = [0x0a, 0x0a, 0x08, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0x7f, 0x20, 0x01];
     let text = json::write(&range, &message).expect("a valid message");
     assert_eq!(text, r#"{"header":{"cluster_id":"9223372036854775807"},"count":"1"}"#);

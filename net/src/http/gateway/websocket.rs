@@ -20,7 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::Gateway;
 use super::call::{Call, frame, result};
-use super::json::{self, Malformed};
+use super::json::{self, ParseError};
 use crate::fair::Source;
 use crate::http_response::Failure;
 
@@ -117,8 +117,8 @@ async fn forward_requests(
         while let Some(sender) = &frames {
             let (request, rest) = match json::first(method, &text) {
                 Ok(Some((request, rest))) => (request, rest.len()),
-                Ok(None) | Err(Malformed::Incomplete) => break,
-                Err(Malformed::Invalid(failure)) => return Err(failure),
+                Ok(None) | Err(ParseError::Incomplete) => break,
+                Err(ParseError::Invalid(failure)) => return Err(failure),
             };
             text.drain(..text.len() - rest);
             // If the call has ended, the responding side reports that.

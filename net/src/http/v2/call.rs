@@ -31,13 +31,14 @@ impl FromRequestParts<Arc<V2Http>> for V2Call {
     type Rejection = Response;
 
     async fn from_request_parts(head: &mut Parts, api: &Arc<V2Http>) -> Result<Self, Response> {
-        let mut client: ClientHandle = head.extensions.remove().expect("the routes of v2 are admitted");
+        let mut client: ClientHandle =
+            head.extensions.remove().expect("admission runs before every v2 route");
         let method = admit::audited_method(head);
         let sender = api.sender(&head.headers, client.certificate_name()).await;
-        let sender = sender.map_err(|error| keys::failure(&error))?;
+        let sender = sender.map_err(|error| keys::internal_error_reply(&error))?;
         if let Some(Err(refusal)) = sender.user().map(|name| client.admit_v2_user(name)) {
             client.record(&method, None, Some(&refusal));
-            return Err(admit::refusal(refusal));
+            return Err(admit::rejection_response(refusal));
         }
         Ok(Self { api: api.clone(), client, sender, method })
     }

@@ -116,7 +116,7 @@ pub(super) fn unescape(text: &[u8], form: bool) -> Result<Cow<'_, [u8]>, String>
         match byte {
             b'%' => match (digit(0), digit(1)) {
                 (Some(high), Some(low)) => {
-                    out.push(u8::try_from(high * 16 + low).expect("two digits are a byte"));
+                    out.push(u8::try_from(high * 16 + low).expect("two hexadecimal digits fit in a byte"));
                     rest = &tail[2..];
                 }
                 _ => {
@@ -133,7 +133,7 @@ pub(super) fn unescape(text: &[u8], form: bool) -> Result<Cow<'_, [u8]>, String>
 
 /// Parses a request. `path` is the unescaped part of the URL after `/v2/keys`.
 pub(super) fn decode(method: &Method, path: &[u8], form: &Form<'_>) -> Result<KeysRequest, V2Error> {
-    let deep = || format!("a key may have {DEPTH_MAX} levels at most");
+    let deep = || format!("a key may have at most {DEPTH_MAX} levels");
     let levels = |path: &Path| path.as_bytes().iter().filter(|&&byte| byte == b'/').count();
     // An in-order key is created one level below the path.
     let path = Path::new(path).filter(|path| *method != Method::POST || levels(path) < DEPTH_MAX);

@@ -88,20 +88,22 @@ pub(super) async fn keys(state: V2Call, request: Request) -> Response {
     let body = read_form(&parts, body).await;
     let parsed = body.and_then(|body| decode(&parts.method, &path, &Form::parse(&body, query)?));
     let mut response = match parsed {
-        Ok(parsed) if is_reserved(parsed.path()) => refusal(&V2Error::refusal(Code::KeyNotFound, "")).into(),
-        Ok(parsed) if !may(&state.sender, &parsed) => {
+        Ok(parsed) if is_reserved(parsed.path()) => {
+            v2_error_reply(&V2Error::refusal(Code::KeyNotFound, "")).into()
+        }
+        Ok(parsed) if !is_permitted(&state.sender, &parsed) => {
             state.record_refusal();
-            refusal(&V2Error::refusal(Code::Unauthorized, "Insufficient credentials")).into()
+            v2_error_reply(&V2Error::refusal(Code::Unauthorized, "Insufficient credentials")).into()
         }
         Ok(KeysRequest::Wait { watch, stream }) => state.wait(watch, stream).await,
         Ok(parsed) => state.serve(&parts.method, parsed).await.into(),
-        Err(error) => refusal(&error).into(),
+        Err(error) => v2_error_reply(&error).into(),
     };
     response.headers_mut().insert(CLUSTER_ID, state.cluster_id());
     response
 }
 
-fn may(sender: &Sender, parsed: &KeysRequest) -> bool {
+fn is_permitted(sender: &Sender, parsed: &KeysRequest) -> bool {
     let path = parsed.path();
     let key = if path.is_root() { "/".into() } else { String::from_utf8_lossy(path.as_bytes()) };
     let (writes, recursive) = match parsed {
@@ -111,7 +113,7 @@ fn may(sender: &Sender, parsed: &KeysRequest) -> bool {
             (true, matches!(command, Command::Delete { recursive: true, .. }))
         }
     };
-    sender.may(Access { key: &key, writes, recursive })
+    sender.may_access(Access { key: &key, writes, recursive })
 }
 
 /// Reads the body if Go would parse it as a form.
@@ -175,7 +177,7 @@ impl V2Call {
         }
         let stored = match stored {
             Ok(stored) => stored,
-            Err(error) => return failure(&error),
+            Err(error) => return internal_error_reply(&error),
         };
         match &stored.result {
             V2Result::Event(event) => {
@@ -188,20 +190,20 @@ impl V2Call {
                     body: json::event(event, quiet && writes),
                 }
             }
-            V2Result::Error(error) => refusal(error),
+            V2Result::Error(error) => v2_error_reply(error),
             other => unreachable!("unexpected result of a read or a change: {other:?}"),
         }
     }
 
-    /// Serves a long poll. An error is returned immediately; otherwise the headers are, and events follow as
-    /// they occur.
+    /// Serves a long poll. An error is returned immediately; otherwise the headers are sent at once, and
+    /// events follow as they occur.
     async fn wait(&self, watch: Watch, stream: bool) -> Response {
         let stored = match self.submit(V2Request::Find(watch.clone())).await {
             Ok(stored) => stored,
-            Err(error) => return failure(&error).into(),
+            Err(error) => return internal_error_reply(&error).into(),
         };
         let first = match &stored.result {
-            V2Result::Error(error) => return refusal(error).into(),
+            V2Result::Error(error) => return v2_error_reply(error).into(),
             V2Result::Event(event) => Some(Event::clone(event)),
             _ => None,
         };
@@ -265,12 +267,12 @@ fn response(status: StatusCode, index: u64, raft: Option<(u64, u64)>, body: impl
     response
 }
 
-fn refusal(error: &V2Error) -> Reply {
+fn v2_error_reply(error: &V2Error) -> Reply {
     let status = StatusCode::from_u16(error.code.status()).expect("the table has valid statuses");
     Reply { status, index: error.index, raft: None, body: json::error(error) }
 }
 
 /// Builds the response to an error that occurred before the request reached the v2 store.
-pub(super) fn failure(error: &Error) -> Reply {
-    refusal(&V2Error::refusal(Code::RaftInternal, error.to_string()))
+pub(super) fn internal_error_reply(error: &Error) -> Reply {
+    v2_error_reply(&V2Error::refusal(Code::RaftInternal, error.to_string()))
 }

@@ -19,7 +19,7 @@ use crate::routes::admit;
 const BODY_BYTES_MAX: usize = 1 << 20;
 
 #[derive(Serialize)]
-struct Listed<'a> {
+struct MemberJson<'a> {
     id: String,
     name: &'a str,
     #[serde(rename = "peerURLs")]
@@ -28,7 +28,7 @@ struct Listed<'a> {
     client_urls: &'a [String],
 }
 
-impl<'a> From<&'a Member> for Listed<'a> {
+impl<'a> From<&'a Member> for MemberJson<'a> {
     fn from(member: &'a Member) -> Self {
         Self {
             id: format!("{:x}", member.id),
@@ -41,7 +41,7 @@ impl<'a> From<&'a Member> for Listed<'a> {
 
 #[derive(Serialize)]
 struct List<'a> {
-    members: Vec<Listed<'a>>,
+    members: Vec<MemberJson<'a>>,
 }
 
 #[derive(Deserialize)]
@@ -88,8 +88,8 @@ pub(super) async fn members(state: V2Call, request: Request) -> Response {
     response
 }
 
-fn line(status: StatusCode, body: &impl Serialize) -> Response {
-    let body = serde_json::to_string(body).expect("strings become JSON") + "\n";
+fn json_response(status: StatusCode, body: &impl Serialize) -> Response {
+    let body = serde_json::to_string(body).expect("strings always serialize to JSON") + "\n";
     respond(status, JSON, body)
 }
 
@@ -97,11 +97,11 @@ impl V2Call {
     fn read(&self, name: &str) -> Response {
         self.admission.with_status(|status| match name {
             "" => {
-                let members = status.members.iter().map(Listed::from).collect();
-                line(StatusCode::OK, &List { members })
+                let members = status.members.iter().map(MemberJson::from).collect();
+                json_response(StatusCode::OK, &List { members })
             }
             "leader" => match status.members.iter().find(|member| member.id == status.leader) {
-                Some(leader) => line(StatusCode::OK, &Listed::from(leader)),
+                Some(leader) => json_response(StatusCode::OK, &MemberJson::from(leader)),
                 None => message(StatusCode::SERVICE_UNAVAILABLE, "During election"),
             },
             _ => message(StatusCode::NOT_FOUND, "Not found"),
@@ -115,9 +115,11 @@ impl V2Call {
         };
         let add = ApiRequest::MemberAdd { peer_urls, is_learner: false, unix_seconds: clock::now_seconds() };
         match self.client.request(add, None).await.map(|reply| reply.response.body) {
-            Ok(ResponseBody::MemberAdd { member, .. }) => line(StatusCode::CREATED, &Listed::from(&member)),
+            Ok(ResponseBody::MemberAdd { member, .. }) => {
+                json_response(StatusCode::CREATED, &MemberJson::from(&member))
+            }
             Ok(other) => unreachable!("unexpected response to MemberAdd: {other:?}"),
-            Err(error) => failure(&error),
+            Err(error) => error_response(&error),
         }
     }
 
@@ -144,16 +146,16 @@ impl V2Call {
                     message(StatusCode::NOT_FOUND, &format!("No such member: {id:x}"))
                 }
             }
-            Err(error) => failure(&error),
+            Err(error) => error_response(&error),
         }
     }
 }
 
-fn failure(error: &Error) -> Response {
+fn error_response(error: &Error) -> Response {
     match error {
         Error::MemberExists => message(StatusCode::CONFLICT, "membership: ID exists"),
         Error::PeerUrlExists => message(StatusCode::CONFLICT, "membership: peerURL exists"),
-        error if is_auth_error(error) => admit::refusal(error.clone()),
+        error if is_auth_error(error) => admit::rejection_response(error.clone()),
         error => {
             // As in etcd, the client gets no details. The reason goes to the log.
             tracing::warn!(%error, "rejected a membership change through the v2 API");

@@ -98,7 +98,7 @@ impl V2Http {
 
     fn cluster_id(&self) -> HeaderValue {
         let id = self.admission.with_status(|status| status.cluster_id);
-        HeaderValue::try_from(format!("{id:x}")).expect("hexadecimal digits are a header")
+        HeaderValue::try_from(format!("{id:x}")).expect("hexadecimal digits form a valid header value")
     }
 }
 

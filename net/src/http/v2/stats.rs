@@ -128,7 +128,11 @@ struct StorePage {
 }
 
 fn page(body: &impl Serialize) -> Response {
-    respond(StatusCode::OK, JSON, serde_json::to_string(body).expect("numbers and strings become JSON"))
+    respond(
+        StatusCode::OK,
+        JSON,
+        serde_json::to_string(body).expect("numbers and strings always serialize to JSON"),
+    )
 }
 
 fn timestamp(time: SystemTime) -> String {

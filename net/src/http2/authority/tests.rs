@@ -51,7 +51,7 @@ async fn through(bytes: &[u8], step: usize) -> io::Result<Vec<u8>> {
         let _ = tokio::io::AsyncWriteExt::write_all(&mut client, &bytes).await;
     });
     let mut read = Vec::new();
-    let result = Repaired::new(server, true).read_to_end(&mut read).await;
+    let result = RepairedStream::new(server, true).read_to_end(&mut read).await;
     send.await.unwrap();
     result.map(|_| read)
 }
@@ -183,7 +183,7 @@ async fn valid_connections_pass_unchanged() {
     tokio::io::AsyncWriteExt::write_all(&mut client, b"GET / HTTP/1.1\r\n\r\n").await.unwrap();
     drop(client);
     let mut read = String::new();
-    Repaired::new(server, false).read_to_string(&mut read).await.unwrap();
+    RepairedStream::new(server, false).read_to_string(&mut read).await.unwrap();
     assert_eq!(read, "GET / HTTP/1.1\r\n\r\n");
 }
 

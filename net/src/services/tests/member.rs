@@ -10,7 +10,7 @@ use cairn_core::api::*;
 use cairn_core::error::Error;
 use cairn_core::mvcc::StoreView;
 use cairn_core::types::{Event, EventKind, KeyRange, KeyValue, LeaseId};
-use tokio::sync::{mpsc, watch as cell};
+use tokio::sync::{mpsc, watch};
 
 use crate::handle::{Call, Handle, MemberStatus, Responder, StreamId};
 use crate::reply::Reply;
@@ -37,18 +37,18 @@ pub(super) struct State {
 
 pub(super) struct FakeMember {
     pub(super) state: Mutex<State>,
-    calls: cell::Sender<u64>,
+    calls: watch::Sender<u64>,
 }
 
 impl Default for FakeMember {
     fn default() -> Self {
         let state = State { revision: 1, ..State::default() };
-        Self { state: Mutex::new(state), calls: cell::channel(0).0 }
+        Self { state: Mutex::new(state), calls: watch::channel(0).0 }
     }
 }
 
 impl FakeMember {
-    pub(super) fn handle(self: &Arc<Self>, status: cell::Receiver<MemberStatus>) -> Handle {
+    pub(super) fn handle(self: &Arc<Self>, status: watch::Receiver<MemberStatus>) -> Handle {
         let member = self.clone();
         let submit = move |call| {
             member.state.lock().unwrap().handle(call);

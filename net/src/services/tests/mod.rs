@@ -14,7 +14,7 @@ use cairn_core::api::{RangeRequest, RangeResponse};
 use cairn_core::error::Error;
 use cairn_core::mvcc::StoreView;
 use cairn_core::types::KeyValue;
-use tokio::sync::watch as cell;
+use tokio::sync::watch;
 use tonic::transport::{Channel, Endpoint};
 
 use self::direct::Recorder;
@@ -34,8 +34,8 @@ const SNAPSHOT_BYTES: usize = 102_400;
 struct Served {
     channel: Channel,
     member: Arc<FakeMember>,
-    status: cell::Sender<MemberStatus>,
-    serving: cell::Sender<bool>,
+    status: watch::Sender<MemberStatus>,
+    serving: watch::Sender<bool>,
     calls: Arc<Recorder>,
     address: SocketAddr,
     _listening: Serving,
@@ -85,14 +85,14 @@ fn healthy() -> MemberStatus {
 struct Services {
     grpc: Grpc,
     member: Arc<FakeMember>,
-    status: cell::Sender<MemberStatus>,
-    serving: cell::Sender<bool>,
+    status: watch::Sender<MemberStatus>,
+    serving: watch::Sender<bool>,
     calls: Arc<Recorder>,
 }
 
 fn member() -> Services {
-    let (status, watch_status) = cell::channel(healthy());
-    let (serving, watch_serving) = cell::channel(true);
+    let (status, watch_status) = watch::channel(healthy());
+    let (serving, watch_serving) = watch::channel(true);
     let member = Arc::new(FakeMember::default());
     let calls = Arc::new(Recorder::default());
     let handle = member.handle(watch_status);

@@ -22,12 +22,12 @@ pub(super) struct Load<'a> {
     pub(super) clients: usize,
     pub(super) key_bytes: usize,
     pub(super) value_bytes: usize,
-    pub(super) until: Until,
+    pub(super) until: StopCondition,
 }
 
 /// When the workload ends.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Until {
+pub(super) enum StopCondition {
     /// After this many keys, written as fast as possible.
     Keys(u64),
     /// After this time, at this many writes per second.
@@ -80,8 +80,8 @@ impl Load<'_> {
         let start = Instant::now();
         let collect = async {
             let progress = match self.until {
-                Until::Keys(number) => Progress::counting(number),
-                Until::Time(time, _) => Progress::counting(time.as_secs()),
+                StopCondition::Keys(number) => Progress::counting(number),
+                StopCondition::Time(time, _) => Progress::counting(time.as_secs()),
             };
             let mut results = Results::default();
             while let Some(result) = finished.recv().await {
@@ -90,8 +90,8 @@ impl Load<'_> {
                     Err(error) => *results.errors.entry(error).or_default() += 1,
                 }
                 match self.until {
-                    Until::Keys(_) => progress.step(),
-                    Until::Time(..) => progress.set(start.elapsed().as_secs(), None),
+                    StopCondition::Keys(_) => progress.step(),
+                    StopCondition::Time(..) => progress.set(start.elapsed().as_secs(), None),
                 }
             }
             results
@@ -111,12 +111,12 @@ impl Load<'_> {
             Bytes::from(key)
         };
         match self.until {
-            Until::Keys(number) => {
+            StopCondition::Keys(number) => {
                 for number in 0..number {
                     let _ = keys.send(key(number)).await;
                 }
             }
-            Until::Time(time, rate) => {
+            StopCondition::Time(time, rate) => {
                 let start = Instant::now();
                 let mut pace = interval(Duration::from_secs(1) / rate.max(1));
                 // The timer is coarser than the interval, so missed ticks must be caught up.

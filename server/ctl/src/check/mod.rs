@@ -14,7 +14,7 @@ use cairn_core::types::prefix_end;
 use clap::{Args, Subcommand};
 use tokio::time::timeout;
 
-use self::load::{Load, Results, Until};
+use self::load::{Load, Results, StopCondition};
 use crate::args::Words;
 use crate::client::{Client, urls};
 use crate::error::{CtlError, EXIT_BAD_FEATURE, EXIT_ERROR, EXIT_INVALID_INPUT, Outcome};
@@ -59,7 +59,7 @@ pub(crate) struct PerfArgs {
     #[arg(long, default_value = "1m0s", value_parser = crate::parse::duration, display_order = BEYOND_ETCDCTL)]
     duration: Duration,
     #[command(flatten)]
-    after: After,
+    after: CleanupArgs,
 }
 
 /// The flags of `check datascale`.
@@ -77,12 +77,12 @@ pub(crate) struct DatascaleArgs {
     )]
     prefix: String,
     #[command(flatten)]
-    after: After,
+    after: CleanupArgs,
 }
 
 /// The flags that reclaim space after the test.
 #[derive(Debug, Args)]
-struct After {
+struct CleanupArgs {
     #[arg(long, help = "Compact storage with last revision after test is finished.")]
     auto_compact: bool,
     #[arg(long, help = "Defragment storage after test is finished.")]
@@ -114,7 +114,7 @@ async fn perf(client: &Client, args: &PerfArgs) -> Outcome {
         clients,
         key_bytes: 256,
         value_bytes: 1024,
-        until: Until::Time(args.duration, rate),
+        until: StopCondition::Time(args.duration, rate),
     };
     let results = load.run(client).await?;
     clean(client, &args.prefix, &args.after).await?;
@@ -153,7 +153,7 @@ async fn datascale(client: &Client, args: &DatascaleArgs) -> Outcome {
         "Start data scale check for work load [{keys} key-value pairs, 1024 bytes per key-value, {clients} concurrent \
          clients]."
     ))?;
-    let until = Until::Keys(keys);
+    let until = StopCondition::Keys(keys);
     let load = Load { prefix: &args.prefix, clients, key_bytes: 512, value_bytes: 512, until };
     let results = load.run(client).await?;
     let after = memory(client, "after").await?;
@@ -196,7 +196,7 @@ fn report_errors(results: &Results) -> Outcome<bool> {
 }
 
 /// Deletes the keys, then compacts and defragments if requested.
-async fn clean(client: &Client, prefix: &str, after: &After) -> Outcome {
+async fn clean(client: &Client, prefix: &str, after: &CleanupArgs) -> Outcome {
     let request = pb::DeleteRangeRequest {
         key: prefix.as_bytes().to_vec().into(),
         range_end: prefix_end(prefix.as_bytes()).into(),
@@ -238,7 +238,7 @@ async fn memory(client: &Client, moment: &str) -> Outcome<f64> {
     };
     let found: Result<f64, String> = timeout(client.global.command_timeout, fetch)
         .await
-        .unwrap_or_else(|_| Err("no response in time".to_owned()));
+        .unwrap_or_else(|_| Err("timed out waiting for a response".to_owned()));
     match found {
         Ok(bytes) => Ok(bytes),
         Err(why) => {

@@ -26,7 +26,7 @@ use tokio::sync::mpsc::{Receiver, channel};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval};
 
-use self::retry::{Tried, retry};
+use self::retry::{AttemptResult, retry};
 use self::source::Source;
 use self::target::Target;
 use crate::args::{Global, Tls, Words};
@@ -174,7 +174,7 @@ struct Changes {
 }
 
 /// The reason why following the source ended.
-enum Followed {
+enum FollowOutcome {
     /// The target has caught up enough for the cutover.
     Ready(Changes),
     /// The source has compacted changes that the target lacks.
@@ -247,8 +247,8 @@ impl Migration {
                 self.copy_snapshot(target).await?;
             }
             match self.follow(target).await? {
-                Followed::Ready(changes) => return Ok(changes),
-                Followed::Compacted => {
+                FollowOutcome::Ready(changes) => return Ok(changes),
+                FollowOutcome::Compacted => {
                     print_line("The source has compacted changes that are missing: the copy begins anew")?;
                     target.clear().await?;
                 }
@@ -276,7 +276,7 @@ impl Migration {
     }
 
     /// Copies every change after the target's revision.
-    async fn follow(&self, target: &mut Target) -> Outcome<Followed> {
+    async fn follow(&self, target: &mut Target) -> Outcome<FollowOutcome> {
         // The watch starts at the target's own revision: if that revision is compacted, a missing change may
         // be compacted too.
         let all = || vec![0].into();
@@ -302,9 +302,9 @@ impl Migration {
         loop {
             tokio::select! {
                 response = responses.recv() => {
-                    let Some(response) = response else { return Err(lost()) };
+                    let Some(response) = response else { return Err(watcher_ended_error()) };
                     if !self.take(response?, &mut responses, target).await? {
-                        return Ok(Followed::Compacted);
+                        return Ok(FollowOutcome::Compacted);
                     }
                 }
                 _ = polls.tick() => {
@@ -321,7 +321,7 @@ impl Migration {
                         compared = Some(Instant::now());
                     }
                     if self.switch && compared.is_some() {
-                        return Ok(Followed::Ready(Changes { responses, _reader: reader }));
+                        return Ok(FollowOutcome::Ready(Changes { responses, _reader: reader }));
                     }
                 }
             }
@@ -352,7 +352,7 @@ impl Migration {
     }
 
     /// Compares the hashes of both histories. Returns false if they cannot be compared right now.
-    async fn compare(&self, revision: i64, target: &mut Target) -> Tried<bool> {
+    async fn compare(&self, revision: i64, target: &mut Target) -> AttemptResult<bool> {
         let Some(source_hash) = self.source.hash(revision).await? else { return Ok(false) };
         if source_hash.compact_revision > 0 {
             target.reach(revision, source_hash.compact_revision).await?;
@@ -375,6 +375,6 @@ impl Migration {
     }
 }
 
-fn lost() -> CtlError {
+fn watcher_ended_error() -> CtlError {
     CtlError::new(EXIT_ERROR, "the watcher at the source has ended")
 }

@@ -18,7 +18,7 @@ use crate::error::{CtlError, EXIT_ERROR, Outcome, status_text};
 const CHECK_PERIOD: Duration = Duration::from_secs(5);
 
 /// The result of one attempt.
-pub(super) type Tried<T> = Result<T, Failure>;
+pub(super) type AttemptResult<T> = Result<T, Failure>;
 
 impl From<CtlError> for Failure {
     fn from(error: CtlError) -> Self {
@@ -33,7 +33,7 @@ pub(super) fn now() -> Time {
 }
 
 /// Repeats a call while its failures are transient.
-pub(super) async fn retry<T>(mut call: impl AsyncFnMut() -> Tried<T>) -> Outcome<T> {
+pub(super) async fn retry<T>(mut call: impl AsyncFnMut() -> AttemptResult<T>) -> Outcome<T> {
     let mut since = None;
     loop {
         match call().await {
@@ -61,8 +61,8 @@ pub(super) async fn within<T>(
 /// Runs a call that may take any time, such as a hash, for as long as the cluster responds to `check`.
 pub(super) async fn while_responding<T, U>(
     call: impl Future<Output = T>,
-    check: impl AsyncFn() -> Tried<U>,
-) -> Tried<T> {
+    check: impl AsyncFn() -> AttemptResult<U>,
+) -> AttemptResult<T> {
     let checks = async {
         loop {
             sleep(CHECK_PERIOD).await;

@@ -22,7 +22,7 @@ use tokio::sync::mpsc::{Receiver, Sender, channel};
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
 use tonic::Code;
 
-use super::retry::{Tried, failure, now, retry, while_responding, within};
+use super::retry::{AttemptResult, failure, now, retry, while_responding, within};
 use crate::client::Client;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::maintenance;
@@ -68,7 +68,7 @@ impl Source {
     async fn call<T>(
         &self,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    ) -> Tried<T> {
+    ) -> AttemptResult<T> {
         within(self.client.global.command_timeout, call).await.map_err(|status| failure(&self.pool, &status))
     }
 
@@ -77,19 +77,19 @@ impl Source {
     }
 
     /// Returns the header of a linearizable read.
-    pub(super) async fn header(&self) -> Tried<pb::ResponseHeader> {
+    pub(super) async fn header(&self) -> AttemptResult<pb::ResponseHeader> {
         let read = pb::RangeRequest { key: vec![0].into(), count_only: true, ..Default::default() };
         let header =
             self.call(KvClient::new(self.pool.clone()).range(read)).await?.header.unwrap_or_default();
         if ![0, header.cluster_id].contains(&self.cluster_id) {
-            return Err(Failure::Permanent("the source's endpoints lead to another cluster".to_owned()));
+            return Err(Failure::Permanent("the source's endpoints belong to another cluster".to_owned()));
         }
         Ok(header)
     }
 
     /// etcd serves lease reads from local state. They are current if the same member serves a linearizable read in the
     /// same term before and after them.
-    async fn confirmed<T>(&self, read: impl Future<Output = Tried<T>>) -> Tried<T> {
+    async fn confirmed<T>(&self, read: impl Future<Output = AttemptResult<T>>) -> AttemptResult<T> {
         let (before, found, after) = (self.header().await?, read.await?, self.header().await?);
         if (before.member_id, before.raft_term) != (after.member_id, after.raft_term) {
             return Err(Failure::Transient(
@@ -101,7 +101,7 @@ impl Source {
 
     /// Returns the hash of the history up to a revision, or `None` if the member has not reached that
     /// revision or has compacted past it.
-    pub(super) async fn hash(&self, revision: i64) -> Tried<Option<pb::HashKvResponse>> {
+    pub(super) async fn hash(&self, revision: i64) -> AttemptResult<Option<pb::HashKvResponse>> {
         // The latest revision is requested as 0, because it may also be the compact revision. If it were
         // named, etcd 3.4 would refuse it, and later releases would return the hash of a history that the
         // target never received.
@@ -127,7 +127,7 @@ impl Source {
     pub(super) async fn snapshot(&self) -> Outcome<Snapshot> {
         let file = tempfile::Builder::new().prefix("cairnctl-migrate-").tempfile()?;
         let endpoints = self.client.endpoints().await?;
-        let mut saved = Err(CtlError::args("there is no endpoint"));
+        let mut saved = Err(CtlError::args("no source endpoint is available"));
         for endpoint in endpoints {
             saved = maintenance::save(&self.client, endpoint, File::create(file.path())?).await;
             if saved.is_ok() {
@@ -141,11 +141,15 @@ impl Source {
     }
 
     /// Returns the member IDs of the CORRUPT alarms.
-    pub(super) async fn alarms(&self) -> Tried<Vec<u64>> {
+    pub(super) async fn alarms(&self) -> AttemptResult<Vec<u64>> {
         Ok(self.alarm(AlarmAction::Get, 0).await?.alarms.iter().map(|alarm| alarm.member_id).collect())
     }
 
-    pub(super) async fn alarm(&self, action: AlarmAction, member_id: u64) -> Tried<pb::AlarmResponse> {
+    pub(super) async fn alarm(
+        &self,
+        action: AlarmAction,
+        member_id: u64,
+    ) -> AttemptResult<pb::AlarmResponse> {
         // The address of the source may have been pointed at the target while this command was stalled.
         self.header().await?;
         let alarm = pb::AlarmType::Corrupt.into();
@@ -153,13 +157,13 @@ impl Source {
         self.call(self.maintenance().alarm(request)).await
     }
 
-    pub(super) async fn lease_ids(&self) -> Tried<Vec<i64>> {
+    pub(super) async fn lease_ids(&self) -> AttemptResult<Vec<i64>> {
         let mut client = LeaseClient::new(self.pool.clone()).max_decoding_message_size(usize::MAX);
         let listed = self.confirmed(self.call(client.lease_leases(pb::LeaseLeasesRequest {}))).await?;
         Ok(listed.leases.iter().map(|lease| lease.id).collect())
     }
 
-    pub(super) async fn lease_readings(&self, ids: &[i64]) -> Tried<Vec<LeaseReading>> {
+    pub(super) async fn lease_readings(&self, ids: &[i64]) -> AttemptResult<Vec<LeaseReading>> {
         self.confirmed(async {
             let mut readings = Vec::new();
             for batch in ids.chunks(LEASES_AT_ONCE) {
@@ -188,7 +192,7 @@ impl Source {
     }
 
     /// Returns all leases with their granted TTLs. `known` caches the TTLs between calls.
-    pub(super) async fn leases(&self, known: &mut BTreeMap<i64, i64>) -> Tried<Vec<(i64, i64)>> {
+    pub(super) async fn leases(&self, known: &mut BTreeMap<i64, i64>) -> AttemptResult<Vec<(i64, i64)>> {
         let ids = self.lease_ids().await?;
         let unknown: Vec<i64> = ids.iter().copied().filter(|id| !known.contains_key(id)).collect();
         let readings = self.lease_readings(&unknown).await?;
@@ -198,7 +202,7 @@ impl Source {
 
     /// Returns the users and roles, or `None` if there are none. `known` comes from an earlier snapshot and
     /// is reused if it is still current.
-    pub(super) async fn auth(&self, known: &SourceAuth) -> Tried<Option<SourceAuth>> {
+    pub(super) async fn auth(&self, known: &SourceAuth) -> AttemptResult<Option<SourceAuth>> {
         let mut client = AuthClient::new(self.pool.clone());
         let users = self.call(client.user_list(pb::AuthUserListRequest {})).await?.users;
         let roles = self.call(client.role_list(pb::AuthRoleListRequest {})).await?.roles;

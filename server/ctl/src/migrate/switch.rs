@@ -15,9 +15,9 @@ use cairn_core::switch::{Call, End, Failure, Next, RETRY_PAUSE, Reply, Switch, U
 use cairn_core::v2::CopiedNode;
 use tokio::time::{sleep, timeout};
 
-use super::retry::{Tried, now, retry};
+use super::retry::{AttemptResult, now, retry};
 use super::target::{COMMAND_BYTES, Target};
-use super::{Changes, Migration, lost, release};
+use super::{Changes, Migration, release, watcher_ended_error};
 use crate::args::Global;
 use crate::concurrency::Signals;
 use crate::error::{CtlError, EXIT_ERROR, EXIT_INTERRUPTED, Outcome};
@@ -101,7 +101,7 @@ impl<'a> Driver<'a> {
         }
     }
 
-    async fn call(&mut self, call: Call) -> Tried<Reply> {
+    async fn call(&mut self, call: Call) -> AttemptResult<Reply> {
         let source = &self.migration.source;
         match call {
             Call::Status => self.target.status().await.map(Reply::Status),
@@ -129,7 +129,7 @@ impl<'a> Driver<'a> {
         }
     }
 
-    async fn apply(&mut self, op: SwitchOp) -> Tried<Reply> {
+    async fn apply(&mut self, op: SwitchOp) -> AttemptResult<Reply> {
         let may_be_open = self.sent_users;
         self.sent_users |= matches!(&op, SwitchOp::Open { auth: Some(auth), .. } if auth.enabled);
         let result = self.target.apply(switch_step(op)).await;
@@ -146,12 +146,12 @@ impl<'a> Driver<'a> {
         result.map(Reply::Status)
     }
 
-    async fn catch_up(&mut self, revision: i64) -> Tried<()> {
+    async fn catch_up(&mut self, revision: i64) -> AttemptResult<()> {
         let (migration, target) = (self.migration, &mut self.target);
-        let responses = &mut self.changes.as_mut().ok_or_else(lost)?.responses;
+        let responses = &mut self.changes.as_mut().ok_or_else(watcher_ended_error)?.responses;
         while target.revision < revision {
             if let Ok(response) = timeout(IDLE_TIMEOUT, responses.recv()).await {
-                if !migration.take(response.ok_or_else(lost)??, responses, target).await? {
+                if !migration.take(response.ok_or_else(watcher_ended_error)??, responses, target).await? {
                     return Err(Failure::Permanent(
                         "the source has compacted changes that the target lacks".to_owned(),
                     ));
@@ -173,7 +173,7 @@ impl<'a> Driver<'a> {
         Ok(print_line(&format!("The last revision of the source is {revision}"))?)
     }
 
-    async fn read_unwatched(&mut self) -> Tried<Unwatched> {
+    async fn read_unwatched(&mut self) -> AttemptResult<Unwatched> {
         let source = &self.migration.source;
         let leases = source.leases(&mut self.ttls).await?;
         let known = self.migration.auth.borrow().clone();
@@ -189,7 +189,7 @@ impl<'a> Driver<'a> {
         Ok(Unwatched { leases, v2, auth })
     }
 
-    async fn read_v2(&self) -> Tried<Option<(u64, Vec<CopiedNode>)>> {
+    async fn read_v2(&self) -> AttemptResult<Option<(u64, Vec<CopiedNode>)>> {
         let v2 = match v2::copy::keys(self.migration.source.global()).await {
             // The source's endpoints may serve only gRPC, and the target does not use the v2 API.
             Err(Failure::Transient(why) | Failure::Permanent(why)) if !self.target_serves_v2 => {

@@ -24,7 +24,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
-use super::retry::{Tried, failure, retry, while_responding, within};
+use super::retry::{AttemptResult, failure, retry, while_responding, within};
 use crate::args::Global;
 use crate::client::Client;
 use crate::error::Outcome;
@@ -69,13 +69,13 @@ impl Target {
         })
     }
 
-    pub(super) async fn status(&self) -> Tried<MigrationStatus> {
+    pub(super) async fn status(&self) -> AttemptResult<MigrationStatus> {
         let mut client = MigrationClient::new(self.pool.clone());
         self.call(client.status(migration::StatusRequest {})).await.map(migration_status_of)
     }
 
     /// Sends a step once.
-    pub(super) async fn apply(&self, step: Step) -> Tried<MigrationStatus> {
+    pub(super) async fn apply(&self, step: Step) -> AttemptResult<MigrationStatus> {
         let mut client = MigrationClient::new(self.pool.clone());
         self.call(client.apply(migration::Command { step: Some(step) })).await.map(migration_status_of)
     }
@@ -91,7 +91,7 @@ impl Target {
     async fn call<T>(
         &self,
         call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
-    ) -> Tried<T> {
+    ) -> AttemptResult<T> {
         within(self.global.command_timeout.max(REQUEST_TIMEOUT), call).await.map_err(|status| {
             let text = match failure(&self.pool, &status) {
                 Failure::Permanent(text) => text,
@@ -176,7 +176,7 @@ impl Target {
 
     /// Returns the hash of the history up to a revision. There is no timeout, because hashing a large
     /// database is slow.
-    pub(super) async fn hash(&self, revision: i64) -> Tried<pb::HashKvResponse> {
+    pub(super) async fn hash(&self, revision: i64) -> AttemptResult<pb::HashKvResponse> {
         // This linearizable read waits until a lagging member has applied the copy.
         self.status().await?;
         let mut client = MaintenanceClient::new(self.pool.clone());
@@ -189,7 +189,7 @@ impl Target {
 
     /// Returns the given endpoints. If the cluster has more members, adds one advertised client URL per
     /// member.
-    pub(super) async fn member_urls(&self) -> Tried<Vec<String>> {
+    pub(super) async fn member_urls(&self) -> AttemptResult<Vec<String>> {
         let mut client = ClusterClient::new(self.pool.clone());
         let members = self.call(client.member_list(pb::MemberListRequest::default())).await?.members;
         let mut urls = self.global.endpoints.clone();

@@ -165,8 +165,10 @@ async fn dispatch(global: &Parsed, command: &str, words: &[String]) -> Outcome {
     let format = Format::named(global.text("output"));
     if let Some(known) = keys::flags(command) {
         let Some(args) = arguments(known, command, words)? else { return Ok(()) };
-        return limited(global, async { keys::run(&connect(global).await?, command, &args, format?).await })
-            .await;
+        return with_total_timeout(global, async {
+            keys::run(&connect(global).await?, command, &args, format?).await
+        })
+        .await;
     }
     match command {
         "backup" => {
@@ -222,7 +224,7 @@ async fn group(global: &Parsed, group: &str, words: &[String]) -> Outcome {
     };
     let path = format!("{group} {command}");
     let Some(args) = arguments(access::flags(group, command), &path, words)? else { return Ok(()) };
-    limited(global, async {
+    with_total_timeout(global, async {
         let client = connect(global).await?;
         match group {
             "member" => members::run(&client, command, &args.words).await,
@@ -235,7 +237,7 @@ async fn group(global: &Parsed, group: &str, words: &[String]) -> Outcome {
 }
 
 /// Limits a command to `--total-timeout`.
-async fn limited(global: &Parsed, command: impl Future<Output = Outcome>) -> Outcome {
+async fn with_total_timeout(global: &Parsed, command: impl Future<Output = Outcome>) -> Outcome {
     let limit = duration(global, "total-timeout", Duration::from_secs(5))?;
     tokio::time::timeout(limit, command)
         .await
@@ -297,10 +299,10 @@ async fn client(global: &Parsed) -> Outcome<Client> {
 
 /// Creates a client for the URLs that the members advertise.
 async fn connect(global: &Parsed) -> Outcome<Client> {
-    synced(client(global).await?, global).await
+    sync_endpoints(client(global).await?, global).await
 }
 
-async fn synced(mut client: Client, global: &Parsed) -> Outcome<Client> {
+async fn sync_endpoints(mut client: Client, global: &Parsed) -> Outcome<Client> {
     if global.is_on("no-sync") {
         return Ok(client);
     }

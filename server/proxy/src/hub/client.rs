@@ -53,7 +53,7 @@ impl Client {
     }
 
     /// Returns a watch ID that is unused on this stream.
-    pub(super) fn free_id(&mut self) -> i64 {
+    pub(super) fn allocate_id(&mut self) -> i64 {
         while self.watchers.contains_key(&self.next_id) {
             self.next_id += 1;
         }

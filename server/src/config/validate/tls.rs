@@ -49,7 +49,8 @@ fn side(values: &Values, prefix: &str, notices: &mut Vec<Notice>) -> Result<Tls,
     let is_peer = !prefix.is_empty();
     let who = if is_peer { "peer" } else { "client" };
     let allowed_cn = format!("{who}-cert-allowed-cn");
-    let version = |name: &str| Version::parse(values.str(name)).map_err(|error| refusal(values, name, error));
+    let version =
+        |name: &str| Version::parse(values.str(name)).map_err(|error| config_error(values, name, error));
     let options = TlsOptions {
         cert_file: file("cert-file"),
         key_file: file("key-file"),
@@ -66,7 +67,7 @@ fn side(values: &Values, prefix: &str, notices: &mut Vec<Notice>) -> Result<Tls,
         cipher_suites: values.names("cipher-suites"),
     };
     let about = if options.allowed_common_names.is_empty() { "cipher-suites" } else { &allowed_cn };
-    let warnings = options.check().map_err(|error| refusal(values, about, error))?;
+    let warnings = options.check().map_err(|error| config_error(values, about, error))?;
     if is_peer {
         notices.extend(warnings.into_iter().map(Notice::warn));
     }
@@ -86,7 +87,7 @@ fn side(values: &Values, prefix: &str, notices: &mut Vec<Notice>) -> Result<Tls,
             text("cert-file")
         ));
         let given = if options.cert_file.is_some() { "cert-file" } else { "key-file" };
-        return Err(refusal(values, &format!("{prefix}{given}"), error));
+        return Err(config_error(values, &format!("{prefix}{given}"), error));
     }
     Ok(Tls {
         options,
@@ -115,11 +116,11 @@ fn check_listeners(values: &Values, client: &Tls, peer: &Tls) -> Result<(), Conf
                 "TLS key/cert (--cert-file, --key-file) must be provided for client url {url} with HTTPS scheme"
             ),
         };
-        return Err(refusal(values, name, TlsError(text)));
+        return Err(config_error(values, name, TlsError(text)));
     }
     Ok(())
 }
 
-fn refusal(values: &Values, name: &str, error: TlsError) -> ConfigError {
+fn config_error(values: &Values, name: &str, error: TlsError) -> ConfigError {
     values.bare_error(name, error.0)
 }

@@ -17,7 +17,10 @@ impl GrpcMetrics {
 impl CallMetrics for GrpcMetrics {
     fn method(&self, path: &str) -> usize {
         let wanted = self.methods.get(path).expect("all methods of etcd are known");
-        self.ordered.iter().position(|method| std::ptr::eq(&**method, &**wanted)).expect("it is one of them")
+        self.ordered
+            .iter()
+            .position(|method| std::ptr::eq(&**method, &**wanted))
+            .expect("the method is in the list")
     }
 
     fn started(&self, method: usize, headers: &HeaderMap, received_bytes: usize) {

@@ -104,7 +104,7 @@ type Frames = Vec<Result<Frame<Bytes>, Infallible>>;
 fn serve(metrics: &Arc<GrpcMetrics>, path: &str, headers: HeaderMap, frames: Frames, read: usize) {
     let layer = GrpcMetricsLayer::new(metrics.clone());
     let mut parts = Some((headers, frames));
-    let mut service = layer.layer(service_fn(move |request: Request<Counted<Full<Bytes>>>| {
+    let mut service = layer.layer(service_fn(move |request: Request<CountedBody<Full<Bytes>>>| {
         let (headers, frames) = parts.take().unwrap();
         async move {
             request.into_body().collect().await.unwrap();
@@ -180,7 +180,7 @@ fn calls_and_messages_are_counted_by_method_and_code() {
 fn a_call_dropped_before_its_response_counts_as_canceled() {
     let metrics = Arc::new(GrpcMetrics::new(false));
     let layer = GrpcMetricsLayer::new(metrics.clone());
-    let mut service = layer.layer(service_fn(|_: Request<Counted<Full<Bytes>>>| {
+    let mut service = layer.layer(service_fn(|_: Request<CountedBody<Full<Bytes>>>| {
         std::future::pending::<Result<Response<Full<Bytes>>, Infallible>>()
     }));
     let request = Request::builder().uri(PUT).body(Full::default()).unwrap();

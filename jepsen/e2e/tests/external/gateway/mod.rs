@@ -12,7 +12,7 @@ use cairn_e2e::ctl::run;
 use cairn_harness::programs;
 use regex::Regex;
 
-/// Matches the fields that differ between clusters (ids, terms and sizes), and fields that etcd 3.4 lacks.
+/// Matches the fields that differ between clusters (IDs, terms and sizes), and fields that etcd 3.4 lacks.
 static CLUSTER_SPECIFIC: LazyLock<Regex> = LazyLock::new(|| {
     let ids = "cluster_id|member_id|raft_term|memberID|leader|raftTerm|raftIndex|raftAppliedIndex|dbSize|dbSizeInUse";
     let newer = "version|storageVersion|dbSizeQuota|downgradeInfo|authRevision";

@@ -109,7 +109,7 @@ fn the_log_level_changes_while_the_server_runs() {
     }
     let log = clusters[1].log_tails();
     assert!(
-        log.contains("the log level becomes debug") && log.contains("the log level becomes info"),
+        log.contains("changing the log level to debug") && log.contains("changing the log level to info"),
         "{log}"
     );
 }

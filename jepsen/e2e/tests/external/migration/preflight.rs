@@ -48,7 +48,7 @@ fn a_member_whose_peers_run_etcd_is_not_converted() {
     assert!(printed.contains("can be taken over") && printed.contains("warning: the peer at"), "{printed}");
     assert_eq!(ctl(&site.url(0), &["put", "a", "b"]), "OK\n");
     site.kill_first();
-    assert_refused(&site, &[], "is an etcd");
+    assert_refused(&site, &[], "runs etcd");
     site.first_as(Side::Etcd).start().unwrap();
 }
 

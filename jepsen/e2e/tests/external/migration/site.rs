@@ -119,7 +119,7 @@ pub(crate) fn keys() -> usize {
     std::env::var("CAIRN_MIGRATION_KEYS").map_or(400, |keys| keys.parse().expect("a number"))
 }
 
-/// Writes every kind of data that a migration must preserve, and returns the lease ids.
+/// Writes every kind of data that a migration must preserve, and returns the lease IDs.
 pub(crate) fn fill(url: &str) -> Vec<String> {
     let ok =
         |response: String, wanted: &str| assert!(response.contains(wanted), "{response:?} lacks {wanted:?}");
@@ -166,7 +166,7 @@ pub(crate) fn enable_auth(url: &str) {
 }
 
 /// Returns the output of a set of read commands, keyed by command. Remaining TTLs, terms, and member and
-/// cluster ids are omitted.
+/// cluster IDs are omitted.
 pub(crate) fn observe(url: &str, leases: &[String]) -> BTreeMap<String, String> {
     let mut observed = BTreeMap::new();
     let header = Regex::new(r#""(member_id|raft_term|cluster_id)":\d+,?"#).unwrap();

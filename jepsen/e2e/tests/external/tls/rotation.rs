@@ -133,7 +133,7 @@ fn everything_rotates_under_load() {
     // Invalid files are ignored.
     replace_file(&file("server.pem"), "nothing");
     replace_file(&file("ca.pem"), "");
-    let warned = || logged(&server, "cannot reload TLS files; the last ones stay in use").len() >= 2;
+    let warned = || logged(&server, "cannot reload TLS files; keeping the previous files").len() >= 2;
     settle("the warning", Box::new(|| is_served(directory, &url, "new") && warned()));
 
     load.done.store(true, Ordering::Relaxed);

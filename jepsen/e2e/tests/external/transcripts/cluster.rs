@@ -62,7 +62,7 @@ fn learner() {
             ctl("member list").sorted(),
             ctl("member list -w table").sorted(),
             ctl("member add m2 --peer-urls=http://127.0.0.1:{PORT1} --learner"),
-            // Two checks fail. Which error is returned depends on whether both ids were derived in the same
+            // Two checks fail. Which error is returned depends on whether both IDs were derived in the same
             // second.
             ctl("member add m2 --peer-urls={SPARE}")
                 .replace("Peer URLs already exists|member ID already exist", "<exists>"),

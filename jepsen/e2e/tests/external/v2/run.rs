@@ -78,7 +78,7 @@ fn normalise(text: &str) -> String {
     if let Some((_, headers)) = lines.split_first_mut() {
         headers.sort_unstable();
     }
-    // Members are ordered by id.
+    // Members are ordered by ID.
     let body = if body.contains("peerURLs=") { sorted(body, "\n") } else { body.to_owned() };
     let body =
         body.split('"').map(|part| if part.contains("=http") { sorted(part, ",") } else { part.to_owned() });

@@ -48,18 +48,18 @@ struct Roles {
 }
 
 /// Builds a response of one JSON line, escaped as Go escapes it.
-fn line(status: StatusCode, body: &impl Serialize) -> Response {
-    let text = serde_json::to_string(body).expect("strings become JSON");
+fn json_response(status: StatusCode, body: &impl Serialize) -> Response {
+    let text = serde_json::to_string(body).expect("strings always serialize to JSON");
     // These characters occur only inside strings.
     let text = text.replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026");
     respond(status, JSON, text + "\n")
 }
 
-fn refused((status, text): &Refusal) -> Response {
+fn refusal_response((status, text): &Refusal) -> Response {
     message(*status, text)
 }
 
-fn failed(error: &Error) -> Response {
+fn error_response(error: &Error) -> Response {
     message(StatusCode::INTERNAL_SERVER_ERROR, &error.to_string())
 }
 
@@ -91,7 +91,7 @@ pub(super) struct Sender {
 
 impl Sender {
     /// Returns whether the sender may access a key in this way.
-    pub(super) fn may(&self, access: Access<'_>) -> bool {
+    pub(super) fn may_access(&self, access: Access<'_>) -> bool {
         match &self.name {
             _ if !self.security.enabled => true,
             Identity::Known(name) => self.security.allows(Some(name), access),
@@ -152,7 +152,7 @@ impl V2Call {
     }
 
     async fn current(&self) -> Result<Arc<Security>, Response> {
-        self.security().await.map_err(|error| failed(&error))
+        self.security().await.map_err(|error| error_response(&error))
     }
 
     fn with_cluster_id(&self, result: HandlerResult) -> Response {
@@ -170,24 +170,24 @@ impl V2Call {
         old: Option<&T>,
         new: &T,
     ) -> Result<bool, Response> {
-        let text = |record: &T| serde_json::to_string(record).expect("strings become JSON");
-        self.write(record, old.map(text), Some(text(new))).await.map_err(|error| failed(&error))
+        let text = |record: &T| serde_json::to_string(record).expect("strings always serialize to JSON");
+        self.write(record, old.map(text), Some(text(new))).await.map_err(|error| error_response(&error))
     }
 
     async fn remove(&self, record: Record<'_>) -> HandlerResult {
-        self.write(record, None, None).await.map_err(|error| failed(&error))?;
+        self.write(record, None, None).await.map_err(|error| error_response(&error))?;
         Ok(respond(StatusCode::OK, JSON, ""))
     }
 
     async fn enable_or_disable(&self, request: Request) -> HandlerResult {
         if request.method() == Method::GET {
             let enabled = self.current().await?.enabled;
-            return Ok(line(StatusCode::OK, &serde_json::json!({ "enabled": enabled })));
+            return Ok(json_response(StatusCode::OK, &serde_json::json!({ "enabled": enabled })));
         }
         self.require_root().map_err(|refusal| *refusal)?;
         let on = request.method() == Method::PUT;
         let security = self.current().await?;
-        security.check_enable(on).map_err(|refusal| refused(&refusal))?;
+        security.check_enable(on).map_err(|refusal| refusal_response(&refusal))?;
         if on && !security.roles.contains_key(security::GUEST) {
             self.put(Record::Role(security::GUEST), None, &Role::guest()).await?;
         }
@@ -203,13 +203,16 @@ impl V2Call {
         match *request.method() {
             Method::GET => {
                 let security = self.current().await?;
-                let user = security.user(name).map_err(|refusal| refused(&refusal))?;
+                let user = security.user(name).map_err(|refusal| refusal_response(&refusal))?;
                 let roles = user.roles.iter().flatten().map(|role| security.role(role));
-                let roles = roles.collect::<Result<_, _>>().map_err(|refusal| refused(&refusal))?;
-                Ok(line(StatusCode::OK, &UserView { user: user.user, roles }))
+                let roles = roles.collect::<Result<_, _>>().map_err(|refusal| refusal_response(&refusal))?;
+                Ok(json_response(StatusCode::OK, &UserView { user: user.user, roles }))
             }
             Method::DELETE => {
-                self.current().await?.check_removes_user(name).map_err(|refusal| refused(&refusal))?;
+                self.current()
+                    .await?
+                    .check_removes_user(name)
+                    .map_err(|refusal| refusal_response(&refusal))?;
                 self.remove(Record::User(name)).await
             }
             _ => {
@@ -221,15 +224,15 @@ impl V2Call {
                 loop {
                     let security = self.current().await?;
                     let (mut user, creates) =
-                        security.changed_user(&requested).map_err(|refusal| refused(&refusal))?;
+                        security.changed_user(&requested).map_err(|refusal| refusal_response(&refusal))?;
                     if !requested.password.is_empty() {
                         let hash = self.hash(requested.password.clone()).await;
-                        user.password = hash.map_err(|error| failed(&error))?;
+                        user.password = hash.map_err(|error| error_response(&error))?;
                     }
                     if self.put(Record::User(name), security.users.get(name), &user).await? {
                         let created = creates && requested.roles.iter().flatten().next().is_none();
                         let status = if created { StatusCode::CREATED } else { StatusCode::OK };
-                        return Ok(line(status, &User { password: String::new(), ..user }));
+                        return Ok(json_response(status, &User { password: String::new(), ..user }));
                     }
                 }
             }
@@ -239,11 +242,14 @@ impl V2Call {
     async fn role(&self, name: &str, request: Request) -> HandlerResult {
         match *request.method() {
             Method::GET => {
-                let role = self.current().await?.role(name).map_err(|refusal| refused(&refusal))?;
-                Ok(line(StatusCode::OK, &role))
+                let role = self.current().await?.role(name).map_err(|refusal| refusal_response(&refusal))?;
+                Ok(json_response(StatusCode::OK, &role))
             }
             Method::DELETE => {
-                self.current().await?.check_removes_role(name).map_err(|refusal| refused(&refusal))?;
+                self.current()
+                    .await?
+                    .check_removes_role(name)
+                    .map_err(|refusal| refusal_response(&refusal))?;
                 self.remove(Record::Role(name)).await
             }
             _ => {
@@ -255,10 +261,10 @@ impl V2Call {
                 loop {
                     let security = self.current().await?;
                     let (role, creates) =
-                        security.changed_role(&requested).map_err(|refusal| refused(&refusal))?;
+                        security.changed_role(&requested).map_err(|refusal| refusal_response(&refusal))?;
                     if self.put(Record::Role(name), security.roles.get(name), &role).await? {
                         let status = if creates { StatusCode::CREATED } else { StatusCode::OK };
-                        return Ok(line(status, &role));
+                        return Ok(json_response(status, &role));
                     }
                 }
             }
@@ -268,7 +274,7 @@ impl V2Call {
     async fn list(&self, users: bool) -> HandlerResult {
         let security = self.current().await?;
         if !users {
-            return Ok(line(StatusCode::OK, &Roles { roles: security.all_roles() }));
+            return Ok(json_response(StatusCode::OK, &Roles { roles: security.all_roles() }));
         }
         let view = |name: &String| {
             let user = security.user(name).unwrap_or_default();
@@ -276,7 +282,7 @@ impl V2Call {
             UserView { user: user.user, roles }
         };
         let users: Vec<UserView> = security.users.keys().map(view).collect();
-        Ok(line(StatusCode::OK, &Users { users: Some(users).filter(|users| !users.is_empty()) }))
+        Ok(json_response(StatusCode::OK, &Users { users: Some(users).filter(|users| !users.is_empty()) }))
     }
 }
 

@@ -20,7 +20,7 @@ const FLAGS: [&str; 4] =
 pub(super) struct Node {
     pub(super) name: String,
     pub(super) ports: Ports,
-    /// The member id, or 0 until the cluster has reported it.
+    /// The member ID, or 0 until the cluster has reported it.
     pub(super) id: u64,
     pub(super) is_learner: bool,
     /// Whether the member has ever run.
@@ -239,7 +239,7 @@ impl Cluster {
         });
     }
 
-    /// Checks that each running member knows exactly `nodes`, and records the ids of new members.
+    /// Checks that each running member knows exactly `nodes`, and records the IDs of new members.
     fn agree(&mut self) -> Result<(), String> {
         for index in self.select(Node::runs) {
             let known = self.nodes[index].known_members()?;

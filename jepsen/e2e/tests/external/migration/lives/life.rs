@@ -48,7 +48,7 @@ impl Release {
 
 pub(super) struct Life<'a> {
     pub(super) cluster: Cluster,
-    /// The id of the last leader that was left with uncommitted entries.
+    /// The ID of the last leader that was left with uncommitted entries.
     pub(super) deposed: Option<u64>,
     release: &'a Release,
     directory: PathBuf,

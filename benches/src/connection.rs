@@ -201,7 +201,7 @@ async fn dial(endpoint: &str, access: &Access) -> Result<(Stream, Scheme, Author
     Ok((stream.map_err(|error| failed(error.to_string()))?, scheme, authority))
 }
 
-/// Formats an error with its sources, because a transport error alone says little.
+/// Formats an error with its sources, because a transport error alone is too vague.
 fn with_sources(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

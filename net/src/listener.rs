@@ -87,7 +87,7 @@ pub struct ListenerOptions {
     pub max_concurrent_streams: u32,
     /// How long an HTTP/2 connection may be idle before it is pinged.
     pub keepalive_interval: Option<Duration>,
-    /// How long to wait for the acknowledgement of such a ping.
+    /// How long to wait for the acknowledgement of a keepalive ping.
     pub keepalive_timeout: Duration,
     /// The minimum interval between the pings of an HTTP/2 client; `None` for no limit.
     pub keepalive_min_time: Option<Duration>,

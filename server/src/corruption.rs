@@ -229,7 +229,7 @@ fn suspect(local: MemberId, before: Hash, after: Hash, hashes: &PeerHashes) -> O
     })
 }
 
-/// Returns the members whose hash differs from the quorum's, or ID 0 if no quorum agrees.
+/// Returns the members whose hash differs from the quorum's, or ID 0 if no quorum has the same hash.
 fn minority(hashes: &[(MemberId, u32)], quorum: usize) -> Vec<MemberId> {
     let votes = |hash: u32| hashes.iter().filter(|(_, other)| *other == hash).count();
     let Some((_, common)) = hashes.iter().max_by_key(|(_, hash)| votes(*hash)) else { return Vec::new() };

@@ -50,7 +50,7 @@ impl From<tokio::task::JoinError> for Error {
     }
 }
 
-/// Converts any error into an [`Error`] that says which operation failed.
+/// Converts any error into an [`Error`] that names the failed operation.
 pub(crate) trait Context<T> {
     fn context(self, operation: impl fmt::Display) -> Result<T>;
 }

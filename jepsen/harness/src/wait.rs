@@ -32,7 +32,7 @@ impl Deadline {
     /// Sleeps until the next attempt is due.
     ///
     /// # Errors
-    /// The deadline has passed. The message says "timed out waiting for `what`".
+    /// The deadline has passed. The message is "timed out waiting for `what`".
     pub fn pause(self, what: impl Display) -> Result<()> {
         std::thread::sleep(self.next_interval(what)?);
         Ok(())
@@ -73,7 +73,7 @@ impl Deadline {
 /// Calls `attempt` until it returns a value.
 ///
 /// # Errors
-/// [`TIMEOUT`] has passed. The message says "timed out waiting for `what`".
+/// [`TIMEOUT`] has passed. The message is "timed out waiting for `what`".
 pub fn poll<T>(what: &str, attempt: impl FnMut() -> Option<T>) -> Result<T> {
     Deadline::after(TIMEOUT).poll(what, attempt)
 }

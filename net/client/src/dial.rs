@@ -124,7 +124,7 @@ impl Dialer {
     }
 }
 
-/// Returns the root cause of an error. tonic's outer error only says "transport error".
+/// Returns the root cause of an error. tonic's outer error is only "transport error".
 fn innermost(error: &dyn std::error::Error) -> String {
     let mut error = error;
     while let Some(source) = error.source() {

@@ -176,7 +176,7 @@ impl Direct {
     }
 }
 
-/// Admits the call, and performs it on behalf of its client.
+/// Admits the call, and performs it as the admitted client.
 async fn perform_for(
     member: &Member,
     client: &TcpConnectInfo,

@@ -1,7 +1,7 @@
 //! Reads flags from environment variables.
 //!
 //! A flag's variable is `ETCD_` followed by its name in upper case. Setting both a flag and its variable is
-//! an error, even if they agree. An unknown variable causes a warning, and an empty variable sets nothing.
+//! an error, even if both match. An unknown variable causes a warning, and an empty variable sets nothing.
 
 use std::collections::BTreeMap;
 

@@ -19,7 +19,7 @@ use crate::config::{ClusterState, Config};
 /// How many times the files of a running etcd are read before the check gives up.
 const READS_MAX: usize = 4;
 
-/// Prints the report. The exit code says whether the start would succeed.
+/// Prints the report. The exit code shows whether the start would succeed.
 pub(crate) async fn dry_run(mut config: Config) -> ExitCode {
     let dir = config.dir();
     let mut report = Report { running: files::is_in_use(&dir), ..Report::default() };

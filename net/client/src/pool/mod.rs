@@ -244,7 +244,7 @@ impl Pool {
         Err(search.unavailable.take().unwrap_or_else(|| Status::unavailable(NOT_SENT)))
     }
 
-    /// Connects to one endpoint and logs in. The inner error says why this endpoint was demoted; the outer error is a
+    /// Connects to one endpoint and logs in. The inner error is the reason for the demotion; the outer error is a
     /// failed login, which ends the search.
     async fn open(
         &self,
@@ -311,7 +311,7 @@ impl Pool {
                     search.unavailable = Some(status);
                     Ok(response)
                 }
-                // The caller chose the deadline, so its expiry says nothing about the endpoint.
+                // The caller chose the deadline, so its expiry is not a failure of the endpoint.
                 Err(error) if is_deadline(&error) => {
                     return Err(Status::deadline_exceeded("context deadline exceeded"));
                 }

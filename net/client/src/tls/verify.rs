@@ -325,7 +325,7 @@ pub(super) struct ClientVerifier(pub(super) Arc<Policy>);
 
 impl ClientCertVerifier for ClientVerifier {
     /// Sends no CA hints. A client whose certificate matches no hint would send no certificate, and the log
-    /// could not say what is wrong with it.
+    /// could not report what is wrong with it.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

@@ -24,9 +24,9 @@ pub use watch::{WatchBatch, WatchEvents, WatchResponse};
 /// The header of every response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
-    /// The id of the responding cluster.
+    /// The ID of the responding cluster.
     pub cluster_id: ClusterId,
-    /// The id of the responding member.
+    /// The ID of the responding member.
     pub member_id: MemberId,
     /// The store's revision at the time of the response; 0 where etcd omits it.
     pub revision: i64,

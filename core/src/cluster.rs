@@ -1,4 +1,4 @@
-//! Membership as replicated state: the members, the removed member ids and the cluster version.
+//! Membership as replicated state: the members, the removed member IDs and the cluster version.
 //!
 //! [`Cluster::validate`] checks a change before it is proposed, including the rules that depend on
 //! configuration. [`Cluster::apply`] applies the change deterministically and returns the rows to store. The
@@ -8,7 +8,7 @@
 //! - This is the only source of truth for membership (etcd #19557).
 //! - `apply` and `publish` are pure functions of the state and the change.
 //! - Only a promotion turns a learner into a voter (etcd PR21736).
-//! - A removed id is never reused, and at least one voter always remains.
+//! - A removed ID is never reused, and at least one voter always remains.
 
 mod bootstrap;
 pub mod replace;
@@ -35,7 +35,7 @@ pub const VERSION_KEY: &[u8] = b"cluster_version";
 
 const FORMAT: u8 = 1;
 
-/// Computes a member id as etcd's `computeMemberId` does, by hashing the peer URLs. At bootstrap the hash
+/// Computes a member ID as etcd's `computeMemberId` does, by hashing the peer URLs. At bootstrap the hash
 /// includes the cluster token. For a member added later it includes an empty token and the current time.
 pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<u64>) -> MemberId {
     let mut sorted: Vec<&str> = peer_urls.iter().map(String::as_str).collect();
@@ -49,7 +49,7 @@ pub fn member_id(peer_urls: &[String], token: &str, unix_seconds: Option<u64>) -
     first_eight(&hash.finalize())
 }
 
-/// Computes a cluster id by hashing the ids of the initial members.
+/// Computes a cluster ID by hashing the IDs of the initial members.
 pub fn cluster_id(ids: impl Iterator<Item = MemberId>) -> ClusterId {
     let sorted: BTreeSet<MemberId> = ids.collect();
     let mut hash = Sha1::new();
@@ -58,7 +58,7 @@ pub fn cluster_id(ids: impl Iterator<Item = MemberId>) -> ClusterId {
 }
 
 fn first_eight(digest: &[u8]) -> u64 {
-    u64::from_be_bytes(digest[..8].try_into().expect("SHA-1 gives 20 bytes"))
+    u64::from_be_bytes(digest[..8].try_into().expect("a SHA-1 digest has 20 bytes"))
 }
 
 /// The members of a cluster.
@@ -71,17 +71,17 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Returns the cluster id, which is fixed at bootstrap.
+    /// Returns the cluster ID, which is fixed at bootstrap.
     pub fn id(&self) -> ClusterId {
         self.id
     }
 
-    /// Returns all members, sorted by id.
+    /// Returns all members, sorted by ID.
     pub fn members(&self) -> impl ExactSizeIterator<Item = &Member> {
         self.members.values()
     }
 
-    /// Returns the member with this id.
+    /// Returns the member with this ID.
     pub fn member(&self, id: MemberId) -> Option<&Member> {
         self.members.get(&id)
     }
@@ -96,12 +96,12 @@ impl Cluster {
         self.members.values().filter(|member| member.is_learner)
     }
 
-    /// Returns whether the id belongs to a removed member.
+    /// Returns whether the ID belongs to a removed member.
     pub fn is_removed(&self, id: MemberId) -> bool {
         self.removed.contains(&id)
     }
 
-    /// Returns the ids of removed members, in ascending order.
+    /// Returns the IDs of removed members, in ascending order.
     pub fn removed(&self) -> impl Iterator<Item = MemberId> {
         self.removed.iter().copied()
     }
@@ -222,13 +222,13 @@ impl Cluster {
                 Table::Members => {
                     let member = decode_member(&value)?;
                     if key != id_key(member.id) {
-                        return Err(format!("member {:x} is stored under another id", member.id));
+                        return Err(format!("member {:x} is stored under another ID", member.id));
                     }
                     cluster.members.insert(member.id, member);
                 }
                 Table::Removed => {
                     let id = <[u8; 8]>::try_from(key.as_ref())
-                        .map_err(|_| format!("a removed member's id has {} bytes", key.len()))?;
+                        .map_err(|_| format!("a removed member's ID has {} bytes", key.len()))?;
                     cluster.removed.insert(u64::from_be_bytes(id));
                 }
                 Table::Meta if key == VERSION_KEY => {
@@ -339,12 +339,12 @@ pub fn encode_member(member: &Member) -> Bytes {
 /// # Errors
 /// The format is unknown, or the bytes are not exactly one member.
 pub fn decode_member(bytes: &[u8]) -> Result<Member, String> {
-    let (&format, body) = bytes.split_first().ok_or("an empty member row")?;
+    let (&format, body) = bytes.split_first().ok_or("member row is empty")?;
     if format != FORMAT {
-        return Err(format!("member format {format}, this version reads {FORMAT}"));
+        return Err(format!("unsupported member format {format} (expected {FORMAT})"));
     }
     let (member, used) = crate::decode::from_slice(body).map_err(|error| error.to_string())?;
-    if used == body.len() { Ok(member) } else { Err("bytes after the member".to_owned()) }
+    if used == body.len() { Ok(member) } else { Err("member row has trailing bytes".to_owned()) }
 }
 
 pub(crate) fn check_urls(peer_urls: &[String]) -> Result<Vec<String>, Error> {

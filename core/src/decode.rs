@@ -22,7 +22,7 @@ const INTEGER_BYTES_MAX: usize = size_of::<u128>();
 /// Decodes the value at the start of `bytes` and returns it with its encoded length.
 pub(crate) fn from_slice<T: DeserializeOwned>(bytes: &[u8]) -> Result<(T, usize), DecodeError> {
     let config = bincode::config::standard().with_limit::<{ usize::MAX }>();
-    let mut decoder = DecoderImpl::new(Remaining(bytes), config, ());
+    let mut decoder = DecoderImpl::new(SliceReader(bytes), config, ());
     // bincode's limit is a constant. Claiming the excess in advance makes it depend on the input.
     decoder.claim_bytes_read(usize::MAX - (bytes.len() + 1).saturating_mul(INTEGER_BYTES_MAX))?;
     let Compat(value) = Compat::decode(&mut decoder)?;
@@ -44,9 +44,9 @@ pub(crate) fn nested<'de, D: Deserializer<'de>, T: Deserialize<'de>>(input: D) -
 }
 
 /// A slice reader that, unlike bincode's, exposes its position.
-struct Remaining<'a>(&'a [u8]);
+struct SliceReader<'a>(&'a [u8]);
 
-impl Reader for Remaining<'_> {
+impl Reader for SliceReader<'_> {
     #[inline]
     fn read(&mut self, out: &mut [u8]) -> Result<(), DecodeError> {
         let Some(bytes) = self.0.split_off(..out.len()) else {

@@ -31,7 +31,7 @@ macro_rules! errors {
     ) => {
         /// A failed request, as etcd would report it.
         #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-        #[serde(from = "Sent", into = "Sent")]
+        #[serde(from = "WireError", into = "WireError")]
         #[allow(missing_docs)]
         pub enum Error {
             $(#[error($text)] $name,)*
@@ -67,12 +67,12 @@ macro_rules! errors {
 
         /// The wire form of an error between members. Release 0.1.0 identifies these variants by number.
         #[derive(Clone, Serialize, Deserialize)]
-        enum Sent {
+        enum WireError {
             $($name,)*
             Other(String),
         }
 
-        impl From<Error> for Sent {
+        impl From<Error> for WireError {
             fn from(error: Error) -> Self {
                 match error {
                     $(Error::$name => Self::$name,)*
@@ -81,11 +81,11 @@ macro_rules! errors {
             }
         }
 
-        impl From<Sent> for Error {
-            fn from(sent: Sent) -> Self {
+        impl From<WireError> for Error {
+            fn from(sent: WireError) -> Self {
                 match sent {
-                    $(Sent::$name => Self::$name,)*
-                    Sent::Other(text) => match text.as_str() {
+                    $(WireError::$name => Self::$name,)*
+                    WireError::Other(text) => match text.as_str() {
                         $($new_text => Self::$new,)*
                         _ => Self::Other(text),
                     },

@@ -20,7 +20,7 @@ macro_rules! bugs {
             pub const ALL: &[Bug] = &[$(Bug::$name,)*];
 
             /// Returns a one-sentence description of the bug.
-            pub fn what(self) -> &'static str {
+            pub fn description(self) -> &'static str {
                 match self {
                     $(Bug::$name => $what,)*
                 }

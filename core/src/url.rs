@@ -1,8 +1,8 @@
 //! Member and listener URLs. The parser implements the part of Go's URL grammar that etcd's flags and
 //! requests use, with etcd's error messages. It never resolves host names.
 //!
-//! Invariant: a [`Url`] prints in the canonical form that is hashed into the member id. Members that are
-//! given the same URL therefore derive the same id, which is also the id that etcd derives.
+//! Invariant: a [`Url`] prints in the canonical form that is hashed into the member ID. Members that are
+//! given the same URL therefore derive the same ID, which is also the ID that etcd derives.
 
 use core::net::IpAddr;
 use std::fmt;
@@ -39,7 +39,7 @@ pub enum UrlError {
 pub struct Url {
     /// `http`, `https`, `unix` or `unixs`, in lower case.
     pub scheme: String,
-    /// The user info before `@`. It is unused, but affects the member id.
+    /// The user info before `@`. It is unused, but affects the member ID.
     pub user: Option<String>,
     /// Host name or address; an IPv6 address has no brackets here.
     pub host: String,
@@ -48,7 +48,7 @@ pub struct Url {
     /// The path; only a `unix` URL can have one.
     pub path: String,
     /// The query with its `?` and the fragment with its `#`. Like the user info, they affect only the member
-    /// id.
+    /// ID.
     pub tail: String,
 }
 

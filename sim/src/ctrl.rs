@@ -84,7 +84,7 @@ fn intact_disks() -> BTreeMap<u64, MemDisk> {
 
 /// Starts the members from copies of `disks`, with the corruptions that `case` selects.
 fn start(disks: &BTreeMap<u64, MemDisk>, case: u32) -> Cluster {
-    // The logged commands have boot number 1, and a member must never reuse a command id.
+    // The logged commands have boot number 1, and a member must never reuse a command ID.
     let mut cluster = Cluster::stopped(MEMBERS, |config| config.boot = 2);
     cluster.faults.allow_fatal_errors = true;
     cluster.seed = u64::from(case);

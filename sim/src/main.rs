@@ -35,7 +35,7 @@ const USAGE: &str = "usage:
       Describes the injected bugs.";
 
 /// The default of `--seconds`, the simulated duration of the fault phase.
-const SECONDS: u64 = 20;
+const DEFAULT_SECONDS: u64 = 20;
 
 fn main() -> ExitCode {
     if !cfg!(madsim) {
@@ -55,7 +55,7 @@ fn main() -> ExitCode {
     let option = |name: &str| args.iter().position(|arg| arg == name).and_then(|at| args.get(at + 1));
     let number =
         |name: &str, default: u64| option(name).and_then(|text| text.parse().ok()).unwrap_or(default);
-    let seconds = number("--seconds", SECONDS);
+    let seconds = number("--seconds", DEFAULT_SECONDS);
     let seed = |at: usize| args.get(at).and_then(|text| text.parse::<u64>().ok());
     let swarm = |seeds: u64| Swarm {
         start: number("--start", 1),
@@ -93,7 +93,7 @@ fn main() -> ExitCode {
         }
         (Some("planted"), _) if args.iter().any(|arg| arg == "--list") => {
             for bug in Bug::ALL {
-                println!("{:<28} {}", format!("{bug:?}"), bug.what());
+                println!("{:<28} {}", format!("{bug:?}"), bug.description());
             }
             ExitCode::SUCCESS
         }

@@ -1,6 +1,6 @@
-//! The id of a switch attempt.
+//! The ID of a switch attempt.
 //!
-//! It is also the member id of the attempt's *fence*, the CORRUPT alarm that blocks writes at the source.
+//! It is also the member ID of the attempt's *fence*, the CORRUPT alarm that blocks writes at the source.
 //! Every attempt therefore has its own fence, and the source's alarm list distinguishes fences from real
 //! alarms and one target from another.
 
@@ -33,7 +33,7 @@ impl Attempt {
         self.has_target_of(last) && self.0 <= last.0
     }
 
-    /// Checks the member ids of the source's CORRUPT alarms.
+    /// Checks the member IDs of the source's CORRUPT alarms.
     ///
     /// # Errors
     /// An alarm is not a fence of this attempt's target.
@@ -51,7 +51,7 @@ impl Attempt {
         }
     }
 
-    /// Returns whether the id has the prefix reserved for fences.
+    /// Returns whether the ID has the prefix reserved for fences.
     pub fn is_fence(self) -> bool {
         self.0 >> PREFIX_SHIFT == PREFIX
     }

@@ -50,7 +50,7 @@ pub struct SourceAuth {
 pub enum MigrationOp {
     /// Makes an empty cluster a migration target, which stops it from serving clients.
     Begin {
-        /// The source's cluster id.
+        /// The source's cluster ID.
         source: ClusterId,
     },
     /// Removes a batch of copied rows, so that the copy can start over.
@@ -73,7 +73,7 @@ pub enum MigrationOp {
     Leases {
         /// Whether this batch replaces all leases copied earlier.
         first: bool,
-        /// The lease ids with their TTLs.
+        /// The lease IDs with their TTLs.
         leases: Vec<(LeaseId, i64)>,
     },
     /// Copies v2 keys.
@@ -156,7 +156,7 @@ pub enum MigrationRequest {
 /// A cluster's progress as a migration target.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MigrationStatus {
-    /// The source's cluster id; 0 if the cluster was never a target.
+    /// The source's cluster ID; 0 if the cluster was never a target.
     pub source: ClusterId,
     /// Whether the migration has finished.
     pub open: bool,

@@ -44,7 +44,7 @@ pub struct V2Response {
 #[allow(missing_docs)]
 pub enum V2Result {
     Event(Box<Event>),
-    /// No event yet, or nothing to expire.
+    /// No event matched the watch, or no key had expired.
     Nothing,
     Error(V2Error),
     Stats {

@@ -85,7 +85,7 @@ pub struct WatchResponse {
 /// The same response for several watchers of a stream, in order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchBatch {
-    /// The watchers' ids; never empty.
+    /// The watchers' IDs; never empty.
     pub watch_ids: Arc<[i64]>,
     /// The response for the first watcher.
     pub response: WatchResponse,

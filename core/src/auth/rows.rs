@@ -48,7 +48,7 @@ impl Auth {
     }
 
     /// Builds the state from imported data, such as an etcd database.
-    pub fn restored(
+    pub fn from_parts(
         enabled: bool,
         revision: u64,
         users: impl IntoIterator<Item = (String, User)>,
@@ -94,10 +94,10 @@ fn encode(value: &impl Serialize) -> Bytes {
 }
 
 fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
-    let (&format, body) = bytes.split_first().ok_or("an empty auth row")?;
+    let (&format, body) = bytes.split_first().ok_or("auth row is empty")?;
     if format != FORMAT {
-        return Err(format!("the users are stored in format {format}, this version reads {FORMAT}"));
+        return Err(format!("unsupported auth row format {format} (expected {FORMAT})"));
     }
     let (value, used) = crate::decode::from_slice(body).map_err(|error| error.to_string())?;
-    if used == body.len() { Ok(value) } else { Err("trailing bytes in an auth row".to_owned()) }
+    if used == body.len() { Ok(value) } else { Err("auth row has trailing bytes".to_owned()) }
 }

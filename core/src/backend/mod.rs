@@ -29,13 +29,13 @@ pub enum Table {
     History = 0,
     /// Maps a user key to its latest revision and metadata, without the value.
     Index = 1,
-    /// Keys are a lease id (8 bytes big-endian) followed by an attached user key; values are empty.
+    /// Keys are a lease ID (8 bytes big-endian) followed by an attached user key; values are empty.
     LeaseKeys = 2,
-    /// Maps a lease id (8 bytes big-endian) to the lease.
+    /// Maps a lease ID (8 bytes big-endian) to the lease.
     Leases = 3,
-    /// Maps a member id (8 bytes big-endian) to the member.
+    /// Maps a member ID (8 bytes big-endian) to the member.
     Members = 4,
-    /// Keys are the ids (8 bytes big-endian) of removed members, which can never rejoin; values are empty.
+    /// Keys are the IDs (8 bytes big-endian) of removed members, which can never rejoin; values are empty.
     Removed = 5,
     /// Active alarms.
     Alarms = 6,

@@ -113,7 +113,7 @@ impl OverlayView {
         end: Bound<&[u8]>,
     ) -> Result<Rows<'a>, Fatal> {
         if no_keys_between(start, end) {
-            return Ok(Rows { changes: Merged::default(), base: None });
+            return Ok(Rows { changes: MergedChanges::default(), base: None });
         }
         let base = Some(self.base.range(table, start, end)?.peekable());
         Ok(Rows { changes: self.changes(table, start, end), base })
@@ -176,12 +176,12 @@ impl OverlayView {
     }
 
     /// Returns the changes of the active and frozen layers. The range must not be empty.
-    fn changes<'a>(&'a self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>) -> Merged<'a> {
+    fn changes<'a>(&'a self, table: Table, start: Bound<&[u8]>, end: Bound<&[u8]>) -> MergedChanges<'a> {
         let changes = |layer: &'a Layer| {
             let changes = &layer[table as usize];
             (!changes.is_empty()).then(|| changes.range::<_, [u8]>((start, end)).peekable())
         };
-        Merged { active: changes(&self.active), frozen: self.frozen.as_deref().and_then(changes) }
+        MergedChanges { active: changes(&self.active), frozen: self.frozen.as_deref().and_then(changes) }
     }
 }
 
@@ -218,7 +218,7 @@ type LayerRows<'a> = Peekable<RangedIter<'a, SmallBytes, Option<SmallBytes>, Def
 
 /// The changes in a range, merged from both layers. The active layer takes precedence.
 #[derive(Default)]
-struct Merged<'a> {
+struct MergedChanges<'a> {
     active: Option<LayerRows<'a>>,
     frozen: Option<LayerRows<'a>>,
 }
@@ -232,7 +232,7 @@ fn head<'a>(layer: &mut Option<LayerRows<'a>>) -> Option<&'a [u8]> {
     key
 }
 
-impl<'a> Merged<'a> {
+impl<'a> MergedChanges<'a> {
     /// Returns the key of the next change.
     #[inline]
     fn key(&mut self) -> Option<&'a [u8]> {
@@ -269,7 +269,7 @@ impl<'a> Merged<'a> {
 
 /// The rows of a range, merged from the overlay's changes and the backend. Changes take precedence.
 pub struct Rows<'a> {
-    changes: Merged<'a>,
+    changes: MergedChanges<'a>,
     base: Option<Peekable<Box<dyn Iterator<Item = Row> + 'a>>>,
 }
 

@@ -92,7 +92,7 @@ fn decode_permission(bytes: &[u8]) -> Result<Permission, String> {
         0 => PermissionKind::Read,
         1 => PermissionKind::Write,
         2 => PermissionKind::ReadWrite,
-        other => return Err(format!("a permission of the unknown kind {other}")),
+        other => return Err(format!("unknown permission kind {other}")),
     };
     Ok(Permission { kind, range: KeyRange::new(key, end) })
 }

@@ -59,14 +59,14 @@ impl Snapshot {
                 }
                 Table::Removed => {
                     let id = key.as_ref().try_into().map(MemberId::from_be_bytes);
-                    let id = id.map_err(|_| damaged(table, &key, "not a member's id"))?;
+                    let id = id.map_err(|_| damaged(table, &key, "invalid member ID"))?;
                     put("members_removed", rows::member_key(id).as_bytes(), rows::REMOVED);
                 }
                 Table::Alarms => alarms.push((key, value)),
                 Table::Auth => auth.push((key, value)),
                 Table::Meta if key == META_COMPACTED => {
                     let to = value.as_ref().try_into().map(i64::from_be_bytes);
-                    let to = to.map_err(|_| damaged(table, &key, "not a revision"))?;
+                    let to = to.map_err(|_| damaged(table, &key, "invalid revision"))?;
                     if to > 0 {
                         put("meta", rows::FINISHED_COMPACT, &compaction(to));
                     }

@@ -62,7 +62,7 @@ pub fn fields<'a>(mut bytes: &'a [u8], mut each: impl FnMut(u64, Field<'a>)) -> 
             }
             WIRE_FIXED64 => take(&mut bytes, 8).map(|_| Field::Other)?,
             WIRE_FIXED32 => take(&mut bytes, 4).map(|_| Field::Other)?,
-            wire => return Err(format!("protobuf wire type {wire}")),
+            wire => return Err(format!("unsupported protobuf wire type {wire}")),
         };
         each(tag >> 3, value);
     }
@@ -71,7 +71,7 @@ pub fn fields<'a>(mut bytes: &'a [u8], mut each: impl FnMut(u64, Field<'a>)) -> 
 
 fn take<'a>(bytes: &mut &'a [u8], len: u64) -> Result<&'a [u8], String> {
     let split = usize::try_from(len).ok().and_then(|len| bytes.split_at_checked(len));
-    let (head, rest) = split.ok_or("a protobuf field is cut off")?;
+    let (head, rest) = split.ok_or("a protobuf field is truncated")?;
     *bytes = rest;
     Ok(head)
 }

@@ -5,9 +5,9 @@
 //! [`write`](mod@write) turns sorted rows into pages, [`read`] turns pages into sorted rows, and [`rows`]
 //! encodes the contents of etcd 3.4's buckets.
 //!
-//! The file consists of equally sized pages, with all integers little-endian. A page starts with its id (8
+//! The file consists of equally sized pages, with all integers little-endian. A page starts with its ID (8
 //! bytes), flags (2), element count (2) and the number of overflow pages that follow (4). Pages 0 and 1 are
-//! meta pages; the valid meta page with the higher transaction id points to the root bucket. A bucket is a B+
+//! meta pages; the valid meta page with the higher transaction ID points to the root bucket. A bucket is a B+
 //! tree of branch and leaf pages. The root bucket's values are the headers of the named buckets.
 //!
 //! Invariant: reading and writing hold at most one page per tree level in memory.
@@ -27,14 +27,14 @@ mod tests;
 pub const PAGE_SIZE: usize = 4096;
 
 /// The size of a page header.
-const PAGE_HEADER: usize = 16;
+const PAGE_HEADER_BYTES: usize = 16;
 /// The size of a branch or leaf element, excluding its key and value.
-const ELEMENT: usize = 16;
+const ELEMENT_BYTES: usize = 16;
 /// The size of a bucket header: the root page (0 for an inline bucket) and a sequence number.
-const BUCKET_HEADER: usize = 16;
-/// The size of a meta page's body without its checksum. `META` includes the checksum.
-const META_SUMMED: usize = 56;
-const META: usize = META_SUMMED + 8;
+const BUCKET_HEADER_BYTES: usize = 16;
+/// The size of a meta page's body without its checksum. `META_BYTES` includes the checksum.
+const META_CHECKSUMMED_BYTES: usize = 56;
+const META_BYTES: usize = META_CHECKSUMMED_BYTES + 8;
 
 const FLAG_BRANCH: u16 = 0x01;
 const FLAG_LEAF: u16 = 0x02;

@@ -1,6 +1,6 @@
 //! Reads the buckets of a bbolt file page by page, in ascending key order.
 //!
-//! The file is untrusted input. The reader checks every page's id, type and element bounds, the key order and
+//! The file is untrusted input. The reader checks every page's ID, type and element bounds, the key order and
 //! the tree depth, and its errors name the page.
 //!
 //! Invariant: no input causes a panic or an endless loop, or makes the reader hold more than one page per
@@ -9,11 +9,11 @@
 use bytes::Bytes;
 
 use super::{
-    BUCKET_HEADER, ELEMENT, FLAG_BRANCH, FLAG_BUCKET, FLAG_LEAF, FLAG_META, MAGIC, META, META_SUMMED,
-    PAGE_HEADER, VERSION, fnv1a,
+    BUCKET_HEADER_BYTES, ELEMENT_BYTES, FLAG_BRANCH, FLAG_BUCKET, FLAG_LEAF, FLAG_META, MAGIC, META_BYTES,
+    META_CHECKSUMMED_BYTES, PAGE_HEADER_BYTES, VERSION, fnv1a,
 };
 
-/// Deeper than any tree that fits on a disk.
+/// The maximum tree depth. No valid file reaches it.
 const DEPTH_MAX: usize = 32;
 /// The supported page sizes, as powers of two. If the first meta page is damaged, each size is tried to find
 /// the second.
@@ -31,7 +31,7 @@ pub enum ReadError {
     /// A page violates the format.
     #[error("the database file is corrupt at page {page}: {reason}")]
     Page {
-        /// The page's id.
+        /// The page's ID.
         page: u64,
         /// The violation.
         reason: String,
@@ -54,7 +54,7 @@ impl ReadAt for [u8] {
     fn read_at(&self, offset: u64, out: &mut [u8]) -> Result<(), String> {
         let start = usize::try_from(offset).map_err(|error| error.to_string())?;
         let end = start.checked_add(out.len()).ok_or("the offset overflows")?;
-        out.copy_from_slice(self.get(start..end).ok_or("an offset beyond the end")?);
+        out.copy_from_slice(self.get(start..end).ok_or("offset is past the end of the file")?);
         Ok(())
     }
 
@@ -86,14 +86,17 @@ impl<'a, F: ReadAt + ?Sized> Reader<'a, F> {
                 .map(|bits| 1 << bits)
                 .filter_map(|size| Meta::read(file, size).ok().filter(|meta| meta.page_size == size))
                 .next()
-                .ok_or_else(|| "no second meta page either".to_owned()),
+                .ok_or_else(|| "the second meta page was not found".to_owned()),
         };
         let meta = match (first, second) {
             (Ok(first), Ok(second)) if second.transaction > first.transaction => second,
             (Ok(meta), _) | (Err(_), Ok(meta)) => meta,
             (Err(reason), Err(_)) => return Err(ReadError::Meta(reason)),
         };
-        let size = meta.pages.checked_mul(meta.page_size).ok_or(ReadError::Meta("too many pages".into()))?;
+        let size = meta
+            .pages
+            .checked_mul(meta.page_size)
+            .ok_or(ReadError::Meta("the page count is too large".into()))?;
         if size > file.size() {
             let reason = format!("the file has only {} of {size} bytes", file.size());
             return Err(ReadError::Meta(reason));
@@ -107,7 +110,7 @@ impl<'a, F: ReadAt + ?Sized> Reader<'a, F> {
         })
     }
 
-    /// Returns the id of the last transaction that wrote to the file.
+    /// Returns the ID of the last transaction that wrote to the file.
     pub(super) fn transaction(&self) -> u64 {
         self.transaction
     }
@@ -156,12 +159,12 @@ impl<'a, F: ReadAt + ?Sized> Reader<'a, F> {
         };
         let row = row?;
         let broken = |reason: &str| ReadError::Page { page: row.page, reason: reason.to_owned() };
-        if row.flags & FLAG_BUCKET == 0 || row.value.len() < BUCKET_HEADER {
+        if row.flags & FLAG_BUCKET == 0 || row.value.len() < BUCKET_HEADER_BYTES {
             return Err(broken("an entry of the root bucket is not a bucket"));
         }
         let page = match u64_at(&row.value, 0) {
             // Root page 0 marks an inline bucket, whose only page is stored in the value.
-            0 => Page::parse(row.page, row.value.slice(BUCKET_HEADER..))?,
+            0 => Page::parse(row.page, row.value.slice(BUCKET_HEADER_BYTES..))?,
             root => self.page(root)?,
         };
         Ok(Some(BucketRows(self.cursor(page))))
@@ -175,16 +178,19 @@ impl<'a, F: ReadAt + ?Sized> Reader<'a, F> {
         let fail = |reason: String| ReadError::Page { page: id, reason };
         // Pages 0 and 1 are the meta pages.
         if id < 2 || id >= self.pages {
-            return Err(fail(format!("the file has pages 2 to {}", self.pages.saturating_sub(1))));
+            return Err(fail(format!(
+                "page ID is outside the valid range 2 to {}",
+                self.pages.saturating_sub(1)
+            )));
         }
-        let mut header = [0; PAGE_HEADER];
+        let mut header = [0; PAGE_HEADER_BYTES];
         self.file.read_at(id * self.page_size, &mut header).map_err(ReadError::Source)?;
         if u64_at(&header, 0) != id {
-            return Err(fail(format!("it says that it is page {}", u64_at(&header, 0))));
+            return Err(fail(format!("page header has ID {}", u64_at(&header, 0))));
         }
         let overflow = u64::from(u32_at(&header, 12));
         if id + overflow >= self.pages {
-            return Err(fail(format!("its {overflow} overflow pages extend past the end of the file")));
+            return Err(fail(format!("{overflow} overflow pages extend past the end of the file")));
         }
         let size =
             usize::try_from((overflow + 1) * self.page_size).map_err(|error| fail(error.to_string()))?;
@@ -204,24 +210,24 @@ struct Meta {
 
 impl Meta {
     fn read<F: ReadAt + ?Sized>(file: &F, offset: u64) -> Result<Self, String> {
-        let mut bytes = [0; PAGE_HEADER + META];
+        let mut bytes = [0; PAGE_HEADER_BYTES + META_BYTES];
         if offset + bytes.len() as u64 > file.size() {
             return Err("the file is too short".to_owned());
         }
         file.read_at(offset, &mut bytes)?;
-        let (header, meta) = bytes.split_at(PAGE_HEADER);
+        let (header, meta) = bytes.split_at(PAGE_HEADER_BYTES);
         if u16_at(header, 8) & FLAG_META == 0 || u32_at(meta, 0) != MAGIC {
-            return Err("there is no meta page where one must be".to_owned());
+            return Err("invalid meta page flags or magic number".to_owned());
         }
         if u32_at(meta, 4) != VERSION {
-            return Err(format!("format version {}, this reads {VERSION}", u32_at(meta, 4)));
+            return Err(format!("unsupported bbolt version {} (expected {VERSION})", u32_at(meta, 4)));
         }
-        if u64_at(meta, META_SUMMED) != fnv1a(&meta[..META_SUMMED]) {
+        if u64_at(meta, META_CHECKSUMMED_BYTES) != fnv1a(&meta[..META_CHECKSUMMED_BYTES]) {
             return Err("the meta page's checksum is wrong".to_owned());
         }
         let page_size = u32_at(meta, 8);
         if !page_size.is_power_of_two() || !PAGE_SIZES.contains(&page_size.trailing_zeros()) {
-            return Err(format!("a page size of {page_size} bytes"));
+            return Err(format!("invalid page size {page_size}"));
         }
         Ok(Self {
             page_size: u64::from(page_size),
@@ -244,27 +250,27 @@ struct Page {
 impl Page {
     fn parse(id: u64, bytes: Bytes) -> Result<Self, ReadError> {
         let fail = |reason: String| ReadError::Page { page: id, reason };
-        if bytes.len() < PAGE_HEADER {
-            return Err(fail("it is cut off".to_owned()));
+        if bytes.len() < PAGE_HEADER_BYTES {
+            return Err(fail("page is truncated".to_owned()));
         }
         let leaf = match u16_at(&bytes, 8) {
             FLAG_LEAF => true,
             FLAG_BRANCH => false,
-            flags => return Err(fail(format!("flags {flags:#x} are neither a leaf's nor a branch's"))),
+            flags => return Err(fail(format!("page flags {flags:#x} indicate neither a leaf nor a branch"))),
         };
         let count = usize::from(u16_at(&bytes, 10));
-        if PAGE_HEADER + count * ELEMENT > bytes.len() {
-            return Err(fail(format!("{count} elements do not fit into it")));
+        if PAGE_HEADER_BYTES + count * ELEMENT_BYTES > bytes.len() {
+            return Err(fail(format!("{count} elements do not fit in the page")));
         }
         if count == 0 && !leaf {
-            return Err(fail("a branch without children".to_owned()));
+            return Err(fail("branch page has no children".to_owned()));
         }
         Ok(Self { id, leaf, count, bytes })
     }
 
     /// Returns an element's key, its value (empty in a branch), and its flags or child page.
     fn element(&self, index: usize) -> Result<(Bytes, Bytes, u64), ReadError> {
-        let at = PAGE_HEADER + index * ELEMENT;
+        let at = PAGE_HEADER_BYTES + index * ELEMENT_BYTES;
         let word = |n: usize| u32_at(&self.bytes, at + 4 * n) as usize;
         let (position, key, value, tag) = if self.leaf {
             (word(1), word(2), word(3), word(0) as u64)
@@ -297,7 +303,7 @@ impl<F: ReadAt + ?Sized> Iterator for BucketRows<'_, '_, F> {
     }
 }
 
-/// A leaf element and the id of its page.
+/// A leaf element and the ID of its page.
 struct LeafRow {
     page: u64,
     flags: u32,
@@ -341,18 +347,18 @@ impl<F: ReadAt + ?Sized> Cursor<'_, '_, F> {
                 let child = self.reader.page(tag)?;
                 // Strictly ascending keys guarantee that the traversal ends, so every page must have a key.
                 if child.count == 0 {
-                    return fail("a child without rows");
+                    return fail("child page is empty");
                 }
                 self.stack.push((child, 0));
                 continue;
             }
             if self.last.as_ref().is_some_and(|last| *last >= key) {
-                return fail("its keys do not ascend");
+                return fail("keys are out of order");
             }
             self.last = Some(key.clone());
             let flags = u32::try_from(tag).expect("a leaf element's flags were read from 32 bits");
             if flags & FLAG_BUCKET != 0 && !self.buckets {
-                return fail("a bucket inside a bucket");
+                return fail("nested buckets are not supported");
             }
             return Ok(Some(LeafRow { page: id, flags, key, value }));
         }

@@ -187,7 +187,7 @@ pub fn parse_alarm_key(key: &[u8]) -> Result<(MemberId, AlarmKind), String> {
 }
 
 /// Encodes a key of the `members` and `members_removed` buckets: lower-case hexadecimal without leading
-/// zeros. Key order therefore differs from id order.
+/// zeros. Key order therefore differs from ID order.
 pub fn member_key(id: MemberId) -> String {
     format!("{id:x}")
 }

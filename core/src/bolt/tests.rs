@@ -152,12 +152,12 @@ fn one_damaged_meta_page_is_tolerated_but_not_two() {
     let good = write(&["b"], &Memory([("b", bucket.clone())].into())).unwrap();
     for page in [0, 1] {
         let mut file = good.clone();
-        file[page * PAGE_SIZE + PAGE_HEADER + 20] ^= 1;
+        file[page * PAGE_SIZE + PAGE_HEADER_BYTES + 20] ^= 1;
         assert_eq!(read(&file, "b"), Ok(Some(bucket.clone())));
     }
     let mut file = good.clone();
-    file[PAGE_HEADER + 20] ^= 1;
-    file[PAGE_SIZE + PAGE_HEADER + 20] ^= 1;
+    file[PAGE_HEADER_BYTES + 20] ^= 1;
+    file[PAGE_SIZE + PAGE_HEADER_BYTES + 20] ^= 1;
     let wrong = ReadError::Meta("the meta page's checksum is wrong".to_owned());
     assert_eq!(read(&file, "b"), Err(wrong));
     assert!(matches!(read(&good[..good.len() - 1], "b"), Err(ReadError::Meta(_))));
@@ -178,19 +178,22 @@ fn corrupt_pages_are_named() {
             other => panic!("damage to page {page} at {at} gave {other:?}"),
         }
     };
-    assert_eq!(damage(4, 0, &[9]), (4, "it says that it is page 9".to_owned()));
+    assert_eq!(damage(4, 0, &[9]), (4, "page header has ID 9".to_owned()));
     assert_eq!(damage(4, 8, &[0x10]).0, 4);
-    assert_eq!(damage(4, 10, &[0xff, 0xff]), (4, "65535 elements do not fit into it".to_owned()));
-    assert_eq!(damage(4, 10, &[0, 0]), (branch, "a child without rows".to_owned()));
+    assert_eq!(damage(4, 10, &[0xff, 0xff]), (4, "65535 elements do not fit in the page".to_owned()));
+    assert_eq!(damage(4, 10, &[0, 0]), (branch, "child page is empty".to_owned()));
     assert_eq!(damage(4, 12, &[0xff, 0xff, 0xff, 0xff]).0, 4);
-    assert_eq!(damage(4, PAGE_HEADER + 4, &[0xff, 0xff, 0xff, 0xff]).0, 4);
-    assert_eq!(damage(4, PAGE_HEADER, &[1]), (4, "a bucket inside a bucket".to_owned()));
+    assert_eq!(damage(4, PAGE_HEADER_BYTES + 4, &[0xff, 0xff, 0xff, 0xff]).0, 4);
+    assert_eq!(damage(4, PAGE_HEADER_BYTES, &[1]), (4, "nested buckets are not supported".to_owned()));
     // The child pointer is changed to a duplicate of the first child, the branch itself, a meta page, and a
     // page beyond the end.
-    let child = PAGE_HEADER + ELEMENT + 8;
-    assert_eq!(damage(branch, child, &[3]), (3, "its keys do not ascend".to_owned()));
-    assert_eq!(damage(branch, child, &[branch as u8]), (3, "its keys do not ascend".to_owned()));
-    assert_eq!(damage(branch, PAGE_HEADER + 8, &[branch as u8]), (branch, "the tree is too deep".to_owned()));
+    let child = PAGE_HEADER_BYTES + ELEMENT_BYTES + 8;
+    assert_eq!(damage(branch, child, &[3]), (3, "keys are out of order".to_owned()));
+    assert_eq!(damage(branch, child, &[branch as u8]), (3, "keys are out of order".to_owned()));
+    assert_eq!(
+        damage(branch, PAGE_HEADER_BYTES + 8, &[branch as u8]),
+        (branch, "the tree is too deep".to_owned())
+    );
     assert_eq!(damage(branch, child, &[1]).0, 1);
     assert_eq!(damage(branch, child, &[250]).0, 250);
 }

@@ -53,9 +53,9 @@ impl Header {
             _ => {}
         })?;
         if format != FORMAT {
-            return Err(format!("the v2 data has format {format}, and this version reads format {FORMAT}"));
+            return Err(format!("unsupported v2 data format {format} (expected {FORMAT})"));
         }
-        // A defragmentation resets the transaction id, so the id alone does not prove that the file is unchanged.
+        // A defragmentation resets the transaction ID, so the ID alone does not prove that the file is unchanged.
         for row in reader.bucket("meta").map_err(text)?.into_iter().flatten() {
             let (key, value) = row.map_err(text)?;
             if key == CONSISTENT_INDEX && value[..] == header.applied.to_be_bytes() {
@@ -103,7 +103,7 @@ pub(super) fn export(view: &StoreView, header: Header, each: &mut EachRow<'_>) -
 }
 
 pub(super) fn is_auth_enabled(view: &StoreView) -> Result<bool, Fatal> {
-    let path = Path::new(&[AUTH_DIRECTORY, b"/enabled"].concat()).expect("two levels are allowed");
+    let path = Path::new(&[AUTH_DIRECTORY, b"/enabled"].concat()).expect("a path of two levels is valid");
     let found = get_key(view.tables(), &path, 0)?.and_then(Result::ok);
     Ok(found.is_some_and(|event| event.node.value.as_deref() == Some(b"true")))
 }

@@ -3,7 +3,7 @@
 //! The meta pages come first but contain the root and the page count, so writing takes two passes over the
 //! rows. [`Plan::new`] computes the layout and discards the pages; [`Plan::write`] computes it again and
 //! emits them. A page is emitted when it is full, children before parents. A branch therefore knows its
-//! children's ids when it is emitted, and page ids follow file order.
+//! children's IDs when it is emitted, and page IDs follow file order.
 //!
 //! Invariants:
 //! - The second pass fails unless it produces the same layout as the first.
@@ -11,8 +11,8 @@
 //! - A branch page has at least two children, as bbolt's rebalancing requires.
 
 use super::{
-    BUCKET_HEADER, ELEMENT, FLAG_BRANCH, FLAG_BUCKET, FLAG_FREELIST, FLAG_LEAF, FLAG_META, MAGIC, META,
-    META_SUMMED, PAGE_HEADER, PAGE_SIZE, VERSION, fnv1a,
+    BUCKET_HEADER_BYTES, ELEMENT_BYTES, FLAG_BRANCH, FLAG_BUCKET, FLAG_FREELIST, FLAG_LEAF, FLAG_META, MAGIC,
+    META_BYTES, META_CHECKSUMMED_BYTES, PAGE_HEADER_BYTES, PAGE_SIZE, VERSION, fnv1a,
 };
 
 /// bbolt's limits on one row.
@@ -22,7 +22,7 @@ const VALUE_BYTES_MAX: usize = (1 << 31) - 2;
 /// The empty freelist follows the two meta pages, and the data follows the freelist.
 const FREELIST_PAGE: u64 = 2;
 const FIRST_PAGE: u64 = 3;
-/// The transaction id of every written file.
+/// The transaction ID of every written file.
 pub(super) const TRANSACTION: u64 = 2;
 
 /// An error while writing a bbolt file.
@@ -35,7 +35,7 @@ pub enum WriteError {
     #[error("writing the file: {0}")]
     Sink(String),
     /// Rows, or buckets, are not in strictly ascending order.
-    #[error("key {key:02x?} of bucket {bucket:?} is not above the one before it")]
+    #[error("key {key:02x?} of bucket {bucket:?} is not greater than the previous key")]
     Order {
         /// The bucket; empty for the list of buckets itself.
         bucket: String,
@@ -115,25 +115,25 @@ impl Plan {
         if written == *self { Ok(()) } else { Err(WriteError::Changed) }
     }
 
-    /// Encodes a meta page. bbolt uses the meta page with the higher transaction id and overwrites the other
+    /// Encodes a meta page. bbolt uses the meta page with the higher transaction ID and overwrites the other
     /// next.
     fn meta_page(&self, id: u64, transaction: u64) -> Vec<u8> {
         let mut page = page_header(id, FLAG_META, 0, PAGE_SIZE);
-        let mut meta = Vec::with_capacity(META);
+        let mut meta = Vec::with_capacity(META_BYTES);
         for word in [MAGIC, VERSION, PAGE_SIZE as u32, 0] {
             meta.extend_from_slice(&word.to_le_bytes());
         }
         for word in [self.root, 0, FREELIST_PAGE, self.pages, transaction] {
             meta.extend_from_slice(&word.to_le_bytes());
         }
-        assert_eq!(meta.len(), META_SUMMED, "the checksum covers the whole body");
+        assert_eq!(meta.len(), META_CHECKSUMMED_BYTES, "the checksum covers the whole body");
         meta.extend_from_slice(&fnv1a(&meta).to_le_bytes());
-        page[PAGE_HEADER..PAGE_HEADER + META].copy_from_slice(&meta);
+        page[PAGE_HEADER_BYTES..PAGE_HEADER_BYTES + META_BYTES].copy_from_slice(&meta);
         page
     }
 }
 
-/// One pass over the rows. It assigns page ids and, if it has a sink, emits the pages.
+/// One pass over the rows. It assigns page IDs and, if it has a sink, emits the pages.
 struct Layout<'a, 'b> {
     next: u64,
     sink: Option<&'a mut Sink<'b>>,
@@ -152,7 +152,7 @@ impl Layout<'_, '_> {
                 })?;
             }
             let root = tree.finish(&mut self)?;
-            let mut header = [0; BUCKET_HEADER];
+            let mut header = [0; BUCKET_HEADER_BYTES];
             header[..8].copy_from_slice(&root.to_le_bytes());
             directory.push(&mut self, FLAG_BUCKET, bucket.as_bytes(), Value::Bytes(&header))?;
         }
@@ -202,7 +202,7 @@ impl<'a> Tree<'a> {
         last.extend_from_slice(key);
 
         let leaf = &self.levels[0];
-        if !leaf.elements.is_empty() && leaf.size() + ELEMENT + key.len() + value.len() > PAGE_SIZE {
+        if !leaf.elements.is_empty() && leaf.size() + ELEMENT_BYTES + key.len() + value.len() > PAGE_SIZE {
             let mut full = std::mem::take(&mut self.levels[0]);
             let child = layout.emit(&full, FLAG_LEAF)?;
             self.push_child(layout, 1, full.first_key(), child)?;
@@ -227,7 +227,7 @@ impl<'a> Tree<'a> {
             self.levels.push(Node::default());
         }
         let branch = &mut self.levels[level];
-        if branch.elements.len() >= 3 && branch.size() + ELEMENT + key.len() > PAGE_SIZE {
+        if branch.elements.len() >= 3 && branch.size() + ELEMENT_BYTES + key.len() > PAGE_SIZE {
             // Move the last child to the next page, so that no page ends up with a single child.
             let mut full = std::mem::take(branch);
             let (carried_key, carried) = full.pop();
@@ -239,7 +239,7 @@ impl<'a> Tree<'a> {
         Ok(())
     }
 
-    /// Emits the remaining pages and returns the root page's id.
+    /// Emits the remaining pages and returns the root page's ID.
     fn finish(mut self, layout: &mut Layout<'_, '_>) -> Result<u64, WriteError> {
         let mut level = 0;
         loop {
@@ -289,7 +289,7 @@ struct Element {
 
 impl Node {
     fn size(&self) -> usize {
-        PAGE_HEADER + self.elements.len() * ELEMENT + self.data.len() + self.counted_bytes
+        PAGE_HEADER_BYTES + self.elements.len() * ELEMENT_BYTES + self.data.len() + self.counted_bytes
     }
 
     /// Empties the page and keeps its buffers for the next one.
@@ -305,7 +305,7 @@ impl Node {
             self.push(key, &[], 0);
             self.counted_bytes = value;
         } else {
-            self.counted_bytes += ELEMENT + key.len() + value;
+            self.counted_bytes += ELEMENT_BYTES + key.len() + value;
         }
     }
 
@@ -328,8 +328,8 @@ impl Node {
     fn encode(&self, id: u64, flag: u16, pages: usize) -> Vec<u8> {
         let count = u16::try_from(self.elements.len()).expect("a page has fewer than 2^16 elements");
         let mut page = page_header(id, flag, count, pages * PAGE_SIZE);
-        let mut at = PAGE_HEADER;
-        let mut data = PAGE_HEADER + self.elements.len() * ELEMENT;
+        let mut at = PAGE_HEADER_BYTES;
+        let mut data = PAGE_HEADER_BYTES + self.elements.len() * ELEMENT_BYTES;
         let small = |n: usize| u32::try_from(n).expect("rows are limited to what bbolt holds").to_le_bytes();
         for element in &self.elements {
             // An element's position is relative to the element itself.
@@ -340,8 +340,8 @@ impl Node {
                 let [a, b, c, d, e, f, g, h] = element.tag.to_le_bytes();
                 [small(data - at), small(element.key), [a, b, c, d], [e, f, g, h]]
             };
-            page[at..at + ELEMENT].copy_from_slice(words.as_flattened());
-            at += ELEMENT;
+            page[at..at + ELEMENT_BYTES].copy_from_slice(words.as_flattened());
+            at += ELEMENT_BYTES;
             data += element.key + element.value;
         }
         page[at..data].copy_from_slice(&self.data);

@@ -70,7 +70,7 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Returns the initial state of a joining member: its configured cluster with the ids, names and roles of
+    /// Returns the initial state of a joining member: its configured cluster with the IDs, names and roles of
     /// the `existing` members. `same` matches members by their peer URLs.
     ///
     /// # Errors

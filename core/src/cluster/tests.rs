@@ -1,4 +1,4 @@
-//! Membership rules. The expected messages, ids and order of checks come from runs of etcd 3.4.23.
+//! Membership rules. The expected messages, IDs and order of checks come from runs of etcd 3.4.23.
 
 use super::*;
 
@@ -10,7 +10,7 @@ fn urls_of(id: MemberId) -> Vec<String> {
     vec![format!("http://h{id}:1")]
 }
 
-/// Returns a member whose only URL contains its id.
+/// Returns a member whose only URL contains its ID.
 fn member(id: MemberId, started: bool, is_learner: bool) -> Member {
     let name = if started { format!("n{id}") } else { String::new() };
     Member { id, name, peer_urls: urls_of(id), client_urls: Vec::new(), is_learner }
@@ -49,7 +49,7 @@ fn ids_match_etcd() {
         let made = Cluster::from_initial("etcd-cluster", &[("d".to_owned(), strings(urls))]).unwrap();
         assert_eq!((made.members().next().unwrap().id, made.id()), (member, cluster), "{urls:?}");
     }
-    // A member that was added to a running etcd cluster: its id depends on the time in seconds, not on the
+    // A member that was added to a running etcd cluster: its ID depends on the time in seconds, not on the
     // token.
     let added = member_id(&strings(&["http://y:2", "http://x:9"]), "", Some(1_795_218_494));
     assert_eq!(added, 0x0f50_31f9_a26f_3c56);
@@ -247,7 +247,7 @@ fn damaged_rows_are_refused() {
     assert!(load(Table::Members, &key, &good[..good.len() - 1]).is_err());
     assert!(load(Table::Members, &key, &[&good[..], &[0]].concat()).is_err());
     assert!(load(Table::Members, &key, &[]).is_err());
-    assert_eq!(load(Table::Members, &key, &[2]), Err("member format 2, this version reads 1".to_owned()));
+    assert_eq!(load(Table::Members, &key, &[2]), Err("unsupported member format 2 (expected 1)".to_owned()));
     assert!(load(Table::Members, &id_key(8), &good).is_err());
     assert!(load(Table::Removed, &Bytes::from_static(b"short"), &[]).is_err());
 }

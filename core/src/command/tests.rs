@@ -9,7 +9,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Returns every kind of command in Cairn 0.1.0, with its encoding after the format byte and the id.
+/// Returns every kind of command in Cairn 0.1.0, with its encoding after the format byte and the ID.
 fn released() -> Vec<(Op, &'static str)> {
     let put = PutRequest {
         key: "k".into(),

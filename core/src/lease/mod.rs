@@ -38,14 +38,14 @@ pub const TTL_MAX: i64 = 9_000_000_000;
 const FORMAT: u8 = 1;
 const SECOND: Duration = Duration::from_secs(1);
 /// Seconds for which a lease stays renewable after an outage, unless its TTL is shorter.
-pub(crate) const GRACE: i64 = 10;
+pub(crate) const GRACE_SECONDS: i64 = 10;
 /// Checkpoint times are rounded up to a multiple of this many nanoseconds.
 const CHECKPOINT_GRID: u64 = 100_000_000;
 
 /// The replicated part of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lease {
-    /// The lease id: any non-zero number, including negative numbers.
+    /// The lease ID: any non-zero number, including negative numbers.
     pub id: LeaseId,
     /// The granted TTL in seconds.
     pub ttl: i64,
@@ -100,7 +100,7 @@ impl Lease {
     }
 
     /// Returns the remaining seconds that a new leader starts from.
-    pub fn left(&self) -> i64 {
+    pub fn seconds_left(&self) -> i64 {
         if self.remaining_ttl > 0 { self.remaining_ttl } else { self.ttl }
     }
 }
@@ -225,7 +225,7 @@ impl Lessor {
         Ok(())
     }
 
-    /// Returns an unused positive id, for a grant that does not specify one.
+    /// Returns an unused positive ID, for a grant that does not specify one.
     pub fn choose_id(&self, first: u64) -> LeaseId {
         let mut id = i64::try_from(first >> 1).expect("63 bits are a positive number").max(1);
         while self.leases.contains_key(&id) {
@@ -243,7 +243,7 @@ impl Lessor {
     /// Applies a grant.
     ///
     /// # Errors
-    /// The TTL is too large, or the id is in use.
+    /// The TTL is too large, or the ID is in use.
     pub fn grant(&mut self, id: LeaseId, ttl: i64, now: Time) -> Result<Lease, Error> {
         if id == 0 {
             return Err(Error::LeaseNotFound);
@@ -258,7 +258,7 @@ impl Lessor {
         self.leases.insert(id, Entry::new(lease));
         self.counts.grant(&lease);
         if self.primary {
-            self.start_clock(id, lease.left(), now, false);
+            self.start_clock(id, lease.seconds_left(), now, false);
         }
         Ok(lease)
     }
@@ -361,8 +361,11 @@ impl Lessor {
     /// Returns the granted and the remaining seconds. The remainder counts down only on the primary.
     pub fn time_to_live(&self, id: LeaseId, now: Time) -> Option<(i64, i64)> {
         let entry = self.leases.get(&id)?;
-        let left =
-            if self.primary { whole_seconds(self.expiry(entry).since(now)) } else { entry.lease.left() };
+        let left = if self.primary {
+            whole_seconds(self.expiry(entry).since(now))
+        } else {
+            entry.lease.seconds_left()
+        };
         Some((entry.lease.ttl, left))
     }
 
@@ -381,7 +384,7 @@ impl Lessor {
         self.leases.len()
     }
 
-    /// Returns all lease ids, sorted by expiry on the primary and by id elsewhere.
+    /// Returns all lease IDs, sorted by expiry on the primary and by ID elsewhere.
     pub fn leases(&self) -> Vec<LeaseId> {
         work::add(self.leases.len());
         if !self.primary {
@@ -463,7 +466,7 @@ impl Lessor {
             if !self.has_started(entry) {
                 assert!(
                     !self.primary || self.to_start.is_some_and(|from| from <= id),
-                    "a lease has no clock"
+                    "a lease on the leader has no expiry time"
                 );
                 continue;
             }
@@ -472,7 +475,7 @@ impl Lessor {
             assert!(self.due.contains(&(entry.due_at, id)));
             assert!(
                 entry.due_at >= entry.deadline && entry.deadline >= entry.expiry,
-                "due only after the expiry"
+                "a lease must not be due before its deadline or expiry"
             );
             assert!(entry.checkpoint_at.is_none_or(|at| self.checkpoints.contains(&(at, id))));
         }
@@ -495,7 +498,11 @@ impl Lessor {
 
     /// Returns a lease's expiry time on this leader, whether or not its clock has started.
     fn expiry(&self, entry: &Entry) -> Time {
-        if self.has_started(entry) { entry.expiry } else { self.promoted_at + seconds(entry.lease.left()) }
+        if self.has_started(entry) {
+            entry.expiry
+        } else {
+            self.promoted_at + seconds(entry.lease.seconds_left())
+        }
     }
 
     /// Starts the clock of a lease that `start_some` has not reached yet.
@@ -504,7 +511,7 @@ impl Lessor {
             && let Some(entry) = self.leases.get(&id)
             && !self.has_started(entry)
         {
-            let left = if planted::on(Bug::LeaseExpiresOnPromotion) { 0 } else { entry.lease.left() };
+            let left = if planted::on(Bug::LeaseExpiresOnPromotion) { 0 } else { entry.lease.seconds_left() };
             self.start_clock(id, left, self.promoted_at, true);
         }
     }
@@ -524,11 +531,14 @@ impl Lessor {
     /// Starts a lease's clock for this leadership, to expire after `seconds`.
     fn start_clock(&mut self, id: LeaseId, seconds: i64, now: Time, inherited: bool) {
         work::add(10);
-        let entry = self.leases.get_mut(&id).expect("only existing leases have a clock");
+        let entry = self.leases.get_mut(&id).expect("only existing leases have an expiry time");
         *entry = Entry { started_in: self.leadership, inherited, ..Entry::new(entry.lease) };
         entry.expiry = now + self::seconds(seconds);
-        let grace =
-            if inherited && self.after_outage && seconds > 1 { entry.lease.ttl.min(GRACE) } else { 0 };
+        let grace = if inherited && self.after_outage && seconds > 1 {
+            entry.lease.ttl.min(GRACE_SECONDS)
+        } else {
+            0
+        };
         entry.deadline = now + self::seconds(seconds.max(grace));
         entry.due_at = entry.deadline;
         self.due.insert((entry.due_at, id));
@@ -536,7 +546,7 @@ impl Lessor {
     }
 
     fn schedule_checkpoint(&mut self, id: LeaseId, now: Time) {
-        let entry = self.leases.get(&id).expect("only existing leases have a clock");
+        let entry = self.leases.get(&id).expect("only existing leases have an expiry time");
         let mut step = self.checkpoint_step(entry.lease.ttl);
         if entry.inherited {
             // Start with the shortest interval and double it, so that even a short leadership counts against
@@ -558,7 +568,7 @@ impl Lessor {
     /// Schedules a checkpoint about `wait` from now, at a moment when a whole number of seconds remains,
     /// because checkpoints store seconds. Leases that are due at almost the same time share a log entry.
     fn checkpoint_after(&mut self, id: LeaseId, wait: Duration, now: Time) {
-        let entry = self.leases.get_mut(&id).expect("only existing leases have a clock");
+        let entry = self.leases.get_mut(&id).expect("only existing leases have an expiry time");
         if let Some(at) = entry.checkpoint_at.take() {
             self.checkpoints.remove(&(at, id));
         }

@@ -305,7 +305,7 @@ fn an_abandoned_lease_expires_despite_repeated_outages() {
         for term in 1..=40 {
             let lifetime = lifetime_between_outages(ttl, term).expect("the lease expires") as i64;
             // A long lease has fewer checkpoints, so up to half of a short leadership is not counted.
-            let bound = if ttl < 60 { ttl + GRACE } else { 2 * ttl + GRACE };
+            let bound = if ttl < 60 { ttl + GRACE_SECONDS } else { 2 * ttl + GRACE_SECONDS };
             assert!((ttl..=bound).contains(&lifetime), "TTL {ttl}, terms of {term} s: {lifetime} s");
         }
     }

@@ -61,7 +61,7 @@ pub fn compact_batch(
     rows_max: usize,
 ) -> Result<(Batch, Option<Revision>), Fatal> {
     let flushed = meta_number(view, META_COMPACT_REVISION)?.unwrap_or(-1);
-    assert!(to <= flushed, "compaction to {to} before the compact revision {flushed} is durable");
+    assert!(to <= flushed, "compaction to {to} started while the durable compact revision is {flushed}");
     let mut gone = BTreeMap::new();
     let mut next = None;
     let (start, end) = (cursor.to_bytes(), Revision::new(to, i64::MAX).to_bytes());

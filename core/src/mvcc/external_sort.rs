@@ -21,7 +21,7 @@ const RUN_BYTES: usize = 8 << 20;
 /// The read size for a run.
 const READ_BYTES: u64 = 64 << 10;
 /// The size of a row's header, which holds the key and payload lengths.
-const HEAD: usize = 8;
+const HEADER_BYTES: usize = 8;
 
 /// The temporary file that holds the runs.
 #[derive(Debug)]
@@ -65,7 +65,9 @@ impl<'a> Sorter<'a> {
 
     pub(super) fn push(&mut self, key: &[u8], payload: &[u8]) -> Result<(), Fatal> {
         let len = |bytes: &[u8]| u32::try_from(bytes.len()).expect("a key is far below 4 GiB").to_le_bytes();
-        if self.rows.len() + HEAD + key.len() + payload.len() > self.run_bytes && !self.rows.is_empty() {
+        if self.rows.len() + HEADER_BYTES + key.len() + payload.len() > self.run_bytes
+            && !self.rows.is_empty()
+        {
             self.write_run()?;
         }
         self.offsets.push(self.rows.len());
@@ -82,13 +84,13 @@ impl<'a> Sorter<'a> {
         let mut offsets = std::mem::take(&mut self.offsets);
         let parts = |at: usize| {
             let (key, payload) = lengths(&rows[at..]);
-            rows[at + HEAD..at + HEAD + key + payload].split_at(key)
+            rows[at + HEADER_BYTES..at + HEADER_BYTES + key + payload].split_at(key)
         };
         offsets.sort_unstable_by(|left, right| parts(*left).cmp(&parts(*right)));
         let mut sorted = Vec::with_capacity(rows.len());
         for at in offsets {
             let (key, payload) = lengths(&rows[at..]);
-            sorted.extend_from_slice(&rows[at..at + HEAD + key + payload]);
+            sorted.extend_from_slice(&rows[at..at + HEADER_BYTES + key + payload]);
         }
         sorted
     }
@@ -117,7 +119,9 @@ impl<'a> Sorter<'a> {
 }
 
 fn lengths(row: &[u8]) -> (usize, usize) {
-    let length = |at: usize| u32::from_le_bytes(row[at..at + 4].try_into().expect("four bytes")) as usize;
+    let length = |at: usize| {
+        u32::from_le_bytes(row[at..at + 4].try_into().expect("the slice has four bytes")) as usize
+    };
     (length(0), length(4))
 }
 
@@ -132,13 +136,13 @@ struct Run<'a> {
 
 impl Run<'_> {
     fn next_row(&mut self) -> Result<Option<SortedRow>, Fatal> {
-        self.fill(HEAD)?;
+        self.fill(HEADER_BYTES)?;
         if self.chunk.is_empty() {
             return Ok(None);
         }
         let (key, payload) = lengths(&self.chunk);
-        self.fill(HEAD + key + payload)?;
-        self.chunk.advance(HEAD);
+        self.fill(HEADER_BYTES + key + payload)?;
+        self.chunk.advance(HEADER_BYTES);
         let (key, payload) = (self.chunk.split_to(key), self.chunk.split_to(payload));
         Ok(Some(SortedRow { key, payload }))
     }

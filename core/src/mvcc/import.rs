@@ -183,14 +183,15 @@ impl ChangeSummary {
     }
 
     fn decode(bytes: &[u8]) -> Self {
-        let number = |at: usize| i64::from_be_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
+        let number =
+            |at: usize| i64::from_be_bytes(bytes[at..at + 8].try_into().expect("the slice has eight bytes"));
         Self {
             at: Revision::new(number(0), number(8)),
             tombstone: bytes[16] != 0,
             create_revision: number(17),
             version: number(25),
             lease: number(33),
-            value_len: u32::from_be_bytes(bytes[41..].try_into().expect("four bytes")),
+            value_len: u32::from_be_bytes(bytes[41..].try_into().expect("the slice has four bytes")),
         }
     }
 
@@ -222,7 +223,7 @@ impl HistoryPass<'_> {
     /// The change does not match the first pass, or the backend cannot be written.
     pub fn change(&mut self, at: Revision, tombstone: bool, kv: &KeyValue) -> Result<(), Fatal> {
         if at <= self.written || at > self.last {
-            return Err(Fatal("the source has changed while it was read".to_owned()));
+            return Err(Fatal("the source changed during the import".to_owned()));
         }
         self.written = at;
         let key = Bytes::copy_from_slice(&at.to_bytes());
@@ -244,7 +245,7 @@ impl HistoryPass<'_> {
     /// The revisions are inconsistent, changes are missing, or the backend cannot be written.
     pub fn finish(mut self, revision: i64, compacted: i64) -> Result<(), Fatal> {
         if self.written != self.last {
-            return Err(Fatal("the source has changed while it was read".to_owned()));
+            return Err(Fatal("the source changed during the import".to_owned()));
         }
         if revision < self.last.main.max(1) || compacted > revision {
             return Err(Fatal(format!(

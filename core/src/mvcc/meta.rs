@@ -16,7 +16,7 @@ pub(super) const META_KEYS: &[u8] = b"keys";
 pub const META_COMPACTED: &[u8] = b"compacted";
 
 fn number(key: &[u8], row: &[u8]) -> Result<i64, Fatal> {
-    let bytes = row.try_into().map_err(|_| corrupt(Table::Meta, key, "not a number of 8 bytes"))?;
+    let bytes = row.try_into().map_err(|_| corrupt(Table::Meta, key, "the value is not an 8-byte number"))?;
     Ok(i64::from_be_bytes(bytes))
 }
 

@@ -18,10 +18,10 @@ use crate::types::{KeyValue, KeyValueRef, LeaseId, Revision};
 const FORMAT: u8 = 1;
 /// The format of an index row. No release has written a different format.
 const INDEX_FORMAT: u8 = 2;
-const TOMBSTONE: u8 = 1;
-const PREV: u8 = 2;
+const FLAG_TOMBSTONE: u8 = 1;
+const FLAG_PREV: u8 = 2;
 const LEASE: u8 = 4;
-const FLAGS: u8 = TOMBSTONE | PREV | LEASE;
+const FLAGS: u8 = FLAG_TOMBSTONE | FLAG_PREV | LEASE;
 
 /// A key's metadata in a row. All numbers are zero in a tombstone.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -84,7 +84,9 @@ impl Fields {
         let mut out = Self { bytes: [0; _], len: 0 };
         out.byte(format);
         out.byte(
-            flag(meta.tombstone, TOMBSTONE) | flag(meta.prev.is_some(), PREV) | flag(meta.lease != 0, LEASE),
+            flag(meta.tombstone, FLAG_TOMBSTONE)
+                | flag(meta.prev.is_some(), FLAG_PREV)
+                | flag(meta.lease != 0, LEASE),
         );
         if !meta.tombstone {
             out.number(meta.create_revision);
@@ -176,12 +178,12 @@ impl<'a> Cursor<'a> {
         if flags & !FLAGS != 0 {
             return None;
         }
-        let mut meta = Meta { tombstone: flags & TOMBSTONE != 0, ..Meta::default() };
+        let mut meta = Meta { tombstone: flags & FLAG_TOMBSTONE != 0, ..Meta::default() };
         if !meta.tombstone {
             meta.create_revision = self.number()?;
             meta.version = self.number()?;
         }
-        if flags & PREV != 0 {
+        if flags & FLAG_PREV != 0 {
             meta.prev = Some(self.revision()?);
         }
         if flags & LEASE != 0 {
@@ -257,7 +259,7 @@ impl<'a> RecordRef<'a> {
             };
             valid.then_some(Self { key, value, meta })
         };
-        decode().ok_or_else(|| corrupt(Table::History, revision, "not a change"))
+        decode().ok_or_else(|| corrupt(Table::History, revision, "the row is not a valid change record"))
     }
 }
 
@@ -282,7 +284,7 @@ impl IndexRow {
             let value_len = u32::try_from(cursor.number()?).ok()?;
             cursor.0.is_empty().then_some(Self { latest, meta, value_len })
         };
-        decode().ok_or_else(|| corrupt(Table::Index, key, "not an index row"))
+        decode().ok_or_else(|| corrupt(Table::Index, key, "the row is not a valid index row"))
     }
 }
 

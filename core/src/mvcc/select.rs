@@ -23,7 +23,7 @@ use crate::error::{Error, Fatal};
 use crate::types::{KeyRange, KeyValue, LeaseId, Revision};
 
 /// With fewer rows than this, values are looked up individually.
-const WALK_MIN: usize = 8;
+const WALK_ROWS_MIN: usize = 8;
 /// The maximum number of rows to step over instead of doing a lookup.
 const STEPS_MAX: usize = 4;
 /// The number of comparisons between two yield points in a sort.
@@ -90,7 +90,7 @@ enum Value<'a> {
 }
 
 /// A value to read: its revision and the position of its row in the response.
-type Wanted = (Revision, usize);
+type WantedValue = (Revision, usize);
 
 impl RowBytes {
     fn add_value(&mut self, value: Bytes) -> u32 {
@@ -139,8 +139,11 @@ impl Row {
         if self.value_len as usize == value.len() {
             return Ok(());
         }
-        let what =
-            format!("the index says {} bytes of this value, and it has {}", self.value_len, value.len());
+        let what = format!(
+            "the index records a value length of {} bytes, but the value has {}",
+            self.value_len,
+            value.len()
+        );
         Err(corrupt(Table::History, &self.at.to_bytes(), &what))
     }
 
@@ -161,7 +164,7 @@ fn are_large(rows: &[Row], rows_max: Option<usize>) -> bool {
 
 /// Returns whether the next value is probably only a few rows after `at`.
 #[inline]
-fn near(at: Revision, next: &[Wanted]) -> bool {
+fn is_next_near(at: Revision, next: &[WantedValue]) -> bool {
     next.first().is_some_and(|(next, _)| next.main - at.main <= STEPS_MAX as i64)
 }
 
@@ -318,7 +321,7 @@ impl Selected<'_> {
     /// # Errors
     /// The backend failed or a row is corrupt.
     pub fn response(mut self) -> Result<RangeResponse, Fatal> {
-        if self.rows.len() >= WALK_MIN {
+        if self.rows.len() >= WALK_ROWS_MIN {
             self.fetch_values()?;
         }
         let keys = Bytes::from(std::mem::take(&mut self.bytes.keys));
@@ -390,7 +393,7 @@ fn read_values(
     mut take: impl FnMut(usize, Value<'_>) -> ControlFlow<()>,
 ) -> Result<(), Fatal> {
     let missing = rows.iter().enumerate().filter(|(_, row)| row.value.is_none());
-    let mut wanted: Vec<Wanted> = missing.map(|(position, row)| (row.at, position)).collect();
+    let mut wanted: Vec<WantedValue> = missing.map(|(position, row)| (row.at, position)).collect();
     let mut compared = 0;
     wanted.sort_unstable_by(|left, right| {
         compared += 1;
@@ -404,7 +407,7 @@ fn read_values(
     while flow.is_continue()
         && let Some(((at, position), next)) = rest.split_first()
     {
-        if near(*at, next) {
+        if is_next_near(*at, next) {
             rest = walk(view, rest, |position, value| {
                 rows[position].check(value)?;
                 flow = take(position, Value::Borrowed(value));
@@ -422,9 +425,9 @@ fn read_values(
 /// from the last and `take` does not break. Returns the values that remain.
 fn walk<'a>(
     view: &StoreView,
-    wanted: &'a [Wanted],
+    wanted: &'a [WantedValue],
     mut take: impl FnMut(usize, &[u8]) -> Result<ControlFlow<()>, Fatal>,
-) -> Result<&'a [Wanted], Fatal> {
+) -> Result<&'a [WantedValue], Fatal> {
     let Some((first, _)) = wanted.first() else { return Ok(wanted) };
     let (mut rest, mut steps) = (wanted, 0);
     view.rows.scan(Table::History, Bound::Included(&first.to_bytes()), Bound::Unbounded, |key, row| {
@@ -440,7 +443,7 @@ fn walk<'a>(
         }
         let flow = take(*position, record.value)?;
         (rest, steps) = (next, 0);
-        Ok(if near(*at, next) { flow } else { ControlFlow::Break(()) })
+        Ok(if is_next_near(*at, next) { flow } else { ControlFlow::Break(()) })
     })?;
     if rest.len() == wanted.len() { Err(missing_put(*first)) } else { Ok(rest) }
 }

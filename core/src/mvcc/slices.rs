@@ -47,7 +47,7 @@ pub(super) struct ByteBudget {
     pub(super) bytes_max: usize,
 }
 
-/// The rows of a response, or only its size.
+/// The plan for a range response: either its selected rows, or only its size.
 #[derive(Debug)]
 pub enum Planned<'a> {
     /// All rows, with their measurements if the range could also be read in slices.

@@ -1,7 +1,7 @@
 //! The store's writer. It applies puts, deletions and lease revocations, keeps the index and the lease
 //! attachments consistent with the history, and prepares flushes.
 //!
-//! All data lives in rows of the overlay and the backend. The store knows leases only by id, and the caller
+//! All data lives in rows of the overlay and the backend. The store knows leases only by ID, and the caller
 //! decides whether a lease exists. The store never commits: the driver takes a batch and reports when it is
 //! durable.
 //!
@@ -96,7 +96,10 @@ impl Store {
             return Err(corrupt(
                 Table::Meta,
                 META_REVISION,
-                &format!("revision {revision}, compact revision {compact_revision}, compacted {compacted}"),
+                &format!(
+                    "inconsistent revisions: revision {revision}, compact revision {compact_revision}, \
+                 compacted {compacted}"
+                ),
             ));
         }
         let keys = read(META_KEYS, 0)?;
@@ -164,7 +167,7 @@ impl Store {
         (self.writes, self.reads) = (replaced.writes, replaced.reads.clone());
     }
 
-    pub(super) fn writing(&self) -> WriteSet {
+    pub(super) fn begin_write(&self) -> WriteSet {
         WriteSet { main: self.revision + 1, changes: Vec::new() }
     }
 
@@ -193,7 +196,7 @@ impl Store {
         if (request.ignore_value || request.ignore_lease) && !live {
             return Ok(Outcome::failed(Error::KeyNotFound));
         }
-        let mut writing = self.writing();
+        let mut writing = self.begin_write();
         let response = self.write_put(request, row, &mut writing)?;
         Ok(self.finish(writing, ResponseBody::Put(response)))
     }
@@ -286,7 +289,7 @@ impl Store {
     /// # Errors
     /// As [`Store::put`].
     pub fn delete_range(&mut self, request: &DeleteRangeRequest) -> Result<Outcome, Fatal> {
-        let mut writing = self.writing();
+        let mut writing = self.begin_write();
         let response = self.write_delete_range(request, &mut writing)?;
         Ok(self.finish(writing, ResponseBody::DeleteRange(response)))
     }
@@ -338,7 +341,7 @@ impl Store {
     /// # Errors
     /// As [`Store::put`].
     pub fn revoke_lease(&mut self, lease: LeaseId) -> Result<Outcome, Fatal> {
-        let mut writing = self.writing();
+        let mut writing = self.begin_write();
         let keys = self.view().lease_keys(lease, None)?.unwrap_or_default();
         self.writes.deletes += keys.len() as u64;
         self.reads.txn(keys.len());
@@ -444,7 +447,10 @@ impl Store {
     /// # Errors
     /// The backend could not open a view.
     pub fn compacted(&mut self, to: i64) -> Result<(), Fatal> {
-        assert!(self.compacted < to && to <= self.flushed.1, "compacted to {to}, have {self:?}");
+        assert!(
+            self.compacted < to && to <= self.flushed.1,
+            "compaction to {to} does not match the store {self:?}"
+        );
         (self.compacted, self.compacting) = (to, false);
         self.refresh()
     }

@@ -639,7 +639,10 @@ fn a_wrong_value_length_in_the_index_is_reported() {
         fixture.flush();
         change_index(&mut fixture, keys, |row| row.value_len = 4);
         let error = fixture.store.view().range(&all(), None).unwrap_err();
-        assert!(error.0.contains("the index says 4 bytes of this value, and it has 5"), "{error}");
+        assert!(
+            error.0.contains("the index records a value length of 4 bytes, but the value has 5"),
+            "{error}"
+        );
     }
 }
 

@@ -241,7 +241,7 @@ impl Store {
         // Drop the view before writing. While it exists, each write would copy the map nodes that it shares.
         drop(before);
         self.reads.txn(plan.operations());
-        let mut writing = self.writing();
+        let mut writing = self.begin_write();
         writing.changes.reserve(plan.steps.len());
         let mut response = self.execute(&plan, &mut writing)?;
         let revision = self.revision() + i64::from(!writing.changes.is_empty());

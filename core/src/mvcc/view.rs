@@ -204,7 +204,7 @@ impl StoreView {
                 return Err(corrupt(
                     Table::History,
                     &version.at.to_bytes(),
-                    "its previous change is not older",
+                    "the link to the previous change does not point to an older revision",
                 ));
             }
             if !budget.row(version.value.as_ref().map_or(0, Bytes::len)) {

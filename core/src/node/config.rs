@@ -21,15 +21,15 @@ pub enum AutoCompaction {
 /// A node's settings, including the limit of every queue that a peer or a client can fill.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
-    /// This member's id.
+    /// This member's ID.
     pub member_id: MemberId,
-    /// The cluster's id.
+    /// The cluster's ID.
     pub cluster_id: ClusterId,
     /// The name that this member publishes.
     pub name: String,
     /// The client URLs that this member publishes.
     pub client_urls: Vec<String>,
-    /// A number that differs for every start of this member. It is part of every command id.
+    /// A number that differs for every start of this member. It is part of every command ID.
     pub boot: u64,
     /// The seed of all randomness.
     pub seed: u64,

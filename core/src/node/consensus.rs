@@ -5,7 +5,7 @@
 //!
 //! The crate draws a new election timeout from the operating system's randomness whenever the role or the
 //! term may change. Every call that can cause such a change therefore goes through [`Consensus::change`],
-//! which replaces the timeout with a function of the seed, the member id, the term and the role.
+//! which replaces the timeout with a function of the seed, the member ID, the term and the role.
 //!
 //! **Invariant:** between calls, the election timeout equals that function's value, so the same inputs always
 //! produce the same outputs.
@@ -34,7 +34,7 @@ use crate::wal::{Append, EntryKind, HardState, LogEntry, LogStart};
 const JOIN_BYTES_MAX: usize = 1 << 20;
 
 /// Committed entries, in order.
-pub(super) type Committed = Map<IntoIter<Entry>, fn(Entry) -> LogEntry>;
+pub(super) type CommittedEntries = Map<IntoIter<Entry>, fn(Entry) -> LogEntry>;
 
 /// One batch of Raft's work, to be done in field order.
 pub(super) struct Ready {
@@ -49,7 +49,7 @@ pub(super) struct Ready {
     /// Messages that may be sent only after the append is durable.
     pub(super) held: Vec<RaftMessage>,
     /// The entries to apply.
-    pub(super) committed: Committed,
+    pub(super) committed: CommittedEntries,
     /// Whether `committed` contains a configuration change.
     pub(super) changes: bool,
 }
@@ -112,7 +112,7 @@ impl Consensus {
         raft_types::role(self.raw.raft.state)
     }
 
-    /// Returns the leader's id, or 0 if there is none.
+    /// Returns the leader's ID, or 0 if there is none.
     pub(super) fn leader(&self) -> MemberId {
         self.raw.raft.leader_id
     }

@@ -31,7 +31,7 @@ pub(super) struct Failover {
 
 impl Node {
     pub(super) fn next_failover(&self) -> Option<Time> {
-        let busy = self.snapshots.replacing() || self.consensus.waits_for_disk();
+        let busy = self.snapshots.is_replacing_state() || self.consensus.waits_for_disk();
         let waits = |failover: &Failover| failover.term != self.consensus.term() || busy;
         self.failover.filter(|failover| !waits(failover)).map(|failover| failover.at)
     }
@@ -48,12 +48,12 @@ impl Node {
         // The other followers notice the loss at about the same time. This short delay covers those that
         // notice it slightly later.
         let first = self.config.heartbeat / 10;
-        let at = self.now + first + self.config.heartbeat / 2 * self.turn(peer, term);
+        let at = self.now + first + self.config.heartbeat / 2 * self.campaign_position(peer, term);
         self.failover = Some(Failover { leader: peer, term, at, attempts: 0 });
     }
 
     /// Returns this member's position in the campaign order of the remaining voters.
-    fn turn(&self, leader: MemberId, term: Term) -> u32 {
+    fn campaign_position(&self, leader: MemberId, term: Term) -> u32 {
         let order = |id: MemberId| Rng::derive(self.config.cluster_id, &[term, id]).next_u64();
         let own = order(self.config.member_id);
         let before = self.voters().into_iter().filter(|id| *id != leader && order(*id) < own).count();
@@ -75,7 +75,7 @@ impl Node {
             self.failover = None;
             return;
         }
-        if failover.at > self.now || self.snapshots.replacing() || self.consensus.waits_for_disk() {
+        if failover.at > self.now || self.snapshots.is_replacing_state() || self.consensus.waits_for_disk() {
             return;
         }
         let others = u32::try_from(self.voters().len().saturating_sub(1)).unwrap_or(u32::MAX);
@@ -91,7 +91,7 @@ impl Node {
         let Some(failover) = self.failover else { return };
         let term = self.consensus.term();
         if term == failover.term + 1 && self.consensus.lost_election(self.voters().len()) {
-            let turns = self.turn(failover.leader, term) + 1;
+            let turns = self.campaign_position(failover.leader, term) + 1;
             let at = self.now + self.config.heartbeat / 2 * turns;
             self.failover = Some(Failover { term, at, ..failover });
         }

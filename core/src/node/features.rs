@@ -46,8 +46,8 @@ impl Node {
         };
         if self.state.cluster().member(self.config.member_id).is_none() {
             return Err(Error::NotSupported(format!(
-                "the first use of \"{}\" needs the support of every member, and this one has not heard yet who \
-                 they are: try again",
+                "the first use of \"{}\" needs the support of every member, and this member does not \
+                 know the membership yet: try again",
                 feature.name()
             )));
         }
@@ -88,7 +88,7 @@ impl Node {
                 Wait::Feature { deadline, .. } => {
                     self.write(id, Pending { wait: Wait::Apply, deadline, ..pending });
                 }
-                _ => unreachable!("only such requests were taken"),
+                _ => unreachable!("only requests that wait for a feature were taken"),
             }
         }
     }

@@ -94,7 +94,7 @@ fn entries_to_keep(log: &Recovered, applied: u64, cluster: &mut Cluster, own: Me
 }
 
 fn entry(term: u64, index: u64, change: MemberChange) -> LogEntry {
-    // No client waits for this command, so it has the zero id.
+    // No client waits for this command, so it has the zero ID.
     let command = Command { id: CommandId::default(), caller: Caller::Internal, op: Op::Member(change) };
     LogEntry { term, index, kind: EntryKind::ConfChange, data: command.encode().into() }
 }

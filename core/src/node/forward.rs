@@ -15,14 +15,14 @@ use crate::error::Error;
 use crate::types::MemberId;
 
 /// The approximate interval at which a forwarded request is resent.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 impl Node {
     /// Sends a request to the leader, or holds it until there is a leader.
     pub(super) fn forward(&mut self, id: u64, pending: Pending) {
         let (caller, request) = (pending.caller.clone(), pending.request.clone());
         self.requests.insert(id, Pending { wait: Wait::Forwarded, leader: self.leader, ..pending });
-        self.forward_retries.push_back((self.now + RETRY, id));
+        self.forward_retries.push_back((self.now + RETRY_INTERVAL, id));
         self.send_forward(id, caller, request);
     }
 
@@ -34,7 +34,7 @@ impl Node {
                 continue;
             };
             let (caller, request) = (pending.caller.clone(), pending.request.clone());
-            self.forward_retries.push_back((self.now + RETRY, id));
+            self.forward_retries.push_back((self.now + RETRY_INTERVAL, id));
             self.send_forward(id, caller, request);
         }
     }
@@ -113,7 +113,7 @@ impl Node {
 
     /// Sends the reply to a forwarded request back to the follower.
     pub(super) fn reply_forwarded(&mut self, id: u64, result: Result<Response, Error>) {
-        assert!(id >= CommandId::INTERNAL, "clients' ids are below the node's own");
+        assert!(id >= CommandId::INTERNAL, "client request IDs are below the node's internal IDs");
         let Some(origin) = self.forwarded.remove(&id) else { return };
         let result = result.map(|response| response.body);
         self.send(origin.origin, &PeerMessage::ForwardReply { id: origin, result });

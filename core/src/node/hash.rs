@@ -13,7 +13,7 @@ use crate::mvcc::CompactedHash;
 
 /// The hash of the last compaction. Only one job runs at a time, however often clients compact.
 #[derive(Debug, Default)]
-pub(super) struct Hashing {
+pub(super) struct CompactionHash {
     /// The compact revision whose hash is being computed.
     wanted: Option<i64>,
     running: bool,
@@ -21,7 +21,7 @@ pub(super) struct Hashing {
     last: Option<CompactedHash>,
 }
 
-impl Hashing {
+impl CompactionHash {
     /// Discards the cached and the pending hash, because the store was compacted again or replaced.
     pub(super) fn forget(&mut self) {
         *self = Self { running: self.running, ..Self::default() };

@@ -18,9 +18,9 @@ pub enum Input {
     /// The time from [`super::Node::next_wakeup`] has come. Spurious wakeups are harmless.
     Wakeup,
     /// A client request. It results in exactly one [`super::Output::Reply`] or [`super::Output::StartRead`]
-    /// with this id.
+    /// with this ID.
     Request {
-        /// Greater than every earlier request id, and below 2^63.
+        /// Greater than every earlier request ID, and below 2^63.
         id: u64,
         /// The client's identity.
         caller: Caller,
@@ -31,7 +31,7 @@ pub enum Input {
     },
     /// A client opened a watch stream.
     WatchOpen {
-        /// A stream id that was never used before.
+        /// A stream ID that was never used before.
         stream: u64,
     },
     /// A client creates a watcher.

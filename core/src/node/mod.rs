@@ -145,9 +145,9 @@ pub struct Node {
 
     apply_queue: apply_queue::ApplyQueue,
     jobs: job::Jobs,
-    hashing: hash::Hashing,
+    hashing: hash::CompactionHash,
     requests: Requests,
-    routing: propose::Routing,
+    routing: propose::ProposalRouter,
     reads: read::Reads,
     renewals: renewal::Renewals,
     stall: stall::Stall,
@@ -165,13 +165,13 @@ pub struct Node {
     size: Size,
     flush: timers::FlushState,
     publish: member::Publish,
-    /// Maps the local id of each forwarded request that this leader serves to the follower's id.
+    /// Maps the local ID of each forwarded request that this leader serves to the follower's ID.
     forwarded: BTreeMap<u64, CommandId>,
     /// This member's forwarded requests, with the time of their next retry.
     forward_retries: VecDeque<(Time, u64)>,
     failover: Option<failover::Failover>,
     repair: Option<repair::Repair>,
-    /// The number of lease ids generated since startup.
+    /// The number of lease IDs generated since startup.
     lease_ids: u64,
     applied_ops: AppliedOps,
     v2: v2::V2,
@@ -237,10 +237,10 @@ impl Node {
             term: 0,
             apply_queue: apply_queue::ApplyQueue::default(),
             jobs: job::Jobs::default(),
-            hashing: hash::Hashing::default(),
+            hashing: hash::CompactionHash::default(),
             lost_leader: None,
             requests: Requests::default(),
-            routing: propose::Routing::default(),
+            routing: propose::ProposalRouter::default(),
             append: ready::Appends::default(),
             snapshots: snapshot::Snapshots::default(),
             full_disks: BTreeMap::new(),
@@ -466,7 +466,7 @@ impl Node {
             self.timers.leader_contact = Some(self.now);
         }
         self.appends.1 += u64::from(message.is_append());
-        if message.is_transfer() && self.snapshots.replacing() {
+        if message.is_transfer() && self.snapshots.is_replacing_state() {
             return;
         }
         if message.may_elect() && self.consensus.waits_for_disk() {

@@ -39,14 +39,14 @@ pub enum Output {
     SendSnapshot {
         /// The peer.
         to: MemberId,
-        /// The id to pass to [`super::Node::take_view`].
+        /// The ID to pass to [`super::Node::take_view`].
         view: u64,
         /// Opaque bytes that the peer's driver passes to its node.
         header: Bytes,
     },
     /// Reply to a client.
     Reply {
-        /// The request id.
+        /// The request ID.
         id: u64,
         /// The response.
         result: Result<Response, Error>,
@@ -54,13 +54,13 @@ pub enum Output {
     /// Take a read with [`super::Node::take_read`], run it on another thread, and send its result to the
     /// client.
     StartRead {
-        /// The request id, which also identifies the read.
+        /// The request ID, which also identifies the read.
         id: u64,
     },
     /// Take a job with [`super::Node::take_job`] and run it on another thread. Pass its result in
     /// [`super::Input::JobDone`].
     StartJob {
-        /// The job id.
+        /// The job ID.
         id: u64,
     },
     /// Send responses on a watch stream.

@@ -17,7 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 
-use super::accepted::Accepted;
+use super::accepted::AcceptedIds;
 use super::peer_message::{PeerMessage, ProposalKind, Refusal};
 use super::request::Wait;
 use super::{Node, Role, raft_types};
@@ -39,8 +39,8 @@ struct Proposal {
 
 /// The proposals in flight.
 #[derive(Debug, Default)]
-pub(super) struct Routing {
-    /// This member's proposals that wait for a leader, by request id. None of them has been appended.
+pub(super) struct ProposalRouter {
+    /// This member's proposals that wait for a leader, by request ID. None of them has been appended.
     waiting: BTreeMap<u64, Proposal>,
     /// Proposals that the presumed leader definitely refused. They wait for the next tick or the next leader,
     /// because an immediate retry would be refused again in a tight loop.
@@ -57,13 +57,13 @@ pub(super) struct Routing {
     /// The last term that this member has led since startup. `accepted` holds the proposals of that term, and
     /// is kept after stepping down to prove which proposals were never accepted.
     led: Term,
-    accepted: Accepted,
+    accepted: AcceptedIds,
     /// The leases that entries of that term revoke, each with the index of the last such entry.
     revocations: BTreeMap<LeaseId, Index>,
     next_internal: u64,
 }
 
-impl Routing {
+impl ProposalRouter {
     /// Forgets a finished request, so that its proposal is not sent any more. `member_queue` is filtered when
     /// a change is dequeued instead.
     pub(super) fn forget(&mut self, id: CommandId) {
@@ -115,7 +115,7 @@ impl Routing {
         CommandId::INTERNAL + self.next_internal
     }
 
-    /// Returns whether this member leads or led `term` and certainly never accepted the id in it. Nothing is
+    /// Returns whether this member leads or led `term` and certainly never accepted the ID in it. Nothing is
     /// certain about terms that an earlier run of the process may have led.
     fn never_accepted(&self, term: Term, id: CommandId) -> bool {
         term == self.led && self.accepted.never_accepted(id)

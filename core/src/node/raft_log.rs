@@ -60,7 +60,7 @@ impl RaftLog {
         let Some(first) = entries.first() else { return };
         assert!(
             first.index > self.start.index && first.index <= self.last() + 1,
-            "append at {} to a log that holds {}..={}",
+            "cannot append at {} to a log that holds {}..={}",
             first.index,
             self.start.index + 1,
             self.last()

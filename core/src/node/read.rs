@@ -25,7 +25,7 @@ use crate::time::Time;
 use crate::types::{Index, MemberId};
 
 /// An attempt without a response is repeated after this time, with a new context.
-const RETRY: Duration = Duration::from_millis(500);
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// The maximum number of follower requests that a leader queues.
 const REMOTE_MAX: usize = 1024;
 
@@ -50,7 +50,7 @@ pub(super) struct Reads {
 
 impl Reads {
     pub(super) fn next_deadline(&self) -> Option<Time> {
-        self.round.as_ref().map(|round| round.started + RETRY)
+        self.round.as_ref().map(|round| round.started + RETRY_INTERVAL)
     }
 }
 

@@ -19,7 +19,7 @@ use crate::planted::{self, Bug};
 use crate::time::Time;
 use crate::types::LeaseId;
 
-/// Arrival times and request ids, from the oldest waiting renewal on.
+/// Arrival times and request IDs, from the oldest waiting renewal on.
 #[derive(Debug, Default)]
 pub(super) struct Renewals(VecDeque<(Time, u64)>);
 

@@ -125,7 +125,7 @@ impl Repair {
 
     /// Discards an uncommitted entry and all entries after it.
     fn discard_from(&mut self, index: Index) {
-        assert!(index > self.recovered.hard_state.commit, "committed entries stay");
+        assert!(index > self.recovered.hard_state.commit, "committed entries must not be discarded");
         self.recovered.entries.retain(|entry| entry.index < index);
         self.missing.split_off(&index);
         self.truncation_due = true;

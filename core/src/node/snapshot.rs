@@ -97,7 +97,7 @@ pub(super) struct Snapshots {
     next_view: u64,
     pub(super) views: BTreeMap<u64, StoreView>,
     /// Set while the driver swaps backends. Nothing is appended or applied meanwhile.
-    pub(super) installing: Option<Installing>,
+    pub(super) installing: Option<SnapshotInstall>,
     /// The ready number that must be durable before Raft is given the new applied index.
     persisting: Option<u64>,
     /// The members that are receiving this member's state for a repair.
@@ -107,27 +107,27 @@ pub(super) struct Snapshots {
 impl Snapshots {
     /// Returns whether a snapshot was accepted but not yet reported to Raft as durable. Raft must not
     /// campaign meanwhile.
-    pub(super) fn replacing(&self) -> bool {
+    pub(super) fn is_replacing_state(&self) -> bool {
         self.installing.is_some() || self.persisting.is_some()
     }
 }
 
 #[derive(Debug)]
-pub(super) struct Installing {
+pub(super) struct SnapshotInstall {
     index: u64,
     /// Raft's pending work, unless the snapshot is for a repair.
-    ready: Option<Accepted>,
+    ready: Option<SnapshotReady>,
 }
 
 #[derive(Debug)]
-struct Accepted {
+struct SnapshotReady {
     number: u64,
     append: Append,
     held: Vec<RaftMessage>,
 }
 
 impl Node {
-    /// Pins a view of the current state for the driver to read, and returns its id.
+    /// Pins a view of the current state for the driver to read, and returns its ID.
     pub(super) fn pin_view(&mut self) -> u64 {
         self.snapshots.next_view += 1;
         let view = self.snapshots.next_view;
@@ -189,7 +189,7 @@ impl Node {
     fn install_state(&mut self, index: Index, term: Term) -> bool {
         let wanted = self.repair.as_ref().is_some_and(|repair| repair.wants(LogStart { index, term }));
         if wanted {
-            self.snapshots.installing = Some(Installing { index, ready: None });
+            self.snapshots.installing = Some(SnapshotInstall { index, ready: None });
             self.emit(Output::InstallSnapshot);
         }
         wanted
@@ -209,20 +209,20 @@ impl Node {
     pub(super) fn install_snapshot(&mut self, number: u64, append: Append, held: Vec<RaftMessage>) {
         let Some(start) = append.log_start else { return };
         self.apply_queue.clear();
-        let ready = Some(Accepted { number, append, held });
-        self.snapshots.installing = Some(Installing { index: start.index, ready });
+        let ready = Some(SnapshotReady { number, append, held });
+        self.snapshots.installing = Some(SnapshotInstall { index: start.index, ready });
         self.emit(Output::InstallSnapshot);
     }
 
     pub(super) fn handle_snapshot_installed(&mut self, size: Size) {
         let Some(installing) = self.snapshots.installing.take() else { return };
         self.size = size;
-        let Installing { index, ready } = installing;
+        let SnapshotInstall { index, ready } = installing;
         if let Err(fatal) = self.adopt_backend(index) {
             return self.fail(fatal);
         }
         match ready {
-            Some(Accepted { number, append, held }) => {
+            Some(SnapshotReady { number, append, held }) => {
                 self.snapshots.persisting = Some(number);
                 self.emit_append(number, append, held);
             }

@@ -60,7 +60,7 @@ impl TestCluster {
         (cluster, id)
     }
 
-    /// Adds a learner and starts it with empty storage. Returns its id.
+    /// Adds a learner and starts it with empty storage. Returns its ID.
     fn add_learner(&mut self, leader: u64) -> u64 {
         let peer_urls = vec!["http://127.0.0.1:9999".to_owned()];
         let add = Request::MemberAdd { peer_urls, is_learner: true, unix_seconds: 1 };

@@ -19,7 +19,7 @@ use crate::types::Index;
 const REVISION_COMPACTION_INTERVAL: Duration = Duration::from_secs(300);
 const HOUR: Duration = Duration::from_secs(3600);
 /// Unflushed changes are flushed after this long without a new write.
-const IDLE: Duration = Duration::from_millis(500);
+const IDLE_FLUSH_DELAY: Duration = Duration::from_millis(500);
 /// During a defragmentation, this many flushes' worth of changes may accumulate in memory.
 const FLUSHES_MAX: usize = 8;
 
@@ -162,10 +162,9 @@ impl Node {
         let may_flush = self.flush.can_start_flush(false)
             && self.snapshots.installing.is_none()
             && !self.apply_queue.is_offloaded();
-        let flush =
-            self.flush.oldest.filter(|_| may_flush).map(|oldest| {
-                (oldest + self.config.flush_age_max).min(self.flush.newest + IDLE).max(self.now)
-            });
+        let flush = self.flush.oldest.filter(|_| may_flush).map(|oldest| {
+            (oldest + self.config.flush_age_max).min(self.flush.newest + IDLE_FLUSH_DELAY).max(self.now)
+        });
         let candidates = [
             (WakeupReason::Tick, Some(self.timers.next_tick)),
             (WakeupReason::Failover, self.next_failover()),
@@ -210,7 +209,10 @@ impl Node {
             }
             // A campaign scans the committed but unapplied entries. While a snapshot replaces them, the crate
             // would request entries that no longer exist.
-            if !self.snapshots.replacing() && self.repair.is_none() && !self.consensus.waits_for_disk() {
+            if !self.snapshots.is_replacing_state()
+                && self.repair.is_none()
+                && !self.consensus.waits_for_disk()
+            {
                 self.consensus.tick();
             }
         }
@@ -238,8 +240,8 @@ impl Node {
             let after_outage = self.timers.leader_contact.is_none_or(|at| self.now.since(at) >= timeout);
             self.state.promote_leases(self.now, after_outage);
         }
-        // The expired lease is the applied lease with this id. If the log already has a revocation of it, the
-        // log may also have a new grant of the same id, which this proposal would revoke by mistake. This
+        // The expired lease is the applied lease with this ID. If the log already has a revocation of it, the
+        // log may also have a new grant of the same ID, which this proposal would revoke by mistake. This
         // proposal is appended next, so no entry that is not yet in the log can precede it.
         for id in self.state.expired_leases(self.expiry_time()) {
             if self.routing.is_being_revoked(id, self.state.applied().index) {
@@ -357,7 +359,8 @@ impl Node {
             return;
         }
         let aged = self.flush.oldest.is_some_and(|oldest| {
-            self.now.since(oldest) >= self.config.flush_age_max || self.now.since(self.flush.newest) >= IDLE
+            self.now.since(oldest) >= self.config.flush_age_max
+                || self.now.since(self.flush.newest) >= IDLE_FLUSH_DELAY
         });
         let full = pending.entries >= self.config.flush_entries_max
             || pending.bytes >= self.config.flush_bytes_max

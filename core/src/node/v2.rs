@@ -17,7 +17,7 @@ use crate::error::{Error, Fatal};
 use crate::planted::{self, Bug};
 use crate::time::Time;
 use crate::types::Index;
-use crate::v2::{self, Action, Command, Event, Found, UnixNanos, Waiters, Watch};
+use crate::v2::{self, Action, Command, Event, HistorySearch, UnixNanos, Waiters, Watch};
 
 /// The time after which a long poll must be repeated. This limits how long the poll of a disconnected client
 /// is kept.
@@ -101,8 +101,8 @@ impl Node {
             return Ok(V2Result::Nothing);
         }
         Ok(match self.state.v2().find(self.state.store(), watch)? {
-            Ok(Found::Event(event)) => V2Result::Event(event),
-            Ok(Found::Nothing) => V2Result::Nothing,
+            Ok(HistorySearch::Event(event)) => V2Result::Event(event),
+            Ok(HistorySearch::Nothing) => V2Result::Nothing,
             Err(error) => V2Result::Error(error),
         })
     }

@@ -103,7 +103,7 @@ pub enum Effect {
     Auth(AuthUpdate),
     /// The cluster became a migration target and stops serving clients.
     MigrationStarted {
-        /// The source's cluster id.
+        /// The source's cluster ID.
         source: ClusterId,
     },
     /// The cluster has all of the source's data and serves clients.

@@ -227,7 +227,7 @@ impl Replicated {
             return Err(Error::MigrationInvalid);
         }
         for id in if first { self.lessor.leases() } else { Vec::new() } {
-            self.lessor.revoke(id).expect("it was just listed");
+            self.lessor.revoke(id).expect("the lease was just listed");
             self.write([Lease::row_deletion(id)]);
             self.end_hold(id);
         }
@@ -290,7 +290,7 @@ impl Replicated {
         let revoked =
             self.auth.users().map(|(name, _)| Effect::Auth(AuthUpdate::Revoked { user: name.clone() }));
         effects.extend(revoked);
-        let next = Auth::restored(enabled, revision, users, roles);
+        let next = Auth::from_parts(enabled, revision, users, roles);
         let before = std::mem::replace(&mut self.auth, next);
         self.write(before.rows().into_iter().map(|(key, _)| (Table::Auth, key, None)));
         self.write(self.auth.rows().into_iter().map(|(key, value)| (Table::Auth, key, value)));

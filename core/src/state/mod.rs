@@ -72,7 +72,7 @@ use switch::SwitchState;
 /// The static settings of a [`Replicated`] state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StateOptions {
-    /// The cluster's id.
+    /// The cluster's ID.
     pub cluster_id: ClusterId,
     /// The features that this version supports.
     pub features: BTreeSet<Feature>,
@@ -191,7 +191,7 @@ impl Replicated {
         &self.cluster
     }
 
-    /// Returns a copy of all members, sorted by id.
+    /// Returns a copy of all members, sorted by ID.
     pub fn members(&self) -> Vec<Member> {
         self.cluster.members().cloned().collect()
     }

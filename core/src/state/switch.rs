@@ -22,7 +22,7 @@ use crate::time::Time;
 use crate::types::LeaseId;
 
 const META_ATTEMPT: &[u8] = b"migration-attempt";
-/// The key prefix of a held lease's row. The lease id follows.
+/// The key prefix of a held lease's row. The lease ID follows.
 const META_HELD: &[u8] = b"migration-held/";
 const FORMAT: u8 = 1;
 /// The number of leases that one [`SwitchOp::ReleaseAll`] releases. This is part of the log format.

@@ -1,6 +1,6 @@
 //! Commands that a takeover translated from etcd's log, and the side effects that etcd gives them.
 //!
-//! These commands have the id [`CommandId::ETCD`], and no client waits for them. The members of a cluster
+//! These commands have the ID [`CommandId::ETCD`], and no client waits for them. The members of a cluster
 //! take over at different positions in the same log, so some import an entry's effect while others apply the
 //! entry. Both must reach the same state, so etcd's side effects are reproduced for these entries:
 //!
@@ -26,7 +26,7 @@ use crate::v2::{Event, V2Store};
 /// Returns the amount by which etcd advances the v2 index for a command that is not a v2 command.
 fn v2_index_increment(cluster: &Cluster, op: &Op) -> u64 {
     match op {
-        // etcd deletes the member and records its id as removed.
+        // etcd deletes the member and records its ID as removed.
         Op::Member(MemberChange::Remove(_)) => 2,
         Op::Member(_) | Op::ClusterVersion(_) => 1,
         Op::Publish { member, .. } => u64::from(cluster.member(*member).is_some()),

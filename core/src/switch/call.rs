@@ -37,7 +37,7 @@ pub enum Reply {
     Done,
     /// The target's progress.
     Status(MigrationStatus),
-    /// The member ids of all CORRUPT alarms.
+    /// The member IDs of all CORRUPT alarms.
     Alarms(Vec<MemberId>),
     /// The current revision.
     Revision(i64),
@@ -45,7 +45,7 @@ pub enum Reply {
     Unwatched(Unwatched),
 }
 
-/// The source's state that a watch does not carry.
+/// The parts of the source's state that a watch does not report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Unwatched {
     /// Leases with their granted TTLs.

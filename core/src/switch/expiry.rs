@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::lease::GRACE;
+use crate::lease::GRACE_SECONDS;
 use crate::time::Time;
 use crate::types::LeaseId;
 
@@ -31,19 +31,19 @@ pub struct LeaseReading {
 }
 
 #[derive(Clone, Copy, Debug)]
-enum Seen {
+enum LeaseObservation {
     LiveUntil(Time),
     Zero { since: Time, last_sent: Time },
 }
 
 /// The leases that may still be live at the source.
 #[derive(Debug)]
-pub struct SourceLeases(BTreeMap<LeaseId, Seen>);
+pub struct SourceLeases(BTreeMap<LeaseId, LeaseObservation>);
 
 impl SourceLeases {
     /// Tracks these leases.
     pub fn new(ids: Vec<LeaseId>) -> Self {
-        Self(ids.into_iter().map(|id| (id, Seen::LiveUntil(Time(0)))).collect())
+        Self(ids.into_iter().map(|id| (id, LeaseObservation::LiveUntil(Time(0)))).collect())
     }
 
     /// Returns whether every lease has ended.
@@ -53,7 +53,10 @@ impl SourceLeases {
 
     /// Returns the leases to query now.
     pub fn due(&self, now: Time) -> Vec<LeaseId> {
-        let due = self.0.iter().filter(|(_, seen)| !matches!(seen, Seen::LiveUntil(until) if *until > now));
+        let due = self
+            .0
+            .iter()
+            .filter(|(_, seen)| !matches!(seen, LeaseObservation::LiveUntil(until) if *until > now));
         due.map(|(id, _)| *id).collect()
     }
 
@@ -64,15 +67,17 @@ impl SourceLeases {
         let since = match self.0.remove(&id) {
             // After a renewal, the TTL stays above 0 for all but one of the granted seconds. No renewal can
             // therefore hide between two readings this close.
-            Some(Seen::Zero { since, last_sent }) if received.since(last_sent) < seconds(granted_ttl - 1) => {
+            Some(LeaseObservation::Zero { since, last_sent })
+                if received.since(last_sent) < seconds(granted_ttl - 1) =>
+            {
                 since
             }
             _ => received,
         };
         let seen = match ttl {
-            1.. => Seen::LiveUntil(sent + seconds(ttl)),
-            0 if sent.since(since) < seconds(granted_ttl.min(GRACE) + ZERO_SECONDS) => {
-                Seen::Zero { since, last_sent: sent }
+            1.. => LeaseObservation::LiveUntil(sent + seconds(ttl)),
+            0 if sent.since(since) < seconds(granted_ttl.min(GRACE_SECONDS) + ZERO_SECONDS) => {
+                LeaseObservation::Zero { since, last_sent: sent }
             }
             _ => return true,
         };

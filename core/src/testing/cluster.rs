@@ -65,7 +65,7 @@ pub struct TestCluster<L = MemLog> {
     pub faults: Faults,
     /// Messages in flight: sender, recipient and payload.
     pub messages: VecDeque<(MemberId, MemberId, Bytes)>,
-    /// Responses that the test has not taken yet, by request id.
+    /// Responses that the test has not taken yet, by request ID.
     pub replies: BTreeMap<u64, Result<Response, Error>>,
     /// The responses of all watch streams.
     pub watch_responses: Vec<WatchResponse>,
@@ -84,7 +84,7 @@ impl TestCluster {
         Self::with_logs(size, configure, MemLog::from)
     }
 
-    /// Starts a member from the given storage, replacing any running member with that id.
+    /// Starts a member from the given storage, replacing any running member with that ID.
     pub fn start(&mut self, id: MemberId, log: MemLog, backend: Arc<dyn Backend>) {
         self.try_start(id, log.recovered(), log, backend).expect("the member starts");
     }
@@ -155,7 +155,7 @@ impl<L: Log> TestCluster<L> {
         self.members.get_mut(&id).expect("the member is running")
     }
 
-    /// Returns the ids of the running members.
+    /// Returns the IDs of the running members.
     pub fn ids(&self) -> Vec<MemberId> {
         self.members.keys().copied().collect()
     }
@@ -293,7 +293,7 @@ impl<L: Log> TestCluster<L> {
     }
 
     /// Passes a request to a member without handling any output, so that several requests can share a group
-    /// commit. Returns the request's id.
+    /// commit. Returns the request's ID.
     pub fn enqueue(
         &mut self,
         at: MemberId,
@@ -307,7 +307,7 @@ impl<L: Log> TestCluster<L> {
         id
     }
 
-    /// Submits an anonymous request without delivering any message. Returns the request's id.
+    /// Submits an anonymous request without delivering any message. Returns the request's ID.
     pub fn submit(&mut self, at: MemberId, request: Request) -> u64 {
         let id = self.enqueue(at, Caller::Anonymous, request, None);
         self.drain(at);
@@ -315,7 +315,7 @@ impl<L: Log> TestCluster<L> {
     }
 
     /// Submits an anonymous request and delivers all messages, without advancing the clock. Returns the request's
-    /// id.
+    /// ID.
     pub fn send(&mut self, at: MemberId, request: Request) -> u64 {
         let id = self.submit(at, request);
         self.deliver();

@@ -58,10 +58,10 @@ impl RowsMut for MemoryRows {
 
 /// The contents of a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Imported {
+pub struct ImportedStore {
     /// The members of the cluster.
     pub members: Vec<Member>,
-    /// The ids of removed members.
+    /// The IDs of removed members.
     pub removed: Vec<MemberId>,
     /// The v2 nodes and their history.
     pub rows: MemoryRows,
@@ -153,9 +153,9 @@ struct ExternJson {
 ///
 /// # Errors
 /// The JSON is not a valid store.
-pub fn read_store(json: &[u8]) -> Result<Imported, String> {
+pub fn read_store(json: &[u8]) -> Result<ImportedStore, String> {
     let store: StoreJson = serde_json::from_slice(json).map_err(|error| error.to_string())?;
-    let mut imported = Imported::default();
+    let mut imported = ImportedStore::default();
     for part in store.root.children.iter().flat_map(BTreeMap::values) {
         match part.path.as_str() {
             "/0" => read_cluster(part, &mut imported)?,
@@ -199,7 +199,7 @@ pub fn new_store() -> MemoryRows {
     rows
 }
 
-fn read_cluster(part: &NodeJson, imported: &mut Imported) -> Result<(), String> {
+fn read_cluster(part: &NodeJson, imported: &mut ImportedStore) -> Result<(), String> {
     #[derive(Deserialize)]
     struct RaftAttributes {
         #[serde(rename = "peerURLs")]
@@ -271,7 +271,8 @@ pub fn translate_path(path: &str) -> Result<Option<Path>, String> {
 }
 
 fn read_nodes(node: &NodeJson, rows: &mut MemoryRows) -> Result<(), String> {
-    let path = translate_path(&node.path)?.ok_or_else(|| format!("{} is not where it belongs", node.path))?;
+    let path = translate_path(&node.path)?
+        .ok_or_else(|| format!("node {} is outside the expected directory", node.path))?;
     if !path.is_root() {
         let stored = StoredNode {
             created: node.created_index,
@@ -298,7 +299,7 @@ fn read_event(event: EventJson) -> Result<Option<Event>, String> {
         Action::Expire,
     ];
     let action = actions.into_iter().find(|action| action.name() == event.action);
-    let action = action.ok_or_else(|| format!("the unknown action {:?}", event.action))?;
+    let action = action.ok_or_else(|| format!("unknown action {:?}", event.action))?;
     let node = read_extern(event.node)?;
     let prev_node = event.prev_node.map(read_extern).transpose()?;
     Ok(Some(Event { action, node, prev_node, refresh: event.refresh }))
@@ -370,7 +371,7 @@ mod tests {
 
     #[test]
     fn a_store_is_read() {
-        let Imported { members, removed, mut rows } = read_store(JSON.as_bytes()).unwrap();
+        let ImportedStore { members, removed, mut rows } = read_store(JSON.as_bytes()).unwrap();
         assert_eq!((members.len(), removed), (1, vec![255]));
         assert_eq!((members[0].id, members[0].name.as_str()), (0x8e9e_05c5_2164_694d, "a"));
         assert_eq!(members[0].client_urls, ["http://localhost:2379"]);
@@ -384,7 +385,7 @@ mod tests {
         let watch = crate::v2::Watch { path, recursive: false, since: 5 };
         let event = store.find(&rows, &watch).unwrap().unwrap();
         assert!(
-            matches!(event, crate::v2::Found::Event(event) if event.index() == 6),
+            matches!(event, crate::v2::HistorySearch::Event(event) if event.index() == 6),
             "the history is imported"
         );
         store.advance_index(&mut rows, 2);

@@ -25,6 +25,6 @@ pub use error::{Code, V2Error};
 pub use event::{Action, Event, KeyNode, UnixNanos};
 pub use path::{DEPTH_MAX, Path};
 pub use rows::{Rows, RowsMut, Stats};
-pub use store::{Command, CopiedNode, Expected, Found, V2Store, Watch};
+pub use store::{Command, CopiedNode, Expected, HistorySearch, V2Store, Watch};
 pub use tree::{get, get_key, index};
 pub use waiters::{WAITERS_MAX, Waiters};

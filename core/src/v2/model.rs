@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::event::{Action, Event, KeyNode};
-use super::{Code, Command, Expected, Found, Path, V2Error, Watch};
+use super::{Code, Command, Expected, HistorySearch, Path, V2Error, Watch};
 
 #[derive(Clone, Debug)]
 struct Entry {
@@ -35,14 +35,14 @@ fn text(path: &Path) -> String {
 }
 
 fn path(text: &str) -> Path {
-    Path::new(text.as_bytes()).expect("it was a path before")
+    Path::new(text.as_bytes()).expect("the model stores only valid paths")
 }
 
-fn above(key: &str) -> Vec<String> {
+fn ancestors(key: &str) -> Vec<String> {
     key.match_indices('/').skip(1).map(|(at, _)| key[..at].to_owned()).collect()
 }
 
-fn shown(key: &str, entry: &Entry, now: i64) -> KeyNode {
+fn to_key_node(key: &str, entry: &Entry, now: i64) -> KeyNode {
     let left = entry.expires.map_or(0.0, |at| (at - now) as f64 / 1e9);
     KeyNode {
         key: path(key),
@@ -82,7 +82,7 @@ impl Model {
         if key.is_empty() {
             return Ok(Entry { value: None, expires: None, created: 0, modified: 0 });
         }
-        for part in above(key) {
+        for part in ancestors(key) {
             match self.entries.get(&part) {
                 None => return self.fail(Code::KeyNotFound, &part),
                 Some(entry) if entry.value.is_some() => return self.fail(Code::NotDirectory, &part),
@@ -103,7 +103,7 @@ impl Model {
     fn write(&mut self, key: &str, dir: bool, value: &Bytes, expires: Option<i64>) -> Entry {
         let index = self.index + 1;
         let entry = |value, expires| Entry { value, expires, created: index, modified: index };
-        for part in above(key) {
+        for part in ancestors(key) {
             self.entries.entry(part).or_insert_with(|| entry(None, None));
         }
         let made = entry((!dir).then(|| value.clone()), expires);
@@ -158,8 +158,8 @@ impl Model {
                 }
                 let kept = old.as_ref().and_then(|old| old.value.clone()).filter(|_| *refresh);
                 let entry = self.write(&key, *dir, &kept.unwrap_or(value.clone()), at(ttl));
-                let prev = old.map(|old| shown(&key, &old, now));
-                Ok(self.push(Action::Set, shown(&key, &entry, now), prev, *refresh))
+                let prev = old.map(|old| to_key_node(&key, &old, now));
+                Ok(self.push(Action::Set, to_key_node(&key, &entry, now), prev, *refresh))
             }
             Command::Create { path, dir, value, ttl } => self.create(&text(path), *dir, value, at(ttl), now),
             Command::CreateInOrder { path, dir, value, ttl } => {
@@ -228,7 +228,7 @@ impl Model {
             Ok(_) => return self.fail(Code::KeyExists, key),
         }
         let entry = self.write(key, dir, value, expires);
-        Ok(self.push(Action::Create, shown(key, &entry, now), None, false))
+        Ok(self.push(Action::Create, to_key_node(key, &entry, now), None, false))
     }
 
     #[allow(clippy::too_many_arguments)]
@@ -252,7 +252,7 @@ impl Model {
             None => {}
         }
         let next = self.index + 1;
-        let entry = self.entries.get_mut(key).expect("it was just found");
+        let entry = self.entries.get_mut(key).expect("the entry was just found");
         entry.expires = expires;
         if let Some(old) = &mut entry.value {
             entry.modified = next;
@@ -260,15 +260,15 @@ impl Model {
                 *old = value.clone();
             }
         }
-        let node = shown(key, &entry.clone(), now);
-        Ok(self.push(action, node, Some(shown(key, &old, now)), refresh))
+        let node = to_key_node(key, &entry.clone(), now);
+        Ok(self.push(action, node, Some(to_key_node(key, &old, now)), refresh))
     }
 
     fn removed(&mut self, action: Action, key: &str, old: &Entry, now: i64) -> Vec<Event> {
         self.remove(key);
         let bare = Entry { expires: None, ..old.clone() };
-        let node = KeyNode { value: None, ..shown(key, &bare, now) };
-        self.push(action, node, Some(shown(key, old, now)), false)
+        let node = KeyNode { value: None, ..to_key_node(key, &bare, now) };
+        self.push(action, node, Some(to_key_node(key, old, now)), false)
     }
 
     /// Reads the state at an index, like [`super::get`].
@@ -284,7 +284,7 @@ impl Model {
     }
 
     fn tree(&self, key: &str, entry: &Entry, levels: usize, now: i64) -> KeyNode {
-        let mut node = shown(key, entry, now);
+        let mut node = to_key_node(key, entry, now);
         if levels > 0 && node.dir {
             let below = format!("{key}/");
             let visible = |name: &str| !name.is_empty() && !name.contains('/') && !name.starts_with('_');
@@ -299,7 +299,7 @@ impl Model {
     ///
     /// # Errors
     /// The error for the client.
-    pub fn find_at(&self, index: u64, watch: &Watch) -> Result<Found, V2Error> {
+    pub fn find_at(&self, index: u64, watch: &Watch) -> Result<HistorySearch, V2Error> {
         let first = (index.max(1000) - 1000) + 1;
         if watch.since < first {
             let cause = format!("the requested history has been cleared [{first}/{}]", watch.since);
@@ -307,7 +307,7 @@ impl Model {
         }
         let mut known = self.events.iter().filter(|event| (watch.since..=index).contains(&event.index()));
         let wanted = known.find(|event| wants(watch, event));
-        Ok(wanted.map_or(Found::Nothing, |event| Found::Event(Box::new(event.clone()))))
+        Ok(wanted.map_or(HistorySearch::Nothing, |event| HistorySearch::Event(Box::new(event.clone()))))
     }
 }
 

@@ -47,7 +47,7 @@ impl Path {
     }
 
     /// Wraps a path that is already clean.
-    pub(super) fn stored(text: Bytes) -> Self {
+    pub(super) fn from_clean(text: Bytes) -> Self {
         Self(text)
     }
 

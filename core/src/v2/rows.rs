@@ -22,11 +22,11 @@ use crate::backend::Visit;
 use crate::error::Fatal;
 
 const FORMAT: u8 = 1;
-const EVENT: u8 = b'e';
-const HEAD: u8 = b'h';
+const EVENT_TAG: u8 = b'e';
+const HEAD_TAG: u8 = b'h';
 pub(super) const COPIED_INDEX_KEY: &[u8] = b"i";
-const NODE: u8 = b'n';
-const EXPIRY: u8 = b't';
+const NODE_TAG: u8 = b'n';
+const EXPIRY_TAG: u8 = b't';
 /// The length of the tag and the time before the path in an expiry key.
 const EXPIRY_PREFIX: usize = 9;
 /// The typical encoded size of a row, excluding keys and values.
@@ -104,11 +104,11 @@ impl StoredNode {
 }
 
 pub(super) fn head_key() -> Bytes {
-    Bytes::from_static(&[HEAD])
+    Bytes::from_static(&[HEAD_TAG])
 }
 
 pub(super) fn event_key(index: u64) -> Bytes {
-    [&[EVENT][..], &index.to_be_bytes()].concat().into()
+    [&[EVENT_TAG][..], &index.to_be_bytes()].concat().into()
 }
 
 pub(super) fn node_key(path: &Path) -> Bytes {
@@ -117,17 +117,17 @@ pub(super) fn node_key(path: &Path) -> Bytes {
 
 fn level_key(depth: usize, path: &[u8]) -> Bytes {
     let depth = u8::try_from(depth).expect("a path has at most DEPTH_MAX levels");
-    [&[NODE, depth][..], path].concat().into()
+    [&[NODE_TAG, depth][..], path].concat().into()
 }
 
 /// Returns whether this is the key of a node's row.
 pub(super) fn is_node(key: &[u8]) -> bool {
-    key.first() == Some(&NODE)
+    key.first() == Some(&NODE_TAG)
 }
 
 /// Returns the path in the key of a node's row.
 pub(super) fn node_path(key: &[u8]) -> Path {
-    Path::stored(Bytes::copy_from_slice(&key[2..]))
+    Path::from_clean(Bytes::copy_from_slice(&key[2..]))
 }
 
 /// Returns the key range of all nodes exactly `levels` below a directory.
@@ -140,16 +140,16 @@ pub(super) fn below(directory: &Path, levels: usize) -> (Bytes, Bytes) {
 
 /// Returns the key of an expiry row. Times before 1970 sort as 1970.
 pub(super) fn expiry_key(at: UnixNanos, path: &Path) -> Bytes {
-    [&[EXPIRY][..], &at.max(0).to_be_bytes(), path.as_bytes()].concat().into()
+    [&[EXPIRY_TAG][..], &at.max(0).to_be_bytes(), path.as_bytes()].concat().into()
 }
 
 /// Returns the node that expires first.
 pub(super) fn first_expiry(rows: &dyn Rows) -> Result<Option<(UnixNanos, Path)>, Fatal> {
     let mut first = None;
-    rows.scan(Bound::Included(&[EXPIRY]), Bound::Excluded(&[EXPIRY + 1]), &mut |key, _| {
+    rows.scan(Bound::Included(&[EXPIRY_TAG]), Bound::Excluded(&[EXPIRY_TAG + 1]), &mut |key, _| {
         let at = key.get(1..EXPIRY_PREFIX).and_then(|at| at.try_into().ok()).map(i64::from_be_bytes);
-        let at = at.ok_or_else(|| damaged(key, "the time is cut off"))?;
-        first = Some((at, Path::stored(Bytes::copy_from_slice(&key[EXPIRY_PREFIX..]))));
+        let at = at.ok_or_else(|| damaged(key, "the expiry time is truncated"))?;
+        first = Some((at, Path::from_clean(Bytes::copy_from_slice(&key[EXPIRY_PREFIX..]))));
         Ok(ControlFlow::Break(()))
     })?;
     Ok(first)
@@ -160,7 +160,7 @@ pub(super) fn scan_events<T: DeserializeOwned>(
     rows: &dyn Rows,
     mut visit: impl FnMut(T),
 ) -> Result<(), Fatal> {
-    rows.scan(Bound::Included(&[EVENT]), Bound::Excluded(&[EVENT + 1]), &mut |key, value| {
+    rows.scan(Bound::Included(&[EVENT_TAG]), Bound::Excluded(&[EVENT_TAG + 1]), &mut |key, value| {
         visit(decode(key, value)?);
         Ok(ControlFlow::Continue(()))
     })
@@ -178,11 +178,11 @@ pub(super) fn encode(row: &impl Serialize, payload_bytes: usize) -> Bytes {
 
 pub(super) fn decode<T: DeserializeOwned>(key: &[u8], row: &[u8]) -> Result<T, Fatal> {
     let Some((&FORMAT, body)) = row.split_first() else {
-        return Err(damaged(key, &format!("its format is not {FORMAT}")));
+        return Err(damaged(key, &format!("unsupported row format (expected {FORMAT})")));
     };
     match crate::decode::from_slice(body) {
         Ok((row, used)) if used == body.len() => Ok(row),
-        Ok(_) => Err(damaged(key, "bytes follow its end")),
+        Ok(_) => Err(damaged(key, "the row has trailing bytes")),
         Err(error) => Err(damaged(key, &error.to_string())),
     }
 }

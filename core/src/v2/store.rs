@@ -4,7 +4,7 @@
 //! and a summary of each event for matching watches.
 //!
 //! **Invariant:** each change takes the next index and produces one event. The history covers the last
-//! [`HISTORY`] indexes.
+//! [`HISTORY_INDEXES`] indexes.
 
 use std::collections::VecDeque;
 
@@ -20,7 +20,7 @@ use crate::planted::{self, Bug};
 /// The approximate overhead of a row, in addition to its key and value.
 const ROW_BYTES: usize = 32;
 /// The number of indexes that the history covers.
-pub(super) const HISTORY: u64 = 1000;
+pub(super) const HISTORY_INDEXES: u64 = 1000;
 
 /// The precondition of a conditional change. An empty value or an index of 0 is not checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -158,7 +158,7 @@ impl Watch {
 
 /// The result of searching the history for a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum HistorySearch {
     /// The first matching event.
     Event(Box<Event>),
     /// No event matches yet.
@@ -289,20 +289,20 @@ impl V2Store {
     /// # Errors
     /// The outer error is a storage failure. The inner error tells the client that its index has left the
     /// history.
-    pub fn find(&self, rows: &dyn Rows, watch: &Watch) -> Result<Result<Found, V2Error>, Fatal> {
+    pub fn find(&self, rows: &dyn Rows, watch: &Watch) -> Result<Result<HistorySearch, V2Error>, Fatal> {
         let index = self.head.index;
-        let first = index.saturating_sub(HISTORY).max(self.copied_index) + 1;
+        let first = index.saturating_sub(HISTORY_INDEXES).max(self.copied_index) + 1;
         if watch.since < first {
             let cause = format!("the requested history has been cleared [{first}/{}]", watch.since);
             return Ok(Err(V2Error { code: Code::EventIndexCleared, cause: cause.into(), index }));
         }
         let from = self.history.partition_point(|summary| summary.index < watch.since);
         let Some(summary) = self.history.range(from..).find(|summary| watch.wants(summary)) else {
-            return Ok(Ok(Found::Nothing));
+            return Ok(Ok(HistorySearch::Nothing));
         };
         let event = rows::read(rows, &rows::event_key(summary.index))?
             .ok_or_else(|| Fatal(format!("the v2 store has lost the event at index {}", summary.index)))?;
-        Ok(Ok(Found::Event(Box::new(event))))
+        Ok(Ok(HistorySearch::Event(Box::new(event))))
     }
 
     fn expire(&mut self, rows: &mut dyn RowsMut, max: u32, now: UnixNanos) -> Result<Vec<Event>, Fatal> {
@@ -327,7 +327,7 @@ impl V2Store {
         rows.set(rows::event_key(event.index()), Some(rows::encode(event, event.bytes())));
         self.history.push_back(EventSummary::of(event));
         while let Some(old) = self.history.front().map(|summary| summary.index)
-            && old + HISTORY <= self.head.index
+            && old + HISTORY_INDEXES <= self.head.index
         {
             self.history.pop_front();
             rows.set(rows::event_key(old), None);
@@ -396,7 +396,7 @@ impl Change<'_> {
                     Ok(change.mismatch(path, node, expected))
                 })
             }
-            Command::Expire { .. } => unreachable!("an expiry makes any number of changes"),
+            Command::Expire { .. } => unreachable!("an expiry has no limit on its changes"),
         }
     }
 
@@ -456,7 +456,7 @@ impl Change<'_> {
         match self.find(path)? {
             Ok(_) => return Ok(Err(self.error(Code::KeyExists, path.bytes()))),
             Err(error) if error.code == Code::KeyNotFound => {
-                let first = Path::stored(error.cause);
+                let first = Path::from_clean(error.cause);
                 let directory = self.node(true, &Bytes::new(), None);
                 for level in path.parent().levels().filter(|level| *level == first || level.is_below(&first))
                 {

@@ -5,7 +5,7 @@ use std::ops::{Bound, ControlFlow};
 
 use bytes::Bytes;
 
-use super::{Code, Command, DEPTH_MAX, Found, Path, Rows, RowsMut, V2Error, V2Store, Watch, get};
+use super::{Code, Command, DEPTH_MAX, HistorySearch, Path, Rows, RowsMut, V2Error, V2Store, Watch, get};
 use crate::backend::Visit;
 use crate::error::Fatal;
 
@@ -61,8 +61,8 @@ fn the_history_keeps_the_last_thousand_events() {
             index: 1013,
         })
     );
-    assert!(matches!(find(14), Ok(Found::Event(event)) if event.index() == 14));
-    assert_eq!(find(1014), Ok(Found::Nothing));
+    assert!(matches!(find(14), Ok(HistorySearch::Event(event)) if event.index() == 14));
+    assert_eq!(find(1014), Ok(HistorySearch::Nothing));
     assert_eq!(rows.0.len(), 1000 + 1 + 1, "events, the head, the key");
 }
 

@@ -12,7 +12,7 @@ use super::{Event, Path, Watch};
 /// The maximum number of long polls per member.
 pub const WAITERS_MAX: usize = 10_000;
 
-/// The long polls of a member, by id.
+/// The long polls of a member, by ID.
 #[derive(Debug, Default)]
 pub struct Waiters {
     watches: BTreeMap<u64, Watch>,
@@ -30,7 +30,7 @@ impl Waiters {
         self.watches.is_empty()
     }
 
-    /// Adds a watch under a new id. Returns false if the limit is reached.
+    /// Adds a watch under a new ID. Returns false if the limit is reached.
     pub fn add(&mut self, id: u64, watch: Watch) -> bool {
         if self.watches.len() >= WAITERS_MAX {
             return false;
@@ -53,7 +53,7 @@ impl Waiters {
         std::mem::take(&mut self.watches).into_iter()
     }
 
-    /// Removes the watches that match an event and returns their ids, in arrival order.
+    /// Removes the watches that match an event and returns their IDs, in arrival order.
     pub fn notify(&mut self, event: &Event) -> Vec<u64> {
         if self.watches.is_empty() {
             return Vec::new();

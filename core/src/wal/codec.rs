@@ -363,13 +363,13 @@ pub(super) fn decode_batch(bytes: &Bytes, head: &BatchHead) -> Result<Batch, Bat
     let (covered, crc) = trailer.split_at(trailer_len - 4);
     let chain = batch_crc(&body[..HEAD_LEN], covered);
     if crc != chain.to_le_bytes() {
-        return Err(damage("the batch's trailer does not agree with its checksum"));
+        return Err(damage("the batch's trailer does not match its checksum"));
     }
     let (mut rows, mut tail) = covered.split_at(count * ROW_LEN);
     let hard_state = take_hard_state(&mut tail);
     if hard_state != head.hard_state || tail.get_u32_le() != head.count || tail.get_u32_le() != TRAILER_MAGIC
     {
-        return Err(damage("the batch's head and trailer contradict each other"));
+        return Err(damage("the batch's head and trailer are inconsistent"));
     }
 
     let mut entries = Vec::with_capacity(count);
@@ -383,7 +383,7 @@ pub(super) fn decode_batch(bytes: &Bytes, head: &BatchHead) -> Result<Batch, Bat
         let same = (entry.term, entry.index, own_crc) == (id.term, id.index, crc);
         if !same || offset != at as u64 || !contiguous {
             return Err(BatchDamage {
-                what: "an entry is not the one that the trailer names",
+                what: "an entry does not match its record in the trailer",
                 entry: Some(id),
             });
         }
@@ -391,7 +391,7 @@ pub(super) fn decode_batch(bytes: &Bytes, head: &BatchHead) -> Result<Batch, Bat
         at = next;
     }
     if at != trailer_start {
-        return Err(damage("the batch's entries do not fill it"));
+        return Err(damage("the entry sizes do not add up to the batch size"));
     }
     let log_start = head.new_log_start();
     Ok(Batch { append: Append { log_start, entries, hard_state: Some(hard_state) }, chain })
@@ -403,7 +403,7 @@ pub(super) fn decode_entry(
     at: usize,
     end: usize,
 ) -> Result<(LogEntry, usize, u32), &'static str> {
-    const BROKEN: &str = "an entry does not agree with its checksum";
+    const BROKEN: &str = "an entry does not match its checksum";
     let head = bytes[..end].get(at..).and_then(|rest| rest.get(..ENTRY_HEAD_LEN)).ok_or(BROKEN)?;
     let (covered, mut rest) = (&head[..ENTRY_HEAD_LEN - 4], head);
     let (term, index, len) = (rest.get_u64_le(), rest.get_u64_le(), rest.get_u64_le());
@@ -417,7 +417,7 @@ pub(super) fn decode_entry(
     let kind = match kind {
         0 => EntryKind::Normal,
         1 => EntryKind::ConfChange,
-        _ => return Err("an entry has a kind that this version does not know"),
+        _ => return Err("an entry has an unknown kind"),
     };
     Ok((LogEntry { term, index, kind, data: bytes.slice(start..next) }, next, crc))
 }

@@ -14,7 +14,7 @@ use super::codec::{self, BATCHES_OFFSET, Link, SegmentHeader, sectors};
 use super::extent::Extent;
 use super::replay;
 use super::segment::{
-    Active, SEGMENT_SUFFIX, Segment, segment_name, segment_names, void_replaced, write_zeros,
+    ActiveSegment, SEGMENT_SUFFIX, Segment, segment_name, segment_names, void_replaced, write_zeros,
 };
 use super::{Append, AppendStats, Damaged, HardState, LogEntry, Metadata, Recovered, WalError, WalOptions};
 use crate::disk::{Disk, DiskFile, SECTOR};
@@ -31,7 +31,7 @@ const SPARE_SUFFIX: &str = ".spare";
 
 /// A file that is waiting to become a segment.
 #[derive(Debug)]
-struct Spare<F> {
+struct SpareFile<F> {
     name: String,
     file: F,
     len: u64,
@@ -51,8 +51,8 @@ pub struct Wal<D: Disk> {
     extent: Extent,
     /// The full segments, oldest first.
     full: VecDeque<Segment>,
-    active: Active<D::File>,
-    spares: Vec<Spare<D::File>>,
+    active: ActiveSegment<D::File>,
+    spares: Vec<SpareFile<D::File>>,
     /// The unused number for the next spare's name.
     spare_number: u64,
     /// Whether the last batch needs no successor to be distinguished from a torn write.
@@ -172,7 +172,7 @@ impl<D: Disk> Wal<D> {
     /// index would decrease, or a term's vote would change. Each of these is a caller bug that would make the
     /// log unreadable or break a Raft promise.
     pub fn append(&mut self, append: &Append) -> Result<AppendStats, WalError> {
-        self.guarded(|wal| wal.write_append(append))
+        self.poison_on_error(|wal| wal.write_append(append))
     }
 
     /// Rewrites damaged entries in place and makes them durable.
@@ -183,10 +183,10 @@ impl<D: Disk> Wal<D> {
     /// # Panics
     /// A replacement does not match the damaged entry.
     pub fn repair(&mut self, repairs: &[(Damaged, LogEntry)]) -> Result<AppendStats, WalError> {
-        self.guarded(|wal| {
+        self.poison_on_error(|wal| {
             let mut stats = AppendStats::default();
             for (damaged, entry) in repairs {
-                assert!(damaged.is(entry), "entry {} is not the one that was there", entry.index);
+                assert!(damaged.is(entry), "entry {} differs from the original entry", entry.index);
                 let name = &damaged.file;
                 wal.buf.clear();
                 codec::encode_entry(&mut wal.buf, entry);
@@ -207,7 +207,7 @@ impl<D: Disk> Wal<D> {
     /// # Errors
     /// As [`Wal::append`].
     pub fn seal(&mut self) -> Result<(), WalError> {
-        self.guarded(|wal| {
+        self.poison_on_error(|wal| {
             if !wal.sealed {
                 wal.write_batch(&Append::default(), wal.hard_state, wal.extent.last.term, false)?;
                 wal.sealed = true;
@@ -222,9 +222,9 @@ impl<D: Disk> Wal<D> {
     /// # Errors
     /// As [`Wal::append`].
     pub fn release(&mut self, index: u64) -> Result<(), WalError> {
-        self.guarded(|wal| {
+        self.poison_on_error(|wal| {
             while wal.full.front().is_some_and(|segment| segment.index_max <= index) {
-                let segment = wal.full.pop_front().expect("the loop condition checked it");
+                let segment = wal.full.pop_front().expect("the loop condition guarantees an element");
                 let keep = wal.spares.len() < SPARES_MAX;
                 let spare = wal.next_spare_name();
                 if keep {
@@ -256,7 +256,7 @@ impl<D: Disk> Wal<D> {
         if self.spares.is_empty() {
             let name = self.next_spare_name();
             let file = self.disk.create(&name).map_err(WalError::io(&name, "create"))?;
-            self.spares.push(Spare { name, file, len: 0 });
+            self.spares.push(SpareFile { name, file, len: 0 });
         }
         let (segment_bytes, fsync) = (self.options.segment_bytes, self.options.fsync);
         let spare = &mut self.spares[0];
@@ -289,12 +289,12 @@ impl<D: Disk> Wal<D> {
         match grown.map_err(WalError::io(&active.segment.name, "extend")) {
             Ok(()) => active.len = end,
             Err(full @ WalError::Io { kind: io::ErrorKind::StorageFull, .. }) => return Err(full),
-            Err(error) => return self.guarded(|_| Err(error)),
+            Err(error) => return self.poison_on_error(|_| Err(error)),
         }
         Ok(())
     }
 
-    /// Returns the ids of the log's cluster and member.
+    /// Returns the IDs of the log's cluster and member.
     pub fn metadata(&self) -> Metadata {
         self.metadata
     }
@@ -306,7 +306,10 @@ impl<D: Disk> Wal<D> {
         }
     }
 
-    fn guarded<T>(&mut self, step: impl FnOnce(&mut Self) -> Result<T, WalError>) -> Result<T, WalError> {
+    fn poison_on_error<T>(
+        &mut self,
+        step: impl FnOnce(&mut Self) -> Result<T, WalError>,
+    ) -> Result<T, WalError> {
         self.check_poison()?;
         let result = step(self);
         if let Err(error) = &result {
@@ -318,10 +321,8 @@ impl<D: Disk> Wal<D> {
     fn write_append(&mut self, append: &Append) -> Result<AppendStats, WalError> {
         let hard_state = append.hard_state.unwrap_or(self.hard_state);
         self.check_append(append, &hard_state);
-        let previous_term = self
-            .extent
-            .previous_term(append)
-            .expect("an append continues or replaces the log, it leaves no gap");
+        let previous_term =
+            self.extent.previous_term(append).expect("an append must not leave a gap in the log");
         let len = sectors(codec::batch_len(append));
         let full = self.active.offset + len + RESERVED_BYTES > self.options.segment_bytes;
         if full && self.active.link.number > 0 {
@@ -388,7 +389,7 @@ impl<D: Disk> Wal<D> {
         let spare = if self.spares.is_empty() {
             let name = self.next_spare_name();
             let file = self.disk.create(&name).map_err(WalError::io(&name, "create"))?;
-            Spare { name, file, len: 0 }
+            SpareFile { name, file, len: 0 }
         } else {
             self.spares.remove(0)
         };
@@ -440,7 +441,7 @@ impl<D: Disk> Wal<D> {
             len = self.options.segment_bytes;
             file.set_len(len).map_err(WalError::io(&name, "cut"))?;
         }
-        self.spares.push(Spare { name, file, len });
+        self.spares.push(SpareFile { name, file, len });
         Ok(())
     }
 }
@@ -451,10 +452,10 @@ fn start_segment<F: DiskFile>(
     file: F,
     len: u64,
     header: &SegmentHeader,
-) -> Result<Active<F>, WalError> {
+) -> Result<ActiveSegment<F>, WalError> {
     let (sector, crc) = header.encode();
     file.write_all_at(0, &sector.repeat(2)).map_err(WalError::io(name, "write"))?;
-    Ok(Active {
+    Ok(ActiveSegment {
         file,
         segment: Segment { name: name.to_owned(), seq: header.seq, index_max: 0 },
         len: len.max(BATCHES_OFFSET),

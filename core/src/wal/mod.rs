@@ -76,9 +76,9 @@ impl LogEntry {
 /// The owner of a log. It never changes and is written into every segment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
-    /// The cluster id.
+    /// The cluster ID.
     pub cluster_id: u64,
-    /// The member id.
+    /// The member ID.
     pub member_id: u64,
 }
 
@@ -195,7 +195,7 @@ impl Damaged {
 
     /// Converts to an error, for a member that has no peers to repair from.
     pub fn error(&self) -> WalError {
-        WalError::corrupt(&self.file, self.offset, "an entry does not agree with its checksum", Some(self.id))
+        WalError::corrupt(&self.file, self.offset, "an entry does not match its checksum", Some(self.id))
     }
 }
 

@@ -29,7 +29,7 @@ pub(super) struct Hole {
 
 /// A batch with its head and trailer restored. The entries of its holes have no data.
 #[derive(Clone, Debug)]
-pub(super) struct Repaired {
+pub(super) struct RepairedBatch {
     pub(super) head: BatchHead,
     pub(super) batch: Batch,
     pub(super) holes: Vec<Hole>,
@@ -40,7 +40,12 @@ pub(super) struct Repaired {
 
 /// Reconstructs the batch at the start of `bytes`, which extend to the next batch. `next` is the chain stored
 /// in the next batch, if it is readable. `extent` describes the log before this batch.
-pub(super) fn repair(bytes: &Bytes, link: &Link, next: Option<u32>, extent: &Extent) -> Option<Repaired> {
+pub(super) fn repair(
+    bytes: &Bytes,
+    link: &Link,
+    next: Option<u32>,
+    extent: &Extent,
+) -> Option<RepairedBatch> {
     if let Some(head) = BatchHead::decode(bytes).filter(|head| head.link == *link) {
         let end = usize::try_from(head.len).ok().filter(|end| *end <= bytes.len())?;
         let batch = bytes.slice(..end);
@@ -102,7 +107,7 @@ fn previous_term(first: Option<EntryId>, extent: &Extent) -> Option<u64> {
 }
 
 /// Builds the batch from trailer rows that are known to be correct.
-fn assemble(bytes: &Bytes, head: BatchHead, rows: &[Row]) -> Option<Repaired> {
+fn assemble(bytes: &Bytes, head: BatchHead, rows: &[Row]) -> Option<RepairedBatch> {
     let end = bytes.len() - trailer_len(rows.len());
     // A matching checksum does not show that the rows describe a valid batch.
     let contiguous = rows.windows(2).all(|pair| pair[0].id.index.checked_add(1) == Some(pair[1].id.index));
@@ -129,5 +134,5 @@ fn assemble(bytes: &Bytes, head: BatchHead, rows: &[Row]) -> Option<Repaired> {
     }
     let hard_state: HardState = head.hard_state;
     let append = Append { log_start: head.new_log_start(), entries, hard_state: Some(hard_state) };
-    Some(Repaired { head, batch: Batch { append, chain }, holes, head_bytes, trailer_bytes })
+    Some(RepairedBatch { head, batch: Batch { append, chain }, holes, head_bytes, trailer_bytes })
 }

@@ -19,9 +19,9 @@ use super::codec::{
     self, BATCHES_OFFSET, Batch, BatchHead, HEAD_LEN, HeaderDamage, Link, SegmentHeader, sectors,
 };
 use super::extent::Extent;
-use super::repair::{Hole, Repaired, repair};
+use super::repair::{Hole, RepairedBatch, repair};
 use super::segment::{
-    Active, Segment, parse_segment_name, segment_name, segment_names, void_replaced, write_zeros,
+    ActiveSegment, Segment, parse_segment_name, segment_name, segment_names, void_replaced, write_zeros,
 };
 use super::{Append, Damaged, EntryId, HardState, Recovered, TailReport, WalError};
 use crate::disk::{Disk, DiskFile, SECTOR};
@@ -34,16 +34,16 @@ const NUMBER_MAX: u64 = 1 << 63;
 
 /// A log that was read and repaired.
 #[derive(Debug)]
-pub(super) struct Replayed<F> {
+pub(super) struct ReplayedLog<F> {
     pub(super) recovered: Recovered,
     pub(super) extent: Extent,
     pub(super) full: VecDeque<Segment>,
-    pub(super) active: Active<F>,
+    pub(super) active: ActiveSegment<F>,
     pub(super) sealed: bool,
 }
 
 /// A segment's file and header.
-struct Opened<F> {
+struct OpenSegment<F> {
     name: String,
     file: F,
     len: u64,
@@ -52,7 +52,7 @@ struct Opened<F> {
 }
 
 /// The contents of an offset where a batch may start.
-enum Found {
+enum BatchProbe {
     Batch {
         raw: Bytes,
         head: BatchHead,
@@ -75,7 +75,7 @@ pub(super) fn may_follow(before: &HardState, after: &HardState) -> bool {
 }
 
 /// Reads the log in the directory and repairs its end.
-pub(super) fn replay<D: Disk>(disk: &D, fsync: bool) -> Result<Replayed<D::File>, WalError> {
+pub(super) fn replay<D: Disk>(disk: &D, fsync: bool) -> Result<ReplayedLog<D::File>, WalError> {
     if fsync {
         // Make the file names durable, so that a segment read now cannot disappear in the next crash.
         disk.sync_dir().map_err(WalError::io(".", "sync"))?;
@@ -120,7 +120,7 @@ impl State {
     /// Reads a segment that is followed by another.
     fn read_full<F: DiskFile>(
         &mut self,
-        opened: &Opened<F>,
+        opened: &OpenSegment<F>,
         next: &SegmentHeader,
         fsync: bool,
     ) -> Result<(), WalError> {
@@ -128,17 +128,17 @@ impl State {
         let (mut offset, mut link) = (BATCHES_OFFSET, opened.link());
         while link.number < next.previous_batches {
             let (what, entry) = match opened.batch_at(offset, &link)? {
-                Found::Batch { head, batch, .. } if !head.is_end() => {
+                BatchProbe::Batch { head, batch, .. } if !head.is_end() => {
                     self.apply(&opened.name, offset, &head, &batch, &mut segment)?;
                     (offset, link) = (offset + sectors(head.len), link.after(&batch));
                     continue;
                 }
-                Found::Damaged { what, entry, .. } => {
-                    (format!("{what}, in a segment that another one follows"), entry)
+                BatchProbe::Damaged { what, entry, .. } => {
+                    (format!("{what}, in a segment that is not the last"), entry)
                 }
-                Found::Batch { .. } | Found::Nothing => {
+                BatchProbe::Batch { .. } | BatchProbe::Nothing => {
                     let what = format!(
-                        "batch {} of {} is missing, in a segment that another one follows",
+                        "batch {} of {} is missing, in a segment that is not the last",
                         link.number + 1,
                         next.previous_batches
                     );
@@ -155,7 +155,7 @@ impl State {
             && self.recovered.hard_state == next.hard_state
             && self.extent.last == next.log_start;
         if !same_end {
-            let what = "the segment ends in another state than the one that follows begins with";
+            let what = "the segment's final state differs from the next segment's initial state";
             return Err(WalError::corrupt(&opened.name, offset, what, None));
         }
         self.full.push_back(segment);
@@ -163,17 +163,24 @@ impl State {
     }
 
     /// Reads the last segment and truncates a torn write at its end.
-    fn read_last<F: DiskFile>(mut self, opened: Opened<F>, fsync: bool) -> Result<Replayed<F>, WalError> {
+    fn read_last<F: DiskFile>(
+        mut self,
+        opened: OpenSegment<F>,
+        fsync: bool,
+    ) -> Result<ReplayedLog<F>, WalError> {
         let mut segment = opened.segment();
         let (mut offset, mut link) = (BATCHES_OFFSET, opened.link());
         let mut sealed = true;
         let mut last_batch = None;
         let (what, len) = loop {
             let end = match opened.batch_at(offset, &link)? {
-                Found::Batch { raw, head, batch } => {
+                BatchProbe::Batch { raw, head, batch } => {
                     if head.is_end() {
                         let missing = segment_name(opened.header.seq + 1, self.extent.last.index + 1);
-                        let what = format!("the file is missing, {} says that it follows", opened.name);
+                        let what = format!(
+                            "the file is missing, although {} ends with a continuation marker",
+                            opened.name
+                        );
                         return Err(WalError::corrupt(&missing, 0, what, None));
                     }
                     sealed = batch.append.log_start.is_none()
@@ -187,8 +194,8 @@ impl State {
                 end => end,
             };
             let (what, entry, len) = match end {
-                Found::Damaged { what, entry, len } => (Some(what), entry, len),
-                Found::Nothing | Found::Batch { .. } => (None, None, None),
+                BatchProbe::Damaged { what, entry, len } => (Some(what), entry, len),
+                BatchProbe::Nothing | BatchProbe::Batch { .. } => (None, None, None),
             };
             let scan_from = offset + len.map_or(0, sectors);
             let later = opened.later_batch(scan_from, &link)?;
@@ -229,16 +236,16 @@ impl State {
         if fsync {
             opened.file.sync_data().map_err(io("sync"))?;
         }
-        let active = Active { file: opened.file, segment, len: opened.len.max(offset), offset, link };
+        let active = ActiveSegment { file: opened.file, segment, len: opened.len.max(offset), offset, link };
         self.recovered.damaged = self.holes.into_values().collect();
-        Ok(Replayed { recovered: self.recovered, extent: self.extent, full: self.full, active, sealed })
+        Ok(ReplayedLog { recovered: self.recovered, extent: self.extent, full: self.full, active, sealed })
     }
 
     /// Applies a batch that was durable and is damaged, and restores its head and trailer on disk. Returns
     /// the next batch's offset and link. `chain` is the expected chain if no batch follows in this segment.
     fn repair<F: DiskFile>(
         &mut self,
-        opened: &Opened<F>,
+        opened: &OpenSegment<F>,
         offset: u64,
         link: &Link,
         chain: Option<u32>,
@@ -260,7 +267,7 @@ impl State {
         let bytes = Bytes::from(opened.read(offset, (end - offset) as usize)?);
         let chain = next.map(|(_, chain)| chain).or(chain);
         let Some(repaired) = repair(&bytes, link, chain, &self.extent) else { return Ok(None) };
-        let Repaired { head, batch, holes, head_bytes, trailer_bytes } = repaired;
+        let RepairedBatch { head, batch, holes, head_bytes, trailer_bytes } = repaired;
         self.apply(&opened.name, offset, &head, &batch, segment)?;
         for hole in holes {
             let at = offset + hole.offset;
@@ -291,7 +298,7 @@ impl State {
         let entry = append.entries.first().map(|entry| EntryId { term: entry.term, index: entry.index });
         let corrupt = |what| WalError::corrupt(file, offset, what, entry);
         if !may_follow(&self.recovered.hard_state, &head.hard_state) {
-            return Err(corrupt("the hard state goes back"));
+            return Err(corrupt("the hard state regresses"));
         }
         if append.entries.last().map_or(head.log_start.index, |entry| entry.index) > NUMBER_MAX {
             return Err(corrupt("an index is out of range"));
@@ -325,7 +332,7 @@ impl Link {
     }
 }
 
-impl<F: DiskFile> Opened<F> {
+impl<F: DiskFile> OpenSegment<F> {
     fn segment(&self) -> Segment {
         Segment { name: self.name.clone(), seq: self.header.seq, index_max: 0 }
     }
@@ -334,17 +341,17 @@ impl<F: DiskFile> Opened<F> {
         Link { seq: self.header.seq, segment: self.crc, number: 0, chain: self.crc }
     }
 
-    fn batch_at(&self, offset: u64, link: &Link) -> Result<Found, WalError> {
-        let damaged = |what| Ok(Found::Damaged { what, entry: None, len: None });
+    fn batch_at(&self, offset: u64, link: &Link) -> Result<BatchProbe, WalError> {
+        let damaged = |what| Ok(BatchProbe::Damaged { what, entry: None, len: None });
         let sector = self.read(offset, SECTOR as usize)?;
         let Some(head) = BatchHead::decode(&sector) else {
             if codec::resembles(&sector, link) {
-                return damaged("a batch's head does not agree with its checksum");
+                return damaged("a batch's head does not match its checksum");
             }
-            return Ok(Found::Nothing);
+            return Ok(BatchProbe::Nothing);
         };
         if (head.link.seq, head.link.segment) != (link.seq, link.segment) {
-            return Ok(Found::Nothing);
+            return Ok(BatchProbe::Nothing);
         }
         if head.link != *link {
             return damaged("a batch is out of sequence");
@@ -361,8 +368,10 @@ impl<F: DiskFile> Opened<F> {
             return damaged("the file became shorter while it was read");
         }
         match codec::decode_batch(&raw, &head) {
-            Ok(batch) => Ok(Found::Batch { raw, head, batch }),
-            Err(damage) => Ok(Found::Damaged { what: damage.what, entry: damage.entry, len: Some(head.len) }),
+            Ok(batch) => Ok(BatchProbe::Batch { raw, head, batch }),
+            Err(damage) => {
+                Ok(BatchProbe::Damaged { what: damage.what, entry: damage.entry, len: Some(head.len) })
+            }
         }
     }
 
@@ -425,10 +434,10 @@ fn read_up_to<F: DiskFile>(file: &F, offset: u64, len: usize) -> io::Result<Vec<
 }
 
 /// Opens a segment and restores a damaged copy of its header from the other copy.
-fn open_segment<D: Disk>(disk: &D, name: String, fsync: bool) -> Result<Opened<D::File>, WalError> {
+fn open_segment<D: Disk>(disk: &D, name: String, fsync: bool) -> Result<OpenSegment<D::File>, WalError> {
     let io = |op| WalError::io(&name, op);
     let Some((seq, first_index)) = parse_segment_name(&name) else {
-        return Err(WalError::corrupt(&name, 0, "the file's name is not a segment's", None));
+        return Err(WalError::corrupt(&name, 0, "the file name is not a valid segment name", None));
     };
     let file = disk.open(&name).map_err(io("open"))?;
     let len = file.len().map_err(io("measure"))?;
@@ -446,7 +455,7 @@ fn open_segment<D: Disk>(disk: &D, name: String, fsync: bool) -> Result<Opened<D
     };
     if header.seq != seq || header.log_start.index.checked_add(1) != Some(first_index) {
         let what = format!(
-            "the header is that of segment {:x}, which starts after index {:x}",
+            "the header belongs to segment {:x}, which starts after index {:x}",
             header.seq, header.log_start.index
         );
         return Err(WalError::corrupt(&name, 0, what, None));
@@ -460,10 +469,10 @@ fn open_segment<D: Disk>(disk: &D, name: String, fsync: bool) -> Result<Opened<D
             file.sync_data().map_err(io("sync"))?;
         }
     }
-    Ok(Opened { name, file, len: len.max(BATCHES_OFFSET), header, crc })
+    Ok(OpenSegment { name, file, len: len.max(BATCHES_OFFSET), header, crc })
 }
 
-fn check_order<F>(before: Option<&Opened<F>>, segment: &Opened<F>) -> Result<(), WalError> {
+fn check_order<F>(before: Option<&OpenSegment<F>>, segment: &OpenSegment<F>) -> Result<(), WalError> {
     let Some(before) = before else { return Ok(()) };
     if before.header.metadata != segment.header.metadata {
         return Err(WalError::MetadataMismatch {
@@ -473,7 +482,7 @@ fn check_order<F>(before: Option<&Opened<F>>, segment: &Opened<F>) -> Result<(),
         });
     }
     if before.header.seq.checked_add(1) != Some(segment.header.seq) {
-        let what = format!("the segments between {} and this one are missing", before.name);
+        let what = format!("the segments between {} and this segment are missing", before.name);
         return Err(WalError::corrupt(&segment.name, 0, what, None));
     }
     Ok(())

@@ -30,7 +30,7 @@ impl Segment {
 
 /// The segment that is being written.
 #[derive(Debug)]
-pub(super) struct Active<F> {
+pub(super) struct ActiveSegment<F> {
     pub(super) file: F,
     pub(super) segment: Segment,
     /// The file's length. All bytes before it have been written at least once.

@@ -432,7 +432,7 @@ fn a_log_is_created_atomically() {
 }
 
 #[test]
-#[should_panic(expected = "leaves no gap")]
+#[should_panic(expected = "must not leave a gap")]
 fn a_gap_is_refused() {
     let mut wal = write(&MemDisk::new(), WalOptions::default(), &[entries(1, 1..=3, 1)]);
     let _ = wal.append(&entries(1, 5..=5, 1));
@@ -461,6 +461,6 @@ fn a_segment_under_another_name_is_refused() {
         let copy = disk.duplicate();
         copy.rename(&segment_name(1, 1), &name).unwrap();
         let refused = Wal::open(copy, WalOptions::default()).unwrap_err().to_string();
-        assert!(refused.contains("the header is that of segment 1, which starts after index 0"), "{refused}");
+        assert!(refused.contains("the header belongs to segment 1, which starts after index 0"), "{refused}");
     }
 }

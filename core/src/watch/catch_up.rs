@@ -188,7 +188,7 @@ impl Window {
             let batch = Batch { whole: [whole], fragments: None, next: next_after };
             self.batches.insert((group, next), batch);
         }
-        let batch = self.batches.get_mut(&(group, next)).expect("it was there or was just inserted");
+        let batch = self.batches.get_mut(&(group, next)).expect("the window exists or was just inserted");
         Ok((batch, built))
     }
 

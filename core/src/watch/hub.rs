@@ -27,7 +27,7 @@ use crate::types::KeyRange;
 
 use behind::compacted;
 
-/// The watch id in responses that do not belong to a watcher.
+/// The watch ID in responses that do not belong to a watcher.
 const NO_WATCHER: i64 = -1;
 
 /// All watch streams of a member.
@@ -71,10 +71,13 @@ pub struct WatchHub {
 impl WatchHub {
     /// Creates a hub without streams.
     pub fn new(options: WatchOptions, seed: u64) -> Self {
-        assert!(options.stream_credit > 0 && options.stream_bytes_max > 0, "a stream must be able to send");
+        assert!(
+            options.stream_credit > 0 && options.stream_bytes_max > 0,
+            "the limits of a stream must allow a response"
+        );
         assert!(
             options.catch_up_rows_max > 0 && options.catch_up_watchers_max > 0,
-            "a slice must be able to work"
+            "the limits of a slice must be positive"
         );
         Self {
             options,
@@ -101,7 +104,7 @@ impl WatchHub {
         }
     }
 
-    /// Opens a stream. The id must not be in use.
+    /// Opens a stream. The ID must not be in use.
     pub fn open(&mut self, stream: u64) {
         let before = self.streams.insert(stream, Stream::default());
         assert!(before.is_none(), "watch stream {stream} is opened twice");

@@ -29,7 +29,7 @@ fn cmp_end(a: &End, b: &End) -> Ordering {
     }
 }
 
-fn above(end: &End, key: &[u8]) -> bool {
+fn ends_after(end: &End, key: &[u8]) -> bool {
     end.as_ref().is_none_or(|end| key < end.as_ref())
 }
 
@@ -116,12 +116,12 @@ impl RangeIndex {
     fn stab_below(&self, link: Link, key: &[u8], hit: &mut impl FnMut(u32)) {
         let Some(id) = link else { return };
         let node = &self.nodes[id as usize];
-        if !above(&node.end_max, key) {
+        if !ends_after(&node.end_max, key) {
             return;
         }
         self.stab_below(node.left, key, hit);
         if node.start.as_ref() <= key {
-            if above(&node.end, key) {
+            if ends_after(&node.end, key) {
                 for &value in &node.values {
                     hit(value);
                 }

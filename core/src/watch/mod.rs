@@ -131,7 +131,7 @@ pub struct WatchStats {
 /// Estimates the event's size in a protobuf message. The estimate is never less than the payload.
 fn event_size(event: &Event) -> usize {
     // Tags, lengths and five varints rarely take more than this.
-    const OVERHEAD: usize = 40;
-    let kv = |kv: &KeyValue| kv.key.len() + kv.value.len() + OVERHEAD;
+    const OVERHEAD_BYTES: usize = 40;
+    let kv = |kv: &KeyValue| kv.key.len() + kv.value.len() + OVERHEAD_BYTES;
     kv(&event.kv) + event.prev_kv.as_ref().map_or(0, kv)
 }

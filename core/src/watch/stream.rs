@@ -155,7 +155,7 @@ impl Part {
 }
 
 impl Stream {
-    /// Assigns the next watch id. As in etcd, ids count upwards and skip those in use.
+    /// Assigns the next watch ID. As in etcd, IDs count upwards and skip those in use.
     pub(super) fn assign_id(&mut self) -> i64 {
         while self.watchers.contains_key(&self.next_id) {
             self.next_id += 1;
@@ -166,12 +166,17 @@ impl Stream {
 
     /// Returns whether the stream has credit for another event or progress response.
     pub(super) fn has_room(&self, options: &WatchOptions, total: &InFlightBytes) -> bool {
-        self.room(options, total, 1) > 0
+        self.responses_allowed(options, total, 1) > 0
     }
 
     /// Returns the number of responses of `bytes` bytes that the stream has credit for. The last may exceed
     /// the byte limit.
-    pub(super) fn room(&self, options: &WatchOptions, total: &InFlightBytes, bytes: usize) -> usize {
+    pub(super) fn responses_allowed(
+        &self,
+        options: &WatchOptions,
+        total: &InFlightBytes,
+        bytes: usize,
+    ) -> usize {
         // A client that keeps reading always makes progress, however much other clients leave unread.
         let bytes_max = if total.is_reached(options) { 1 } else { options.stream_bytes_max };
         let bytes_left = bytes_max.saturating_sub(self.in_flight_bytes);

@@ -85,7 +85,7 @@ pub(super) struct Subgroup {
 }
 
 impl Subgroup {
-    /// Returns the watch ids in order.
+    /// Returns the watch IDs in order.
     pub(super) fn ids(&mut self) -> Arc<[i64]> {
         self.listed.get_or_insert_with(|| self.ids.iter().copied().collect()).clone()
     }
@@ -122,7 +122,7 @@ impl Groups {
     }
 
     /// Adds a watcher to the group for an interest, creating the group if necessary, and returns the group's
-    /// id.
+    /// ID.
     pub(super) fn join(&mut self, interest: Interest) -> u32 {
         if let Some(&id) = self.by_interest.get(&interest) {
             self.slot(id).members += 1;

@@ -1,5 +1,5 @@
 //! The allowed differences between etcd 3.4.23 and Cairn, which follows later etcd releases. This module also
-//! normalises unspecified values: ids, terms and the order of ties. Nothing else may differ.
+//! normalises unspecified values: IDs, terms and the order of ties. Nothing else may differ.
 //!
 //! The code that allows a difference refers to it by one of these names:
 //!
@@ -31,7 +31,7 @@ pub(crate) fn invalid_sort(request: &RangeRequest) -> bool {
     !(0..=2).contains(&request.sort_order) || !(0..=4).contains(&request.sort_target)
 }
 
-/// Clears the ids and the term, which differ between servers.
+/// Clears the IDs and the term, which differ between servers.
 pub(crate) fn header(header: &mut Option<ResponseHeader>) {
     if let Some(header) = header {
         header.cluster_id = 0;

@@ -150,17 +150,17 @@ impl Txn {
 pub(crate) struct Watch {
     request: WatchCreateRequest,
     start: Relative,
-    /// Requests an explicit id: 0 for a new id, or the distance back to an earlier id that may still be in use.
+    /// Requests an explicit ID: 0 for a new ID, or the distance back to an earlier ID that may still be in use.
     explicit_id: Option<i64>,
 }
 
 impl Watch {
-    /// `last_id` is the highest explicit id so far.
+    /// `last_id` is the highest explicit ID so far.
     pub(crate) fn resolve(&self, at: Revisions, last_id: &mut i64) -> WatchCreateRequest {
         let mut start_revision = self.start.resolve(at);
         let mut explicit_id = self.explicit_id;
         if start_revision < 0 {
-            // etcd 3.4.23 cancels such a watcher only after a compaction. A new id identifies its responses.
+            // etcd 3.4.23 cancels such a watcher only after a compaction. A new ID identifies its responses.
             (start_revision, explicit_id) = (if at.compacted > 0 { start_revision } else { 0 }, Some(0));
         }
         let watch_id = explicit_id.map_or(0, |distance| {

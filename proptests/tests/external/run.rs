@@ -23,7 +23,7 @@ use crate::watches::{Item, Stream};
 
 /// The maximum number of concurrent watchers.
 const WATCHERS_MAX: usize = 40;
-/// The id of the watcher that watches all keys for the whole run.
+/// The ID of the watcher that watches all keys for the whole run.
 const SENTINEL: i64 = 0;
 const DELETE: i32 = 1;
 
@@ -73,7 +73,7 @@ pub(crate) struct Run<'a> {
     deletions: BTreeSet<i64>,
     hash_comparable: bool,
     watchers: BTreeMap<i64, Watcher>,
-    /// The ids of watchers that a server canceled. It is unspecified whether they can be reused.
+    /// The IDs of watchers that a server canceled. It is unspecified whether they can be reused.
     retired: BTreeSet<i64>,
     /// Every event that the sentinel watcher received from etcd.
     history: Vec<Event>,

@@ -24,7 +24,8 @@ use cairn_net::call_report::Report;
 use cairn_net::handle::{Call, Handle, MemberStatus, Responder, StreamId};
 use cairn_net::reply::Reply;
 use cairn_net::services::{CallLog, Export, Reports, ServerInfo, Views, WatchResponses};
-use tokio::sync::{mpsc as channel, watch};
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::watch;
 
 /// The size of the largest request that the member accepts.
 pub(crate) const REQUEST_BYTES_MAX: usize = 1 << 20;
@@ -86,7 +87,7 @@ struct EventLoop {
     now: Time,
     next_id: u64,
     replies: BTreeMap<u64, Responder>,
-    streams: BTreeMap<StreamId, channel::UnboundedSender<WatchBatch>>,
+    streams: BTreeMap<StreamId, UnboundedSender<WatchBatch>>,
 }
 
 impl EventLoop {

@@ -135,7 +135,7 @@ impl Run<'_> {
             let remaining = self.lessor.time_to_live(lease.id, self.now).unwrap().1;
             let until = self.now + Duration::from_secs(remaining.unsigned_abs());
             self.promised.entry(lease.id).and_modify(|promised| *promised = until.max(*promised));
-            self.ttl_max.insert(lease.id, lease.left());
+            self.ttl_max.insert(lease.id, lease.seconds_left());
         }
     }
 }

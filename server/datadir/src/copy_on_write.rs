@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_core::disk::{Disk, DiskFile};
 
-const PAGE: u64 = 4096;
+const PAGE_BYTES: u64 = 4096;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
@@ -56,7 +56,7 @@ impl<F: DiskFile> CowFile<F> {
     }
 
     /// Reads from the underlying file, and fills the part beyond `visible` with zeros.
-    fn below(&self, visible: u64, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+    fn read_underlying(&self, visible: u64, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         buf.fill(0);
         let Some(file) = &self.0.below else { return Ok(()) };
         let wanted = visible.saturating_sub(offset).min(buf.len() as u64);
@@ -82,10 +82,10 @@ impl<F: DiskFile> DiskFile for CowFile<F> {
         let wanted = changes.len.saturating_sub(offset).min(buf.len() as u64);
         let wanted = usize::try_from(wanted).unwrap_or(buf.len());
         let buf = &mut buf[..wanted];
-        self.below(changes.visible, offset, buf)?;
+        self.read_underlying(changes.visible, offset, buf)?;
         let end = offset + wanted as u64;
-        for (start, page) in changes.pages.range(offset / PAGE * PAGE..end) {
-            let (from, to) = (offset.max(*start), end.min(start + PAGE));
+        for (start, page) in changes.pages.range(offset / PAGE_BYTES * PAGE_BYTES..end) {
+            let (from, to) = (offset.max(*start), end.min(start + PAGE_BYTES));
             let part = &page[(from - start) as usize..(to - start) as usize];
             buf[(from - offset) as usize..(to - offset) as usize].copy_from_slice(part);
         }
@@ -96,14 +96,14 @@ impl<F: DiskFile> DiskFile for CowFile<F> {
         let mut changes = lock(&self.0.changes);
         let mut at = offset;
         while !buf.is_empty() {
-            let start = at / PAGE * PAGE;
+            let start = at / PAGE_BYTES * PAGE_BYTES;
             if !changes.pages.contains_key(&start) {
-                let mut page = vec![0; PAGE as usize];
-                self.below(changes.visible, start, &mut page)?;
+                let mut page = vec![0; PAGE_BYTES as usize];
+                self.read_underlying(changes.visible, start, &mut page)?;
                 changes.pages.insert(start, page);
             }
             let within = (at - start) as usize;
-            let length = buf.len().min(PAGE as usize - within);
+            let length = buf.len().min(PAGE_BYTES as usize - within);
             if let Some(page) = changes.pages.get_mut(&start) {
                 page[within..within + length].copy_from_slice(&buf[..length]);
             }
@@ -117,8 +117,8 @@ impl<F: DiskFile> DiskFile for CowFile<F> {
         let mut changes = lock(&self.0.changes);
         changes.visible = changes.visible.min(len);
         changes.pages.retain(|start, _| *start < len);
-        if let Some(page) = changes.pages.get_mut(&(len / PAGE * PAGE)) {
-            page[(len % PAGE) as usize..].fill(0);
+        if let Some(page) = changes.pages.get_mut(&(len / PAGE_BYTES * PAGE_BYTES)) {
+            page[(len % PAGE_BYTES) as usize..].fill(0);
         }
         changes.len = len;
         Ok(())

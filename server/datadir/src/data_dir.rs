@@ -17,7 +17,7 @@ pub struct DataDir {
 
 /// The lock on a data directory, which is released on drop.
 #[derive(Debug)]
-pub struct Locked {
+pub struct DirLock {
     _file: File,
 }
 
@@ -83,7 +83,7 @@ impl DataDir {
     ///
     /// # Errors
     /// The directory is not a member's, or is in use.
-    pub fn open_existing(&self) -> Result<Locked, String> {
+    pub fn open_existing(&self) -> Result<DirLock, String> {
         if !self.has_member() {
             return Err(format!("{} is not a member's data directory", self.root.display()));
         }
@@ -96,7 +96,7 @@ impl DataDir {
     ///
     /// # Errors
     /// A directory cannot be created, another process holds the lock, or a restore was interrupted.
-    pub fn open(&self) -> Result<Locked, String> {
+    pub fn open(&self) -> Result<DirLock, String> {
         let locked = self.lock()?;
         self.check_complete()?;
         Ok(locked)
@@ -132,7 +132,7 @@ impl DataDir {
         Ok(())
     }
 
-    pub(crate) fn lock(&self) -> Result<Locked, String> {
+    pub(crate) fn lock(&self) -> Result<DirLock, String> {
         self.check_single_role()?;
         if let Ok(root) = fs::metadata(&self.root) {
             warn_about_permissions(&self.root, root.permissions().mode());
@@ -144,11 +144,11 @@ impl DataDir {
         self.lock_existing()
     }
 
-    fn lock_existing(&self) -> Result<Locked, String> {
+    fn lock_existing(&self) -> Result<DirLock, String> {
         let path = self.lock_file();
         let file = private_file(&path).map_err(|error| format!("cannot open {}: {error}", path.display()))?;
         match file.try_lock() {
-            Ok(()) => Ok(Locked { _file: file }),
+            Ok(()) => Ok(DirLock { _file: file }),
             Err(fs::TryLockError::WouldBlock) => Err(format!(
                 "data directory {} is in use by another process; stop it, or give this member its \
                  own --data-dir",

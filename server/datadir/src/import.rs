@@ -31,7 +31,7 @@ pub type Progress<'a> = &'a mut dyn FnMut(u64, u64);
 
 /// A summary of the imported data.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Imported {
+pub struct ImportSummary {
     /// Live keys.
     pub keys: i64,
     /// Leases.
@@ -165,9 +165,11 @@ impl<'a> Source<'a> {
     pub fn auth(&self) -> Result<Auth, String> {
         let bad = |error: String| self.describe(&format!("the users and roles cannot be read: {error}"));
         let revision = match self.value("auth", rows::AUTH_REVISION)? {
-            Some(row) => {
-                row.as_ref().try_into().map(u64::from_be_bytes).map_err(|_| bad("no revision".into()))?
-            }
+            Some(row) => row
+                .as_ref()
+                .try_into()
+                .map(u64::from_be_bytes)
+                .map_err(|_| bad("the auth revision is invalid".into()))?,
             None => 1,
         };
         let enabled = self.value("auth", auth::ENABLED)?.is_some_and(|row| row.as_ref() == [1]);
@@ -178,7 +180,7 @@ impl<'a> Source<'a> {
         for row in self.rows("authRoles")? {
             roles.push(auth::decode_role(&row?.1).map_err(bad)?);
         }
-        Ok(Auth::restored(enabled, revision, users, roles))
+        Ok(Auth::from_parts(enabled, revision, users, roles))
     }
 }
 
@@ -189,8 +191,8 @@ pub(crate) fn fill(
     directory: &Path,
     revisions: Revisions,
     progress: Progress<'_>,
-) -> Result<Imported, String> {
-    let mut imported = Imported::default();
+) -> Result<ImportSummary, String> {
+    let mut imported = ImportSummary::default();
     let mut small = Batch::default();
     for lease in source.leases()? {
         small.changes.push((

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use cairn_core::wal::{Append, Metadata, Wal, WalOptions};
 
 use crate::backend_file::BackendFile;
-use crate::data_dir::{DataDir, Locked, private_file, sync_dir};
+use crate::data_dir::{DataDir, DirLock, private_file, sync_dir};
 use crate::verify::read_log;
 use crate::wal_disk::FsDisk;
 
@@ -24,7 +24,7 @@ pub(crate) struct NewMember {
     /// The directories that did not exist, children first.
     created: Vec<PathBuf>,
     finished: bool,
-    _locked: Locked,
+    _locked: DirLock,
 }
 
 impl NewMember {

@@ -26,7 +26,7 @@ use cairn_core::wal::{Append, HardState, Metadata};
 
 use crate::data_dir::DataDir;
 use crate::export;
-use crate::import::{self, Imported, Progress, Revisions, Source};
+use crate::import::{self, ImportSummary, Progress, Revisions, Source};
 use crate::new_member::NewMember;
 use crate::peer_urls::same_urls;
 use crate::snapshot::SnapshotFile;
@@ -63,9 +63,9 @@ pub struct RestoreOptions {
 
 /// A summary of a completed restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Restored {
+pub struct RestoreSummary {
     /// The imported data.
-    pub data: Imported,
+    pub data: ImportSummary,
     /// The header of the snapshot's v2 data, if it has any.
     pub v2: Option<v2::Header>,
     /// The new cluster's ID.
@@ -78,7 +78,7 @@ pub struct Restored {
 ///
 /// # Errors
 /// A message with the problem and its remedy. No partial files remain.
-pub fn restore(options: &RestoreOptions, progress: Progress<'_>) -> Result<Restored, String> {
+pub fn restore(options: &RestoreOptions, progress: Progress<'_>) -> Result<RestoreSummary, String> {
     let (cluster, member_id) = new_cluster(options)?;
     let bump = i64::try_from(options.bump_revision).map_err(|_| "--bump-revision is too large".to_owned())?;
     let root = options.data_dir.to_str().ok_or("the data directory's name is not UTF-8")?;
@@ -117,7 +117,7 @@ pub fn restore(options: &RestoreOptions, progress: Progress<'_>) -> Result<Resto
     let hard_state = HardState { term: start.term, vote: 0, commit: start.index };
     member
         .finish(ids, &Append { log_start: Some(start), entries: Vec::new(), hard_state: Some(hard_state) })?;
-    Ok(Restored { data, v2, cluster_id: ids.cluster_id, member_id })
+    Ok(RestoreSummary { data, v2, cluster_id: ids.cluster_id, member_id })
 }
 
 /// Returns the cluster that the options describe, and this member's ID.

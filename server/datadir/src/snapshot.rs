@@ -206,7 +206,7 @@ impl SnapshotFile {
         // authentication.
         match known.iter().any(|name| name == BUCKETS[5].as_bytes()) {
             true => Ok(()),
-            false => Err(self.describe(&"it is not an etcd database: there is no bucket \"key\"")),
+            false => Err(self.describe(&"the file is not an etcd database: there is no bucket \"key\"")),
         }
     }
 }

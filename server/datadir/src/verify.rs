@@ -20,7 +20,7 @@ use crate::wal_disk::FsDisk;
 
 /// A summary of a valid data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Verified {
+pub struct VerifySummary {
     /// The member and cluster IDs.
     pub owner: Metadata,
     /// The entry before the first one of the log.
@@ -45,7 +45,7 @@ pub struct Verified {
 ///
 /// # Errors
 /// A message with the damage or mismatch, and its remedy.
-pub fn verify(dir: &DataDir) -> Result<Verified, String> {
+pub fn verify(dir: &DataDir) -> Result<VerifySummary, String> {
     refuse_etcd(dir)?;
     let _locked = dir.open_existing()?;
     let log = read_log(dir)?;
@@ -69,7 +69,7 @@ pub fn verify(dir: &DataDir) -> Result<Verified, String> {
     check_fit(dir, &log, applied)?;
     check_owner(dir, log.metadata.member_id, &*view)?;
     let hash = store.hash_kv(0).map_err(described)?.map_err(|error| error.to_string())?;
-    Ok(Verified {
+    Ok(VerifySummary {
         owner: log.metadata,
         log_start: log.log_start,
         last: log.entries.last().map_or(log.log_start.index, |entry| entry.index),
@@ -144,7 +144,7 @@ pub(crate) fn refuse_etcd(dir: &DataDir) -> Result<(), String> {
 /// The files belong to different members, or the database cannot be read.
 pub fn check_owner(dir: &DataDir, member: u64, view: &dyn View) -> Result<(), String> {
     let described = |error: Fatal| format!("{}: {}", dir.backend().display(), error.0);
-    if !knows(view, member).map_err(described)? {
+    if !knows_member(view, member).map_err(described)? {
         return Err(format!(
             "the log in {} belongs to member {:x}, which the database {} does not know: they do not belong together",
             dir.wal().display(),
@@ -155,7 +155,7 @@ pub fn check_owner(dir: &DataDir, member: u64, view: &dyn View) -> Result<(), St
     Ok(())
 }
 
-fn knows(view: &dyn View, member: u64) -> Result<bool, Fatal> {
+fn knows_member(view: &dyn View, member: u64) -> Result<bool, Fatal> {
     let key = member.to_be_bytes();
     // A member that has just joined has an empty member table.
     let is_new = view.range(Table::Members, Bound::Unbounded, Bound::Unbounded)?.next().is_none();

@@ -9,7 +9,7 @@ use cairn_client::dial::Dialer;
 use cairn_core::node::{self, Node};
 use cairn_core::time::Time;
 use cairn_datadir::data_dir::DataDir;
-use cairn_datadir::takeover::{self as files, Found};
+use cairn_datadir::takeover::{self as files, TakeoverState};
 use cairn_datadir::{etcd, verify};
 
 use super::preflight::{Report, Verdict};
@@ -69,7 +69,7 @@ async fn check_data(
     let Some(found) = inspect(report, config, dir)? else { return Ok(()) };
     let has_log = etcd::has_log(dir).map_err(|error| format!("{}: {error}", dir.wal().display()))?;
     match found {
-        Found::Etcd(found) => {
+        TakeoverState::Etcd(found) => {
             let (version, revision, space) = (found.version(), found.revision, found.bytes.div_ceil(1 << 20));
             report.add(
                 Verdict::Passed,
@@ -84,28 +84,30 @@ async fn check_data(
             }
             report.check_peers(dialer, &takeover::peer_urls(config, &found)).await;
         }
-        Found::Interrupted => {
+        TakeoverState::Interrupted => {
             report.add(Verdict::Unchecked, "the files of an interrupted takeover, which the start completes")
         }
-        Found::Nothing if report.running => report.add(Verdict::Unchecked, "the files of the running Cairn"),
-        Found::Nothing if has_log => {
+        TakeoverState::Nothing if report.running => {
+            report.add(Verdict::Unchecked, "the files of the running Cairn")
+        }
+        TakeoverState::Nothing if has_log => {
             report.check("the log is consistent with the database", check_member(dir));
         }
-        Found::Nothing => match missing_wal::find(dir)? {
+        TakeoverState::Nothing => match missing_wal::find(dir)? {
             Some(_) if config.force_new_cluster => {
                 report.add(Verdict::Unchecked, "whether a new cluster can be created from the database alone")
             }
             Some(found) => return Err(missing_wal::error_message(dir, &found)),
             None => check_new_member(report, config, dialer).await?,
         },
-        Found::Unused => check_new_member(report, config, dialer).await?,
+        TakeoverState::Unused => check_new_member(report, config, dialer).await?,
     }
     Ok(())
 }
 
 /// Inspects etcd's files. A running etcd reuses pages while they are read, so an error counts only if it
 /// repeats.
-fn inspect(report: &mut Report, config: &Config, dir: &DataDir) -> Result<Option<Found>, String> {
+fn inspect(report: &mut Report, config: &Config, dir: &DataDir) -> Result<Option<TakeoverState>, String> {
     let mut last = String::new();
     for _ in 0..READS_MAX {
         match files::inspect(dir, takeover::options(config)) {

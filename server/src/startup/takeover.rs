@@ -4,7 +4,7 @@
 use cairn_core::command::Command;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::etcd::log::{EtcdEntry, EtcdEntryKind};
-use cairn_datadir::takeover::{Options, TakenOver, Takeover, begin};
+use cairn_datadir::takeover::{Options, Takeover, TakeoverSummary, begin};
 use cairn_net::convert::etcd_log::{self, EntryPosition};
 
 use super::preflight::{Report, Verdict};
@@ -56,7 +56,7 @@ pub(crate) async fn take_over(config: &Config, dir: &DataDir) -> Result<(), Stri
         }
     };
     let taken = locked.convert(&mut progress)?;
-    let TakenOver { version, ids, data, members, v2_nodes, applied, last, torn, kept } = taken;
+    let TakeoverSummary { version, ids, data, members, v2_nodes, applied, last, torn, kept } = taken;
     if let Some(torn) = torn {
         tracing::warn!(torn, "etcd's log ended with a torn write");
     }

@@ -33,7 +33,7 @@ struct Lease {
 #[derive(Debug, Default)]
 pub struct Leases {
     known: BTreeMap<i64, Lease>,
-    /// When each revocation was decided, by an id that the caller chooses.
+    /// When each revocation was decided, by an ID that the caller chooses.
     decided: BTreeMap<(u64, u64), u64>,
     /// The decisions that overtook a timely renewal.
     overtaking: BTreeSet<(u64, u64)>,

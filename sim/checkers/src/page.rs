@@ -57,7 +57,7 @@ pub struct Page<'a> {
     pub verdicts: &'a [Verdict],
     /// The names and values of measurements.
     pub figures: &'a [(String, String)],
-    /// The id and name of each member.
+    /// The ID and name of each member.
     pub members: &'a [(u64, String)],
     pub operations: &'a [Operation],
     pub marks: &'a [Mark],

@@ -133,15 +133,15 @@ pub fn check(ops: &[Operation], budget: u64) -> Result<Summary, Violation> {
     Ok(summary)
 }
 
-type Numbered = (u64, Call<KeyOp>);
+type NumberedCall = (u64, Call<KeyOp>);
 
 /// Returns the operations on each key that any request puts.
-pub fn partition(ops: &[Operation]) -> BTreeMap<String, Vec<Numbered>> {
+pub fn partition(ops: &[Operation]) -> BTreeMap<String, Vec<NumberedCall>> {
     let mut keys = BTreeSet::new();
     ops.iter().for_each(|op| name_keys(&op.action, &mut keys));
-    let mut partition: BTreeMap<String, Vec<Numbered>> = BTreeMap::new();
+    let mut partition: BTreeMap<String, Vec<NumberedCall>> = BTreeMap::new();
     for key in keys {
-        let calls: Vec<Numbered> = ops.iter().flat_map(|op| project(op, &key)).collect();
+        let calls: Vec<NumberedCall> = ops.iter().flat_map(|op| project(op, &key)).collect();
         partition.insert(key, calls);
     }
     partition
@@ -161,7 +161,7 @@ fn name_keys(action: &Action, keys: &mut BTreeSet<String>) {
 
 /// Projects an operation onto a key. Returns no call if it does not touch the key. Otherwise returns one
 /// call, and another for each lease that may expire.
-fn project(op: &Operation, key: &str) -> Vec<Numbered> {
+fn project(op: &Operation, key: &str) -> Vec<NumberedCall> {
     let mut found = Vec::new();
     if op.action.serializable() {
         return found;
@@ -169,7 +169,7 @@ fn project(op: &Operation, key: &str) -> Vec<Numbered> {
     let (executions, revision) = match &op.outcome {
         Outcome::Refused { .. } => return found,
         Outcome::Ok { revision, body } => (vec![observed(&op.action, body, key)], Some(*revision)),
-        Outcome::Unknown { .. } => (possible(&op.action, key), None),
+        Outcome::Unknown { .. } => (possible_effects(&op.action, key), None),
     };
     if executions.iter().all(Vec::is_empty) {
         return found;
@@ -217,14 +217,14 @@ fn observed(action: &Action, body: &Body, key: &str) -> Execution {
 }
 
 /// Returns the possible effects on a key of an action whose outcome is unknown.
-fn possible(action: &Action, key: &str) -> Vec<Execution> {
+fn possible_effects(action: &Action, key: &str) -> Vec<Execution> {
     match action {
         Action::Put { key: written, value, lease, .. } if written == key => {
             vec![vec![Effect::Put(value.clone(), *lease)]]
         }
         Action::Delete { keys, .. } if keys.contains(key) => vec![vec![Effect::Delete(None)]],
         Action::Txn { success, failure, .. } => [success, failure]
-            .map(|branch| branch.iter().flat_map(|action| possible(action, key)).flatten().collect())
+            .map(|branch| branch.iter().flat_map(|action| possible_effects(action, key)).flatten().collect())
             .to_vec(),
         _ => Vec::new(),
     }

@@ -27,7 +27,7 @@ pub fn check(ops: &[Operation], effects: &[Option<i64>], replay: &Replay) -> Res
         }
         compared += 1;
         let state = effect.map_or(*revision, |effect| effect - 1);
-        if let Some(expected) = contradiction(&op.action, body, state, replay) {
+        if let Some(expected) = find_contradiction(&op.action, body, state, replay) {
             let what = format!("at revision {state} the response must be {expected:?}, not {body:?}");
             return Err(Violation::new(RULE, what, &[op.number]));
         }
@@ -46,7 +46,7 @@ fn is_checked(action: &Action) -> bool {
 }
 
 /// Returns the expected response at revision `state`, if it differs from `body`.
-pub(crate) fn contradiction(action: &Action, body: &Body, state: i64, replay: &Replay) -> Option<Body> {
+pub(crate) fn find_contradiction(action: &Action, body: &Body, state: i64, replay: &Replay) -> Option<Body> {
     if matches!(action, Action::Revoke { .. }) {
         return None;
     }

@@ -3,12 +3,12 @@
 
 /// Returns the components with more than one node. The nodes are `0..edges.len()`.
 pub(crate) fn components(edges: &[Vec<usize>]) -> Vec<Vec<usize>> {
-    const NEW: usize = usize::MAX;
-    let (mut index, mut low) = (vec![NEW; edges.len()], vec![0; edges.len()]);
+    const UNVISITED: usize = usize::MAX;
+    let (mut index, mut low) = (vec![UNVISITED; edges.len()], vec![0; edges.len()]);
     let mut on_stack = vec![false; edges.len()];
     let (mut stack, mut found, mut next) = (Vec::new(), Vec::new(), 0);
     for root in 0..edges.len() {
-        if index[root] != NEW {
+        if index[root] != UNVISITED {
             continue;
         }
         // The explicit call stack: each node with the position of its next edge.
@@ -27,7 +27,7 @@ pub(crate) fn components(edges: &[Vec<usize>]) -> Vec<Vec<usize>> {
             let mut deeper = None;
             while let Some(&to) = edges[node].get(at) {
                 at += 1;
-                if index[to] == NEW {
+                if index[to] == UNVISITED {
                     deeper = Some(to);
                     break;
                 }

@@ -3,7 +3,7 @@
 
 use crate::history::{Operation, Outcome, Violation};
 use crate::replay::Replay;
-use crate::revision_order::contradiction;
+use crate::revision_order::find_contradiction;
 
 /// The rule's name.
 pub const RULE: &str = "serializable read";
@@ -21,7 +21,7 @@ pub fn check(ops: &[Operation], replay: &Replay) -> Result<usize, Violation> {
             let what = format!("revision {revision} does not exist, the last is {}", replay.revision());
             return Err(Violation::new(RULE, what, &[op.number]));
         }
-        if let Some(expected) = contradiction(&op.action, body, *revision, replay) {
+        if let Some(expected) = find_contradiction(&op.action, body, *revision, replay) {
             let what = format!("at revision {revision} the response must be {expected:?}, not {body:?}");
             return Err(Violation::new(RULE, what, &[op.number]));
         }

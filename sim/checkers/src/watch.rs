@@ -157,7 +157,7 @@ impl Watcher {
             Response::Events { revision, events } => {
                 let last = self.check_events(events, replay, compacted)?;
                 if *revision < last {
-                    let what = format!("the header says {revision}, the events go up to {last}");
+                    let what = format!("the header has revision {revision}, but the events go up to {last}");
                     return Err(violation("bookmarkable", what));
                 }
                 self.events += events.len() as u64;

@@ -109,7 +109,7 @@ impl Tree {
                 if message["level"] != "error" {
                     continue;
                 }
-                let found = culprits(message, &places);
+                let found = mutants_in_error(message, &places);
                 if found.is_empty() && !message["spans"].as_array().is_none_or(Vec::is_empty) {
                     unexplained = message["rendered"].as_str().map(str::to_owned);
                 }
@@ -149,7 +149,7 @@ impl Tree {
 }
 
 /// Returns the innermost mutant at each span of a compiler error.
-fn culprits(message: &Value, places: &Places) -> Vec<usize> {
+fn mutants_in_error(message: &Value, places: &Places) -> Vec<usize> {
     let spans = message["spans"].as_array().into_iter().flatten();
     let innermost = |span: &Value| {
         let start = span["byte_start"].as_u64()? as usize;

@@ -20,7 +20,7 @@ pub(crate) fn on(number: usize) -> bool {
 
 /// An instrumented file with the locations of its mutants.
 #[derive(Debug, Default)]
-pub struct Instrumented {
+pub struct InstrumentedFile {
     /// The instrumented source.
     pub text: String,
     /// Each mutant's number and byte range in `text`. An outer mutant follows its inner mutants.
@@ -28,16 +28,16 @@ pub struct Instrumented {
 }
 
 /// Inserts the numbered mutants into a file's source.
-pub fn instrument(text: &str, mutants: &[(usize, &Mutant)]) -> Instrumented {
+pub fn instrument(text: &str, mutants: &[(usize, &Mutant)]) -> InstrumentedFile {
     let mut sorted = mutants.to_vec();
     // An outer mutant sorts before its inner mutants.
     sorted.sort_by_key(|(number, mutant)| (mutant.place.start, usize::MAX - mutant.place.end, *number));
-    let mut out = Instrumented::default();
+    let mut out = InstrumentedFile::default();
     write(text, 0..text.len(), &sorted, &mut out);
     out
 }
 
-fn write(text: &str, range: Range<usize>, mutants: &[(usize, &Mutant)], out: &mut Instrumented) {
+fn write(text: &str, range: Range<usize>, mutants: &[(usize, &Mutant)], out: &mut InstrumentedFile) {
     let mut at = range.start;
     let mut rest = mutants;
     while let Some(((number, mutant), others)) = rest.split_first() {

@@ -109,13 +109,13 @@ pub(crate) struct WatchPermission {
 }
 
 impl WatchPermission {
-    fn denial(&self, state: &State, range: &KeyRange) -> Option<Error> {
+    fn expected_denial(&self, state: &State, range: &KeyRange) -> Option<Error> {
         state.authorize(&self.caller, &[Requirement::Read(range.clone())], &|_| Vec::new()).err()
     }
 
     /// Returns whether the latest state allows the watcher.
     pub(crate) fn is_allowed(&self, range: &KeyRange, model: &Model) -> bool {
-        self.denial(model.auth.latest(), range).is_none()
+        self.expected_denial(model.auth.latest(), range).is_none()
     }
 
     /// Checks that a response neither cancels the watcher without a cause nor outlives the watcher's
@@ -134,7 +134,7 @@ impl WatchPermission {
             let denials =
                 [Error::PermissionDenied, Error::UserEmpty, Error::AuthOldRevision, Error::UserNotFound];
             if denials.into_iter().any(is_reason)
-                && !states().filter_map(|state| self.denial(state, range)).any(is_reason)
+                && !states().filter_map(|state| self.expected_denial(state, range)).any(is_reason)
             {
                 return Rule::Permission.fail(format!("{self:?} of {range:?} was canceled without a cause"));
             }
@@ -142,7 +142,7 @@ impl WatchPermission {
             return Ok(());
         }
         if response.created {
-            if states().all(|state| self.denial(state, range).is_some()) {
+            if states().all(|state| self.expected_denial(state, range).is_some()) {
                 return Rule::Permission.fail(format!("{self:?} watches {range:?} without permission"));
             }
             self.created_at = Some(applied);
@@ -155,8 +155,10 @@ impl WatchPermission {
             let index = model.index_of(event.kv.mod_revision);
             let denial = match index {
                 _ if index <= created => None,
-                _ if index <= snapshot => self.denial(auth.at(snapshot), range),
-                _ => auth.between(created.max(snapshot), index).find_map(|state| self.denial(state, range)),
+                _ if index <= snapshot => self.expected_denial(auth.at(snapshot), range),
+                _ => auth
+                    .between(created.max(snapshot), index)
+                    .find_map(|state| self.expected_denial(state, range)),
             };
             if let Some(denial) = denial {
                 let problem =

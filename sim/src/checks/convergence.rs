@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use cairn_core::node::{Role, Status};
 
 /// Returns why the members selected by `among` have not converged, or `None` if they have.
-pub fn obstacle(
+pub fn find_obstacle(
     statuses: &BTreeMap<u64, Status>,
     committed: u64,
     among: impl Fn(u64) -> bool,

@@ -7,7 +7,7 @@ use crate::rule::Rule;
 
 /// The state that a member's log has reported as durable.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Durable {
+pub(crate) struct DurableState {
     hard_state: HardState,
     last_index: u64,
     last_term: u64,
@@ -21,7 +21,7 @@ fn last_entry(found: &Recovered) -> (u64, u64) {
         .map_or((found.log_start.term, found.log_start.index), |entry| (entry.term, entry.index))
 }
 
-impl Durable {
+impl DurableState {
     /// Records an append that was reported as durable.
     pub(crate) fn appended(&mut self, append: &Append) {
         if let Some(hard_state) = append.hard_state {
@@ -73,7 +73,7 @@ mod tests {
     #[test]
     fn a_log_that_ends_with_an_overwritten_entry_is_truncated() {
         let entry = |term| LogEntry { term, index: 159, ..LogEntry::default() };
-        let mut durable = Durable::default();
+        let mut durable = DurableState::default();
         durable.appended(&Append { entries: vec![entry(6)], ..Append::default() });
         durable.appended(&Append { entries: vec![entry(8)], ..Append::default() });
         let found = |term| Recovered { entries: vec![entry(term)], ..Recovered::default() };

@@ -36,12 +36,12 @@ use crate::rule::Rule;
 use crate::time::SECOND;
 use crate::world::{Tag, World};
 
-/// Command ids from this number on belong to commands that a node proposes on its own.
+/// Command IDs from this number on belong to commands that a node proposes on its own.
 const INTERNAL_ID: u64 = 1 << 63;
 
 /// The checks' view of one process, built from its inputs and outputs.
 #[derive(Debug, Default)]
-pub(crate) struct Observed {
+pub(crate) struct ObservedProcess {
     pub(crate) log: LogMirror,
     /// The highest commit index that the process has reported.
     pub(crate) committed: u64,
@@ -53,11 +53,11 @@ pub(crate) struct Observed {
     auth_revision: u64,
     /// The applied index at which the state was last compared with the model.
     compared_at: Option<u64>,
-    /// The lease of each pending renewal that reached the node in time, by request id.
+    /// The lease of each pending renewal that reached the node in time, by request ID.
     pub(crate) timely_renewals: BTreeMap<u64, i64>,
 }
 
-impl Observed {
+impl ObservedProcess {
     pub(crate) fn new(log: LogMirror, applied: u64) -> Self {
         Self { log, applied_range: (applied, applied), auth_revision: 1, ..Self::default() }
     }
@@ -107,7 +107,7 @@ impl Checks {
     }
 
     /// Observes an input just before the node handles it.
-    pub(crate) fn note_input(&self, now: u64, observed: &mut Observed, input: &Input) {
+    pub(crate) fn note_input(&self, now: u64, observed: &mut ObservedProcess, input: &Input) {
         if let Input::Request { id, request: Request::LeaseKeepAlive { id: lease }, .. } = *input
             && self.leases.is_guaranteed(now, lease)
         {
@@ -122,7 +122,7 @@ impl Checks {
         world: &mut World,
         id: MemberId,
         node: &Node,
-        observed: &mut Observed,
+        observed: &mut ObservedProcess,
         outputs: &[Output],
     ) -> Result<(), Violation> {
         if !is_fatal(outputs) {
@@ -155,7 +155,7 @@ impl Checks {
         now: u64,
         id: MemberId,
         progress: &Progress,
-        observed: &mut Observed,
+        observed: &mut ObservedProcess,
         output: &Output,
     ) -> Result<(), Violation> {
         match output {
@@ -171,7 +171,7 @@ impl Checks {
             Output::Event(NodeEvent::SnapshotInstalled { index }) => {
                 // An append has already reset the log, unless the snapshot only replaces the log's damaged
                 // entries.
-                observed.log.keep(*index + 1, observed.log.last());
+                observed.log.retain_range(*index + 1, observed.log.last());
                 observed.installing = false;
             }
             Output::Auth(AuthUpdate::State { enabled, revision }) => {
@@ -187,7 +187,7 @@ impl Checks {
         &mut self,
         now: u64,
         term: u64,
-        observed: &Observed,
+        observed: &ObservedProcess,
         append: &Append,
     ) -> Result<(), Violation> {
         for entry in append.entries.iter().filter(|entry| entry.term == term && !entry.data.is_empty()) {
@@ -243,7 +243,7 @@ impl Checks {
     pub(crate) fn check_reply(
         &mut self,
         now: u64,
-        observed: &Observed,
+        observed: &ObservedProcess,
         op: &Op,
         reply: &Reply,
     ) -> Result<(), Violation> {

@@ -20,7 +20,7 @@ pub(crate) fn all_keys() -> RangeRequest {
 /// Checks that all members have the model's state at each applied index.
 #[derive(Debug, Default)]
 pub(super) struct AppliedStates {
-    /// The member ids and learner flags at each index. The model has no membership, so the first report is
+    /// The member IDs and learner flags at each index. The model has no membership, so the first report is
     /// used.
     memberships: BTreeMap<u64, Vec<(MemberId, bool)>>,
 }

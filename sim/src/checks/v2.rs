@@ -3,7 +3,7 @@
 
 use cairn_checkers::Violation;
 use cairn_core::api::{Request, ResponseBody, V2Request, V2Result};
-use cairn_core::v2::Found;
+use cairn_core::v2::HistorySearch;
 use cairn_core::v2::model::Model;
 
 use crate::history::{Op, Reply};
@@ -28,8 +28,8 @@ pub(super) fn check_reply(op: &Op, reply: &Reply, model: &Model) -> Result<(), V
             event.map_or_else(V2Result::Error, |event| V2Result::Event(Box::new(event)))
         }
         V2Request::Find(watch) | V2Request::Wait(watch) => match model.find_at(index, watch) {
-            Ok(Found::Event(event)) => V2Result::Event(event),
-            Ok(Found::Nothing) => V2Result::Nothing,
+            Ok(HistorySearch::Event(event)) => V2Result::Event(event),
+            Ok(HistorySearch::Nothing) => V2Result::Nothing,
             Err(error) => V2Result::Error(error),
         },
         // The linearizability check compares a change with its log entry.

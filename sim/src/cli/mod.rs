@@ -21,7 +21,7 @@ fn run_catching_panics(options: Options, recording: Option<Recording>) -> Result
         catch_unwind(AssertUnwindSafe(|| run_recorded(options, recording))).map_err(|panic| {
             let message = panic.downcast_ref::<String>().map(String::as_str);
             let message = message.or_else(|| panic.downcast_ref::<&str>().copied());
-            Rule::Assertion.violated(message.unwrap_or("a panic without a message"))
+            Rule::Assertion.violated(message.unwrap_or("the panic has no message"))
         })?;
     report.violation.take().map_or(Ok(report), Err)
 }

@@ -111,7 +111,7 @@ impl Finding {
     /// Returns the finding as a row of a Markdown table.
     fn row(&self) -> String {
         let Self { bug, found } = self;
-        let description = bug.what();
+        let description = bug.description();
         match found {
             None => format!("| `{bug:?}` | {description} | **not found** | | |"),
             Some((seeds, Violation { rule, what, .. })) => {

@@ -12,7 +12,7 @@ use super::run_catching_panics;
 use crate::disk::Directory;
 use crate::options::{OpId, Options};
 use crate::simulation::Report;
-use crate::world::recording::{Recorded, Recording};
+use crate::world::recording::{RecordedData, Recording};
 
 /// A finished run and its recording.
 #[derive(Debug)]
@@ -32,7 +32,7 @@ pub fn record(options: Options, replay: String) -> Run {
 }
 
 impl Run {
-    /// Returns the numbers of the run's faults and the ids of its operations.
+    /// Returns the numbers of the run's faults and the IDs of its operations.
     pub(super) fn faults_and_ops(&self) -> (Vec<u64>, Vec<OpId>) {
         self.recording.with(|recorded| (recorded.fault_numbers.clone(), recorded.op_ids.clone()))
     }
@@ -58,7 +58,7 @@ impl Run {
         Ok(page)
     }
 
-    fn page(&self, recorded: &Recorded) -> String {
+    fn page(&self, recorded: &RecordedData) -> String {
         let page = Page {
             title: format!("Cairn: seed {}", self.options.seed),
             replay: self.replay.clone(),
@@ -74,7 +74,7 @@ impl Run {
     }
 }
 
-fn write_disks(root: &Path, recorded: &Recorded) -> io::Result<()> {
+fn write_disks(root: &Path, recorded: &RecordedData) -> io::Result<()> {
     for (member, disk) in &recorded.disks {
         for (directory, name) in [(Directory::Wal, "wal"), (Directory::Snap, "snap")] {
             let path = root.join("disks").join(member).join(name);

@@ -12,9 +12,9 @@ use crate::options::Options;
 use crate::simulation::run;
 
 /// With at least this many seeds, a coverage gap is a failure.
-const COVERING: usize = 1000;
+const COVERAGE_SEEDS_MIN: usize = 1000;
 /// The maximum number of seeds per child process.
-const BATCH: u64 = 50;
+const SEEDS_PER_PROCESS: u64 = 50;
 
 /// A range of seeds to run.
 #[derive(Clone, Copy, Debug)]
@@ -61,7 +61,7 @@ impl Swarm {
         outcomes.values().for_each(|outcome| coverage.merge(&outcome.coverage));
         println!("{}", coverage.table());
         let gaps = coverage.gaps();
-        let enough = outcomes.len() >= COVERING;
+        let enough = outcomes.len() >= COVERAGE_SEEDS_MIN;
         if !gaps.is_empty() {
             let verdict =
                 if enough { "FAILED: never reached" } else { "not reached (too few seeds to require it)" };
@@ -107,7 +107,7 @@ impl Swarm {
         let next = AtomicU64::new(self.start);
         let end = self.start + self.seeds;
         let outcomes = Mutex::new(BTreeMap::new());
-        let size = BATCH.min(self.seeds.div_ceil(self.jobs.max(1))).max(1);
+        let size = SEEDS_PER_PROCESS.min(self.seeds.div_ceil(self.jobs.max(1))).max(1);
         std::thread::scope(|scope| {
             for _ in 0..self.jobs.max(1) {
                 scope.spawn(|| {

@@ -58,7 +58,7 @@ impl Requests {
     }
 
     /// Sends a request to a member as the operator, and returns the operation's number.
-    pub(crate) fn send_admin(
+    pub(crate) fn send_as_operator(
         &mut self,
         world: &mut World,
         cluster: &mut Cluster,
@@ -70,7 +70,7 @@ impl Requests {
     }
 
     /// Removes and returns the reply to one of the operator's requests.
-    pub(crate) fn take_admin_reply(&mut self, number: u64) -> Option<Reply> {
+    pub(crate) fn take_operator_reply(&mut self, number: u64) -> Option<Reply> {
         self.operator_replies.remove(&number)
     }
 

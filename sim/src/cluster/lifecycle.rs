@@ -9,7 +9,7 @@ use cairn_checkers::page::Kind;
 use cairn_core::backend::Batch;
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::feature::Feature;
-use cairn_core::mvcc::Store as Mvcc;
+use cairn_core::mvcc;
 use cairn_core::node::{Node, Recovered};
 use cairn_core::rng::Rng;
 use cairn_core::types::MemberId;
@@ -18,9 +18,9 @@ use cairn_core::wal::{Append, HardState, LogStart, Metadata, TailReport, Wal};
 use super::process::{Calls, Clock, EventLoop, Peers};
 use super::storage::Storage;
 use super::{Cluster, Member, Process};
-use crate::checks::durability::Durable;
+use crate::checks::durability::DurableState;
 use crate::checks::raft::LogMirror;
-use crate::checks::{Observed, state};
+use crate::checks::{ObservedProcess, state};
 use crate::coverage::Point;
 use crate::disk::{SimDisk, StorageError, Store, WalDir};
 use crate::model::Model;
@@ -57,7 +57,7 @@ impl Cluster {
         Store::create(options.engine, &disk, generation, &memory, batch).expect("a new disk has no faults");
         Wal::create(WalDir::new(disk.clone(), generation), metadata, &first, options.wal())
             .expect("a new disk has no faults");
-        let mut durable = Durable::default();
+        let mut durable = DurableState::default();
         durable.appended(&first);
         world.trace.record(|recorded| recorded.add_member(id, &name, &disk));
         let member = Member {
@@ -141,18 +141,18 @@ impl Cluster {
             .trace
             .record(|recorded| recorded.mark(now, id, Kind::Up, boot, format!("follower, boot {boot}")));
 
-        let flushed = Mvcc::open(store.backend())?;
+        let flushed = mvcc::Store::open(store.backend())?;
         let node = Node::start(config, recovered, store.backend(), clock.local(now))?;
         let status = node.status();
         if node.is_repairing() {
             // The node has no Raft log yet. The recovered log starts after the last damaged entry that is
             // applied.
             let last_unneeded = damaged.iter().rfind(|index| **index <= status.applied);
-            log.keep(last_unneeded.copied().unwrap_or(log.start()) + 1, log.last());
+            log.retain_range(last_unneeded.copied().unwrap_or(log.start()) + 1, log.last());
         } else if status.first - 1 > log.start() {
             // Either the log does not record an installed snapshot yet, or the damage covers only applied
             // entries.
-            log.keep(status.first, status.last);
+            log.retain_range(status.first, status.last);
         }
         // A joining member gets the addresses of all members from the cluster.
         let known =
@@ -169,7 +169,7 @@ impl Cluster {
             storage: Storage::new(wal, store),
             peers: Peers { known, ..Peers::default() },
             calls: Calls::default(),
-            observed: Observed::new(log, status.applied),
+            observed: ObservedProcess::new(log, status.applied),
             is_unrepairable: false,
             recent_activities: BTreeMap::new(),
         });

@@ -9,7 +9,7 @@ use cairn_core::rng::Rng;
 use cairn_core::types::MemberId;
 
 use super::process::Process;
-use crate::checks::durability::Durable;
+use crate::checks::durability::DurableState;
 use crate::disk::{Directory, SimDisk};
 use crate::fault::Fault;
 use crate::random::pick;
@@ -24,7 +24,7 @@ pub(crate) struct Member {
     /// The database of a run that uses the in-memory engine.
     pub(crate) memory: MemBackend,
     /// The log state that the member has reported as durable.
-    pub(crate) durable: Durable,
+    pub(crate) durable: DurableState,
     /// `None` while the member is down.
     pub(crate) process: Option<Process>,
     pub(crate) paused: bool,
@@ -52,7 +52,7 @@ impl Member {
     }
 }
 
-/// Every member that was ever created, by id.
+/// Every member that was ever created, by ID.
 #[derive(Debug, Default)]
 pub(crate) struct Members(BTreeMap<MemberId, Member>);
 

@@ -36,7 +36,7 @@ pub struct Cluster {
     pub(crate) network: Network,
     pub(crate) slowdowns: Slowdowns,
     pub(crate) tripwire: Tripwire,
-    /// The initial membership, which also determines the cluster id.
+    /// The initial membership, which also determines the cluster ID.
     founders: Membership,
     /// The number of process starts so far. Each process has a unique boot number.
     boots: u64,

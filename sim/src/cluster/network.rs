@@ -38,9 +38,9 @@ pub(crate) enum LinkFault {
 
 #[derive(Debug)]
 pub(crate) struct Network {
-    /// The active faults, each with its link and fault id.
+    /// The active faults, each with its link and fault ID.
     faults: BTreeSet<(Link, u64, LinkFault)>,
-    /// The messages to deliver when a fault ends, by fault id.
+    /// The messages to deliver when a fault ends, by fault ID.
     held: BTreeMap<u64, Vec<(Link, Bytes)>>,
     /// The number of resets of each link. Messages from an earlier epoch are lost.
     epochs: BTreeMap<Link, u64>,
@@ -73,7 +73,7 @@ impl Network {
         self.faults.range(range).map(|(_, id, fault)| (*id, *fault))
     }
 
-    /// Returns the id of a fault of the given kind on a link.
+    /// Returns the ID of a fault of the given kind on a link.
     pub(super) fn find_fault(&self, link: Link, kind: LinkFault) -> Option<u64> {
         self.faults_on(link).find_map(|(id, fault)| (fault == kind).then_some(id))
     }

@@ -8,8 +8,8 @@ use cairn_core::time::Time;
 use cairn_core::types::MemberId;
 
 use super::storage::Storage;
-use super::tripwire::RECENT;
-use crate::checks::Observed;
+use super::tripwire::RECENT_NANOS;
+use crate::checks::ObservedProcess;
 use crate::coverage::Activity;
 use crate::disk::StorageJob;
 use crate::history::Op;
@@ -41,7 +41,7 @@ impl Clock {
     }
 
     /// Returns the simulated time at which the clock shows `local`.
-    fn when(&self, local: Time) -> u64 {
+    fn simulated_time_of(&self, local: Time) -> u64 {
         let ahead = u128::from(local.0.saturating_sub(self.offset));
         let delay = u64::try_from(ahead * 1_000_000 / u128::from(self.rate)).unwrap_or(u64::MAX / 2);
         self.base.saturating_add(delay) + 1
@@ -80,9 +80,9 @@ pub(super) struct Peers {
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     last_id: u64,
-    /// The pending requests, by request id.
+    /// The pending requests, by request ID.
     pub(crate) pending: BTreeMap<u64, Op>,
-    /// The ids of requests that only add load. Their replies are not checked.
+    /// The IDs of requests that only add load. Their replies are not checked.
     pub(crate) unchecked: BTreeSet<u64>,
     /// The watcher of each stream.
     pub(crate) streams: BTreeMap<u64, usize>,
@@ -109,7 +109,7 @@ pub(crate) struct Process {
     pub(super) storage: Storage,
     pub(super) peers: Peers,
     pub(crate) calls: Calls,
-    pub(crate) observed: Observed,
+    pub(crate) observed: ObservedProcess,
     /// The node has reported that no peer has an entry that its damaged log needs.
     pub(crate) is_unrepairable: bool,
     /// When the process last started each activity that has no duration in the simulation.
@@ -127,7 +127,7 @@ impl Process {
     pub(crate) fn schedule_wakeup(&mut self, world: &mut World) {
         let Some(wakeup) = self.node.next_wakeup() else { return };
         let (member, now, event_loop) = (self.member, world.now, &mut self.event_loop);
-        let at = self.clock.when(wakeup.at);
+        let at = self.clock.simulated_time_of(wakeup.at);
         event_loop.overdue = if at > now { 0 } else { event_loop.overdue + 1 };
         if event_loop.overdue > OVERDUE_MAX {
             let problem =
@@ -158,7 +158,7 @@ impl Process {
         }];
         let mut add = |active: bool, activity: Activity| activities.extend(active.then_some(activity));
         let job = self.storage.storage_jobs.front();
-        add(now < self.started + RECENT, Activity::Starting);
+        add(now < self.started + RECENT_NANOS, Activity::Starting);
         add(!self.storage.log_jobs.is_empty(), Activity::Appending);
         add(matches!(job, Some(StorageJob::Flush { .. })), Activity::Flushing);
         add(matches!(job, Some(StorageJob::Compact { .. })), Activity::Compacting);
@@ -170,7 +170,7 @@ impl Process {
         add(status.slow_watchers > 0, Activity::CatchingUpWatcher);
         add(self.calls.background_reads > 0, Activity::Reading);
         for (activity, at) in &self.recent_activities {
-            add(now < at + RECENT, *activity);
+            add(now < at + RECENT_NANOS, *activity);
         }
         activities.sort_unstable();
         activities.dedup();

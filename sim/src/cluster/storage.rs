@@ -11,7 +11,7 @@ use cairn_core::wal::Wal;
 
 use super::Cluster;
 use crate::disk::{
-    Incoming, LogJob, SimDisk, StorageJob, Store, WalDir, crash_log, crash_store, perform_log,
+    LogJob, ReceivedSnapshot, SimDisk, StorageJob, Store, WalDir, crash_log, crash_store, perform_log,
 };
 use crate::rule::Rule;
 use crate::time::SECOND;
@@ -25,7 +25,7 @@ pub(super) struct Storage {
     pub(super) log_jobs: VecDeque<LogJob>,
     pub(super) storage_jobs: VecDeque<StorageJob>,
     /// A snapshot that was received, and has not been installed or discarded yet.
-    pub(super) incoming: Option<Incoming>,
+    pub(super) incoming: Option<ReceivedSnapshot>,
     /// When the storage thread's latest report reaches the node.
     last_report: u64,
 }

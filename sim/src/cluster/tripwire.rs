@@ -9,11 +9,11 @@ use crate::time::{MS, SECOND};
 use crate::world::{FaultEvent, World};
 
 /// For this long after its start, an activity without a duration counts as being in progress.
-pub(super) const RECENT: u64 = 300 * MS;
+pub(super) const RECENT_NANOS: u64 = 300 * MS;
 /// One rare activity in this many triggers a fault.
 const TRIGGER_ONE_IN: u64 = 3;
 /// The minimum time between two triggered faults.
-const COOLDOWN: u64 = 100 * MS;
+const COOLDOWN_NANOS: u64 = 100 * MS;
 /// How long the tripwire waits for one activity before it can be armed for another.
 const ARMED_TIMEOUT: u64 = 3 * SECOND;
 
@@ -42,7 +42,8 @@ impl Tripwire {
     /// Decides whether the start of an activity triggers a fault.
     pub(super) fn observe(&mut self, world: &mut World, member: MemberId, activity: Activity) {
         let options = &world.options;
-        let is_ready = world.now >= self.last_triggered + COOLDOWN && options.fault_interval < 60 * SECOND;
+        let is_ready =
+            world.now >= self.last_triggered + COOLDOWN_NANOS && options.fault_interval < 60 * SECOND;
         let mut rng = Rng::derive(options.seed, &[0xa13d, self.faults, member, activity as u64]);
         let is_awaited = self.armed.is_some_and(|(awaited, _)| awaited == activity);
         // Only one member may be damaged at a time, so damage is reserved for the awaited activity.
@@ -50,7 +51,7 @@ impl Tripwire {
         if world.faults_enabled && is_ready && (is_awaited || !is_reserved && rng.chance(1, TRIGGER_ONE_IN)) {
             self.last_triggered = world.now;
             self.armed = self.armed.filter(|_| !is_awaited);
-            let delay = if is_awaited || rng.chance(1, 2) { 1 } else { rng.below(RECENT) };
+            let delay = if is_awaited || rng.chance(1, 2) { 1 } else { rng.below(RECENT_NANOS) };
             world.schedule(delay, FaultEvent::Targeted { member });
         }
     }

@@ -20,7 +20,7 @@ use cairn_core::wal::{Append, Damaged, LogEntry, Wal, WalError};
 
 pub use device::{Directory, Errors, SimDisk};
 pub use files::{OpenFile, WalDir};
-pub use store::{DB, Engine, Incoming, Store};
+pub use store::{DB, Engine, ReceivedSnapshot, Store};
 
 /// The maximum number of disk operations that a log job or a storage job completes before a crash interrupts
 /// it.
@@ -124,7 +124,7 @@ pub fn crash_store(
     disk: &SimDisk,
     store: &mut Store,
     job: Option<StorageJob>,
-    incoming: Option<Incoming>,
+    incoming: Option<ReceivedSnapshot>,
     rng: &mut Rng,
 ) {
     let Some(job) = job else { return };

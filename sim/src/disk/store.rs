@@ -50,7 +50,7 @@ pub enum Store {
 
 /// A snapshot that has been received.
 #[derive(Debug)]
-pub enum Incoming {
+pub enum ReceivedSnapshot {
     /// The rows, for the in-memory engine.
     Memory(MemBackend),
     /// A second database file next to the current one.
@@ -173,19 +173,19 @@ impl Store {
     ///
     /// # Errors
     /// The disk failed. The current database is unchanged.
-    pub fn receive(&self, engine: Engine, batch: &Batch) -> Result<Incoming, Fatal> {
+    pub fn receive(&self, engine: Engine, batch: &Batch) -> Result<ReceivedSnapshot, Fatal> {
         match self {
             Self::Memory(_) => {
                 let memory = MemBackend::new();
                 memory.commit(batch)?;
-                Ok(Incoming::Memory(memory))
+                Ok(ReceivedSnapshot::Memory(memory))
             }
             Self::Tree { disk, generation, .. } => {
                 let file = create_file(disk, INCOMING, *generation)?;
                 let received = TreeBackend::open(file, options(engine))?;
                 received.commit(batch)?;
                 received.seal()?;
-                Ok(Incoming::Tree(received))
+                Ok(ReceivedSnapshot::Tree(received))
             }
         }
     }
@@ -194,14 +194,14 @@ impl Store {
     ///
     /// # Errors
     /// The disk failed.
-    pub fn install(&mut self, incoming: Incoming) -> Result<(), Fatal> {
+    pub fn install(&mut self, incoming: ReceivedSnapshot) -> Result<(), Fatal> {
         match (&*self, incoming) {
-            (Self::Memory(memory), Incoming::Memory(received)) => {
+            (Self::Memory(memory), ReceivedSnapshot::Memory(received)) => {
                 memory.replace(received);
                 Ok(())
             }
-            (_, Incoming::Tree(received)) => self.swap(INCOMING, received),
-            (Self::Tree { .. }, Incoming::Memory(_)) => {
+            (_, ReceivedSnapshot::Tree(received)) => self.swap(INCOMING, received),
+            (Self::Tree { .. }, ReceivedSnapshot::Memory(_)) => {
                 Err(Fatal("the snapshot was received by another engine".to_owned()))
             }
         }

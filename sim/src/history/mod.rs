@@ -20,7 +20,7 @@ pub struct Op {
     pub client: Option<usize>,
     /// The operation's position in the history, counted from 1.
     pub number: u64,
-    /// The member, its boot number and the request id. A write has this id in the log.
+    /// The member, its boot number and the request ID. A write has this ID in the log.
     pub id: CommandId,
     /// The request.
     pub request: Request,

@@ -3,15 +3,15 @@
 
 use cairn_core::switch::End;
 
-use super::{CORRUPT_MEMBER, Checked, Faults, SOURCE, World};
+use super::{CORRUPT_MEMBER, CheckResult, Faults, SOURCE, World};
 
-pub(super) fn ensure(holds: bool, otherwise: &str) -> Checked {
+pub(super) fn ensure(holds: bool, otherwise: &str) -> CheckResult {
     if holds { Ok(()) } else { Err(otherwise.to_owned()) }
 }
 
 impl World {
     /// Runs after every request of a command.
-    pub(super) fn check_clusters(&mut self) -> Checked {
+    pub(super) fn check_clusters(&mut self) -> CheckResult {
         let writable: Vec<usize> =
             (0..self.sites.len()).filter(|site| self.sites[*site].is_writable()).collect();
         ensure(writable.len() <= 1, "two clusters accept writes")?;
@@ -34,7 +34,7 @@ impl World {
         Ok(())
     }
 
-    pub(super) fn check_lock(&mut self) -> Checked {
+    pub(super) fn check_lock(&mut self) -> CheckResult {
         let holders: Vec<_> = self.clients.iter().filter(|client| client.holds_lock(self.now)).collect();
         if self.open.is_some() && holders.iter().any(|client| client.site == SOURCE) {
             self.reached.insert("lock held at the source after the switch");
@@ -42,7 +42,7 @@ impl World {
         ensure(holders.len() <= 1, "two clients hold the lock")
     }
 
-    pub(super) fn check_end(&mut self, end: &End) -> Checked {
+    pub(super) fn check_end(&mut self, end: &End) -> CheckResult {
         self.reached.insert(match end {
             End::Open(_) => "open",
             End::NotStarted => "not started",

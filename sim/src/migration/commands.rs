@@ -10,7 +10,7 @@ use cairn_core::command::Op;
 use cairn_core::switch::{Call, Failure, LeaseReading, Next, Reply, SourceLeases, Switch};
 use cairn_core::time::Time;
 
-use super::{Checked, Faults, SOURCE, World};
+use super::{CheckResult, Faults, SOURCE, World};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -47,7 +47,7 @@ impl World {
         });
     }
 
-    pub(super) fn run_commands(&mut self) -> Checked {
+    pub(super) fn run_commands(&mut self) -> CheckResult {
         for mut command in std::mem::take(&mut self.commands) {
             let waits = command.response.is_none() && command.pending.is_some_and(|(_, end)| self.now < end);
             if waits || self.now < command.paused_until {
@@ -84,12 +84,12 @@ impl World {
             if self.rng.chance(1, 3) {
                 return;
             }
-            at = self.later(20);
+            at = self.random_time_within(20);
         }
         self.network.insert((at, request), message);
     }
 
-    pub(super) fn deliver(&mut self) -> Checked {
+    pub(super) fn deliver(&mut self) -> CheckResult {
         while let Some(entry) = self.network.first_entry().filter(|entry| entry.key().0 <= self.now) {
             let ((_, request), message) = entry.remove_entry();
             let waiting =

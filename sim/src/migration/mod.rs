@@ -39,7 +39,7 @@ const SOURCE: usize = 0;
 const CORRUPT_MEMBER: u64 = 7;
 const TICKS_PER_SECOND: u32 = 10;
 
-type Checked = Result<(), String>;
+type CheckResult = Result<(), String>;
 
 /// Runs one seed, and returns the notable situations that it reached.
 ///
@@ -48,7 +48,7 @@ type Checked = Result<(), String>;
 pub fn run(seed: u64, bug: Option<Bug>, verbose: bool) -> Result<BTreeSet<&'static str>, Violation> {
     #[cfg(feature = "planted")]
     cairn_core::planted::plant(bug);
-    assert!(bug.is_none_or(cairn_core::planted::on), "a bug needs the feature planted");
+    assert!(bug.is_none_or(cairn_core::planted::on), "an injected bug requires the feature `planted`");
     let mut world = World::new(seed, verbose);
     match world.run_faults().and_then(|()| world.recover()) {
         Ok(()) => Ok(world.reached),
@@ -74,7 +74,7 @@ struct World {
     sites: Vec<Site>,
     clients: Vec<Client>,
     commands: Vec<Command>,
-    /// Messages by arrival time and request id.
+    /// Messages by arrival time and request ID.
     network: BTreeMap<(Time, u64), Message>,
     ids: u64,
     /// The target that has opened.
@@ -113,7 +113,7 @@ impl World {
         }
     }
 
-    fn run_faults(&mut self) -> Checked {
+    fn run_faults(&mut self) -> CheckResult {
         self.run_for(3)?;
         self.faults = if self.rng.chance(1, 5) { Faults::Transient } else { Faults::All };
         if self.faults == Faults::All && self.rng.chance(1, 15) {
@@ -125,7 +125,7 @@ impl World {
         self.settle()
     }
 
-    fn recover(&mut self) -> Checked {
+    fn recover(&mut self) -> CheckResult {
         self.set_corrupt(false);
         if self.open.is_none() {
             let abort_all = self.rng.chance(1, 2);
@@ -158,7 +158,7 @@ impl World {
     }
 
     /// Runs until all commands, messages and outages have ended.
-    fn settle(&mut self) -> Checked {
+    fn settle(&mut self) -> CheckResult {
         for _ in 0..120 {
             if self.commands.is_empty() && self.network.is_empty() && self.sites.iter().all(Site::is_up) {
                 return Ok(());
@@ -168,7 +168,7 @@ impl World {
         Err("a command never ends".to_owned())
     }
 
-    fn run_for(&mut self, seconds: u32) -> Checked {
+    fn run_for(&mut self, seconds: u32) -> CheckResult {
         for _ in 0..seconds * TICKS_PER_SECOND {
             self.now = self.now + Duration::from_secs(1) / TICKS_PER_SECOND;
             self.sites.iter_mut().for_each(|site| site.tick(self.now));
@@ -196,9 +196,9 @@ impl World {
         }
     }
 
-    fn inject_fault(&mut self) -> Checked {
+    fn inject_fault(&mut self) -> CheckResult {
         let site = self.rng.below(self.sites.len() as u64) as usize;
-        let (soon, late) = (self.later(2), self.later(50));
+        let (soon, late) = (self.random_time_within(2), self.random_time_within(50));
         match (self.faults, self.rng.below(400)) {
             (Faults::None, _) => {}
             (_, 0..4) => self.sites[site].flush(),
@@ -210,7 +210,7 @@ impl World {
                 drop(self.sites[site.max(1)].migrate(MigrationOp::Clear { rows_max: u32::MAX }));
             }
             (_, 10) => self.source_leases = None,
-            (_, 11..15) => self.release_at = self.release_at.and(Some(self.later(10))),
+            (_, 11..15) => self.release_at = self.release_at.and(Some(self.random_time_within(10))),
             (_, draw @ 15..25) if self.commands.len() < 3 => self.start_command(site.max(1), draw == 15),
             _ => self.disturb_command(late),
         }
@@ -235,7 +235,7 @@ impl World {
         }
     }
 
-    fn crash(&mut self, site: usize, until: Time) -> Checked {
+    fn crash(&mut self, site: usize, until: Time) -> CheckResult {
         self.log(|| format!("cluster {site} crashes for {:?}", until.since(self.now)));
         let site = &mut self.sites[site];
         let before = (site.status(), site.state.v2().clone());
@@ -251,7 +251,7 @@ impl World {
     }
 
     /// Returns a random time within the next `seconds` seconds. Earlier times are more likely.
-    fn later(&mut self, seconds: u64) -> Time {
+    fn random_time_within(&mut self, seconds: u64) -> Time {
         let bound = (seconds * 1000) >> self.rng.below(3);
         self.now + Duration::from_millis(self.rng.below(bound))
     }

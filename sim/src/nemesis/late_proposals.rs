@@ -1,5 +1,5 @@
 //! Delivers a follower's proposals to the leader a second time, when the leader can no longer recognize them:
-//! after it has resigned, or after it has forgotten their ids.
+//! after it has resigned, or after it has forgotten their IDs.
 //!
 //! **Invariant:** only the network duplicates messages. No member sends anything that it would not send
 //! anyway.
@@ -13,7 +13,7 @@ use crate::cluster::{Cluster, LinkFault};
 use crate::time::MS;
 use crate::world::{Event, FaultEvent, World};
 
-/// The scenario with forgotten ids is used only if the leader remembers at most this many.
+/// The scenario with forgotten IDs is used only if the leader remembers at most this many.
 const REMEMBERED_MAX: usize = 10;
 const PROPOSAL: Request = Request::LeaseGrant { id: 0, ttl: 1 };
 
@@ -68,7 +68,7 @@ impl Scenario {
             let fault = if id == leader { from_leader } else { from_others };
             cluster.network.add_fault((id, follower), fault, LinkFault::Clog);
         }
-        requests.send_admin(world, cluster, follower, PROPOSAL);
+        requests.send_as_operator(world, cluster, follower, PROPOSAL);
         world.schedule(2 * round_trip, Event::Feed { member: leader, boot, input: Input::Resign });
         for (round_trips, fault) in [(4, echo), (5, from_leader), (6, from_others)] {
             world.schedule(round_trips * round_trip, FaultEvent::Heal { fault });
@@ -92,7 +92,7 @@ impl Scenario {
         let [echo, silence] = [(); 2].map(|()| world.next_id());
         cluster.network.add_fault((follower, leader), echo, LinkFault::Echo);
         for _ in 0..remembered + 2 {
-            requests.send_admin(world, cluster, follower, PROPOSAL);
+            requests.send_as_operator(world, cluster, follower, PROPOSAL);
         }
         let transfer = 2 * round_trip;
         world.schedule(

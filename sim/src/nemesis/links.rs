@@ -15,7 +15,7 @@ use crate::world::{FaultEvent, World};
 const FLOOD_ONE_IN: u64 = 4;
 const FLOOD_REQUESTS: u64 = 1500;
 
-/// Injects a network fault with the fault id `id`, and schedules its end.
+/// Injects a network fault with the fault ID `id`, and schedules its end.
 pub(super) fn inject(
     world: &mut World,
     cluster: &mut Cluster,

@@ -70,7 +70,7 @@ impl Nemesis {
             FaultEvent::RestoreSpeed { member } => cluster.slowdowns.restore(member),
             FaultEvent::RestoreSpace { member } => cluster.members[&member].disk.limit_free_space(None),
             FaultEvent::Request { member, request } => {
-                requests.send_admin(world, cluster, member, *request);
+                requests.send_as_operator(world, cluster, member, *request);
             }
             // The remaining events start or prolong a fault.
             _ if !world.faults_enabled => {}
@@ -226,7 +226,7 @@ fn inject(targets: &mut Targets<'_>, fault: Fault, member: MemberId, duration: u
 /// Requests a leadership transfer to `target`. Returns false if there is no leader.
 fn move_leader(world: &mut World, cluster: &mut Cluster, requests: &mut Requests, target: MemberId) -> bool {
     let Some(leader) = cluster.members.leader() else { return false };
-    requests.send_admin(world, cluster, leader, Request::MoveLeader { target });
+    requests.send_as_operator(world, cluster, leader, Request::MoveLeader { target });
     cluster.note_activity(world, leader, Activity::TransferringLeadership);
     true
 }

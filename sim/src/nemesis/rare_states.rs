@@ -49,13 +49,13 @@ pub(super) fn provoke(targets: &mut Targets<'_>, number: u64) {
     world.trace.record(|recorded| recorded.fault_numbers.push(number));
     match activity {
         Activity::Defragmenting => {
-            requests.send_admin(world, cluster, member, Request::Defragment);
+            requests.send_as_operator(world, cluster, member, Request::Defragment);
         }
         Activity::TransferringLeadership => {
             move_leader(world, cluster, requests, member);
         }
         Activity::ExpiringLease => {
-            requests.send_admin(world, cluster, member, Request::LeaseGrant { id: 0, ttl: 1 });
+            requests.send_as_operator(world, cluster, member, Request::LeaseGrant { id: 0, ttl: 1 });
         }
         Activity::NoSpace => {
             cluster.members[&member].disk.limit_free_space(Some(0));

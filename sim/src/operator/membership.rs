@@ -76,7 +76,7 @@ fn remove_leader_of_two(
     cluster.slowdowns.slow_disk(other, DiskSpeed::Slow);
     world.schedule(3 * SECOND, FaultEvent::RestoreSpeed { member: other });
     cluster.note_activity(world, leader, Activity::ChangingMembership);
-    requests.send_admin(world, cluster, other, Request::MemberRemove { id: leader });
+    requests.send_as_operator(world, cluster, other, Request::MemberRemove { id: leader });
 }
 
 /// Sends a membership change to a random running member.
@@ -90,6 +90,6 @@ pub(super) fn request_change(
         cluster.note_activity(world, id, Activity::ChangingMembership);
     }
     if let Some(id) = cluster.members.pick_running(&mut world.fault_rng) {
-        requests.send_admin(world, cluster, id, request);
+        requests.send_as_operator(world, cluster, id, request);
     }
 }

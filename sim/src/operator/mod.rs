@@ -141,7 +141,7 @@ fn disarm_alarms(world: &mut World, cluster: &mut Cluster, requests: &mut Reques
             alarm: Some(alarm.alarm),
         };
         if let Some(id) = cluster.members.pick_running(&mut world.fault_rng) {
-            requests.send_admin(world, cluster, id, Request::Alarm(request));
+            requests.send_as_operator(world, cluster, id, Request::Alarm(request));
         }
     }
 }

@@ -22,6 +22,6 @@ pub(super) fn advance(world: &mut World, cluster: &mut Cluster, requests: &mut R
         }
     }
     if let Some(&id) = cluster.members.running().first() {
-        requests.send_admin(world, cluster, id, Request::EnableFeature(Feature::V2));
+        requests.send_as_operator(world, cluster, id, Request::EnableFeature(Feature::V2));
     }
 }

@@ -13,7 +13,7 @@ use crate::random::pick;
 /// The allowance per iteration for work that has no limit of its own: membership, timers and messages.
 const WORK_SPARE: u64 = 40_000;
 /// The number of client reads that one iteration may serve.
-const READS: u64 = 10;
+const READS_PER_ITERATION: u64 = 10;
 
 /// The limits of a run. Fields without a comment are passed to each node's [`Config`].
 #[derive(Clone, Debug)]
@@ -90,7 +90,7 @@ impl Limits {
         // Reading a byte costs 1/128 unit, see `cairn_core::work`.
         let window = (self.request_bytes_max + (512 << 10)) as u64 / 128;
         let read = 1_000 + 40 * inline_rows_max as u64;
-        WORK_SPARE + 2 * self.slice_work_max + 4 * window + READS * read
+        WORK_SPARE + 2 * self.slice_work_max + 4 * window + READS_PER_ITERATION * read
     }
 
     /// Applies the limits to a node's configuration.

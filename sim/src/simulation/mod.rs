@@ -117,8 +117,8 @@ impl Simulation {
     }
 
     /// Sends a request to a member as the operator, and returns the operation's number.
-    fn send_admin(&mut self, id: MemberId, request: Request) -> u64 {
-        self.requests.send_admin(&mut self.world, &mut self.cluster, id, request)
+    fn send_as_operator(&mut self, id: MemberId, request: Request) -> u64 {
+        self.requests.send_as_operator(&mut self.world, &mut self.cluster, id, request)
     }
 
     fn damage_policy(&self) -> DamagePolicy {

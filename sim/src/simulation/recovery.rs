@@ -86,7 +86,8 @@ fn wait_for_catch_up(sim: &mut Simulation, healthy: &BTreeSet<MemberId>) -> Resu
         let leader = statuses.values().find(|status| status.role == Role::Leader);
         let is_listed = |id| leader.is_none_or(|leader| leader.members.iter().any(|member| member.id == id));
         let among = |id| healthy.contains(&id) && is_listed(id);
-        let Some(obstacle) = convergence::obstacle(&statuses, sim.checks.raft.commit_index(), among) else {
+        let Some(obstacle) = convergence::find_obstacle(&statuses, sim.checks.raft.commit_index(), among)
+        else {
             return Ok(());
         };
         if sim.world.now >= deadline {
@@ -100,8 +101,11 @@ fn wait_for_catch_up(sim: &mut Simulation, healthy: &BTreeSet<MemberId>) -> Resu
 fn wait_for_convergence(sim: &mut Simulation, deadline: u64) -> Result<(), Violation> {
     loop {
         sim.run_for(100 * MS)?;
-        match convergence::obstacle(&sim.cluster.members.statuses(), sim.checks.raft.commit_index(), |_| true)
-        {
+        match convergence::find_obstacle(
+            &sim.cluster.members.statuses(),
+            sim.checks.raft.commit_index(),
+            |_| true,
+        ) {
             None => return Ok(()),
             Some(obstacle) if sim.world.now >= deadline => return Rule::Liveness.fail(obstacle),
             Some(_) => {}
@@ -119,11 +123,11 @@ fn return_to_new_leader(sim: &mut Simulation) -> Result<(), Violation> {
     // A paused member keeps its connections, so the leader allows the membership change.
     sim.cluster.pause(away.member_id);
     let peer_urls = vec!["http://10.0.1.1:2380".to_owned()];
-    sim.send_admin(leader, Request::MemberAdd { peer_urls, is_learner: false, unix_seconds: 1 });
+    sim.send_as_operator(leader, Request::MemberAdd { peer_urls, is_learner: false, unix_seconds: 1 });
     sim.run_for(5 * SECOND)?;
     let joined = sim.cluster.members.statuses().into_keys().find(|id| !before.contains_key(id));
     if let (Some(leader), Some(target)) = (sim.cluster.members.leader(), joined) {
-        sim.send_admin(leader, Request::MoveLeader { target });
+        sim.send_as_operator(leader, Request::MoveLeader { target });
         sim.run_for(2 * SECOND)?;
     }
     // The member restarts without the messages that arrived during the pause.
@@ -154,7 +158,7 @@ fn check_final_state(sim: &mut Simulation) -> Result<(), Violation> {
     if sim.world.options.auth_clients > 0 {
         for request in auth_reads(sim.checks.model.auth.latest()) {
             for &id in &ids {
-                sim.send_admin(id, Request::Auth(request.clone()));
+                sim.send_as_operator(id, Request::Auth(request.clone()));
             }
         }
     }
@@ -162,7 +166,7 @@ fn check_final_state(sim: &mut Simulation) -> Result<(), Violation> {
     let tree = V2Request::Get { path, recursive: true, quorum: false, now: unix(sim.world.now) };
     let reads = [Request::HashKv { revision: 0 }, Request::Range(all_keys()), Request::V2(tree)];
     let sent: Vec<_> =
-        ids.iter().map(|&id| (id, reads.clone().map(|read| sim.send_admin(id, read)))).collect();
+        ids.iter().map(|&id| (id, reads.clone().map(|read| sim.send_as_operator(id, read)))).collect();
     sim.run_for(10 * SECOND)?;
 
     let model = &sim.checks.model;
@@ -170,7 +174,7 @@ fn check_final_state(sim: &mut Simulation) -> Result<(), Violation> {
     let mut hashes = BTreeSet::new();
     for (id, numbers) in sent {
         let [Some(hash), Some(keys), Some(tree)] =
-            numbers.map(|number| sim.requests.take_admin_reply(number))
+            numbers.map(|number| sim.requests.take_operator_reply(number))
         else {
             return Rule::Liveness.fail(format!("{id:x} does not reply at the end of the run"));
         };

@@ -128,7 +128,7 @@ impl Claim {
 pub struct Lock(Claim);
 
 /// The number of writes while a client holds the lock.
-const WRITES: u64 = 2;
+const WRITES_PER_HOLD: u64 = 2;
 
 impl Script for Lock {
     fn next(&mut self, generator: &mut Generator<'_>) -> Request {
@@ -136,6 +136,6 @@ impl Script for Lock {
     }
 
     fn complete(&mut self, completion: Completion<'_>, history: &mut ScriptHistory) {
-        self.0.complete(completion, WRITES, &mut history.lock);
+        self.0.complete(completion, WRITES_PER_HOLD, &mut history.lock);
     }
 }

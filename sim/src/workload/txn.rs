@@ -36,7 +36,7 @@ fn compare(generator: &mut Generator<'_>) -> Compare {
     Compare { result, target, key: generator.key(), range_end: bytes::Bytes::new() }
 }
 
-/// Returns a lease id, usually 0. Lease 7 was not granted, so it must make the whole transaction fail.
+/// Returns a lease ID, usually 0. Lease 7 was not granted, so it must make the whole transaction fail.
 fn lease(generator: &mut Generator<'_>) -> i64 {
     match generator.rng.below(24) {
         0 => 7,

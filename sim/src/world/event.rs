@@ -56,7 +56,7 @@ pub(crate) enum Event {
     Fault(FaultEvent),
 }
 
-/// An event that the nemesis handles. `fault` is the id that heals a network fault.
+/// An event that the nemesis handles. `fault` is the ID that heals a network fault.
 #[derive(Debug)]
 pub(crate) enum FaultEvent {
     /// Injects a random fault.

@@ -7,7 +7,7 @@ use super::Event;
 
 /// A heap entry. Events are large, so they are stored outside the heap, in `slot`.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct Scheduled {
+struct HeapEntry {
     at: u64,
     seq: u64,
     slot: usize,
@@ -15,7 +15,7 @@ struct Scheduled {
 
 #[derive(Default)]
 pub(crate) struct Queue {
-    heap: BinaryHeap<Reverse<Scheduled>>,
+    heap: BinaryHeap<Reverse<HeapEntry>>,
     events: Vec<Option<Event>>,
     free: Vec<usize>,
     seq: u64,
@@ -29,7 +29,7 @@ impl Queue {
             self.events.push(None);
         }
         self.events[slot] = Some(event);
-        self.heap.push(Reverse(Scheduled { at, seq: self.seq, slot }));
+        self.heap.push(Reverse(HeapEntry { at, seq: self.seq, slot }));
     }
 
     /// Moves the matching events that are due after `at` to that time.

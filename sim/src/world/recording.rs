@@ -13,7 +13,7 @@ use crate::options::OpId;
 
 /// The contents of a [`Recording`].
 #[derive(Debug, Default)]
-pub(crate) struct Recorded {
+pub(crate) struct RecordedData {
     /// The time of the last line.
     pub(crate) now: u64,
     pub(crate) lines: Vec<String>,
@@ -21,7 +21,7 @@ pub(crate) struct Recorded {
     pub(crate) marks: Vec<Mark>,
     /// The history. Operation `n` is at index `n - 1`.
     pub(crate) operations: Vec<Operation>,
-    /// The id and name of each member.
+    /// The ID and name of each member.
     pub(crate) members: Vec<(u64, String)>,
     /// The name and disk of each member.
     pub(crate) disks: Vec<(String, SimDisk)>,
@@ -34,15 +34,15 @@ pub(crate) struct Recorded {
 
 /// A shared handle to the recorded data.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Recording(Arc<Mutex<Recorded>>);
+pub(crate) struct Recording(Arc<Mutex<RecordedData>>);
 
 impl Recording {
-    pub(crate) fn with<T>(&self, body: impl FnOnce(&mut Recorded) -> T) -> T {
+    pub(crate) fn with<T>(&self, body: impl FnOnce(&mut RecordedData) -> T) -> T {
         body(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-impl Recorded {
+impl RecordedData {
     pub(crate) fn add_member(&mut self, id: u64, name: &str, disk: &SimDisk) {
         self.members.push((id, name.to_owned()));
         self.disks.push((name.to_owned(), disk.clone()));

@@ -3,7 +3,7 @@
 //! **Invariant:** every step is hashed in order, so two runs with equal hashes behaved identically. Printing
 //! and recording never change the hash.
 
-use super::recording::{Recorded, Recording};
+use super::recording::{RecordedData, Recording};
 
 /// The kind of a step. The numbers are part of the hash.
 #[derive(Clone, Copy, Debug)]
@@ -72,7 +72,7 @@ impl Trace {
     }
 
     /// Updates the recording, if there is one.
-    pub(crate) fn record(&self, update: impl FnOnce(&mut Recorded)) {
+    pub(crate) fn record(&self, update: impl FnOnce(&mut RecordedData)) {
         if let Some(recording) = &self.recording {
             recording.with(update);
         }

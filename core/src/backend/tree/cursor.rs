@@ -78,7 +78,7 @@ impl<'a> Cursor<'a> {
             *at += 1;
             if child.level() == 0 {
                 if self.previous.replace(child.clone()).is_some_and(|leaf| leaf.key(0) >= child.key(0)) {
-                    return Err(invalid(pointer.block, "its keys are out of order"));
+                    return Err(invalid(pointer.block, "keys are out of order"));
                 }
                 return Ok(Some((child, 0)));
             }

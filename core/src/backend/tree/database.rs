@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use super::edit::Edit;
 use super::head::Head;
 use super::node::BLOCK;
-use super::pages::{HEADS, Pages, damaged, invalid};
+use super::pages::{HEAD_BLOCKS, Pages, damaged, invalid};
 use super::space::{Extent, Space};
 use super::{TreeOptions, lock};
 use crate::backend::{Batch, Size};
@@ -16,7 +16,7 @@ use crate::disk::DiskFile;
 
 /// The last commit, and the earlier commits that views still read.
 #[derive(Debug)]
-pub(super) struct Committed {
+pub(super) struct CommitState {
     pub(super) head: Head,
     /// The blocks that the last commit references.
     needs: Arc<Space>,
@@ -46,7 +46,7 @@ struct Writer {
 pub(super) struct Database {
     pub(super) pages: Pages,
     pub(super) options: TreeOptions,
-    pub(super) committed: Mutex<Committed>,
+    pub(super) committed: Mutex<CommitState>,
     writer: Mutex<Writer>,
     blocks: AtomicU64,
     blocks_in_use: AtomicU64,
@@ -59,8 +59,8 @@ impl Database {
         let len = file.len()?;
         // Decide by length, not by content: a bad read must not turn an existing database into an empty one.
         if len == 0 {
-            file.set_len(u64::from(HEADS) * BLOCK as u64)?;
-            let head = Head { number: 1, blocks: HEADS, ..Head::default() };
+            file.set_len(u64::from(HEAD_BLOCKS) * BLOCK as u64)?;
+            let head = Head { number: 1, blocks: HEAD_BLOCKS, ..Head::default() };
             let database = Self::new(Pages::new(file, options.cache_bytes), options, head, None)?;
             // The second head is written before the first commit.
             database.write_head(&mut lock(&database.writer), &head)?;
@@ -69,7 +69,7 @@ impl Database {
         let (head, damaged_head) = Head::find(&*file)?;
         let needed = u64::from(head.blocks) * BLOCK as u64;
         if len < needed {
-            let text = format!("the file is truncated: it has {len} bytes and had {needed}");
+            let text = format!("the file is truncated: found {len} bytes, expected {needed}");
             return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
         }
         let pages = Pages::new(file, options.cache_bytes);
@@ -101,11 +101,11 @@ impl Database {
             None => {
                 let mut space = Space::default();
                 space.grow(head.blocks);
-                space.allocate(HEADS);
+                space.allocate(HEAD_BLOCKS);
                 space
             }
         };
-        if !space.is_all_used((0, HEADS)) || space.exceeds_file() {
+        if !space.is_all_used((0, HEAD_BLOCKS)) || space.exceeds_file() {
             return Err(invalid(
                 head.map.map_or(0, |map| map.block),
                 "the map of used blocks does not fit the file",
@@ -115,7 +115,7 @@ impl Database {
         let database = Self {
             pages,
             options,
-            committed: Mutex::new(Committed { head, needs, views: BTreeMap::new() }),
+            committed: Mutex::new(CommitState { head, needs, views: BTreeMap::new() }),
             blocks: AtomicU64::default(),
             blocks_in_use: AtomicU64::default(),
             writer: Mutex::new(Writer {
@@ -145,7 +145,7 @@ impl Database {
     /// Returns the last commit and protects its blocks until [`Database::release`].
     pub(super) fn pin(&self) -> Head {
         let mut committed = lock(&self.committed);
-        let Committed { head, needs, views } = &mut *committed;
+        let CommitState { head, needs, views } = &mut *committed;
         views.entry(head.number).or_insert_with(|| (0, needs.clone())).0 += 1;
         *head
     }

@@ -9,7 +9,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use super::node::{BLOCK, Child, Encoder, HEAD, Node, Pointer, Split, node_blocks, row_len, separator};
+use super::node::{
+    BLOCK, Child, Encoder, KEY_HEAD_BYTES, Node, Pointer, Split, node_blocks, row_len, separator,
+};
 use super::pages::{Pages, check_level, invalid};
 use super::space::{Extent, Space};
 use crate::backend::Table;
@@ -83,7 +85,7 @@ impl<'c> Run<'c> {
     }
 
     /// Adds unchanged rows from the old leaf that is being merged.
-    fn keep(&mut self, leaf: &Node, rows: Range<usize>) {
+    fn keep_rows(&mut self, leaf: &Node, rows: Range<usize>) {
         if !rows.is_empty() {
             self.rows += rows.len();
             self.bytes += leaf.items(rows.clone()).len();
@@ -98,7 +100,7 @@ impl<'c> Run<'c> {
             let (_, key, value) = &self.changes[number];
             let (at, replaced) = leaf.as_ref().map_or((0, false), |leaf| leaf.search(next, key));
             if let Some(leaf) = &leaf {
-                self.keep(leaf, next..at);
+                self.keep_rows(leaf, next..at);
             }
             if let Some(value) = value {
                 self.rows += 1;
@@ -108,7 +110,7 @@ impl<'c> Run<'c> {
             next = at + usize::from(replaced);
         }
         if let Some(leaf) = leaf {
-            self.keep(&leaf, next..leaf.len());
+            self.keep_rows(&leaf, next..leaf.len());
             if self.pieces[before..].iter().any(|piece| matches!(piece, Piece::Old { .. })) {
                 self.old.push(leaf);
             }
@@ -247,7 +249,10 @@ impl<'a> Edit<'a> {
         while next < branch.len() {
             let changed = if done < changes.end { branch.child_of(&all[done].1) } else { branch.len() };
             if changed < next {
-                return Err(invalid(branch.pointer(changed).block, "its parent's keys are out of order"));
+                return Err(invalid(
+                    branch.pointer(changed).block,
+                    "the parent node's keys are out of order",
+                ));
             }
             for at in next..changed {
                 let child = branch.child(at);
@@ -296,7 +301,7 @@ impl<'a> Edit<'a> {
         if level == 0 {
             self.write_leaves(run, dense, nodes)?;
         } else {
-            let lens = run.children.iter().map(|child| child.len() + HEAD);
+            let lens = run.children.iter().map(|child| child.len() + KEY_HEAD_BYTES);
             for range in (Split { dense, items_min: 2 }).apply(lens) {
                 let children = &run.children[range];
                 let at = self.write_branch(level, children)?;
@@ -401,7 +406,7 @@ impl<'a> Edit<'a> {
         let mut needs = self.space.clone();
         for extent in waiting.chain(&self.freed) {
             if !needs.is_all_used(*extent) {
-                return Err(invalid(extent.0, "it is referenced twice, or marked as free"));
+                return Err(invalid(extent.0, "the block is referenced twice or is marked as free"));
             }
             needs.free(*extent);
         }

@@ -8,7 +8,7 @@
 use std::io;
 
 use super::node::{BLOCK, Pointer, u32_at};
-use super::pages::{HEADS, read_exact};
+use super::pages::{HEAD_BLOCKS, read_exact};
 use crate::backend::Table;
 use crate::disk::{DiskFile, SECTOR};
 
@@ -21,12 +21,12 @@ const FORMAT_BASE: u32 = 2;
 const FORMAT_ALL_TABLES: u32 = 3;
 const LEN: usize = SECTOR as usize;
 /// The offsets of the two copies within the block.
-const COPIES: [usize; 2] = [0, BLOCK / 2];
-const NUMBER: usize = 12;
-const BLOCKS: usize = 20;
-const MAP: usize = 24;
-const ROOTS: usize = MAP + Pointer::LEN;
-const SUM: usize = LEN - 4;
+const COPY_OFFSETS: [usize; 2] = [0, BLOCK / 2];
+const NUMBER_OFFSET: usize = 12;
+const BLOCKS_OFFSET: usize = 20;
+const MAP_OFFSET: usize = 24;
+const ROOTS_OFFSET: usize = MAP_OFFSET + Pointer::LEN;
+const CHECKSUM_OFFSET: usize = LEN - 4;
 
 /// The description of one commit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,12 +44,12 @@ pub(super) struct Head {
 
 fn pointer(bytes: &[u8], at: usize) -> Option<Pointer> {
     // Nodes never occupy the head blocks, so such a pointer means "none".
-    Some(Pointer::from_bytes(&bytes[at..at + Pointer::LEN])).filter(|pointer| pointer.block >= HEADS)
+    Some(Pointer::from_bytes(&bytes[at..at + Pointer::LEN])).filter(|pointer| pointer.block >= HEAD_BLOCKS)
 }
 
 /// Returns whether a file has this engine's format, even if the file is damaged.
 pub fn is_database(file: &dyn DiskFile) -> bool {
-    COPIES.into_iter().flat_map(|copy| [copy, BLOCK + copy]).any(|offset| {
+    COPY_OFFSETS.into_iter().flat_map(|copy| [copy, BLOCK + copy]).any(|offset| {
         let mut magic = [0; MAGIC.len()];
         read_exact(file, offset as u64, &mut magic).is_ok() && magic == MAGIC
     })
@@ -68,7 +68,7 @@ impl Head {
 
     /// Returns the newer copy of the head in the block at `start`. The copies can differ after a crash.
     fn read_slot(file: &dyn DiskFile, start: usize) -> io::Result<Self> {
-        let [first, second] = COPIES.map(|copy| {
+        let [first, second] = COPY_OFFSETS.map(|copy| {
             let (offset, mut sector) = ((start + copy) as u64, [0; LEN]);
             read_exact(file, offset, &mut sector)?;
             let head = Self::from_bytes(&sector, offset).and_then(|head| {
@@ -88,12 +88,12 @@ impl Head {
 
     /// Returns the file offset of this head's block.
     pub(super) fn offset(&self) -> u64 {
-        self.number % u64::from(HEADS) * BLOCK as u64
+        self.number % u64::from(HEAD_BLOCKS) * BLOCK as u64
     }
 
     pub(super) fn to_block(self) -> [u8; BLOCK] {
         let mut block = [0; BLOCK];
-        COPIES.iter().for_each(|copy| block[*copy..copy + LEN].copy_from_slice(&self.to_bytes()));
+        COPY_OFFSETS.iter().for_each(|copy| block[*copy..copy + LEN].copy_from_slice(&self.to_bytes()));
         block
     }
 
@@ -101,16 +101,16 @@ impl Head {
         let mut bytes = [0; LEN];
         bytes[..8].copy_from_slice(&MAGIC);
         let format = if self.all_tables { FORMAT_ALL_TABLES } else { FORMAT_BASE };
-        bytes[8..NUMBER].copy_from_slice(&format.to_le_bytes());
-        bytes[NUMBER..BLOCKS].copy_from_slice(&self.number.to_le_bytes());
-        bytes[BLOCKS..MAP].copy_from_slice(&self.blocks.to_le_bytes());
+        bytes[8..NUMBER_OFFSET].copy_from_slice(&format.to_le_bytes());
+        bytes[NUMBER_OFFSET..BLOCKS_OFFSET].copy_from_slice(&self.number.to_le_bytes());
+        bytes[BLOCKS_OFFSET..MAP_OFFSET].copy_from_slice(&self.blocks.to_le_bytes());
         for (at, pointer) in [self.map].iter().chain(&self.roots).enumerate() {
             if let Some(pointer) = pointer {
-                bytes[MAP + at * Pointer::LEN..][..Pointer::LEN].copy_from_slice(&pointer.to_bytes());
+                bytes[MAP_OFFSET + at * Pointer::LEN..][..Pointer::LEN].copy_from_slice(&pointer.to_bytes());
             }
         }
-        let sum = crc32fast::hash(&bytes[..SUM]);
-        bytes[SUM..].copy_from_slice(&sum.to_le_bytes());
+        let sum = crc32fast::hash(&bytes[..CHECKSUM_OFFSET]);
+        bytes[CHECKSUM_OFFSET..].copy_from_slice(&sum.to_le_bytes());
         bytes
     }
 
@@ -126,24 +126,23 @@ impl Head {
         let format = u32_at(bytes, 8);
         if ![FORMAT_BASE, FORMAT_ALL_TABLES].contains(&format) {
             return Err(format!(
-                "the file says at offset {} that its format is {format}, and this program reads formats \
-                 {FORMAT_BASE} and {FORMAT_ALL_TABLES} only",
+                "unsupported format {format} at offset {} (supported: {FORMAT_BASE}, {FORMAT_ALL_TABLES})",
                 offset + 8
             ));
         }
-        let (found, expected) = (crc32fast::hash(&bytes[..SUM]), u32_at(bytes, SUM));
+        let (found, expected) = (crc32fast::hash(&bytes[..CHECKSUM_OFFSET]), u32_at(bytes, CHECKSUM_OFFSET));
         if found != expected {
             return Err(format!(
                 "the head at offset {offset} of the file is damaged: its checksum is {found:08x}, not {expected:08x}"
             ));
         }
         let mut number = [0; 8];
-        number.copy_from_slice(&bytes[NUMBER..BLOCKS]);
+        number.copy_from_slice(&bytes[NUMBER_OFFSET..BLOCKS_OFFSET]);
         let mut head = Self {
             number: u64::from_le_bytes(number),
-            blocks: u32_at(bytes, BLOCKS),
+            blocks: u32_at(bytes, BLOCKS_OFFSET),
             all_tables: format == FORMAT_ALL_TABLES,
-            map: pointer(bytes, MAP),
+            map: pointer(bytes, MAP_OFFSET),
             ..Self::default()
         };
         if head.number > u64::MAX / 2 {
@@ -152,7 +151,7 @@ impl Head {
             ));
         }
         for (at, root) in head.roots.iter_mut().enumerate() {
-            *root = pointer(bytes, ROOTS + at * Pointer::LEN);
+            *root = pointer(bytes, ROOTS_OFFSET + at * Pointer::LEN);
         }
         Ok(head)
     }

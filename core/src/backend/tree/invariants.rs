@@ -1,7 +1,7 @@
 //! A consistency check of the whole database, for tests.
 
 use super::node::{BLOCK, Pointer};
-use super::pages::HEADS;
+use super::pages::HEAD_BLOCKS;
 use super::pages::Pages;
 use super::{TreeBackend, lock};
 use crate::backend::Backend;
@@ -16,7 +16,7 @@ impl TreeBackend {
         let database = self.database();
         let head = lock(&database.committed).head;
         let trees = head.roots.into_iter().flatten().map(|root| count_blocks(&database.pages, root, None));
-        let blocks = HEADS + head.map.map_or(0, |map| map.blocks) + trees.sum::<u32>();
+        let blocks = HEAD_BLOCKS + head.map.map_or(0, |map| map.blocks) + trees.sum::<u32>();
         assert_eq!(u64::from(blocks) * BLOCK as u64, self.size().in_use);
     }
 }

@@ -25,17 +25,17 @@ use bytes::{Bytes, BytesMut};
 
 /// The file's unit of writing and allocation.
 pub(super) const BLOCK: usize = 4096;
-const HEADER: usize = 8;
-const SLOT: usize = 2;
-const WIDE_SLOT: usize = 4;
+const HEADER_BYTES: usize = 8;
+const SLOT_BYTES: usize = 2;
+const WIDE_SLOT_BYTES: usize = 4;
 /// The size of the key head in a branch's slot.
-pub(super) const HEAD: usize = 4;
+pub(super) const KEY_HEAD_BYTES: usize = 4;
 /// Set in the first byte of a wide node.
-const WIDE: u8 = 0x80;
+const FLAG_WIDE: u8 = 0x80;
 /// Replaces a key length that does not fit in two bytes.
 const LARGE_KEY: u16 = u16::MAX;
 /// A row larger than this gets its own leaf.
-const LARGE: usize = 2 * BLOCK;
+const LARGE_ROW_BYTES: usize = 2 * BLOCK;
 
 /// A node's location and expected checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -84,8 +84,8 @@ pub(super) fn u32_at(bytes: &[u8], at: usize) -> u32 {
 
 /// Returns the first bytes of a key as an integer with the same order.
 fn head(key: &[u8]) -> u32 {
-    let mut head = [0; HEAD];
-    let len = key.len().min(HEAD);
+    let mut head = [0; KEY_HEAD_BYTES];
+    let len = key.len().min(KEY_HEAD_BYTES);
     head[..len].copy_from_slice(&key[..len]);
     u32::from_be_bytes(head)
 }
@@ -124,7 +124,7 @@ impl Node {
     /// Verifies and wraps the node in `blocks`, which must contain at least one block.
     pub(super) fn check(blocks: Bytes, sum: u32) -> Result<Self, Damage> {
         let len = u32_at(&blocks, 4) as usize;
-        let used = blocks.get(..len).filter(|used| used.len() > HEADER);
+        let used = blocks.get(..len).filter(|used| used.len() > HEADER_BYTES);
         let found = crc32fast::hash(used.unwrap_or(&blocks));
         if used.is_none() || found != sum {
             return Err(Damage::Checksum(found));
@@ -137,7 +137,7 @@ impl Node {
     fn is_in_bounds(&self) -> bool {
         let (count, is_leaf) = (self.len(), self.level() == 0);
         let used = &self.0[..self.start(count)];
-        let mut start = HEADER + count * slot_len(used[0]);
+        let mut start = HEADER_BYTES + count * slot_len(used[0]);
         if count == 0 || start > used.len() || self.start(0) != start {
             return false;
         }
@@ -166,7 +166,7 @@ impl Node {
 
     /// Returns the height above the leaves, which have level 0.
     pub(super) fn level(&self) -> u8 {
-        self.0[0] & !WIDE
+        self.0[0] & !FLAG_WIDE
     }
 
     /// Returns the number of rows or children, which is never 0.
@@ -182,8 +182,8 @@ impl Node {
         if at == self.len() {
             return u32_at(&self.0, 4) as usize;
         }
-        let slot = HEADER + at * slot_len(self.0[0]);
-        if self.0[0] & WIDE == 0 {
+        let slot = HEADER_BYTES + at * slot_len(self.0[0]);
+        if self.0[0] & FLAG_WIDE == 0 {
             usize::from(u16_at(&self.0, slot))
         } else {
             u32_at(&self.0, slot) as usize
@@ -250,10 +250,10 @@ impl Node {
         }
         let head = head(&key[prefix.len()..]);
         let slot_len = slot_len(self.0[0]);
-        let slots = &self.0[HEADER..HEADER + children * slot_len];
+        let slots = &self.0[HEADER_BYTES..HEADER_BYTES + children * slot_len];
         let head_of = |child: usize| {
             let slot = &slots[child * slot_len..][..slot_len];
-            u32_at(slot, slot_len - HEAD)
+            u32_at(slot, slot_len - KEY_HEAD_BYTES)
         };
         // Find the first child with a greater key.
         let (mut low, mut high) = (1, children);
@@ -271,14 +271,14 @@ impl Node {
 
 /// Returns the slot size of a node with this first byte.
 fn slot_len(first: u8) -> usize {
-    let offset = if first & WIDE == 0 { SLOT } else { WIDE_SLOT };
-    if first & !WIDE == 0 { offset } else { offset + HEAD }
+    let offset = if first & FLAG_WIDE == 0 { SLOT_BYTES } else { WIDE_SLOT_BYTES };
+    if first & !FLAG_WIDE == 0 { offset } else { offset + KEY_HEAD_BYTES }
 }
 
 /// Returns the length and the first byte of a node whose items total `bytes`.
 fn node_len(level: u8, items: usize, bytes: usize) -> (usize, u8) {
-    let len = |first| HEADER + items * slot_len(first) + bytes;
-    let first = if len(level) <= usize::from(u16::MAX) { level } else { level | WIDE };
+    let len = |first| HEADER_BYTES + items * slot_len(first) + bytes;
+    let first = if len(level) <= usize::from(u16::MAX) { level } else { level | FLAG_WIDE };
     (len(first), first)
 }
 
@@ -304,7 +304,7 @@ impl<'a> Encoder<'a> {
         node[2..4].copy_from_slice(&count.to_le_bytes());
         let total = u32::try_from(len).expect("the request size is limited");
         node[4..8].copy_from_slice(&total.to_le_bytes());
-        Self { node, slot: HEADER, at: len - bytes }
+        Self { node, slot: HEADER_BYTES, at: len - bytes }
     }
 
     fn put(&mut self, bytes: &[u8]) {
@@ -315,7 +315,7 @@ impl<'a> Encoder<'a> {
     /// Fills the next slot with the item offset `at`.
     fn begin(&mut self, at: usize) {
         let at = (at as u32).to_le_bytes();
-        let width = if self.node[0] & WIDE == 0 { SLOT } else { WIDE_SLOT };
+        let width = if self.node[0] & FLAG_WIDE == 0 { SLOT_BYTES } else { WIDE_SLOT_BYTES };
         self.node[self.slot..self.slot + width].copy_from_slice(&at[..width]);
         self.slot += slot_len(self.node[0]);
     }
@@ -324,10 +324,12 @@ impl<'a> Encoder<'a> {
     pub(super) fn rows(&mut self, leaf: &Node, rows: Range<usize>) {
         let (from, to) = (leaf.start(rows.start), self.at);
         self.put(leaf.items(rows.clone()));
-        if (self.node[0] | leaf.0[0]) & WIDE == 0 {
-            let old = &leaf.0[HEADER + rows.start * SLOT..HEADER + rows.end * SLOT];
+        if (self.node[0] | leaf.0[0]) & FLAG_WIDE == 0 {
+            let old = &leaf.0[HEADER_BYTES + rows.start * SLOT_BYTES..HEADER_BYTES + rows.end * SLOT_BYTES];
             let new = &mut self.node[self.slot..self.slot + old.len()];
-            for (new, old) in new.as_chunks_mut::<SLOT>().0.iter_mut().zip(old.as_chunks::<SLOT>().0) {
+            for (new, old) in
+                new.as_chunks_mut::<SLOT_BYTES>().0.iter_mut().zip(old.as_chunks::<SLOT_BYTES>().0)
+            {
                 // Both offsets are below 64 KiB, so wrapping arithmetic gives the right result.
                 let offset = u16::from_le_bytes(*old).wrapping_sub(from as u16).wrapping_add(to as u16);
                 *new = offset.to_le_bytes();
@@ -354,7 +356,7 @@ impl<'a> Encoder<'a> {
     /// Writes all items of a branch.
     pub(super) fn children(&mut self, children: &[Child]) {
         let prefix = match children {
-            [_, second, .., last] => common(&second.from, &last.from).min(usize::from(u8::MAX)),
+            [_, second, .., last] => common_prefix_len(&second.from, &last.from).min(usize::from(u8::MAX)),
             _ => 0,
         };
         self.node[1] = prefix as u8;
@@ -362,7 +364,7 @@ impl<'a> Encoder<'a> {
             self.begin(self.at);
             if at > 0 {
                 let head = head(child.from.get(prefix..).unwrap_or_default()).to_le_bytes();
-                self.node[self.slot - HEAD..self.slot].copy_from_slice(&head);
+                self.node[self.slot - KEY_HEAD_BYTES..self.slot].copy_from_slice(&head);
             }
             self.put(&child.at.to_bytes());
             self.put(&child.from);
@@ -388,9 +390,9 @@ pub(super) struct Split {
 impl Split {
     /// Splits items of these sizes into nodes and returns each node's item range.
     pub(super) fn apply(&self, lens: impl Iterator<Item = usize> + Clone) -> Vec<Range<usize>> {
-        let room = BLOCK - HEADER;
+        let room = BLOCK - HEADER_BYTES;
         let (mut count, mut total) = (0, 0);
-        lens.clone().for_each(|len| (count, total) = (count + 1, total + len + SLOT));
+        lens.clone().for_each(|len| (count, total) = (count + 1, total + len + SLOT_BYTES));
         let target = if self.dense || total <= room {
             room
         } else {
@@ -398,21 +400,21 @@ impl Split {
             total.div_ceil(total.div_ceil(room / 10 * 9))
         };
         let mut nodes = Vec::with_capacity(total / target + 1);
-        let (mut first, mut size) = (0, HEADER);
+        let (mut first, mut size) = (0, HEADER_BYTES);
         for (at, len) in lens.enumerate() {
-            let len = len + SLOT;
+            let len = len + SLOT_BYTES;
             let blocks = size.div_ceil(BLOCK);
-            let full = if size > LARGE || len > LARGE {
+            let full = if size > LARGE_ROW_BYTES || len > LARGE_ROW_BYTES {
                 true
             } else if size + len <= blocks * BLOCK {
-                blocks == 1 && size - HEADER + len / 2 > target
+                blocks == 1 && size - HEADER_BYTES + len / 2 > target
             } else {
                 // Extend the node by a block if more than a quarter of it would otherwise stay empty.
                 size * 4 >= blocks * BLOCK * 3
             };
             if full && at >= first + self.items_min {
                 nodes.push(first..at);
-                (first, size) = (at, HEADER);
+                (first, size) = (at, HEADER_BYTES);
             }
             size += len;
         }
@@ -424,13 +426,13 @@ impl Split {
 }
 
 /// Returns the length of the common prefix of two keys.
-fn common(left: &[u8], right: &[u8]) -> usize {
+fn common_prefix_len(left: &[u8], right: &[u8]) -> usize {
     left.iter().zip(right).take_while(|(left, right)| left == right).count()
 }
 
 /// Returns the shortest key that is greater than `last` and at most `next`.
 pub(super) fn separator<'a>(last: &[u8], next: &'a [u8]) -> &'a [u8] {
-    &next[..next.len().min(common(last, next) + 1)]
+    &next[..next.len().min(common_prefix_len(last, next) + 1)]
 }
 
 #[cfg(test)]

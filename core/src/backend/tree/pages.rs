@@ -14,7 +14,7 @@ use super::node::{BLOCK, Damage, Node, Pointer};
 use crate::disk::DiskFile;
 
 /// The number of blocks at the start of the file that the two heads occupy.
-pub(super) const HEADS: u32 = 2;
+pub(super) const HEAD_BLOCKS: u32 = 2;
 /// The number of single-block buffers that are kept for reuse.
 const SPARE_MAX: usize = 4;
 /// The size of a larger node is checked against the file's length before memory is allocated for it.
@@ -52,7 +52,11 @@ pub(super) fn damaged(at: Pointer, found: u32) -> io::Error {
 
 /// Checks the level of the node at `at`. Levels descend by one, which rules out cycles.
 pub(super) fn check_level(at: Pointer, found: u8, expected: u8) -> io::Result<()> {
-    if found == expected { Ok(()) } else { Err(invalid(at.block, "its level does not match its parent")) }
+    if found == expected {
+        Ok(())
+    } else {
+        Err(invalid(at.block, "the node's level does not match its parent's level"))
+    }
 }
 
 #[cold]
@@ -71,8 +75,8 @@ impl Pages {
     pub(super) fn blocks(&self, at: Pointer) -> io::Result<BytesMut> {
         let too_large =
             at.blocks > UNCHECKED_BLOCKS_MAX && u64::from(at.blocks) * BLOCK as u64 > self.file.len()?;
-        if at.block < HEADS || at.blocks == 0 || too_large {
-            return Err(invalid(at.block, "the pointer to it is out of bounds"));
+        if at.block < HEAD_BLOCKS || at.blocks == 0 || too_large {
+            return Err(invalid(at.block, "the block pointer is out of bounds"));
         }
         let spare = if at.blocks == 1 { self.spare().pop() } else { None };
         let mut blocks = spare.unwrap_or_else(|| BytesMut::zeroed(at.blocks as usize * BLOCK));

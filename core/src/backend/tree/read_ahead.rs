@@ -21,7 +21,8 @@ const BLOCKS_MAX: u32 = 16;
 pub(super) struct ReadAhead {
     first: u32,
     blocks: Vec<u8>,
-    /// The number of cache misses so far. It limits the read-ahead in blocks, so short scans waste little.
+    /// The number of cache misses so far. A read fetches at most this many blocks, so short scans
+    /// waste little.
     missed: u32,
 }
 

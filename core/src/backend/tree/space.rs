@@ -4,7 +4,7 @@
 
 use super::node::BLOCK;
 
-const WORD: u32 = u64::BITS;
+const WORD_BITS: u32 = u64::BITS;
 
 /// A contiguous range of blocks: the first block and the count.
 pub(super) type Extent = (u32, u32);
@@ -38,7 +38,7 @@ impl Space {
     }
 
     pub(super) fn is_used(&self, block: u32) -> bool {
-        self.used.get((block / WORD) as usize).is_some_and(|word| word >> (block % WORD) & 1 == 1)
+        self.used.get((block / WORD_BITS) as usize).is_some_and(|word| word >> (block % WORD_BITS) & 1 == 1)
     }
 
     pub(super) fn is_all_used(&self, (first, count): Extent) -> bool {
@@ -47,7 +47,9 @@ impl Space {
 
     /// Returns whether a block past the end of the file is marked as used.
     pub(super) fn exceeds_file(&self) -> bool {
-        self.used.get((self.blocks / WORD) as usize).is_some_and(|word| word >> (self.blocks % WORD) != 0)
+        self.used
+            .get((self.blocks / WORD_BITS) as usize)
+            .is_some_and(|word| word >> (self.blocks % WORD_BITS) != 0)
     }
 
     /// Makes the next search start at the first block.
@@ -78,7 +80,7 @@ impl Space {
     pub(super) fn grow(&mut self, blocks: u32) {
         self.cursor = self.blocks;
         self.blocks = blocks;
-        self.used.resize(blocks.div_ceil(WORD) as usize, 0);
+        self.used.resize(blocks.div_ceil(WORD_BITS) as usize, 0);
     }
 
     /// Allocates `count` contiguous blocks. Returns `None` if the file must grow first.
@@ -109,19 +111,19 @@ impl Space {
     fn next(&self, from: u32, used: bool) -> Option<u32> {
         let mut at = from;
         while at < self.blocks {
-            let word = self.used[(at / WORD) as usize];
-            let wanted = (if used { word } else { !word }) >> (at % WORD);
+            let word = self.used[(at / WORD_BITS) as usize];
+            let wanted = (if used { word } else { !word }) >> (at % WORD_BITS);
             if wanted != 0 {
                 return Some(at + wanted.trailing_zeros()).filter(|at| *at < self.blocks);
             }
-            at = (at / WORD + 1) * WORD;
+            at = (at / WORD_BITS + 1) * WORD_BITS;
         }
         None
     }
 
     fn mark(&mut self, (first, count): Extent, used: bool) {
         for block in first..first + count {
-            let (word, bit) = (&mut self.used[(block / WORD) as usize], 1 << (block % WORD));
+            let (word, bit) = (&mut self.used[(block / WORD_BITS) as usize], 1 << (block % WORD_BITS));
             assert_eq!(*word & bit == 0, used, "block {block} is allocated or freed twice");
             *word ^= bit;
         }

@@ -255,7 +255,7 @@ fn foreign_truncated_and_unsupported_files_are_rejected() {
     let mut other = image;
     (0..4).for_each(|copy| other[copy * BLOCK / 2 + 8] = 1);
     let fatal = open(&disk_with(&other)).unwrap_err();
-    assert!(fatal.0.contains("its format is 1, and this program reads formats 2 and 3 only"), "{fatal}");
+    assert!(fatal.0.contains("unsupported format 1 at offset 8 (supported: 2, 3)"), "{fatal}");
 }
 
 /// A file with faults that a test can switch on and off.

@@ -49,18 +49,18 @@ fn key_of(start: Bound<&[u8]>) -> &[u8] {
 
 /// Returns the number of rows in the leaf up to the end of the range.
 fn rows_until(leaf: &Node, end: Bound<&[u8]>) -> usize {
-    let (key, with) = match end {
+    let (key, inclusive) = match end {
         Bound::Unbounded => return leaf.len(),
         Bound::Included(key) => (key, true),
         Bound::Excluded(key) => (key, false),
     };
     let (at, equal) = leaf.search(0, key);
-    at + usize::from(equal && with)
+    at + usize::from(equal && inclusive)
 }
 
 /// Copies a value so that it does not keep the whole leaf alive. A value of half a block or more is shared
 /// instead.
-fn keep(leaf: &Node, value: &[u8]) -> Bytes {
+fn copy_or_share(leaf: &Node, value: &[u8]) -> Bytes {
     if value.len() >= BLOCK / 2 { leaf.share(value) } else { Bytes::copy_from_slice(value) }
 }
 
@@ -119,7 +119,7 @@ impl Iterator for Rows<'_> {
             if *at < *until {
                 let (key, value) = leaf.row(*at);
                 *at += 1;
-                return Some(Ok((Bytes::copy_from_slice(key), keep(leaf, value))));
+                return Some(Ok((Bytes::copy_from_slice(key), copy_or_share(leaf, value))));
             }
             if *until < leaf.len() {
                 return None;
@@ -137,7 +137,7 @@ impl View for TreeView {
         let Some(root) = &self.roots[table as usize] else { return Ok(None) };
         let inspect = |leaf: &Node| {
             let (at, found) = leaf.search(0, key);
-            found.then(|| keep(leaf, leaf.row(at).1))
+            found.then(|| copy_or_share(leaf, leaf.row(at).1))
         };
         cursor::with_leaf(&self.database.pages, root, key, inspect)
             .map_err(|error| unreadable(table, "key", key, &error))

@@ -154,7 +154,7 @@ fn a_flushed_entry_needs_no_repair() {
     assert_eq!(events(&cluster, |event| matches!(event, NodeEvent::LogEntryDamaged(_))), 0);
 }
 
-/// Returns logs in which one member has a corrupt entry that the others never received, that member's id, and
+/// Returns logs in which one member has a corrupt entry that the others never received, that member's ID, and
 /// the entry's index.
 fn written_with_unreplicated_entry(commit: bool) -> (BTreeMap<u64, MemLog>, u64, u64) {
     add_unreplicated_entry(written().0, commit)

@@ -34,7 +34,10 @@ impl WatchHub {
     /// The store could not be read for `prev_kv`.
     pub fn notify(&mut self, changes: &[Change], store: &dyn HistoryReader) -> Result<(), Fatal> {
         let Some(main) = changes.first().map(|change| change.revision.main) else { return Ok(()) };
-        assert!(changes.iter().all(|change| change.revision.main == main), "one revision at a time");
+        assert!(
+            changes.iter().all(|change| change.revision.main == main),
+            "all changes must belong to one revision"
+        );
         self.revision = self.revision.max(main);
         let mut matched: BTreeMap<u32, Vec<u32>> = BTreeMap::new();
         for (i, change) in (0..).zip(changes) {
@@ -86,7 +89,7 @@ impl WatchHub {
                 && subgroup.next <= first
             {
                 subgroup.notified = revision;
-                let room = state.room(&self.options, &self.in_flight, part.bytes).min(ids.len());
+                let room = state.responses_allowed(&self.options, &self.in_flight, part.bytes).min(ids.len());
                 if room > 0 {
                     let notified = if room == ids.len() { ids.clone() } else { ids[..room].into() };
                     state.push_part(notified, revision, part, false, &mut self.in_flight);

@@ -139,7 +139,7 @@ pub(super) fn import(input: &[u8]) -> Option<Arc<MemBackend>> {
             _ => _ = rows::decode_member(row).ok()?,
         }
     }
-    for (key, value) in Auth::restored(true, 1, users, roles).rows() {
+    for (key, value) in Auth::from_parts(true, 1, users, roles).rows() {
         backend.commit(&Batch { changes: vec![(Table::Auth, key, value)] }).unwrap();
     }
     let import = Import::new(&*backend, MemoryFile::new(Vec::new()));

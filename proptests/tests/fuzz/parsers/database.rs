@@ -19,17 +19,18 @@ pub(super) const BLOCKS: Format = Format { seeds, run: |input| read_and_write(in
 const BLOCK: usize = 4096;
 const POINTER: usize = 12;
 /// In a head: the pointer to the map of used blocks. The roots follow it.
-const MAP: usize = 24;
-const WIDE: usize = 0x80;
+const MAP_OFFSET: usize = 24;
+const FLAG_WIDE: usize = 0x80;
 const KEYS: [&str; 5] = ["a", "c", "f", "n", "z"];
 
 fn pointer(block: usize) -> Vec<u8> {
     integers(&[(block, 4), (1, 4), (0, 4)])
 }
 
-/// `first` is the level, with or without [`WIDE`].
+/// `first` is the level, with or without [`FLAG_WIDE`].
 fn node(first: usize, items: &[Vec<u8>]) -> Vec<u8> {
-    let (offset, head) = (if first & WIDE == 0 { 2 } else { 4 }, if first & !WIDE == 0 { 0 } else { 4 });
+    let (offset, head) =
+        (if first & FLAG_WIDE == 0 { 2 } else { 4 }, if first & !FLAG_WIDE == 0 { 0 } else { 4 });
     let (mut at, mut slots) = (8 + items.len() * (offset + head), Vec::new());
     for item in items {
         let key = usize::from(item.get(POINTER).copied().unwrap_or(0));
@@ -60,7 +61,7 @@ fn valid(wide: usize) -> Vec<Vec<u8>> {
 }
 
 fn seeds() -> Vec<Vec<u8>> {
-    vec![join(&valid(0)), join(&valid(WIDE))]
+    vec![join(&valid(0)), join(&valid(FLAG_WIDE))]
 }
 
 /// Sets the checksum in the pointer at `at`, after those in the subtree below it.
@@ -68,8 +69,8 @@ fn repair_pointer(file: &mut [u8], at: usize, seen: &mut BTreeSet<usize>) -> Opt
     let start = integer(file.get(at..at + POINTER)?, 0, 4) * BLOCK;
     let header = file.get(start..start + 8).filter(|_| start > 0)?;
     let (first, count, len) = (usize::from(header[0]), integer(header, 2, 2), integer(header, 4, 4));
-    if first & !WIDE > 0 && seen.insert(start) {
-        let width = if first & WIDE == 0 { 2 } else { 4 };
+    if first & !FLAG_WIDE > 0 && seen.insert(start) {
+        let width = if first & FLAG_WIDE == 0 { 2 } else { 4 };
         for slot in (start + 8..start + BLOCK - width).step_by(width + 4).take(count) {
             repair_pointer(file, start + integer(file, slot, width), seen);
         }
@@ -84,11 +85,11 @@ fn file(input: &[u8]) -> impl DiskFile + use<> {
     let mut seen = BTreeSet::new();
     for head in (0..file.len()).step_by(BLOCK).take(2) {
         for table in 1..=Table::ALL.len() {
-            repair_pointer(&mut file, head + MAP + table * POINTER, &mut seen);
+            repair_pointer(&mut file, head + MAP_OFFSET + table * POINTER, &mut seen);
         }
-        let [start, len] = [0, 4].map(|at| integer(&file, head + MAP + at, 4) * BLOCK);
+        let [start, len] = [0, 4].map(|at| integer(&file, head + MAP_OFFSET + at, 4) * BLOCK);
         let sum = crc32fast::hash(file.get(start..start + len).unwrap_or_default());
-        put(&mut file, head + MAP + 8, &sum.to_le_bytes());
+        put(&mut file, head + MAP_OFFSET + 8, &sum.to_le_bytes());
         let sum = crc32fast::hash(&file[head..head + 508]);
         put(&mut file, head + 508, &sum.to_le_bytes());
         file.copy_within(head..head + 512, head + BLOCK / 2);
@@ -121,21 +122,21 @@ fn read_and_write(input: &[u8]) -> Result<(), Fatal> {
 fn invalid_databases_with_valid_checksums_are_refused() {
     // Block, offset, new bytes, expected error.
     let cases: [(usize, usize, &[u8], &str); 14] = [
-        (0, MAP + 4, &[0xff; 4], "pointer to it is out of bounds"),
-        (0, MAP + POINTER + 4, &[0], "pointer to it is out of bounds"),
+        (0, MAP_OFFSET + 4, &[0xff; 4], "block pointer is out of bounds"),
+        (0, MAP_OFFSET + POINTER + 4, &[0], "block pointer is out of bounds"),
         (2, 0, &[0xfc], "does not fit the file"),
         (2, 2, &[0xff], "does not fit the file"),
         (3, 1, &[9], "item is out of bounds"),
         (3, 0, &branch(2, &[(0, 3)]), "level does not match"),
         (3, 0, &branch(2, &[(0, 6)]), "level does not match"),
-        (4, 0, &branch(1, &[(0, 6), (b'c', 7), (b'e', 7)]), "its keys are out of order"),
+        (4, 0, &branch(1, &[(0, 6), (b'c', 7), (b'e', 7)]), "keys are out of order"),
         (4, 0, &branch(1, &[(0, 6), (b'c', 6)]), "referenced twice"),
         (4, 0, &branch(1, &[(0, 6), (b'c', 0xffff_ffff), (b'e', 8)]), "truncated"),
         (
             4,
             0,
             &[&branch(1, &[(0, 6), (b'c', 7)])[..19], b"x", &pointer(6), b"\0", &pointer(7), b"c"].concat(),
-            "parent's keys",
+            "parent node's keys",
         ),
         (6, 2, &[0], "item is out of bounds"),
         (6, 10, &[0xff; 2], "item is out of bounds"),

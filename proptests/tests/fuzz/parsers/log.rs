@@ -15,7 +15,7 @@ pub(super) const SEGMENTS: Format = Format { seeds: segment_seeds, run: open };
 pub(super) const COMMAND: Format = Format { seeds: command_seeds, run: decode };
 
 const SECTOR: usize = 512;
-const HEAD: usize = 96;
+const HEAD_BYTES: usize = 96;
 const ROW: usize = 28;
 const TAIL: usize = 36;
 const OPTIONS: WalOptions = WalOptions { segment_bytes: 7 * SECTOR as u64, fsync: false };
@@ -64,10 +64,10 @@ fn repair_batch(batch: &mut [u8], chain: [u8; 4], segment: [u8; 4]) -> Option<[u
     // A zero checksum in the input leaves the copies as they are, so that they can differ.
     let copies = batch[4] != 0;
     put(batch, 24, &[chain, segment].concat());
-    put(batch, 4, &crc(&batch[8..HEAD], &[]));
+    put(batch, 4, &crc(&batch[8..HEAD_BYTES], &[]));
     let (count, end) = (integer(batch, 36, 4), integer(batch, 40, 8).min(batch.len()));
     let trailer = end.checked_sub(count * ROW + TAIL)?;
-    let mut at = HEAD;
+    let mut at = HEAD_BYTES;
     for row in (trailer..).step_by(ROW).take(count) {
         let next = (at + 32).saturating_add(integer(batch, at + 16, 8));
         if next > trailer {
@@ -82,9 +82,9 @@ fn repair_batch(batch: &mut [u8], chain: [u8; 4], segment: [u8; 4]) -> Option<[u
         at = next;
     }
     if copies {
-        batch.copy_within(72..HEAD, end - TAIL);
+        batch.copy_within(72..HEAD_BYTES, end - TAIL);
     }
-    let chain = crc(&batch[..HEAD], &batch[trailer..end - 4]);
+    let chain = crc(&batch[..HEAD_BYTES], &batch[trailer..end - 4]);
     put(batch, end - 4, &chain);
     Some(chain)
 }
@@ -160,8 +160,8 @@ fn invalid_logs_with_valid_checksums_are_refused() {
     let snapshot = Append { log_start: Some(LogStart::default()), ..append(1, &[]) };
     let valid = written(&[append(1, &[1, 2]), snapshot]);
     let cases = [
-        ("gap between entries", 2, HEAD + 36 + 8, 7),
-        ("offset of an entry", 2, HEAD + 72 + ROW + 16, u64::MAX),
+        ("gap between entries", 2, HEAD_BYTES + 36 + 8, 7),
+        ("offset of an entry", 2, HEAD_BYTES + 72 + ROW + 16, u64::MAX),
         ("log start", 3, 48, u64::MAX),
         ("batch number", 3, 16, u64::MAX),
     ];

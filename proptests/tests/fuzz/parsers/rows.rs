@@ -1,4 +1,4 @@
-//! The rows of Cairn's database, as a starting member and reads of keys decode them.
+//! Fuzzes the decoding of database rows at startup and during reads.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use cairn_core::v2::import::read_store;
 use super::input::{join, split};
 use super::{Format, bbolt, etcd_wal};
 
-/// Pairs of parts: a table's number with a key, then a value.
+/// The input's parts alternate between a table number followed by a key, and a value.
 pub(super) const ROWS: Format = Format { seeds, run: |input| start(input).is_ok() };
 
 fn parts(backend: Arc<MemBackend>) -> Vec<Vec<u8>> {
@@ -74,5 +74,5 @@ fn contradictory_rows_are_refused() {
         row(Table::Index, b"k", &[2, 2, 2, 2, 3, 0, 3, 0, 0]),
         row(Table::History, &revision, &[1, 2, 2, 2, 3, 0, 1, b'k']),
     ];
-    assert!(error(&cycle).contains("not older"));
+    assert!(error(&cycle).contains("does not point to an older revision"));
 }

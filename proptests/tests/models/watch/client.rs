@@ -71,7 +71,7 @@ pub(super) struct Client {
     pub(super) partial: Option<WatchResponse>,
     /// Responses whose credit has not been returned to the hub.
     pub(super) unread: u32,
-    /// Ids for which a cancel was sent. A cancel can also reach a later watcher that reuses the id.
+    /// IDs for which a cancel was sent. A cancel can also reach a later watcher that reuses the ID.
     pub(super) canceled: BTreeSet<i64>,
 }
 

@@ -60,7 +60,7 @@ enum StreamOp {
         request: WatchCreateRequest,
         start_offset: Option<i64>,
     },
-    /// Cancels the watcher with the lowest id.
+    /// Cancels the watcher with the lowest ID.
     Cancel,
     RequestProgress,
     /// Returns the credit for some of the unread responses.
@@ -138,7 +138,7 @@ struct Run<'a> {
     store: Store,
     history: History,
     now: Time,
-    /// The open streams, with their ids.
+    /// The open streams, with their IDs.
     clients: Vec<(u64, Client)>,
     last_stream: u64,
     /// The result of a background read that the hub has not received yet.

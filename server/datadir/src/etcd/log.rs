@@ -109,7 +109,7 @@ fn parse_entry(data: &Bytes) -> Result<EtcdEntry, String> {
     let kind = match kind {
         0 => EtcdEntryKind::Normal,
         1 => EtcdEntryKind::ConfChange,
-        other => return Err(format!("entry {index} is of the unknown kind {other}")),
+        other => return Err(format!("entry {index} has the unknown kind {other}")),
     };
     Ok(EtcdEntry { term, index, kind, data: body })
 }
@@ -183,9 +183,9 @@ impl EtcdLog {
         for (at, name) in names.iter().enumerate() {
             let path = dir.join(name);
             let number = name.split_once('-').and_then(|(number, _)| u64::from_str_radix(number, 16).ok());
-            let number = number.ok_or_else(|| damaged(&path, "its name is not a valid segment name"))?;
+            let number = number.ok_or_else(|| damaged(&path, "the file name is not a valid segment name"))?;
             if before.is_some_and(|before| before.checked_add(1) != Some(number)) {
-                return Err(damaged(&path, "the segment before it is missing"));
+                return Err(damaged(&path, "the previous segment is missing"));
             }
             before = Some(number);
             let file = File::open(&path).map_err(|error| format!("{}: {error}", path.display()))?;
@@ -254,7 +254,7 @@ impl EtcdLog {
                 _ => {
                     return Err(damaged(
                         path,
-                        &format!("a record at offset {offset} does not agree with its checksum"),
+                        &format!("a record at offset {offset} does not match its checksum"),
                     ));
                 }
             };
@@ -302,7 +302,7 @@ impl EtcdLog {
                 let entry = parse_entry(&record.data)?;
                 self.place(entry.index, Location { term: entry.term, ..place })?;
             }
-            other => return Err(format!("a record of the unknown kind {other}")),
+            other => return Err(format!("unknown record kind {other}")),
         }
         Ok(())
     }

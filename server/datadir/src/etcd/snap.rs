@@ -55,7 +55,7 @@ impl EtcdSnap {
             _ => {}
         })?;
         if snapshot.is_empty() || crc != i64::from(crc32c::crc32c(&snapshot)) {
-            return Err("it does not agree with its checksum, or is truncated".to_owned());
+            return Err("the file does not match its checksum, or is truncated".to_owned());
         }
         let (mut store, mut index, mut term) = (Bytes::new(), 0, 0);
         let mut place = Bytes::new();
@@ -70,7 +70,9 @@ impl EtcdSnap {
             _ => {}
         })?;
         if (LogStart { index, term }) != at {
-            return Err(format!("it contains index {index} and term {term}, which do not match its name"));
+            return Err(format!(
+                "the file contains index {index} and term {term}, which do not match its name"
+            ));
         }
         Ok(Self { path: path.to_owned(), at, store })
     }

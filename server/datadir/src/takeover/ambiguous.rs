@@ -20,14 +20,14 @@ use super::plan::{Plan, minor};
 use crate::import::Source;
 
 /// The minor version from which every release has Cairn's rules.
-const STRICT: u32 = 7;
+const STRICT_MINOR_VERSION: u32 = 7;
 /// The minor version from which an alarm leaves the permission checks in place.
 const CHECKS_UNDER_ALARM: u32 = 6;
 
 /// Returns the index and a description of the first ambiguous entry.
 pub(super) fn find(plan: &Plan) -> Result<Option<(u64, &'static str)>, String> {
     let minor = minor(&plan.version);
-    if minor >= STRICT {
+    if minor >= STRICT_MINOR_VERSION {
         return Ok(None);
     }
     let source = Source::open(&plan.database)?;
@@ -35,7 +35,7 @@ pub(super) fn find(plan: &Plan) -> Result<Option<(u64, &'static str)>, String> {
     for index in plan.start.index + 1..=plan.last() {
         commands.extend(plan.commands.command(index)?.map(|command| (index, command)));
     }
-    let leased = Leased::read(&source, &commands)?;
+    let leased = LeaseKeys::read(&source, &commands)?;
     let mut state = State { minor, auth: source.auth()?, alarms: plan.alarms.clone(), leased };
     Ok(commands.iter().find_map(|(index, command)| Some((*index, state.step(command)?))))
 }
@@ -45,7 +45,7 @@ struct State {
     minor: u32,
     auth: Auth,
     alarms: BTreeSet<AlarmMember>,
-    leased: Leased,
+    leased: LeaseKeys,
 }
 
 impl State {
@@ -123,9 +123,9 @@ fn checked_by_all(txn: &TxnRequest) -> TxnRequest {
 
 /// The keys that may be attached to each lease that a user's transaction refers to.
 #[derive(Default)]
-struct Leased(BTreeMap<LeaseId, BTreeSet<Bytes>>);
+struct LeaseKeys(BTreeMap<LeaseId, BTreeSet<Bytes>>);
 
-impl Leased {
+impl LeaseKeys {
     fn read(source: &Source<'_>, commands: &[(u64, Command)]) -> Result<Self, String> {
         let (mut leased, mut puts) = (Self::default(), Vec::new());
         for (_, command) in commands {
@@ -157,7 +157,7 @@ impl Leased {
     }
 }
 
-impl Attached for Leased {
+impl Attached for LeaseKeys {
     fn any(&self, lease: LeaseId, range: &KeyRange) -> Result<bool, Fatal> {
         let first = self.0.get(&lease).and_then(|keys| keys.range(range.start().clone()..).next());
         Ok(first.is_some_and(|key| range.contains(key)))

@@ -15,7 +15,7 @@ use cairn_core::wal::{Append, HardState, LogStart, Wal, WalOptions};
 use super::plan::{Commands, Plan};
 use crate::backend_file::BackendFile;
 use crate::data_dir::{DataDir, sync_dir};
-use crate::import::{self, Imported, Progress, Revisions, Source};
+use crate::import::{self, ImportSummary, Progress, Revisions, Source};
 use crate::wal_disk::FsDisk;
 
 /// The node cache size for the new database.
@@ -24,7 +24,11 @@ const CACHE_BYTES: usize = 4 << 20;
 const APPEND_BYTES: usize = 4 << 20;
 
 /// Writes the new files below `to`. Returns what was imported, and the number of v2 keys and directories.
-pub(super) fn build(plan: Plan, to: &DataDir, progress: Progress<'_>) -> Result<(Imported, usize), String> {
+pub(super) fn build(
+    plan: Plan,
+    to: &DataDir,
+    progress: Progress<'_>,
+) -> Result<(ImportSummary, usize), String> {
     let Plan { database, commands, start, replay, alarms, .. } = plan;
     let source = Source::open(&database)?;
     let locked = to.open()?;

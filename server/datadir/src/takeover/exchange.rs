@@ -28,12 +28,12 @@ use crate::etcd::{self, log::is_segment};
 const STAGING: &str = "takeover";
 
 /// The directory in which the new files are built.
-pub(super) struct Staging {
+pub(super) struct StagingDir {
     layout: Layout,
     path: PathBuf,
 }
 
-impl Staging {
+impl StagingDir {
     pub(super) fn new(layout: Layout) -> Self {
         Self { path: layout.beside(STAGING), layout }
     }
@@ -43,22 +43,22 @@ impl Staging {
     }
 
     /// Returns the path that will replace [`Layout::live`].
-    fn built(&self) -> PathBuf {
+    fn built_path(&self) -> PathBuf {
         self.path.join(if self.layout.by_file { "member/snap/db" } else { "member" })
     }
 
     /// Returns the location of etcd's files after a two-step exchange.
-    fn aside(&self) -> PathBuf {
+    fn aside_path(&self) -> PathBuf {
         self.path.join("etcd")
     }
 
     /// Returns the location of etcd's files if an exchange is in progress.
-    pub(super) fn displaced(&self) -> io::Result<Option<PathBuf>> {
-        if self.layout.database(&self.aside()).exists() {
-            return Ok(Some(self.aside()));
+    pub(super) fn find_displaced(&self) -> io::Result<Option<PathBuf>> {
+        if self.layout.database(&self.aside_path()).exists() {
+            return Ok(Some(self.aside_path()));
         }
         let staged = DataDir::new(&self.path.to_string_lossy(), None);
-        Ok(etcd::is_etcd_data(&staged)?.then(|| self.built()))
+        Ok(etcd::is_etcd_data(&staged)?.then(|| self.built_path()))
     }
 
     /// Completes an exchange that has started, and returns where the old files are kept. Otherwise removes
@@ -67,7 +67,7 @@ impl Staging {
         if !self.exists() {
             return Ok(None);
         }
-        let kept = self.displaced()?.map(|old| self.complete(&old)).transpose()?;
+        let kept = self.find_displaced()?.map(|old| self.complete(&old)).transpose()?;
         self.discard();
         Ok(kept)
     }
@@ -88,22 +88,22 @@ impl Staging {
         let _ = fs::remove_dir_all(&self.path);
     }
 
-    /// Performs the commit point, after which the takeover can only be completed by [`Staging::finish`]. On
+    /// Performs the commit point, after which the takeover can only be completed by [`StagingDir::finish`]. On
     /// error, nothing has changed.
     pub(super) fn commit(&self) -> io::Result<()> {
         let live = self.layout.live();
         if self.layout.by_file {
-            create_dir(&self.aside())?;
-            return fs::rename(live, self.layout.database(&self.aside()));
+            create_dir(&self.aside_path())?;
+            return fs::rename(live, self.layout.database(&self.aside_path()));
         }
-        renameat_with(CWD, self.built(), CWD, &live, RenameFlags::EXCHANGE)
-            .or_else(|_| fs::rename(&live, self.aside()))
+        renameat_with(CWD, self.built_path(), CWD, &live, RenameFlags::EXCHANGE)
+            .or_else(|_| fs::rename(&live, self.aside_path()))
     }
 
     fn complete(&self, old: &Path) -> io::Result<PathBuf> {
         let (base, live) = (&self.layout.base, self.layout.live());
         [old, &self.path, base].into_iter().try_for_each(sync_dir)?;
-        if old == self.aside() && self.built().exists() {
+        if old == self.aside_path() && self.built_path().exists() {
             if live.exists() {
                 // An etcd that was started between the two steps has created this path.
                 rename(&live, &unused(&self.layout.beside("stray")))?;
@@ -111,7 +111,7 @@ impl Staging {
             if self.layout.by_file {
                 move_files(base, old, |_| Ok(true))?;
             }
-            rename(&self.built(), &live)?;
+            rename(&self.built_path(), &live)?;
         }
         let name = kept_name(&version_of(&self.layout.database(old)));
         if let Some(log) = &self.layout.log {
@@ -168,7 +168,7 @@ mod tests {
         ] {
             let root = between(new, old);
             let dir = DataDir::new(root.path().to_str().unwrap(), None);
-            Staging::new(Layout::of(&dir)).finish().unwrap();
+            StagingDir::new(Layout::of(&dir)).finish().unwrap();
             let read = |member: &str| fs::read(root.path().join(member).join("snap/db")).unwrap();
             assert_eq!(read("member"), b"new", "{new} {old}");
             assert_eq!(read("member.etcd").len(), 20, "{new} {old}");
@@ -189,7 +189,7 @@ mod tests {
             fs::write(log.path().join(name), bytes).unwrap();
         }
         let dir = DataDir::new(root.path().to_str().unwrap(), log.path().to_str());
-        Staging::new(Layout::of(&dir)).finish().unwrap();
+        StagingDir::new(Layout::of(&dir)).finish().unwrap();
         let names = |dir: &Path| {
             let mut names: Vec<_> =
                 fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().file_name()).collect();
@@ -207,7 +207,7 @@ mod tests {
         let staging = || {
             let root = tempfile::tempdir().unwrap();
             std::os::unix::fs::symlink(volume.path(), root.path().join("member")).unwrap();
-            (Staging::new(Layout::of(&DataDir::new(root.path().to_str().unwrap(), None))), root)
+            (StagingDir::new(Layout::of(&DataDir::new(root.path().to_str().unwrap(), None))), root)
         };
         staging().0.commit().unwrap();
         staging().0.finish().unwrap();
@@ -229,7 +229,7 @@ mod tests {
     fn files_that_were_not_exchanged_are_discarded() {
         let root = between("member.takeover/member", "member");
         let dir = DataDir::new(root.path().to_str().unwrap(), None);
-        Staging::new(Layout::of(&dir)).finish().unwrap();
+        StagingDir::new(Layout::of(&dir)).finish().unwrap();
         assert!(etcd::is_etcd_data(&dir).unwrap());
         assert!(!root.path().join("member.takeover").exists());
     }
@@ -239,7 +239,7 @@ mod tests {
         let root = between("member.takeover/member", "member");
         let dir = DataDir::new(root.path().to_str().unwrap(), None);
         fs::create_dir(root.path().join("member.etcd")).unwrap();
-        let staging = Staging::new(Layout::of(&dir));
+        let staging = StagingDir::new(Layout::of(&dir));
         staging.commit().unwrap();
         let kept = staging.finish().unwrap().unwrap();
         assert_eq!(kept, root.path().join("member.etcd.2"));

@@ -68,7 +68,7 @@ impl Layout {
     }
 
     /// Returns the directories in which takeovers have kept etcd's files.
-    pub(super) fn kept(&self) -> Vec<PathBuf> {
+    pub(super) fn kept_directories(&self) -> Vec<PathBuf> {
         let prefix = if self.by_file { "etcd" } else { "member.etcd" };
         let entries = fs::read_dir(&self.base).into_iter().flatten().flatten();
         entries

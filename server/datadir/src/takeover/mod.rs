@@ -22,13 +22,13 @@ use cairn_core::api::Member;
 use cairn_core::command::Command;
 use cairn_core::wal::Metadata;
 
-use self::exchange::Staging;
+use self::exchange::StagingDir;
 use self::layout::Layout;
 use self::plan::Plan;
 pub use self::space::check_writable;
 use crate::data_dir::DataDir;
 use crate::etcd::{self, log::EtcdEntry};
-use crate::import::{Imported, Progress, Source};
+use crate::import::{ImportSummary, Progress, Source};
 
 /// The advice for an operator when the files cannot be read.
 const ADVICE: &str = "Nothing was changed. If a file is damaged and other members have the data, remove this member from the \
@@ -50,13 +50,13 @@ pub struct Options {
 
 /// A summary of a completed takeover.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TakenOver {
+pub struct TakeoverSummary {
     /// The etcd version that wrote the files, such as `3.4`; empty if it is not recorded.
     pub version: String,
     /// The member and cluster IDs.
     pub ids: Metadata,
     /// The imported data.
-    pub data: Imported,
+    pub data: ImportSummary,
     /// The number of members.
     pub members: usize,
     /// The number of v2 keys and directories.
@@ -73,7 +73,7 @@ pub struct TakenOver {
 
 /// The state of a data directory with respect to a takeover.
 #[derive(Debug)]
-pub enum Found {
+pub enum TakeoverState {
     /// No etcd files.
     Nothing,
     /// The empty database of an etcd whose first start failed. etcd would start as a new member too.
@@ -109,23 +109,23 @@ impl Takeover {
 
 /// A takeover that holds the locks of the data directory and of etcd's database.
 #[derive(Debug)]
-pub struct Locked {
+pub struct LockedTakeover {
     /// The checked source.
     pub takeover: Takeover,
     _locks: Vec<File>,
 }
 
-impl Locked {
+impl LockedTakeover {
     /// Builds the new files and swaps them in.
     ///
     /// # Errors
     /// The files cannot be written. The message says whether anything was changed.
-    pub fn convert(self, progress: Progress<'_>) -> Result<TakenOver, String> {
+    pub fn convert(self, progress: Progress<'_>) -> Result<TakeoverSummary, String> {
         let Takeover { plan, layout, .. } = self.takeover;
         let (version, members, applied, last) =
             (plan.version.clone(), plan.latest.members().len(), plan.start.index, plan.last());
         let (ids, torn) = (plan.commands.log.metadata, plan.commands.log.torn.clone());
-        let (base, staging) = (layout.base.clone(), Staging::new(layout));
+        let (base, staging) = (layout.base.clone(), StagingDir::new(layout));
         let built = staging.prepare().map_err(|error| error.to_string()).and_then(|target| {
             let built = build::build(plan, &target, progress)?;
             staging.commit().map(|()| built).map_err(|error| error.to_string())
@@ -140,7 +140,7 @@ impl Locked {
         })?;
         let kept = staging.finish().map_err(|error| incomplete(&base, &error))?;
         let kept = kept.ok_or("etcd's files were moved during the takeover")?;
-        Ok(TakenOver { version, ids, data, members, v2_nodes, applied, last, torn, kept })
+        Ok(TakeoverSummary { version, ids, data, members, v2_nodes, applied, last, torn, kept })
     }
 }
 
@@ -153,7 +153,7 @@ fn incomplete(path: &Path, error: &std::io::Error) -> String {
 ///
 /// # Errors
 /// A message with the file, the problem and its remedy.
-pub fn begin(dir: &DataDir, options: Options) -> Result<Option<Locked>, String> {
+pub fn begin(dir: &DataDir, options: Options) -> Result<Option<LockedTakeover>, String> {
     let mut locks = layout::lock(dir)?;
     finish_interrupted(dir)?;
     let failed = |error: std::io::Error| format!("{}: {error}", dir.root().display());
@@ -169,18 +169,18 @@ pub fn begin(dir: &DataDir, options: Options) -> Result<Option<Locked>, String> 
         locks.push(file);
     }
     match inspect(dir, options)? {
-        Found::Nothing | Found::Interrupted => Ok(None),
-        Found::Unused => {
+        TakeoverState::Nothing | TakeoverState::Interrupted => Ok(None),
+        TakeoverState::Unused => {
             let layout = Layout::of(dir);
             layout::rename(&layout.live(), &layout::unused(&layout.beside("etcd"))).map_err(failed)?;
             Ok(None)
         }
-        Found::Etcd(takeover) => Ok(Some(Locked { takeover: *takeover, _locks: locks })),
+        TakeoverState::Etcd(takeover) => Ok(Some(LockedTakeover { takeover: *takeover, _locks: locks })),
     }
 }
 
 fn finish_interrupted(dir: &DataDir) -> Result<(), String> {
-    let finish = |layout| Staging::new(layout).finish().map(drop);
+    let finish = |layout| StagingDir::new(layout).finish().map(drop);
     Layout::both(dir).into_iter().try_for_each(finish).map_err(|error| incomplete(dir.root(), &error))
 }
 
@@ -196,7 +196,7 @@ pub fn is_in_use(dir: &DataDir) -> bool {
 ///
 /// # Errors
 /// A message with the reason why a takeover is refused, and the remedy.
-pub fn inspect(dir: &DataDir, options: Options) -> Result<Found, String> {
+pub fn inspect(dir: &DataDir, options: Options) -> Result<TakeoverState, String> {
     let failed = |error: std::io::Error| format!("{}: {error}", dir.root().display());
     for layout in Layout::both(dir) {
         if layout.beside(undo::UNDO).exists() {
@@ -205,18 +205,18 @@ pub fn inspect(dir: &DataDir, options: Options) -> Result<Found, String> {
                 dir.root().display()
             ));
         }
-        if Staging::new(layout).displaced().map_err(failed)?.is_some() {
-            return Ok(Found::Interrupted);
+        if StagingDir::new(layout).find_displaced().map_err(failed)?.is_some() {
+            return Ok(TakeoverState::Interrupted);
         }
     }
     if !etcd::is_etcd_data(dir).map_err(failed)? {
-        return Ok(Found::Nothing);
+        return Ok(TakeoverState::Nothing);
     }
     open_database(dir)?;
     check_volumes(dir)?;
     if !etcd::has_log(dir).map_err(failed)? {
         if plan::is_empty(&dir.backend())? {
-            return Ok(Found::Unused);
+            return Ok(TakeoverState::Unused);
         }
         return Err(format!(
             "there is no log in {}, but {} holds the data of an etcd. Nothing was changed. Is the log's volume mounted, and \
@@ -246,7 +246,7 @@ pub fn inspect(dir: &DataDir, options: Options) -> Result<Found, String> {
     check_writable(&dir.root().join("member"))
         .and_then(|()| space::check(&layout, database_bytes, log_bytes))
         .map_err(|error| format!("{error}. Nothing was changed"))?;
-    Ok(Found::Etcd(Box::new(Takeover { plan, layout, revision, bytes: database_bytes + log_bytes })))
+    Ok(TakeoverState::Etcd(Box::new(Takeover { plan, layout, revision, bytes: database_bytes + log_bytes })))
 }
 
 /// Refuses the arrangements of volumes in which a takeover would lose writes.
@@ -266,7 +266,7 @@ fn check_volumes(dir: &DataDir) -> Result<(), String> {
         let mount = plain.live().join(part);
         let was_mount =
             |kept: &PathBuf| kept.join(part).read_dir().is_ok_and(|mut files| files.next().is_none());
-        if layout::is_volume(&mount) && plain.kept().iter().any(was_mount) {
+        if layout::is_volume(&mount) && plain.kept_directories().iter().any(was_mount) {
             return Err(format!(
                 "the volume at {} has etcd's old files and hides the newer files of an earlier takeover. Nothing was \
                  changed. Unmount it, replace its contents with the files that appear, and mount it again",

@@ -179,7 +179,7 @@ pub(super) fn database(path: &Path) -> Result<(SnapshotFile, u64), String> {
     let file = SnapshotFile::open(path)?;
     let row = Source::open(&file)?.value("meta", rows::CONSISTENT_INDEX)?;
     let index = row.map_or(Ok(0), |row| row.as_ref().try_into().map(u64::from_be_bytes));
-    let index = index.map_err(|_| file.describe(&"its consistent index is not a number"))?;
+    let index = index.map_err(|_| file.describe(&"the consistent index is not a number"))?;
     Ok((file, index))
 }
 
@@ -189,7 +189,7 @@ fn received_database(dir: &DataDir, snap: &EtcdSnap, applied: u64) -> Result<Pat
     if received.exists() {
         return Ok(received);
     }
-    let what = format!("it has applied entry {applied}, but {} is newer", snap.path.display());
+    let what = format!("the database has applied entry {applied}, but {} is newer", snap.path.display());
     Err(damaged(&dir.backend(), &what))
 }
 
@@ -207,7 +207,7 @@ fn state_at(
     let from_database = !has_v2 && snapshot_index < applied;
     if commands.log.first() > if from_database { applied } else { snapshot_index } + 1 {
         let what = format!(
-            "it starts with entry {}, and no snapshot file covers the earlier entries",
+            "the log starts with entry {}, and no snapshot file covers the earlier entries",
             commands.log.first()
         );
         return Err(damaged(&commands.wal, &what));
@@ -219,7 +219,7 @@ fn state_at(
         Some(snap) => {
             let read = v2_import::read_store(&snap.store);
             let store =
-                read.map_err(|what| damaged(&snap.path, &format!("its store cannot be read: {what}")))?;
+                read.map_err(|what| damaged(&snap.path, &format!("the v2 store cannot be read: {what}")))?;
             (store.members, store.removed, store.rows)
         }
         None => (Vec::new(), Vec::new(), v2_import::new_store()),
@@ -236,7 +236,7 @@ fn state_at(
     if let Some(member) = replay.cluster.members().find(|member| !is_known(member.id)) {
         return Err(damaged(
             &commands.wal,
-            &format!("it adds member {:x}, which the database does not list", member.id),
+            &format!("the log adds member {:x}, which the database does not list", member.id),
         ));
     }
     Ok(replay)
@@ -251,7 +251,7 @@ pub(super) fn stored_cluster(source: &Source<'_>, cluster_id: u64) -> Result<Clu
     for row in source.rows("members_removed")? {
         removed.push(
             rows::parse_member_key(&row?.0)
-                .ok_or_else(|| source.describe(&"the id of a removed member is not valid"))?,
+                .ok_or_else(|| source.describe(&"the ID of a removed member is not valid"))?,
         );
     }
     cluster(cluster_id, &members, &removed)
@@ -280,8 +280,8 @@ fn position(source: &Source<'_>, log: &EtcdLog, cluster: &Cluster, applied: u64)
         return Ok(LogStart { index: applied, term: log.hard_state.term });
     }
     Err(source.describe(&format!(
-        "it has applied entry {applied}, but the log has entries {} to {}: they do not belong together, or a part of the log \
-         is lost",
+        "the database has applied entry {applied}, but the log has entries {} to {}: they do \
+         not belong together, or a part of the log is lost",
         log.first(),
         log.last()
     )))

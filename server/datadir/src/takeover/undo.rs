@@ -90,7 +90,8 @@ impl Undo {
         if etcd::is_etcd_data(dir).map_err(|error| format!("{root}: {error}"))? {
             return Err(format!("{root} holds the files of an etcd: there is no takeover to undo"));
         }
-        let log = if dir.wal().exists() { verify::read_log(dir) } else { Err("it is missing".to_owned()) };
+        let log =
+            if dir.wal().exists() { verify::read_log(dir) } else { Err("the log is missing".to_owned()) };
         let (layout, kept, old_log) = newest_kept(dir, log.as_ref().ok())?;
         let loss = loss(dir, &log, &layout.database(&kept), &old_log)?;
         Ok(Self { kept, loss: Some(loss), layout, dir: dir.clone(), _locks: locks })
@@ -182,7 +183,7 @@ fn newest_kept(dir: &DataDir, own: Option<&Recovered>) -> Result<(Layout, PathBu
     let mut found = Vec::new();
     let mut refusal = format!("{} has no files that a takeover kept", dir.root().display());
     for layout in Layout::both(dir) {
-        for kept in layout.kept() {
+        for kept in layout.kept_directories() {
             // The database of a first start that failed has no log.
             if kept.is_file()
                 || !kept_log(&layout, &kept).exists() && plan::is_empty(&layout.database(&kept)) == Ok(true)

@@ -28,7 +28,7 @@ impl LogMirror {
     }
 
     /// Drops all entries outside `first..=last`.
-    pub(crate) fn keep(&mut self, first: u64, last: u64) {
+    pub(crate) fn retain_range(&mut self, first: u64, last: u64) {
         let kept = (first..=last).filter_map(|index| self.get(index).cloned()).collect();
         *self = Self { start: first - 1, entries: kept };
     }
@@ -72,7 +72,7 @@ mod tests {
     #[test]
     fn dropping_a_prefix_keeps_the_later_entries() {
         let mut log = mirror();
-        log.keep(7, 10);
+        log.retain_range(7, 10);
         assert_eq!((log.start(), log.last()), (6, 10));
         assert!(log.get(6).is_none());
         assert!((7..=10).all(|index| log.get(index).is_some_and(|entry| entry.index == index)));
@@ -81,7 +81,7 @@ mod tests {
     #[test]
     fn a_snapshot_drops_all_entries() {
         let mut log = mirror();
-        log.keep(9, 8);
+        log.retain_range(9, 8);
         assert_eq!((log.start(), log.last()), (8, 8));
         assert!(log.get(9).is_none());
     }

@@ -93,7 +93,7 @@ impl Replacement<'_> {
     /// Sends a request to a member that stays in the cluster.
     fn send(&mut self, request: Request) {
         let id = self.sim.cluster.members.running().into_iter().find(|id| *id != self.old);
-        self.sim.send_admin(id.expect("a member is running"), request);
+        self.sim.send_as_operator(id.expect("a member is running"), request);
     }
 
     /// Returns the newest status of the members that stay in the cluster.

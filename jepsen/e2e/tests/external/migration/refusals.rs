@@ -38,7 +38,7 @@ fn damaged_files_are_named_with_the_remedy() {
     };
     let damages: [(&Path, Damage<'_>, &str); 6] = [
         (&log, &in_the_log, "cannot be taken over"),
-        (&snap, &|bytes| flip(bytes, bytes.len() / 2), "does not agree with its checksum"),
+        (&snap, &|bytes| flip(bytes, bytes.len() / 2), "does not match its checksum"),
         (&snap, &|bytes| bytes.truncate(bytes.len() / 2), "cannot be taken over"),
         (&database, &|bytes| bytes.truncate(bytes.len() / 2), "the file has only"),
         (&database, &|bytes| bytes.truncate(10), "db"),

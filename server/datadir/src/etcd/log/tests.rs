@@ -122,7 +122,7 @@ fn damage_is_reported_instead_of_skipped() {
         let place = bad.windows(5).position(|part| [&b"new 3"[..], &b"new 5"[..]].contains(&part)).unwrap();
         bad[place] ^= 1;
         fs::write(path, bad).unwrap();
-        refusal(path, "does not agree with its checksum");
+        refusal(path, "does not match its checksum");
         fs::write(path, good).unwrap();
     }
     fs::write(&first, &good[0][..good[0].len() - 20]).unwrap();

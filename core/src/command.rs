@@ -3,7 +3,7 @@
 //! | Format | Contents | Used for |
 //! |---|---|---|
 //! | 1 | [`CommandId`], [`Op`] | every command that release 0.1.0 can apply |
-//! | 2 | [`CommandId`], [`Caller`], [`Op`] | commands of a [`Feature`], and callers that the id does not imply |
+//! | 2 | [`CommandId`], [`Caller`], [`Op`] | commands of a [`Feature`], and callers that the ID does not imply |
 //!
 //! Format 2 appears only once every member supports it: a feature needs that support, and only authentication
 //! introduces such callers.
@@ -47,10 +47,10 @@ impl CommandId {
     /// Sequence numbers from this value on belong to the member's own commands, not to clients.
     pub const INTERNAL: u64 = 1 << 63;
 
-    /// The id of every command that a takeover translated from etcd's log.
+    /// The ID of every command that a takeover translated from etcd's log.
     pub const ETCD: Self = Self { origin: 0, boot: 0, seq: 1 };
 
-    /// Returns the caller implied by this id, for format 1 entries.
+    /// Returns the caller implied by this ID, for format 1 entries.
     pub(crate) fn caller(self) -> Caller {
         if self.seq >= Self::INTERNAL || self.origin == 0 { Caller::Internal } else { Caller::Anonymous }
     }
@@ -61,7 +61,7 @@ impl CommandId {
 pub enum MemberChange {
     /// Adds a voter or a learner.
     Add(Member),
-    /// Removes a member permanently. Its id cannot be reused.
+    /// Removes a member permanently. Its ID cannot be reused.
     Remove(MemberId),
     /// Replaces a member's peer URLs and nothing else.
     Update(MemberId, Vec<String>),
@@ -171,7 +171,7 @@ impl Command {
     /// # Errors
     /// The format is unknown, or the bytes are not exactly one command.
     pub fn decode(bytes: &[u8]) -> Result<Self, String> {
-        let (&format, body) = bytes.split_first().ok_or("an empty command")?;
+        let (&format, body) = bytes.split_first().ok_or("the command is empty")?;
         match format {
             FORMAT_BASE => {
                 let (id, op): (CommandId, Op) = decode(body)?;
@@ -216,5 +216,5 @@ fn encode(format: u8, body: &impl Serialize, values: usize) -> Vec<u8> {
 
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
     let (command, used) = crate::decode::from_slice(body).map_err(|error| error.to_string())?;
-    if used == body.len() { Ok(command) } else { Err("bytes after the command".to_owned()) }
+    if used == body.len() { Ok(command) } else { Err("unexpected bytes after the command".to_owned()) }
 }

@@ -43,7 +43,7 @@ pub(super) enum Wait {
     CompactionIdle,
     /// The defragmentation finishes.
     Defragment,
-    /// This member id becomes the leader.
+    /// This member ID becomes the leader.
     Transfer(u64),
     /// The v2 store has a matching event.
     V2Event,
@@ -63,7 +63,7 @@ pub(super) struct Pending {
     pub(super) leader: u64,
 }
 
-/// All pending requests, by id and by deadline.
+/// All pending requests, by ID and by deadline.
 #[derive(Debug, Default)]
 pub(super) struct Requests {
     /// Boxed, because the map shifts its entries whenever the oldest one is removed.
@@ -125,7 +125,7 @@ impl Requests {
         self.deadlines.first().filter(|(time, _)| *time <= now).map(|(_, id)| *id)
     }
 
-    /// Returns the ids of the requests whose [`Wait`] satisfies `matches`.
+    /// Returns the IDs of the requests whose [`Wait`] satisfies `matches`.
     pub(super) fn waiting(&self, matches: impl Fn(&Wait) -> bool) -> Vec<u64> {
         self.pending.iter().filter(|(_, pending)| matches(&pending.wait)).map(|(id, _)| *id).collect()
     }
@@ -136,7 +136,7 @@ impl Requests {
         waiting.filter_map(|(id, pending)| Some((*id, pending.caller.clone(), op_of(&pending.request)?)))
     }
 
-    /// Returns the ids of the pending requests that equal `request`.
+    /// Returns the IDs of the pending requests that equal `request`.
     pub(super) fn matching(&self, request: &Request) -> Vec<u64> {
         self.pending.iter().filter(|(_, pending)| pending.request == *request).map(|(id, _)| *id).collect()
     }
@@ -321,8 +321,8 @@ impl Node {
         self.propose(command.id, ProposalKind::Normal, data.into());
     }
 
-    /// Returns an unused lease id. As in etcd, a member's ids increase across restarts, so that lock keys,
-    /// which end in the lease id, sort in session order.
+    /// Returns an unused lease ID. As in etcd, a member's IDs increase across restarts, so that lock keys,
+    /// which end in the lease ID, sort in session order.
     fn next_lease_id(&mut self) -> i64 {
         self.lease_ids += 1;
         let start = (self.config.boot / 1_000_000) & 0xff_ffff_ffff;
@@ -382,7 +382,7 @@ impl Node {
             return;
         }
         while let Some(id) = self.requests.expired(self.now) {
-            let pending = self.requests.remove(id).expect("it was just found");
+            let pending = self.requests.remove(id).expect("the request was just looked up");
             if pending.wait == Wait::V2Event {
                 self.end_v2_wait(id);
                 continue;

@@ -139,7 +139,7 @@ fn connections_leave_descriptors_for_files() {
 
     let idle: Vec<_> =
         (0..250).map(|_| TcpStream::connect(("127.0.0.1", member.ports.client)).unwrap()).collect();
-    member.process().wait_for_log("limit on open files allows").unwrap();
+    member.process().wait_for_log("reached the limit on open files").unwrap();
     let open = fs::read_dir(format!("/proc/{}/fd", member.process().pid())).unwrap().count();
     assert!(open < 170, "{open} of 200 descriptors are in use");
     drop(idle);

@@ -233,8 +233,8 @@ pub static FLAGS: &[Flag] = &[
     // Security
     flag("Security", "cert-file", "", Str, "3.4", Works, "Certificate for client connections."),
     flag("Security", "key-file", "", Str, "3.4", Works, "Key for client connections."),
-    flag("Security", "client-cert-file", "", Str, "3.5", NoOp("a member never connects to a client port"), "Certificate this server uses as a client."),
-    flag("Security", "client-key-file", "", Str, "3.5", NoOp("a member never connects to a client port"), "Key this server uses as a client."),
+    flag("Security", "client-cert-file", "", Str, "3.5", NoOp("a member never connects to a client port; only --proxy on uses it"), "Certificate this server uses as a client."),
+    flag("Security", "client-key-file", "", Str, "3.5", NoOp("a member never connects to a client port; only --proxy on uses it"), "Key this server uses as a client."),
     flag("Security", "client-cert-auth", "false", Bool, "3.4", Works, "Require a certificate from clients."),
     flag("Security", "client-crl-file", "", Str, "3.4", Works, "Revocation list for client certificates."),
     flag("Security", "client-cert-allowed-cn", "", Names, "cairn", Works, "Common names that are allowed in client certificates."),

@@ -60,7 +60,7 @@ impl Bench {
     fn flush(&mut self) {
         let flush = self.store.take_flush().expect("the store has unflushed changes");
         self.backend.commit(&flush.into_batch()).expect("the disk works");
-        self.store.flushed().expect("the disk works");
+        self.store.finish_flush().expect("the disk works");
     }
 
     fn fill(&mut self) {

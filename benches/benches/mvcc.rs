@@ -68,7 +68,7 @@ impl Bench {
     fn flush(&mut self) {
         let flush = self.store.take_flush().expect("the store has unflushed changes");
         self.backend.commit(&flush.into_batch()).expect("memory does not fail");
-        self.store.flushed().expect("memory does not fail");
+        self.store.finish_flush().expect("memory does not fail");
     }
 
     /// Compacts logically to the newest revision.
@@ -90,7 +90,7 @@ impl Bench {
             self.backend.commit(&batch).expect("memory does not fail");
             cursor = next;
         }
-        self.store.compacted(due.to).expect("memory does not fail");
+        self.store.finish_compaction(due.to).expect("memory does not fail");
     }
 
     fn txn(&mut self) {

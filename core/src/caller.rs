@@ -1,7 +1,8 @@
 //! The identity behind a request, which travels from the connection into the log.
 //!
-//! A client is authenticated before its [`Caller`] is created. Authorization happens when the request is
-//! handled, and again when its command is applied, because permissions may change in between.
+//! A client is authenticated before its [`Caller`] is created. A command is authorized when it is applied,
+//! because permissions may change while it is replicated. A read is authorized when it runs. Some requests,
+//! such as membership changes, are checked on arrival.
 
 use std::sync::Arc;
 
@@ -34,7 +35,7 @@ impl Caller {
         Self::User(Arc::new(User { name: name.to_owned(), auth_revision }))
     }
 
-    /// Returns the same caller with an identity that survives password changes, as an open watcher needs.
+    /// Returns a copy that stays valid after a password change. Open watchers use this copy.
     #[must_use]
     pub fn without_expiry(&self) -> Self {
         match self {

@@ -76,7 +76,7 @@ async fn wait_for_equal_data(cluster: &Cluster) -> Result<(i64, u32)> {
 }
 
 /// Checks a load's complete history against the final state of the members at `urls`, which must all agree, and
-/// against their changes from revision `first` on.
+/// against their changes starting at revision `first`.
 ///
 /// # Errors
 /// Returns the first violation, with the operations around it.

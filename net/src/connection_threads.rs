@@ -6,8 +6,8 @@
 //! thread, whose tasks run round-robin, and all threads have about the same number of connections.
 //!
 //! A connection that always has work makes its thread compete for a core, and the other connections of that
-//! thread wait whenever it is preempted. So a busy connection moves to a dedicated thread until it becomes
-//! idle again. Its socket stays registered with the runtime that opened it.
+//! thread wait whenever it is preempted. A busy connection therefore moves to a dedicated thread until it
+//! becomes idle again. Its socket stays registered with the runtime that opened it.
 //!
 //! Invariant: a connection's task and the tasks that it spawns run on one thread, so none of them may compute
 //! or block for more than about a millisecond.

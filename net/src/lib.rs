@@ -6,7 +6,8 @@
 //! A client's request passes through these types:
 //!
 //! 1. A [`listener::Listener`] accepts the connection, and serves gRPC and HTTP on one of the
-//!    [`connection_threads::ConnectionThreads`]. A [`fair::Source`] identifies the connection from here on.
+//!    [`connection_threads::ConnectionThreads`]. A [`fair::Source`] identifies the connection in all later
+//!    steps.
 //! 2. The [`routes::RouteTable`] decides which routes each port serves, and gives each route an
 //!    [`admission::Policy`].
 //! 3. [`admission::Admission`] applies the [`fair::RateLimits`], identifies the caller with the

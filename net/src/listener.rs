@@ -57,8 +57,9 @@ pub use slots::{Slot, Slots};
 
 /// The minimum interval between warnings that the connection limit is reached.
 const FULL_WARNING_INTERVAL: Duration = Duration::from_secs(60);
-/// How many calls of one connection may be cancelled before the server has accepted them; the HTTP/2 library
-/// keeps them until then. This exceeds any client's burst of cancellations, and takes about 60 MB.
+/// The maximum number of streams per connection that the client has reset before the server accepted them.
+/// The HTTP/2 library keeps such streams until they are accepted. The limit exceeds any normal burst of
+/// cancellations; at the limit, the streams use about 60 MB.
 const CANCELLED_UNSERVED_MAX: usize = 1 << 16;
 /// The send buffer of one stream. Further data waits at its producer until the client reads.
 const SEND_BYTES_MAX: usize = 64 << 10;
@@ -496,9 +497,10 @@ impl Serve {
             .max_frame_size(options.frame_bytes_max)
             .max_send_buf_size(SEND_BYTES_MAX)
             .max_header_list_size(headers::BYTES_MAX)
-            // Beyond these limits, the library closes the connection with all its watches and keepalives. The
-            // second limit counts over the connection's lifetime, so well-behaved clients would eventually
-            // reach any value; `backpressure` provides that protection instead.
+            // Exceeding either of the next two limits closes the connection with all its watches and
+            // keepalives. `max_local_error_reset_streams` is disabled, because it counts over the
+            // connection's lifetime and well-behaved clients would eventually reach any value. `backpressure`
+            // limits abusive clients instead.
             .max_pending_accept_reset_streams(CANCELLED_UNSERVED_MAX)
             .max_local_error_reset_streams(None)
             .keep_alive_interval(options.keepalive_interval)

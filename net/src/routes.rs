@@ -114,7 +114,11 @@ impl RouteTable {
     pub fn http(&mut self, path: &str, policy: Policy, ports: &'static [Port], handler: MethodRouter) {
         let handler = match policy {
             Policy::Public | Policy::Forwarded | Policy::Peer => handler,
-            _ => admit::before(handler, self.admission.clone().expect("only a member has users"), policy),
+            _ => admit::with_admission(
+                handler,
+                self.admission.clone().expect("only a member has users"),
+                policy,
+            ),
         };
         self.http.push(HttpRoute { path: path.to_owned(), policy, ports, handler });
     }

@@ -1,8 +1,8 @@
 //! Streams the response to a large range while its values are still being read.
 //!
-//! The index contains enough about each row to compute where every byte of the message goes. So the message
-//! length is sent first, each value is copied directly from storage into its frame, in any order, and a frame
-//! is sent as soon as its last value is in place.
+//! The index contains enough about each row to compute where every byte of the message goes. As a result, the
+//! message length is sent first, each value is copied directly from storage into its frame, in any order, and
+//! a frame is sent as soon as its last value is in place.
 //!
 //! A response that is too large even to lay out is read in slices ([`RowSlices`]).
 //!

@@ -1,8 +1,9 @@
 //! The time that a request spends in each stage inside the member.
 //!
-//! The driver returns the stages with each reply. The reply arrives several layers below the code that
-//! reports the call, but no `await` lies in between. So the stages travel through a thread-local: the last
-//! value recorded during a call's final poll belongs to that call ([`timed`]).
+//! The driver returns the stages with each reply. The function that receives the reply is several calls
+//! deeper than the code that logs the request, but no `await` lies in between. The stages therefore travel
+//! through a thread-local: the last value recorded during a call's final poll belongs to that call
+//! ([`timed`]).
 //!
 //! Invariant: this module does not read a clock, allocate or lock.
 
@@ -22,7 +23,7 @@ pub struct Stages {
     /// Until this member's log was durable.
     pub fsync: u32,
     /// Until a quorum had the command, or had confirmed the leader for a read.
-    pub agree: u32,
+    pub quorum: u32,
     /// Until the node had applied the command.
     pub apply: u32,
     /// Until the keys were read.
@@ -32,13 +33,13 @@ pub struct Stages {
 impl Stages {
     /// Returns the time from submission to reply.
     pub fn total(&self) -> Duration {
-        let Self { queue, propose, fsync, agree, apply, read } = *self;
-        Duration::from_micros([queue, propose, fsync, agree, apply, read].map(u64::from).iter().sum())
+        let Self { queue, propose, fsync, quorum, apply, read } = *self;
+        Duration::from_micros([queue, propose, fsync, quorum, apply, read].map(u64::from).iter().sum())
     }
 
     /// Returns the time spent in Raft, excluding this member's own log sync.
     pub fn raft(&self) -> Duration {
-        micros(self.propose) + micros(self.agree)
+        micros(self.propose) + micros(self.quorum)
     }
 }
 

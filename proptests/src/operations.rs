@@ -86,7 +86,7 @@ impl<T: std::fmt::Debug> Shrinker<T> {
         }
     }
 
-    /// Returns a simplification of the first element from `start` on that has one.
+    /// Returns a simplification of the first element at or after `start` that can be simplified.
     fn next_simplification(&mut self, start: usize) -> Candidate<T> {
         for (index, element) in self.elements.iter_mut().enumerate().skip(start) {
             let mut tree = self.operation.new_tree(&mut element.origin).expect("it was generated before");

@@ -418,7 +418,7 @@ impl Overlay {
     ///
     /// # Errors
     /// The backend could not open a view.
-    pub fn flushed(&mut self, backend: &dyn Backend) -> Result<Option<RetiredRows>, Fatal> {
+    pub fn finish_flush(&mut self, backend: &dyn Backend) -> Result<Option<RetiredRows>, Fatal> {
         assert!(self.view.frozen.is_some(), "a flush was reported but never started");
         self.view.base = backend.view()?;
         let frozen = self.view.frozen.take();
@@ -465,7 +465,7 @@ mod tests {
             match step {
                 9 | 29 | 49 => {
                     backend.commit(&overlay.take_flush().unwrap().into_batch()).unwrap();
-                    overlay.flushed(&backend).unwrap();
+                    overlay.finish_flush(&backend).unwrap();
                 }
                 54 => drop(overlay.take_flush().unwrap()),
                 _ => {}

@@ -81,7 +81,7 @@ impl StoreView {
             bytes += if values { version.value_len as usize } else { 0 };
             Ok(if bytes > bytes_max { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })?;
-        budget.row(bytes);
+        budget.charge_row(bytes);
         Ok(())
     }
 }

@@ -424,9 +424,9 @@ impl Store {
     ///
     /// # Errors
     /// The backend could not open a view.
-    pub fn flushed(&mut self) -> Result<Option<RetiredRows>, Fatal> {
+    pub fn finish_flush(&mut self) -> Result<Option<RetiredRows>, Fatal> {
         self.flushed = self.flushing.take().expect("a flush is reported once, after it was taken");
-        self.overlay.flushed(&*self.backend)
+        self.overlay.finish_flush(&*self.backend)
     }
 
     /// Returns the physical compaction that may run now. Its revision must be flushed, with every row up to
@@ -446,7 +446,7 @@ impl Store {
     ///
     /// # Errors
     /// The backend could not open a view.
-    pub fn compacted(&mut self, to: i64) -> Result<(), Fatal> {
+    pub fn finish_compaction(&mut self, to: i64) -> Result<(), Fatal> {
         assert!(
             self.compacted < to && to <= self.flushed.1,
             "compaction to {to} does not match the store {self:?}"

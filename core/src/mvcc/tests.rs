@@ -82,7 +82,7 @@ impl Fixture {
     fn flush(&mut self) {
         if let Some(flush) = self.store.take_flush() {
             self.backend.commit(&flush.into_batch()).unwrap();
-            self.store.flushed().unwrap();
+            self.store.finish_flush().unwrap();
         }
     }
 
@@ -97,7 +97,7 @@ impl Fixture {
             self.backend.commit(&batch).unwrap();
             cursor = next;
         }
-        self.store.compacted(due.to).unwrap();
+        self.store.finish_compaction(due.to).unwrap();
     }
 
     fn hash(&self, revision: i64) -> Result<(u32, i64), Error> {
@@ -422,7 +422,7 @@ fn a_compaction_leaves_newer_versions_in_the_overlay_alone() {
     assert_eq!(next, None);
     fixture.backend.commit(&batch).unwrap();
     fixture.store.compaction_started();
-    fixture.store.compacted(due.to).unwrap();
+    fixture.store.finish_compaction(due.to).unwrap();
     assert_eq!(fixture.keys(&all()), ["a", "b"]);
     assert_eq!(fixture.keys(&RangeRequest { revision: 4, ..all() }), ["b"]);
     fixture.flush();

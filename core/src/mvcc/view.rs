@@ -97,7 +97,7 @@ impl RowBudget {
     }
 
     /// Charges one row of `bytes` bytes. Returns false if the budget is exceeded.
-    pub(super) fn row(&mut self, bytes: usize) -> bool {
+    pub(super) fn charge_row(&mut self, bytes: usize) -> bool {
         let cost = 1 + bytes / Self::ROW_BYTES;
         self.exceeded |= cost > self.left;
         self.left = self.left.saturating_sub(cost);
@@ -207,7 +207,7 @@ impl StoreView {
                     "the link to the previous change does not point to an older revision",
                 ));
             }
-            if !budget.row(version.value.as_ref().map_or(0, Bytes::len)) {
+            if !budget.charge_row(version.value.as_ref().map_or(0, Bytes::len)) {
                 return Ok(None);
             }
             let Some(record) = self.record(prev)? else {
@@ -259,7 +259,7 @@ impl StoreView {
         }
         let (start, end) = bounds(range);
         self.rows.scan(Table::Index, start, end, |key, row| {
-            if !budget.row(0) {
+            if !budget.charge_row(0) {
                 return Ok(ControlFlow::Break(()));
             }
             work::add(1);
@@ -292,9 +292,9 @@ impl StoreView {
         })
     }
 
-    /// Returns the changes from `from` on, in whole main revisions: as many as the limits allow, and at least
-    /// one revision. Returns `None` if that first revision exceeds `limits.revision_rows`. `from` must not be
-    /// below the compact revision.
+    /// Returns the changes starting at `from`: as many as the limits allow, and at least one revision. A main
+    /// revision is never split. Returns `None` if the first revision exceeds `limits.revision_rows`. `from`
+    /// must not be below the compact revision.
     ///
     /// # Errors
     /// The backend failed or a row is corrupt.

@@ -72,7 +72,7 @@ impl Node {
         match changes {
             Changes::Listed(changes) if changes.is_empty() => {}
             Changes::Listed(changes) => self.watch.notify(&changes, &self.state.store().view())?,
-            Changes::InHistory => self.watch.restored(&self.state.store().view()),
+            Changes::InHistory => self.watch.handle_restore(&self.state.store().view()),
         }
         for effect in effects {
             self.handle_effect(effect)?;
@@ -119,7 +119,7 @@ impl Node {
                 self.event(NodeEvent::MigrationStarted { source });
             }
             Effect::MigrationEnded { revision } => {
-                self.watch.restored(&self.state.store().view());
+                self.watch.handle_restore(&self.state.store().view());
                 self.timers.restart_lease_clocks();
                 self.event(NodeEvent::MigrationEnded { revision });
             }

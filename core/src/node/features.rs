@@ -2,7 +2,7 @@
 //! downgrade in progress forbids any first use.
 //!
 //! A feature's command is proposed only if the feature is already in use, or if every member has announced
-//! support for it. Applying the first such command enables the feature permanently. From then on, a release
+//! support for it. Applying the first such command enables the feature permanently. Afterwards, a release
 //! without the feature can neither read the log nor open the database.
 
 use std::collections::BTreeSet;
@@ -101,7 +101,8 @@ impl Node {
         target: &str,
     ) {
         let malformed = (action != DowngradeAction::Cancel).then(|| parse_version(target).err()).flatten();
-        // A cluster without a version would mistake the command for its initial version.
+        // If the cluster has no version yet, applying this command would set the downgrade target as the
+        // initial version.
         let versioned = self.state.cluster().version().is_some();
         match malformed.or((!versioned).then_some(Error::DowngradeWithoutVersion)) {
             Some(error) => self.reply(id, Err(error)),

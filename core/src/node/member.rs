@@ -119,8 +119,8 @@ impl Node {
         match change {
             MemberChange::Add(_) => present < voters.len(),
             MemberChange::Remove(id) => {
-                let counts = voters.contains(id) && self.connected_to(*id);
-                counts && present.saturating_sub(1) < 1 + (voters.len() - 1) / 2
+                let is_connected_voter = voters.contains(id) && self.connected_to(*id);
+                is_connected_voter && present.saturating_sub(1) < 1 + (voters.len() - 1) / 2
             }
             MemberChange::Promote(_) | MemberChange::Update(..) => false,
         }
@@ -202,8 +202,8 @@ impl Node {
     }
 
     /// Stops this member after it has applied its own removal. If only one voter remains, that voter needs
-    /// this member's vote until it learns that the removal is committed. Unless it is already the leader,
-    /// this member stays until then.
+    /// this member's vote until it learns that the removal is committed. This member therefore keeps running
+    /// until then, unless that voter is already the leader.
     pub(super) fn leave(&mut self) {
         if self.removed {
             return;
@@ -216,8 +216,8 @@ impl Node {
         }
     }
 
-    /// Returns whether another member is the leader. That leader knows that every entry this member applies
-    /// in its term is committed.
+    /// Returns whether another member is the leader. If so, that leader has committed every entry of its term
+    /// that this member has applied.
     fn has_other_leader(&self) -> bool {
         ![0, self.config.member_id].contains(&self.consensus.leader())
     }
@@ -246,9 +246,9 @@ impl Node {
         }
     }
 
-    /// Runs once per tick. A learner that does not follow the only voter sends it the commit index. That
-    /// voter may not know that it is the only voter, and the removed leader stops as soon as the learner
-    /// rejects it.
+    /// Runs once per tick. If one voter remains and is not the leader, a learner sends that voter the commit
+    /// index. The voter may not have learned of the old leader's removal, and the old leader stops as soon as
+    /// the learner rejects its messages.
     pub(super) fn notify_last_voter(&mut self) {
         let own = self.config.member_id;
         if let [voter] = self.voters()[..]

@@ -246,7 +246,7 @@ impl Node {
         }
         self.update_peers();
         self.recheck_v2_waiters()?;
-        self.watch.restored(&self.state.store().view());
+        self.watch.handle_restore(&self.state.store().view());
         if self.state.is_migrating() {
             self.watch.revoke(&|_, _| Err(Error::Migrating));
         }

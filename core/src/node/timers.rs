@@ -410,7 +410,7 @@ impl Node {
         }
         self.flush.in_flight = false;
         self.flush.flushed_before = std::mem::replace(&mut self.flush.flushed, self.flush.covers);
-        match self.state.flushed() {
+        match self.state.finish_flush() {
             Ok(Some(rows)) => self.start_job(Work::FreeRows { rows }),
             Ok(None) => {}
             Err(fatal) => return self.fail(fatal),
@@ -431,7 +431,7 @@ impl Node {
             return;
         }
         self.flush.compacting = false;
-        if let Err(fatal) = self.state.compacted(to) {
+        if let Err(fatal) = self.state.finish_compaction(to) {
             return self.fail(fatal);
         }
         self.event(NodeEvent::CompactionFinished { revision: to });

@@ -28,8 +28,8 @@ impl Replicated {
     ///
     /// # Errors
     /// The backend could not open a view.
-    pub fn flushed(&mut self) -> Result<Option<RetiredRows>, Fatal> {
-        self.store.flushed()
+    pub fn finish_flush(&mut self) -> Result<Option<RetiredRows>, Fatal> {
+        self.store.finish_flush()
     }
 
     /// Records that a physical compaction is running.
@@ -41,8 +41,8 @@ impl Replicated {
     ///
     /// # Errors
     /// The backend could not open a view.
-    pub fn compacted(&mut self, to: i64) -> Result<(), Fatal> {
-        self.store.compacted(to)
+    pub fn finish_compaction(&mut self, to: i64) -> Result<(), Fatal> {
+        self.store.finish_compaction(to)
     }
 
     /// Switches reads to the backend's last commit, after the backend was rewritten.

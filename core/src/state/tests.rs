@@ -67,7 +67,7 @@ fn apply(state: &mut Replicated, op: Op) -> Applied {
 fn flush(state: &mut Replicated, backend: &MemBackend) {
     if let Some(flush) = state.take_flush(state.applied()) {
         backend.commit(&flush.into_batch()).unwrap();
-        state.flushed().unwrap();
+        state.finish_flush().unwrap();
     }
 }
 

@@ -1,4 +1,4 @@
-//! The switch (cutover) of a live migration, as a state machine without IO. `cairnctl migrate` and the
+//! The switch of a live migration, as a state machine without IO. `cairnctl migrate` and the
 //! simulator drive it.
 //!
 //! The target numbers the attempts, and only its latest attempt can open it. An attempt fences the source

@@ -57,7 +57,7 @@ pub struct TestCluster<L = MemLog> {
     pub now: Time,
     /// The membership that the cluster was created with.
     pub membership: Cluster,
-    /// The random seed of the members that start from now on.
+    /// The random seed for members that start later.
     pub seed: u64,
     /// The running members.
     pub members: BTreeMap<MemberId, Driver<L>>,

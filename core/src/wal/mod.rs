@@ -97,7 +97,8 @@ pub struct Append {
     /// Restarts the log after this entry, at bootstrap or after a snapshot was installed. All earlier appends
     /// are discarded, even entries above the index. This takes effect before `entries`.
     pub log_start: Option<LogStart>,
-    /// Contiguous entries. If the first index is already in the log, the log is replaced from that index on.
+    /// Contiguous entries. If the first index is already in the log, the log is replaced starting at that
+    /// index.
     pub entries: Vec<LogEntry>,
     /// The new hard state; `None` leaves it unchanged.
     pub hard_state: Option<HardState>,

@@ -52,7 +52,7 @@ impl Events {
     }
 }
 
-/// The events for the watchers of one group, from one position on.
+/// The events for the watchers of one group, starting at one position.
 #[derive(Debug)]
 pub(super) struct Batch {
     /// All events in one part.
@@ -168,8 +168,8 @@ impl Window {
         }
     }
 
-    /// Returns a group's events from `next` on, up to about `bytes_max`, and the cost of this call. The cost
-    /// is one per event built plus one per KiB.
+    /// Returns a group's events starting at `next`, up to about `bytes_max`, and the cost of this call. The
+    /// cost is one per event built plus one per KiB.
     pub(super) fn batch(
         &mut self,
         group: u64,

@@ -2,7 +2,7 @@
 //!
 //! Each call does a bounded amount of work: a notification is linear in the streams that receive it, and
 //! `work` reads one window of history. The caller must notify every applied revision before it passes a store
-//! at that revision to any other call. After a snapshot has replaced the store, it must call `restored`
+//! at that revision to any other call. After a snapshot has replaced the store, it must call `handle_restore`
 //! first.
 //!
 //! Invariant: the responses depend only on the sequence of calls and the seed.
@@ -341,7 +341,7 @@ impl WatchHub {
     /// Handles a store that advanced without notifications, after a snapshot or a large command. Every
     /// watcher resumes from its own position (etcd #15271, #20221). `work` cancels the watchers whose
     /// position was compacted.
-    pub fn restored(&mut self, store: &dyn HistoryReader) {
+    pub fn handle_restore(&mut self, store: &dyn HistoryReader) {
         self.deliver();
         self.discard_window();
         let (notified, revision) = (self.revision, store.revision());

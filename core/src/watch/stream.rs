@@ -27,9 +27,9 @@ pub(super) struct Stream {
     /// The caller that the watchers are authorized for.
     pub(super) caller: Caller,
     next_id: i64,
-    /// The unsynced watchers, by position.
+    /// The unsynced watchers, as (next revision, watch ID).
     pub(super) unsynced: BTreeSet<(i64, i64)>,
-    /// The watchers that were created with a future start revision.
+    /// The watchers that were created with a future start revision, as (next revision, watch ID).
     pub(super) future: BTreeSet<(i64, i64)>,
     /// Watchers with `progress_notify`.
     pub(super) progress: BTreeSet<i64>,
@@ -51,8 +51,8 @@ pub(super) struct Stream {
     in_flight_events: usize,
     /// Whether the stream is in the hub's `waiting` queue.
     pub(super) waiting: bool,
-    /// Whether only the hub's total byte limit blocks the stream. The stream has responses in flight, and
-    /// resumes when they are credited.
+    /// Whether the stream has credit of its own but is blocked by the hub's total byte limit. The stream has
+    /// responses in flight, and resumes when they are credited.
     pub(super) held_back: bool,
     /// Whether the stream waits for a revision that another thread is reading.
     pub(super) parked: bool,
@@ -62,7 +62,7 @@ pub(super) struct Stream {
     pub(super) ready: bool,
 }
 
-/// A set of identical responses in flight.
+/// One message in flight, which is sent as identical responses to one or more watchers.
 #[derive(Debug)]
 struct Message {
     responses: usize,
@@ -222,19 +222,19 @@ impl Stream {
     /// Credits the oldest `responses`, which the transport has sent. Returns the number of events in them.
     pub(super) fn credit(&mut self, responses: u32, total: &mut InFlightBytes) -> usize {
         // Responses that are still queued cannot have been sent, whatever the transport reports.
-        let mut left = (self.in_flight - self.queued).min(responses as usize);
+        let mut remaining = (self.in_flight - self.queued).min(responses as usize);
         let before = self.in_flight_events;
-        while left > 0 {
+        while remaining > 0 {
             let message = self.messages.front_mut().expect("responses in flight are in a message");
-            let handed = message.responses.min(left);
-            left -= handed;
-            message.responses -= handed;
-            self.in_flight -= handed;
-            self.in_flight_bytes -= handed * message.bytes;
-            self.in_flight_events -= handed * message.events;
+            let credited = message.responses.min(remaining);
+            remaining -= credited;
+            message.responses -= credited;
+            self.in_flight -= credited;
+            self.in_flight_bytes -= credited * message.bytes;
+            self.in_flight_events -= credited * message.events;
             if message.responses == 0 {
-                let left = message.holders.leave();
-                total.0 -= if left { message.bytes } else { 0 };
+                let was_last = message.holders.leave();
+                total.0 -= if was_last { message.bytes } else { 0 };
                 self.messages.pop_front();
             }
         }
@@ -244,8 +244,8 @@ impl Stream {
     /// Releases everything in flight when the stream closes.
     pub(super) fn release(&mut self, total: &mut InFlightBytes) {
         for message in self.messages.drain(..) {
-            let left = message.holders.leave();
-            total.0 -= if left { message.bytes } else { 0 };
+            let was_last = message.holders.leave();
+            total.0 -= if was_last { message.bytes } else { 0 };
         }
     }
 

@@ -306,7 +306,7 @@ fn future_watcher_waits_silently_and_gets_nothing_below_its_start() {
     for _ in 0..2 {
         fixture.store.txn(&[("b", Some("x"))]);
     }
-    fixture.hub.restored(&fixture.store);
+    fixture.hub.handle_restore(&fixture.store);
     assert!(revisions(&fixture.drain(1)).is_empty());
     for _ in 0..3 {
         fixture.put("b", "y");
@@ -479,13 +479,13 @@ fn a_snapshot_continues_from_the_position_or_cancels() {
     for i in 0..5 {
         fixture.store.txn(&[("a", Some(&i.to_string()))]);
     }
-    fixture.hub.restored(&fixture.store);
+    fixture.hub.handle_restore(&fixture.store);
     assert_eq!(revisions(&fixture.drain(1)), [2, 3, 4, 5, 6, 7]);
     for i in 0..5 {
         fixture.store.txn(&[("a", Some(&i.to_string()))]);
     }
     fixture.store.compact(10);
-    fixture.hub.restored(&fixture.store);
+    fixture.hub.handle_restore(&fixture.store);
     assert_eq!(fixture.drain(1)[0].compact_revision, 10);
 }
 

@@ -157,7 +157,7 @@ impl Groups {
         }
     }
 
-    /// Lists a watcher as synced, so that it is notified of changes from revision `next` on.
+    /// Lists a watcher as synced, so that it is notified of changes at or after revision `next`.
     pub(super) fn list(&mut self, id: u32, subgroup: SubgroupKey, watch_id: i64, next: i64) {
         let subgroup = self.slot(id).synced.entry(subgroup).or_default();
         subgroup.next = subgroup.next.max(next);

@@ -74,14 +74,14 @@ pub struct Names {
 }
 
 impl Names {
-    /// Shows `text` as `<name>` from now on.
+    /// Shows `text` as `<name>` in all later output.
     pub fn text(&mut self, text: &str, name: &str) {
         self.texts.push((text.to_owned(), format!("<{name}>")));
         // Longest first, because one address may be a prefix of another.
         self.texts.sort_by_key(|(text, _)| std::cmp::Reverse(text.len()));
     }
 
-    /// Shows the ID, in hexadecimal or decimal, as `<name>` from now on.
+    /// Shows the ID, in hexadecimal or decimal, as `<name>` in all later output.
     pub fn id(&mut self, id: u64, name: &str) {
         self.ids.insert(id, format!("<{name}>"));
     }

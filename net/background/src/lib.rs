@@ -4,8 +4,8 @@
 //! background work once a grace period has passed. Long loops call [`pause`] regularly.
 //!
 //! A low priority is not enough. When all cores are busy, the scheduler lets even the lowest-priority thread
-//! finish its time slice of a few milliseconds, and a client's write waits meanwhile. So background work
-//! sleeps briefly in [`pause`], and resumes when no other thread needs the core.
+//! finish its time slice of a few milliseconds, and a client's write waits meanwhile. Background work
+//! therefore sleeps briefly in [`pause`], and resumes when no other thread needs the core.
 //!
 //! Two alternatives do not work:
 //!

@@ -17,7 +17,7 @@ pub fn status(error: Error) -> Status {
     Status::new(Code::from_i32(error.code() as i32), error.to_string())
 }
 
-/// Encodes a step of the cutover.
+/// Encodes a step of a migration's switch.
 pub fn switch_step(op: SwitchOp) -> pb::command::Step {
     use pb::switch::Step;
     let (Attempt(attempt), step) = match op {

@@ -202,10 +202,10 @@ fn auth_op(position: EntryPosition, request: &pb::InternalRaftRequest) -> Result
     }))
 }
 
-/// Returns the password hash for an entry. From etcd 3.5 on, the entry contains the hash. In 3.4 it contains
-/// the password, which each member hashes with its own salt. Cairn's members must all compute the same hash,
-/// so the salt is derived from the entry's position. The salt need not be secret, but it must not depend on
-/// the password, because it would then allow cheap guessing.
+/// Returns the password hash for an entry. In etcd 3.5 and later, the entry contains the hash. In 3.4 it
+/// contains the password, which each member hashes with its own salt. Cairn's members must all compute the
+/// same hash, so the salt is derived from the entry's position. The salt need not be secret, but it must not
+/// depend on the password, because it would then allow cheap guessing.
 fn hash_of(position: EntryPosition, name: &str, password: &str, hashed: &str) -> Result<Secret, String> {
     if !hashed.is_empty() {
         let hash = STANDARD.decode(hashed).map_err(|error| format!("invalid password hash: {error}"))?;

@@ -203,7 +203,7 @@ pub fn compare(wire: pb::Compare) -> Result<Compare, Error> {
 
 /// Converts a transaction response to its protobuf message. The header of each inner response contains only
 /// the revision that the operation saw: the previous revision until the first change, and the transaction's
-/// revision from then on. The header of a nested transaction is empty.
+/// revision afterwards. The header of a nested transaction is empty.
 pub fn txn_response(top: Header, response: TxnResponse) -> pb::TxnResponse {
     let mut seen = response.revision - i64::from(changes(&response.responses));
     let responses = response.responses;

@@ -246,7 +246,7 @@ impl ClientHttp {
     /// Reads one key, which need not exist. The read bypasses permission checks, so it works with
     /// authentication on.
     async fn read(&self, serializable: bool) -> Result<(), String> {
-        // Before the cutover, a migration target is live but not ready. Liveness probes use the serializable
+        // Before the switch, a migration target is live but not ready. Liveness probes use the serializable
         // read.
         if !serializable && self.status().is_migrating {
             return Err(cairn_core::error::Error::Migrating.to_string());

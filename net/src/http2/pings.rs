@@ -46,7 +46,7 @@ impl Strikes {
     }
 
     /// Records a frame from the client. Returns true if it is a ping that exceeds the limit.
-    fn received(&mut self, frame: Frame, now: impl FnOnce() -> Instant) -> bool {
+    fn record_received(&mut self, frame: Frame, now: impl FnOnce() -> Instant) -> bool {
         match frame.kind {
             frame::PING if frame.flags & frame::ACK == 0 => return self.ping(now()),
             frame::HEADERS if frame.stream > self.last_stream => {
@@ -62,7 +62,7 @@ impl Strikes {
     }
 
     /// Records a frame from the server.
-    fn sent(&mut self, frame: Frame) {
+    fn record_sent(&mut self, frame: Frame) {
         let serves = matches!(frame.kind, frame::HEADERS | frame::DATA);
         self.served |= serves;
         if frame.kind == frame::RST_STREAM || serves && frame.flags & frame::END_STREAM != 0 {
@@ -103,19 +103,19 @@ struct Tracker {
 }
 
 impl Tracker {
-    fn received(&mut self, bytes: &[u8]) {
+    fn record_received(&mut self, bytes: &[u8]) {
         let (strikes, goaway) = (&mut self.strikes, &mut self.goaway);
         self.received.walk(bytes, |frame| {
-            if strikes.received(frame, Instant::now) && goaway.is_none() {
+            if strikes.record_received(frame, Instant::now) && goaway.is_none() {
                 tracing::warn!("got too many pings from the client, closing the connection");
                 *goaway = Some((strikes.goaway(), 0));
             }
         });
     }
 
-    fn sent(&mut self, bytes: &[u8]) {
+    fn record_sent(&mut self, bytes: &[u8]) {
         let strikes = &mut self.strikes;
-        self.sent.walk(bytes, |frame| strikes.sent(frame));
+        self.sent.walk(bytes, |frame| strikes.record_sent(frame));
     }
 }
 
@@ -158,7 +158,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for PingLimited<S> {
         let before = buf.filled().len();
         let read = Pin::new(&mut this.stream).poll_read(cx, buf);
         if let Some(tracker) = &mut this.tracker {
-            tracker.received(&buf.filled()[before..]);
+            tracker.record_received(&buf.filled()[before..]);
         }
         read
     }
@@ -169,7 +169,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PingLimited<S> {
         let this = self.get_mut();
         let count = ready!(Pin::new(&mut this.stream).poll_write(cx, bytes))?;
         if let Some(tracker) = &mut this.tracker {
-            tracker.sent(&bytes[..count]);
+            tracker.record_sent(&bytes[..count]);
         }
         Poll::Ready(Ok(count))
     }
@@ -185,7 +185,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for PingLimited<S> {
             let mut left = count;
             for part in parts {
                 let written = left.min(part.len());
-                tracker.sent(&part[..written]);
+                tracker.record_sent(&part[..written]);
                 left -= written;
             }
         }
@@ -224,7 +224,7 @@ mod tests {
         let mut now = Instant::now();
         (1..=20).find(|_| {
             now += interval;
-            strikes.received(PING, || now)
+            strikes.record_received(PING, || now)
         })
     }
 
@@ -235,10 +235,10 @@ mod tests {
         let mut idle = Strikes::new(MIN_TIME);
         assert_eq!(pings_until_goaway(&mut idle, MIN_TIME_WITHOUT_STREAMS), None);
         let mut busy = Strikes::new(MIN_TIME);
-        busy.received(headers(1, frame::END_STREAM), Instant::now);
+        busy.record_received(headers(1, frame::END_STREAM), Instant::now);
         assert_eq!(pings_until_goaway(&mut busy, MIN_TIME), None, "a stream is open");
         let mut busy = Strikes::new(MIN_TIME);
-        busy.received(headers(1, 0), Instant::now);
+        busy.record_received(headers(1, 0), Instant::now);
         assert_eq!(pings_until_goaway(&mut busy, MIN_TIME - Duration::from_millis(1)), Some(4));
     }
 
@@ -247,12 +247,12 @@ mod tests {
         let mut strikes = Strikes::new(MIN_TIME);
         let now = Instant::now();
         for stream in (1..40).step_by(2) {
-            strikes.received(headers(stream, 0), || now);
-            strikes.sent(headers(stream, frame::END_STREAM));
-            assert!(!strikes.received(PING, || now), "a client that is served");
+            strikes.record_received(headers(stream, 0), || now);
+            strikes.record_sent(headers(stream, frame::END_STREAM));
+            assert!(!strikes.record_received(PING, || now), "a client that is served");
         }
         let acknowledged = Frame { flags: frame::ACK, ..PING };
-        assert!((0..20).all(|_| !strikes.received(acknowledged, || now)));
+        assert!((0..20).all(|_| !strikes.record_received(acknowledged, || now)));
         assert!(strikes.open.is_empty());
     }
 
@@ -261,13 +261,13 @@ mod tests {
         let reset = |stream| Frame { length: 4, kind: frame::RST_STREAM, flags: 0, stream };
         let mut strikes = Strikes::new(MIN_TIME);
         for stream in [1, 3] {
-            strikes.received(headers(stream, 0), Instant::now);
+            strikes.record_received(headers(stream, 0), Instant::now);
         }
         // The client's trailers do not open a stream.
-        strikes.received(headers(1, frame::END_STREAM), Instant::now);
-        strikes.received(reset(1), Instant::now);
-        strikes.sent(reset(3));
-        strikes.sent(reset(3));
+        strikes.record_received(headers(1, frame::END_STREAM), Instant::now);
+        strikes.record_received(reset(1), Instant::now);
+        strikes.record_sent(reset(3));
+        strikes.record_sent(reset(3));
         assert!(strikes.open.is_empty());
         assert_eq!(pings_until_goaway(&mut strikes, MIN_TIME), Some(4));
         assert_eq!(strikes.goaway(), b"\0\0\x16\x07\0\0\0\0\0\0\0\0\x03\0\0\0\x0btoo_many_pings");

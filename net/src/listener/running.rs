@@ -1,8 +1,8 @@
 //! The started calls of a connection, which are polled until all of them are pending.
 //!
 //! `FuturesUnordered` returns early when two of its futures have woken themselves, and an HTTP/2 stream wakes
-//! itself whenever it sends. The connection would then write only two responses at a time. So the set has its
-//! own waker, which distinguishes an early return from having no work.
+//! itself whenever it sends. The connection would then write only two responses at a time. To prevent that,
+//! the set has its own waker, which distinguishes an early return from having no work.
 //!
 //! Invariant: a woken call is polled in this turn, or [`RunningCalls::wait`] wakes the connection's task.
 

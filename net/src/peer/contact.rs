@@ -57,17 +57,17 @@ impl Contacts {
     }
 
     /// Records a failed connection attempt. Returns true if the peer is now lost.
-    pub(super) fn refused(&self, id: MemberId) -> bool {
+    pub(super) fn record_refusal(&self, id: MemberId) -> bool {
         let mut peers = self.lock();
         let contact = peers.entry(id).or_default();
         if contact.outgoing == Outgoing::Broken {
             contact.outgoing = Outgoing::Refused;
         }
-        contact.lost()
+        contact.take_loss()
     }
 
     /// Records that the peer opened a stream to us.
-    pub(super) fn accepted(&self, id: MemberId) {
+    pub(super) fn record_incoming(&self, id: MemberId) {
         let mut peers = self.lock();
         let contact = peers.entry(id).or_default();
         contact.incoming += 1;
@@ -89,12 +89,12 @@ impl Contacts {
         let mut peers = self.lock();
         let contact = peers.entry(id).or_default();
         contact.incoming = contact.incoming.saturating_sub(1);
-        contact.lost()
+        contact.take_loss()
     }
 }
 
 impl Contact {
-    fn lost(&mut self) -> bool {
+    fn take_loss(&mut self) -> bool {
         let lost = self.outgoing == Outgoing::Refused && self.incoming == 0;
         if lost {
             self.outgoing = Outgoing::None;
@@ -110,23 +110,23 @@ mod tests {
     #[test]
     fn a_peer_is_lost_once_and_only_when_all_connections_fail() {
         let contacts = Contacts::default();
-        assert!(!contacts.refused(1), "the peer was never connected");
+        assert!(!contacts.record_refusal(1), "the peer was never connected");
         contacts.opened(1);
-        contacts.accepted(1);
-        contacts.accepted(1);
+        contacts.record_incoming(1);
+        contacts.record_incoming(1);
         contacts.broke(1);
-        assert!(!contacts.refused(1), "the peer's streams are open");
+        assert!(!contacts.record_refusal(1), "the peer's streams are open");
         assert!(!contacts.ended(1));
         assert!(contacts.ended(1));
-        assert!(!contacts.refused(1), "the loss was already reported");
+        assert!(!contacts.record_refusal(1), "the loss was already reported");
 
         contacts.opened(1);
         contacts.broke(1);
         contacts.opened(1);
-        assert!(!contacts.refused(1), "the reconnect succeeded");
-        contacts.accepted(1);
+        assert!(!contacts.record_refusal(1), "the reconnect succeeded");
+        contacts.record_incoming(1);
         assert!(!contacts.ended(1), "our connection is still open");
         contacts.broke(1);
-        assert!(contacts.refused(1));
+        assert!(contacts.record_refusal(1));
     }
 }

@@ -203,7 +203,7 @@ impl Peer for PeerService {
         let service = self.clone();
         // Spawn a task, so that reading does not depend on how the response is polled.
         tokio::spawn(async move {
-            service.contacts.accepted(from);
+            service.contacts.record_incoming(from);
             // Register the URLs before the first message, which may need a response.
             let urls = route::urls(request.metadata());
             if !urls.is_empty() {

@@ -333,7 +333,7 @@ impl Link {
                 }
                 Err(status) => {
                     rotation += 1;
-                    if self.contacts.refused(self.id) {
+                    if self.contacts.record_refusal(self.id) {
                         self.events.lost(self.id);
                     }
                     gone = self.drop_if_gone();

@@ -21,7 +21,7 @@ const DRAIN_BYTES_MAX: usize = 64 << 10;
 
 /// Wraps a handler so that it runs only for admitted requests. The handler finds its [`ClientHandle`] in the
 /// request's extensions.
-pub(crate) fn before(handler: MethodRouter, admission: Admission, policy: Policy) -> MethodRouter {
+pub(crate) fn with_admission(handler: MethodRouter, admission: Admission, policy: Policy) -> MethodRouter {
     handler.layer(from_fn_with_state((admission, policy), middleware))
 }
 

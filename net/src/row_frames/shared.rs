@@ -1,8 +1,8 @@
 //! Shares slices between concurrent responses that contain the same rows.
 //!
 //! Clients that list everything tend to do so at the same time, such as after a restart. They need the same
-//! rows even if their revisions differ. So a list joins a list in progress if the range has not changed
-//! between their revisions, and reuses the slices that were read recently.
+//! rows even if their revisions differ. A new list therefore joins a list in progress if the range has not
+//! changed between their revisions, and reuses the slices that were read recently.
 //!
 //! Invariant: no more slices are cached than there are responses in progress, because each response has
 //! claimed the memory for one slice.

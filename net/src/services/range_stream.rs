@@ -1,9 +1,9 @@
 //! `RangeStream`: a range that is sent in chunks from one store view, as in etcd 3.7.
 //!
 //! The view is pinned after a read with the same consistency and caller has succeeded, and is read at that
-//! read's revision. So a stream is as linearizable as a range, and reveals no more than a range would. The
-//! keys are counted once, and each chunk is read when the client has nearly caught up. No thread waits for
-//! the client, and reading stops when the client disconnects.
+//! read's revision. A stream is therefore as linearizable as a range, and reveals no more than a range would.
+//! The keys are counted once, and each chunk is read when the client has nearly caught up. No thread waits
+//! for the client, and reading stops when the client disconnects.
 //!
 //! Invariant: a stream holds only a few chunks, whatever the size of the range, and claims their memory
 //! first. Only the last chunk carries the header, `more` and `count`.

@@ -2,9 +2,9 @@
 //! member's responses.
 //!
 //! The member sends while the stream has credit, and the body returns one credit for each response that it
-//! hands to the transport. So a client that does not read holds only a few responses, and delays no other
-//! client. As in etcd, a half-close leaves the stream open, because a client may only want to listen. The
-//! stream ends when the client disconnects, or with an error.
+//! hands to the transport. As a result, a client that does not read holds only a few responses, and delays no
+//! other client. As in etcd, a half-close leaves the stream open, because a client may only want to listen.
+//! The stream ends when the client disconnects, or with an error.
 
 mod responses;
 

@@ -78,7 +78,7 @@ pub(super) fn of(sampled: TraceContext, report: &Report) -> Option<Vec<Span>> {
         let queued = breakdown.received + micros(stages.queue);
         let appended = queued + micros(stages.propose);
         let durable = appended + micros(stages.fsync);
-        let committed = durable + micros(stages.agree);
+        let committed = durable + micros(stages.quorum);
         let applied = committed + micros(stages.apply);
         let read = applied + micros(stages.read);
         spans.push(span("queue", &id, breakdown.received, queued));

@@ -84,7 +84,7 @@ fn reads_do_not_depend_on_flushes() {
                 Op::FinishFlush => {
                     if let Some(batch) = in_flight.take() {
                         backend.commit(&batch).unwrap();
-                        overlay.flushed(&backend).unwrap();
+                        overlay.finish_flush(&backend).unwrap();
                     }
                 }
                 Op::KeepView => kept.push((overlay.view().clone(), model.clone())),

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use cairn_proptests::{config, minimal_failure, operations};
 use proptest::test_runner::Config;
 
-/// Fails if a number from 900 on is followed, at any distance, by a number from 500 on.
+/// Fails if a number of at least 900 is followed, at any distance, by a number of at least 500.
 fn property(numbers: &[u32]) {
     let mut rest = numbers.iter().skip_while(|number| **number < 900).skip(1);
     assert!(rest.all(|number| *number < 500), "found the pair");

@@ -35,7 +35,7 @@ enum Edit {
     /// Writes `count` keys that are `stride` apart. The values' lengths cycle through `lengths`, in which `None`
     /// deletes the key.
     Write { table: Table, first: usize, count: usize, stride: usize, lengths: Vec<Option<usize>>, fill: u8 },
-    /// Deletes up to 2,000 consecutive rows from this history key on, as a compaction does.
+    /// Deletes up to 2,000 consecutive rows starting at this history key, as a compaction does.
     DeleteFrom(usize),
 }
 

@@ -113,7 +113,7 @@ async fn grant(client: &Client, words: &Words) -> Outcome {
         granted.map_err(|error| CtlError::new(error.code, format!("failed to grant lease ({error})")))?;
     let simple = format!("lease {:016x} granted with TTL({}s)\n", response.id, response.ttl);
     let json = Object::new()
-        .embedded(&response.header)
+        .header_fields(&response.header)
         .raw("ID", response.id)
         .raw("TTL", response.ttl)
         .text("Error", &response.error)
@@ -160,7 +160,7 @@ async fn time_to_live(client: &Client, args: &TimeToLiveArgs) -> Outcome {
         keys => json::list(keys, |key| json::bytes(key)),
     };
     let json = Object::new()
-        .embedded(&response.header)
+        .header_fields(&response.header)
         .raw("id", response.id)
         .raw("ttl", response.ttl)
         .raw("granted-ttl", response.granted_ttl)
@@ -184,7 +184,7 @@ async fn list(client: &Client) -> Outcome {
         let _ = writeln!(simple, "{:016x}", lease.id);
     }
     let leases = json::list(&response.leases, |lease| Object::new().raw("id", lease.id).end());
-    let json = Object::new().embedded(&response.header).raw("leases", leases).end();
+    let json = Object::new().header_fields(&response.header).raw("leases", leases).end();
     let fields: Vec<_> = response.leases.iter().map(|lease| ("ID", lease.id)).collect();
     show(client, &response, simple, json, response.header, &fields)
 }
@@ -213,7 +213,8 @@ async fn keep_alive(client: &Client, args: &KeepAliveArgs) -> Outcome {
 
 fn show_renewal(client: &Client, response: &pb::LeaseKeepAliveResponse) -> Outcome {
     let simple = format!("lease {:016x} keepalived with TTL({})\n", response.id, response.ttl);
-    let json = Object::new().embedded(&response.header).raw("ID", response.id).raw("TTL", response.ttl).end();
+    let json =
+        Object::new().header_fields(&response.header).raw("ID", response.id).raw("TTL", response.ttl).end();
     let fields = [("ID", response.id), ("TTL", response.ttl)];
     show(client, response, simple, json, response.header, &fields)
 }

@@ -110,7 +110,7 @@ impl DataDir {
     /// Refuses a directory in which a restore was interrupted, because a member would start there without data.
     ///
     /// # Errors
-    /// The restore has to be repeated.
+    /// A restore was interrupted.
     pub fn check_complete(&self) -> Result<(), String> {
         if self.unfinished_backend().exists() && !self.backend().exists() {
             return Err(format!(
@@ -124,7 +124,7 @@ impl DataDir {
     /// Refuses a directory that both a member and a proxy have used.
     ///
     /// # Errors
-    /// etcd's message for that case.
+    /// Both directories exist. The message matches etcd's.
     pub fn check_single_role(&self) -> Result<(), String> {
         if self.has_member() && self.root.join("proxy").exists() {
             return Err("invalid datadir. Both member and proxy directories exist.".to_owned());
@@ -166,7 +166,7 @@ pub fn create_dir(dir: &Path) -> io::Result<()> {
     for parent in parents {
         match sync_dir(parent) {
             // The parent may belong to another user, or its file system may not support directory syncs.
-            Err(error) if has_no_sync(&error) => {}
+            Err(error) if is_sync_unsupported(&error) => {}
             synced => synced?,
         }
     }
@@ -181,7 +181,7 @@ fn parents_to_sync(dir: &Path) -> Vec<&Path> {
     parents.map(|parent| if parent.as_os_str().is_empty() { Path::new(".") } else { parent }).collect()
 }
 
-fn has_no_sync(error: &io::Error) -> bool {
+fn is_sync_unsupported(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         ErrorKind::PermissionDenied
@@ -227,7 +227,7 @@ pub fn new_private_file(path: &Path) -> io::Result<File> {
 pub fn sync_parent(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     sync_dir(parent.unwrap_or(Path::new(".")))
-        .or_else(|error| if has_no_sync(&error) { Ok(()) } else { Err(error) })
+        .or_else(|error| if is_sync_unsupported(&error) { Ok(()) } else { Err(error) })
 }
 
 /// Makes names in a directory durable.

@@ -16,7 +16,7 @@ use crate::data_dir::{DataDir, new_private_file, sync_parent};
 use crate::member_files::MemberFiles;
 use crate::snapshot::{SnapshotFile, SnapshotStatus, is_cairn_database};
 
-/// The bytes written between syncs, which keeps a WAL on the same disk from stalling.
+/// The number of bytes between syncs. Frequent syncs keep a WAL on the same disk from stalling.
 const CHUNK_BYTES: usize = 256 << 10;
 
 /// Writes the state in a member's database and log. Returns how many of the applied entries the log does not

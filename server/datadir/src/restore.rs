@@ -112,7 +112,7 @@ pub fn restore(options: &RestoreOptions, progress: Progress<'_>) -> Result<Resto
     backend.seal().map_err(|fatal| fatal.0)?;
 
     let ids = Metadata { cluster_id: cluster.id(), member_id };
-    // A state that a member could not load fails here instead of at the start.
+    // Load the state now, so that invalid data fails the restore instead of the member's first start.
     apply_offline(ids, Arc::new(backend), &[]).map_err(|fatal| snapshot.describe(&fatal.0))?;
     let hard_state = HardState { term: start.term, vote: 0, commit: start.index };
     member

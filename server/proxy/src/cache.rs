@@ -106,7 +106,7 @@ impl Cache {
     }
 
     /// Removes the entries that overlap a written range.
-    pub(crate) fn changed(&mut self, key: &[u8], end: &[u8]) {
+    pub(crate) fn invalidate(&mut self, key: &[u8], end: &[u8]) {
         let touched =
             |entry: &Entry| is_before(key, &entry.end, &entry.key) && is_before(&entry.key, end, key);
         self.entries.retain(|_, entry| !touched(entry));
@@ -114,12 +114,12 @@ impl Cache {
     }
 
     /// Removes the entries that a transaction may have changed.
-    pub(crate) fn transacted(&mut self, txn: &TxnRequest) {
+    pub(crate) fn invalidate_txn(&mut self, txn: &TxnRequest) {
         for op in txn.success.iter().chain(&txn.failure) {
             match &op.request {
-                Some(Op::RequestPut(put)) => self.changed(&put.key, b""),
-                Some(Op::RequestDeleteRange(delete)) => self.changed(&delete.key, &delete.range_end),
-                Some(Op::RequestTxn(txn)) => self.transacted(txn),
+                Some(Op::RequestPut(put)) => self.invalidate(&put.key, b""),
+                Some(Op::RequestDeleteRange(delete)) => self.invalidate(&delete.key, &delete.range_end),
+                Some(Op::RequestTxn(txn)) => self.invalidate_txn(txn),
                 Some(Op::RequestRange(_)) | None => {}
             }
         }
@@ -170,7 +170,7 @@ mod tests {
         let left = |key: &str, end: &str| {
             let mut cache = Cache::default();
             requests.iter().for_each(|request| cache.keep(b"", request, &RangeResponse::default(), now));
-            cache.changed(key.as_bytes(), end.as_bytes());
+            cache.invalidate(key.as_bytes(), end.as_bytes());
             let mut has = |request| cache.find(b"", request, now).is_some();
             requests.iter().map(|request| if has(request) { '+' } else { '-' }).collect::<String>()
         };

@@ -190,7 +190,7 @@ impl GrpcProxy {
         self.namespace.prefix_key(&mut request.get_mut().key);
         let key = request.get_ref().key.clone();
         let reply = self.kv().put(request).await;
-        self.cache().changed(&key, b"");
+        self.cache().invalidate(&key, b"");
         let mut reply = reply?;
         self.namespace.strip_put(reply.get_mut());
         Ok(reply)
@@ -213,7 +213,7 @@ impl GrpcProxy {
         self.namespace.prefix_range(&mut delete.key, &mut delete.range_end);
         let (key, end) = (delete.key.clone(), delete.range_end.clone());
         let reply = self.kv().delete_range(request).await;
-        self.cache().changed(&key, &end);
+        self.cache().invalidate(&key, &end);
         let mut reply = reply?;
         self.namespace.strip_delete(reply.get_mut());
         Ok(reply)
@@ -233,7 +233,7 @@ impl GrpcProxy {
         self.namespace.prefix_txn(request.get_mut());
         let txn = request.get_ref().clone();
         let reply = self.kv().txn(request).await;
-        self.cache().transacted(&txn);
+        self.cache().invalidate_txn(&txn);
         let mut reply = reply?;
         self.namespace.strip_txn(reply.get_mut());
         if let (Some(_), Some(header)) = (&self.leasing, &reply.get_ref().header) {

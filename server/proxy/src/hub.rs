@@ -112,8 +112,8 @@ pub(crate) struct Hub {
     /// The waiters for the outstanding progress request, and the time when it was sent.
     pending: Option<(Vec<Waiter>, Instant)>,
     leaderless_since: Option<Instant>,
-    attached: i64,
-    counted: i64,
+    attached_watchers: i64,
+    reported_coalesced: i64,
 }
 
 impl Hub {
@@ -136,8 +136,8 @@ impl Hub {
             waiting: Vec::new(),
             pending: None,
             leaderless_since: None,
-            attached: 0,
-            counted: 0,
+            attached_watchers: 0,
+            reported_coalesced: 0,
         }
     }
 
@@ -166,15 +166,17 @@ impl Hub {
                     }
                 }
             }
-            let coalesced = self.attached - self.feeds.len() as i64;
-            self.counts.coalesced.fetch_add(coalesced - mem::replace(&mut self.counted, coalesced), Relaxed);
+            let coalesced = self.attached_watchers - self.feeds.len() as i64;
+            self.counts
+                .coalesced
+                .fetch_add(coalesced - mem::replace(&mut self.reported_coalesced, coalesced), Relaxed);
             if !self.clients.is_empty() {
                 used = Instant::now();
             } else if used.elapsed() > IDLE_MAX {
                 break;
             }
         }
-        self.counts.coalesced.fetch_sub(self.counted, Relaxed);
+        self.counts.coalesced.fetch_sub(self.reported_coalesced, Relaxed);
         // A client that opens a stream at this moment is told to retry.
         command_rx.close();
         while let Some(command) = command_rx.recv().await {
@@ -246,8 +248,8 @@ impl Hub {
         }
     }
 
-    /// Rejects a watcher. The header is empty, as with etcd's proxy, so that `advertised` does not mistake a
-    /// proxy for a member.
+    /// Rejects a watcher. The header is empty, as with etcd's proxy, so that the check of advertised URLs
+    /// does not mistake a proxy for a member.
     fn refuse(&mut self, client: u64, cancel_reason: String) {
         let (header, watch_id) = (Some(ResponseHeader::default()), NO_WATCHER);
         let response = WatchResponse { header, watch_id, cancel_reason, ..Default::default() };
@@ -256,17 +258,17 @@ impl Hub {
 
     /// Attaches a watcher to a feed on which it misses no events, and creates such a feed if necessary.
     fn join(&mut self, watch_spec: WatchCreateRequest, watcher: Watcher) {
-        let name = watch_spec.encode_to_vec();
-        let feeds = self.feeds_by_request.get(&name).into_iter().flatten();
-        let reaching = feeds.filter(|id| watcher.next > 0 && self.feeds[id].can_serve(watcher.next));
-        let id = match reaching.max_by_key(|id| self.feeds[id].done) {
+        let encoded_request = watch_spec.encode_to_vec();
+        let feeds = self.feeds_by_request.get(&encoded_request).into_iter().flatten();
+        let candidates = feeds.filter(|id| watcher.next > 0 && self.feeds[id].can_serve(watcher.next));
+        let id = match candidates.max_by_key(|id| self.feeds[id].done) {
             Some(id) => *id,
             None => {
                 let id = self.next_feed;
                 self.next_feed += 1;
                 let done = (watcher.next > 0).then_some(watcher.next - 1);
                 let feed = Feed { watch_spec, done, created: false, live: false, watchers: Vec::new() };
-                self.feeds_by_request.entry(name).or_default().push(id);
+                self.feeds_by_request.entry(encoded_request).or_default().push(id);
                 self.feeds.insert(id, feed);
                 self.create_upstream(id);
                 id
@@ -283,7 +285,7 @@ impl Hub {
         watcher.announced |= announce;
         let (client, watch_id) = (watcher.client, watcher.id);
         feed.watchers.push(watcher);
-        self.attached += 1;
+        self.attached_watchers += 1;
         if announce {
             self.announce(client, watch_id);
         }
@@ -346,7 +348,7 @@ impl Hub {
         }
         if let Some(feed) = self.feeds.get_mut(&feed) {
             feed.watchers.retain(|watcher| !is_it(watcher));
-            self.attached -= 1;
+            self.attached_watchers -= 1;
         }
         self.drop_if_empty(feed);
         true
@@ -365,7 +367,7 @@ impl Hub {
     /// Removes a feed and returns its watchers.
     fn drop_feed(&mut self, id: i64) -> Vec<Watcher> {
         let Some(feed) = self.feeds.remove(&id) else { return Vec::new() };
-        self.attached -= feed.watchers.len() as i64;
+        self.attached_watchers -= feed.watchers.len() as i64;
         let name = feed.watch_spec.encode_to_vec();
         if let Some(feeds) = self.feeds_by_request.get_mut(&name) {
             feeds.retain(|other| *other != id);
@@ -416,7 +418,7 @@ impl Hub {
                 }
                 self.repeat_progress_request();
             }
-            Upstream::Down(status) => self.lost(&status),
+            Upstream::Down(status) => self.handle_disconnect(&status),
             Upstream::Message(response) => {
                 self.leaderless_since = None;
                 if let Some(header) = &response.header {
@@ -424,12 +426,12 @@ impl Hub {
                 }
                 if response.created {
                     if let Some(id) = self.creating.pop_front() {
-                        self.created(id, response);
+                        self.handle_created(id, response);
                     }
                 } else if response.canceled {
-                    self.ended(response.watch_id, &response);
+                    self.handle_canceled(response.watch_id, &response);
                 } else if response.watch_id == NO_WATCHER {
-                    self.progressed();
+                    self.handle_progress();
                 } else {
                     self.deliver(response);
                 }
@@ -437,7 +439,7 @@ impl Hub {
         }
     }
 
-    fn lost(&mut self, status: &Status) {
+    fn handle_disconnect(&mut self, status: &Status) {
         self.member = None;
         let since = *self.leaderless_since.get_or_insert_with(Instant::now);
         let refused = is_refusal(status);
@@ -459,9 +461,9 @@ impl Hub {
     }
 
     /// Handles the member's response to a feed's create request.
-    fn created(&mut self, id: i64, response: WatchResponse) {
+    fn handle_created(&mut self, id: i64, response: WatchResponse) {
         if response.canceled {
-            return self.ended(id, &response);
+            return self.handle_canceled(id, &response);
         }
         let Some(feed) = self.feeds.get_mut(&id) else { return };
         feed.created = true;
@@ -482,7 +484,7 @@ impl Hub {
     }
 
     /// Handles the member's cancellation or rejection of a feed.
-    fn ended(&mut self, id: i64, response: &WatchResponse) {
+    fn handle_canceled(&mut self, id: i64, response: &WatchResponse) {
         for watcher in self.drop_feed(id) {
             if let Some(client) = self.clients.get_mut(&watcher.client) {
                 client.watchers.remove(&watcher.id);
@@ -501,7 +503,7 @@ impl Hub {
     }
 
     /// Handles a progress notification: the member has sent all events up to the header's revision.
-    fn progressed(&mut self) {
+    fn handle_progress(&mut self) {
         let revision = self.header.revision;
         self.feeds.values_mut().filter(|feed| feed.live).for_each(|feed| feed.advance(revision));
         for waiter in self.pending.take().map(|(waiters, _)| waiters).unwrap_or_default() {
@@ -548,7 +550,7 @@ impl Hub {
             if !client.backlog.is_empty() && !watcher.in_fragments {
                 client.watchers.insert(watcher.id, 0);
                 client.parked.push((watch_spec.clone(), watcher));
-                self.attached -= 1;
+                self.attached_watchers -= 1;
                 continue;
             }
             let events = watcher.new_events(&response.events);
@@ -589,7 +591,7 @@ impl Hub {
             for watcher in
                 mem::take(&mut self.feeds.get_mut(&id).expect("the entry was found above").watchers)
             {
-                self.attached -= 1;
+                self.attached_watchers -= 1;
                 self.attach(main, watcher);
             }
             self.drop_if_empty(id);

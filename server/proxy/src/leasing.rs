@@ -86,7 +86,7 @@ struct Attempt<'a> {
 
 impl Drop for Attempt<'_> {
     fn drop(&mut self) {
-        self.leasing.owned().failed(self.key, self.ticket, Instant::now());
+        self.leasing.owned().record_failure(self.key, self.ticket, Instant::now());
     }
 }
 
@@ -148,16 +148,16 @@ impl<'a> Write<'a> {
     }
 
     /// Records the new values of owned keys after the write has succeeded.
-    fn succeeded(&mut self, header: pb::ResponseHeader, rows: impl Iterator<Item = pb::ResponseOp>) {
+    fn record_success(&mut self, header: pb::ResponseHeader, rows: impl Iterator<Item = pb::ResponseOp>) {
         self.known = true;
         let (mut owned, now) = (self.leasing.owned(), Instant::now());
         for ((key, relied), row) in self.keys.iter().filter(|(_, relied)| *relied != 0).zip(rows) {
-            owned.changed(key, *relied, header, rows_of(row).pop(), now);
+            owned.record_value(key, *relied, header, rows_of(row).pop(), now);
         }
     }
 
     /// Returns the leasing keys that blocked the write.
-    fn refused(&mut self, found: impl Iterator<Item = pb::ResponseOp>) -> Vec<KeyValue> {
+    fn record_refusal(&mut self, found: impl Iterator<Item = pb::ResponseOp>) -> Vec<KeyValue> {
         self.known = true;
         let mut found: Vec<KeyValue> = found.flat_map(rows_of).collect();
         let mut owned = self.leasing.owned();
@@ -177,7 +177,7 @@ impl Drop for Write<'_> {
     fn drop(&mut self) {
         let mut owned = self.leasing.owned();
         for (key, relied) in &self.keys {
-            owned.written(key, if self.known { 0 } else { *relied });
+            owned.finish_write(key, if self.known { 0 } else { *relied });
         }
         self.ranges.iter().for_each(|(.., ticket)| owned.range_written(*ticket));
         drop(owned);
@@ -302,7 +302,7 @@ impl GrpcProxy {
         let kvs = ops.next().map(rows_of)?;
         let mut owned = leasing.owned();
         if reply.succeeded {
-            owned.acquired(key, attempt.ticket, header, kvs.first()?.clone(), Instant::now());
+            owned.record_acquisition(key, attempt.ticket, header, kvs.first()?.clone(), Instant::now());
         } else if let Some(row) = ops.flat_map(rows_of).find(|row| owned.is_own(row.lease)) {
             owned.release(key.clone(), row.create_revision);
         }
@@ -331,10 +331,10 @@ impl GrpcProxy {
                 let result = result.ok_or_else(|| {
                     Status::internal("the member's response does not contain the result of the write")
                 })?;
-                write.succeeded(header, ops);
+                write.record_success(header, ops);
                 return Ok((reply.header, result));
             }
-            let blockers = write.refused(ops);
+            let blockers = write.record_refusal(ops);
             let removals = blockers.into_iter().map(|row| self.remove(leasing, metadata, row));
             let mut removals = stream::iter(removals).buffer_unordered(CONCURRENT_REMOVALS_MAX);
             while let Some(removed) = removals.next().await {

@@ -79,7 +79,7 @@ impl Owned {
     }
 
     /// Records a renewal of the lease.
-    pub(crate) fn renewed(&mut self, valid_until: Instant) {
+    pub(crate) fn record_renewal(&mut self, valid_until: Instant) {
         self.valid_until = Some(valid_until);
     }
 
@@ -143,7 +143,7 @@ impl Owned {
 
     /// Records a successful attempt: the leasing key was created at the header's revision, and the key had
     /// the value `kv`.
-    pub(crate) fn acquired(
+    pub(crate) fn record_acquisition(
         &mut self,
         key: &Bytes,
         ticket: u64,
@@ -158,12 +158,12 @@ impl Owned {
         } else {
             // A write has started in the meantime, or another client has revoked the leasing key.
             self.released.push((key.clone(), header.revision));
-            self.failed(key, ticket, now);
+            self.record_failure(key, ticket, now);
         }
     }
 
     /// Records a failed attempt.
-    pub(crate) fn failed(&mut self, key: &Bytes, ticket: u64, now: Instant) {
+    pub(crate) fn record_failure(&mut self, key: &Bytes, ticket: u64, now: Instant) {
         if let Some(state) = self.keys.get_mut(key).filter(|state| state.attempt == ticket) {
             (state.attempt, state.backoff_until) = (0, Some(now + BACKOFF));
         }
@@ -201,7 +201,7 @@ impl Owned {
     }
 
     /// Records the value that a write to an owned key has produced.
-    pub(crate) fn changed(
+    pub(crate) fn record_value(
         &mut self,
         key: &Bytes,
         created: i64,
@@ -224,7 +224,7 @@ impl Owned {
 
     /// Records the end of a write. If its outcome is unknown, `relied` is the create revision of its leasing
     /// key; otherwise 0.
-    pub(crate) fn written(&mut self, key: &Bytes, relied: i64) {
+    pub(crate) fn finish_write(&mut self, key: &Bytes, relied: i64) {
         if relied != 0 {
             self.give_up(key, relied);
         }
@@ -258,7 +258,7 @@ impl Owned {
     }
 
     /// Records that another client revoked the leasing key at revision `at`.
-    pub(crate) fn revoked(&mut self, key: &Bytes, created: i64, at: i64, now: Instant) {
+    pub(crate) fn record_revocation(&mut self, key: &Bytes, created: i64, at: i64, now: Instant) {
         let state = self.keys.entry(key.clone()).or_default();
         state.gone = state.gone.max(at);
         state.backoff_until = Some(now + BACKOFF);
@@ -266,7 +266,7 @@ impl Owned {
     }
 
     /// Records that the leasing key was deleted at revision `at`.
-    pub(crate) fn deleted(&mut self, key: &[u8], at: i64) {
+    pub(crate) fn record_deletion(&mut self, key: &[u8], at: i64) {
         let Some(state) = self.keys.get_mut(key) else { return };
         state.gone = state.gone.max(at);
         let created = state.created;
@@ -324,7 +324,7 @@ mod tests {
         let (mut owned, key) = (Owned::default(), Bytes::from("k"));
         owned.open(LEASE, now + Duration::from_secs(5));
         let ticket = owned.attempt(&key, now).expect("the key can be owned");
-        owned.acquired(&key, ticket, at(5), row("1"), now);
+        owned.record_acquisition(&key, ticket, at(5), row("1"), now);
         (owned, key)
     }
 
@@ -341,7 +341,7 @@ mod tests {
         assert_eq!(owned.attempt(&key, now), None, "the key is already owned");
         let later = now + Duration::from_secs(5);
         assert_eq!(read(&mut owned, later), None);
-        owned.renewed(later + Duration::from_secs(5));
+        owned.record_renewal(later + Duration::from_secs(5));
         assert_eq!(read(&mut owned, later), Some(("1".into(), 5)));
         assert_eq!(owned.close(), Some(LEASE));
         assert_eq!((read(&mut owned, later), owned.bytes), (None, 0));
@@ -354,11 +354,11 @@ mod tests {
         let (mut owned, key) = owner(now);
         owned.write(&key);
         owned.write(&key);
-        owned.changed(&key, 5, at(8), Some(row("3")), now);
-        owned.written(&key, 0);
+        owned.record_value(&key, 5, at(8), Some(row("3")), now);
+        owned.finish_write(&key, 0);
         assert_eq!(read(&mut owned, now), None, "a write is still in progress");
-        owned.changed(&key, 5, at(7), Some(row("2")), now);
-        owned.written(&key, 0);
+        owned.record_value(&key, 5, at(7), Some(row("2")), now);
+        owned.finish_write(&key, 0);
         assert_eq!(read(&mut owned, now), Some(("3".into(), 8)));
     }
 
@@ -367,7 +367,7 @@ mod tests {
         let now = Instant::now();
         let (mut owned, key) = owner(now);
         owned.write(&key);
-        owned.written(&key, 5);
+        owned.finish_write(&key, 5);
         assert_eq!((read(&mut owned, now), owned.take_released()), (None, vec![(key, 5)]));
     }
 
@@ -377,8 +377,8 @@ mod tests {
         for left in [None, Some(KeyValue { lease: 9, ..row("2") })] {
             let (mut owned, key) = owner(now);
             owned.write(&key);
-            owned.changed(&key, 5, at(6), left, now);
-            owned.written(&key, 0);
+            owned.record_value(&key, 5, at(6), left, now);
+            owned.finish_write(&key, 0);
             assert_eq!((read(&mut owned, now), owned.take_released()), (None, vec![(key, 5)]));
         }
     }
@@ -394,18 +394,18 @@ mod tests {
         };
         let late = |mut owned: Owned, ticket| {
             owned.take_released();
-            owned.acquired(&"k".into(), ticket, at(5), row("1"), now);
+            owned.record_acquisition(&"k".into(), ticket, at(5), row("1"), now);
             assert_eq!((read(&mut owned, now), owned.take_released()), (None, vec![("k".into(), 5)]));
         };
         let (mut owned, ticket) = begin();
-        owned.revoked(&"k".into(), 5, 6, now);
+        owned.record_revocation(&"k".into(), 5, 6, now);
         late(owned, ticket);
         let (mut owned, ticket) = begin();
-        owned.deleted(b"k", 6);
+        owned.record_deletion(b"k", 6);
         late(owned, ticket);
         let (mut owned, ticket) = begin();
         owned.write(&"k".into());
-        owned.written(&"k".into(), 0);
+        owned.finish_write(&"k".into(), 0);
         late(owned, ticket);
         let (mut owned, ticket) = begin();
         let range = owned.write_range(&"a".into(), &"z".into());
@@ -414,7 +414,7 @@ mod tests {
         late(owned, ticket);
         // A deletion from before the ownership does not end it.
         let (mut owned, _) = owner(now);
-        owned.deleted(b"k", 4);
+        owned.record_deletion(b"k", 4);
         assert!(read(&mut owned, now).is_some());
     }
 
@@ -422,7 +422,7 @@ mod tests {
     fn revoked_keys_back_off_and_idle_keys_are_released() {
         let now = Instant::now();
         let (mut owned, key) = owner(now);
-        owned.revoked(&key, 5, 6, now);
+        owned.record_revocation(&key, 5, 6, now);
         assert_eq!((read(&mut owned, now), owned.take_released()), (None, vec![(key.clone(), 5)]));
         assert_eq!(owned.attempt(&key, now), None);
         assert!(owned.attempt(&key, now + BACKOFF).is_some());

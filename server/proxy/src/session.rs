@@ -118,7 +118,7 @@ impl GrpcProxy {
                 Ok(Ok(renewed)) if renewed.ttl == 0 => {
                     return Status::not_found("the proxy's lease has ended");
                 }
-                Ok(Ok(_)) => leasing.owned().renewed(start + TRUST_PERIOD),
+                Ok(Ok(_)) => leasing.owned().record_renewal(start + TRUST_PERIOD),
                 // The lease may still be alive. The proxy stops relying on it after `TRUST_PERIOD` anyway.
                 Ok(Err(_)) | Err(_) => continue,
             }
@@ -150,9 +150,9 @@ impl GrpcProxy {
                         let Some(row) = event.kv else { continue };
                         let (name, at) = (leasing.key(&row.key), row.mod_revision);
                         if event.r#type == EventType::Delete as i32 {
-                            owned.deleted(&name, at);
+                            owned.record_deletion(&name, at);
                         } else if row.lease == lease && row.value == REVOKE {
-                            owned.revoked(&name, row.create_revision, at, Instant::now());
+                            owned.record_revocation(&name, row.create_revision, at, Instant::now());
                         }
                         revision = revision.max(at);
                     }

@@ -1,7 +1,8 @@
 //! Checks a new watcher before it reaches a hub.
 //!
 //! A member never sees a watcher that joins a shared feed, and the hub's stream may have outlived its token.
-//! So the proxy has a member check the token and permission of each new watcher, as etcd's proxy does.
+//! The proxy therefore asks a member to check the token and permission of each new watcher, as etcd's proxy
+//! does.
 
 use std::time::Duration;
 

@@ -101,9 +101,9 @@ impl Timeline {
         self.counts.count(Stage::Queue, stages.queue);
         if !writes {
             let confirmed = read_started.unwrap_or(batch.started_at).max(accepted);
-            stages.agree = micros(confirmed, accepted);
+            stages.quorum = micros(confirmed, accepted);
             stages.read = micros(batch.finished_at, confirmed);
-            self.counts.count(Stage::Raft, stages.agree);
+            self.counts.count(Stage::Raft, stages.quorum);
             self.counts.count(Stage::Read, stages.read);
             return stages;
         }
@@ -119,9 +119,9 @@ impl Timeline {
         let committed = batch.started_at.max(durable);
         stages.propose = micros(submitted, accepted);
         stages.fsync = micros(durable, submitted);
-        stages.agree = micros(committed, durable);
+        stages.quorum = micros(committed, durable);
         stages.apply = micros(batch.finished_at, committed);
-        self.counts.count(Stage::Raft, stages.propose.saturating_add(stages.agree));
+        self.counts.count(Stage::Raft, stages.propose.saturating_add(stages.quorum));
         self.counts.count(Stage::Fsync, stages.fsync);
         self.counts.count(Stage::Apply, stages.apply);
         stages
@@ -207,13 +207,13 @@ mod tests {
         timeline.end(|| 6);
         let applied = batch(200, 207);
         let stages = timeline.complete(times, applied);
-        let expected = Stages { queue: 20, propose: 5, fsync: 100, agree: 65, apply: 7, read: 0 };
+        let expected = Stages { queue: 20, propose: 5, fsync: 100, quorum: 65, apply: 7, read: 0 };
         assert_eq!(stages, expected);
         assert_eq!(stages.total(), Duration::from_micros(207 - 10));
         timeline.end(|| 7);
         timeline.appended(Time(300_000), 2);
         let stages = timeline.complete(second, batch(300, 301));
-        assert_eq!((stages.fsync, stages.agree, stages.apply), (256, 0, 1));
+        assert_eq!((stages.fsync, stages.quorum, stages.apply), (256, 0, 1));
         timeline.end(|| 8);
         assert!(timeline.appends.is_empty());
     }
@@ -225,10 +225,10 @@ mod tests {
         let mut times = arrived(1, batch(3, 4), &range);
         timeline.append(batch(3, 4), 1, &append(7));
         let here = timeline.complete(times, batch(10, 12));
-        assert_eq!(here, Stages { queue: 2, agree: 7, read: 2, ..Stages::default() });
+        assert_eq!(here, Stages { queue: 2, quorum: 7, read: 2, ..Stages::default() });
         times.start_read(batch(10, 12));
         let elsewhere = timeline.complete(times, batch(90, 90));
-        assert_eq!(elsewhere, Stages { queue: 2, agree: 7, read: 80, ..Stages::default() });
+        assert_eq!(elsewhere, Stages { queue: 2, quorum: 7, read: 80, ..Stages::default() });
     }
 
     #[test]

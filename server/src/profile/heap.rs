@@ -1,8 +1,8 @@
 //! Heap profiles, from jemalloc's sampling of allocations.
 //!
-//! Sampling must be enabled when the process starts, and has a cost for every allocation. So that other
-//! servers do not pay that cost, a server with `--enable-pprof` re-executes itself with jemalloc's variable
-//! set. The process ID and the arguments stay the same.
+//! Sampling must be enabled when the process starts, and has a cost for every allocation. To spare other
+//! servers that cost, a server with `--enable-pprof` re-executes itself with jemalloc's variable set. The
+//! process ID and the arguments stay the same.
 
 use std::io::{self, Read, Write};
 use std::os::unix::process::CommandExt;

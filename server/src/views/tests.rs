@@ -37,7 +37,7 @@ fn delete(store: &mut Store, key: &str) {
 fn flush(store: &mut Store, backend: &MemBackend) {
     if let Some(flush) = store.take_flush() {
         backend.commit(&flush.into_batch()).unwrap();
-        store.flushed().unwrap();
+        store.finish_flush().unwrap();
     }
 }
 
@@ -55,7 +55,7 @@ fn compact_physically(store: &mut Store, backend: &MemBackend, rows_max: usize) 
     match next {
         None => {
             store.compaction_started();
-            store.compacted(due.to).unwrap();
+            store.finish_compaction(due.to).unwrap();
         }
         Some(_) => store.refresh().unwrap(),
     }

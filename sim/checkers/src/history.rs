@@ -32,7 +32,7 @@ pub enum Keys {
     One(String),
     /// The keys from the first, inclusive, to the second, exclusive.
     Span(String, String),
-    /// All keys from this key on.
+    /// All keys greater than or equal to this key.
     From(String),
 }
 

@@ -150,8 +150,8 @@ proptest! {
     #[test]
     fn a_stale_read_is_found(plan in proptest::collection::vec(planned(), 10..60)) {
         let (mut ops, replay) = run(&plan);
-        // The last single-key read gets the response of revision 1, if a later revision was acknowledged
-        // before it.
+        // Make the last single-key read return revision 1. That response is stale if a later revision was
+        // acknowledged before the read began.
         let read = |op: &Operation| matches!(&op.action, Action::Range { keys: Keys::One(_), serializable: false, .. });
         let last = ops.iter().rposition(|op| op.revision().is_some() && read(op));
         let Some(at) = last else { return Ok(()) };

@@ -96,7 +96,7 @@ impl Site {
     pub(super) fn flush(&mut self) {
         if let Some(flush) = self.state.take_flush(self.state.applied()) {
             self.backend.commit(&flush.into_batch()).expect(IN_MEMORY);
-            self.state.flushed().expect(IN_MEMORY);
+            self.state.finish_flush().expect(IN_MEMORY);
             self.unflushed.clear();
         }
     }

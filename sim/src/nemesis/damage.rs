@@ -1,9 +1,9 @@
 //! Damages durable data, but only when the correct outcome is known.
 //!
-//! Recovery requires a good copy of every committed entry. So at most one member is damaged at a time, all
-//! others are healthy voters, and no membership change is in progress. The damaged member must repair itself,
-//! or refuse to start and name the file, so that the operator replaces it. A single-member cluster has no
-//! other copy and must refuse.
+//! Recovery requires a good copy of every committed entry. For that reason, at most one member is damaged at
+//! a time, all others are healthy voters, and no membership change is in progress. The damaged member must
+//! repair itself, or refuse to start and name the file, so that the operator replaces it. A single-member
+//! cluster has no other copy and must refuse.
 //!
 //! No member can distinguish damage to the last batch of its log from a write that was never acknowledged.
 //! Each damage is first tried on a copy of the disk, and skipped if it is of that kind.

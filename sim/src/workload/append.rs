@@ -1,5 +1,5 @@
-//! Transactions that append unique numbers to lists and read them, for a search for dependency cycles as in
-//! *Elle*.
+//! Transactions that read lists and append unique numbers to them. A checker searches their history for
+//! dependency cycles, as *Elle* does.
 //!
 //! The client reads some lists, and then extends them if they have not changed. Otherwise the transaction
 //! reads them again.

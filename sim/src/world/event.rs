@@ -56,7 +56,7 @@ pub(crate) enum Event {
     Fault(FaultEvent),
 }
 
-/// An event that the nemesis handles. `fault` is the ID that heals a network fault.
+/// An event that the nemesis handles. `fault` identifies a network fault, so that `Heal` can end it.
 #[derive(Debug)]
 pub(crate) enum FaultEvent {
     /// Injects a random fault.

@@ -34,7 +34,7 @@ fn compact(state: &mut Replicated, backend: &MemBackend) {
         backend.commit(&batch).unwrap();
         at = next;
     }
-    state.compacted(due.to).unwrap();
+    state.finish_compaction(due.to).unwrap();
 }
 
 fn history(view: &StoreView) -> Vec<HistoryRow> {

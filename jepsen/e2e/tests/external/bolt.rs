@@ -215,7 +215,7 @@ fn etcd_serves_a_store_that_was_exported_during_a_compaction() {
     (100..200).for_each(|i| put(&mut store, i, b"second".to_vec(), 0));
     store.compact(350).unwrap().unwrap();
     backend.commit(&store.take_flush().unwrap().into_batch()).unwrap();
-    store.flushed().unwrap();
+    store.finish_flush().unwrap();
     let due = store.compaction_due().unwrap();
     let (batch, next) =
         compact_batch(backend.view().unwrap().as_ref(), Revision::new(due.from, 0), due.to, 320).unwrap();

@@ -1,4 +1,4 @@
-//! Cairn and etcd treat a client that pings too often alike, frame by frame.
+//! Cairn and etcd send the same frames to a client that pings too often.
 //!
 //! The client is a raw socket. It waits for each ping's acknowledgement, so the order of frames does not
 //! depend on timing.

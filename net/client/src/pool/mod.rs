@@ -13,9 +13,9 @@
 //! 2. The method is idempotent, and the request failed with `Unavailable`.
 //! 3. The server rejected the pool's auth token. The pool logs in again and retries once.
 //!
-//! So a write whose outcome is unknown is never repeated, unless the caller declares it idempotent by using
-//! [`Pool::retry_idempotent`]. A stream is not resumed after it has started, because only its caller knows the position
-//! to resume from.
+//! A write whose outcome is unknown is therefore never repeated, unless the caller declares it idempotent by
+//! using [`Pool::retry_idempotent`]. A stream is not resumed after it has started, because only its caller
+//! knows the position to resume from.
 //!
 //! # Modes
 //!

@@ -8,8 +8,8 @@ use tonic::{Code, Status, transport};
 
 use crate::error::is_transport_failure;
 
-/// grpc-go's lower limit. Servers close a connection that pings too often, which would fail a slow defragmentation or
-/// snapshot.
+/// The minimum interval between pings, as in grpc-go. Servers close a connection that pings too often, which
+/// would fail a slow defragmentation or snapshot.
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 const FAIL_FAST_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 const FAIL_FAST_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -30,7 +30,7 @@ pub(super) struct State {
     pub(super) watchers: BTreeMap<(StreamId, i64), WatchCreateRequest>,
     pub(super) credits: u32,
     pub(super) progress: u32,
-    /// Once the member is muted, the responders of the requests that it ignores.
+    /// The responders of ignored requests; `Some` while the member is muted.
     muted: Option<Vec<Responder>>,
     history: Vec<(i64, Event)>,
 }

@@ -13,8 +13,9 @@ use super::connection::{
 };
 use super::input::{damage, join, split};
 
-/// Two numbers and edits for [`damage`], then frames without their lengths. The numbers are the count of
-/// writes that send the bytes, and how often each CONTINUATION frame inside a header block is repeated.
+/// The first part has two numbers and the edits for [`damage`]. Each further part is a frame without its
+/// length. The numbers are the count of writes that send the bytes, and how often each CONTINUATION frame
+/// inside a header block is repeated.
 pub(super) const CONNECTION: Format = Format { seeds: connection_seeds, run: connect };
 /// The header blocks of one connection.
 pub(super) const HPACK: Format = Format { seeds: hpack_seeds, run: decode };

@@ -232,7 +232,7 @@ impl Run {
         if crash {
             self.crash();
         } else {
-            self.store.flushed().unwrap();
+            self.store.finish_flush().unwrap();
         }
     }
 
@@ -249,7 +249,7 @@ impl Run {
         self.backend.commit(&batch).unwrap();
         self.compaction = next.map(|next| (next, to));
         if next.is_none() {
-            self.store.compacted(to).unwrap();
+            self.store.finish_compaction(to).unwrap();
         }
         self.check_hashes();
     }

@@ -199,7 +199,7 @@ impl<'a> Run<'a> {
                 if let Some(behind) = compact_behind {
                     self.compact(self.store.revision() - behind);
                 }
-                self.hub.restored(&self.store.view());
+                self.hub.handle_restore(&self.store.view());
                 self.coverage.add("restore", 1);
             }
             Op::Settle => self.settle(),

@@ -37,8 +37,8 @@ pub(super) enum StopCondition {
 /// The measurements of a run.
 #[derive(Debug, Default)]
 pub(super) struct Results {
-    seconds: Vec<f64>,
-    total: f64,
+    latencies: Vec<f64>,
+    elapsed_seconds: f64,
     /// The number of occurrences of each error.
     pub(super) errors: BTreeMap<String, u64>,
 }
@@ -46,19 +46,19 @@ pub(super) struct Results {
 impl Results {
     /// Returns the successful requests per second.
     pub(super) fn rate(&self) -> f64 {
-        self.seconds.len() as f64 / self.total.max(f64::MIN_POSITIVE)
+        self.latencies.len() as f64 / self.elapsed_seconds.max(f64::MIN_POSITIVE)
     }
 
     /// Returns the highest latency, in seconds.
     pub(super) fn slowest(&self) -> f64 {
-        self.seconds.iter().copied().fold(0.0, f64::max)
+        self.latencies.iter().copied().fold(0.0, f64::max)
     }
 
     /// Returns the standard deviation of the latencies.
     pub(super) fn deviation(&self) -> f64 {
-        let number = self.seconds.len().max(1) as f64;
-        let mean = self.seconds.iter().sum::<f64>() / number;
-        (self.seconds.iter().map(|time| (time - mean).powi(2)).sum::<f64>() / number).sqrt()
+        let number = self.latencies.len().max(1) as f64;
+        let mean = self.latencies.iter().sum::<f64>() / number;
+        (self.latencies.iter().map(|time| (time - mean).powi(2)).sum::<f64>() / number).sqrt()
     }
 }
 
@@ -86,7 +86,7 @@ impl Load<'_> {
             let mut results = Results::default();
             while let Some(result) = finished.recv().await {
                 match result {
-                    Ok(time) => results.seconds.push(Duration::as_secs_f64(&time)),
+                    Ok(time) => results.latencies.push(Duration::as_secs_f64(&time)),
                     Err(error) => *results.errors.entry(error).or_default() += 1,
                 }
                 match self.until {
@@ -97,7 +97,7 @@ impl Load<'_> {
             results
         };
         let (mut results, ()) = tokio::join!(collect, self.feed(keys));
-        results.total = start.elapsed().as_secs_f64();
+        results.elapsed_seconds = start.elapsed().as_secs_f64();
         Ok(results)
     }
 
@@ -156,7 +156,8 @@ mod tests {
 
     #[test]
     fn statistics_cover_all_requests() {
-        let results = Results { seconds: vec![1.0, 2.0, 3.0, 2.0], total: 2.0, ..Results::default() };
+        let results =
+            Results { latencies: vec![1.0, 2.0, 3.0, 2.0], elapsed_seconds: 2.0, ..Results::default() };
         assert_eq!((results.rate(), results.slowest()), (2.0, 3.0));
         assert!((results.deviation() - 0.5f64.sqrt()).abs() < 1e-9);
     }

@@ -1,4 +1,5 @@
-//! `migrate`: copies a running cluster into an empty Cairn cluster, follows its changes, and cuts over.
+//! `migrate`: copies a running cluster into an empty Cairn cluster, follows its changes, and switches to the
+//! new cluster.
 //!
 //! The command copies a snapshot and then every later change, each at its original revision. The target
 //! stores the progress, so an interrupted command can simply be run again. The copy restarts only if the
@@ -44,7 +45,7 @@ const POLL_PERIOD: Duration = Duration::from_secs(1);
 const REPORT_PERIOD: Duration = Duration::from_secs(10);
 /// The interval between hash comparisons, which read both databases.
 const COMPARE_PERIOD: Duration = Duration::from_secs(600);
-/// The largest lag, in revisions, at which the hashes are compared and the cutover may start.
+/// The largest lag, in revisions, at which the hashes are compared and the switch may start.
 const LAG_MAX: i64 = 1000;
 /// The capacity of the queue of watch responses.
 const RESPONSES_MAX: usize = 64;
@@ -175,13 +176,13 @@ struct Changes {
 
 /// The reason why following the source ended.
 enum FollowOutcome {
-    /// The target has caught up enough for the cutover.
+    /// The target has caught up enough for the switch.
     Ready(Changes),
     /// The source has compacted changes that the target lacks.
     Compacted,
 }
 
-/// Runs `migrate` until the cutover is complete or a signal arrives.
+/// Runs `migrate` until the switch is complete or a signal arrives.
 pub(crate) async fn run(client: &Client, args: &MigrateArgs) -> Outcome {
     args.check()?;
     if args.source_stopped {
@@ -229,15 +230,15 @@ impl Migration {
     /// Copies the source and follows it. Without `--switch`, returns only on an error.
     async fn copy(&self, target: &mut Target) -> Outcome<Changes> {
         let mut alarms = retry(async || self.source.alarms().await).await?;
-        // An alarm that fences the source does not indicate corruption. The cutover checks which attempt
+        // An alarm that fences the source does not indicate corruption. The switch checks which attempt
         // raised it.
         alarms.retain(|id| !Attempt(*id).is_fence());
         Attempt::NONE.check_alarms(&alarms).map_err(|text| CtlError::new(EXIT_ERROR, text))?;
         target
             .send(migration::command::Step::Begin(migration::Begin { source: self.source.cluster_id }))
             .await?;
-        // This aborts nothing. It activates the cutover feature, which needs every member. So an outdated
-        // target is refused before the copy, and a member may be down during the cutover.
+        // This no-op command enables the switch feature, which needs every member. Enabling the feature now
+        // rejects an outdated target before the copy, and lets the switch run while a member is down.
         target.send(switch_step(SwitchOp::Abort { attempt: Attempt::NONE })).await?;
         if target.revision > 0 {
             print_line(&format!("Going on behind revision {}", target.revision))?;
@@ -270,7 +271,7 @@ impl Migration {
         }
         drop(progress);
         let (compacted, auth) = snapshot.finish().await?;
-        target.reach(target.last_main().max(compacted).max(1), compacted).await?;
+        target.advance_to(target.last_main().max(compacted).max(1), compacted).await?;
         self.auth.replace(auth);
         print_line(&format!("Copied {copied} changes up to revision {}", target.revision))
     }
@@ -303,7 +304,7 @@ impl Migration {
             tokio::select! {
                 response = responses.recv() => {
                     let Some(response) = response else { return Err(watcher_ended_error()) };
-                    if !self.take(response?, &mut responses, target).await? {
+                    if !self.copy_responses(response?, &mut responses, target).await? {
                         return Ok(FollowOutcome::Compacted);
                     }
                 }
@@ -329,7 +330,7 @@ impl Migration {
     }
 
     /// Copies a response and all queued responses. Returns false if the source has compacted the next change.
-    async fn take(
+    async fn copy_responses(
         &self,
         mut response: pb::WatchResponse,
         more: &mut Receiver<Outcome<pb::WatchResponse>>,
@@ -355,7 +356,7 @@ impl Migration {
     async fn compare(&self, revision: i64, target: &mut Target) -> AttemptResult<bool> {
         let Some(source_hash) = self.source.hash(revision).await? else { return Ok(false) };
         if source_hash.compact_revision > 0 {
-            target.reach(revision, source_hash.compact_revision).await?;
+            target.advance_to(revision, source_hash.compact_revision).await?;
         }
         let target_hash = target.hash(revision).await?;
         if target_hash.compact_revision.max(0) != source_hash.compact_revision.max(0) {

@@ -1,6 +1,6 @@
 //! Timeouts and retries for the requests of a migration, all of which are idempotent.
 //!
-//! The cutover retries through its state machine; the other phases use [`retry`] with the same limits.
+//! The switch retries through its state machine; the other phases use [`retry`] with the same limits.
 
 use std::sync::LazyLock;
 use std::time::Duration;

@@ -28,7 +28,7 @@ use crate::v2;
 const IDLE_TIMEOUT: Duration = Duration::from_secs(3);
 const INTERRUPTED: &str = "interrupted";
 
-/// Performs the IO for the cutover's state machine.
+/// Performs the IO for the switch's state machine.
 pub(super) struct Driver<'a> {
     migration: &'a Migration,
     target: Target,
@@ -151,7 +151,10 @@ impl<'a> Driver<'a> {
         let responses = &mut self.changes.as_mut().ok_or_else(watcher_ended_error)?.responses;
         while target.revision < revision {
             if let Ok(response) = timeout(IDLE_TIMEOUT, responses.recv()).await {
-                if !migration.take(response.ok_or_else(watcher_ended_error)??, responses, target).await? {
+                if !migration
+                    .copy_responses(response.ok_or_else(watcher_ended_error)??, responses, target)
+                    .await?
+                {
                     return Err(Failure::Permanent(
                         "the source has compacted changes that the target lacks".to_owned(),
                     ));
@@ -168,7 +171,7 @@ impl<'a> Driver<'a> {
             {
                 return Err(Failure::Transient("the source has not sent its last changes".to_owned()));
             }
-            target.reach(revision, 0).await?;
+            target.advance_to(revision, 0).await?;
         }
         Ok(print_line(&format!("The last revision of the source is {revision}"))?)
     }

@@ -162,7 +162,7 @@ impl Target {
     }
 
     /// Sends the batch, and declares the copy complete up to `revision` and compacted at `compacted`.
-    pub(super) async fn reach(&mut self, revision: i64, compacted: i64) -> Outcome {
+    pub(super) async fn advance_to(&mut self, revision: i64, compacted: i64) -> Outcome {
         self.complete = revision;
         self.flush(compacted).await
     }

@@ -67,7 +67,7 @@ impl Object {
     }
 
     /// Adds the header's fields directly to this object, like an embedded struct in Go.
-    pub(crate) fn embedded(self, header: &Option<ResponseHeader>) -> Self {
+    pub(crate) fn header_fields(self, header: &Option<ResponseHeader>) -> Self {
         match header {
             Some(h) => self
                 .opt_number("cluster_id", h.cluster_id)
@@ -87,7 +87,7 @@ impl Object {
 
 /// Formats a response header.
 pub(crate) fn header_object(header: &ResponseHeader) -> String {
-    Object::new().embedded(&Some(*header)).end()
+    Object::new().header_fields(&Some(*header)).end()
 }
 
 /// Formats a key-value pair.

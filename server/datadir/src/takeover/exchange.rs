@@ -20,7 +20,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
-use super::layout::{Layout, kept_name, move_files, rename, unused};
+use super::layout::{Layout, kept_name, move_files, rename, unused_path};
 use crate::data_dir::{DataDir, create_dir, sync_dir};
 use crate::etcd::{self, log::is_segment};
 
@@ -106,7 +106,7 @@ impl StagingDir {
         if old == self.aside_path() && self.built_path().exists() {
             if live.exists() {
                 // An etcd that was started between the two steps has created this path.
-                rename(&live, &unused(&self.layout.beside("stray")))?;
+                rename(&live, &unused_path(&self.layout.beside("stray")))?;
             }
             if self.layout.by_file {
                 move_files(base, old, |_| Ok(true))?;
@@ -117,7 +117,7 @@ impl StagingDir {
         if let Some(log) = &self.layout.log {
             exchange_log(log, &name)?;
         }
-        let kept = unused(&self.layout.beside(&name));
+        let kept = unused_path(&self.layout.beside(&name));
         rename(old, &kept)?;
         Ok(kept)
     }

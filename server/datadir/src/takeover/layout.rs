@@ -6,7 +6,8 @@
 //! | new files are built in | `member.takeover` | `member/snap/takeover` |
 //! | etcd's files are kept in | `member.etcd-3.4` | `member/snap/etcd-3.4` |
 //!
-//! A log that does not move with `member` is replaced file by file, through `takeover` and `etcd-3.4` in its directory.
+//! If the WAL directory is not renamed with `member`, its files are replaced one by one. New files are built
+//! in its subdirectory `takeover`, and etcd's files move to `etcd-3.4`.
 
 use std::fs::{self, File, TryLockError};
 use std::io;
@@ -82,14 +83,14 @@ impl Layout {
 pub(super) fn lock(dir: &DataDir) -> Result<Vec<File>, String> {
     // Lock both, because containers may share the database's volume without sharing the directory above it.
     let files: Vec<File> = [dir.root(), &dir.snap()].into_iter().flat_map(File::open).collect();
-    if files.iter().any(is_taken) {
+    if files.iter().any(try_lock_fails) {
         return Err(format!("data directory {} is in use by another process", dir.root().display()));
     }
     Ok(files)
 }
 
 /// Tries to lock a file, and returns whether another process holds the lock.
-pub(super) fn is_taken(file: &File) -> bool {
+pub(super) fn try_lock_fails(file: &File) -> bool {
     matches!(file.try_lock(), Err(TryLockError::WouldBlock))
 }
 
@@ -99,7 +100,7 @@ pub(super) fn kept_name(version: &str) -> String {
 }
 
 /// Returns the path, with a number appended if it already exists.
-pub(super) fn unused(path: &Path) -> PathBuf {
+pub(super) fn unused_path(path: &Path) -> PathBuf {
     let numbered = (2..).map(|number| PathBuf::from(format!("{}.{number}", path.display())));
     let mut names = std::iter::once(path.to_owned()).chain(numbered);
     names.find(|path| path.symlink_metadata().is_err()).expect("the sequence is infinite")

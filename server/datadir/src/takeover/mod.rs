@@ -44,7 +44,7 @@ pub type Translate = fn(u64, &EtcdEntry) -> Result<Option<Command>, String>;
 pub struct Options {
     /// Translates the log's entries.
     pub translate: Translate,
-    /// `--max-learners`, which etcd has from 3.6 on.
+    /// `--max-learners`, which exists in etcd 3.6 and later.
     pub learners_max: usize,
 }
 
@@ -172,7 +172,7 @@ pub fn begin(dir: &DataDir, options: Options) -> Result<Option<LockedTakeover>, 
         TakeoverState::Nothing | TakeoverState::Interrupted => Ok(None),
         TakeoverState::Unused => {
             let layout = Layout::of(dir);
-            layout::rename(&layout.live(), &layout::unused(&layout.beside("etcd"))).map_err(failed)?;
+            layout::rename(&layout.live(), &layout::unused_path(&layout.beside("etcd"))).map_err(failed)?;
             Ok(None)
         }
         TakeoverState::Etcd(takeover) => Ok(Some(LockedTakeover { takeover: *takeover, _locks: locks })),
@@ -189,7 +189,7 @@ pub fn is_in_use(dir: &DataDir) -> bool {
     [dir.backend(), dir.root().join("member/lock")]
         .iter()
         .flat_map(File::open)
-        .any(|file| layout::is_taken(&file))
+        .any(|file| layout::try_lock_fails(&file))
 }
 
 /// Reads and checks etcd's files, without locking or writing anything.

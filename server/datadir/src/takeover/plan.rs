@@ -76,7 +76,7 @@ impl Plan {
         let mut start = position(&source, &commands.log, &replay.cluster, applied)?;
         let mut latest = replay.cluster.clone();
         for index in applied + 1..=commands.log.last() {
-            let op = commands.accepted(index, &latest)?;
+            let op = commands.accepted_op(index, &latest)?;
             if let Some(Op::Member(change)) = &op {
                 // A change that fails here fails in the same way when it is applied.
                 let _ = latest.apply(change);
@@ -152,7 +152,7 @@ impl Commands {
     }
 
     /// Returns an entry's operation, unless the entry would exceed the learner limit of `cluster`.
-    fn accepted(&mut self, index: u64, cluster: &Cluster) -> Result<Option<Op>, String> {
+    fn accepted_op(&mut self, index: u64, cluster: &Cluster) -> Result<Option<Op>, String> {
         let op = self.command(index)?.map(|command| command.op);
         let adds_learner = matches!(&op, Some(Op::Member(MemberChange::Add(member))) if member.is_learner);
         if adds_learner && cluster.learners().count() >= self.learners_max {
@@ -227,7 +227,7 @@ fn state_at(
     let initial = cluster(cluster_id, &members, &removed)?;
     let mut replay = Replay::new(initial.clone(), has_v2.then_some(v2)).map_err(|fatal| fatal.0)?;
     for index in snapshot_index + 1..=applied.min(commands.log.last()) {
-        if let Some(op) = commands.accepted(index, &replay.cluster)? {
+        if let Some(op) = commands.accepted_op(index, &replay.cluster)? {
             replay.apply(&op).map_err(|fatal| fatal.0)?;
         }
     }

@@ -21,7 +21,7 @@ use cairn_core::mvcc::Store;
 use cairn_core::wal::Recovered;
 
 use super::exchange::version_of;
-use super::layout::{self, Layout, kept_name, move_files, rename, unused};
+use super::layout::{self, Layout, kept_name, move_files, rename, unused_path};
 use super::plan;
 use crate::data_dir::{DataDir, new_private_file, sync_dir};
 use crate::etcd::log::{EtcdLog, is_segment};
@@ -72,7 +72,7 @@ impl Undo {
         let root = dir.root().display();
         let mut locks = layout::lock(dir)?;
         if let Ok(file) = File::open(dir.lock_file()) {
-            if layout::is_taken(&file) {
+            if layout::try_lock_fails(&file) {
                 return Err(format!(
                     "data directory {root} is in use by another process: stop the member first"
                 ));
@@ -103,7 +103,7 @@ impl Undo {
     /// A file cannot be renamed. Another undo continues from there.
     pub fn run(self) -> io::Result<Vec<PathBuf>> {
         let layout = &self.layout;
-        let (undo, mut aside) = (layout.beside(UNDO), vec![unused(&layout.beside("cairn"))]);
+        let (undo, mut aside) = (layout.beside(UNDO), vec![unused_path(&layout.beside("cairn"))]);
         if let Some(loss) = self.loss.as_ref().filter(|loss| loss.participated) {
             let mut record = new_private_file(&layout.beside(UNDONE))?;
             writeln!(record, "{:x} {}", loss.cluster_id, unix_millis(SystemTime::now()))?;
@@ -121,7 +121,7 @@ impl Undo {
             && database.exists()
             && old_log.exists()
         {
-            aside.push(unused(&log.join("cairn")));
+            aside.push(unused_path(&log.join("cairn")));
             move_files(log, &aside[1], |path| Ok(!is_segment(path)?))?;
             move_files(&old_log, log, |_| Ok(true))?;
             fs::remove_dir(old_log)?;

@@ -204,7 +204,7 @@ fn the_upstream_watcher_is_canceled_with_its_last_client() {
     assert_eq!((fixture.received(0), fixture.requests()), ("c x".to_owned(), "+0".to_owned()));
     fixture.hub.handle_command(Command::Close { client: 1 });
     assert_eq!(fixture.requests(), "-");
-    assert_eq!((fixture.hub.attached, fixture.hub.feeds.len()), (0, 0));
+    assert_eq!((fixture.hub.attached_watchers, fixture.hub.feeds.len()), (0, 0));
 }
 
 #[tokio::test]

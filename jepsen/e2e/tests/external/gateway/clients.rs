@@ -22,7 +22,7 @@ const ROUNDS: usize = 20;
 /// events.
 fn write_and_watch<S: Read + Write>(url: &str, trust: &[&str], stream: S, expected: usize) {
     let mut watch = upgrade(stream, url, "/v3/watch");
-    // Watch all keys from "a" on.
+    // Watch all keys starting at "a".
     watch
         .send(Message::text(r#"{"create_request":{"key":"YQ==","range_end":"AA==","start_revision":1}}"#))
         .unwrap();

@@ -1,5 +1,5 @@
-//! Live migration: a running etcd is copied to a new Cairn cluster and cut over, while clients write and
-//! watch.
+//! Live migration: a running etcd is copied to a new Cairn cluster, which takes over at the switch, while
+//! clients write and watch.
 //!
 //! `CAIRN_MIGRATION_SECONDS=60` extends the time before the switch.
 
@@ -125,7 +125,7 @@ async fn take(stream: &mut Streaming<pb::WatchResponse>, count: usize) -> Vec<i6
 }
 
 #[test]
-fn a_running_etcd_is_cut_over_to_cairn_under_load() {
+fn a_running_etcd_is_switched_to_cairn_under_load() {
     let source = Site::of_etcd(1);
     let from = source.url(0);
     let leases = fill(&from);

@@ -1,7 +1,7 @@
-//! The permission that each method requires, with one case for each field that reaches data.
+//! The permission that each method requires, with one case for each field that selects keys or reveals data.
 //!
-//! The reader may read `k/` and the writer may write it. In each case, a single field either leaves that
-//! range or requires more permission than the rest of the request.
+//! The reader may read `k/` and the writer may write it. In each case, one field either names a key outside
+//! `k/` or requires more permission than the rest of the request.
 
 use bytes::Bytes;
 use cairn_client::proto::etcdserverpb::compare::CompareResult;
@@ -17,7 +17,7 @@ pub(super) enum Need {
     /// No valid credentials, because this call is how a client obtains them.
     Login,
     Nothing,
-    Known,
+    AnyUser,
     Read,
     Write,
     /// Neither the reader nor the writer has both permissions.
@@ -260,7 +260,7 @@ fn leases_and_watches(lease: i64) -> Vec<Case> {
         watch(&["WatchCreateRequest.key"], "", "", Need::Root),
         watch(&["WatchCreateRequest.range_end"], "k/1", "x", Need::Root),
         watch(&["WatchCreateRequest.range_end"], "k/1", "\0", Need::Root),
-        case("etcdserverpb.Lease/LeaseGrant", &[], &pb::LeaseGrantRequest { ttl: 5, id: 0 }, Need::Known),
+        case("etcdserverpb.Lease/LeaseGrant", &[], &pb::LeaseGrantRequest { ttl: 5, id: 0 }, Need::AnyUser),
         Case {
             streams: true,
             ..case(
@@ -274,7 +274,7 @@ fn leases_and_watches(lease: i64) -> Vec<Case> {
             "etcdserverpb.Lease/LeaseTimeToLive",
             &["LeaseTimeToLiveRequest.ID"],
             &time_to_live(false),
-            Need::Known,
+            Need::AnyUser,
         ),
         case(
             "etcdserverpb.Lease/LeaseTimeToLive",
@@ -304,7 +304,7 @@ fn recipes(lease: i64) -> Vec<Case> {
     let name = key("x/name");
     let lock = v3lockpb::LockRequest { name: name.clone(), lease };
     let campaign = v3electionpb::CampaignRequest { name: name.clone(), lease, value: Bytes::new() };
-    let ask = v3electionpb::LeaderRequest { name };
+    let leader_request = v3electionpb::LeaderRequest { name };
     let fields: &[&str] = &["LeaderKey.key"];
     vec![
         case("v3lockpb.Lock/Lock", &["LockRequest.name", "LockRequest.lease"], &lock, Need::Root),
@@ -326,8 +326,8 @@ fn recipes(lease: i64) -> Vec<Case> {
             &v3electionpb::ProclaimRequest { leader: leader(), value: Bytes::new() },
             Need::Root,
         ),
-        case("v3electionpb.Election/Leader", &["LeaderRequest.name"], &ask, Need::Root),
-        case("v3electionpb.Election/Observe", &["LeaderRequest.name"], &ask, Need::Root),
+        case("v3electionpb.Election/Leader", &["LeaderRequest.name"], &leader_request, Need::Root),
+        case("v3electionpb.Election/Observe", &["LeaderRequest.name"], &leader_request, Need::Root),
         case(
             "v3electionpb.Election/Resign",
             fields,
@@ -348,10 +348,10 @@ fn cluster() -> Vec<Case> {
         case("etcdserverpb.Cluster/MemberRemove", &[], &pb::MemberRemoveRequest { id: 1 }, Need::Root),
         case("etcdserverpb.Cluster/MemberUpdate", &[], &pb::MemberUpdateRequest::default(), Need::Root),
         case("etcdserverpb.Cluster/MemberPromote", &[], &pb::MemberPromoteRequest { id: 1 }, Need::Root),
-        case("etcdserverpb.Cluster/MemberList", &[], &pb::MemberListRequest::default(), Need::Known),
-        case("etcdserverpb.Maintenance/Alarm", &["AlarmRequest.action"], &alarm(Get), Need::Known),
+        case("etcdserverpb.Cluster/MemberList", &[], &pb::MemberListRequest::default(), Need::AnyUser),
+        case("etcdserverpb.Maintenance/Alarm", &["AlarmRequest.action"], &alarm(Get), Need::AnyUser),
         case("etcdserverpb.Maintenance/Alarm", &["AlarmRequest.action"], &alarm(Deactivate), Need::Root),
-        case("etcdserverpb.Maintenance/Status", &[], &pb::StatusRequest {}, Need::Known),
+        case("etcdserverpb.Maintenance/Status", &[], &pb::StatusRequest {}, Need::AnyUser),
         case("etcdserverpb.Maintenance/Defragment", &[], &pb::DefragmentRequest {}, Need::Root),
         case("etcdserverpb.Maintenance/Hash", &[], &pb::HashRequest {}, Need::Root),
         case("etcdserverpb.Maintenance/HashKV", &[], &pb::HashKvRequest::default(), Need::Root),
@@ -362,13 +362,13 @@ fn cluster() -> Vec<Case> {
 }
 
 fn auth() -> Vec<Case> {
-    let switches =
+    let toggle_auth =
         |method, need| Case { ends_test: true, ..case(method, &[], &pb::AuthEnableRequest {}, need) };
     let permission = || Some(authpb::Permission { key: key("k"), ..Default::default() });
     let name = || "none".to_owned();
     vec![
-        switches("etcdserverpb.Auth/AuthEnable", Need::Root),
-        switches("etcdserverpb.Auth/AuthDisable", Need::Root),
+        toggle_auth("etcdserverpb.Auth/AuthEnable", Need::Root),
+        toggle_auth("etcdserverpb.Auth/AuthDisable", Need::Root),
         case("etcdserverpb.Auth/AuthStatus", &[], &pb::AuthStatusRequest {}, Need::Nothing),
         // A login needs no permission. This one fails only because the password is wrong.
         case("etcdserverpb.Auth/Authenticate", &[], &pb::AuthenticateRequest::default(), Need::Login),

@@ -211,17 +211,17 @@ async fn each_client_has_exactly_the_permissions_of_its_roles() {
         Client {
             name: "no permission",
             token: token(&channel, "nobody").await,
-            allowed: |need| matches!(need, Need::Login | Need::Nothing | Need::Known),
+            allowed: |need| matches!(need, Need::Login | Need::Nothing | Need::AnyUser),
         },
         Client {
             name: "reader",
             token: token(&channel, "reader").await,
-            allowed: |need| matches!(need, Need::Login | Need::Nothing | Need::Known | Need::Read),
+            allowed: |need| matches!(need, Need::Login | Need::Nothing | Need::AnyUser | Need::Read),
         },
         Client {
             name: "writer",
             token: token(&channel, "writer").await,
-            allowed: |need| matches!(need, Need::Login | Need::Nothing | Need::Known | Need::Write),
+            allowed: |need| matches!(need, Need::Login | Need::Nothing | Need::AnyUser | Need::Write),
         },
         Client { name: "root", token: token(&channel, "root").await, allowed: |_| true },
     ];

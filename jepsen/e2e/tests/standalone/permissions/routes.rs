@@ -136,7 +136,7 @@ impl Server {
         // Root's call must not revoke the lease that the other cases need.
         let revoke = cases.iter_mut().find(|case| case.method.ends_with("/LeaseRevoke")).unwrap();
         (revoke.request, revoke.need) =
-            (pb::LeaseRevokeRequest { id: 2 }.encode_to_vec().into(), Need::Known);
+            (pb::LeaseRevokeRequest { id: 2 }.encode_to_vec().into(), Need::AnyUser);
         let begin = migrationpb::command::Step::Begin(Default::default());
         for (method, request, need) in [
             (
@@ -239,7 +239,7 @@ impl Server {
                 // The proxy lists itself.
                 _ if name == "gRPC proxy" && method.ends_with("/MemberList") => Anonymous,
                 Need::Login | Need::Nothing => Anonymous,
-                Need::Known => Limited,
+                Need::AnyUser => Limited,
                 _ => Root,
             };
             for caller in [Anonymous, Limited, Root] {

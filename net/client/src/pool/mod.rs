@@ -7,11 +7,12 @@
 //!
 //! # Retry rules
 //!
-//! The pool sends a request again in three cases only:
+//! The pool sends a request again in four cases only:
 //!
 //! 1. The request was certainly not sent, because there was no connection.
 //! 2. The method is idempotent, and the request failed with `Unavailable`.
 //! 3. The server rejected the pool's auth token. The pool logs in again and retries once.
+//! 4. A learner rejected the request. The pool tries each other endpoint once.
 //!
 //! A write whose outcome is unknown is therefore never repeated, unless the caller declares it idempotent by
 //! using [`Pool::retry_idempotent`]. A stream is not resumed after it has started, because only its caller
@@ -111,6 +112,17 @@ struct Search {
     untried: std::vec::IntoIter<Arc<Endpoint>>,
     /// The last `Unavailable` status that a member returned.
     unavailable: Option<Status>,
+    /// How many more learners the request may skip.
+    learner_skips: usize,
+}
+
+impl Search {
+    /// Returns whether `status` is a learner's rejection and another endpoint is left to try.
+    fn skips_learner(&mut self, status: &Status) -> bool {
+        let skips = self.learner_skips > 0 && error::of(status) == Error::NotSupportedForLearner;
+        self.learner_skips -= usize::from(skips);
+        skips
+    }
 }
 
 impl Pool {
@@ -225,7 +237,9 @@ impl Pool {
     }
 
     fn search(&self) -> Search {
-        Search { untried: self.endpoints().clone().into_iter(), unavailable: None }
+        let endpoints = self.endpoints().clone();
+        let learner_skips = endpoints.len().saturating_sub(1);
+        Search { untried: endpoints.into_iter(), unavailable: None, learner_skips }
     }
 
     async fn next_connection(&self, search: &mut Search, caller: Option<u64>) -> Result<Connection, Status> {
@@ -272,6 +286,10 @@ impl Pool {
                 connection.close();
                 Ok(Err(status.message().to_owned()))
             }
+            Err(status) if search.skips_learner(&status) => {
+                connection.leave();
+                Ok(Err(status.message().to_owned()))
+            }
             Err(status) if status.code() == Code::Unavailable => {
                 connection.leave();
                 Ok(Err(search.unavailable.insert(status).message().to_owned()))
@@ -302,6 +320,10 @@ impl Pool {
                     };
                     if may_log_in && self.reset_login_after(&error::of(&status)).await {
                         (search, may_log_in) = (self.search(), false);
+                        continue;
+                    }
+                    if search.skips_learner(&status) {
+                        connection.leave();
                         continue;
                     }
                     if !may_retry(method, Delivery::Possible, status.code()) {
@@ -359,7 +381,7 @@ impl Connection {
         }
     }
 
-    /// Moves the pool on to the next endpoint after this endpoint has responded with `Unavailable`.
+    /// Moves the pool on to the next endpoint after this endpoint has responded with an error of its own.
     fn leave(&self) {
         if self.pool.shared.mode.waits() { self.close() } else { self.pool.demote(&self.endpoint) }
     }

@@ -181,6 +181,24 @@ async fn a_read_fails_over_only_if_the_endpoint_is_unavailable() {
 }
 
 #[tokio::test]
+async fn requests_and_logins_skip_learners() {
+    let learner = || Server::start([Step::Fail(Error::NotSupportedForLearner)]);
+    for waits in MODES {
+        let (first, voter) = (learner().await, Server::start([]).await);
+        put(&pool(waits, &[&first.url, &voter.url])).await.unwrap();
+        assert_eq!([first.calls(), voter.calls()], ["Put", "Put"]);
+
+        let (first, voter) = (learner().await, Server::start([Step::Token("t")]).await);
+        put(&logged_in(waits, &[&first.url, &voter.url])).await.unwrap();
+        assert_eq!([first.calls(), voter.calls()], ["Authenticate", "Authenticate Put:t"]);
+
+        let (first, second) = (learner().await, learner().await);
+        let status = put(&pool(waits, &[&first.url, &second.url])).await.unwrap_err();
+        assert_eq!(error::of(&status), Error::NotSupportedForLearner);
+    }
+}
+
+#[tokio::test]
 async fn a_fail_fast_pool_tries_each_endpoint_once() {
     let (first, second) =
         (Server::start([Step::Fail(Error::NoLeader)]).await, Server::start([Step::HangUp]).await);

@@ -116,7 +116,7 @@ pub(crate) enum Command {
     /// Prints the KV history hash of a snapshot file or a data directory
     #[command(override_usage = "<filename or data directory>", display_order = BEYOND_ETCDCTL)]
     Hashkv(utl::HashArgs),
-    /// Copies a running cluster into a new cluster, and cuts over to it
+    /// Copies a running cluster into a new cluster, and switches to it
     #[command(override_usage = "--to=URL [options]", display_order = BEYOND_ETCDCTL)]
     Migrate(migrate::MigrateArgs),
     /// Commands for a data directory that was taken over from etcd

@@ -155,7 +155,7 @@ pub static FLAGS: &[Flag] = &[
     flag("Member", "name", "default", Str, "3.4", Works, "Name of this member; it must appear in --initial-cluster."),
     flag("Member", "data-dir", "", Str, "3.4", Works, "Directory of this member's data; '${name}.etcd' when empty."),
     flag("Member", "wal-dir", "", Str, "3.4", Works, "Separate directory for the write-ahead log."),
-    flag("Member", "snapshot-count", "10000", Uint, "3.4", Works, "Entries beyond --snapshot-catchup-entries that accumulate before the log is trimmed."),
+    flag("Member", "snapshot-count", "10000", Uint, "3.4", Works, "The log is trimmed when it exceeds --snapshot-catchup-entries by this many entries."),
     flag("Member", "snapshot-catchup-entries", "5000", Uint, "3.6", Works, "Applied log entries to keep, so that slow followers can catch up without a snapshot."),
     flag("Member", "heartbeat-interval", "100", Uint, "3.4", Works, "Milliseconds between the leader's heartbeats."),
     flag("Member", "election-timeout", "1000", Uint, "3.4", Works, "Milliseconds without a leader before an election; at least five heartbeats."),

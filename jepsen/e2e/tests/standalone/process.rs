@@ -131,7 +131,7 @@ fn a_single_member_stops_without_waiting_for_an_election() {
 }
 
 #[test]
-fn connections_leave_descriptors_for_files() {
+fn the_connection_limit_reserves_file_descriptors() {
     let mut cluster = with_separate_log();
     let member = &mut cluster.members[0];
     member.wrapper = ["sh", "-c", "ulimit -n 200 && exec \"$0\" \"$@\""].map(String::from).to_vec();

@@ -127,15 +127,11 @@ fn check_clients(directory: &Path, ports: &[Ports; 3], members: &mut [Process], 
             &[&[one.as_str(), files[0]][..], &short, &["get", "greeting"]].concat(),
         );
         assert!(!anonymous.success() && anonymous.stdout.is_empty(), "{anonymous:?}");
-        // On a busy machine the client may time out during a handshake before the server rejects it.
-        let line = loop {
-            let line = await_logged(&mut members[number], "rejected connection", refused);
-            if line["error"] != "EOF" {
-                break line;
-            }
+        // Clients that exit during a handshake are logged too, with an EOF or a reset.
+        let expected = "tls: client didn't provide a certificate";
+        while await_logged(&mut members[number], "rejected connection", refused)["error"] != expected {
             refused += 1;
-        };
-        assert_eq!(line["error"], "tls: client didn't provide a certificate", "{line}");
+        }
     }
 }
 

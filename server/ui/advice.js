@@ -96,7 +96,7 @@ function memberProblems(cluster) {
       title: `${name(member)} is unreachable`,
       text: [
         up === majority && !member.learner && "The cluster stops if one more member fails.",
-        canReplace ? "Restart it. If its disk is lost, replace it." : "Restart it. The membership cannot change without a quorum.",
+        canReplace ? `Restart ${name(member)}, or replace it if its disk is lost.` : `Restart ${name(member)}. The membership cannot change without a quorum.`,
       ].filter(Boolean).join(" "),
       commands: canReplace ? [`cairnctl member replace ${member.id} NEWNAME --peer-urls=URL`] : [],
     });

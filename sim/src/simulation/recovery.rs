@@ -11,7 +11,7 @@ use cairn_core::types::MemberId;
 use super::Simulation;
 use crate::checks::convergence;
 use crate::checks::state::all_keys;
-use crate::cluster::Member;
+use crate::cluster::{DiskSpeed, Member};
 use crate::model::auth::State;
 use crate::rule::Rule;
 use crate::time::{MS, SECOND, unix};
@@ -23,8 +23,8 @@ const CONVERGENCE_TIMEOUT: u64 = 90 * SECOND;
 const ELECTION_ROUNDS: u64 = 5;
 /// The time after the election in which the members that were healthy when the faults ended must catch up.
 const CATCH_UP_TIMEOUT: u64 = 10 * SECOND;
-/// One seed in this many runs [`return_to_new_leader`].
-const NEW_LEADER_ONE_IN: u64 = 50;
+/// One seed in this many runs [`return_to_new_leader`], and another runs [`renew_at_stalled_leader`].
+const SCENARIO_ONE_IN: u64 = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Recovery {
@@ -45,8 +45,10 @@ pub(super) fn run(sim: &mut Simulation) -> Result<Recovery, Violation> {
     wait_for_leader(sim)?;
     wait_for_catch_up(sim, &healthy)?;
     wait_for_convergence(sim, deadline)?;
-    if sim.world.options.seed % NEW_LEADER_ONE_IN == NEW_LEADER_ONE_IN - 1 {
-        return_to_new_leader(sim)?;
+    match sim.world.options.seed % SCENARIO_ONE_IN {
+        24 => renew_at_stalled_leader(sim)?,
+        49 => return_to_new_leader(sim)?,
+        _ => {}
     }
     // Leases expire, requests time out and watchers catch up.
     sim.run_for(25 * SECOND)?;
@@ -132,6 +134,26 @@ fn return_to_new_leader(sim: &mut Simulation) -> Result<(), Violation> {
     }
     // The member restarts without the messages that arrived during the pause.
     sim.cluster.crash(&mut sim.world, away.member_id);
+    Ok(())
+}
+
+/// Renews a lease at a leader whose disk hangs for longer than the lease's TTL. The lease checker requires that
+/// the expiry does not overtake the renewal.
+///
+/// Random faults produce this state in fewer than one seed of a thousand.
+fn renew_at_stalled_leader(sim: &mut Simulation) -> Result<(), Violation> {
+    // This ID is above those that the workloads choose.
+    let (id, stall) = (2_000_000, 8 * SECOND);
+    let Some(leader) = sim.cluster.members.leader() else { return Ok(()) };
+    sim.send_as_operator(leader, Request::LeaseGrant { id, ttl: 4 });
+    sim.run_for(SECOND)?;
+    sim.cluster.slowdowns.slow_disk(leader, DiskSpeed::StuckUntil(sim.world.now + stall));
+    // The followers commit this write without the leader, which cannot apply it. The renewal then has to wait.
+    sim.send_as_operator(leader, Request::LeaseGrant { id: id + 1, ttl: 1 });
+    sim.run_for(300 * MS)?;
+    sim.send_as_operator(leader, Request::LeaseKeepAlive { id });
+    sim.run_for(stall)?;
+    sim.cluster.slowdowns.restore(leader);
     Ok(())
 }
 

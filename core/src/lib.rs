@@ -38,6 +38,7 @@ pub mod auth;
 pub mod backend;
 pub mod bolt;
 pub mod caller;
+pub mod capability;
 pub mod cluster;
 pub mod command;
 mod decode;

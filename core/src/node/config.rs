@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::capability::Capability;
 use crate::feature::Feature;
 use crate::lease::LessorOptions;
 use crate::state::StateOptions;
@@ -99,6 +100,8 @@ pub struct Config {
     pub cluster_version: String,
     /// The features that this member supports. Tests use a subset to imitate an older release.
     pub features: BTreeSet<Feature>,
+    /// The capabilities that this member uses. Tests use a subset to imitate an older release.
+    pub capabilities: BTreeSet<Capability>,
 }
 
 impl Config {
@@ -141,6 +144,7 @@ impl Config {
             watch_progress_interval: Duration::from_secs(600),
             cluster_version: "3.7.0".to_owned(),
             features: BTreeSet::from(Feature::ALL),
+            capabilities: Capability::all(),
         }
     }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 use super::Node;
 use super::request::{Pending, Wait};
 use crate::api::DowngradeAction;
+use crate::capability::Capability;
 use crate::error::Error;
 use crate::feature::Feature;
 use crate::planted::{self, Bug};
@@ -25,6 +26,12 @@ impl Node {
     /// Returns whether the cluster uses a feature.
     pub fn feature_enabled(&self, feature: Feature) -> bool {
         self.state.uses(feature)
+    }
+
+    /// Returns whether both this member and the peer have a capability. It is false until the peer has announced it.
+    pub fn peer_supports(&self, peer: MemberId, capability: Capability) -> bool {
+        self.config.capabilities.contains(&capability)
+            && self.capabilities.get(&peer).is_some_and(|announced| announced.contains(&capability))
     }
 
     /// Checks that a command of this feature may be proposed.

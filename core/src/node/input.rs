@@ -9,6 +9,7 @@ use super::JobDone;
 use crate::api::{Request, WatchCreateRequest};
 use crate::backend::Size;
 use crate::caller::Caller;
+use crate::capability::Capability;
 use crate::feature::Feature;
 use crate::types::MemberId;
 
@@ -92,6 +93,14 @@ pub enum Input {
         peer: MemberId,
         /// The announced features that this version knows.
         features: BTreeSet<Feature>,
+    },
+    /// A connection from or to a peer opened, and the peer announced its capabilities. This precedes the peer's
+    /// messages on that connection.
+    PeerCapabilities {
+        /// The peer.
+        peer: MemberId,
+        /// The announced capabilities that this version knows. Releases before 0.2.0 announce none.
+        capabilities: BTreeSet<Capability>,
     },
     /// The connection to a peer is down, or a message to it was dropped.
     PeerUnreachable {

@@ -164,6 +164,7 @@ impl Node {
             self.peers.remove(&id);
             self.connected.remove(&id);
             self.announced.remove(&id);
+            self.capabilities.remove(&id);
             self.emit(Output::RemovePeer { id });
         }
         for member in members.into_iter().filter(|member| member.id != own) {

@@ -68,6 +68,7 @@ use crate::api::WatchCreateRequest;
 use crate::auth::Auth;
 use crate::backend::{Backend, Size};
 use crate::caller::Caller;
+use crate::capability::Capability;
 use crate::command::CommandId;
 use crate::error::Fatal;
 use crate::feature::Feature;
@@ -158,6 +159,8 @@ pub struct Node {
     full_disks: BTreeMap<MemberId, Time>,
     /// The features that each peer last announced in this run. The entry remains while a peer is down.
     announced: BTreeMap<MemberId, BTreeSet<Feature>>,
+    /// The capabilities that each peer last announced in this run.
+    capabilities: BTreeMap<MemberId, BTreeSet<Capability>>,
     /// The peer URLs that the driver was last given.
     peers: BTreeMap<MemberId, Vec<String>>,
     /// The time since which each peer has been connected.
@@ -245,6 +248,7 @@ impl Node {
             snapshots: snapshot::Snapshots::default(),
             full_disks: BTreeMap::new(),
             announced: BTreeMap::new(),
+            capabilities: BTreeMap::new(),
             peers: BTreeMap::new(),
             connected: BTreeMap::new(),
             size,
@@ -302,6 +306,9 @@ impl Node {
             Input::Peer { from, message } => self.handle_peer(from, &message),
             Input::PeerConnected { peer } => self.handle_peer_connected(peer),
             Input::PeerAnnounced { peer, features } => self.handle_announced(peer, features),
+            Input::PeerCapabilities { peer, capabilities } => {
+                self.capabilities.insert(peer, capabilities);
+            }
             Input::PeerUnreachable { peer } => self.handle_peer_unreachable(peer),
             Input::PeerLost { peer } => self.handle_peer_lost(peer),
             Input::Removed => self.handle_removed(),

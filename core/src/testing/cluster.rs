@@ -12,6 +12,7 @@ use crate::api::{Request, Response, ResponseBody, WatchResponse};
 use crate::backend::Backend;
 use crate::backend::mem::MemBackend;
 use crate::caller::Caller;
+use crate::capability::Capability;
 use crate::cluster::Cluster;
 use crate::error::{Error, Fatal};
 use crate::node::{Config, Input, NodeEvent, Output, Recovered, Role};
@@ -148,6 +149,15 @@ impl<L: Log> TestCluster<L> {
         self.members.insert(id, Driver::start(config, recovered, log, backend, self.now)?);
         self.drain(id);
         Ok(())
+    }
+
+    /// Makes every running member announce all capabilities to the others.
+    pub fn announce_capabilities(&mut self) {
+        for id in self.ids() {
+            for peer in self.ids().into_iter().filter(|peer| *peer != id) {
+                self.input(id, Input::PeerCapabilities { peer, capabilities: Capability::all() });
+            }
+        }
     }
 
     /// Returns a running member.

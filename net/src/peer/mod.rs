@@ -24,6 +24,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_client::dial::Dialer;
 use cairn_client::proto::peerpb as proto;
+use cairn_core::capability::Capability;
 use cairn_core::feature::Feature;
 use cairn_core::types::{ClusterId, MemberId};
 use futures::future::BoxFuture;
@@ -55,6 +56,10 @@ pub trait PeerEvents: Send + Sync + 'static {
     /// A peer opened a message stream and announced the features that it supports.
     fn announced(&self, from: MemberId, features: BTreeSet<Feature>) {
         let _ = (from, features);
+    }
+    /// A message stream from or to the peer opened, and the peer announced its capabilities.
+    fn capabilities(&self, peer: MemberId, capabilities: BTreeSet<Capability>) {
+        let _ = (peer, capabilities);
     }
     /// The peer accepted our message streams.
     fn connected(&self, to: MemberId);

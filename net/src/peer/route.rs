@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use cairn_core::capability::Capability;
 use cairn_core::feature::Feature;
 use cairn_core::types::MemberId;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -22,6 +23,8 @@ const PROTOCOL: &str = "x-cairn-peer-protocol";
 const PROTOCOL_VERSION: u64 = 1;
 /// The features that the sender supports. Release 0.1.0 does not send this field.
 const FEATURES: &str = "x-cairn-features";
+/// The capabilities of a message stream's sender, or of its receiver. Releases before 0.2.0 do not send this field.
+const CAPABILITIES: &str = "x-cairn-capabilities";
 /// [`PeerConfig::created_at`] and [`PeerConfig::undone_at`]. Releases before 0.2.0 do not send these fields.
 const CREATED_AT: &str = "x-cairn-created-at";
 const UNDONE_AT: &str = "x-cairn-undone-at";
@@ -125,6 +128,18 @@ fn missed_undo(stale: MemberId, undone: MemberId) -> Status {
 pub(super) fn features(metadata: &MetadataMap) -> BTreeSet<Feature> {
     let announced = metadata.get(FEATURES).and_then(|value| value.to_str().ok());
     announced.map(Feature::announced).unwrap_or_default()
+}
+
+/// Adds this member's capabilities to the request or the response that opens a message stream.
+pub(super) fn add_capabilities(metadata: &mut MetadataMap) {
+    let value = MetadataValue::try_from(Capability::announce(&Capability::all()));
+    metadata.insert(CAPABILITIES, value.expect("names are valid in metadata"));
+}
+
+/// Returns the capabilities of the member at the other end of a message stream.
+pub(super) fn capabilities(metadata: &MetadataMap) -> BTreeSet<Capability> {
+    let announced = metadata.get(CAPABILITIES).and_then(|value| value.to_str().ok());
+    announced.map(Capability::announced).unwrap_or_default()
 }
 
 /// Returns the error for a removed member.

@@ -199,6 +199,7 @@ impl Peer for PeerService {
     ) -> Result<Response<Self::MessagesStream>, Status> {
         let from = route::check(&self.config, &*self.events, request.metadata())?;
         self.events.announced(from, route::features(request.metadata()));
+        self.events.capabilities(from, route::capabilities(request.metadata()));
         let (end, ended) = mpsc::channel(1);
         let service = self.clone();
         // Spawn a task, so that reading does not depend on how the response is polled.
@@ -217,7 +218,9 @@ impl Peer for PeerService {
                 let _ = end.send(Err(status)).await;
             }
         });
-        Ok(Response::new(Box::pin(ReceiverStream::new(ended))))
+        let mut response = Response::<Self::MessagesStream>::new(Box::pin(ReceiverStream::new(ended)));
+        route::add_capabilities(response.metadata_mut());
+        Ok(response)
     }
 
     async fn install_snapshot(

@@ -390,10 +390,12 @@ impl Link {
         for lane in [&self.urgent, &self.bulk] {
             let mut request = route::routed(&self.config, self.id, batches(lane.clone(), opened.clone()));
             route::add_urls(&mut request, &self.own_urls.read().unwrap_or_else(PoisonError::into_inner));
+            route::add_capabilities(request.metadata_mut());
             let stream = tokio::time::timeout(ACCEPT_TIMEOUT, client.messages(request)).await;
             let stream =
-                stream.map_err(|_| Status::deadline_exceeded("the peer did not accept the stream"))?;
-            accepted.push(stream?.into_inner());
+                stream.map_err(|_| Status::deadline_exceeded("the peer did not accept the stream"))??;
+            self.events.capabilities(self.id, route::capabilities(stream.metadata()));
+            accepted.push(stream.into_inner());
         }
         let bulk = accepted.pop().expect("two lanes were opened");
         let urgent = accepted.pop().expect("two lanes were opened");

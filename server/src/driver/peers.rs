@@ -9,6 +9,7 @@ use std::time::Instant;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use cairn_core::backend::tree::TreeBackend;
 use cairn_core::backend::{Backend, Batch, Table};
+use cairn_core::capability::Capability;
 use cairn_core::feature::Feature;
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::Input;
@@ -202,6 +203,10 @@ impl PeerEvents for Receiver {
 
     fn announced(&self, peer: MemberId, features: BTreeSet<Feature>) {
         self.input(Input::PeerAnnounced { peer, features });
+    }
+
+    fn capabilities(&self, peer: MemberId, capabilities: BTreeSet<Capability>) {
+        self.input(Input::PeerCapabilities { peer, capabilities });
     }
 
     fn connected(&self, peer: MemberId) {

@@ -127,6 +127,10 @@ impl Cluster {
         let store = disk.classify(|| Store::open(options.engine, disk, generation, &member.memory))?;
         let mut config = options.config(id, self.founders.id(), boot, &member.name);
         config.features.clone_from(&features);
+        if features.is_empty() {
+            config.capabilities.clear();
+        }
+        let capabilities = config.capabilities.clone();
         let mut log = LogMirror::new(found.log_start.index, found.entries.clone());
         world.coverage.add(Point::TornTailCut, u64::from(matches!(found.tail, TailReport::Torn { .. })));
         world.coverage.add(Point::Replayed, u64::from(!found.entries.is_empty()));
@@ -164,6 +168,7 @@ impl Cluster {
             started: now,
             node,
             features,
+            capabilities,
             clock,
             event_loop: EventLoop::default(),
             storage: Storage::new(wal, store),

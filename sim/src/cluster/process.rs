@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use cairn_core::capability::Capability;
 use cairn_core::feature::Feature;
 use cairn_core::node::{Input, Node, Role};
 use cairn_core::time::Time;
@@ -72,6 +73,8 @@ pub(super) struct Peers {
     /// The peers that the node has removed from the transport.
     pub(super) removed: BTreeSet<MemberId>,
     pub(super) connected: BTreeSet<MemberId>,
+    /// The boot of each peer whose capabilities the node was last given.
+    pub(super) announced: BTreeMap<MemberId, u64>,
     /// The number of outgoing snapshot transfers.
     pub(super) snapshots_in_flight: u64,
 }
@@ -104,6 +107,7 @@ pub(crate) struct Process {
     pub(crate) node: Node,
     /// The features that this process's version supports.
     pub(crate) features: BTreeSet<Feature>,
+    pub(crate) capabilities: BTreeSet<Capability>,
     pub(super) clock: Clock,
     pub(crate) event_loop: EventLoop,
     pub(super) storage: Storage,

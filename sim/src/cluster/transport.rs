@@ -79,6 +79,9 @@ impl Cluster {
             process.peers.known.insert(from);
         }
         let boot = process.boot;
+        if let Some(announcement) = self.take_capabilities(from, to) {
+            self.feed(world, to, boot, announcement);
+        }
         self.feed(world, to, boot, Input::Peer { from, message });
     }
 
@@ -107,7 +110,7 @@ impl Cluster {
     }
 
     /// Exchanges feature announcements between a new process and each reachable peer.
-    pub(super) fn announce_all(&self, world: &mut World, id: MemberId) {
+    pub(super) fn announce_all(&mut self, world: &mut World, id: MemberId) {
         for other in self.members.running() {
             if other != id && self.network.are_connected(id, other) {
                 self.announce(world, id, other);
@@ -116,12 +119,27 @@ impl Cluster {
         }
     }
 
-    /// Announces the features of `from` on its new connection to `to`.
-    fn announce(&self, world: &mut World, from: MemberId, to: MemberId) {
+    /// Returns the announcement of the capabilities of `from`, once for each pair of processes.
+    fn take_capabilities(&mut self, from: MemberId, to: MemberId) -> Option<Input> {
+        let boot = self.members.process(from)?.boot;
+        if self.members.process_mut(to)?.peers.announced.insert(from, boot) == Some(boot) {
+            return None;
+        }
+        let capabilities = self.members.process(from)?.capabilities.clone();
+        Some(Input::PeerCapabilities { peer: from, capabilities })
+    }
+
+    /// Announces the features and the capabilities of `from` on its new connection to `to`.
+    fn announce(&mut self, world: &mut World, from: MemberId, to: MemberId) {
+        if let Some(announcement) = self.take_capabilities(from, to)
+            && let Some(boot) = self.members.process(to).map(|receiver| receiver.boot)
+        {
+            self.feed(world, to, boot, announcement);
+        }
         let (Some(sender), Some(receiver)) = (self.members.process(from), self.members.process(to)) else {
             return;
         };
-        // Other runs have no announcements, so there only a single-member cluster can enable a feature.
+        // Other runs announce no features, so there only a single-member cluster can enable a feature.
         if world.options.upgrade || world.options.auth_clients > 0 {
             let input = Input::PeerAnnounced { peer: from, features: sender.features.clone() };
             world.schedule(MS, Event::Feed { member: to, boot: receiver.boot, input });

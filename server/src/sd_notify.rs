@@ -1,9 +1,10 @@
 //! Notifies the service manager that the server is ready (`sd_notify(3)`).
 //!
-//! `NOTIFY_SOCKET` names a datagram socket: either a path, or an abstract name after `@`.
+//! `NOTIFY_SOCKET` names a datagram socket: either a path, or on Linux an abstract name after `@`.
 
 use std::ffi::OsStr;
 use std::io;
+#[cfg(target_os = "linux")]
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -20,13 +21,15 @@ pub(crate) fn ready() {
 
 fn send(name: &OsStr) -> io::Result<()> {
     let address = match name.as_bytes().strip_prefix(b"@") {
+        #[cfg(target_os = "linux")]
         Some(name) => SocketAddr::from_abstract_name(name)?,
-        None => SocketAddr::from_pathname(name)?,
+        _ => SocketAddr::from_pathname(name)?,
     };
     UnixDatagram::unbound()?.send_to_addr(b"READY=1\n", &address).map(drop)
 }
 
 #[cfg(test)]
+#[cfg(target_os = "linux")]
 mod tests {
     use super::*;
 

@@ -11,8 +11,15 @@
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// jemalloc's settings as a C string. A background thread returns unused pages to the system after two
-/// seconds.
+/// Unused pages return to the system after two seconds. jemalloc's background thread works only on Linux with
+/// glibc; elsewhere the allocating threads return the pages.
+const TEXT: &[u8] = if cfg!(all(target_os = "linux", target_env = "gnu")) {
+    b"background_thread:true,narenas:4,dirty_decay_ms:2000,muzzy_decay_ms:0\0"
+} else {
+    b"narenas:4,dirty_decay_ms:2000,muzzy_decay_ms:0\0"
+};
+
+/// jemalloc's settings as a C string. A reference to an array has the layout of a C pointer.
 #[allow(unsafe_code, reason = "jemalloc looks for a symbol of this name")]
 #[unsafe(export_name = "_rjem_malloc_conf")]
-pub static SETTINGS: &[u8; 70] = b"background_thread:true,narenas:4,dirty_decay_ms:2000,muzzy_decay_ms:0\0";
+pub static SETTINGS: &[u8; TEXT.len()] = TEXT.first_chunk().expect("the lengths are equal");

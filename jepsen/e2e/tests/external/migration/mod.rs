@@ -9,6 +9,7 @@ mod live;
 mod lives;
 mod preflight;
 mod refusals;
+mod release;
 mod restore;
 mod rollback;
 mod site;

@@ -1,8 +1,10 @@
-//! Migrating back: etcd starts from a snapshot of Cairn.
+//! Migrating back: each release of etcd restores a snapshot of Cairn and starts from it.
 
-use cairn_e2e::ctl::{Tool, output, restore_command};
+use cairn_e2e::ctl::{output, restore_command};
 use cairn_e2e::servers::Side;
+use cairn_harness::programs;
 
+use super::release::Release;
 use super::site::{ROOT, Site, assert_same, check_permissions, ctl, enable_auth, fill, observe};
 
 #[test]
@@ -21,11 +23,18 @@ fn etcd_starts_from_a_snapshot_of_cairn() {
     assert!(saved.contains("Snapshot saved at"), "{saved}");
     site.stop();
 
-    assert_eq!(output(Tool::Etcdctl.command("snapshot status").arg(file)).matches(", ").count(), 3);
-    let mut member = site.first_as(Side::Etcd);
-    member.data_dir = site.directory().join("restored");
-    output(&mut restore_command(Tool::Etcdctl.binary(), file.as_ref(), &member));
-    member.start().unwrap();
-    assert_same(&before, &observe(&url, &leases));
-    check_permissions(&url);
+    for release in Release::all() {
+        println!("restoring with {}", release.version);
+        let status = output(programs::command(&release.restore_tool).args(["snapshot", "status", file]));
+        assert!(status.matches(", ").count() >= 3, "{status}");
+        let mut member = site.first_as(Side::Etcd);
+        member.binary = release.server;
+        member.data_dir = site.directory().join(&release.version);
+        // etcd 3.6 has removed `--enable-v2`.
+        member.flags.clear();
+        output(&mut restore_command(&release.restore_tool, file.as_ref(), &member));
+        member.start().unwrap();
+        assert_same(&before, &observe(&url, &leases));
+        check_permissions(&url);
+    }
 }

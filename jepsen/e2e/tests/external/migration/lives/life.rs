@@ -3,11 +3,11 @@
 //!
 //! Invariant: between two steps a quorum is running, and at most one member lags.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::rng::Rng;
-use cairn_e2e::ctl::{output, run};
+use cairn_e2e::ctl::output;
 use cairn_harness::{free_port, loopback_url, programs};
 use pb::alarm_request::AlarmAction;
 
@@ -16,35 +16,9 @@ use super::cluster::{Cluster, Node};
 use super::requests::Requests;
 use super::state::State;
 use super::{Journal, pick};
+use crate::migration::release::Release;
 
 const MEMBERS_MAX: usize = 4;
-
-/// The binaries of one etcd release.
-pub(super) struct Release {
-    pub(super) version: String,
-    server: PathBuf,
-    restore_tool: PathBuf,
-    can_bump: bool,
-}
-
-impl Release {
-    pub(super) fn at(directory: &Path) -> Self {
-        let server = directory.join("etcd");
-        let restore_tool =
-            ["etcdutl", "etcdctl"].map(|name| directory.join(name)).into_iter().find(|tool| tool.exists());
-        let restore_tool =
-            restore_tool.unwrap_or_else(|| panic!("{} has no etcdutl or etcdctl", directory.display()));
-        let version = output(programs::command(&server).arg("--version"))
-            .lines()
-            .next()
-            .unwrap()
-            .replace("Version: ", "");
-        let can_bump = run(programs::command(&restore_tool).args(["snapshot", "restore", "--help"]))
-            .text()
-            .contains("--bump-revision");
-        Self { version, server, restore_tool, can_bump }
-    }
-}
 
 pub(super) struct Life<'a> {
     pub(super) cluster: Cluster,

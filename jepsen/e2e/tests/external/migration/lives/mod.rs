@@ -3,7 +3,7 @@
 //!
 //! | Variable | Meaning | Default |
 //! |---|---|---|
-//! | `CAIRN_LIVES_ETCD` | directories with `etcd` and `etcdutl` or `etcdctl`, separated as in `PATH`; seeds use them in turn | the etcd on the path |
+//! | `CAIRN_ETCD_RELEASES` | directories with `etcd` and `etcdutl` or `etcdctl`, separated as in `PATH`; seeds use them in turn | the etcd on the path |
 //! | `CAIRN_LIVES_SEED` | the first seed | 1 |
 //! | `CAIRN_LIVES` | the number of lives | 4 |
 //! | `CAIRN_LIVES_JOBS` | the number of concurrent lives | 4 |
@@ -31,9 +31,9 @@ use std::time::Instant;
 
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::rng::Rng;
-use cairn_e2e::servers::Side;
 
-use life::{Life, Release};
+use super::release::Release;
+use life::Life;
 use methods::Methods;
 
 /// A seed fails if etcd survives none of this many lives.
@@ -43,12 +43,7 @@ const DRAWS_MAX: u64 = 3;
 fn random_lives_of_etcd_move_to_cairn() {
     let number = |name, default: u64| std::env::var(name).map_or(default, |text| text.parse().expect(name));
     let (first, lives) = (number("CAIRN_LIVES_SEED", 1), number("CAIRN_LIVES", 4));
-    let releases: Vec<Release> = match std::env::var_os("CAIRN_LIVES_ETCD") {
-        Some(directories) => {
-            std::env::split_paths(&directories).map(|directory| Release::at(&directory)).collect()
-        }
-        None => vec![Release::at(Side::Etcd.binary().parent().unwrap())],
-    };
+    let releases = Release::all();
     let (next, totals) = (AtomicU64::new(first), Mutex::new(Totals::default()));
     std::thread::scope(|scope| {
         for _ in 0..number("CAIRN_LIVES_JOBS", 4) {

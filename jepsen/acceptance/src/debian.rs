@@ -48,7 +48,7 @@ pub(crate) fn run() {
     service.stop();
 
     debian.run("apt-get remove -y cairn");
-    for gone in ["usr/bin/cairn", "usr/bin/etcd", "usr/bin/etcdctl", UNIT] {
+    for gone in ["usr/bin/cairn", "usr/bin/etcd", "usr/bin/etcdctl", "usr/bin/etcdutl", UNIT] {
         assert!(fs::symlink_metadata(debian.path(gone)).is_err(), "{gone} still exists");
     }
     assert!(debian.path(SETTINGS).exists() && debian.path(DATA).exists());
@@ -109,10 +109,10 @@ fn check_files(debian: &Debian) {
         let found = fs::metadata(debian.path(path)).unwrap_or_else(|error| panic!("{path}: {error}"));
         assert!(found.len() > 100 && found.mode() & 0o777 == mode, "{path}: {found:?}");
     }
-    assert_eq!(debian.run("readlink /usr/bin/etcd /usr/bin/etcdctl"), "cairn\ncairnctl\n");
+    assert_eq!(debian.run("readlink /usr/bin/etcd{,ctl,utl}"), "cairn\ncairnctl\ncairnctl\n");
     assert_eq!(debian.run("stat -c '%U %G %a' /var/lib/cairn"), "cairn cairn 700\n");
     assert!(debian.run("etcd --version").starts_with("etcd Version: "));
-    assert!(debian.run("etcdctl version").starts_with("etcdctl version: "));
+    assert!(debian.run("etcdctl version").starts_with("etcdctl version: 3.4."));
     let [version, commit] = version_and_commit();
     assert_eq!(debian.run("dpkg-query -W -f '${Git-Commit}' cairn"), commit);
     assert!(

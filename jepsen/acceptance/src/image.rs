@@ -47,6 +47,12 @@ pub(crate) fn run() {
     assert_eq!(json!(labels), json!(version_and_commit()));
     container.start(&FLAGS);
     until("a put", || container.exec(&["/usr/local/bin/etcdctl", "put", "greeting", "hello"]));
+    let version = container.exec(&["/usr/local/bin/etcdctl", "version"]).expect("etcdctl runs");
+    assert!(version.starts_with("etcdctl version: 3.4."), "{version}");
+    for name in ["etcd", "etcdctl", "etcdutl"] {
+        let path = container.bundle.join("rootfs/usr/local/bin").join(name);
+        assert!(path.is_file() && !path.is_symlink(), "`docker cp` cannot copy {name} out of the image");
+    }
     container.check_reaps_orphans();
     let status = container.stop();
     assert!(status.success(), "{status}\n{}", container.log());

@@ -28,9 +28,9 @@ pub(crate) fn until<T>(what: &str, attempt: impl FnMut() -> Option<T>) -> T {
 /// Runs a script from `server/packaging/` on the binaries under test and returns the path that the script prints.
 pub(crate) fn build(script: &str, target: &Path) -> PathBuf {
     let binary = cairn().canonicalize().expect("the server is built");
-    let target_directory = binary.ancestors().nth(2).expect("the server is in target/release");
+    let binaries = binary.parent().expect("a file is in a directory");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../server/packaging").join(script);
-    let printed = output(Command::new(script).arg(target).env("CARGO_TARGET_DIR", target_directory));
+    let printed = output(Command::new(script).arg(target).env("CAIRN_BINARIES", binaries));
     PathBuf::from(printed.trim())
 }
 
@@ -41,4 +41,11 @@ pub(crate) fn version_and_commit() -> [String; 2] {
         let value = printed.lines().find_map(|line| line.strip_prefix(label));
         value.unwrap_or_else(|| panic!("--version has no {label:?}")).to_owned()
     })
+}
+
+/// Returns the etcd release that a server reports.
+pub(crate) fn etcd_version(server: &Path) -> String {
+    let printed = output(programs::command(server).arg("--version"));
+    let version = printed.lines().find_map(|line| line.strip_prefix("etcd Version: "));
+    version.unwrap_or_else(|| panic!("{} reports no version", server.display())).to_owned()
 }

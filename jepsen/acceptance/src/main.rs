@@ -1,5 +1,5 @@
 //! `cairn-acceptance [SCENARIO...]` tests Cairn with the software that its users run: client libraries,
-//! Patroni, a browser, dpkg and a container runtime.
+//! Kubernetes, Patroni, a browser, dpkg and a container runtime.
 //!
 //! These scenarios need databases, browsers or much disk space, so they are not part of `cargo test`. A
 //! scenario is a function that panics on failure. [`SCENARIOS`] lists the scenarios and marks those that are
@@ -9,7 +9,9 @@
 mod clients;
 mod debian;
 mod image;
+mod kubernetes;
 mod patroni;
+mod release;
 mod support;
 mod ui;
 
@@ -90,9 +92,27 @@ const SCENARIOS: &[Scenario] = &[
         short: false,
         run: image::run,
     },
+    Scenario {
+        name: "release",
+        about: "the release command: checksums, reproducibility, the programs of the archive",
+        short: false,
+        run: release::run,
+    },
+    Scenario {
+        name: "kubernetes",
+        about: "a Kubernetes control plane through leader loss, backup and restore",
+        short: false,
+        run: kubernetes::operate,
+    },
+    Scenario {
+        name: "kubernetes-migration",
+        about: "a Kubernetes control plane moves from etcd to Cairn and back",
+        short: false,
+        run: kubernetes::migrate,
+    },
 ];
 
-/// Tests Cairn with client libraries, Patroni, a browser, dpkg and runc.
+/// Tests Cairn with client libraries, Kubernetes, Patroni, a browser, dpkg and runc.
 #[derive(Debug, Parser)]
 #[command(name = "cairn-acceptance", version)]
 struct Options {
@@ -121,7 +141,7 @@ fn main() -> ExitCode {
             continue;
         }
         if options.list {
-            println!("{:<12} {}", scenario.name, scenario.about);
+            println!("{:<20} {}", scenario.name, scenario.about);
             continue;
         }
         println!("=== {}: {}", scenario.name, scenario.about);

@@ -102,9 +102,12 @@ impl Node {
         Ok(())
     }
 
-    /// Applies etcd's health rules. No member, not even a learner, may be added while a voter is down. A
-    /// connected voter may not be removed if fewer than a quorum of healthy voters would remain. A
-    /// disconnected voter may always be removed.
+    /// Applies the health rules of etcd 3.7. A member, even a learner, may be added only if the healthy voters
+    /// would be a quorum with one more voter; a single voter may always add one. A connected voter may not be
+    /// removed if fewer than a quorum of healthy voters would remain. A disconnected voter may always be
+    /// removed.
+    ///
+    /// Only the member that receives the request applies these rules, so they may differ between releases.
     fn endangers_quorum(&self, change: &MemberChange) -> bool {
         let own = self.config.member_id;
         let healthy = |id: &&MemberId| {
@@ -117,7 +120,7 @@ impl Node {
         let voters = self.voters();
         let present = voters.iter().filter(healthy).count();
         match change {
-            MemberChange::Add(_) => present < voters.len(),
+            MemberChange::Add(_) => voters.len() > 1 && present <= voters.len().div_ceil(2),
             MemberChange::Remove(id) => {
                 let is_connected_voter = voters.contains(id) && self.connected_to(*id);
                 is_connected_voter && present.saturating_sub(1) < 1 + (voters.len() - 1) / 2

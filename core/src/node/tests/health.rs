@@ -34,6 +34,23 @@ fn membership_changes_that_endanger_the_quorum_are_rejected() {
 }
 
 #[test]
+fn a_member_is_added_if_the_healthy_voters_are_a_quorum_of_the_larger_cluster() {
+    for (size, down, is_allowed) in [(4, 1, true), (5, 1, true), (5, 2, false), (6, 2, true)] {
+        for is_learner in [false, true] {
+            let (mut cluster, leader, _) = TestCluster::settled(size, |_| {});
+            for peer in cluster.others(leader).into_iter().take(down) {
+                cluster.faults.isolated.insert(peer);
+                cluster.input(leader, Input::PeerUnreachable { peer });
+            }
+            let expected = if is_allowed { Ok(()) } else { Err(Error::Unhealthy) };
+            assert_eq!(cluster.call(leader, add(is_learner)).map(drop), expected, "{down} of {size} down");
+            // The new member has not started.
+            cluster.put(leader, "a", "1").unwrap();
+        }
+    }
+}
+
+#[test]
 fn a_corruption_alarm_blocks_writes_but_not_reads() {
     let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
     let (action, alarm) = (AlarmAction::Activate, Some(AlarmKind::Corrupt));

@@ -1,8 +1,8 @@
 //! `member replace`: replaces a member with a new member.
 //!
 //! Each step is derived from the cluster's member list, so an interrupted command can simply be run again.
-//! While the old member is up, it is removed last. If it is down, it is removed first, because the cluster
-//! then refuses to add a learner.
+//! While the old member is up, it is removed last. If it is down and the cluster therefore refuses to add a
+//! learner, it is removed first.
 
 use std::time::Duration;
 

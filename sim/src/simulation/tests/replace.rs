@@ -16,20 +16,27 @@ const TIMEOUT: u64 = 120 * SECOND;
 fn a_replacement_completes_after_an_interruption_at_any_step() {
     for old_is_down in [false, true] {
         for seed in 0..5 {
-            let steps = replace(seed, None, old_is_down);
+            let steps = replace(seed, 3, None, old_is_down);
             assert!(steps >= 3, "a replacement adds, promotes and removes");
             for step in 1..=steps {
-                replace(seed, Some(step), old_is_down);
+                replace(seed, 3, Some(step), old_is_down);
             }
         }
     }
 }
 
-/// Replaces one of three members, and returns the number of steps. The command is killed during step
+#[test]
+fn a_large_cluster_adds_the_replacement_while_the_old_member_is_down() {
+    for members in [4, 5] {
+        assert_eq!(replace(0, members, None, true), 3, "none of add, promote and remove is rejected");
+    }
+}
+
+/// Replaces one of the members, and returns the number of steps. The command is killed during step
 /// `interrupt_at`, and a second command takes over.
-fn replace(seed: u64, interrupt_at: Option<u64>, old_is_down: bool) -> u64 {
+fn replace(seed: u64, members: usize, interrupt_at: Option<u64>, old_is_down: bool) -> u64 {
     let options = Options {
-        members: 3,
+        members,
         membership_changes: true,
         clients: 0,
         v2_clients: 0,
@@ -121,10 +128,10 @@ impl Replacement<'_> {
         Ok(())
     }
 
-    /// Checks that the cluster has three voters again and accepts writes.
+    /// Checks that the cluster has its size again and accepts writes.
     fn check_replaced(&mut self) -> Result<(), Violation> {
         let voters = self.voters().len();
-        if voters != 3 {
+        if voters != self.sim.world.options.members {
             return Rule::Liveness.fail(format!("the cluster has {voters} voters"));
         }
         self.send(Request::Put(PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() }));

@@ -22,6 +22,8 @@ pub fn migration_op(command: pb::Command) -> Result<MigrationOp, Status> {
         Step::Copy(pb::Copy { after, changes, revision, compacted }) => {
             let after = after.map_or(Revision::default(), |after| Revision::new(after.main, after.sub));
             let changes = changes.into_iter().map(change).collect();
+            // The store would record 0 as a compaction, and HashKV would report it.
+            let compacted = if compacted < 1 { -1 } else { compacted };
             MigrationOp::Copy { after, changes, revision, compacted }
         }
         Step::Leases(pb::Leases { first, leases }) => {

@@ -326,3 +326,13 @@ fn code_numbers_match_grpc() {
         assert_eq!(Code::from_i32(core as i32), grpc);
     }
 }
+
+#[test]
+fn a_copy_without_a_compaction_does_not_compact_at_revision_zero() {
+    use cairn_client::proto::migrationpb::{self, command::Step};
+    for (compacted, expected) in [(-1, -1), (0, -1), (1, 1)] {
+        let step = Some(Step::Copy(migrationpb::Copy { compacted, ..Default::default() }));
+        let op = migration_op(migrationpb::Command { step }).unwrap();
+        assert!(matches!(op, cairn_core::api::MigrationOp::Copy { compacted, .. } if compacted == expected));
+    }
+}

@@ -91,7 +91,7 @@ pub(super) async fn keys(state: V2Call, request: Request) -> Response {
         Ok(parsed) if is_reserved(parsed.path()) => {
             v2_error_reply(&V2Error::refusal(Code::KeyNotFound, "")).into()
         }
-        Ok(parsed) if !is_permitted(&state.sender, &parsed) => {
+        Ok(parsed) if !is_permitted(&state.sender, &parsed, path.ends_with(b"/")) => {
             state.record_refusal();
             v2_error_reply(&V2Error::refusal(Code::Unauthorized, "Insufficient credentials")).into()
         }
@@ -103,7 +103,9 @@ pub(super) async fn keys(state: V2Call, request: Request) -> Response {
     response
 }
 
-fn is_permitted(sender: &Sender, parsed: &KeysRequest) -> bool {
+/// Checks the permission for the cleaned path. As in etcd, a trailing slash counts, so that the pattern
+/// `/a/*` covers the directory `/a/`.
+fn is_permitted(sender: &Sender, parsed: &KeysRequest, has_trailing_slash: bool) -> bool {
     let path = parsed.path();
     let key = if path.is_root() { "/".into() } else { String::from_utf8_lossy(path.as_bytes()) };
     let (writes, recursive) = match parsed {
@@ -113,7 +115,8 @@ fn is_permitted(sender: &Sender, parsed: &KeysRequest) -> bool {
             (true, matches!(command, Command::Delete { recursive: true, .. }))
         }
     };
-    sender.may_access(Access { key: &key, writes, recursive })
+    let may_access = |key: &str| sender.may_access(Access { key, writes, recursive });
+    may_access(&key) || has_trailing_slash && !path.is_root() && may_access(&format!("{key}/"))
 }
 
 /// Reads the body if Go would parse it as a form.

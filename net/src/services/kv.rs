@@ -7,7 +7,7 @@ use cairn_client::proto::etcdserverpb::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
     RangeRequest, RangeResponse, RangeStreamResponse, TxnRequest, TxnResponse,
 };
-use cairn_core::api::{Request, ResponseBody};
+use cairn_core::api::{Request, ResponseBody, SortTarget};
 use cairn_core::error::Error;
 use futures::TryFutureExt;
 use tonic::{Response, Status};
@@ -132,6 +132,14 @@ impl Kv for KvService {
         let (metadata, _, wire) = request.into_parts();
         let range = readable(&member, wire)?;
         let client_timeout = guard::deadline(metadata.as_ref());
+        range_stream::check(&range)?;
+        if range.sort_target != SortTarget::Key {
+            let mut reply = submit(&member, Request::Range(range), client_timeout, false).await?;
+            let claim = claim(&mut reply);
+            let (header, rows) = expect_body!(reply, ResponseBody::Range(body) => body);
+            let chunks = futures::stream::iter(range_stream::split(&member, header, rows));
+            return Ok(response_with_claim(member.streaming(&metadata, chunks).into_inner(), claim));
+        }
         let (chunks, claim) = range_stream::open(&member, range, client_timeout).await?;
         Ok(claim.attach(member.streaming(&metadata, chunks)))
     }

@@ -5,8 +5,11 @@
 //! The keys are counted once, and each chunk is read when the client has nearly caught up. No thread waits
 //! for the client, and reading stops when the client disconnects.
 //!
-//! Invariant: a stream holds only a few chunks, whatever the size of the range, and claims their memory
-//! first. Only the last chunk carries the header, `more` and `count`.
+//! A range with a sort target but no order is sorted by that target, so it is read whole and then split. etcd
+//! 3.7.1 sorts each chunk separately, and therefore repeats some keys and skips others in a large range.
+//!
+//! Invariant: a stream in key order holds only a few chunks, whatever the size of the range, and claims their
+//! memory first. Only the last chunk carries the header, `more` and `count`.
 
 use std::time::Duration;
 
@@ -15,6 +18,7 @@ use cairn_client::proto::etcdserverpb::{self as pb, RangeStreamResponse};
 use cairn_core::api::{Header, RangeRequest, RangeResponse, Request, ResponseBody, SortOrder, SortTarget};
 use cairn_core::error::Error;
 use cairn_core::mvcc::StoreView;
+use cairn_core::types::KeyValue;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -28,6 +32,8 @@ use crate::fair::Source;
 const FIRST_ROWS: usize = 10;
 /// The target size of a chunk.
 const CHUNK_BYTES: usize = 256 << 10;
+/// An upper bound of the encoded size of a row without its key and value.
+const ROW_OVERHEAD_BYTES: usize = 64;
 /// The maximum number of chunks queued for a slow client.
 const CHUNKS_QUEUED: usize = 2;
 /// The memory of a stream: the queued chunks, one chunk being read, and one being sent together with its
@@ -36,30 +42,50 @@ const STREAM_BYTES: usize = (CHUNKS_QUEUED + 3) * CHUNK_BYTES;
 
 type Chunk = Result<RangeStreamResponse, Status>;
 
-/// Starts the stream.
-pub(super) async fn open(
-    member: &Member,
-    mut range: RangeRequest,
-    client_timeout: Option<Duration>,
-) -> Result<(ReceiverStream<Chunk>, Claim), Status> {
+/// Rejects the options that etcd does not stream.
+pub(super) fn check(range: &RangeRequest) -> Result<(), Status> {
     let filtered = range.min_mod_revision != 0
         || range.max_mod_revision != 0
         || range.min_create_revision != 0
         || range.max_create_revision != 0;
-    let by_key = match range.sort_order {
+    let has_default_order = match range.sort_order {
         SortOrder::None => true,
         SortOrder::Ascend => range.sort_target == SortTarget::Key,
         SortOrder::Descend => false,
     };
-    if !by_key {
+    if !has_default_order {
         return Err(Status::unimplemented("RangeStream does not support custom sort orders"));
     }
     if filtered {
         return Err(Status::unimplemented("RangeStream does not support revision filters"));
     }
-    // A range with a sort target but no order is sorted by that target. etcd 3.7.1 sorts each chunk
-    // separately, and so repeats some keys and skips others. Here the keys are sent in key order.
-    (range.sort_order, range.sort_target) = (SortOrder::None, SortTarget::Key);
+    Ok(())
+}
+
+/// Splits a complete response into chunks.
+pub(super) fn split(member: &Member, header: Header, whole: RangeResponse) -> Vec<Chunk> {
+    let bytes_max = member.info.max_request_bytes.min(CHUNK_BYTES);
+    let (mut chunks, mut kvs, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for kv in whole.kvs {
+        let row_bytes = kv.key.len() + kv.value.len() + ROW_OVERHEAD_BYTES;
+        if !kvs.is_empty() && bytes + row_bytes > bytes_max {
+            chunks.push(Ok(partial_chunk(std::mem::take(&mut kvs))));
+            bytes = 0;
+        }
+        bytes += row_bytes;
+        kvs.push(kv);
+    }
+    chunks.push(Ok(last_chunk(header, RangeResponse { kvs, more: whole.more, count: whole.count })));
+    chunks
+}
+
+/// Starts a stream in key order.
+pub(super) async fn open(
+    member: &Member,
+    mut range: RangeRequest,
+    client_timeout: Option<Duration>,
+) -> Result<(ReceiverStream<Chunk>, Claim), Status> {
+    range.sort_order = SortOrder::None;
     // One row is enough to confirm the read and to learn the revision.
     let probe = RangeRequest { limit: 1, keys_only: true, ..range.clone() };
     let reply = member.request(Request::Range(probe)).await?;
@@ -125,18 +151,26 @@ async fn read(
         let last = sent >= wanted || kvs.is_empty();
         let response = if last {
             let more = !range.count_only && sent < count;
-            convert::range_response(header, RangeResponse { kvs, more, count })
+            last_chunk(header, RangeResponse { kvs, more, count })
         } else {
-            let part = RangeResponse { kvs, more: false, count: 0 };
-            pb::RangeResponse { header: None, ..convert::range_response(Header::default(), part) }
+            partial_chunk(kvs)
         };
-        let gone = chunks.send(Ok(RangeStreamResponse { range_response: Some(response) })).await.is_err();
+        let gone = chunks.send(Ok(response)).await.is_err();
         match next {
             Some(next) if !last && !gone => start = next,
             _ => return Ok(()),
         }
         rows_max = usize::MAX;
     }
+}
+
+fn last_chunk(header: Header, rows: RangeResponse) -> RangeStreamResponse {
+    RangeStreamResponse { range_response: Some(convert::range_response(header, rows)) }
+}
+
+fn partial_chunk(kvs: Vec<KeyValue>) -> RangeStreamResponse {
+    let rows = convert::range_response(Header::default(), RangeResponse { kvs, more: false, count: 0 });
+    RangeStreamResponse { range_response: Some(pb::RangeResponse { header: None, ..rows }) }
 }
 
 /// Returns the smallest key after `key`.

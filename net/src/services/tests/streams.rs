@@ -199,15 +199,25 @@ async fn a_snapshot_arrives_in_chunks_and_ends_with_its_digest() {
 #[tokio::test]
 async fn a_range_stream_is_the_range_in_chunks() {
     let served = serve().await;
-    for n in 0..100 {
+    // The order of creation is the reverse of the key order.
+    for n in (0..100).rev() {
         served.member.put(&format!("k{n:03}"), &"v".repeat(200));
     }
     let mut kv = KvClient::new(served.channel.clone());
     let all =
         |limit| pb::RangeRequest { key: "k".into(), range_end: "l".into(), limit, ..Default::default() };
-    for (limit, more) in [(0, false), (100, false), (57, true), (1, true)] {
-        let expected = kv.range(all(limit)).await.unwrap().into_inner();
-        let mut responses = kv.range_stream(all(limit)).await.unwrap().into_inner();
+    let (by_key, by_creation) = (0, 2);
+    for (sort_target, limit, more) in [
+        (by_key, 0, false),
+        (by_key, 100, false),
+        (by_key, 57, true),
+        (by_key, 1, true),
+        (by_creation, 0, false),
+        (by_creation, 57, true),
+    ] {
+        let request = pb::RangeRequest { sort_target, ..all(limit) };
+        let expected = kv.range(request.clone()).await.unwrap().into_inner();
+        let mut responses = kv.range_stream(request).await.unwrap().into_inner();
         let mut chunks = Vec::new();
         while let Some(chunk) = responses.message().await.unwrap() {
             chunks.push(chunk.range_response.unwrap());
@@ -215,18 +225,15 @@ async fn a_range_stream_is_the_range_in_chunks() {
         let last = chunks.last().unwrap().clone();
         assert_eq!((last.header, last.more, last.count), (expected.header, more, 100));
         assert!(chunks[..chunks.len() - 1].iter().all(|chunk| chunk.header.is_none() && chunk.count == 0));
-        assert!(chunks[0].kvs.len() <= 10);
+        assert!(sort_target != by_key || chunks[0].kvs.len() <= 10);
         assert!(chunks.iter().all(|chunk| chunk.kvs.len() * 200 <= MAX_REQUEST_BYTES));
         let rows: Vec<_> = chunks.into_iter().flat_map(|chunk| chunk.kvs).collect();
         assert!(rows == expected.kvs, "limit {limit}: the rows differ");
     }
 
-    for (sort_order, sort_target) in [(1, 0), (0, 2)] {
-        let by_key = pb::RangeRequest { sort_order, sort_target, ..all(1) };
-        let mut responses = kv.range_stream(by_key).await.unwrap().into_inner();
-        let rows = next(&mut responses).await.range_response.unwrap().kvs;
-        assert_eq!(rows[0].key.as_ref(), b"k000", "order {sort_order}, target {sort_target}");
-    }
+    let mut ascending =
+        kv.range_stream(pb::RangeRequest { sort_order: 1, ..all(1) }).await.unwrap().into_inner();
+    assert_eq!(next(&mut ascending).await.range_response.unwrap().kvs[0].key.as_ref(), b"k000");
     let refused = "RangeStream does not support custom sort orders";
     for (sort_order, sort_target) in [(2, 0), (1, 2)] {
         let sorted = pb::RangeRequest { sort_order, sort_target, ..all(0) };

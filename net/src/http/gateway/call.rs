@@ -7,9 +7,10 @@ use axum::body::Body;
 use bytes::{Buf as _, Bytes, BytesMut};
 use futures::{StreamExt as _, stream};
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, Request, header};
+use http::{HeaderMap, Request};
 use http_body_util::BodyExt as _;
 use prost_reflect::MethodDescriptor;
+use tokio::time::{Instant, timeout_at};
 use tonic::Code;
 use tonic::transport::server::TcpConnectInfo;
 use tower::ServiceExt as _;
@@ -17,13 +18,13 @@ use tower::ServiceExt as _;
 use crate::budget::Claim;
 
 use super::json::{self, Requests};
+use super::metadata;
 use crate::framing::{PREFIX_BYTES, put_prefix};
 use crate::http_response::Failure;
 
 /// Converting a message to JSON takes about this many times its size: the decoded fields, and their base64
 /// form.
 const JSON_COPIES: usize = 3;
-const TOKEN: HeaderName = HeaderName::from_static("token");
 
 /// A call whose responses are being read.
 pub(super) struct Call {
@@ -31,6 +32,8 @@ pub(super) struct Call {
     body: Body,
     buffer: BytesMut,
     ended: bool,
+    /// When a stream must end. The services enforce a timeout only until they start the response.
+    deadline: Option<Instant>,
     /// The memory claim of a large response.
     claim: Option<Arc<Claim>>,
 }
@@ -69,15 +72,10 @@ impl Call {
             .body(body)
             .map_err(|error| Failure::new(Code::Internal, error.to_string()))?;
         *request.version_mut() = http::Version::HTTP_2;
-        let headers = request.headers_mut();
-        headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        headers.insert(header::TE, HeaderValue::from_static("trailers"));
-        if let Some(token) = head.headers.get(header::AUTHORIZATION).and_then(|value| value.to_str().ok()) {
-            let token = token.strip_prefix("Bearer ").unwrap_or(token).trim();
-            if let Ok(token) = HeaderValue::from_str(token) {
-                headers.insert(TOKEN, token);
-            }
-        }
+        let (headers, timeout) = metadata::of_request(&head.headers)?;
+        *request.headers_mut() = headers;
+        let deadline =
+            timeout.filter(|_| method.is_server_streaming()).map(|timeout| Instant::now() + timeout);
         // The client's certificate is not forwarded: as in etcd, the gateway identifies users only by token.
         if let Some(info) = head.extensions.get::<TcpConnectInfo>() {
             request.extensions_mut().insert(info.clone());
@@ -91,7 +89,7 @@ impl Call {
         }
         let claim = response.extensions_mut().remove();
         let (body, buffer) = (response.into_body(), BytesMut::new());
-        Ok(Self { method: method.clone(), body, buffer, ended: false, claim })
+        Ok(Self { method: method.clone(), body, buffer, ended: false, deadline, claim })
     }
 
     /// Returns the memory claim, which the caller must keep until the responses are sent.
@@ -109,7 +107,15 @@ impl Call {
             if self.ended {
                 return Ok(None);
             }
-            match self.body.frame().await {
+            let frame = match self.deadline {
+                None => self.body.frame().await,
+                // `timeout_at` alone would never end a stream that always has a frame ready.
+                Some(at) if at <= Instant::now() => return Err(metadata::deadline_exceeded()),
+                Some(at) => {
+                    timeout_at(at, self.body.frame()).await.map_err(|_| metadata::deadline_exceeded())?
+                }
+            };
+            match frame {
                 None => self.ended = true,
                 Some(Err(error)) => return Err(Failure::new(Code::Unavailable, error.to_string())),
                 Some(Ok(frame)) => match frame.into_data() {

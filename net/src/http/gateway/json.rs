@@ -3,6 +3,8 @@
 //! Output uses the field names of the `.proto` files, strings for 64-bit numbers and base64 for bytes, and
 //! omits default values. Input may use either spelling of a field name, and unknown fields are ignored.
 
+use std::borrow::Cow;
+
 use bytes::Bytes;
 use prost::Message as _;
 use prost_reflect::{
@@ -40,19 +42,22 @@ pub(super) fn first<'a>(
     };
     let mut documents = serde_json::Deserializer::from_slice(text).into_iter::<&RawValue>();
     let Some(document) = documents.next() else { return Ok(None) };
-    let document = document.map_err(malformed)?.get();
+    let mut document = Cow::Borrowed(document.map_err(malformed)?.get());
     let rest = &text[documents.byte_offset()..];
     if document == "null" {
         return Ok(Some((Vec::new(), rest)));
     }
-    if has_enumerations(&method.input(), &mut Vec::new()) {
-        let value = serde_json::from_str(document).map_err(malformed)?;
-        if let Some(unknown) = unknown_name(&method.input(), &value) {
-            return Err(invalid(unknown));
+    // A line end in a string is always an escape sequence.
+    let has_escapes = document.contains('\\');
+    if has_escapes || has_enumerations(&method.input(), &mut Vec::new()) {
+        let mut value = serde_json::from_str(&document).map_err(malformed)?;
+        normalize(&method.input(), &mut value).map_err(invalid)?;
+        if has_escapes {
+            document = Cow::Owned(value.to_string());
         }
     }
     let options = DeserializeOptions::new().deny_unknown_fields(false);
-    let mut reader = serde_json::Deserializer::from_str(document);
+    let mut reader = serde_json::Deserializer::from_str(&document);
     let message = DynamicMessage::deserialize_with_options(method.input(), &mut reader, &options);
     Ok(Some((message.map_err(malformed)?.encode_to_vec(), rest)))
 }
@@ -112,27 +117,38 @@ fn has_enumerations(message: &MessageDescriptor, seen: &mut Vec<MessageDescripto
     })
 }
 
-/// Returns an error message if a document uses an unknown enum name. The mapping would substitute the default
-/// value, and the request would then sort or compare differently from what the client intended.
-fn unknown_name(message: &MessageDescriptor, document: &Value) -> Option<String> {
-    document.as_object()?.iter().find_map(|(name, value)| {
-        let field = message.fields().find(|field| field.name() == name || field.json_name() == name)?;
-        let values = match value {
-            Value::Array(values) => values.as_slice(),
-            single => std::slice::from_ref(single),
+/// Removes the line ends that base64 encoders insert, and rejects unknown enum names. The mapping would
+/// substitute the default value for such a name, and the request would then sort or compare differently from
+/// what the client intended.
+fn normalize(message: &MessageDescriptor, document: &mut Value) -> Result<(), String> {
+    for (name, value) in document.as_object_mut().into_iter().flatten() {
+        let Some(field) = message.fields().find(|field| field.name() == name || field.json_name() == name)
+        else {
+            continue;
         };
-        match field.kind() {
-            Kind::Enum(of) => {
-                let mut names = values.iter().filter_map(Value::as_str);
-                let unknown = names.find(|name| of.get_value_by_name(name).is_none())?;
-                let package = of.package_name();
-                let within = of.full_name()[package.len()..].trim_start_matches('.').replace('.', "_");
-                Some(format!("unknown value {} for enum {package}.{within}", Value::from(unknown)))
+        let values = match value {
+            Value::Array(values) => values.as_mut_slice(),
+            single => std::slice::from_mut(single),
+        };
+        for value in values {
+            match (field.kind(), value) {
+                (Kind::Bytes, Value::String(text)) => {
+                    text.retain(|character| !matches!(character, '\r' | '\n'))
+                }
+                (Kind::Enum(of), Value::String(name)) if of.get_value_by_name(name).is_none() => {
+                    let package = of.package_name();
+                    let within = of.full_name()[package.len()..].trim_start_matches('.').replace('.', "_");
+                    return Err(format!(
+                        "unknown value {} for enum {package}.{within}",
+                        Value::from(name.as_str())
+                    ));
+                }
+                (Kind::Message(of), value) => normalize(&of, value)?,
+                _ => {}
             }
-            Kind::Message(of) => values.iter().find_map(|value| unknown_name(&of, value)),
-            _ => None,
         }
-    })
+    }
+    Ok(())
 }
 
 /// Converts an encoded response to one line of JSON.

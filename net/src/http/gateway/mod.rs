@@ -6,6 +6,7 @@
 
 mod call;
 mod json;
+mod metadata;
 mod paths;
 #[cfg(test)]
 mod tests;

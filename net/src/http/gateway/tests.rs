@@ -58,3 +58,55 @@ fn responses_use_the_proto_field_names() {
     let text = json::write(&range, &message).expect("a valid message");
     assert_eq!(text, r#"{"header":{"cluster_id":"9223372036854775807"},"count":"1"}"#);
 }
+
+#[test]
+fn line_ends_are_ignored_only_in_base64() {
+    let read = |path, text: &str| json::read(&method(path), text.to_owned().into()).unwrap().next();
+    let txn =
+        |key| format!(r#"{{"success":[{{"requestPut":{{"key":"{key}","lease":7587869389451234567}}}}]}}"#);
+    for wrapped in [r"Zm9v\nYg==", r"Zm9vYg==\n", r"Zm9v\r\nYg==\u000a"] {
+        assert_eq!(read("kv/txn", &txn(wrapped)), read("kv/txn", &txn("Zm9vYg==")), "{wrapped}");
+    }
+    assert!(read("auth/user/get", r#"{"name":"a\nb"}"#).unwrap().ends_with(b"a\nb"));
+}
+
+fn metadata_of(headers: &[(&'static str, &'static str)]) -> Result<http::HeaderMap, Failure> {
+    let headers = headers.iter().map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
+    metadata::of_request(&headers.collect()).map(|(metadata, _)| metadata)
+}
+
+#[test]
+fn prefixed_headers_become_metadata() {
+    let metadata = metadata_of(&[
+        ("Grpc-Metadata-hasleader", "true"),
+        ("Grpc-Metadata-Content-Type", "text/plain"),
+        ("Grpc-Metadata-Grpc-Encoding", "gzip"),
+        ("Token", "unprefixed"),
+    ]);
+    let expected = [("hasleader", "true"), ("content-type", "application/grpc"), ("te", "trailers")];
+    let expected = expected.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
+    assert_eq!(metadata, Ok(expected.into_iter().collect()));
+    // In etcd's order of precedence.
+    let tokens = [("Grpc-Metadata-Token", "a"), ("Authorization", "b"), ("Grpc-Metadata-Authorization", "c")];
+    for first in 0..tokens.len() {
+        assert_eq!(metadata_of(&tokens[first..]).unwrap()["token"], tokens[first].1);
+    }
+}
+
+#[test]
+fn timeouts_are_read_as_by_etcd() {
+    for (given, expected) in [
+        ("+2S", Ok(Some("2000m"))),
+        ("1n", Ok(Some("1m"))),
+        ("123456789012u", Ok(Some("123456S"))),
+        ("9223372036854775807H", Ok(Some("99999999S"))),
+        ("0S", Ok(None)),
+        ("-1S", Err(tonic::Code::DeadlineExceeded)),
+        ("5x", Err(tonic::Code::InvalidArgument)),
+        ("S", Err(tonic::Code::InvalidArgument)),
+    ] {
+        let metadata = metadata_of(&[("Grpc-Timeout", given)]).map_err(|failure| failure.code);
+        let found = metadata.map(|metadata| metadata.get("grpc-timeout").cloned());
+        assert_eq!(found, expected.map(|text| text.map(HeaderValue::from_static)), "{given}");
+    }
+}

@@ -23,6 +23,11 @@ pub fn respond(status: StatusCode, content_type: HeaderValue, body: impl Into<Bo
 
 /// Builds an error response in the format of Go's `http.Error`.
 pub fn error(status: StatusCode, text: &str) -> Response {
+    plain_text(status, text)
+}
+
+/// Builds a response of `text` and a line end, which browsers must not interpret as HTML.
+pub(crate) fn plain_text(status: StatusCode, text: &str) -> Response {
     let mut response = respond(status, TEXT, format!("{text}\n"));
     response.headers_mut().insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response

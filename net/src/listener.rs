@@ -49,7 +49,7 @@ use self::body::OutBody;
 use crate::connection_threads::ConnectionThreads;
 use crate::fair::{Counts, Source};
 use crate::http2::{authority, pings};
-use crate::routes::{Grpc, HttpRouter};
+use crate::routes::{Encrypted, Grpc, HttpRouter};
 use crate::services::{Direct, Method};
 
 pub use bind::{BindError, SocketOptions};
@@ -84,6 +84,8 @@ pub enum Encryption {
 pub struct ListenerOptions {
     /// Whether connections are encrypted.
     pub encryption: Encryption,
+    /// `client` or `peer`, for the log of rejected connections.
+    pub endpoint: &'static str,
     /// Advertised in HTTP/2 SETTINGS; etcd's `--max-concurrent-streams`.
     pub max_concurrent_streams: u32,
     /// How long an HTTP/2 connection may be idle before it is pinged.
@@ -118,6 +120,7 @@ impl Default for ListenerOptions {
     fn default() -> Self {
         Self {
             encryption: Encryption::Off,
+            endpoint: "client",
             max_concurrent_streams: u32::MAX,
             keepalive_interval: Some(Duration::from_secs(2 * 60 * 60)),
             keepalive_timeout: Duration::from_secs(20),
@@ -272,6 +275,7 @@ struct Client {
     source: Source,
     permit: Option<OwnedSemaphorePermit>,
     slot: Option<Arc<Slot>>,
+    is_encrypted: bool,
 }
 
 /// Completes when `phase` is reached or the handle is dropped.
@@ -328,7 +332,7 @@ impl Serve {
                         Some(slots) => Some(slots.take(source.clone()).await),
                         None => None,
                     };
-                    let client = Client { info, source: source.clone(), permit, slot };
+                    let client = Client { info, source: source.clone(), permit, slot, is_encrypted: false };
                     let connection = source.serve(async move {
                         match open() {
                             Ok(stream) => serve.secure(stream, client).await,
@@ -373,11 +377,14 @@ impl Serve {
             () = wait_for_phase(&mut phases, Phase::Draining) => return,
             accepted = tls.accept(stream, client.info.remote_addr, timeout, max) => accepted,
         };
+        let client = Client { is_encrypted: matches!(accepted, Ok(Accepted::Tls(..))), ..client };
         let (stream, certificate): (BoxedStream, _) = match accepted {
             Ok(Accepted::Tls(stream, certificate)) => (stream, certificate),
             Ok(Accepted::Plain(stream)) if plain => (Box::new(stream), None),
-            Ok(Accepted::Plain(_)) => return plain_text().log(client.info.remote_addr),
-            Err(rejection) => return rejection.log(client.info.remote_addr),
+            Ok(Accepted::Plain(_)) => {
+                return plain_text().log(self.options.endpoint, client.info.remote_addr);
+            }
+            Err(rejection) => return rejection.log(self.options.endpoint, client.info.remote_addr),
         };
         self.connection(stream, client, certificate).await;
     }
@@ -393,7 +400,7 @@ impl Serve {
         };
         let Ok(Ok(stream)) = prefixed else { return };
         let is_http2 = stream.is_http2();
-        let Client { info, source, permit, slot } = client;
+        let Client { info, source, permit, slot, is_encrypted } = client;
         // `FuturesUnordered` polls the future only when it was woken, rather than on every read.
         let mut draining: FuturesUnordered<_> =
             std::iter::once(wait_for_phase(&mut phases, Phase::Draining)).collect();
@@ -414,11 +421,14 @@ impl Serve {
         let executor = calls::Executor::default();
         let service = {
             let (serve, executor, has_request) = (self.clone(), executor.clone(), has_request.clone());
-            hyper::service::service_fn(move |request: Request<Incoming>| {
+            hyper::service::service_fn(move |mut request: Request<Incoming>| {
                 has_request.store(true, Ordering::Relaxed);
                 throttle::count_request();
                 let (serve, info, certificate) = (serve.clone(), info.clone(), certificate.clone());
                 let is_grpc = is_grpc(&request);
+                if is_encrypted && !is_grpc {
+                    request.extensions_mut().insert(Encrypted);
+                }
                 let method = serve.direct.as_ref().and(Direct::method(&request)).filter(|_| is_grpc);
                 executor.run_next_inline(method.is_some() || is_grpc && Direct::renews_leases(&request));
                 let busy = slot.clone().map(Slot::busy);

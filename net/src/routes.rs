@@ -44,6 +44,10 @@ impl Port {
     pub const PEER: &[Self] = &[Self::Peer];
 }
 
+/// The extension of an HTTP request that arrived over TLS.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Encrypted;
+
 /// The HTTP routes of one port. The default has no routes.
 #[derive(Clone, Debug, Default)]
 pub struct HttpRouter(Router);

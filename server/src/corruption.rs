@@ -148,15 +148,22 @@ impl Checks {
         let mut checked = 0;
         loop {
             tokio::time::sleep(interval).await;
-            let compacted = self.status.borrow().compact_revision;
-            if !self.is_leader() || compacted <= checked {
+            if !self.is_leader() {
                 continue;
             }
-            match self.compare_compaction(&handle, compacted).await {
-                Ok(true) => checked = compacted,
-                Ok(false) => {}
-                Err(error) => tracing::warn!(error, "failed to check compaction hash"),
+            let compacted = self.status.borrow().compact_revision;
+            let is_new = compacted > checked;
+            if is_new {
+                match self.compare_compaction(&handle, compacted).await {
+                    Ok(true) => checked = compacted,
+                    Ok(false) => {}
+                    Err(error) => {
+                        tracing::warn!(error, "failed to check compaction hash");
+                        continue;
+                    }
+                }
             }
+            tracing::info!("number-of-hashes-checked" = u8::from(is_new), "finished compaction hash check");
         }
     }
 

@@ -42,6 +42,7 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
                 "set initial cluster version"
             );
             tracing::info!("cluster-version" = short, "enabled capabilities for version");
+            tracing::info!("cluster-version" = short, "cluster version is updated");
         }
         NodeEvent::DowngradeReady { target } => tracing::info!(
             "target-version" = target,
@@ -106,7 +107,11 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
         NodeEvent::SnapshotSending { to, index } => {
             tracing::info!(to = hex(*to), "snapshot-index" = index, "sending database snapshot");
         }
-        NodeEvent::LogCompacted { index } => tracing::info!("compact-index" = index, "compacted Raft logs"),
+        NodeEvent::LogCompacted { index } => {
+            // The database takes the place of etcd's snapshot: only flushed entries are compacted.
+            tracing::info!("snapshot-index" = index, "saved snapshot to disk");
+            tracing::info!("compact-index" = index, "compacted Raft logs");
+        }
         NodeEvent::ReadIndexSlow => {
             tracing::warn!("waiting for ReadIndex response took too long, retrying");
         }

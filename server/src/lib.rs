@@ -40,6 +40,7 @@ mod promote;
 mod proxy;
 mod sd_notify;
 mod security;
+mod settings_log;
 mod signals;
 mod startup;
 mod ui;

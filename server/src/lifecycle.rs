@@ -20,6 +20,7 @@ use crate::ports::{Listeners, Ports};
 use crate::proxy;
 use crate::sd_notify;
 use crate::security::Security;
+use crate::settings_log;
 use crate::signals::{self, Signals};
 use crate::startup;
 
@@ -57,7 +58,9 @@ async fn start(config: Config) -> Result<End, String> {
     let ports = Ports::bind(&config)?;
     let dns = Dns::bind(&config.dns).map_err(|error| error.message)?;
     let security = Security::open(&config, &dir)?;
-    let config = match startup::is_new(&dir)? {
+    let is_new = startup::is_new(&dir)?;
+    settings_log::write(&config, !is_new);
+    let config = match is_new {
         false => config,
         true => match discovery::find(config.clone()).await? {
             Found::Members(config) => *config,
@@ -67,7 +70,7 @@ async fn start(config: Config) -> Result<End, String> {
             }
         },
     };
-    let mut listeners = Listeners::new(ports, &config, security.clone());
+    let mut listeners = Listeners::new(ports, &config, security.clone())?;
     let initial_state = startup::open_member(&config, &dir, &security.dialer).await?;
     tracing::info!(
         "local-member-id" = hex(initial_state.metadata.member_id),
@@ -77,6 +80,8 @@ async fn start(config: Config) -> Result<End, String> {
     );
     let mut member = Member::start(&config, &dir, initial_state, &security).await?;
     listeners.serve_peers(&member.peers, &member.client_services.handle)?;
+    listeners.serve_metrics(&member.client_services)?;
+    tracing::info!("local-member-id" = hex(member.member_id), "now serving peer/client/metrics");
     let handle = member.client_services.handle.clone();
     let dns =
         dns.map(|dns| dns.serve(|prefix, out| follow::member(handle, prefix.into(), out))).transpose()?;

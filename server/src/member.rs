@@ -20,6 +20,7 @@ use cairn_net::auth::{AuthOptions, Authenticator, Jwt};
 use cairn_net::budget::Budget;
 use cairn_net::fair::RateLimits;
 use cairn_net::handle::{Handle, MemberStatus};
+use cairn_net::http::client_port::Scraper;
 use cairn_net::peer::{PeerConfig, Transport};
 use cairn_net::services::{Reports, ServerInfo};
 use cairn_net::trace::Tracer;
@@ -50,6 +51,9 @@ const JWT_KEY_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The timeout for exporting the remaining traces at shutdown.
 const TRACE_FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a scrape waits for a busy node before it reports the last published status.
+const SCRAPE_STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a stopping member waits for its last flush.
 const FINAL_FLUSH_TIMEOUT: Duration = Duration::from_secs(20);
@@ -182,7 +186,13 @@ impl Member {
         let info = server_info(config, views.clone(), serving_status, auth.clone(), budget, reports);
         let admission = Admission::new(handle.clone(), auth.clone(), limits, audit);
         let client_services = ClientServices {
-            http: ports::pages(config, admission, metrics.clone(), status.clone()),
+            http: ports::pages(
+                config,
+                admission,
+                scraper(&inbox, &status, &metrics),
+                metrics.clone(),
+                status.clone(),
+            ),
             ui: ui::Ui::new(config, &peers, &status, &metrics, views),
             info,
             handle,
@@ -373,10 +383,31 @@ async fn follow_status(
     metrics: Arc<Metrics>,
 ) {
     while status.changed().await.is_ok() {
-        let status = status.borrow_and_update().clone();
-        metrics.observe(&status);
+        let status = {
+            // The borrow keeps this status current, so it cannot replace a newer one that a scrape has stored.
+            let current = status.borrow_and_update();
+            metrics.observe(&current);
+            current.clone()
+        };
         publish(&status, &member, &removed, &peers);
     }
+}
+
+/// Returns the function that renders `/metrics`. It first asks the node for its status, so that the counters
+/// include every acknowledged request.
+fn scraper(inbox: &Inbox, status: &watch::Receiver<Status>, metrics: &Arc<Metrics>) -> Scraper {
+    let shared = (inbox.clone(), status.clone(), metrics.clone());
+    Arc::new(move || {
+        let (inbox, mut status, metrics) = shared.clone();
+        Box::pin(async move {
+            status.mark_unchanged();
+            if inbox.send(Event::PublishStatus).is_ok() {
+                let _ = tokio::time::timeout(SCRAPE_STATUS_TIMEOUT, status.changed()).await;
+            }
+            metrics.observe(&status.borrow());
+            metrics.encode()
+        })
+    })
 }
 
 /// Publishes a status to the services, and gives the transport the removed members and this member's peer

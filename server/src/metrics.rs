@@ -37,7 +37,7 @@ use cairn_core::node::{AppliedOps, NodeEvent, Role, Status};
 use cairn_core::types::MemberId;
 use cairn_net::budget::Budget;
 use cairn_net::fair::Counts;
-use cairn_net::http::client_port::HealthCheck;
+use cairn_net::http::probes::HealthCheck;
 use cairn_net::http::v2::KeysEvent;
 use cairn_net::services::WatchResponses;
 use cairn_net::trace::Tracer;

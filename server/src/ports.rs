@@ -1,7 +1,8 @@
 //! The member's listeners and the routes that each serves.
 //!
-//! All ports are bound before the member's data is opened. Peer ports are served first, because a quorum
-//! needs them. As in etcd, client ports are served once the member has published its attributes.
+//! All ports are bound before the member's data is opened. Peer and metrics ports are served first, because a
+//! quorum needs the peers and a liveness probe must succeed without a quorum.
+//! As in etcd, client ports are served once the member has published its attributes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use cairn_core::node::Status;
 use cairn_net::admission::{Admission, Policy};
 use cairn_net::connection_threads::ConnectionThreads;
 use cairn_net::handle::Handle;
-use cairn_net::http::client_port::{self, ClientHttp};
+use cairn_net::http::client_port::{self, ClientHttp, Scraper};
 use cairn_net::http::gateway;
 use cairn_net::http::peer_port;
 use cairn_net::http::v2::{MessageStats, V2Http};
@@ -71,10 +72,13 @@ impl Port {
         self.listener.serve(pages, grpc, options).map_err(|error| error.to_string())
     }
 
+    fn address(&self) -> String {
+        self.listener.local_addr().map_or_else(|| "a unix socket".to_owned(), |addr| addr.to_string())
+    }
+
     /// Logs whether the traffic is encrypted, with etcd's messages.
     fn log(&self) {
-        let address = self.listener.local_addr();
-        let address = address.map_or_else(|| "a unix socket".to_owned(), |addr| addr.to_string());
+        let address = self.address();
         if self.tls {
             tracing::info!(address, "serving client traffic securely");
         }
@@ -155,6 +159,8 @@ pub(crate) struct ClientServices {
 pub(crate) struct Listeners {
     waiting: Option<Ports>,
     options: ListenerOptions,
+    /// The threads that serve the client and metrics ports.
+    threads: ConnectionThreads,
     /// The limit on client connections, over all ports.
     connections_max: usize,
     security: Security,
@@ -168,9 +174,14 @@ pub(crate) struct Listeners {
 }
 
 impl Listeners {
-    pub(crate) fn new(ports: Ports, config: &Config, security: Security) -> Self {
+    pub(crate) fn new(ports: Ports, config: &Config, security: Security) -> Result<Self, String> {
         let chosen = config.grpc_keepalive_min_time;
-        Self {
+        // Use at least two threads, because one may be blocked in an inline WAL write.
+        let threads = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));
+        let threads = ConnectionThreads::start("clients", threads)
+            .map_err(|error| format!("cannot start the threads for client connections: {error}"))?;
+        Ok(Self {
+            threads,
             waiting: Some(ports),
             options: ListenerOptions {
                 max_concurrent_streams: config.max_concurrent_streams,
@@ -188,7 +199,7 @@ impl Listeners {
             profiles: config.enable_pprof,
             peers: Vec::new(),
             clients: Vec::new(),
-        }
+        })
     }
 
     /// Starts serving the peer ports.
@@ -197,8 +208,28 @@ impl Listeners {
         let mut table = peer_port::routes(handle.status());
         let service = Routes::new(peers.transport().service().into_server());
         table.grpc(PEER_METHODS.map(|path| (path, Policy::Peer)), Kind::PEER, service);
+        let options = ListenerOptions { endpoint: "peer", ..self.options.clone() };
         for port in ports.peer.drain(..) {
-            self.peers.push(port.serve(&self.security.peer, table.for_port(Kind::Peer), &self.options)?);
+            tracing::info!(address = port.address(), "serving peer traffic");
+            self.peers.push(port.serve(&self.security.peer, table.for_port(Kind::Peer), &options)?);
+        }
+        Ok(())
+    }
+
+    /// Starts serving the metrics ports.
+    pub(crate) fn serve_metrics(&mut self, client_services: &ClientServices) -> Result<(), String> {
+        let runtimes = self.threads.runtimes().cloned().chain([runtime::Handle::current()]);
+        client_services.metrics.count_tasks(runtimes);
+        // These ports have their own limit, so that monitoring works when clients hold all their connections.
+        let options = ListenerOptions {
+            slots: Some(Arc::new(Slots::new(METRICS_CONNECTIONS_MAX))),
+            handshakes_max: METRICS_CONNECTIONS_MAX / 2,
+            ..self.client_options(client_services)
+        };
+        let table = client_port::routes(client_services.http.clone());
+        for port in self.waiting.iter_mut().flat_map(|ports| ports.metrics.drain(..)) {
+            tracing::info!(address = port.address(), "serving metrics");
+            self.clients.push(port.serve(&self.security.metrics, table.for_port(Kind::Metrics), &options)?);
         }
         Ok(())
     }
@@ -206,28 +237,11 @@ impl Listeners {
     /// Starts serving the client ports. Returns false if they were already being served.
     pub(crate) fn serve_clients(&mut self, client_services: &ClientServices) -> Result<bool, String> {
         let Some(ports) = self.waiting.take() else { return Ok(false) };
-        // Use at least two threads, because one may be blocked in an inline WAL write.
-        let threads = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));
-        let threads = ConnectionThreads::start("clients", threads)
-            .map_err(|error| format!("cannot start the threads for client connections: {error}"))?;
-        let runtimes = threads.runtimes().cloned().chain([runtime::Handle::current()]);
-        client_services.metrics.count_tasks(runtimes);
         let options = ListenerOptions {
-            keepalive_min_time: Some(self.pings_min_time),
-            threads: Some(threads),
-            throttled: Some(client_services.metrics.held_back().clone()),
             connections: Some(Arc::new(Semaphore::new(self.connections_max.min(Semaphore::MAX_PERMITS)))),
             // Stalled TLS handshakes must not use up all connections.
             handshakes_max: self.options.handshakes_max.min(self.connections_max / 2),
-            ..self.options.clone()
-        };
-        // The metrics ports have their own limit, so that monitoring works when clients hold all their
-        // connections.
-        let metrics_options = ListenerOptions {
-            connections: None,
-            slots: Some(Arc::new(Slots::new(METRICS_CONNECTIONS_MAX))),
-            handshakes_max: METRICS_CONNECTIONS_MAX / 2,
-            ..options.clone()
+            ..self.client_options(client_services)
         };
         let table = self.client_routes(client_services);
         let kind = if ports.http.is_empty() { Kind::Client } else { Kind::ClientGrpc };
@@ -242,14 +256,20 @@ impl Listeners {
                 &options,
             )?);
         }
-        for port in ports.metrics {
-            let routes = table.for_port(Kind::Metrics);
-            self.clients.push(port.serve(&self.security.metrics, routes, &metrics_options)?);
-        }
         Ok(true)
     }
 
-    /// Builds the routes of all ports except the peer port.
+    /// Returns the options that the client and metrics ports share.
+    fn client_options(&self, client_services: &ClientServices) -> ListenerOptions {
+        ListenerOptions {
+            keepalive_min_time: Some(self.pings_min_time),
+            threads: Some(self.threads.clone()),
+            throttled: Some(client_services.metrics.held_back().clone()),
+            ..self.options.clone()
+        }
+    }
+
+    /// Builds the routes of the client ports.
     fn client_routes(&self, client_services: &ClientServices) -> RouteTable {
         let admission = &client_services.http.admission;
         let routes = client_services
@@ -292,6 +312,7 @@ impl Listeners {
 pub(crate) fn pages(
     config: &Config,
     admission: Admission,
+    scraper: Scraper,
     metrics: Arc<Metrics>,
     status: watch::Receiver<Status>,
 ) -> ClientHttp {
@@ -315,11 +336,8 @@ pub(crate) fn pages(
         v2: V2Http::new(admission.clone(), config.enable_v2, Arc::new(messages)).with_observer(keys),
         admission,
         vars: Arc::new(move || debug_vars::page(&status.borrow())),
-        on_health_check: {
-            let metrics = metrics.clone();
-            Arc::new(move |check| metrics.health_checked(check))
-        },
-        metrics: Arc::new(move || metrics.encode()),
+        on_health_check: Arc::new(move |check| metrics.health_checked(check)),
+        metrics: scraper,
         set_log_level: log::set_level,
         probe_timeout: config.request_timeout(),
         cors: config.cors.clone(),

@@ -1,6 +1,7 @@
 //! The HTTP APIs that are served next to gRPC.
 //!
-//! - [`client_port`]: health, version and metrics, and the registration of the two APIs below.
+//! - [`client_port`]: version and metrics, and the registration of the probes and the two APIs below.
+//! - [`probes`]: `/health`, `/livez` and `/readyz`.
 //! - [`gateway`]: the JSON gateway to the v3 API.
 //! - [`v2`]: the v2 API.
 //! - [`peer_port`]: the member list for joining members.
@@ -13,6 +14,7 @@ pub mod gateway;
 mod log_level;
 pub mod origin;
 pub mod peer_port;
+pub mod probes;
 #[cfg(test)]
 mod tests;
 pub mod v2;

@@ -53,7 +53,7 @@ fn state(quorum: bool, status: MemberStatus, cors: &str, whitelist: &[&str]) -> 
     let admission = Admission::new(handle(quorum, status), auth, None, None);
     ClientHttp {
         admission: admission.clone(),
-        metrics: Arc::new(|| "m 1\n".to_owned()),
+        metrics: Arc::new(|| Box::pin(async { "m 1\n".to_owned() })),
         on_health_check: Arc::new(|_| ()),
         vars: Arc::new(|| "{}".to_owned()),
         set_log_level: |name| name == "DEBUG",
@@ -104,8 +104,8 @@ async fn health_reports_the_reason_for_a_failure() {
     let healthy = routes(true, with_leader(), "*", &[]);
     assert_eq!(get(&healthy, "/health").await, reply_of(200, r#"{"health":"true","reason":""}"#));
     let without_quorum = routes(false, with_leader(), "*", &[]);
-    let reason = r#"{"health":"false","reason":"RANGE ERROR:etcdserver: request timed out"}"#;
-    assert_eq!(get(&without_quorum, "/health").await, reply_of(503, reason));
+    let unhealthy = |reason: &str| (503, format!("{{\"health\":\"false\",\"reason\":\"{reason}\"}}\n"));
+    assert_eq!(get(&without_quorum, "/health").await, unhealthy("RANGE ERROR:etcdserver: request timed out"));
     assert_eq!(get(&without_quorum, "/health?serializable=true").await.0, 200);
     assert_eq!(get(&without_quorum, "/livez").await, reply_of(200, "ok\n"));
     assert_eq!(get(&without_quorum, "/readyz").await.0, 503);
@@ -113,14 +113,24 @@ async fn health_reports_the_reason_for_a_failure() {
     assert_eq!(get(&without_quorum, "/readyz?exclude=linearizable_read").await, reply_of(200, "ok\n"));
     assert_eq!(get(&without_quorum, "/livez?verbose").await, reply_of(200, "[+]serializable_read ok\nok\n"));
     let leaderless = routes(true, MemberStatus::default(), "*", &[]);
-    assert_eq!(
-        get(&leaderless, "/health").await,
-        reply_of(503, r#"{"health":"false","reason":"RAFT NO LEADER"}"#)
-    );
+    assert_eq!(get(&leaderless, "/health").await, unhealthy("RAFT NO LEADER"));
     let alarms = vec![AlarmMember { member_id: 1, alarm: AlarmKind::NoSpace }];
     let full = routes(true, MemberStatus { alarms, ..with_leader() }, "*", &[]);
-    assert_eq!(get(&full, "/health").await, reply_of(503, r#"{"health":"false","reason":"ALARM NOSPACE"}"#));
+    assert_eq!(get(&full, "/health").await, unhealthy("ALARM NOSPACE"));
     assert_eq!(get(&full, "/health?exclude=NOSPACE").await.0, 200);
+}
+
+#[tokio::test]
+async fn checks_are_listed_and_excluded_as_in_etcd() {
+    let learner = routes(true, MemberStatus { is_learner: true, ..with_leader() }, "*", &[]);
+    let failed = reply_of(503, "[-]non_learner failed: not supported for learner\n\n");
+    assert_eq!(get(&learner, "/readyz/non_learner").await, failed);
+    assert_eq!(get(&learner, "/readyz/non_learner?exclude=non_learner").await, failed);
+    let (status, body) = get(&learner, "/readyz?verbose&exclude=non_learner&exclude=unknown").await;
+    assert_eq!(status, 200);
+    assert!(body.contains("[+]linearizable_read ok\n") && body.ends_with("\nok\n"), "{body}");
+    assert!(!body.contains("non_learner") && !body.contains("unknown"), "{body}");
+    assert_eq!(get(&learner, "/livez/non_learner").await.0, 404);
 }
 
 #[tokio::test]

@@ -28,6 +28,8 @@ const CAPABILITIES: &str = "x-cairn-capabilities";
 /// [`PeerConfig::created_at`] and [`PeerConfig::undone_at`]. Releases before 0.2.0 do not send these fields.
 const CREATED_AT: &str = "x-cairn-created-at";
 const UNDONE_AT: &str = "x-cairn-undone-at";
+/// The start of the error for a sender from another cluster.
+const CLUSTER_MISMATCH: &str = "cluster ID mismatch";
 
 /// Wraps `body` in a request with the route from this member to `to`.
 pub(super) fn routed<T>(config: &PeerConfig, to: MemberId, body: T) -> Request<T> {
@@ -87,13 +89,30 @@ pub(super) fn check(
     }
     let cluster = field(CLUSTER, 16)?;
     if cluster != config.cluster_id {
+        tracing::warn!(
+            "local-member-id" = format!("{:x}", config.member_id),
+            "local-member-cluster-id" = format!("{:x}", config.cluster_id),
+            "remote-peer-cluster-id" = format!("{cluster:x}"),
+            "request cluster ID mismatch"
+        );
         return Err(Status::failed_precondition(format!(
-            "cluster ID mismatch: remote {cluster:x}, local {:x}",
+            "{CLUSTER_MISMATCH}: remote {cluster:x}, local {:x}",
             config.cluster_id
         )));
     }
     let (from, to) = (field(FROM, 16)?, field(TO, 16)?);
     if to != config.member_id {
+        // Start scripts discard this member's data when they find this line, so a removed sender must not
+        // cause it.
+        if !events.is_removed(from) {
+            tracing::warn!(
+                "local-member-id" = format!("{:x}", config.member_id),
+                "remote-peer-id-header" = format!("{to:x}"),
+                "remote-peer-id-from" = format!("{from:x}"),
+                "cluster-id" = format!("{cluster:x}"),
+                "ignored streaming request; ID mismatch"
+            );
+        }
         return Err(Status::failed_precondition(format!(
             "member ID mismatch: message for {to:x}, local {:x}",
             config.member_id
@@ -115,6 +134,20 @@ pub(super) fn check(
         return Err(removed());
     }
     Ok(from)
+}
+
+/// Logs etcd's line if `peer` has refused this member because it belongs to another cluster. Start scripts wait
+/// for the exact `error` field.
+pub(super) fn log_refusal(config: &PeerConfig, peer: MemberId, status: &Status) {
+    if status.code() == Code::FailedPrecondition && status.message().starts_with(CLUSTER_MISMATCH) {
+        tracing::warn!(
+            "remote-peer-id" = format!("{peer:x}"),
+            "local-member-id" = format!("{:x}", config.member_id),
+            "local-member-cluster-id" = format!("{:x}", config.cluster_id),
+            error = CLUSTER_MISMATCH,
+            "request sent was ignored by remote peer due to cluster ID mismatch"
+        );
+    }
 }
 
 fn missed_undo(stale: MemberId, undone: MemberId) -> Status {

@@ -133,7 +133,7 @@ impl Transfer {
                 result => return result,
             };
             tracing::debug!(
-                peer = self.to,
+                peer = format!("{:x}", self.to),
                 url,
                 reason,
                 stored = self.stored,

@@ -129,11 +129,14 @@ impl Transport {
             None => {
                 let introduced = peers.values().filter(|peer| peer.introduced.load(Ordering::Relaxed));
                 if introduced.count() >= INTRODUCED_MAX {
-                    tracing::warn!(peer = id, "too many unknown members; not connecting to this peer");
+                    tracing::warn!(
+                        peer = format!("{id:x}"),
+                        "too many unknown members; not connecting to this peer"
+                    );
                     return;
                 }
                 tracing::info!(
-                    peer = id,
+                    peer = format!("{id:x}"),
                     urls = urls.join(","),
                     "added a peer that is not in the local membership yet"
                 );
@@ -196,13 +199,13 @@ impl Transport {
         let Some(peer) = self.shared.peers().get(&to).cloned() else { return };
         if message.len() > MESSAGE_BYTES_MAX {
             tracing::error!(
-                peer = to,
+                peer = format!("{to:x}"),
                 bytes = message.len(),
                 "dropped a message that exceeds the size limit"
             );
             self.shared.events.unreachable(to);
         } else if lane(&peer).push(message) == PushOutcome::Overflow {
-            tracing::warn!(peer = to, "the peer is too slow: dropping messages");
+            tracing::warn!(peer = format!("{to:x}"), "the peer is too slow: dropping messages");
             self.shared.events.unreachable(to);
         }
     }
@@ -322,6 +325,12 @@ impl Link {
                 Ok(session) => {
                     let status = self.hold(session, url, &mut urls).await;
                     let Some(status) = status else { return };
+                    tracing::warn!(
+                        "local-member-id" = format!("{:x}", self.config.member_id),
+                        "remote-peer-id" = format!("{:x}", self.id),
+                        error = status.message(),
+                        "lost TCP streaming connection with remote peer"
+                    );
                     self.contacts.broke(self.id);
                     // Redial immediately, because a refused reconnect is what identifies a dead process.
                     // Limit the rate, in case every connection breaks as soon as it opens.
@@ -342,7 +351,8 @@ impl Link {
             };
             let reason = format!("{url}: {}", status.message());
             if reason != last_logged {
-                tracing::warn!(peer = self.id, reason, "lost the connection to the peer");
+                tracing::warn!(peer = format!("{:x}", self.id), reason, "lost the connection to the peer");
+                route::log_refusal(&self.config, self.id, &status);
                 last_logged = reason;
             }
             // The queued messages will be stale by the time the connection is back.
@@ -413,6 +423,11 @@ impl Link {
         *self.peer.upgrade()?.link() = Some(session.channel.clone());
         self.contacts.opened(self.id);
         self.events.connected(self.id);
+        tracing::info!(
+            "local-member-id" = format!("{:x}", self.config.member_id),
+            "remote-peer-id" = format!("{:x}", self.id),
+            "established TCP streaming connection with remote peer"
+        );
         let status = loop {
             tokio::select! {
                 ended = session.urgent.message() => break end_of(ended),

@@ -62,6 +62,7 @@ impl Maintenance for MaintenanceService {
     ) -> Result<Response<DefragmentResponse>, Status> {
         let member = self.0.for_request(&request);
         let reply = member.request(Request::Defragment).await?;
+        tracing::info!("finished defragment");
         expect_body!(reply, ResponseBody::Defragment => ());
         // The header is absent, as in etcd.
         Ok(Response::new(DefragmentResponse { header: None }))
@@ -152,6 +153,7 @@ fn send_snapshot(
     version: &str,
     messages: &mpsc::Sender<Vec<Result<SnapshotResponse, Status>>>,
 ) -> std::io::Result<()> {
+    tracing::info!("total-bytes" = size, "sending database snapshot to client");
     let mut digest = Sha256::new();
     let (mut remaining, mut batch) = (size, Vec::new());
     while remaining > 0 {
@@ -171,7 +173,9 @@ fn send_snapshot(
         cairn_background::pause();
     }
     batch.push(Ok(message(Bytes::copy_from_slice(&digest.finalize()), 0, version)));
-    let _ = messages.blocking_send(batch);
+    if messages.blocking_send(batch).is_ok() {
+        tracing::info!("total-bytes" = size, "successfully sent database snapshot to client");
+    }
     Ok(())
 }
 

@@ -85,7 +85,7 @@ fn client_router(member: &Member, auth: Arc<Authenticator>) -> Router {
     let routes = client_port::routes(ClientHttp {
         v2: V2Http::new(admission.clone(), true, Arc::new(MessageStats::default)),
         admission,
-        metrics: Arc::new(String::new),
+        metrics: Arc::new(|| Box::pin(async { String::new() })),
         vars: Arc::new(String::new),
         set_log_level: |_| false,
         on_health_check: Arc::new(|_| ()),

@@ -77,6 +77,8 @@ pub(crate) enum Event {
     Resign(oneshot::Sender<()>),
     /// Flush all committed entries, then signal the channel. The sender is dropped if the disk is full.
     FinalFlush(oneshot::Sender<()>),
+    /// Publish the status at the end of the batch.
+    PublishStatus,
     /// End the loop.
     Stop,
 }
@@ -311,6 +313,7 @@ impl Machine for Driver {
                 self.node.begin_final_flush();
                 self.final_flush = Some(done);
             }
+            Event::PublishStatus => self.status_due = true,
             Event::Stop => self.stopped = true,
         }
     }

@@ -77,11 +77,12 @@ impl Peers {
                 Ok(()) => {
                     peer.snapshot_send_success.inc();
                     peer.snapshot_send_seconds.seconds(started.elapsed());
+                    tracing::info!("remote-peer-id" = hex(to), "sent database snapshot");
                 }
-                Err(_) => peer.snapshot_send_failures.inc(),
-            }
-            if let Err(error) = &result {
-                tracing::warn!("to" = hex(to), error, "failed to send database snapshot");
+                Err(error) => {
+                    peer.snapshot_send_failures.inc();
+                    tracing::warn!("to" = hex(to), error, "failed to send database snapshot");
+                }
             }
             let _ = events.send(Event::Input(Input::SnapshotSent { to, ok: result.is_ok() }));
         });
@@ -197,7 +198,11 @@ impl PeerEvents for Receiver {
     }
 
     fn lost(&self, peer: MemberId) {
-        tracing::warn!("remote-peer-id" = hex(peer), "peer became inactive (message send to peer failed)");
+        tracing::warn!(
+            "remote-peer-id" = hex(peer),
+            "peer-id" = hex(peer),
+            "peer became inactive (message send to peer failed)"
+        );
         self.input(Input::PeerLost { peer });
     }
 
@@ -210,7 +215,7 @@ impl PeerEvents for Receiver {
     }
 
     fn connected(&self, peer: MemberId) {
-        tracing::info!("remote-peer-id" = hex(peer), "peer became active");
+        tracing::info!("remote-peer-id" = hex(peer), "peer-id" = hex(peer), "peer became active");
         self.metrics.peer(peer).connected();
         self.input(Input::PeerConnected { peer });
     }
@@ -329,6 +334,7 @@ impl SnapshotSink for Sink {
         transfers.complete = Some(ReceivedSnapshot { backend, file });
         drop(transfers);
         self.complete = true;
+        tracing::info!("remote-snapshot-sender-id" = hex(self.from), "received and saved database snapshot");
         let input = Input::SnapshotReceived { from: self.from, header: self.header.clone() };
         self.events.send(Event::Input(input)).map_err(|_| "the member is stopping".to_owned())
     }

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
-use cairn_net::http::client_port::HealthCheck;
+use cairn_net::http::probes::HealthCheck;
 
 use super::text::{Counter, Gauge, Kind, Page};
 

@@ -63,10 +63,16 @@ fn encode_labelled(page: &mut Page, status: &Status) {
         let labels = [("server_id", member.as_str()), ("alarm_type", alarm.alarm.name())];
         page.sample("etcd_debugging_server_alarms", Kind::Gauge, "Active alarms.", &labels, 1);
     }
-    for member in status.members.iter().filter(|member| member.id != status.member_id) {
+    for member in &status.members {
         let remote = format!("{:x}", member.id);
         let labels = [("Local", id.as_str()), ("Remote", &remote)];
-        page.sample("etcd_network_known_peers", Kind::Gauge, "The known peers.", &labels, 1);
+        page.sample(
+            "etcd_network_known_peers",
+            Kind::Gauge,
+            "The known members, including this member.",
+            &labels,
+            1,
+        );
     }
 }
 

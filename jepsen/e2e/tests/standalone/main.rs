@@ -5,6 +5,7 @@
 mod backup;
 mod cluster;
 mod corruption;
+mod deployers;
 mod diagnostics;
 mod dns;
 mod dns_client;
@@ -12,6 +13,7 @@ mod grpc_limits;
 mod http2;
 mod http_limits;
 mod json;
+mod json_gateway;
 mod metrics;
 mod offline;
 mod permissions;

@@ -33,6 +33,7 @@ impl Pool {
         endpoints.retain(|known| known.cluster.is_none_or(|id| id == cluster && urls.contains(&known.url)));
         for url in urls {
             if !endpoints.iter().any(|known| known.url == *url) {
+                tracing::info!(endpoint = url, "added an endpoint that a member advertises");
                 endpoints.push(Endpoint::new(url.clone(), Some(cluster)));
             }
         }

@@ -45,7 +45,7 @@ impl Rejection {
 
     /// Logs the rejection. Beyond 100 per second, rejections are only counted, because any host that reaches
     /// the port can cause them.
-    pub fn log(&self, remote: Option<SocketAddr>) {
+    pub fn log(&self, endpoint: &str, remote: Option<SocketAddr>) {
         static LINES: Mutex<(u64, u64)> = Mutex::new((0, 0));
         let remote = remote.map(|remote| remote.to_string()).unwrap_or_default();
         if self.silent {
@@ -71,7 +71,7 @@ impl Rejection {
             subject =
                 self.certificate.as_ref().map(|certificate| certificate.subject.as_str()).unwrap_or_default(),
             error = self.reason,
-            "rejected connection"
+            "rejected connection on {endpoint} endpoint"
         );
     }
 }

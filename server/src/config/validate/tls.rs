@@ -116,7 +116,14 @@ fn check_listeners(values: &Values, client: &Tls, peer: &Tls) -> Result<(), Conf
                 "TLS key/cert (--cert-file, --key-file) must be provided for client url {url} with HTTPS scheme"
             ),
         };
-        return Err(config_error(values, name, TlsError(text)));
+        let error = config_error(values, name, TlsError(text));
+        return Err(match name {
+            // The first line is the message of etcd 3.4, and the note is that of later releases.
+            "listen-metrics-urls" => error.note(
+                "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url",
+            ),
+            _ => error,
+        });
     }
     Ok(())
 }

@@ -8,7 +8,7 @@ use super::super::text::{Counter, Histogram, Page};
 use super::{CANCELED, Method};
 
 /// The methods in `etcd_server_request_duration_seconds`, with their `type` label.
-const TYPES: [(&str, &str); 10] = [
+const TYPES: [(&str, &str); 27] = [
     ("Range", "Range"),
     ("Put", "Put"),
     ("DeleteRange", "DeleteRange"),
@@ -19,6 +19,23 @@ const TYPES: [(&str, &str); 10] = [
     ("LeaseTimeToLive", "LeaseTimeToLive"),
     ("LeaseLeases", "LeaseLeases"),
     ("Alarm", "Alarm"),
+    ("Authenticate", "Authenticate"),
+    ("AuthEnable", "AuthEnable"),
+    ("AuthDisable", "AuthDisable"),
+    ("AuthStatus", "AuthStatus"),
+    ("UserAdd", "AuthUserAdd"),
+    ("UserDelete", "AuthUserDelete"),
+    ("UserChangePassword", "AuthUserChangePassword"),
+    ("UserGrantRole", "AuthUserGrantRole"),
+    ("UserRevokeRole", "AuthUserRevokeRole"),
+    ("UserGet", "AuthUserGet"),
+    ("UserList", "AuthUserList"),
+    ("RoleAdd", "AuthRoleAdd"),
+    ("RoleDelete", "AuthRoleDelete"),
+    ("RoleGrantPermission", "AuthRoleGrantPermission"),
+    ("RoleRevokePermission", "AuthRoleRevokePermission"),
+    ("RoleGet", "AuthRoleGet"),
+    ("RoleList", "AuthRoleList"),
 ];
 
 /// The maximum number of distinct reasons for failed promotions. Further reasons count as "other".

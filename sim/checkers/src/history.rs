@@ -15,6 +15,7 @@ pub const NEVER: u64 = u64::MAX;
 
 /// A key with its metadata, as a reply shows it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 #[allow(missing_docs)]
 pub struct Kv {
     pub key: String,
@@ -22,6 +23,7 @@ pub struct Kv {
     pub create_revision: i64,
     pub mod_revision: i64,
     pub version: i64,
+    #[serde(default)]
     pub lease: i64,
 }
 
@@ -83,18 +85,57 @@ pub enum Relation {
 
 /// A request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 #[allow(missing_docs)]
 pub enum Action {
-    Put { key: String, value: String, lease: i64, prev_kv: bool },
-    Delete { keys: Keys, prev_kv: bool },
-    Range { keys: Keys, revision: i64, limit: i64, serializable: bool, count_only: bool, keys_only: bool },
-    Txn { compare: Vec<Compare>, success: Vec<Action>, failure: Vec<Action> },
-    Compact { revision: i64 },
-    Grant { id: i64, ttl: i64 },
-    Revoke { id: i64 },
-    KeepAlive { id: i64 },
+    Put {
+        key: String,
+        value: String,
+        #[serde(default)]
+        lease: i64,
+        #[serde(default)]
+        prev_kv: bool,
+    },
+    Delete {
+        keys: Keys,
+        #[serde(default)]
+        prev_kv: bool,
+    },
+    Range {
+        keys: Keys,
+        #[serde(default)]
+        revision: i64,
+        #[serde(default)]
+        limit: i64,
+        #[serde(default)]
+        serializable: bool,
+        #[serde(default)]
+        count_only: bool,
+        #[serde(default)]
+        keys_only: bool,
+    },
+    Txn {
+        compare: Vec<Compare>,
+        success: Vec<Action>,
+        failure: Vec<Action>,
+    },
+    Compact {
+        revision: i64,
+    },
+    Grant {
+        id: i64,
+        ttl: i64,
+    },
+    Revoke {
+        id: i64,
+    },
+    KeepAlive {
+        id: i64,
+    },
     HashKv,
-    Other { what: String },
+    Other {
+        what: String,
+    },
 }
 
 impl Action {
@@ -130,6 +171,7 @@ impl Action {
 
 /// The body of a response.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 #[allow(missing_docs)]
 pub enum Body {
     Put { prev: Option<Kv> },
@@ -140,6 +182,21 @@ pub enum Body {
     Lease { id: i64, ttl: i64 },
     Hash { hash: u32, revision: i64, compact_revision: i64 },
     Other,
+}
+
+impl Body {
+    /// Returns whether the body is of the kind that `action` has as its response.
+    pub(crate) fn is_response_to(&self, action: &Action) -> bool {
+        match action {
+            Action::Put { .. } => matches!(self, Body::Put { .. }),
+            Action::Delete { .. } => matches!(self, Body::Delete { .. }),
+            Action::Range { .. } => matches!(self, Body::Range { .. }),
+            Action::Txn { .. } => matches!(self, Body::Txn { .. }),
+            Action::Grant { .. } | Action::KeepAlive { .. } => matches!(self, Body::Lease { .. }),
+            Action::HashKv => matches!(self, Body::Hash { .. }),
+            Action::Compact { .. } | Action::Revoke { .. } | Action::Other { .. } => true,
+        }
+    }
 }
 
 /// The outcome of an operation, as far as its client knows it.
@@ -156,6 +213,7 @@ pub enum Outcome {
 
 /// A request with its outcome. `call` and `ret` are its start and end times in nanoseconds.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 #[allow(missing_docs)]
 pub struct Operation {
     /// Identifies the operation in violations.
@@ -163,12 +221,18 @@ pub struct Operation {
     pub client: u64,
     /// The member that received the request. `boot` distinguishes that member's processes.
     pub member: u64,
+    #[serde(default)]
     pub boot: u64,
     pub call: u64,
     /// [`NEVER`] if there was no response.
+    #[serde(default = "never")]
     pub ret: u64,
     pub action: Action,
     pub outcome: Outcome,
+}
+
+fn never() -> u64 {
+    NEVER
 }
 
 impl Operation {
@@ -199,6 +263,7 @@ impl fmt::Display for Operation {
 
 /// A change of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 #[allow(missing_docs)]
 pub struct Change {
     /// The revision of the transaction that made the change.
@@ -206,16 +271,8 @@ pub struct Change {
     pub key: String,
     /// `None` if the key was deleted.
     pub value: Option<String>,
+    #[serde(default)]
     pub lease: i64,
-}
-
-/// The history of a whole run.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(missing_docs)]
-pub struct History {
-    pub operations: Vec<Operation>,
-    /// Every change since the first revision.
-    pub changes: Vec<Change>,
 }
 
 /// A violated property.

@@ -8,10 +8,11 @@
 //! - [`revision_order`] and [`register`] (with the search in [`wgl`]): linearizability.
 //! - [`serializable`], [`monotone`] and [`hash`]: stale reads are exact, revisions never decrease, members
 //!   are equal.
-//! - [`watch`], [`lease`] and [`lock`]: the guarantees of those APIs.
+//! - [`watch`], [`lease`] (with [`lifetime`]) and [`lock`]: the guarantees of those APIs.
 //! - [`append`]: isolation anomalies of transactions.
 //!
-//! [`Verdicts`] collects the results, and [`page`] renders a run as HTML.
+//! [`suite`] runs all checkers on a recorded [`History`], [`Verdicts`] collects the results, and [`page`] renders
+//! a run as HTML.
 //!
 //! The simulator and `cairn-jepsen` share these checkers. The crate has its own types and does not link the
 //! system under test, because a checker that shared code with the store would share its bugs.
@@ -24,18 +25,23 @@ pub mod durability;
 pub mod hash;
 pub mod history;
 pub mod lease;
+pub mod lifetime;
 pub mod lock;
 pub mod monotone;
 pub mod page;
+pub mod recording;
 pub mod register;
 pub mod replay;
 pub mod revision_order;
 mod scc;
 pub mod serializable;
+mod series;
+pub mod suite;
 pub mod verdict;
 pub mod watch;
 pub mod wgl;
 
-pub use history::{Action, Body, Change, Compare, History, Keys, Kv, Operation, Outcome, Violation};
+pub use history::{Action, Body, Change, Compare, Keys, Kv, Operation, Outcome, Violation};
+pub use recording::History;
 pub use replay::Replay;
 pub use verdict::{Verdict, Verdicts};

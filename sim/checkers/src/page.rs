@@ -1,16 +1,20 @@
 //! Renders a run as a self-contained HTML page. The page shows each checker's verdict, and timelines of the
 //! clients and members with operations, faults, leaders and commit indexes. It highlights the operations of a
-//! violation.
+//! violation. Charts show the availability and the latency over time.
 //!
 //! The types here define the data that `page.html` reads.
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::history::{Operation, Violation};
+use crate::series::Series;
 use crate::verdict::Verdict;
 
+/// The number of operations that a page shows individually. It bounds the page's size.
+const OPERATIONS_MAX: usize = 10_000;
+
 /// The kind of a mark on a member's timeline.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
     /// The process starts.
@@ -32,7 +36,7 @@ pub enum Kind {
 }
 
 /// An event on a member's timeline.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct Mark {
     pub at: u64,
@@ -59,22 +63,50 @@ pub struct Page<'a> {
     pub figures: &'a [(String, String)],
     /// The ID and name of each member.
     pub members: &'a [(u64, String)],
+    #[serde(skip)]
     pub operations: &'a [Operation],
     pub marks: &'a [Mark],
+}
+
+/// The data of `page.html`.
+#[derive(Serialize)]
+struct Data<'a> {
+    #[serde(flatten)]
+    page: &'a Page<'a>,
+    operations: Vec<&'a Operation>,
+    /// The number of operations that only the series covers.
+    omitted: usize,
+    series: Series,
 }
 
 impl Page<'_> {
     /// Returns the page's HTML.
     pub fn html(&self) -> String {
+        let operations = self.shown_operations();
+        let omitted = self.operations.len() - operations.len();
+        let data = Data { page: self, operations, omitted, series: Series::of(self.operations) };
         // The data may contain any string, so `<` is escaped to keep it from closing the script element.
-        let data = serde_json::to_string(self).unwrap_or_default().replace('<', "\\u003c");
+        let data = serde_json::to_string(&data).unwrap_or_default().replace('<', "\\u003c");
         include_str!("page.html").replace("/*DATA*/null", &data)
+    }
+
+    /// Returns the violation's operations and those closest to the first of them, or else to the end.
+    fn shown_operations(&self) -> Vec<&Operation> {
+        let blamed = self.violation.map_or(&[][..], |violation| &violation.operations);
+        let first = self.operations.iter().find(|op| blamed.first() == Some(&op.number));
+        let center = first.map_or(self.ended_at, |op| op.call);
+        let mut shown: Vec<&Operation> = self.operations.iter().collect();
+        shown.sort_by_cached_key(|op| (!blamed.contains(&op.number), op.call.abs_diff(center)));
+        shown.truncate(OPERATIONS_MAX);
+        shown.sort_by_key(|op| (op.call, op.number));
+        shown
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::history::{Action, Outcome};
 
     #[test]
     fn the_data_is_embedded_and_escaped() {
@@ -94,5 +126,23 @@ mod tests {
         assert!(html.contains("\"title\":\"a title\"") && html.contains("\\u003c/script>"));
         assert!(!html.contains("/*DATA*/") && !html.contains("<b>bold") && !html.contains("<i>"));
         assert_eq!(html.matches("</script>").count(), 1);
+
+        // A long history is cut down to the operations of the violation and their neighbours.
+        let op = |number| Operation {
+            number,
+            client: 0,
+            member: 1,
+            boot: 0,
+            call: number,
+            ret: number,
+            action: Action::HashKv,
+            outcome: Outcome::Unknown { why: String::new() },
+        };
+        let operations: Vec<Operation> = (0..30_000).map(op).collect();
+        let violation = Violation::new("rule", "", &[20_000, 3]);
+        let page = Page { operations: &operations, violation: Some(&violation), ..page };
+        let shown: Vec<u64> = page.shown_operations().iter().map(|op| op.number).collect();
+        assert_eq!((shown.len(), &shown[..2]), (OPERATIONS_MAX, &[3, 15_001][..]));
+        assert!(page.html().contains("\"failed\":30000"));
     }
 }

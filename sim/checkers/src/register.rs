@@ -139,12 +139,35 @@ type NumberedCall = (u64, Call<KeyOp>);
 pub fn partition(ops: &[Operation]) -> BTreeMap<String, Vec<NumberedCall>> {
     let mut keys = BTreeSet::new();
     ops.iter().for_each(|op| name_keys(&op.action, &mut keys));
-    let mut partition: BTreeMap<String, Vec<NumberedCall>> = BTreeMap::new();
-    for key in keys {
-        let calls: Vec<NumberedCall> = ops.iter().flat_map(|op| project(op, &key)).collect();
-        partition.insert(key, calls);
+    let mut partition: BTreeMap<String, Vec<NumberedCall>> =
+        keys.into_iter().map(|key| (key, Vec::new())).collect();
+    for op in ops {
+        let mut touched = BTreeSet::new();
+        find_touched(&op.action, &partition, &mut touched);
+        for key in touched {
+            let calls = project(op, &key);
+            partition.entry(key).or_default().extend(calls);
+        }
     }
     partition
+}
+
+/// Adds those of the `known` keys that an action reads or writes.
+fn find_touched<T>(action: &Action, known: &BTreeMap<String, T>, touched: &mut BTreeSet<String>) {
+    match action {
+        Action::Put { key, .. } => {
+            touched.insert(key.clone());
+        }
+        Action::Delete { keys, .. } | Action::Range { keys, .. } => {
+            let (Keys::One(first) | Keys::Span(first, _) | Keys::From(first)) = keys;
+            let from = known.range(first.clone()..).map(|(key, _)| key);
+            touched.extend(from.take_while(|key| keys.contains(key)).cloned());
+        }
+        Action::Txn { success, failure, .. } => {
+            success.iter().chain(failure).for_each(|action| find_touched(action, known, touched));
+        }
+        _ => {}
+    }
 }
 
 fn name_keys(action: &Action, keys: &mut BTreeSet<String>) {

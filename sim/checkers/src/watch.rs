@@ -60,6 +60,17 @@ pub enum Response {
     },
 }
 
+impl Response {
+    /// Returns the revision in the header.
+    pub fn revision(&self) -> i64 {
+        let (Response::Created { revision }
+        | Response::Events { revision, .. }
+        | Response::Progress { revision }
+        | Response::Canceled { revision, .. }) = self;
+        *revision
+    }
+}
+
 /// The watcher's state after a valid response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
@@ -136,11 +147,8 @@ impl Watcher {
         newest: i64,
         compacted: i64,
     ) -> Result<Verdict, Violation> {
-        let (Response::Created { revision }
-        | Response::Events { revision, .. }
-        | Response::Progress { revision }
-        | Response::Canceled { revision, .. }) = response;
-        if *revision > newest {
+        let revision = response.revision();
+        if revision > newest {
             let what = format!("revision {revision} does not exist, the last is {newest}");
             return Err(violation("bookmarkable", what));
         }

@@ -2,15 +2,9 @@
 //!
 //! These checks are independent of the checks after each step. If the two disagree, one of them has a bug.
 
-use cairn_checkers::{
-    Operation, Replay, Verdicts, Violation, append, durability, hash, lock, monotone, register,
-    revision_order, serializable,
-};
+use cairn_checkers::{Operation, Replay, Verdicts, Violation, append, lock, register, suite};
 
 use crate::workload::script::ScriptHistory;
-
-/// The step budget of the search for one key's linearization.
-const SEARCH_STEPS: u64 = 50_000;
 
 /// Checks a history. With `search`, also searches for a linearization of each key.
 ///
@@ -22,15 +16,9 @@ pub fn check(
     search: bool,
     verdicts: &mut Verdicts,
 ) -> Result<(), Violation> {
-    let effects = durability::effects(ops, replay);
-    let effects = verdicts.note("durability of acknowledged writes", "operations", effects, Vec::len)?;
-    let compared = revision_order::check(ops, &effects, replay);
-    verdicts.note(revision_order::RULE, "responses", compared, |count| *count)?;
-    verdicts.note(serializable::RULE, "responses", serializable::check(ops, replay), |count| *count)?;
-    verdicts.note(monotone::RULE, "responses", monotone::check(ops), |count| *count)?;
-    verdicts.note(hash::RULE, "hashes", hash::check(ops), |count| *count)?;
+    suite::check_revisions(ops, replay, verdicts)?;
     if search {
-        let found = register::check(ops, SEARCH_STEPS);
+        let found = register::check(ops, suite::SEARCH_STEPS);
         verdicts.note(register::RULE, "keys", found, |found| found.linearizable)?;
     }
     Ok(())

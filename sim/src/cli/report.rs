@@ -48,7 +48,7 @@ impl Run {
             fs::write(directory.join("options.txt"), format!("{:#?}\n", self.options))?;
             fs::write(directory.join("replay.txt"), format!("{}\n", self.replay))?;
             fs::write(directory.join("trace.txt"), recorded.lines.join("\n") + "\n")?;
-            fs::write(directory.join("history.json"), serde_json::to_vec_pretty(&recorded.operations)?)?;
+            fs::write(directory.join("history.json"), serde_json::to_vec_pretty(&recorded.history)?)?;
             if let Err(violation) = &self.outcome {
                 fs::write(directory.join("violation.txt"), format!("{violation}\n"))?;
                 write_disks(directory, recorded)?;
@@ -66,9 +66,9 @@ impl Run {
             ended_at: recorded.now,
             verdicts: &recorded.verdicts,
             figures: &self.outcome.as_ref().map_or(Vec::new(), figures),
-            members: &recorded.members,
-            operations: &recorded.operations,
-            marks: &recorded.marks,
+            members: &recorded.history.members,
+            operations: &recorded.history.operations,
+            marks: &recorded.history.marks,
         };
         page.html()
     }
@@ -104,6 +104,8 @@ fn figures(report: &Report) -> Vec<(String, String)> {
 
 #[cfg(test)]
 mod tests {
+    use cairn_checkers::{History, Verdicts, suite};
+
     use super::*;
 
     #[test]
@@ -126,5 +128,18 @@ mod tests {
             assert!(checked(name) > 0, "{name}: {verdicts:?}");
         }
         assert!(data["operations"].as_array().unwrap().len() > 10);
+    }
+
+    #[test]
+    fn the_history_file_of_a_passing_run_passes_the_checkers() {
+        for seed in 1..=3 {
+            let run = record(Options::draw(seed, 2), String::new());
+            assert_eq!(run.outcome.as_ref().err(), None);
+            let directory = tempfile::tempdir().unwrap();
+            run.write(directory.path()).unwrap();
+            let history = History::parse(&fs::read(directory.path().join("history.json")).unwrap()).unwrap();
+            assert!(history.changes.is_some());
+            assert_eq!(suite::check(&history, &mut Verdicts::default()), Ok(()), "seed {seed}");
+        }
     }
 }

@@ -97,7 +97,7 @@ impl Requests {
             action: convert::action(&request),
             outcome: Outcome::Unknown { why: "no response".to_owned() },
         };
-        world.trace.record(|recorded| recorded.operations.push(operation.clone()));
+        world.trace.record(|recorded| recorded.history.operations.push(operation.clone()));
         self.history.push(operation);
         let Some(process) = process else { return number };
 

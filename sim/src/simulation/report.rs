@@ -2,7 +2,8 @@
 
 use std::fmt;
 
-use cairn_checkers::{Verdict, Verdicts, Violation, lease};
+use cairn_checkers::recording::Clocks;
+use cairn_checkers::{History, Verdict, Verdicts, Violation, lease};
 
 use super::Simulation;
 use crate::coverage::Coverage;
@@ -38,7 +39,10 @@ impl fmt::Display for Report {
 
 /// Returns the report of a finished run, and adds the verdicts to its recording.
 pub(super) fn finish(sim: Simulation) -> Report {
-    sim.world.trace.record(|recorded| recorded.verdicts = verdicts(&sim));
+    sim.world.trace.record(|recorded| {
+        recorded.verdicts = verdicts(&sim);
+        complete_history(&sim, &mut recorded.history);
+    });
     let Simulation { world, cluster, checks, .. } = sim;
     let mut coverage = world.coverage;
     for member in cluster.members.values() {
@@ -53,6 +57,16 @@ pub(super) fn finish(sim: Simulation) -> Report {
         violation: world.violation,
         coverage,
     }
+}
+
+/// Adds what the checkers need besides the operations.
+fn complete_history(sim: &Simulation, history: &mut History) {
+    let scripts = &sim.clients.script_history;
+    history.changes = Some(sim.checks.model.replay.changes().to_vec());
+    history.appends.clone_from(&scripts.appends);
+    history.locks.insert("lock".to_owned(), scripts.lock.in_order());
+    history.locks.insert("election".to_owned(), scripts.election.in_order());
+    history.clocks = Clocks { drift: sim.world.options.drift, stepped: sim.checks.leases.stepped };
 }
 
 /// Returns the verdicts of the checks after each step, followed by the verdicts on the whole history.

@@ -5,7 +5,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_checkers::page::{Kind, Mark};
-use cairn_checkers::{Operation, Outcome, Verdict};
+use cairn_checkers::{History, Outcome, Verdict};
 use cairn_core::node::NodeEvent;
 
 use crate::disk::SimDisk;
@@ -17,12 +17,8 @@ pub(crate) struct RecordedData {
     /// The time of the last line.
     pub(crate) now: u64,
     pub(crate) lines: Vec<String>,
-    /// The events on the members' timelines.
-    pub(crate) marks: Vec<Mark>,
-    /// The history. Operation `n` is at index `n - 1`.
-    pub(crate) operations: Vec<Operation>,
-    /// The ID and name of each member.
-    pub(crate) members: Vec<(u64, String)>,
+    /// Operation `n` is at index `n - 1`. Only a run that does not panic has more than operations, members and marks.
+    pub(crate) history: History,
     /// The name and disk of each member.
     pub(crate) disks: Vec<(String, SimDisk)>,
     /// The injected faults and the clients' operations, which the shrinker selects from.
@@ -44,13 +40,13 @@ impl Recording {
 
 impl RecordedData {
     pub(crate) fn add_member(&mut self, id: u64, name: &str, disk: &SimDisk) {
-        self.members.push((id, name.to_owned()));
+        self.history.members.push((id, name.to_owned()));
         self.disks.push((name.to_owned(), disk.clone()));
     }
 
     /// Adds a mark to a member's timeline.
     pub(crate) fn mark(&mut self, at: u64, member: u64, kind: Kind, value: u64, text: impl Into<String>) {
-        self.marks.push(Mark { at, member, kind, value, text: text.into() });
+        self.history.marks.push(Mark { at, member, kind, value, text: text.into() });
     }
 
     /// Adds a mark for a node's event, if the report shows that kind of event.
@@ -68,7 +64,7 @@ impl RecordedData {
 
     /// Records the outcome of operation `number`.
     pub(crate) fn complete(&mut self, number: u64, at: u64, outcome: Outcome) {
-        if let Some(operation) = self.operations.get_mut(number as usize - 1) {
+        if let Some(operation) = self.history.operations.get_mut(number as usize - 1) {
             (operation.ret, operation.outcome) = (at, outcome);
         }
     }

@@ -130,6 +130,7 @@ fn run_checkers(
     verdicts: &mut Verdicts,
 ) -> Result<Vec<Option<i64>>, cairn_checkers::Violation> {
     let changes: Vec<Change> = events.iter().map(change).collect();
+    report::changes(changes.clone());
     let replay =
         verdicts.note("revisions are consecutive", "changes", Replay::new(&changes), |_| changes.len())?;
     let effects = durability::effects(operations, &replay);

@@ -97,6 +97,11 @@ pub fn fault(member: &Member, description: &str) {
     mark(member, Kind::Fault, description);
 }
 
+/// Records that a member's process has ended.
+pub(crate) fn down(member: &Member, reason: &str) {
+    mark(member, Kind::Down, reason);
+}
+
 fn mark(member: &Member, kind: Kind, text: &str) {
     report::mark(&member.client_url(), &member.name, kind, text);
 }

@@ -7,6 +7,8 @@
 //! - [`scenario`] has one type per scenario, such as [`scenario::KillLeader`]. Its fields are the scenario's flags.
 //! - [`load::Load`] runs the writers and records every operation.
 //! - [`control`] starts and kills members and records these events.
+//! - [`testbed`] is a cluster with partitions, pauses and disk faults. Its clients use [`endpoint`] and [`wire`].
+//! - [`workload`] has the register, append, lease, lock and watch workloads for a testbed.
 //! - [`verify`] collects the members' final state, and [`check`] runs the checkers of `cairn-checkers` on it.
 //! - [`report`] writes the history, the faults and the verdicts as an HTML page.
 //!
@@ -15,8 +17,12 @@
 
 pub mod check;
 pub mod control;
+pub mod endpoint;
 pub mod load;
 pub mod proxy;
 pub mod report;
 pub mod scenario;
+pub mod testbed;
 pub mod verify;
+pub mod wire;
+pub mod workload;

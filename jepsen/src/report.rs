@@ -3,42 +3,65 @@
 //!
 //! [`record`] runs a scenario with a task-local report, and the other functions add to that report. They do
 //! nothing outside of [`record`], as in most tests. Spawned tasks do not inherit the report, so the scenario
-//! adds their results after they finish.
-//!
-//! **Invariant:** recording never changes a scenario's outcome.
+//! adds their results after they finish, or gives them a [`Report`].
 
-use std::fs;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 use cairn_checkers::history::NEVER;
 use cairn_checkers::page::{Kind, Mark, Page};
-use cairn_checkers::{Operation, Verdicts, Violation};
-use cairn_harness::Result;
+use cairn_checkers::{Change, History, Operation, Verdicts, Violation, suite};
 use cairn_harness::figures::Figures;
+use cairn_harness::{Error, Result};
 
 tokio::task_local! {
     static CURRENT: Report;
 }
 
 /// The data recorded so far. Clones share the data.
-#[derive(Clone)]
-struct Report {
+#[derive(Clone, Debug)]
+pub struct Report {
     begin: Instant,
     recorded: Arc<Mutex<Recorded>>,
 }
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct Recorded {
-    members: Vec<(u64, String)>,
-    marks: Vec<Mark>,
-    operations: Vec<Operation>,
+    history: History,
+    /// Whether the history comes from a file, and so has its own clock.
+    imported: bool,
+    figures: Figures,
     verdicts: Verdicts,
     violation: Option<Violation>,
 }
 
 impl Report {
+    fn new() -> Self {
+        Self { begin: Instant::now(), recorded: Arc::default() }
+    }
+
+    /// Returns the current time on the history's clock.
+    pub fn now(&self) -> u64 {
+        self.since_begin(Instant::now())
+    }
+
+    /// Gives access to the history.
+    pub fn history<T>(&self, body: impl FnOnce(&mut History) -> T) -> T {
+        self.with(|recorded| body(&mut recorded.history))
+    }
+
+    /// Replaces the history with one from a file.
+    pub(crate) fn import(&self, history: History) {
+        self.with(|recorded| (recorded.history, recorded.imported) = (history, true));
+    }
+
+    /// Makes this report the current one while `future` runs.
+    pub(crate) async fn scope<T>(self, future: impl Future<Output = T>) -> T {
+        CURRENT.scope(self, future).await
+    }
+
     fn since_begin(&self, at: Instant) -> u64 {
         u64::try_from(at.saturating_duration_since(self.begin).as_nanos()).unwrap_or(NEVER)
     }
@@ -48,7 +71,12 @@ impl Report {
     }
 }
 
-/// Runs a scenario and writes its report to `path`.
+/// Returns the current report. Outside of [`record`], returns a new report that is never written.
+pub fn current() -> Report {
+    CURRENT.try_with(Report::clone).unwrap_or_else(|_| Report::new())
+}
+
+/// Runs a scenario and writes its report to `path`, and its history to [`history_path`].
 ///
 /// # Errors
 /// Returns the scenario's failure with the report's path added, or an error from writing the report.
@@ -57,13 +85,22 @@ pub async fn record(
     command: &str,
     path: &Path,
 ) -> Result<Figures> {
-    let report = Report { begin: Instant::now(), recorded: Arc::default() };
-    let outcome = CURRENT.scope(report.clone(), scenario).await;
-    let page = report.with(|recorded| page(recorded, command, &outcome, report.since_begin(Instant::now())));
-    if let Some(directory) = path.parent() {
-        fs::create_dir_all(directory)?;
-    }
-    fs::write(path, page)?;
+    let unwritable = |error| Error::new(format!("cannot write the report {}: {error}", path.display()));
+    // A long run must not be lost to a wrong path.
+    path.parent()
+        .map_or(Ok(()), fs::create_dir_all)
+        .and_then(|()| fs::write(path, ""))
+        .map_err(unwritable)?;
+    let report = Report::new();
+    let outcome = report.clone().scope(scenario).await;
+    let written = report.with(|recorded| {
+        fs::write(path, page(recorded, command, &outcome, report.now()))?;
+        if recorded.imported || recorded.history.operations.is_empty() {
+            return Ok(());
+        }
+        recorded.history.write(File::create(history_path(path))?)
+    });
+    written.map_err(unwritable)?;
     outcome.map_err(|error| error.with(format!("report: {}", path.display())))
 }
 
@@ -73,18 +110,32 @@ fn page(recorded: &mut Recorded, command: &str, outcome: &Result<Figures>, now: 
             || Violation::new("the scenario", error.to_string().lines().next().unwrap_or_default(), &[]);
         recorded.violation.take().unwrap_or_else(other)
     });
+    let history = &mut recorded.history;
+    let ended_at = if recorded.imported { last_time(history) } else { now };
+    end_faults(&mut history.marks, ended_at);
     let page = Page {
-        title: "Cairn: real processes".to_owned(),
+        title: if recorded.imported { "Cairn: a recorded history" } else { "Cairn: real processes" }
+            .to_owned(),
         replay: command.to_owned(),
         violation: violation.as_ref(),
-        ended_at: now,
+        ended_at,
         verdicts: &recorded.verdicts.0,
-        figures: outcome.as_ref().map_or(&[][..], Figures::all),
-        members: &recorded.members,
-        operations: &recorded.operations,
-        marks: &recorded.marks,
+        figures: &[recorded.figures.all(), outcome.as_ref().map_or(&[][..], Figures::all)].concat(),
+        members: &history.members,
+        operations: &history.operations,
+        marks: &history.marks,
     };
     page.html()
+}
+
+fn last_time(history: &History) -> u64 {
+    let times = history.operations.iter().flat_map(|op| [op.call, op.ret]);
+    times.chain(history.marks.iter().map(|mark| mark.at)).filter(|at| *at != NEVER).max().unwrap_or(0)
+}
+
+/// Returns the path of the history that belongs to a report.
+pub fn history_path(report: &Path) -> PathBuf {
+    report.with_extension("history.json")
 }
 
 /// Returns the default path of a scenario's report.
@@ -102,29 +153,49 @@ pub fn member(url: &str) -> u64 {
 
 /// Records an event on the timeline of the member `name` at `url`.
 pub fn mark(url: &str, name: &str, kind: Kind, text: &str) {
-    update(|report, recorded| {
-        let (at, member) = (report.since_begin(Instant::now()), member(url));
-        if !recorded.members.iter().any(|(known, _)| *known == member) {
-            recorded.members.push((member, name.to_owned()));
+    add_mark(url, name, kind, 0, text);
+}
+
+/// Records a fault of the member `name` at `url` that lasts until [`faults_end`].
+pub fn fault_starts(url: &str, name: &str, text: &str) {
+    add_mark(url, name, Kind::Fault, NEVER, text);
+}
+
+/// Records that all faults have ended.
+pub fn faults_end() {
+    update(|report, recorded| end_faults(&mut recorded.history.marks, report.now()));
+}
+
+fn end_faults(marks: &mut [Mark], now: u64) {
+    for mark in marks.iter_mut().filter(|mark| mark.kind == Kind::Fault && mark.value == NEVER) {
+        mark.value = now.saturating_sub(mark.at);
+    }
+}
+
+fn add_mark(url: &str, name: &str, kind: Kind, value: u64, text: &str) {
+    update(|report, Recorded { history, .. }| {
+        let (at, member) = (report.now(), member(url));
+        if !history.members.iter().any(|(known, _)| *known == member) {
+            history.members.push((member, name.to_owned()));
         }
-        recorded.marks.push(Mark { at, member, kind, value: 0, text: text.to_owned() });
+        history.marks.push(Mark { at, member, kind, value, text: text.to_owned() });
     });
 }
 
 /// Records that the member at `url` is the leader in `term`.
 pub fn leader(url: &str, name: &str, term: u64) {
     update(|report, recorded| {
-        let (at, member) = (report.since_begin(Instant::now()), member(url));
-        let before = recorded.marks.iter().rev().find(|mark| mark.kind == Kind::Leader);
+        let (at, member) = (report.now(), member(url));
+        let before = recorded.history.marks.iter().rev().find(|mark| mark.kind == Kind::Leader);
         let before = before.map(|mark| (mark.member, mark.value));
         if before == Some((member, term)) {
             return;
         }
         let mark = |member, kind| Mark { at, member, kind, value: term, text: name.to_owned() };
         if let Some((last, _)) = before.filter(|(last, _)| *last != member) {
-            recorded.marks.push(mark(last, Kind::Follower));
+            recorded.history.marks.push(mark(last, Kind::Follower));
         }
-        recorded.marks.push(mark(member, Kind::Leader));
+        recorded.history.marks.push(mark(member, Kind::Leader));
     });
 }
 
@@ -134,12 +205,47 @@ pub fn operations(operations: &[Operation], begin: Instant) {
         let offset = report.since_begin(begin);
         let later = |at: u64| if at == NEVER { NEVER } else { at + offset };
         let shifted = operations.iter().cloned();
-        recorded.operations.extend(shifted.map(|op| Operation {
+        recorded.history.operations.extend(shifted.map(|op| Operation {
             call: later(op.call),
             ret: later(op.ret),
             ..op
         }));
     });
+}
+
+/// Records the changes that the cluster has reported.
+pub fn changes(changes: Vec<Change>) {
+    update(|_, recorded| recorded.history.changes = Some(changes));
+}
+
+/// Records figures that the report shows even if the scenario fails.
+pub fn figures(figures: Figures) {
+    update(|_, recorded| recorded.figures.extend(figures));
+}
+
+/// Runs all checkers on the report's history, records their verdicts and returns them as figures.
+///
+/// # Errors
+/// Returns the first violation, with its operations.
+pub fn check() -> Result<Figures> {
+    current().with(|recorded| {
+        let mut verdicts = Verdicts::default();
+        let outcome = suite::check(&recorded.history, &mut verdicts);
+        let mut figures = Figures::default();
+        for verdict in &verdicts.0 {
+            figures.add(
+                &verdict.checker,
+                format!("holds for {} {}", verdict.checked.unwrap_or(0), verdict.what),
+            );
+        }
+        recorded.verdicts.0.extend(verdicts.0);
+        let Err(violation) = outcome else { return Ok(figures) };
+        let blamed =
+            recorded.history.operations.iter().filter(|op| violation.operations.contains(&op.number));
+        let error = blamed.take(20).fold(Error::new(&violation), Error::with);
+        recorded.violation = Some(violation);
+        Err(error)
+    })
 }
 
 /// Records the checkers' verdicts and the violation that they found, if any.
@@ -162,8 +268,6 @@ fn update(body: impl FnOnce(&Report, &mut Recorded)) {
 
 #[cfg(test)]
 mod tests {
-    use cairn_harness::Error;
-
     use super::*;
 
     #[tokio::test]

@@ -50,7 +50,7 @@ async fn check_cluster(cluster: &Cluster, ops: &[Op]) -> Result<Figures> {
 }
 
 /// Waits until all members report the same revision and hash, and returns both.
-async fn wait_for_equal_data(cluster: &Cluster) -> Result<(i64, u32)> {
+pub(crate) async fn wait_for_equal_data(cluster: &Cluster) -> Result<(i64, u32)> {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let mut responses = BTreeMap::new();

@@ -1,6 +1,7 @@
 //! The scenarios that need `etcd` on the `PATH`, root, or released Cairn binaries.
 
 mod support;
+mod testbed;
 
 use cairn_harness::Binary;
 use cairn_jepsen::scenario::{Check, Environment, Leasing, Upgrade};

@@ -2,6 +2,7 @@
 //!
 //! Time bounds are looser than the defaults of `cairn-jepsen`, because the machine may be busy with other work.
 
+mod histories;
 mod support;
 
 use std::path::Path;

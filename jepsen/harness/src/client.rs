@@ -149,7 +149,12 @@ impl Client {
 
     /// Writes a key and attaches it to a lease.
     pub async fn put_leased(&self, key: &str, value: &str, lease: i64) -> Outcome<pb::PutResponse> {
-        self.attempt(self.kv().put(pb::PutRequest { lease, ..put_request(key, value) })).await
+        self.put_with(pb::PutRequest { lease, ..put_request(key, value) }).await
+    }
+
+    /// Sends a put request.
+    pub async fn put_with(&self, request: pb::PutRequest) -> Outcome<pb::PutResponse> {
+        self.attempt(self.kv().put(request)).await
     }
 
     /// Sends a range request.
@@ -165,7 +170,12 @@ impl Client {
     /// Deletes every key with `prefix`.
     pub async fn delete_prefix(&self, prefix: &str) -> Outcome<pb::DeleteRangeResponse> {
         let pb::RangeRequest { key, range_end, .. } = prefix_range(prefix);
-        self.attempt(self.kv().delete_range(pb::DeleteRangeRequest { key, range_end, prev_kv: false })).await
+        self.delete(pb::DeleteRangeRequest { key, range_end, prev_kv: false }).await
+    }
+
+    /// Sends a delete request.
+    pub async fn delete(&self, request: pb::DeleteRangeRequest) -> Outcome<pb::DeleteRangeResponse> {
+        self.attempt(self.kv().delete_range(request)).await
     }
 
     /// Runs a transaction.
@@ -225,6 +235,11 @@ impl Client {
             Ok(tonic::Response::new(response.ttl))
         };
         self.attempt(renewal).await
+    }
+
+    /// Revokes a lease.
+    pub async fn revoke(&self, id: i64) -> Outcome<pb::LeaseRevokeResponse> {
+        self.attempt(self.lease().lease_revoke(pb::LeaseRevokeRequest { id })).await
     }
 
     /// Revokes a lease if it was granted with this TTL, and returns whether it was.

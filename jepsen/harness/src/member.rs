@@ -1,5 +1,6 @@
 //! One cluster member: its configuration, its files and its current process.
 
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
@@ -17,7 +18,9 @@ pub struct Member {
     pub binary: PathBuf,
     /// The value of `--name`.
     pub name: String,
-    /// The loopback ports that the member listens on and advertises.
+    /// The address that the member listens on and advertises, by default the loopback address.
+    pub address: Ipv4Addr,
+    /// The ports at that address.
     pub ports: Ports,
     /// Whether the client URL is `https`. The certificates belong in `flags`.
     pub client_tls: bool,
@@ -41,6 +44,7 @@ impl Member {
         Self {
             binary: binary.to_owned(),
             name: name.to_owned(),
+            address: Ipv4Addr::LOCALHOST,
             ports,
             client_tls: false,
             data_dir: directory.join(format!("{name}.data")),
@@ -56,12 +60,12 @@ impl Member {
     /// Returns the client URL.
     pub fn client_url(&self) -> String {
         let scheme = if self.client_tls { "https" } else { "http" };
-        format!("{scheme}://127.0.0.1:{}", self.ports.client)
+        format!("{scheme}://{}:{}", self.address, self.ports.client)
     }
 
     /// Returns the peer URL.
     pub fn peer_url(&self) -> String {
-        self.ports.peer_url()
+        format!("http://{}:{}", self.address, self.ports.peer)
     }
 
     /// Returns the command that starts the member.

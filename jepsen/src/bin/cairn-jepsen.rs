@@ -1,10 +1,10 @@
 //! `cairn-jepsen SCENARIO [flags]` runs one fault scenario, prints its figures and writes an HTML report. The
 //! exit status is 1 if the scenario failed. `cairn-jepsen --endpoints URL,...` tests a cluster that is
-//! already running.
+//! already running, and `cairn-jepsen check FILE` checks a recorded history.
 //!
 //! The scenarios are in [`cairn_jepsen::scenario`].
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -12,10 +12,14 @@ use cairn_harness::figures::Figures;
 use cairn_harness::{Binary, Error, Result};
 use cairn_jepsen::report;
 use cairn_jepsen::scenario::{
-    CorruptLog, CountEvents, Environment, ForceNew, GrowShrink, KillLeader, KillSingle, Leasing, Running,
-    Upgrade, Watchers, WipedDisk,
+    CheckFile, CorruptLog, CountEvents, Environment, ForceNew, GrowShrink, HalfFailures, KillLeader,
+    KillSingle, Leasing, Mixed, Running, Upgrade, Watchers, WipedDisk,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use tokio::signal::unix::{SignalKind, signal};
+
+/// The exit status for a file that is not a valid history. Wrong arguments have the same status.
+const BAD_INPUT: u8 = 2;
 
 /// Runs real server processes under faults and checks that they lose no data.
 #[derive(Debug, Parser)]
@@ -51,6 +55,12 @@ enum Command {
     Watchers(Watchers),
     /// Test a full disk, corrupt files and a data directory that is in use
     Environment(Environment),
+    /// Compare Cairn and etcd under pauses, partitions, and slow and hung disks (needs root)
+    HalfFailures(HalfFailures),
+    /// Mix partitions, pauses, disk faults, kills and membership changes on five members (needs root)
+    Mixed(Mixed),
+    /// Check a recorded history
+    Check(CheckFile),
     /// Test a running Cairn or etcd cluster at --endpoints
     Running(Running),
     /// The client process that the `watchers` scenario suspends
@@ -73,7 +83,17 @@ async fn main() -> ExitCode {
     }
     let scenario = matches.subcommand_name().unwrap_or_default();
     let path = cli.report.unwrap_or_else(|| report::default_path(scenario));
-    match report::record(run(cli.command), &command, &path).await {
+    let outcome = match cli.command {
+        Command::Check(check) => match check.read(&path) {
+            Ok(history) => report::record(async { CheckFile::run(history) }, &command, &path).await,
+            Err(error) => {
+                eprintln!("error: {error}");
+                return ExitCode::from(BAD_INPUT);
+            }
+        },
+        scenario => report::record(run_until_signal(scenario, &path), &command, &path).await,
+    };
+    match outcome {
         Ok(figures) => {
             print!("{figures}");
             println!("report: {}", path.display());
@@ -94,7 +114,18 @@ fn exit_code(error: Option<Error>) -> ExitCode {
     }
 }
 
-async fn run(command: Command) -> Result<Figures> {
+/// A signal drops the scenario, which ends its processes and deletes its files.
+async fn run_until_signal(command: Command, report: &Path) -> Result<Figures> {
+    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    tokio::select! {
+        biased;
+        _ = interrupt.recv() => Err(Error::new("interrupted")),
+        _ = terminate.recv() => Err(Error::new("terminated")),
+        outcome = run(command, report) => outcome,
+    }
+}
+
+async fn run(command: Command, report: &Path) -> Result<Figures> {
     if let Command::Running(scenario) = command {
         return scenario.run().await;
     }
@@ -111,6 +142,8 @@ async fn run(command: Command) -> Result<Figures> {
         Command::Upgrade(scenario) => scenario.run(&binary).await,
         Command::Watchers(scenario) => scenario.run(&binary, &std::env::current_exe()?).await,
         Command::Environment(scenario) => scenario.run(&binary).await,
-        Command::Running(_) | Command::CountEvents(_) => Ok(Figures::default()),
+        Command::HalfFailures(scenario) => scenario.run(&binary, &report.with_extension("runs")).await,
+        Command::Mixed(scenario) => scenario.run(&binary).await,
+        Command::Check(_) | Command::Running(_) | Command::CountEvents(_) => Ok(Figures::default()),
     }
 }

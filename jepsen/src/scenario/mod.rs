@@ -2,25 +2,31 @@
 //!
 //! Most scenarios only inject faults and wait for recovery. [`crate::verify`] then checks the data.
 
+mod check_file;
 mod corrupt_log;
 mod environment;
 mod force_new;
 mod grow_shrink;
+mod half_failures;
 mod kill_leader;
 mod kill_single;
 mod leasing;
+mod mixed;
 mod running;
 mod upgrade;
 mod watchers;
 mod wiped_disk;
 
+pub use check_file::CheckFile;
 pub use corrupt_log::CorruptLog;
 pub use environment::{Check, Environment};
 pub use force_new::ForceNew;
 pub use grow_shrink::GrowShrink;
+pub use half_failures::{Case, HalfFailures, Sample, Table};
 pub use kill_leader::KillLeader;
 pub use kill_single::KillSingle;
 pub use leasing::Leasing;
+pub use mixed::Mixed;
 pub use running::Running;
 pub use upgrade::Upgrade;
 pub use watchers::{CountEvents, Watchers};

@@ -1,0 +1,111 @@
+//! The faults of the table, and what Cairn must achieve under each of them.
+
+use std::time::Duration;
+
+use clap::ValueEnum;
+
+use crate::testbed::{Fault, Loss};
+
+/// The duration of a slow sync.
+const SLOW_SYNC: Duration = Duration::from_millis(300);
+
+/// A row of the table.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
+pub enum Case {
+    /// The leader's process is stopped.
+    Frozen,
+    /// The leader loses all links to its peers.
+    Isolated,
+    /// No data reaches the leader from its peers, but they receive its data.
+    CannotReceive,
+    /// The link between the leader and the client's member is down.
+    LinkDown,
+    /// The leader's syncs block.
+    HungDisk,
+    /// The leader's syncs take 300 ms.
+    SlowDisk,
+    /// Of five members, one follower keeps all its links, and no other link remains.
+    QuorumLoss,
+    /// The same, but the leader is isolated and that follower's log is outdated.
+    ConstrainedElection,
+    /// The link between the leader and a follower is down, and the client uses the third member.
+    Chained,
+}
+
+/// A requirement on the medians of a row. In addition, no run may lose its lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Requirement {
+    /// The gap is no longer than etcd's.
+    GapAsEtcd,
+    /// The gap is shorter than this.
+    Gap(Duration),
+    /// Another member leads after at most this time.
+    NewLeader(Duration),
+    /// The latency stays below this, and another member leads before the fault ends.
+    LatencyAndNewLeader(Duration),
+}
+
+/// The indexes of the members that play a part in a fault.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Roles {
+    pub(super) leader: usize,
+    /// The follower that the client uses.
+    pub(super) client: usize,
+    /// Another follower.
+    pub(super) other: usize,
+}
+
+impl Case {
+    pub(super) fn title(self) -> &'static str {
+        match self {
+            Self::Frozen => "leader frozen",
+            Self::Isolated => "leader isolated",
+            Self::CannotReceive => "leader unable to receive",
+            Self::LinkDown => "link from leader to client's member down",
+            Self::HungDisk => "leader's disk hangs",
+            Self::SlowDisk => "leader's syncs take 300 ms",
+            Self::QuorumLoss => "quorum loss (5 members)",
+            Self::ConstrainedElection => "constrained election (5 members)",
+            Self::Chained => "chained",
+        }
+    }
+
+    pub(super) fn members(self) -> usize {
+        if matches!(self, Self::QuorumLoss | Self::ConstrainedElection) { 5 } else { 3 }
+    }
+
+    pub(super) fn requirement(self) -> Requirement {
+        let limit = Duration::from_millis(1_500);
+        match self {
+            Self::Frozen | Self::Isolated | Self::CannotReceive => Requirement::GapAsEtcd,
+            Self::LinkDown | Self::QuorumLoss | Self::ConstrainedElection | Self::Chained => {
+                Requirement::Gap(limit)
+            }
+            Self::HungDisk => Requirement::NewLeader(limit),
+            Self::SlowDisk => Requirement::LatencyAndNewLeader(SLOW_SYNC / 10),
+        }
+    }
+
+    /// Returns the fault that briefly precedes the measured one, if any.
+    pub(super) fn prelude(self, roles: Roles) -> Option<Fault> {
+        (self == Self::ConstrainedElection).then(|| Fault::cut(self.members(), |one, _| one == roles.other))
+    }
+
+    /// The last three faults are those of Omni-Paxos (Ng, Haridi and Carbone, EuroSys 2023, section 2).
+    pub(super) fn fault(self, Roles { leader, client, other }: Roles) -> Fault {
+        let size = self.members();
+        match self {
+            Self::Frozen => Fault::Pause(leader),
+            Self::Isolated => Fault::cut(size, |one, _| one == leader),
+            Self::CannotReceive => Fault::cut_one_way(size, Loss::Data, |_, to| to == leader),
+            Self::LinkDown => Fault::cut(size, |one, two| (one, two) == (leader, client)),
+            Self::HungDisk => Fault::HungDisk(leader),
+            Self::SlowDisk => Fault::SlowDisk(leader, SLOW_SYNC),
+            Self::QuorumLoss => Fault::cut(size, |one, two| one != other && two != other),
+            Self::ConstrainedElection => {
+                Fault::cut(size, |one, two| one == leader || (one != other && two != other))
+            }
+            Self::Chained => Fault::cut(size, |one, two| (one, two) == (leader, other)),
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! Mixes partitions, pauses, slow and hung disks, kills and membership changes at random on five members, under
+//! all workloads, and runs every checker on the history.
+
+mod nemesis;
+mod replacement;
+mod schedule;
+
+use std::time::Duration;
+
+use cairn_checkers::{Change, Kv, Replay, durability};
+use cairn_client::proto::etcdserverpb as pb;
+use cairn_harness::client::{Client, prefix_range, prefix_watcher};
+use cairn_harness::figures::Figures;
+use cairn_harness::{Binary, Cluster, Error, Result, TIMEOUT};
+
+use self::nemesis::Nemesis;
+use crate::check::kv;
+use crate::testbed::Testbed;
+use crate::workload::{PREFIX, Workloads};
+use crate::{report, verify, wire};
+
+const MEMBERS: usize = 5;
+
+/// The flags of `mixed`.
+#[derive(Clone, Debug, clap::Args)]
+pub struct Mixed {
+    /// Duration of the faults in seconds.
+    #[arg(long, default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
+    pub seconds: u32,
+    /// Seed of the faults and of the clients' random choices.
+    #[arg(long, default_value_t = 1)]
+    pub seed: u64,
+    /// Additional flags for the members.
+    #[arg(last = true)]
+    pub flags: Vec<String>,
+}
+
+impl Mixed {
+    /// Runs the scenario.
+    ///
+    /// # Errors
+    /// A checker finds a violation, a member crashes or does not recover, or a workload does too little.
+    pub async fn run(&self, binary: &Binary) -> Result<Figures> {
+        // A short log makes members catch up from snapshots. Older versions of etcd lack the second flag.
+        let mut flags = vec!["--snapshot-count=100"];
+        flags.extend(binary.cairn.then_some("--snapshot-catchup-entries=50"));
+        flags.extend(self.flags.iter().map(String::as_str));
+        let (duration, seed) = (Duration::from_secs(self.seconds.into()), self.seed);
+        let outcome = Testbed::run(binary, MEMBERS, &flags, async move |testbed: &mut Testbed| {
+            run(testbed, duration, seed).await
+        });
+        outcome.await.map_err(|error| error.with(format!("seed {seed}")))
+    }
+}
+
+async fn run(testbed: &mut Testbed, duration: Duration, seed: u64) -> Result<Figures> {
+    let mut workloads = Workloads::start(testbed.endpoints(), seed);
+    let mut nemesis = Nemesis::new(testbed, &workloads, seed);
+    let survived = nemesis.run(duration).await;
+    let mut figures = nemesis.figures();
+    workloads.stop().await?;
+    let checked = async {
+        survived?;
+        workloads.settle(&testbed.endpoints()[0]).await?;
+        let verdicts = check(testbed.cluster()).await?;
+        workloads.check_progress().map(|()| verdicts)
+    };
+    let checked = checked.await;
+    figures.extend(workloads.figures());
+    match checked {
+        Ok(verdicts) => {
+            figures.extend(verdicts);
+            Ok(figures)
+        }
+        Err(error) => {
+            let error = error.with(&figures);
+            report::figures(figures);
+            Err(error)
+        }
+    }
+}
+
+/// Reads the changes from the newest member, and checks the history and each member's final state against them.
+async fn check(cluster: &Cluster) -> Result<Figures> {
+    let (last, _) = verify::wait_for_equal_data(cluster).await?;
+    report::holds("equal data (HashKV)", cluster.members.len() as u64, "members");
+    let clients: Vec<Client> = cluster.client_urls().iter().map(|url| Client::new(url, TIMEOUT)).collect();
+    let changes = tokio::time::timeout(TIMEOUT, changes(&clients[clients.len() - 1], last)).await;
+    let changes =
+        changes.map_err(|_| Error::new(format!("the changes up to revision {last} did not arrive")))??;
+    let replay = Replay::new(&changes);
+    report::changes(changes);
+    let figures = report::check()?;
+    let replay = replay.map_err(Error::new)?;
+    for client in &clients {
+        let request = pb::RangeRequest { revision: last, ..prefix_range(PREFIX) };
+        let state: Vec<Kv> =
+            client.range(request).await.or_fail("read the final state")?.kvs.iter().map(kv).collect();
+        durability::state(&state, &replay)
+            .map_err(|violation| Error::new(format!("{}: {violation}", client.url)))?;
+    }
+    report::holds("the final state", clients.len() as u64, "members");
+    Ok(figures)
+}
+
+/// Returns the changes up to revision `last`.
+async fn changes(client: &Client, last: i64) -> Result<Vec<Change>> {
+    let mut watch = client.watch(vec![prefix_watcher(PREFIX, 1)]).await?;
+    let mut changes: Vec<Change> = Vec::new();
+    while changes.last().is_none_or(|change| change.revision < last) {
+        for event in watch.next_events().await?.iter().map(wire::event) {
+            let Kv { key, value, mod_revision, lease, .. } = event.kv;
+            changes.push(Change {
+                revision: mod_revision,
+                key,
+                value: (!event.delete).then_some(value),
+                lease,
+            });
+        }
+    }
+    // A request whose outcome is unknown may take effect this late.
+    changes.retain(|change| change.revision <= last);
+    Ok(changes)
+}

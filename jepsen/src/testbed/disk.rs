@@ -1,0 +1,102 @@
+//! A disk whose syncs can be delayed or blocked while a server runs.
+//!
+//! The disk is a FUSE mount of an ordinary directory, so it works for any program. A sync does not reach the
+//! host's disk: no scenario cuts the power, and the host's other work must not add to the delay.
+//!
+//! **Invariant:** this process never accesses the mount itself, so it cannot wait for its own response.
+
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Condvar, Mutex, PoisonError, Weak};
+use std::time::Duration;
+
+use cairn_harness::{Error, Result, programs};
+use rustix::io::Errno;
+
+use super::fuse::{self, Files, Request};
+
+/// How long a blocked sync takes if the disk is never repaired.
+pub(super) const FOREVER: Duration = Duration::MAX;
+
+/// A mounted disk. Dropping it unmounts it.
+#[derive(Debug)]
+pub(super) struct Disk {
+    pub(super) path: PathBuf,
+    delay: Arc<Delay>,
+}
+
+/// The duration of a sync.
+#[derive(Debug, Default)]
+struct Delay {
+    current: Mutex<Duration>,
+    changed: Condvar,
+}
+
+impl Disk {
+    /// Mounts a disk at `path`, which keeps its files in `storage`. Creates both directories.
+    pub(super) fn mount(path: PathBuf, storage: &Path) -> Result<Self> {
+        fs::create_dir(&path)?;
+        fs::create_dir(storage)?;
+        let (files, device, delay) =
+            (Files::new(storage)?, Arc::new(open_device()?), Arc::<Delay>::default());
+        let mut mount = programs::command("mount");
+        mount.args(["--internal-only", "--no-mtab", "--no-canonicalize", "--types", "fuse", "--options"]);
+        mount.args(["fd=0,rootmode=40000,user_id=0,group_id=0,allow_other", "cairn-jepsen"]).arg(&path);
+        mount.stdin(device.try_clone()?);
+        let served = Arc::downgrade(&delay);
+        std::thread::spawn(move || serve(&device, files, &served));
+        programs::output(&mut mount)?;
+        Ok(Self { path, delay })
+    }
+
+    /// Makes every sync take `delay`. A delay of zero also completes the pending syncs.
+    pub(super) fn delay_syncs(&self, delay: Duration) {
+        *self.delay.current.lock().unwrap_or_else(PoisonError::into_inner) = delay;
+        self.delay.changed.notify_all();
+    }
+}
+
+impl Drop for Disk {
+    fn drop(&mut self) {
+        self.delay_syncs(Duration::ZERO);
+        // After a failure, the mount ends with its namespace.
+        let mut unmount = programs::command("umount");
+        let _ = programs::run(unmount.args(["--lazy", "--no-mtab", "--no-canonicalize"]).arg(&self.path));
+    }
+}
+
+/// Opens a new connection to the kernel's FUSE driver.
+pub(super) fn open_device() -> Result<File> {
+    let opened = File::options().read(true).write(true).open("/dev/fuse");
+    opened.map_err(|error| Error::new(format!("this scenario needs root and FUSE: /dev/fuse: {error}")))
+}
+
+/// Responds to the kernel's requests until the disk is unmounted.
+fn serve(device: &Arc<File>, mut files: Files, delay: &Weak<Delay>) {
+    let mut buffer = vec![0; fuse::REQUEST_BYTES_MAX];
+    while let Some(delay) = delay.upgrade() {
+        let request = match (&**device).read(&mut buffer).map_err(|error| Errno::from_io_error(&error)) {
+            Ok(length) => Request::parse(&buffer[..length]),
+            // The disk is not mounted yet.
+            Err(Some(Errno::PERM)) => {
+                std::thread::sleep(Duration::from_millis(1));
+                continue;
+            }
+            Err(Some(Errno::INTR | Errno::NOENT)) => continue,
+            Err(_) => return,
+        };
+        let duration = *delay.current.lock().unwrap_or_else(PoisonError::into_inner);
+        if request.is_sync() && !duration.is_zero() {
+            // Each waiting thread of the server occupies one thread here.
+            let (device, id) = (device.clone(), request.id);
+            std::thread::spawn(move || {
+                let current = delay.current.lock().unwrap_or_else(PoisonError::into_inner);
+                drop(delay.changed.wait_timeout_while(current, duration, |current| !current.is_zero()));
+                fuse::respond(&device, id, Ok(Vec::new()));
+            });
+        } else if let Some(response) = files.handle(&request) {
+            fuse::respond(device, request.id, response);
+        }
+    }
+}

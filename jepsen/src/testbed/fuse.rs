@@ -1,0 +1,264 @@
+//! The part of the kernel's FUSE protocol (version 7.31, `linux/fuse.h`) that passes a data directory through
+//! to another directory. The kernel handles locks and memory maps itself.
+//!
+//! A node's ID is its inode number, and each node keeps its file open, so a rename needs no bookkeeping.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::fs::{self, File, Metadata, Permissions};
+use std::io::{self, Write as _};
+use std::os::fd::AsRawFd as _;
+use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::{
+    DirBuilderExt as _, DirEntryExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _,
+    PermissionsExt as _,
+};
+use std::path::{Path, PathBuf};
+
+use rustix::fs::FallocateFlags;
+use rustix::io::Errno;
+
+const WRITE_BYTES_MAX: u32 = 128 << 10;
+/// The size of the largest request, which is a write with its headers.
+pub(super) const REQUEST_BYTES_MAX: usize = WRITE_BYTES_MAX as usize + 4096;
+
+const ROOT: u64 = 1;
+/// How long the kernel may cache names and attributes. All changes pass through the kernel.
+const CACHE_SECONDS: u64 = 3600;
+
+const LOOKUP: u32 = 1;
+const FORGET: u32 = 2;
+const GETATTR: u32 = 3;
+const SETATTR: u32 = 4;
+const MKDIR: u32 = 9;
+const UNLINK: u32 = 10;
+const RMDIR: u32 = 11;
+const RENAME: u32 = 12;
+const LINK: u32 = 13;
+const OPEN: u32 = 14;
+const READ: u32 = 15;
+const WRITE: u32 = 16;
+const STATFS: u32 = 17;
+const RELEASE: u32 = 18;
+const FSYNC: u32 = 20;
+const INIT: u32 = 26;
+const OPENDIR: u32 = 27;
+const READDIR: u32 = 28;
+const RELEASEDIR: u32 = 29;
+const FSYNCDIR: u32 = 30;
+const CREATE: u32 = 35;
+const INTERRUPT: u32 = 36;
+const BATCH_FORGET: u32 = 42;
+const FALLOCATE: u32 = 43;
+
+const FATTR_MODE: u32 = 1 << 0;
+const FATTR_SIZE: u32 = 1 << 3;
+const FUSE_BIG_WRITES: u32 = 1 << 5;
+const FOPEN_KEEP_CACHE: u32 = 1 << 1;
+
+/// A request of the kernel, whose layout is trusted.
+pub(super) struct Request<'a> {
+    pub(super) id: u64,
+    opcode: u32,
+    node: u64,
+    body: &'a [u8],
+}
+
+impl<'a> Request<'a> {
+    pub(super) fn parse(bytes: &'a [u8]) -> Self {
+        let header = Self { id: 0, opcode: 0, node: 0, body: bytes };
+        Self { opcode: header.u32(4), id: header.u64(8), node: header.u64(16), body: &bytes[40..] }
+    }
+
+    pub(super) fn is_sync(&self) -> bool {
+        matches!(self.opcode, FSYNC | FSYNCDIR)
+    }
+
+    fn u32(&self, offset: usize) -> u32 {
+        u32::from_ne_bytes(std::array::from_fn(|index| self.body[offset + index]))
+    }
+
+    fn u64(&self, offset: usize) -> u64 {
+        u64::from_ne_bytes(std::array::from_fn(|index| self.body[offset + index]))
+    }
+
+    fn name(&self, offset: usize) -> &OsStr {
+        OsStr::from_bytes(self.body[offset..].split(|byte| *byte == 0).next().unwrap_or_default())
+    }
+}
+
+/// Sends the response to request `id`.
+pub(super) fn respond(mut device: &File, id: u64, response: io::Result<Vec<u8>>) {
+    let (error, body) = match response {
+        Ok(body) => (0, body),
+        Err(error) => (-Errno::from_io_error(&error).unwrap_or(Errno::IO).raw_os_error(), Vec::new()),
+    };
+    let length = 16 + body.len() as u32;
+    // The write fails if the request was aborted, and then nobody waits for it.
+    let _ =
+        device.write(&[&length.to_ne_bytes()[..], &error.to_ne_bytes(), &id.to_ne_bytes(), &body].concat());
+}
+
+/// The files that the kernel knows, each with the number of its references.
+pub(super) struct Files(BTreeMap<u64, (File, u64)>);
+
+impl Files {
+    pub(super) fn new(root: &Path) -> io::Result<Self> {
+        Ok(Self(BTreeMap::from([(ROOT, (File::open(root)?, 1))])))
+    }
+
+    /// Performs a request, and returns its response if it has one.
+    pub(super) fn handle(&mut self, request: &Request<'_>) -> Option<io::Result<Vec<u8>>> {
+        match request.opcode {
+            FORGET => self.forget(request.node, request.u64(0)),
+            BATCH_FORGET => {
+                for offset in (8..).step_by(16).take(request.u32(0) as usize) {
+                    self.forget(request.u64(offset), request.u64(offset + 8));
+                }
+            }
+            // As on a real disk, a signal does not end a sync.
+            INTERRUPT => {}
+            INIT => {
+                return Some(Ok(encode(&[], &[7, 31, request.u32(8), FUSE_BIG_WRITES, 0, WRITE_BYTES_MAX])));
+            }
+            LOOKUP | MKDIR | CREATE | LINK | UNLINK | RMDIR | RENAME => {
+                return Some(self.handle_name(request));
+            }
+            _ => return Some(self.handle_file(request)),
+        }
+        None
+    }
+
+    fn handle_name(&mut self, request: &Request<'_>) -> io::Result<Vec<u8>> {
+        let directory = path(self.file(request.node)?);
+        let named = |offset| directory.join(request.name(offset));
+        match request.opcode {
+            MKDIR => {
+                fs::DirBuilder::new().mode(request.u32(0)).create(named(8))?;
+                self.look_up(&named(8))
+            }
+            CREATE => {
+                File::options().write(true).create_new(true).mode(request.u32(4)).open(named(16))?;
+                Ok([self.look_up(&named(16))?, encode(&[0], &[FOPEN_KEEP_CACHE, 0])].concat())
+            }
+            LINK => {
+                fs::hard_link(fs::read_link(path(self.file(request.u64(0))?))?, named(8))?;
+                self.look_up(&named(8))
+            }
+            UNLINK => fs::remove_file(named(0)).map(|()| Vec::new()),
+            RMDIR => fs::remove_dir(named(0)).map(|()| Vec::new()),
+            RENAME => {
+                let target = path(self.file(request.u64(0))?).join(request.name(9 + request.name(8).len()));
+                fs::rename(named(8), target).map(|()| Vec::new())
+            }
+            _ => self.look_up(&named(0)),
+        }
+    }
+
+    fn handle_file(&self, request: &Request<'_>) -> io::Result<Vec<u8>> {
+        let file = self.file(request.node)?;
+        match request.opcode {
+            GETATTR | SETATTR => {
+                let changed = if request.opcode == SETATTR { request.u32(0) } else { 0 };
+                if changed & FATTR_SIZE != 0 {
+                    file.set_len(request.u64(16))?;
+                }
+                if changed & FATTR_MODE != 0 {
+                    file.set_permissions(Permissions::from_mode(request.u32(68)))?;
+                }
+                Ok([encode(&[CACHE_SECONDS, 0], &[]), attributes(&file.metadata()?)].concat())
+            }
+            OPEN => Ok(encode(&[0], &[FOPEN_KEEP_CACHE, 0])),
+            OPENDIR => Ok(encode(&[0], &[0, 0])),
+            READ => {
+                let mut bytes = vec![0; request.u32(16) as usize];
+                let length = file.read_at(&mut bytes, request.u64(8))?;
+                bytes.truncate(length);
+                Ok(bytes)
+            }
+            WRITE => {
+                file.write_all_at(&request.body[40..], request.u64(8))?;
+                Ok(encode(&[], &[request.u32(16), 0]))
+            }
+            FALLOCATE => {
+                let (offset, length) = (request.u64(8), request.u64(16));
+                match FallocateFlags::from_bits_retain(request.u32(24)) {
+                    // A sparse file saves the host the space of many preallocated logs.
+                    mode if mode.is_empty() => file.set_len(file.metadata()?.len().max(offset + length))?,
+                    mode => rustix::fs::fallocate(file, mode, offset, length)?,
+                }
+                Ok(Vec::new())
+            }
+            READDIR => list(file, request.u64(8), request.u32(16) as usize),
+            STATFS => {
+                let usage = rustix::fs::fstatvfs(file)?;
+                let counts = [usage.f_blocks, usage.f_bfree, usage.f_bavail, usage.f_files, usage.f_ffree];
+                let sizes = [usage.f_bsize as u32, usage.f_namemax as u32, usage.f_frsize as u32];
+                Ok([encode(&counts, &sizes), vec![0; 28]].concat())
+            }
+            FSYNC | FSYNCDIR | RELEASE | RELEASEDIR => Ok(Vec::new()),
+            // The kernel then does without this kind of request.
+            _ => Err(Errno::NOSYS.into()),
+        }
+    }
+
+    fn file(&self, node: u64) -> io::Result<&File> {
+        self.0.get(&node).map(|(file, _)| file).ok_or_else(|| Errno::STALE.into())
+    }
+
+    /// Adds a reference to a file, and returns its `fuse_entry_out`.
+    fn look_up(&mut self, path: &Path) -> io::Result<Vec<u8>> {
+        let metadata = fs::metadata(path)?;
+        let file = File::options().read(true).write(metadata.is_file()).open(path)?;
+        self.0.entry(metadata.ino()).or_insert((file, 0)).1 += 1;
+        Ok([encode(&[metadata.ino(), 0, CACHE_SECONDS, CACHE_SECONDS, 0], &[]), attributes(&metadata)]
+            .concat())
+    }
+
+    fn forget(&mut self, node: u64, count: u64) {
+        if let Some((_, references)) = self.0.get_mut(&node) {
+            *references = references.saturating_sub(count);
+            if *references == 0 {
+                self.0.remove(&node);
+            }
+        }
+    }
+}
+
+/// Returns a `fuse_dirent` for each entry after the position `after`. An entry's position is its inode number,
+/// which stays valid while other entries are deleted.
+fn list(directory: &File, after: u64, bytes_max: usize) -> io::Result<Vec<u8>> {
+    let mut entries = fs::read_dir(path(directory))?.collect::<io::Result<Vec<_>>>()?;
+    entries.sort_by_key(fs::DirEntry::ino);
+    let mut listing = Vec::new();
+    for entry in entries.iter().filter(|entry| entry.ino() > after) {
+        let (name, kind) = (entry.file_name(), entry.metadata()?.mode() >> 12);
+        let mut record = encode(&[entry.ino(), entry.ino()], &[name.len() as u32, kind]);
+        record.extend(name.as_bytes());
+        record.resize(record.len().next_multiple_of(8), 0);
+        if listing.len() + record.len() > bytes_max {
+            break;
+        }
+        listing.extend(record);
+    }
+    Ok(listing)
+}
+
+/// Returns a `fuse_attr`.
+fn attributes(file: &Metadata) -> Vec<u8> {
+    let [accessed, modified, changed] = [file.atime(), file.mtime(), file.ctime()].map(i64::cast_unsigned);
+    encode(
+        &[file.ino(), file.size(), file.blocks(), accessed, modified, changed],
+        &[0, 0, 0, file.mode(), file.nlink() as u32, file.uid(), file.gid(), 0, file.blksize() as u32, 0],
+    )
+}
+
+/// Encodes a structure whose 64-bit fields precede its 32-bit fields.
+fn encode(long: &[u64], short: &[u32]) -> Vec<u8> {
+    let long = long.iter().flat_map(|field| field.to_ne_bytes());
+    long.chain(short.iter().flat_map(|field| field.to_ne_bytes())).collect()
+}
+
+fn path(file: &File) -> PathBuf {
+    format!("/proc/self/fd/{}", file.as_raw_fd()).into()
+}

@@ -1,0 +1,215 @@
+//! The register, append, lease, lock and watch workloads for real processes. They record in the report's
+//! history what the checkers of `cairn-checkers` need.
+//!
+//! **Invariant:** a client sends each request once, and never writes a value twice.
+
+mod append;
+mod lease;
+mod lock;
+mod register;
+mod session;
+mod watch;
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+use cairn_checkers::Outcome;
+use cairn_harness::client::{prefix_range, retry};
+use cairn_harness::figures::Figures;
+use cairn_harness::{Deadline, Error, Result, TIMEOUT};
+use tokio::task::JoinSet;
+
+use self::session::{Session, Shared, TICK};
+use crate::endpoint::Endpoint;
+use crate::{report, wire};
+
+/// The prefix of all keys.
+pub const PREFIX: &str = "jepsen/";
+
+/// A run proves too little if a workload achieves its purpose less often than once in this time.
+const ACHIEVEMENT_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Workload {
+    Register,
+    Append,
+    Lease,
+    Lock,
+    Watch,
+}
+
+/// Each workload with its name, the numbers of its clients, and what it counts. The first count is its purpose.
+const WORKLOADS: [(Workload, &str, Range<u64>, &[&str]); 5] = [
+    (Workload::Register, "register", 0..4, &[register::WRITES]),
+    (Workload::Append, "append", 4..6, &[append::APPENDS]),
+    (Workload::Lease, "lease", 6..10, &[lease::RENEWALS, lease::EXPIRIES]),
+    (Workload::Lock, "lock", 10..13, &[lock::ACCEPTED, lock::FENCED]),
+    (Workload::Watch, "watch", 13..16, &[watch::EVENTS]),
+];
+/// The client number of the final write.
+const CLOSER: u64 = 16;
+
+/// The running clients of all workloads. Dropping them cancels their requests.
+#[derive(Debug)]
+pub struct Workloads {
+    begin: Instant,
+    shared: Arc<Shared>,
+    clients: JoinSet<()>,
+    watchers: JoinSet<()>,
+}
+
+impl Workloads {
+    /// Starts the clients.
+    pub fn start(endpoints: Vec<Endpoint>, seed: u64) -> Self {
+        let shared = Arc::new(Shared::new(report::current(), endpoints));
+        let (mut clients, mut watchers) = (JoinSet::new(), JoinSet::new());
+        for (workload, _, numbers, _) in WORKLOADS {
+            for number in numbers.clone() {
+                let session = Session::new(shared.clone(), number, seed);
+                match workload {
+                    Workload::Watch => watchers.spawn(watch::run(session, number - numbers.start)),
+                    _ => clients.spawn(run(workload, session)),
+                };
+            }
+        }
+        Self { begin: Instant::now(), shared, clients, watchers }
+    }
+
+    /// Sets the members that the clients choose from.
+    pub fn set_endpoints(&self, endpoints: Vec<Endpoint>) {
+        self.shared.state().endpoints = endpoints;
+    }
+
+    /// Lets the clients finish, and completes their history.
+    ///
+    /// # Errors
+    /// A client has panicked.
+    pub async fn stop(&mut self) -> Result<()> {
+        self.shared.stopped.store(true, Ordering::Relaxed);
+        while let Some(finished) = self.clients.join_next().await {
+            finished?;
+        }
+        for (name, mut events) in std::mem::take(&mut self.shared.state().locks) {
+            events.sort_by_key(|(revision, _)| *revision);
+            let events = events.into_iter().map(|(_, event)| event).collect();
+            self.shared.report.history(|history| history.locks.insert(name, events));
+        }
+        Ok(())
+    }
+
+    /// After [`Self::stop`], waits until all leases have expired and all watchers have received the last event.
+    ///
+    /// # Errors
+    /// That does not happen in time.
+    pub async fn settle(&mut self, endpoint: &Endpoint) -> Result<()> {
+        let deadline = Deadline::after(TIMEOUT);
+        loop {
+            let keys = retry("read all keys", || endpoint.client.range(prefix_range(PREFIX))).await?.kvs;
+            let Some(leased) = keys.iter().find(|kv| kv.lease != 0) else { break };
+            deadline.pause_async(format!("the expiry of the lease of {leased:?}")).await?;
+            tokio::time::sleep(TICK).await;
+        }
+        for attempt in 0.. {
+            if endpoint
+                .perform(CLOSER, wire::put(watch::END, format!("end{attempt}"), 0))
+                .await
+                .revision()
+                .is_some()
+            {
+                break;
+            }
+            deadline.pause_async("the last write").await?;
+        }
+        while let Some(finished) = tokio::time::timeout(TIMEOUT, self.watchers.join_next())
+            .await
+            .map_err(|_| Error::new(format!("a watcher has not received the last event after {TIMEOUT:?}")))?
+        {
+            finished?;
+        }
+        Ok(())
+    }
+
+    /// Returns what each workload has done.
+    pub fn figures(&self) -> Figures {
+        let mut figures = Figures::default();
+        for (workload, name, clients, counted) in WORKLOADS {
+            let mut parts: Vec<String> =
+                counted.iter().map(|what| format!("{} {what}", self.count(what))).collect();
+            if workload != Workload::Watch {
+                let [ok, refused, unknown] = self.outcomes(&clients);
+                parts.push(format!("requests: {ok} succeeded, {refused} refused, {unknown} unknown"));
+            }
+            figures.add(format!("{name} workload"), parts.join("; "));
+        }
+        figures
+    }
+
+    /// Checks that every workload has done enough for its checker's verdict to mean something.
+    ///
+    /// # Errors
+    /// A workload has achieved its purpose too rarely, or most of its requests have failed.
+    pub fn check_progress(&self) -> Result<()> {
+        let least = (self.begin.elapsed().as_secs() / ACHIEVEMENT_INTERVAL.as_secs()).max(1);
+        for (_, name, clients, counted) in WORKLOADS {
+            let (count, [ok, refused, unknown]) = (self.count(counted[0]), self.outcomes(&clients));
+            if count < least || ok < refused + unknown {
+                let what = format!(
+                    "the {name} workload did too little: it needs {least} {} and mostly successful requests",
+                    counted[0]
+                );
+                return Err(Error::new(what));
+            }
+        }
+        Ok(())
+    }
+
+    fn count(&self, what: &str) -> u64 {
+        self.shared.state().counts.get(what).copied().unwrap_or(0)
+    }
+
+    /// Counts the clients' successful, refused and unknown operations.
+    fn outcomes(&self, clients: &Range<u64>) -> [u64; 3] {
+        let mut counts = [0; 3];
+        self.shared.report.history(|history| {
+            for op in history.operations.iter().filter(|op| clients.contains(&op.client)) {
+                match op.outcome {
+                    Outcome::Ok { .. } => counts[0] += 1,
+                    Outcome::Refused { .. } => counts[1] += 1,
+                    Outcome::Unknown { .. } => counts[2] += 1,
+                }
+            }
+        });
+        counts
+    }
+}
+
+async fn run(workload: Workload, mut session: Session) {
+    while !session.is_stopped() {
+        match workload {
+            Workload::Register => register::step(&mut session).await,
+            Workload::Append => append::step(&mut session).await,
+            Workload::Lease => lease::step(&mut session).await,
+            Workload::Lock => lock::step(&mut session).await,
+            Workload::Watch => unreachable!("a watcher sends no requests"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_harness::{free_port, loopback_url};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_run_without_a_server_makes_too_little_progress() {
+        let mut workloads = Workloads::start(vec![Endpoint::new(&loopback_url(free_port()))], 1);
+        tokio::task::yield_now().await;
+        workloads.stop().await.unwrap();
+        assert!(
+            workloads.check_progress().unwrap_err().to_string().contains("register workload did too little")
+        );
+    }
+}

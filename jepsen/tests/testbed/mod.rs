@@ -1,0 +1,116 @@
+//! The scenarios with partitions, pauses and disk faults. They need root.
+//!
+//! The table's rows are measured on etcd, whose known behaviour shows that each fault has its intended effect.
+
+use std::num::{NonZeroU16, NonZeroU32};
+use std::path::Path;
+use std::process::Command;
+use std::time::Duration;
+
+use cairn_harness::{Binary, Process, Signal, poll, programs};
+use cairn_jepsen::report;
+use cairn_jepsen::scenario::{Case, CheckFile, HalfFailures, Mixed, Sample};
+
+use crate::support::{MACHINE, binary, passes};
+
+const TOOL: &str = env!("CARGO_BIN_EXE_cairn-jepsen");
+
+/// Runs each fault once for eight seconds, which is longer than the lease's TTL.
+async fn measure<const N: usize>(server: &Binary, faults: [Case; N]) -> [Sample; N] {
+    let [jobs, seconds] = [9, 8].map(|number| NonZeroU16::new(number).expect("the number is not zero"));
+    let runs = NonZeroU32::MIN;
+    let scenario = HalfFailures { runs, jobs, seconds, faults: faults.to_vec(), etcd: None, alone: true };
+    let directory = tempfile::tempdir().expect("a directory can be created");
+    let (table, failures) = scenario.measure(server, directory.path()).await.expect("the scenario can run");
+    assert!(failures.is_empty(), "{failures:?}");
+    println!("{table}");
+    faults.map(|case| table.samples(case, server.label())[0])
+}
+
+async fn the_faults_have_their_effect_on_etcd() {
+    let faults = [Case::CannotReceive, Case::LinkDown, Case::SlowDisk];
+    let [deaf, cut, slow] = measure(&Binary::etcd().expect("etcd runs"), faults).await;
+    // The followers still hear the leader, so their election timeout starts only when it has stepped down.
+    assert!(deaf.new_leader.is_none_or(|time| time > Duration::from_millis(1_700)), "{deaf:?}");
+    assert!(cut.gap > Duration::from_secs(7) && cut.lease_lost, "{cut:?}");
+    assert!(slow.latency.is_some_and(|latency| latency > Duration::from_millis(100)), "{slow:?}");
+}
+
+async fn cairn_replaces_a_failed_leader() {
+    for sample in measure(&binary(), [Case::Frozen, Case::Isolated, Case::HungDisk]).await {
+        assert!(sample.new_leader.is_some() && sample.latency.is_some(), "{sample:?}");
+    }
+}
+
+async fn mixed_faults_pass_and_leave_a_history_that_passes() {
+    let directory = tempfile::tempdir().expect("a directory can be created");
+    let (path, scenario) =
+        (directory.path().join("mixed.html"), Mixed { seconds: 8, seed: 1, flags: Vec::new() });
+    passes(report::record(scenario.run(&binary()), "mixed", &path).await);
+    let history = CheckFile { file: report::history_path(&path) }.read(&path).expect("the history is valid");
+    passes(report::record(async { CheckFile::run(history) }, "check", &path).await);
+}
+
+/// The three parts mostly wait, so they run at the same time.
+#[tokio::test(flavor = "multi_thread")]
+async fn half_failures_and_mixed_faults() {
+    let _shared = MACHINE.read().await;
+    tokio::join!(
+        the_faults_have_their_effect_on_etcd(),
+        cairn_replaces_a_failed_leader(),
+        mixed_faults_pass_and_leave_a_history_that_passes()
+    );
+}
+
+#[test]
+fn a_signal_leaves_no_process_and_an_interrupt_no_file() {
+    let _shared = MACHINE.blocking_read();
+    let server = binary().path;
+    for signal in [Signal::INT, Signal::KILL] {
+        let (directory, temporary) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let mut command = programs::command(TOOL);
+        command
+            .arg("mixed")
+            .env("CAIRN_BIN", &server)
+            .env("TMPDIR", temporary.path())
+            .current_dir(&directory);
+        let mut tool = Process::spawn(&mut command, &directory.path().join("log")).unwrap();
+        tool.wait_for("five members", |_| {
+            (processes_naming(temporary.path(), &server.to_string_lossy()) == 5).then_some(())
+        })
+        .unwrap();
+        assert!(
+            !std::fs::read_to_string("/proc/self/mounts")
+                .unwrap()
+                .contains(temporary.path().to_str().unwrap())
+        );
+        tool.signal(signal);
+        let status = tool.wait_exit().unwrap();
+        poll("the members to end", || (processes_naming(temporary.path(), "") == 0).then_some(())).unwrap();
+        if signal == Signal::INT {
+            assert!(status.code() == Some(1) && tool.log().contains("interrupted"), "{}", tool.log());
+            assert_eq!(temporary.path().read_dir().unwrap().count(), 0);
+            assert!(directory.path().join(report::default_path("mixed")).metadata().unwrap().len() > 0);
+        }
+    }
+}
+
+#[test]
+fn a_missing_privilege_or_program_is_named() {
+    let directory = tempfile::tempdir().unwrap();
+    let error = |command: &mut Command| {
+        let command = command.arg("half-failures").env("CAIRN_BIN", binary().path).current_dir(&directory);
+        programs::run(command).unwrap().into_result().unwrap_err()
+    };
+    let unprivileged = error(programs::command("setpriv").args(["--bounding-set=-sys_admin", TOOL]));
+    assert!(unprivileged.contains("needs root"), "{unprivileged}");
+    let without_programs = error(programs::command(TOOL).env("PATH", directory.path()));
+    assert!(without_programs.contains("Debian package iproute2"), "{without_programs}");
+}
+
+/// Counts the processes whose command line starts with `program` and contains `directory`.
+fn processes_naming(directory: &Path, program: &str) -> usize {
+    let processes = std::fs::read_dir("/proc").expect("/proc is mounted").flatten();
+    let lines = processes.filter_map(|process| std::fs::read_to_string(process.path().join("cmdline")).ok());
+    lines.filter(|line| line.contains(&*directory.to_string_lossy()) && line.starts_with(program)).count()
+}

@@ -18,7 +18,8 @@ const USES: &[(&str, &[&str])] = &[
     ("core", &[]),
     ("net", &["background", "client", "core"]),
     ("net/background", &[]),
-    ("net/client", &["core"]),
+    ("net/client", &["core", "x509"]),
+    ("net/x509", &[]),
     ("server", &["allocator", "background", "client", "core", "datadir", "net", "proxy"]),
     ("server/allocator", &[]),
     ("server/ctl", &["client", "core", "datadir"]),
@@ -254,7 +255,9 @@ fn versions_and_lints_are_set_by_the_workspace() {
     for package in packages() {
         let manifest = manifest(&package);
         // The workspace forbids `unsafe`, and a package cannot override that.
-        if !manifest.contains("[lints]\nworkspace = true") && package != "server/allocator" {
+        if !manifest.contains("[lints]\nworkspace = true")
+            && !["net/x509", "server/allocator"].contains(&&*package)
+        {
             broken.push(format!("{package} does not take the workspace's lints"));
         }
         let versions = manifest.lines().filter(|line| line.contains("version = \""));
@@ -345,9 +348,9 @@ fn the_core_depends_on_its_inputs_alone() {
 }
 
 #[test]
-fn unsafe_code_is_only_in_the_allocator() {
+fn unsafe_code_is_only_in_the_allocator_and_the_x509_bindings() {
     let mut found = Vec::new();
-    for (file, text) in all_sources() {
+    for (file, text) in all_sources().into_iter().filter(|(file, _)| file != "net/x509/src/lib.rs") {
         for (number, line) in code(&text).lines().enumerate() {
             if line.contains("unsafe(") || line.contains("unsafe {") || line.contains("allow(unsafe_code") {
                 found.push(format!("{file}:{}", number + 1));

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tonic::{Code, Status, transport};
 
 use crate::error::is_transport_failure;
+use crate::tls;
 
 /// The minimum interval between pings, as in grpc-go. Servers close a connection that pings too often, which
 /// would fail a slow defragmentation or snapshot.
@@ -87,9 +88,17 @@ impl Mode {
 
     /// Returns the status of a request whose connection failed.
     pub(super) fn transport_status(&self, error: transport::Error) -> Status {
-        match self {
-            Self::FailFast => Status::unavailable(format!("the member's connection was lost: {error}")),
-            Self::Waiting(_) => Status::from_error(Box::new(error)),
+        match (self, tls::alert(&error)) {
+            (Self::FailFast, alert) => {
+                let cause = alert.unwrap_or_else(|| error.to_string());
+                Status::unavailable(format!("the member's connection was lost: {cause}"))
+            }
+            (Self::Waiting(_), None) => Status::from_error(Box::new(error)),
+            (Self::Waiting(_), Some(alert)) => {
+                let mut status = Status::unknown(format!("transport error: {alert}"));
+                status.set_source(Arc::new(error));
+                status
+            }
         }
     }
 

@@ -12,9 +12,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustls::ServerConfig;
 use rustls::server::{ClientHello, NoServerSessionStorage, ResolvesServerCert, WebPkiClientVerifier};
 use rustls::sign::CertifiedKey;
+use rustls::{ConfigBuilder, ServerConfig, WantsVerifier};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -22,10 +22,11 @@ use tokio_rustls::server::TlsStream;
 use super::certificate::Certificate;
 use super::files::{Identity, identity, pair};
 use super::pending::Pending;
-use super::reject::{Fault, NOT_TLS, Rejection};
+use super::profile::Role;
+use super::reject::{NOT_TLS, Rejection};
 use super::reload::Reloaded;
-use super::verify::{ClientVerifier, Policy, Role, record, with_details, wrong_host};
-use super::{PeerCertificate, TlsError, TlsOptions};
+use super::verify::{ClientVerifier, Policy, record, with_details};
+use super::{PeerCertificate, TlsError, TlsOptions, address};
 use crate::prefixed::Prefixed;
 
 /// The first byte of a TLS handshake.
@@ -37,7 +38,7 @@ pub struct Acceptor(Arc<Shared>);
 
 #[derive(Debug)]
 struct Shared {
-    config: Arc<ServerConfig>,
+    builder: ConfigBuilder<ServerConfig, WantsVerifier>,
     identity: Arc<Reloaded<Identity>>,
     policy: Option<Arc<Policy>>,
     check_address: bool,
@@ -82,18 +83,7 @@ impl Acceptor {
         let builder = ServerConfig::builder_with_provider(options.provider())
             .with_protocol_versions(&options.versions())
             .map_err(|error| TlsError(format!("tls: {error}")))?;
-        let verifier = match &policy {
-            Some(policy) => Arc::new(ClientVerifier(policy.clone())),
-            None => WebPkiClientVerifier::no_client_auth(),
-        };
-        let resolver = Arc::new(CertificateResolver(identity.clone()));
-        let mut config = builder.with_client_cert_verifier(verifier).with_cert_resolver(resolver);
-        // A client that offers both protocols gets HTTP/2. Without ALPN, the first bytes decide.
-        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        config.session_storage = Arc::new(NoServerSessionStorage {});
-        config.send_tls13_tickets = 0;
-        let (config, pending) = (Arc::new(config), Arc::default());
-        Ok(Self(Arc::new(Shared { config, identity, policy, check_address, pending })))
+        Ok(Self(Arc::new(Shared { builder, identity, policy, check_address, pending: Arc::default() })))
     }
 
     /// Returns the current certificate and the trusted CAs, for the metrics. Also starts a reload, whose
@@ -130,6 +120,22 @@ impl Acceptor {
 }
 
 impl Shared {
+    /// Returns the configuration for one handshake. rustls takes the CAs' names from it, and those can change.
+    fn config(&self) -> Arc<ServerConfig> {
+        let verifier = match &self.policy {
+            Some(policy) => Arc::new(ClientVerifier::new(policy.clone())),
+            None => WebPkiClientVerifier::no_client_auth(),
+        };
+        let resolver = Arc::new(CertificateResolver(self.identity.clone()));
+        let mut config =
+            self.builder.clone().with_client_cert_verifier(verifier).with_cert_resolver(resolver);
+        // A client that offers both protocols gets HTTP/2. Without ALPN, the first bytes decide.
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Arc::new(config)
+    }
+
     async fn refresh(&self) {
         self.identity.refresh().await;
         if let Some(policy) = &self.policy {
@@ -149,7 +155,7 @@ impl Shared {
             return Ok(Accepted::Plain(stream));
         }
         self.refresh().await;
-        let accept = TlsAcceptor::from(self.config.clone()).accept(stream);
+        let accept = TlsAcceptor::from(self.config()).accept(stream);
         let (accepted, details) = with_details(accept).await;
         let stream = match accepted {
             Ok(stream) => stream,
@@ -158,7 +164,8 @@ impl Shared {
         let certificate = details.certificate;
         if let (true, Some(presented), Some(remote)) = (self.check_address, &certificate, remote) {
             let checked =
-                check_address(presented, remote.to_canonical(), look_up_name, look_up_address).await;
+                address::check(presented, remote.to_canonical(), address::addresses_of, address::names_of)
+                    .await;
             checked.map_err(|fault| Rejection {
                 certificate: Some(presented.clone()),
                 server_name: details.server_name,
@@ -172,45 +179,4 @@ impl Shared {
 /// Returns the rejection for a plain-text connection.
 pub fn plain_text() -> Rejection {
     Rejection::new(NOT_TLS)
-}
-
-/// Checks that a certificate is valid for the client's address: it lists the address, or one of its DNS names
-/// matches by forward or reverse lookup. A certificate without addresses and names is valid for any address.
-pub(super) async fn check_address(
-    certificate: &Certificate,
-    remote: IpAddr,
-    addresses_of: impl AsyncFn(&str) -> Vec<IpAddr>,
-    name_of: impl AsyncFn(IpAddr) -> Option<String>,
-) -> Result<(), Fault> {
-    let (names, addresses) = (&certificate.dns_names, &certificate.ip_addresses);
-    if addresses.contains(&remote) || (names.is_empty() && addresses.is_empty()) {
-        return Ok(());
-    }
-    if names.is_empty() {
-        return Err(wrong_host(certificate, &remote.to_string()));
-    }
-    for name in names.iter().filter(|name| !name.starts_with("*.")) {
-        if addresses_of(name).await.contains(&remote) {
-            return Ok(());
-        }
-    }
-    let host = name_of(remote).await.unwrap_or_default();
-    let host = host.trim_end_matches('.');
-    // As in etcd, `*` matches any number of labels here.
-    let fits = |name: &String| name.strip_prefix('*').map_or(name == host, |suffix| host.ends_with(suffix));
-    if names.iter().any(fits) {
-        return Ok(());
-    }
-    let names: Vec<String> = names.iter().map(|name| format!("{name:?}")).collect();
-    let text = format!("tls: \"{remote}\" does not match any of DNSNames [{}]", names.join(" "));
-    Err(Fault::WrongHost(text))
-}
-
-async fn look_up_name(name: &str) -> Vec<IpAddr> {
-    let found = tokio::net::lookup_host((name, 0)).await;
-    found.map(|found| found.map(|found| found.ip().to_canonical()).collect()).unwrap_or_default()
-}
-
-async fn look_up_address(address: IpAddr) -> Option<String> {
-    tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&address).ok()).await.ok().flatten()
 }

@@ -9,11 +9,7 @@ use rustls::pki_types::CertificateDer;
 use x509_parser::asn1_rs::Tag;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{ASN1Time, AttributeTypeAndValue, FromDer, X509Certificate};
-
-// The object identifiers of the extended key usages.
-pub(super) const ANY_USAGE: &str = "2.5.29.37.0";
-pub(super) const SERVER_AUTH: &str = "1.3.6.1.5.5.7.3.1";
-pub(super) const CLIENT_AUTH: &str = "1.3.6.1.5.5.7.3.2";
+use x509_parser::public_key::PublicKey;
 
 const SECONDS_A_DAY: i64 = 24 * 60 * 60;
 
@@ -38,8 +34,12 @@ pub struct Certificate {
     pub(super) issuer: Vec<u8>,
     /// The DER-encoded subject.
     pub(super) subject_der: Vec<u8>,
-    /// The extended key usages, as object identifiers; empty means unrestricted.
-    pub(super) usages: Vec<String>,
+    /// The DER-encoded subject public key info.
+    pub(super) public_key: Vec<u8>,
+    /// The size of the key, if it is an RSA key.
+    pub(super) rsa_bits: Option<usize>,
+    /// Whether the basic constraints mark the certificate as a CA.
+    pub(super) is_ca: bool,
 }
 
 impl Certificate {
@@ -67,7 +67,9 @@ impl Certificate {
             not_after: parsed.validity().not_after.timestamp(),
             issuer: parsed.issuer().as_raw().to_vec(),
             subject_der: parsed.subject().as_raw().to_vec(),
-            usages: usages(&parsed),
+            public_key: parsed.public_key().raw.to_vec(),
+            rsa_bits: rsa_bits(&parsed),
+            is_ca: parsed.is_ca(),
         })
     }
 
@@ -81,15 +83,24 @@ impl Certificate {
         if let Ok(address) = host.parse::<IpAddr>() {
             return self.ip_addresses.contains(&address.to_canonical());
         }
-        let host = host.trim_end_matches('.');
+        let relative = host.strip_suffix('.').unwrap_or(host);
+        let parent = relative.split_once('.').map(|(_, parent)| parent);
         self.dns_names.iter().any(|name| {
-            name.eq_ignore_ascii_case(host)
-                || name.strip_prefix("*.").is_some_and(|suffix| {
-                    host.split_once('.')
-                        .is_some_and(|(label, rest)| !label.is_empty() && rest.eq_ignore_ascii_case(suffix))
-                })
+            let is_wildcard_match = || {
+                name.strip_prefix("*.")
+                    .zip(parent)
+                    .is_some_and(|(name, parent)| name.eq_ignore_ascii_case(parent))
+            };
+            // A host with unusual characters matches only literally.
+            (!relative.is_empty() && name.eq_ignore_ascii_case(host))
+                || (is_host_name(relative) && (name.eq_ignore_ascii_case(relative) || is_wildcard_match()))
         })
     }
+}
+
+fn is_host_name(name: &str) -> bool {
+    let is_allowed = |c: char| c.is_ascii_alphanumeric() || c == '-' || c == '_';
+    name.split('.').all(|label| !label.is_empty() && !label.starts_with('-') && label.chars().all(is_allowed))
 }
 
 /// Decodes the string types that Go decodes.
@@ -105,27 +116,16 @@ fn text(attribute: &AttributeTypeAndValue<'_>) -> Option<String> {
     }
 }
 
-fn usages(parsed: &X509Certificate<'_>) -> Vec<String> {
-    let Ok(Some(usage)) = parsed.extended_key_usage() else { return Vec::new() };
-    let usage = usage.value;
-    let mut found: Vec<String> = usage.other.iter().map(|other| other.to_id_string()).collect();
-    for (set, name) in
-        [(usage.any, ANY_USAGE), (usage.server_auth, SERVER_AUTH), (usage.client_auth, CLIENT_AUTH)]
-    {
-        if set {
-            found.push(name.to_owned());
-        }
-    }
-    if found.is_empty() {
-        // The usage is restricted to purposes other than TLS, so the list must not be empty.
-        found.push(String::new());
-    }
-    found
+/// Returns the size of the certificate's key, if it is an RSA key.
+pub(super) fn rsa_bits(certificate: &X509Certificate<'_>) -> Option<usize> {
+    let Ok(PublicKey::RSA(key)) = certificate.public_key().parsed() else { return None };
+    let start = key.modulus.iter().position(|byte| *byte != 0)?;
+    Some((key.modulus.len() - start) * 8 - key.modulus[start].leading_zeros() as usize)
 }
 
 fn address(bytes: &[u8]) -> Option<IpAddr> {
     let four = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    four.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+    four.or_else(|_| <[u8; 16]>::try_from(bytes).map(|bytes| IpAddr::from(bytes).to_canonical())).ok()
 }
 
 /// Formats a big-endian number like Go's `%x`.

@@ -9,13 +9,14 @@ use rustls::pki_types::ServerName;
 use rustls::sign::CertifiedKey;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 
 use super::certificate::Certificate;
 use super::files::{Identity, identity, pair};
+use super::profile::Role;
 use super::reject::Rejection;
 use super::reload::Reloaded;
-use super::verify::{Policy, Role, ServerVerifier, with_details};
+use super::stream::ClientStream;
+use super::verify::{Policy, ServerVerifier, with_details};
 use super::{TlsError, TlsOptions};
 
 /// The application protocol to negotiate.
@@ -104,7 +105,7 @@ impl Connector {
         host: &str,
         protocol: Protocol,
         stream: S,
-    ) -> Result<TlsStream<S>, Rejection>
+    ) -> Result<ClientStream<S>, Rejection>
     where
         S: AsyncRead + AsyncWrite + Unpin,
     {
@@ -119,6 +120,6 @@ impl Connector {
         let config = if protocol == Protocol::Http2 { &self.0.http2 } else { &self.0.http1 };
         let (connected, details) =
             with_details(TlsConnector::from(config.clone()).connect(name, stream)).await;
-        connected.map_err(|error| details.reject("", &error))
+        connected.map(ClientStream).map_err(|error| details.reject("", &error))
     }
 }

@@ -9,13 +9,18 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::pki_types::pem::{PemObject, SectionKind};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, TrustAnchor};
-use rustls::sign::CertifiedKey;
+use rustls::DistinguishedName;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::sign::{CertifiedKey, SigningKey};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 use super::TlsError;
 use super::certificate::{Certificate, hexadecimal};
+use super::profile::check_key_size;
+
+/// The limit for the CAs' names in a certificate request. Java refuses handshake messages above 32 KiB.
+const HINTS_BYTES_MAX: usize = 30 << 10;
 
 /// A certificate with its key.
 #[derive(Debug)]
@@ -27,11 +32,10 @@ pub(super) struct Identity {
 /// The trusted CAs.
 #[derive(Debug, Default)]
 pub(super) struct TrustStore {
-    pub(super) anchors: Vec<TrustAnchor<'static>>,
-    /// The certificates of `anchors`, in the same order.
-    pub(super) certificates: Vec<Certificate>,
-    /// All certificates in the bundle. A certificate that is listed here is trusted without a chain.
-    pub(super) listed: Vec<CertificateDer<'static>>,
+    /// The certificates in the bundle. Each is a trust anchor, and needs no chain itself.
+    pub(super) trusted: Vec<(CertificateDer<'static>, Certificate)>,
+    /// The issuers that a server names, so that a client with several certificates can choose.
+    pub(super) hints: Vec<DistinguishedName>,
 }
 
 /// The revoked certificates, by issuer.
@@ -52,22 +56,24 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     })
 }
 
-/// Returns the PEM blocks of a file.
-fn sections(bytes: &[u8]) -> Vec<(SectionKind, Vec<u8>)> {
+/// Returns the contents of the PEM blocks whose label is wanted. As in Go, a damaged block is skipped.
+fn blocks(bytes: &[u8], is_wanted: impl Fn(&str) -> bool) -> Vec<Vec<u8>> {
     let text = String::from_utf8_lossy(bytes);
-    let text: Vec<&str> = text.trim_start_matches('\u{feff}').lines().map(str::trim).collect();
-    // Parsing stops at a damaged block; the caller then reports the block as missing.
-    <(SectionKind, Vec<u8>)>::pem_slice_iter(text.join("\n").as_bytes()).map_while(Result::ok).collect()
-}
-
-fn certificates(bytes: &[u8]) -> Vec<CertificateDer<'static>> {
-    let blocks = sections(bytes).into_iter();
-    blocks.filter(|(kind, _)| *kind == SectionKind::Certificate).map(|(_, der)| der.into()).collect()
+    let lines: Vec<&str> = text.trim_start_matches('\u{feff}').split(['\r', '\n']).map(str::trim).collect();
+    let decode = |block: &str| {
+        let (label, rest) = block.split_once("-----")?;
+        let (base64, _) = rest.split_once("\n-----END ").filter(|_| is_wanted(label))?;
+        // The decoder knows only some labels.
+        let block = format!("-----BEGIN CERTIFICATE-----{base64}\n-----END CERTIFICATE-----\n");
+        CertificateDer::from_pem_slice(block.as_bytes()).ok().map(|der| der.to_vec())
+    };
+    format!("\n{}", lines.join("\n")).split("\n-----BEGIN ").skip(1).filter_map(decode).collect()
 }
 
 /// Reads a certificate chain and its key, which may be in the same file.
 pub(super) fn identity(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
-    let chain = certificates(&read(cert)?);
+    let chain = blocks(&read(cert)?, |label| label == "CERTIFICATE");
+    let chain: Vec<_> = chain.into_iter().map(CertificateDer::from).collect();
     let found = read(key)?;
     let Some(leaf) = chain.first() else {
         let text = "tls: failed to find any PEM data in certificate input";
@@ -75,8 +81,10 @@ pub(super) fn identity(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
     };
     let unreadable = || TlsError(format!("x509: malformed certificate ({})", cert.display()));
     let certificate = Certificate::parse(leaf).ok_or_else(unreadable)?;
-    let key_der = sections(&found).into_iter().find_map(|(kind, der)| PrivateKeyDer::from_pem(kind, der));
-    let key_der = key_der.ok_or_else(|| {
+    check_key_size(certificate.rsa_bits)
+        .map_err(|fault| TlsError(format!("{fault} ({})", cert.display())))?;
+    let keys = blocks(&found, |label| label.ends_with("PRIVATE KEY") && !label.starts_with("ENCRYPTED"));
+    let key_der = keys.first().ok_or_else(|| {
         let text = String::from_utf8_lossy(&found);
         let why = if text.contains("ENCRYPTED") {
             "tls: the private key is encrypted; decrypt it first, e.g. with `openssl pkey`"
@@ -85,51 +93,66 @@ pub(super) fn identity(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
         };
         TlsError(format!("{why} ({})", key.display()))
     })?;
-    let certified = CertifiedKey::from_der(chain, key_der, &super::suites::provider());
-    let certified = certified.map_err(|error| {
-        let why = match error {
-            rustls::Error::InconsistentKeys(_) => "tls: private key does not match public key".to_owned(),
-            other => format!("tls: failed to parse private key: {other}"),
-        };
-        TlsError(format!("{why} ({}, {})", cert.display(), key.display()))
+    let failed = |why: &str| TlsError(format!("tls: {why} ({}, {})", cert.display(), key.display()));
+    let signing_key = signing_key(key_der).ok_or_else(|| {
+        failed("failed to parse private key: it must be RSA with 2048 to 8192 bits, P-256, P-384, P-521 or Ed25519")
     })?;
-    Ok(Identity { key: Arc::new(certified), certificate })
+    // rustls has this check too, but it rejects certificates of version 1.
+    if signing_key.public_key().is_some_and(|public| *public != *certificate.public_key) {
+        return Err(failed("private key does not match public key"));
+    }
+    Ok(Identity { key: Arc::new(CertifiedKey::new(chain, signing_key)), certificate })
+}
+
+/// Parses a private key. As in Go, its label does not decide the format.
+fn signing_key(der: &[u8]) -> Option<Arc<dyn SigningKey>> {
+    let formats = [
+        PrivateKeyDer::Pkcs8(der.to_vec().into()),
+        PrivateKeyDer::Pkcs1(der.to_vec().into()),
+        PrivateKeyDer::Sec1(der.to_vec().into()),
+    ];
+    formats.into_iter().find_map(|key| super::suites::provider().key_provider.load_private_key(key).ok())
 }
 
 /// Reads a CA bundle.
 pub(super) fn trust_store(path: &Path) -> Result<TrustStore, TlsError> {
-    let listed = certificates(&read(path)?);
+    // OpenSSL's trusted certificates may carry restrictions that would be lost.
+    let listed = blocks(&read(path)?, |label| matches!(label, "CERTIFICATE" | "X509 CERTIFICATE"));
     if listed.is_empty() {
         return Err(TlsError(format!("no CA certificate in {}", path.display())));
     }
-    Ok(build_trust_store(listed))
+    let trusted = parse_all(listed.into_iter().map(CertificateDer::from));
+    let mut names = BTreeSet::new();
+    for (_, certificate) in &trusted {
+        names.insert(&certificate.subject_der);
+        // A client whose own certificate is in the bundle looks for the issuer of that certificate.
+        if !certificate.is_ca {
+            names.insert(&certificate.issuer);
+        }
+    }
+    // Without hints, a client may send any certificate.
+    if names.iter().map(|name| name.len() + 2).sum::<usize>() > HINTS_BYTES_MAX {
+        names.clear();
+    }
+    let hints = names.into_iter().map(|name| name.clone().into()).collect();
+    Ok(TrustStore { trusted, hints })
 }
 
 /// Loads the system's CAs. An empty store is not an error, but then every certificate is rejected.
 pub(super) fn system_trust_store() -> TrustStore {
-    build_trust_store(rustls_native_certs::load_native_certs().certs)
+    TrustStore { trusted: parse_all(rustls_native_certs::load_native_certs().certs), hints: Vec::new() }
 }
 
-fn build_trust_store(listed: Vec<CertificateDer<'static>>) -> TrustStore {
-    let mut found = TrustStore::default();
-    for der in &listed {
-        if let (Ok(anchor), Some(certificate)) =
-            (webpki::anchor_from_trusted_cert(der), Certificate::parse(der))
-        {
-            found.anchors.push(anchor.to_owned());
-            found.certificates.push(certificate);
-        }
-    }
-    found.listed = listed;
-    found
+fn parse_all(
+    listed: impl IntoIterator<Item = CertificateDer<'static>>,
+) -> Vec<(CertificateDer<'static>, Certificate)> {
+    listed.into_iter().filter_map(|der| Certificate::parse(&der).map(|parsed| (der, parsed))).collect()
 }
 
 /// Reads revocation lists: one in DER, or any number in PEM.
 pub(super) fn revocations(path: &Path) -> Result<Revocations, TlsError> {
     let bytes = read(path)?;
-    let blocks = sections(&bytes).into_iter();
-    let mut encoded: Vec<Vec<u8>> =
-        blocks.filter(|(kind, _)| *kind == SectionKind::Crl).map(|(_, der)| der).collect();
+    let mut encoded = blocks(&bytes, |label| label == "X509 CRL");
     if encoded.is_empty() {
         encoded.push(bytes);
     }

@@ -15,14 +15,20 @@
 //! were checked when the connection was established.
 
 mod accept;
+mod address;
 mod certificate;
 mod connect;
+mod constraints;
+mod der;
 mod files;
-mod issued;
+mod p521;
+mod path;
 mod pending;
+mod profile;
 mod reject;
 mod reload;
 mod self_signed;
+mod stream;
 mod suites;
 #[cfg(test)]
 mod tests;
@@ -37,6 +43,7 @@ pub use connect::Connector;
 pub(crate) use connect::Protocol;
 pub use reject::Rejection;
 pub use self_signed::create as create_self_signed;
+pub(crate) use stream::alert;
 pub use suites::Version;
 
 /// A verified client certificate. Clones are cheap.

@@ -87,6 +87,7 @@ pub(super) enum Fault {
     Revoked { serial: String },
     WrongHost(String),
     NotAllowed(String),
+    NameNotAllowed(String),
     Other(String),
 }
 
@@ -104,6 +105,12 @@ impl fmt::Display for Fault {
             Self::WrongUsage => f.write_str("x509: certificate specifies an incompatible key usage"),
             Self::UnknownIssuer => f.write_str("x509: certificate signed by unknown authority"),
             Self::Revoked { serial } => write!(f, "transport: certificate serial {serial} revoked"),
+            Self::NameNotAllowed(text) => {
+                write!(
+                    f,
+                    "x509: a root or intermediate certificate is not authorized to sign for this name: {text}"
+                )
+            }
             Self::WrongHost(text) | Self::NotAllowed(text) | Self::Other(text) => f.write_str(text),
         }
     }
@@ -112,6 +119,11 @@ impl fmt::Display for Fault {
 impl std::error::Error for Fault {}
 
 impl Fault {
+    /// Creates a fault with the prefix of Go's certificate errors.
+    pub(super) fn x509(text: impl fmt::Display) -> Self {
+        Self::Other(format!("x509: {text}"))
+    }
+
     /// Returns the error that makes rustls send the matching alert.
     pub(super) fn alert(&self) -> Error {
         Error::InvalidCertificate(match self {
@@ -121,13 +133,31 @@ impl Fault {
             Self::WrongUsage => CertificateError::InvalidPurpose,
             Self::UnknownIssuer => CertificateError::UnknownIssuer,
             Self::Revoked { .. } => CertificateError::Revoked,
-            Self::WrongHost(_) => CertificateError::NotValidForName,
+            Self::WrongHost(_) | Self::NameNotAllowed(_) => CertificateError::NotValidForName,
             Self::NotAllowed(_) => CertificateError::ApplicationVerificationFailure,
             Self::Other(text) => {
                 CertificateError::Other(rustls::OtherError(Arc::new(io::Error::other(text.clone()))))
             }
         })
     }
+}
+
+/// Returns Go's message for a certificate that is not valid for a host.
+pub(super) fn wrong_host(certificate: &Certificate, host: &str) -> Fault {
+    let addresses: Vec<String> = certificate.ip_addresses.iter().map(ToString::to_string).collect();
+    Fault::WrongHost(if host.parse::<std::net::IpAddr>().is_ok() {
+        if addresses.is_empty() {
+            format!("x509: cannot validate certificate for {host} because it doesn't contain any IP SANs")
+        } else {
+            format!("x509: certificate is valid for {}, not {host}", addresses.join(", "))
+        }
+    } else if certificate.dns_names.is_empty() && addresses.is_empty() && certificate.common_name == host {
+        "x509: certificate relies on legacy Common Name field, use SANs instead".to_owned()
+    } else if certificate.dns_names.is_empty() {
+        format!("x509: certificate is not valid for any names, but wanted to match {host}")
+    } else {
+        format!("x509: certificate is valid for {}, not {host}", certificate.dns_names.join(", "))
+    })
 }
 
 /// Describes a handshake error that no certificate caused.
@@ -141,7 +171,7 @@ pub(super) fn reason(error: &io::Error) -> String {
     match tls {
         Error::NoCertificatesPresented => "tls: client didn't provide a certificate".to_owned(),
         Error::InvalidMessage(InvalidMessage::InvalidContentType) => NOT_TLS.to_owned(),
-        Error::AlertReceived(alert) => format!("remote error: tls: {}", alert_text(*alert)),
+        Error::AlertReceived(alert) => format!("{REMOTE_ERROR}{}", alert_text(*alert)),
         Error::PeerIncompatible(PeerIncompatible::NoCipherSuitesInCommon) => {
             "tls: no cipher suite supported by both client and server".to_owned()
         }
@@ -155,6 +185,9 @@ pub(super) fn reason(error: &io::Error) -> String {
         other => format!("tls: {other}"),
     }
 }
+
+/// The prefix of an alert's description.
+pub(super) const REMOTE_ERROR: &str = "remote error: tls: ";
 
 /// The error for plain text on a TLS port.
 pub(super) const NOT_TLS: &str = "tls: first record does not look like a TLS handshake";

@@ -1,10 +1,12 @@
 //! Maps etcd's flags for TLS versions and cipher suites, which use Go's names, to rustls.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, LazyLock};
 
-use rustls::crypto::{CryptoProvider, aws_lc_rs};
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::aws_lc_rs::{self, kx_group};
 use rustls::{CipherSuite, SupportedCipherSuite, SupportedProtocolVersion};
 
+use super::p521::P521;
 use super::{TlsError, TlsOptions};
 
 /// A TLS version.
@@ -73,10 +75,14 @@ const NOT_OFFERED: [&str; 18] = [
 const ALWAYS_ON: [&str; 3] =
     ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
 
-/// Returns the default crypto provider with all its algorithms, including P-521 keys.
+/// Returns the default crypto provider, with the key exchange groups that Go offers in addition.
 pub(super) fn provider() -> Arc<CryptoProvider> {
-    static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
-    PROVIDER.get_or_init(|| Arc::new(aws_lc_rs::default_provider())).clone()
+    static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
+        let mut provider = aws_lc_rs::default_provider();
+        provider.kx_groups.extend([&P521, kx_group::SECP256R1MLKEM768, kx_group::SECP384R1MLKEM1024]);
+        Arc::new(provider)
+    });
+    PROVIDER.clone()
 }
 
 impl TlsOptions {

@@ -148,6 +148,57 @@ async fn both_sides_verify_each_other() {
     assert!(handshake(&late, &Connector::open(&trusting).unwrap(), "127.0.0.1").await.0.is_ok());
 }
 
+/// Anybody can copy a certificate, so the handshake must prove possession of its key.
+#[tokio::test]
+async fn a_certificate_without_its_key_is_rejected() {
+    let directory = tempfile::tempdir().unwrap();
+    let ca = TestCa::new("ca");
+    let [server, thief] =
+        ["server", "thief"].map(|name| ca.options(directory.path(), name, &["127.0.0.1"], 9));
+    let [own, other] = [&server, &thief].map(|options| {
+        files::identity(options.cert_file.as_ref().unwrap(), options.key_file.as_ref().unwrap()).unwrap().key
+    });
+    let acceptor = Acceptor::open(&server, false).unwrap();
+    for version in rustls::ALL_VERSIONS {
+        for (key, is_accepted) in [(&own.key, true), (&other.key, false)] {
+            let presented = rustls::sign::CertifiedKey::new(own.cert.clone(), key.clone());
+            let config = rustls::ClientConfig::builder_with_provider(suites::provider())
+                .with_protocol_versions(&[version])
+                .unwrap()
+                .dangerous()
+                .with_custom_certificate_verifier(Arc::new(verify::ServerVerifier(None)))
+                .with_client_cert_resolver(Arc::new(rustls::sign::SingleCertAndKey::from(presented)));
+            let (near, far) = tokio::io::duplex(1 << 16);
+            let client = tokio_rustls::TlsConnector::from(Arc::new(config));
+            let client = client.connect("127.0.0.1".try_into().unwrap(), near);
+            let (accepted, _connected) = tokio::join!(acceptor.accept(far, None, LIMIT, 9), client);
+            assert_eq!(accepted.is_ok(), is_accepted, "{version:?}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_write_after_a_rejection_fails_with_the_alert() {
+    let directory = tempfile::tempdir().unwrap();
+    let options = TestCa::new("ca").options(directory.path(), "server", &["127.0.0.1"], 9);
+    let acceptor = Acceptor::open(&options, false).unwrap();
+    let anonymous = Connector::open(&TlsOptions { cert_file: None, key_file: None, ..options }).unwrap();
+    let (near, far) = tokio::io::duplex(1 << 16);
+    let (_, stream) =
+        tokio::join!(serve(&acceptor, far), anonymous.connect("127.0.0.1", Protocol::Http2, near));
+    let error = stream.unwrap().write_all(b"hello").await.unwrap_err();
+    assert_eq!(alert(&error).as_deref(), Some("remote error: tls: certificate required"));
+}
+
+#[test]
+fn a_damaged_block_does_not_hide_the_rest_of_a_bundle() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let [first, second] = ["first", "second"].map(|name| TestCa::new(name).pem);
+    std::fs::write(&file, format!("{}\n{}{second}", &first[..99], first.replacen('M', "?", 1))).unwrap();
+    let trusted = files::trust_store(file.path()).unwrap().trusted;
+    assert_eq!(trusted.iter().map(|(_, ca)| &ca.common_name).collect::<Vec<_>>(), ["second"]);
+}
+
 #[tokio::test]
 async fn only_listed_names_are_allowed() {
     let directory = tempfile::tempdir().unwrap();
@@ -271,7 +322,7 @@ async fn a_peer_certificate_must_match_the_remote_address() {
     };
     let remote = IpAddr::from([10, 0, 0, 1]);
     let forward = async |name: &str| if name == "m1" { vec![remote] } else { Vec::new() };
-    let reverse = async |_| Some("m1.etcd.svc.local.".to_owned());
+    let reverse = async |_| vec!["m1.clients.example.".to_owned(), "m1.etcd.svc.local.".to_owned()];
     for (hosts, error) in [
         (&[][..], None),
         (&["10.0.0.1"], None),
@@ -280,9 +331,10 @@ async fn a_peer_certificate_must_match_the_remote_address() {
         (&["*.etcd.svc.local"], None),
         (&["*.local"], None),
         (&["m1.etcd.svc.local"], None),
+        (&["*"], Some("tls: \"10.0.0.1\" does not match any of DNSNames [\"*\"]")),
         (&["m2", "*.other"], Some("tls: \"10.0.0.1\" does not match any of DNSNames [\"m2\" \"*.other\"]")),
     ] {
-        let found = accept::check_address(&certificate(hosts), remote, forward, reverse).await;
+        let found = address::check(&certificate(hosts), remote, forward, reverse).await;
         assert_eq!(found.err().map(|fault| fault.to_string()).as_deref(), error, "{hosts:?}");
     }
 }

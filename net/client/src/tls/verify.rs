@@ -1,10 +1,8 @@
 //! Verifies the remote side's certificate: chain, dates, usage, revocation and allowed names. The same rules
 //! apply to clients and servers.
 //!
-//! `webpki` builds the paths. Three rules come from Go, because etcd's users rely on them:
-//! - An expired CA validates no certificate.
-//! - A certificate that is itself in the CA bundle needs no chain.
-//! - A revocation list whose issuer is not in the bundle applies to all certificates.
+//! `path` verifies the chain. As in etcd, revocation lists are not verified, and apply to every certificate that was
+//! sent. Unlike in etcd, a list whose issuer is in the bundle applies only to that issuer's certificates.
 //!
 //! All connections share the verifiers, so details of a single handshake are stored in the task-local
 //! [`DETAILS`].
@@ -13,18 +11,18 @@ use std::cell::RefCell;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::crypto::verify_tls13_signature_with_raw_key;
+use rustls::pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
-use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, KeyUsage};
+use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use webpki::RawPublicKeyEntity;
 
-use super::certificate::{ANY_USAGE, CLIENT_AUTH, Certificate, SERVER_AUTH};
+use super::certificate::Certificate;
 use super::files::{Revocations, TrustStore, revocations, system_trust_store, trust_store};
-use super::issued::is_issued_by;
-use super::reject::{Fault, Rejection};
+use super::profile::{Role, check_key_size};
+use super::reject::{Fault, Rejection, wrong_host};
 use super::reload::Reloaded;
-use super::{TlsError, TlsOptions};
+use super::{TlsError, TlsOptions, path};
 
 tokio::task_local! {
     /// The details of the current task's handshake.
@@ -67,35 +65,6 @@ pub(super) fn record(what: impl FnOnce(&mut Details)) {
     let _ = DETAILS.try_with(|details| what(&mut details.borrow_mut()));
 }
 
-/// The role of the remote side.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
-    Client,
-    Server,
-}
-
-impl Role {
-    fn usage(self) -> &'static str {
-        if self == Self::Client { CLIENT_AUTH } else { SERVER_AUTH }
-    }
-}
-
-impl ExtendedKeyUsageValidator for Role {
-    fn validate(&self, purposes: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
-        let mut present = Vec::new();
-        for purpose in purposes {
-            present.push(purpose?.to_decoded_oid());
-        }
-        let text = |oid: &Vec<usize>| oid.iter().map(ToString::to_string).collect::<Vec<_>>().join(".");
-        if present.is_empty() || present.iter().map(text).any(|oid| oid == ANY_USAGE || oid == self.usage()) {
-            return Ok(());
-        }
-        let required = if *self == Self::Client { KeyUsage::client_auth() } else { KeyUsage::server_auth() };
-        let context = webpki::RequiredEkuNotFoundContext { required, present };
-        Err(webpki::Error::RequiredEkuNotFoundContext(context))
-    }
-}
-
 /// The rules that the remote side's certificate must satisfy.
 #[derive(Debug)]
 pub(super) struct Policy {
@@ -135,7 +104,7 @@ impl Policy {
 
     /// Returns the trusted CA certificates.
     pub(super) fn cas(&self) -> Vec<Certificate> {
-        self.trust_store.current().certificates.clone()
+        self.trust_store.current().trusted.iter().map(|(_, ca)| ca.clone()).collect()
     }
 
     fn check(
@@ -143,12 +112,12 @@ impl Policy {
         leaf: &CertificateDer<'_>,
         chain: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<(), Fault> {
+    ) -> Result<Arc<Certificate>, Fault> {
         let certificate = Certificate::parse(leaf).ok_or(Fault::Malformed)?;
         let certificate = Arc::new(certificate);
         record(|details| details.certificate = Some(certificate.clone()));
         let trust_store = self.trust_store.current();
-        self.check_chain(leaf, chain, &certificate, &trust_store, now)?;
+        path::verify(leaf, chain, &trust_store, self.role, i64::try_from(now.as_secs()).unwrap_or(i64::MAX))?;
         if let Some(revocations) = &self.revocations {
             let revocations = revocations.current();
             check_revoked(&certificate, &trust_store, &revocations)?;
@@ -156,54 +125,7 @@ impl Policy {
                 check_revoked(&issuer, &trust_store, &revocations)?;
             }
         }
-        self.check_allowed(&certificate)
-    }
-
-    fn check_chain(
-        &self,
-        leaf: &CertificateDer<'_>,
-        chain: &[CertificateDer<'_>],
-        certificate: &Certificate,
-        trust_store: &TrustStore,
-        now: UnixTime,
-    ) -> Result<(), Fault> {
-        let seconds = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-        if trust_store.listed.contains(leaf) {
-            return check_listed(certificate, self.role, seconds);
-        }
-        let parsed = EndEntityCert::try_from(leaf).map_err(|error| fault(&error))?;
-        let in_time = |path: &webpki::VerifiedPath<'_>| {
-            let at = trust_store.anchors.iter().position(|anchor| std::ptr::eq(anchor, path.anchor()));
-            match at.map(|at| &trust_store.certificates[at]) {
-                Some(ca) if seconds > ca.not_after => Err(webpki::Error::CertExpired {
-                    time: now,
-                    not_after: UnixTime::since_unix_epoch(std::time::Duration::from_secs(
-                        u64::try_from(ca.not_after).unwrap_or_default(),
-                    )),
-                }),
-                _ => Ok(()),
-            }
-        };
-        let algorithms = super::suites::provider().signature_verification_algorithms.all;
-        let verified = parsed.verify_for_usage(
-            algorithms,
-            &trust_store.anchors,
-            chain,
-            now,
-            self.role,
-            None,
-            Some(&in_time),
-        );
-        match verified {
-            Ok(_) => Ok(()),
-            Err(webpki::Error::CaUsedAsEndEntity) => {
-                if trust_store.listed.iter().any(|ca| is_issued_by(leaf, ca, seconds)) {
-                    return check_listed(certificate, self.role, seconds);
-                }
-                Err(Fault::UnknownIssuer)
-            }
-            Err(error) => Err(fault(&error)),
-        }
+        self.check_allowed(&certificate).map(|()| certificate)
     }
 
     fn check_allowed(&self, certificate: &Certificate) -> Result<(), Fault> {
@@ -220,53 +142,20 @@ impl Policy {
     }
 }
 
-/// Checks the dates and usage of a certificate that needs no chain: it is in the bundle, or its signature was
-/// already verified.
-fn check_listed(certificate: &Certificate, role: Role, now: i64) -> Result<(), Fault> {
-    if now > certificate.not_after {
-        return Err(Fault::Expired { now, not_after: certificate.not_after });
-    }
-    if now < certificate.not_before {
-        return Err(Fault::NotYetValid { now, not_before: certificate.not_before });
-    }
-    let usages = &certificate.usages;
-    if usages.is_empty() || usages.iter().any(|usage| usage == ANY_USAGE || usage == role.usage()) {
-        return Ok(());
-    }
-    Err(Fault::WrongUsage)
-}
-
 fn check_revoked(
     certificate: &Certificate,
     trust_store: &TrustStore,
     revocations: &Revocations,
 ) -> Result<(), Fault> {
-    let is_known = |issuer: &Vec<u8>| trust_store.certificates.iter().any(|ca| ca.subject_der == *issuer);
+    let is_known = |issuer: &Vec<u8>| trust_store.trusted.iter().any(|(_, ca)| ca.subject_der == *issuer);
     let revoked = revocations.lists.iter().any(|(issuer, serials)| {
         serials.contains(&certificate.serial) && (*issuer == certificate.issuer || !is_known(issuer))
     });
     if revoked { Err(Fault::Revoked { serial: certificate.serial.clone() }) } else { Ok(()) }
 }
 
-fn fault(error: &webpki::Error) -> Fault {
-    use webpki::Error as E;
-    let seconds = |time: &UnixTime| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
-    match error {
-        E::CertExpired { time, not_after } => {
-            Fault::Expired { now: seconds(time), not_after: seconds(not_after) }
-        }
-        E::CertNotValidYet { time, not_before } => {
-            Fault::NotYetValid { now: seconds(time), not_before: seconds(not_before) }
-        }
-        E::RequiredEkuNotFoundContext(_) | E::EmptyEkuExtension => Fault::WrongUsage,
-        E::UnknownIssuer | E::InvalidSignatureForPublicKey | E::CaUsedAsEndEntity => Fault::UnknownIssuer,
-        E::BadDer | E::BadDerTime | E::MalformedExtensions | E::TrailingData(_) => Fault::Malformed,
-        other => Fault::Other(format!("x509: {other:?}")),
-    }
-}
-
 /// Records a fault for the log and converts it to a rustls error.
-fn report(result: Result<(), Fault>) -> Result<(), Error> {
+fn report<T>(result: Result<T, Fault>) -> Result<T, Error> {
     result.map_err(|fault| {
         let alert = fault.alert();
         record(|details| details.fault = Some(fault));
@@ -274,20 +163,27 @@ fn report(result: Result<(), Fault>) -> Result<(), Error> {
     })
 }
 
-/// Returns Go's message for a certificate that is not valid for a host.
-pub(super) fn wrong_host(certificate: &Certificate, host: &str) -> Fault {
-    let addresses: Vec<String> = certificate.ip_addresses.iter().map(ToString::to_string).collect();
-    Fault::WrongHost(if host.parse::<std::net::IpAddr>().is_ok() {
-        if addresses.is_empty() {
-            format!("x509: cannot validate certificate for {host} because it doesn't contain any IP SANs")
-        } else {
-            format!("x509: certificate is valid for {}, not {host}", addresses.join(", "))
-        }
-    } else if certificate.dns_names.is_empty() {
-        format!("x509: certificate is not valid for any names, but wanted to match {host}")
-    } else {
-        format!("x509: certificate is valid for {}, not {host}", certificate.dns_names.join(", "))
-    })
+/// Returns the key that must have signed the handshake. rustls cannot extract it from a certificate of version 1.
+fn public_key(der: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
+    let certificate = report(Certificate::parse(der).ok_or(Fault::Malformed))?;
+    report(check_key_size(certificate.rsa_bits))?;
+    Ok(certificate.public_key.into())
+}
+
+/// Verifies a TLS 1.2 handshake signature, whose scheme does not determine the key's curve.
+fn verify_tls12_signature_with_raw_key(
+    message: &[u8],
+    key: &SubjectPublicKeyInfoDer<'_>,
+    signature: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    let key = RawPublicKeyEntity::try_from(key).map_err(|_| CertificateError::BadEncoding)?;
+    let schemes = super::suites::provider().signature_verification_algorithms.mapping.iter();
+    let mut algorithms = schemes.filter(|(scheme, _)| *scheme == signature.scheme).flat_map(|(_, all)| *all);
+    match algorithms.any(|algorithm| key.verify_signature(*algorithm, message, signature.signature()).is_ok())
+    {
+        true => Ok(HandshakeSignatureValid::assertion()),
+        false => Err(CertificateError::BadSignature.into()),
+    }
 }
 
 /// The handshake signature methods that both rustls verifier traits require.
@@ -299,8 +195,7 @@ macro_rules! signatures {
             cert: &CertificateDer<'_>,
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            let algorithms = super::suites::provider().signature_verification_algorithms;
-            verify_tls12_signature(message, cert, signature, &algorithms)
+            verify_tls12_signature_with_raw_key(message, &public_key(cert)?, signature)
         }
 
         fn verify_tls13_signature(
@@ -310,7 +205,7 @@ macro_rules! signatures {
             signature: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
             let algorithms = super::suites::provider().signature_verification_algorithms;
-            verify_tls13_signature(message, cert, signature, &algorithms)
+            verify_tls13_signature_with_raw_key(message, &public_key(cert)?, signature, &algorithms)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -319,15 +214,23 @@ macro_rules! signatures {
     };
 }
 
-/// Verifies client certificates.
+/// Verifies the client certificate of one handshake.
 #[derive(Debug)]
-pub(super) struct ClientVerifier(pub(super) Arc<Policy>);
+pub(super) struct ClientVerifier {
+    policy: Arc<Policy>,
+    /// The bundle at the start of the handshake, whose names the server sends.
+    trust_store: Arc<TrustStore>,
+}
+
+impl ClientVerifier {
+    pub(super) fn new(policy: Arc<Policy>) -> Self {
+        Self { trust_store: policy.trust_store.current(), policy }
+    }
+}
 
 impl ClientCertVerifier for ClientVerifier {
-    /// Sends no CA hints. A client whose certificate matches no hint would send no certificate, and the log
-    /// could not report what is wrong with it.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
+        &self.trust_store.hints
     }
 
     fn verify_client_cert(
@@ -336,7 +239,7 @@ impl ClientCertVerifier for ClientVerifier {
         chain: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        report(self.0.check(leaf, chain, now)).map(|()| ClientCertVerified::assertion())
+        report(self.policy.check(leaf, chain, now)).map(|_| ClientCertVerified::assertion())
     }
 
     signatures!();
@@ -356,12 +259,9 @@ impl ServerCertVerifier for ServerVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let Some(policy) = &self.0 else { return Ok(ServerCertVerified::assertion()) };
-        let checked = policy.check(leaf, chain, now).and_then(|()| {
-            let parsed = EndEntityCert::try_from(leaf).map_err(|error| fault(&error))?;
-            parsed.verify_is_valid_for_subject_name(server_name).map_err(|_| {
-                let certificate = Certificate::parse(leaf);
-                certificate.map_or(Fault::Malformed, |parsed| wrong_host(&parsed, &server_name.to_str()))
-            })
+        let host = server_name.to_str();
+        let checked = policy.check(leaf, chain, now).and_then(|certificate| {
+            if certificate.is_valid_for(&host) { Ok(()) } else { Err(wrong_host(&certificate, &host)) }
         });
         report(checked).map(|()| ServerCertVerified::assertion())
     }

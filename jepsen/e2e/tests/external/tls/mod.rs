@@ -2,6 +2,7 @@
 
 mod cases;
 mod cfssl;
+mod openssl;
 mod rotation;
 mod users;
 

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "the whole crate is a test")]
 
 mod backup;
+mod chains;
 mod cluster;
 mod corruption;
 mod deployers;

@@ -116,8 +116,7 @@ fn signing_key(der: &[u8]) -> Option<Arc<dyn SigningKey>> {
 
 /// Reads a CA bundle.
 pub(super) fn trust_store(path: &Path) -> Result<TrustStore, TlsError> {
-    // OpenSSL's trusted certificates may carry restrictions that would be lost.
-    let listed = blocks(&read(path)?, |label| matches!(label, "CERTIFICATE" | "X509 CERTIFICATE"));
+    let listed = blocks(&read(path)?, |label| label.ends_with("CERTIFICATE"));
     if listed.is_empty() {
         return Err(TlsError(format!("no CA certificate in {}", path.display())));
     }

@@ -82,6 +82,22 @@ groups:
         annotations:
           summary: "{{ $value }}% of the requests {{ $labels.grpc_method }} fail on {{ $labels.instance }}."
           description: "The log of the member and the audit log name the reasons."
+      - alert: CairnDatabaseDamaged
+        expr: cairn_backend_damaged == 1
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The database of {{ $labels.instance }} is damaged and has not been repaired."
+          description: "Start the other members, or restore a snapshot, or salvage the data (docs/damage.md)."
+      - alert: CairnDatabaseRepaired
+        expr: cairn_backend_repairs_total > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has recovered from damage to its database."
+          description: "Check the member's disk. A restart of the member ends this alert (docs/damage.md)."
       - alert: CairnCertificateExpires
         expr: cairn_tls_certificate_expiry_days < 14
         for: 1h

@@ -170,6 +170,8 @@ errors! {
         MigrationGap = FailedPrecondition, "etcdserver: the target of the migration has not come that far";
         MigrationSuperseded = FailedPrecondition, "etcdserver: another migrate command has replaced or aborted this switch";
         MigrationInvalid = InvalidArgument, "etcdserver: the changes of the migration contradict each other";
+        /// Clients retry on this code, at another member if they know one.
+        Repairing = Unavailable, "etcdserver: the member's database is damaged and not repaired yet";
     }
 }
 

@@ -118,6 +118,10 @@ bugs! {
     SwitchSkipsAbort: "a failed switch unblocks the source while its request to open the target may still arrive";
     SwitchWithoutRetry: "a switch gives up at the first lost request";
     DefragmentLosesRows: "a defragmentation copies the state before the last commit";
+    RepairServesEarly: "a member serves clients before its repaired database has caught up";
+    RepairAcceptsOldState: "a damaged database is replaced with a state that the log does not continue";
+    RepairForgetsVote: "a member forgets its vote when its database is replaced";
+    RepairDropsLog: "a member drops its log when its database is replaced";
 }
 
 #[cfg(feature = "planted")]

@@ -8,8 +8,8 @@ mod support;
 use std::path::Path;
 
 use cairn_jepsen::scenario::{
-    Check, CorruptLog, Environment, ForceNew, GrowShrink, KillLeader, KillSingle, Leasing, Upgrade, Watchers,
-    WipedDisk,
+    BitFlips, Check, CorruptLog, Environment, ForceNew, GrowShrink, KillLeader, KillSingle, Leasing, Upgrade,
+    Watchers, WipedDisk,
 };
 
 use self::support::{MACHINE, binary, check_running_cluster, passes};
@@ -64,6 +64,12 @@ async fn a_corrupt_log_is_repaired_from_other_members() {
     let _shared = MACHINE.read().await;
     let scenario = CorruptLog { rounds: 3, writers: 8, between: 400, seed: 6 };
     passes(scenario.run(&binary()).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_corrupt_database_is_repaired_from_other_members() {
+    let _shared = MACHINE.read().await;
+    passes(BitFlips { flips: 4, writers: 4, between: 10, seed: 10 }.run(&binary()).await);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -141,6 +141,14 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
         NodeEvent::LogRepaired { entries, bytes } => {
             tracing::info!(entries, bytes, "repaired the log from other members");
         }
+        NodeEvent::StateUnavailable { index } => tracing::error!(
+            "required-index" = index,
+            "no reachable member can replace the damaged database; waiting for the others. If there are none, \
+             restore a snapshot or run cairnctl salvage"
+        ),
+        NodeEvent::DatabaseRepaired { index } => {
+            tracing::info!("applied-index" = index, "the database is intact again and has caught up");
+        }
         NodeEvent::MigrationStarted { source } => tracing::info!(
             "cluster-id" = cluster,
             "source-cluster-id" = hex(*source),

@@ -13,7 +13,7 @@
 //! thread, the read pool and the peer transport.
 //!
 //! Background tasks run beside the node: scheduled backups (`backup`), hash comparisons (`corruption`),
-//! learner promotion (`promote`) and the DNS server (`dns`). Operators observe the member through `log`,
+//! the scrub (`damage`), learner promotion (`promote`) and the DNS server (`dns`). Operators observe the member through `log`,
 //! `metrics`, `audit`, `profile` and the status page in `ui`. [`version`] holds the version numbers and the
 //! commit.
 
@@ -23,6 +23,7 @@ mod call_log;
 pub mod cli;
 pub mod config;
 mod corruption;
+mod damage;
 mod debug_vars;
 mod discovery;
 mod dns;

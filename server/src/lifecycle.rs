@@ -5,11 +5,12 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use cairn_core::error::Fatal;
-use cairn_core::node::NodeEvent;
+use cairn_core::node::{Damage, NodeEvent};
 use cairn_datadir::data_dir::DataDir;
 use cairn_net::follow;
 
 use crate::config::Config;
+use crate::damage;
 use crate::discovery::{self, Found};
 use crate::dns::Dns;
 use crate::driver::Notice;
@@ -26,6 +27,9 @@ use crate::startup;
 
 /// How long a removed member keeps running, so that its peers learn the commit index from it.
 const REMOVED_LINGER: Duration = Duration::from_secs(1);
+/// How long a member without a state keeps its client ports closed. Clients do not notice a shorter repair, and
+/// probes learn the reason for a longer one.
+const REPAIR_QUIET_TIME: Duration = Duration::from_secs(1);
 
 /// The reason for a shutdown.
 enum End {
@@ -47,7 +51,9 @@ pub(crate) async fn run(config: Config) -> ExitCode {
     }
 }
 
-async fn start(config: Config) -> Result<End, String> {
+async fn start(mut config: Config) -> Result<End, String> {
+    // The cluster may have grown since the operator forced it.
+    config.force_new_cluster &= !damage::has_restarted();
     let dir = config.dir();
     startup::take_over(&config, &dir).await?;
     if config.runs_as_proxy(&dir) {
@@ -78,14 +84,21 @@ async fn start(config: Config) -> Result<End, String> {
         "name" = config.name,
         "starting member"
     );
-    let mut member = Member::start(&config, &dir, initial_state, &security).await?;
+    let lacks_state = matches!(initial_state.damage, Some(Damage::Lost { .. }));
+    let watched = (initial_state.damage != Some(Damage::ReadOnly)).then(|| initial_state.backend.clone());
+    let restart_if_damaged = |error: String| match watched.as_ref().and_then(|backend| backend.damage()) {
+        Some(_) => damage::restart(&dir, &Fatal(error)),
+        None => error,
+    };
+    let mut member =
+        Member::start(&config, &dir, initial_state, &security).await.map_err(restart_if_damaged)?;
     listeners.serve_peers(&member.peers, &member.client_services.handle)?;
     listeners.serve_metrics(&member.client_services)?;
     tracing::info!("local-member-id" = hex(member.member_id), "now serving peer/client/metrics");
     let handle = member.client_services.handle.clone();
     let dns =
         dns.map(|dns| dns.serve(|prefix, out| follow::member(handle, prefix.into(), out))).transpose()?;
-    let end = wait(&mut member, &mut listeners).await?;
+    let end = wait(&mut member, &mut listeners, &dir, lacks_state).await?;
     match &end {
         End::Signal(signal) => {
             tracing::info!(signal = signals::name(*signal), "received signal; shutting down");
@@ -94,7 +107,8 @@ async fn start(config: Config) -> Result<End, String> {
         }
         End::Removed => tokio::time::sleep(REMOVED_LINGER).await,
         End::Fatal(fatal) => {
-            tracing::error!(zap_level = "fatal", error = fatal.0, "the member cannot continue");
+            let error = restart_if_damaged(fatal.0.clone());
+            tracing::error!(zap_level = "fatal", error, "the member cannot continue");
             // Exit without a graceful shutdown, so that open connections do not look healthy.
             std::process::exit(1);
         }
@@ -125,8 +139,14 @@ async fn fall_back_to_proxy(config: &Config, dir: &DataDir, members: String) -> 
 }
 
 /// Logs the node's events until there is a reason to stop. Starts serving clients once the member has
-/// published its attributes.
-async fn wait(member: &mut Member, listeners: &mut Listeners) -> Result<End, String> {
+/// published its attributes, or earlier to report a slow repair.
+async fn wait(
+    member: &mut Member,
+    listeners: &mut Listeners,
+    dir: &DataDir,
+    mut lacks_state: bool,
+) -> Result<End, String> {
+    let quiet_until = tokio::time::Instant::now() + REPAIR_QUIET_TIME;
     let mut signals = Signals::new()?;
     let (member_id, cluster_id) = (member.member_id, member.cluster_id);
     loop {
@@ -141,11 +161,22 @@ async fn wait(member: &mut Member, listeners: &mut Listeners) -> Result<End, Str
                 Some(Notice::Node(event)) => event,
             },
             signal = signals.next() => return Ok(End::Signal(signal)),
+            () = tokio::time::sleep_until(quiet_until), if lacks_state => {
+                lacks_state = false;
+                listeners.serve_clients(&member.client_services)?;
+                continue;
+            }
         };
         member.client_services.metrics.event(&event);
         events::log(&event, member_id, cluster_id);
         match event {
-            NodeEvent::Published { .. } if listeners.serve_clients(&member.client_services)? => {
+            NodeEvent::DatabaseRepaired { .. } => {
+                if let Err(error) = dir.set_suspect(false) {
+                    tracing::warn!(%error, "cannot record the repair; the next start verifies the database again");
+                }
+            }
+            NodeEvent::Published { .. } => {
+                listeners.serve_clients(&member.client_services)?;
                 tracing::info!("ready to serve client requests");
                 sd_notify::ready();
             }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use cairn_core::error::{Error, Fatal};
 use cairn_core::mvcc::Store;
-use cairn_core::node::{self, Node, Status};
+use cairn_core::node::{self, Damage, Node, Status};
 use cairn_core::time::Time;
 use cairn_core::types::MemberId;
 use cairn_datadir::data_dir::DataDir;
@@ -32,6 +32,7 @@ use crate::backup::Backups;
 use crate::call_log::SlowCalls;
 use crate::config::Config;
 use crate::corruption::Checks;
+use crate::damage::Scrubber;
 use crate::driver::peer_calls;
 use crate::driver::{
     self, Driver, Event, Inbox, Notice, Peers, ReadPool, Receiver, SlownessMonitor, Stopped, Storage,
@@ -69,6 +70,8 @@ pub(crate) struct Member {
     inbox: Inbox,
     serving: watch::Sender<bool>,
     threads: Vec<thread::JoinHandle<()>>,
+    /// The scrub thread stops when this sender is dropped.
+    scrubbing: Option<crossbeam_channel::Sender<()>>,
     tasks: Vec<JoinHandle<()>>,
     /// The trace exporter's task, which stops when the sender is dropped.
     exporter: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
@@ -120,7 +123,10 @@ impl Member {
         let (status_sender, status) = watch::channel(node.status());
         let checks =
             Checks { peers: peers.clone(), status: status.clone(), timeout: config.request_timeout() };
-        if initial_state.restarted && config.features.enabled("InitialCorruptCheck") {
+        if initial_state.restarted
+            && initial_state.damage.is_none()
+            && config.features.enabled("InitialCorruptCheck")
+        {
             for member in &status.borrow().members {
                 peers.set_peer(member.id, member.peer_urls.clone());
             }
@@ -134,6 +140,13 @@ impl Member {
                 .map_err(spawned)?;
         let (storage, storage_jobs) = crossbeam_channel::unbounded();
         let (notice_sender, notices) = mpsc::channel(driver::NOTICES_MAX);
+        if initial_state.damage.is_some() {
+            metrics.damage().found();
+        }
+        let (backend, interval) = (initial_state.backend.clone(), config.scrub_interval);
+        let scrubber = (initial_state.damage != Some(Damage::ReadOnly))
+            .then(|| Scrubber { backend, interval, metrics: metrics.clone() }.spawn(inbox.clone()));
+        let (scrubbing, scrub_thread) = scrubber.transpose().map_err(spawned)?.unzip();
         let disk = Storage {
             backend: initial_state.backend,
             file: initial_state.backend_file,
@@ -156,11 +169,12 @@ impl Member {
             notices: notice_sender,
             status: status_sender,
         };
-        let threads = vec![
+        let mut threads = vec![
             wal_thread,
             driver::spawn_storage(disk, storage_jobs, inbox.clone()).map_err(spawned)?,
             inbox.start("node", Driver::new(node, started, workers, metrics.clone())).map_err(spawned)?,
         ];
+        threads.extend(scrub_thread);
 
         let (member_status, handle) = handle(&inbox, &lane);
         let limits = RateLimits::new(config.client_rates, metrics.held_back().clone());
@@ -237,6 +251,7 @@ impl Member {
             inbox,
             serving,
             threads,
+            scrubbing,
             tasks,
             exporter,
         })
@@ -264,6 +279,7 @@ impl Member {
             tracing::warn!("stopping without a final flush; the last writes are only in the log");
         }
         let _ = self.inbox.send(Event::Stop);
+        drop(self.scrubbing);
         if let Some((stop, mut exporter)) = self.exporter {
             drop(stop);
             if tokio::time::timeout(TRACE_FLUSH_TIMEOUT, &mut exporter).await.is_err() {
@@ -298,7 +314,7 @@ fn handle(inbox: &Inbox, log: &WalQueue) -> (watch::Sender<MemberStatus>, Handle
 fn store_views(inbox: &Inbox, metrics: &Arc<Metrics>) -> StoreViews {
     let inbox = inbox.clone();
     let on_fatal = Arc::new(move |fatal| {
-        let _ = inbox.send(Event::Fatal(fatal));
+        let _ = inbox.send(Event::ReadFailed { id: None, fatal });
     });
     StoreViews::new(on_fatal, metrics.clone())
 }
@@ -364,6 +380,7 @@ fn node_config(config: &Config, initial_state: &InitialState) -> node::Config {
         watch_progress_interval: config.watch_progress_notify_interval,
         cluster_version: CLUSTER_VERSION.to_owned(),
         flush_entries_max: flush_entries_max(ids.member_id),
+        damage: initial_state.damage.clone(),
         ..node::Config::new(ids.member_id, ids.cluster_id, initial_state.boot, initial_state.boot)
     }
 }

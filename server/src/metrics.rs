@@ -13,6 +13,7 @@ mod absent;
 mod applies;
 mod backup;
 mod certificates;
+mod damage;
 mod grpc;
 mod health;
 mod peer;
@@ -53,6 +54,7 @@ use applies::ApplyMetrics;
 use backup::BackupMetrics;
 use cairn_net::services::CallMetrics;
 use certificates::Certificates;
+use damage::DamageMetrics;
 use grpc::GrpcMetrics;
 use health::HealthMetrics;
 use responses::ResponseBudget;
@@ -94,6 +96,7 @@ pub(crate) struct Metrics {
     responses: ResponseBudget,
     held_back: Arc<Counts>,
     backups: BackupMetrics,
+    damage: DamageMetrics,
     tracer: OnceLock<Tracer>,
 }
 
@@ -129,6 +132,7 @@ impl Metrics {
             responses: ResponseBudget::default(),
             held_back: Arc::default(),
             backups: BackupMetrics::default(),
+            damage: DamageMetrics::default(),
             tracer: OnceLock::new(),
         }
     }
@@ -173,6 +177,11 @@ impl Metrics {
     /// Returns the metrics of scheduled backups.
     pub(crate) fn backups(&self) -> &BackupMetrics {
         &self.backups
+    }
+
+    /// Returns the metrics of the scrub and of damage.
+    pub(crate) fn damage(&self) -> &DamageMetrics {
+        &self.damage
     }
 
     /// Includes the tasks of these runtimes in `go_goroutines`.
@@ -282,6 +291,7 @@ impl Metrics {
             // As in etcd, only the leader counts promotions.
             NodeEvent::MemberPromoted { .. } if self.leads() => self.promotions.inc(),
             NodeEvent::SnapshotInstalled { .. } => self.installs.set(0),
+            NodeEvent::DatabaseRepaired { .. } => self.damage.repaired(),
             NodeEvent::MemberRemoved { id } => {
                 self.peers.lock().unwrap_or_else(PoisonError::into_inner).remove(id);
             }
@@ -337,6 +347,7 @@ impl Metrics {
         self.responses.encode(&mut page);
         throttling::encode(&mut page, &self.held_back);
         self.backups.encode(&mut page);
+        self.damage.encode(&mut page);
         let status = self.status();
         let v2_changes = status.as_ref().map(|status| status.v2_changes).unwrap_or_default();
         self.keys.encode(&mut page, &v2_changes);

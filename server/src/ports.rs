@@ -234,9 +234,9 @@ impl Listeners {
         Ok(())
     }
 
-    /// Starts serving the client ports. Returns false if they were already being served.
-    pub(crate) fn serve_clients(&mut self, client_services: &ClientServices) -> Result<bool, String> {
-        let Some(ports) = self.waiting.take() else { return Ok(false) };
+    /// Starts serving the client ports, unless they are already being served.
+    pub(crate) fn serve_clients(&mut self, client_services: &ClientServices) -> Result<(), String> {
+        let Some(ports) = self.waiting.take() else { return Ok(()) };
         let options = ListenerOptions {
             connections: Some(Arc::new(Semaphore::new(self.connections_max.min(Semaphore::MAX_PERMITS)))),
             // Stalled TLS handshakes must not use up all connections.
@@ -256,7 +256,7 @@ impl Listeners {
                 &options,
             )?);
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Returns the options that the client and metrics ports share.

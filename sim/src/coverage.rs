@@ -30,6 +30,7 @@ pub enum Point {
     DiskFull,
     TornTailCut,
     DamageFound,
+    DatabaseRepaired,
     MemberReplaced,
     Replayed,
     SnapshotInstalled,
@@ -38,7 +39,7 @@ pub enum Point {
 
 impl Point {
     /// All variants, in order.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::MessageLost,
         Self::MessageDuplicated,
         Self::MessageReordered,
@@ -57,6 +58,7 @@ impl Point {
         Self::DiskFull,
         Self::TornTailCut,
         Self::DamageFound,
+        Self::DatabaseRepaired,
         Self::MemberReplaced,
         Self::Replayed,
         Self::SnapshotInstalled,

@@ -40,6 +40,8 @@ pub enum Rule {
     FullDisk,
     /// A process stops only for a disk error or damaged data, and names the file that failed.
     UnexpectedStop,
+    /// A member whose database is repaired keeps its vote and its log, and never serves or leads with an older state.
+    Repair,
     /// The cluster recovers after the faults end.
     Liveness,
     /// All members have the same hash at the end of a run.
@@ -69,6 +71,7 @@ impl Rule {
             Self::Stall => "stall",
             Self::FullDisk => "full disk",
             Self::UnexpectedStop => "unexpected stop",
+            Self::Repair => "repair",
             Self::Liveness => "liveness",
             Self::Convergence => "convergence",
             Self::Migration => "migration",

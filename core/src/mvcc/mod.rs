@@ -11,6 +11,7 @@
 //! - `browse`, `scan`: queries for the key browser, and scans of the whole store.
 //! - `compact`: physical removal of old revisions.
 //! - `import`, `external_sort`: building a store from another store's changes.
+//! - `salvage`: building a store from a damaged database.
 //! - `hash`: etcd's HashKV.
 //!
 //! **Invariant:** the state after a command is a pure function of the command and the previous state. No
@@ -26,6 +27,7 @@ mod import;
 mod large;
 mod meta;
 mod record;
+mod salvage;
 mod scan;
 mod select;
 mod slices;
@@ -43,6 +45,7 @@ pub use hash::{CompactedHash, HASH_METHOD, HashKv};
 pub use import::{HistoryPass, Import, KeyPass};
 pub use large::has_ranges;
 pub use meta::{META_COMPACT_REVISION, META_COMPACTED, META_REVISION};
+pub use salvage::{KeyLoss, SalvagedKeys, salvage_keys};
 #[cfg(test)]
 pub(crate) use scan::HistoryRow;
 pub use select::{Selected, SelectedRow};

@@ -66,6 +66,7 @@ impl Node {
     /// Handles the local consequences of an applied command.
     pub(super) fn handle_applied(&mut self, origin: Origin, applied: Applied) -> Result<(), Fatal> {
         let Applied { mut result, changes, events, effects } = applied;
+        self.finish_recovery(origin.id);
         if let Some(counter_index) = origin.counter_index {
             self.applied_ops[counter_index][usize::from(result.is_ok())] += 1;
         }
@@ -104,7 +105,7 @@ impl Node {
                 let is_own = member == self.config.member_id
                     && name == self.config.name
                     && client_urls == self.config.client_urls;
-                if is_own && !self.publish.done {
+                if is_own && !self.publish.done && !self.is_recovering() {
                     self.publish.done = true;
                     self.publish.due = self.now;
                     self.event(NodeEvent::Published { name, client_urls });

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use crate::api::Member;
 use crate::capability::Capability;
 use crate::feature::Feature;
 use crate::lease::LessorOptions;
@@ -17,6 +18,21 @@ pub enum AutoCompaction {
     Periodic(Duration),
     /// Keep this many revisions; checked every five minutes.
     Revision(i64),
+}
+
+/// The condition of a database in which damage was found or suspected.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Damage {
+    /// The database is intact: it has been replaced, or the error was transient. The member catches up before
+    /// it serves.
+    Gone,
+    /// The only member's database is damaged, but its log can be applied.
+    ReadOnly,
+    /// The database is unusable. The node starts with an empty backend and fetches a peer's state.
+    Lost {
+        /// The members, as far as they are known. Peers that connect are asked too.
+        members: Vec<Member>,
+    },
 }
 
 /// A node's settings, including the limit of every queue that a peer or a client can fill.
@@ -100,6 +116,8 @@ pub struct Config {
     pub cluster_version: String,
     /// The features that this member supports. Tests use a subset to imitate an older release.
     pub features: BTreeSet<Feature>,
+    /// The result of [`diagnose`](super::diagnose), if the start had a reason to call it.
+    pub damage: Option<Damage>,
     /// The capabilities that this member uses. Tests use a subset to imitate an older release.
     pub capabilities: BTreeSet<Capability>,
 }
@@ -144,6 +162,7 @@ impl Config {
             watch_progress_interval: Duration::from_secs(600),
             cluster_version: "3.7.0".to_owned(),
             features: BTreeSet::from(Feature::ALL),
+            damage: None,
             capabilities: Capability::all(),
         }
     }

@@ -42,7 +42,7 @@ impl Node {
         self.hashing.forget();
         // In a request, 0 means the current revision. A migration target may never have had the compacted
         // rows.
-        if revision > 0 && !self.state.is_migrating() {
+        if revision > 0 && !self.state.is_migrating() && !self.is_read_only() {
             self.hashing.wanted = Some(revision);
             self.hashing.queued = Some(Work::Hash { previous, view: self.state.store().view() });
             self.start_hashing();

@@ -11,7 +11,8 @@
 //! - `job`: expensive work on other threads.
 //! - `auth`, `v2`, `hash`: requests of these APIs.
 //! - `features`: the first use of features that older releases lack, and downgrades.
-//! - `repair`: fetches damaged log entries from peers before Raft starts.
+//! - `repair`: fetches damaged log entries, or a whole state, from peers before Raft starts.
+//! - `damage`: what a member with a damaged database serves.
 //! - `failover`: an early election when the leader's process has exited.
 //! - `stall`: a leader that cannot apply entries resigns.
 //! - `space`: full disks, and backpressure from slow flushes.
@@ -32,6 +33,7 @@ mod apply_queue;
 mod auth;
 mod config;
 mod consensus;
+mod damage;
 mod failover;
 mod features;
 mod force;
@@ -80,7 +82,8 @@ use crate::wal::{self, Damaged, HardState, LogEntry, LogStart};
 use crate::watch::WatchHub;
 
 pub use apply_counts::{APPLIED_OPS, AppliedOps};
-pub use config::{AutoCompaction, Config};
+pub use config::{AutoCompaction, Config, Damage};
+pub use damage::{check_continuity, diagnose};
 pub use force::force_new_cluster;
 pub use input::Input;
 pub use job::{Job, JobDone};
@@ -202,10 +205,15 @@ impl Node {
         let size = backend.size();
         let state = Replicated::open(backend, config.state_options())?;
         let (applied, voters) = (state.applied(), state.voters().clone());
-        let (recovered, first_append) = snapshot::recover_log(recovered, applied)?;
+        let lost = match &config.damage {
+            Some(Damage::Lost { members }) => Some(members.clone()),
+            _ => None,
+        };
+        let (recovered, first_append) =
+            if lost.is_some() { (recovered, None) } else { snapshot::recover_log(recovered, applied)? };
         let damaged = recovered.damaged.first().cloned();
-        let (log, repair) = if damaged.is_some() {
-            let repair = repair::Repair::new(recovered, now);
+        let (log, repair) = if damaged.is_some() || lost.is_some() {
+            let repair = repair::Repair::new(recovered, lost.is_some(), now);
             (repair.interim_log(applied, voters), Some(repair))
         } else {
             let Recovered { log_start, hard_state, entries, .. } = recovered;
@@ -272,10 +280,11 @@ impl Node {
         if let Some(append) = first_append {
             node.write_log(append);
         }
-        match damaged {
-            Some(damaged) if node.peers.is_empty() => return Err(Fatal(damaged.error().to_string())),
-            Some(_) => node.report_damage(),
-            None => node.first_election(),
+        match (lost, damaged) {
+            (Some(members), _) => node.start_without_state(members),
+            (None, Some(damaged)) if node.peers.is_empty() => return Err(Fatal(damaged.error().to_string())),
+            (None, Some(_)) => node.report_damage(),
+            (None, None) => node.first_election(),
         }
         Ok(node)
     }
@@ -292,6 +301,8 @@ impl Node {
             Input::Request { id, caller, request, timeout } => {
                 self.handle_request(id, caller, request, timeout);
             }
+            // A client reopens a closed stream, whereas it gives up on a canceled watcher.
+            Input::WatchOpen { stream } if self.is_recovering() => self.emit(Output::CloseWatch { stream }),
             Input::WatchOpen { stream } => self.watch.open(stream),
             Input::WatchCreate { stream, caller, request } => self.create_watcher(stream, caller, &request),
             Input::WatchRefuse { stream, error } => {
@@ -437,6 +448,10 @@ impl Node {
         caller: &Caller,
         request: &WatchCreateRequest,
     ) -> Result<(), crate::error::Error> {
+        if self.is_read_only() && (1..=self.state.store().revision()).contains(&request.start_revision) {
+            // Watchers share their reads of the history, so one of them cannot fail alone.
+            return Err(crate::error::Error::Corrupt);
+        }
         // An empty key means the first key, in the permission check as well.
         self.state.permits_watch(caller, &KeyRange::new(request.key.clone(), request.range_end.clone()))
     }

@@ -220,6 +220,14 @@ pub enum NodeEvent {
         entries: usize,
         bytes: usize,
     },
+    /// No reachable member has applied this index, so none can replace the damaged database.
+    StateUnavailable {
+        index: Index,
+    },
+    /// The database is intact, and has applied more than before it was damaged.
+    DatabaseRepaired {
+        index: Index,
+    },
     ProposalFailed,
     ReadIndexSlow,
     ReadIndexFailed,

@@ -255,7 +255,7 @@ impl Node {
         match self.state.permits_request(caller, &request) {
             Ok(Ok(())) => {}
             Ok(Err(refusal)) => return self.reply(id, Err(refusal)),
-            Err(fatal) => return self.fail(fatal),
+            Err(fatal) => return self.fail_read(id, fatal),
         }
         if let Request::LeaseKeepAlive { id: lease } = request {
             return self.renew_lease(id, lease);
@@ -280,7 +280,7 @@ impl Node {
                 };
                 self.start_task(id, task);
             }
-            Err(fatal) => self.fail(fatal),
+            Err(fatal) => self.fail_read(id, fatal),
         }
     }
 

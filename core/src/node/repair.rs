@@ -1,4 +1,4 @@
-//! Repairs damaged log entries by fetching them from other members (CTRL, FAST'18, section 3.4).
+//! Repairs damaged log entries, or a damaged database, from other members (CTRL, FAST'18, section 3.4).
 //!
 //! The log still knows each damaged entry's term, index and checksum, so any matching copy is the missing
 //! entry. Until every entry is intact and durable again, this member takes no part in Raft: it does not vote,
@@ -17,6 +17,11 @@
 //! with the state on the term at that index. Otherwise the log conflicts with a committed entry, and nothing
 //! after that point can ever commit.
 //!
+//! A member that has lost its database (see `damage`) fetches a state in the same way, before any entry. It
+//! asks for a state that covers its whole log, and therefore everything that it has applied. Its peers may be
+//! unable to commit that far without it. After a while it therefore accepts any state that its log continues,
+//! and applies the rest from the log.
+//!
 //! Invariant: Raft starts with every entry that this member acknowledged, except entries known to be
 //! uncommitted. When in doubt, the member waits and logs what it is waiting for.
 
@@ -26,9 +31,10 @@ use std::time::Duration;
 use super::consensus::Consensus;
 use super::peer_message::{PeerMessage, RepairResponse};
 use super::raft_log::RaftLog;
-use super::snapshot::recover_log;
+use super::snapshot::{applied_from_etcd, recover_log};
 use super::{Node, NodeEvent, Output, Recovered};
 use crate::error::Fatal;
+use crate::planted::{self, Bug};
 use crate::state::Voters;
 use crate::time::Time;
 use crate::types::{Index, MemberId, Term};
@@ -43,12 +49,17 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// How long an offer of state stays valid without being repeated. After that, another member's offer is
 /// accepted.
 const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
+/// The number of election timeouts for which a member without a state ignores peers that are behind its log.
+const PATIENCE_TIMEOUTS: u32 = 3;
 
 /// The state of a repair in progress.
 #[derive(Debug)]
 pub(super) struct Repair {
     recovered: Recovered,
+    /// The start of the repair, while the member has no state.
+    lost_since: Option<Time>,
     missing: BTreeMap<Index, Damaged>,
+    had_damaged_entries: bool,
     /// For each missing index, the voters in a later term that lack the entry.
     absent: BTreeMap<Index, BTreeSet<MemberId>>,
     /// Whether the log file still contains discarded entries.
@@ -68,10 +79,12 @@ pub(super) struct Repair {
 }
 
 impl Repair {
-    pub(super) fn new(recovered: Recovered, now: Time) -> Self {
+    pub(super) fn new(recovered: Recovered, lacks_state: bool, now: Time) -> Self {
         let mut repair = Self {
             recovered: Recovered::default(),
+            lost_since: lacks_state.then_some(now),
             missing: BTreeMap::new(),
+            had_damaged_entries: !recovered.damaged.is_empty(),
             absent: BTreeMap::new(),
             truncation_due: false,
             entries: 0,
@@ -97,12 +110,42 @@ impl Repair {
         self.missing.keys().next().copied().filter(|first| *first <= applied)
     }
 
-    /// Returns whether the state at `position` covers a missing entry and agrees with the entries known to be
-    /// committed.
+    /// Returns the peer other than `except` whose offer is still valid.
+    fn other_offer(&self, except: MemberId, now: Time) -> Option<MemberId> {
+        self.offer.filter(|(from, at)| *from != except && now < *at + OFFER_TIMEOUT).map(|(from, _)| from)
+    }
+
+    fn is_incomplete(&self) -> bool {
+        self.lost_since.is_some() || !self.missing.is_empty()
+    }
+
+    /// Returns the lowest applied index of a state that the log continues.
+    fn state_index_min(&self) -> Index {
+        if planted::on(Bug::RepairAcceptsOldState) {
+            return 1;
+        }
+        let Recovered { log_start, hard_state, entries, .. } = &self.recovered;
+        (log_start.index + applied_from_etcd(entries, hard_state.commit) as u64).max(1)
+    }
+
+    /// Returns the applied index that a member without a state asks for.
+    fn state_index_wanted(&self, now: Time, election_timeout: Duration) -> Option<Index> {
+        let is_patient = now.since(self.lost_since?) < election_timeout * PATIENCE_TIMEOUTS;
+        let last =
+            self.recovered.entries.last().filter(|_| is_patient && !planted::on(Bug::RepairAcceptsOldState));
+        Some(self.state_index_min().max(last.map_or(0, |entry| entry.index)))
+    }
+
+    /// Returns whether the state at `position` supplies something that is missing, and agrees with the entries
+    /// known to be committed.
     pub(super) fn wants(&self, position: LogStart) -> bool {
         let LogStart { index, term } = position;
-        let hard_state = self.recovered.hard_state;
-        self.covered(index).is_some() && (index > hard_state.commit || self.term(index) == Some(term))
+        let Recovered { log_start, hard_state, .. } = self.recovered;
+        let helps = match self.lost_since {
+            Some(_) => index >= self.state_index_min(),
+            None => self.covered(index).is_some(),
+        };
+        helps && (index > hard_state.commit || index <= log_start.index || self.term(index) == Some(term))
     }
 
     fn term(&self, index: Index) -> Option<Term> {
@@ -156,12 +199,17 @@ impl Repair {
 
 impl Node {
     pub(super) fn next_repair(&self) -> Option<Time> {
-        self.repair.as_ref().filter(|repair| !repair.missing.is_empty()).map(|repair| repair.due)
+        self.repair.as_ref().filter(|repair| repair.is_incomplete()).map(|repair| repair.due)
     }
 
-    /// Returns whether the log has damaged entries, in which case this member takes no part in Raft yet.
+    /// Returns whether the log or the database needs a repair, in which case this member takes no part in Raft yet.
     pub fn is_repairing(&self) -> bool {
         self.repair.is_some()
+    }
+
+    /// Returns whether this member runs on an empty state in place of its damaged database.
+    pub(super) fn lacks_state(&self) -> bool {
+        self.repair.as_ref().is_some_and(|repair| repair.lost_since.is_some())
     }
 
     pub(super) fn report_damage(&mut self) {
@@ -181,12 +229,7 @@ impl Node {
     /// transport may not have dialed yet, so all peers are candidates.
     pub(super) fn drive_repair(&mut self) {
         let now = self.now;
-        let all = || self.peers.keys().copied();
-        let mut peers: Vec<MemberId> = all().filter(|id| self.connected_to(*id)).collect();
-        if peers.is_empty() {
-            peers.extend(all());
-        }
-        let Some(repair) = self.repair.as_mut().filter(|repair| !repair.missing.is_empty()) else { return };
+        let Some(repair) = self.repair.as_mut().filter(|repair| repair.is_incomplete()) else { return };
         if repair.due > now {
             return;
         }
@@ -194,10 +237,30 @@ impl Node {
         if self.snapshots.installing.is_some() {
             return;
         }
+        let wanted = repair.state_index_wanted(now, self.config.election_timeout());
+        let mut peers: BTreeSet<MemberId> = self.peers.keys().copied().collect();
+        if wanted.is_some() {
+            // The membership may be lost or outdated, but the peers know this member and connect to it.
+            peers.extend(self.connected.keys());
+        } else if peers.iter().any(|id| self.connected.contains_key(id)) {
+            peers.retain(|id| self.connected.contains_key(id));
+        }
         let next = peers.iter().find(|id| **id > repair.last_peer).or(peers.first());
-        let Some(&next) = next else { return };
-        repair.last_peer = next;
-        let entries = repair.missing.values().take(REQUEST_ENTRIES_MAX).map(|damaged| damaged.id).collect();
+        repair.last_peer = next.copied().unwrap_or(0);
+        let (next, mut unavailable) = (repair.last_peer, None);
+        let entries = if let Some(index) = wanted {
+            let waits =
+                repair.lost_since.is_some_and(|since| now.since(since) >= self.config.election_timeout());
+            if waits && repair.other_offer(0, now).is_none() && repair.next_report <= now {
+                repair.next_report = now + REPORT_INTERVAL;
+                unavailable = Some(NodeEvent::StateUnavailable { index: repair.state_index_min() });
+            }
+            // No member has this entry, so every release that has applied the index offers its state.
+            vec![EntryId { index, term: Term::MAX }]
+        } else {
+            repair.missing.values().take(REQUEST_ENTRIES_MAX).map(|damaged| damaged.id).collect()
+        };
+        unavailable.into_iter().for_each(|event| self.event(event));
         self.send(next, &PeerMessage::RepairRequest { entries });
     }
 
@@ -230,10 +293,15 @@ impl Node {
     pub(super) fn handle_repair_offer(&mut self, from: MemberId, applied: Index) {
         let now = self.now;
         let Some(repair) = &mut self.repair else { return };
-        let other =
-            repair.offer.filter(|(other, offered_at)| *other != from && now < *offered_at + OFFER_TIMEOUT);
-        if other.is_none() && repair.covered(applied).is_some() {
-            repair.offer = Some((from, now));
+        let wanted = repair.state_index_wanted(now, self.config.election_timeout());
+        let helps = wanted.map_or(repair.covered(applied).is_some(), |index| index <= applied);
+        if !helps || repair.other_offer(from, now).is_some() {
+            return;
+        }
+        repair.offer = Some((from, now));
+        if let Some(index) = wanted.filter(|_| self.snapshots.installing.is_none()) {
+            // Repeating the request during the transfer has no effect.
+            self.send(from, &PeerMessage::RepairState { index });
         }
     }
 
@@ -253,7 +321,7 @@ impl Node {
     pub(super) fn handle_repair_reply(&mut self, from: MemberId, term: Term, responses: Vec<RepairResponse>) {
         let voters = self.voters();
         let peers = self.peers.len();
-        if self.snapshots.installing.is_some() {
+        if self.snapshots.installing.is_some() || self.lacks_state() {
             return;
         }
         let Some(repair) = &mut self.repair else { return };
@@ -289,10 +357,10 @@ impl Node {
         }
         let progressed = !repaired.is_empty() || !discarded.is_empty();
         repair.empty_replies = if progressed { 0 } else { repair.empty_replies + 1 };
-        let offer = repair.offer.filter(|(_, offered_at)| self.now < *offered_at + OFFER_TIMEOUT);
+        let offer = repair.other_offer(0, self.now);
         if repair.empty_replies < peers {
             repair.due = self.now;
-        } else if let (Some((offers, _)), Some(&index)) = (offer, repair.missing.keys().next()) {
+        } else if let (Some(offers), Some(&index)) = (offer, repair.missing.keys().next()) {
             // Repeating the request during the transfer has no effect.
             self.send(offers, &PeerMessage::RepairState { index });
         } else if repair.next_report <= self.now {
@@ -316,7 +384,16 @@ impl Node {
         let Some(mut repair) = self.repair.take() else { return Ok(()) };
         let applied = self.state.applied();
         let damaged = std::mem::take(&mut repair.missing).into_values().collect();
-        let log = Recovered { damaged, ..std::mem::take(&mut repair.recovered) };
+        let mut log = Recovered { damaged, ..std::mem::take(&mut repair.recovered) };
+        if repair.lost_since.take().is_some() {
+            self.publish_auth(self.state.auth_state());
+            if planted::on(Bug::RepairForgetsVote) {
+                log.hard_state.vote = 0;
+            }
+            if planted::on(Bug::RepairDropsLog) {
+                log = Recovered { hard_state: log.hard_state, ..Recovered::default() };
+            }
+        }
         let (log, first_append) = recover_log(log, applied)?;
         repair.set_log(log);
         repair.offer = None;
@@ -332,12 +409,12 @@ impl Node {
 
     /// Starts Raft once every entry is intact and durable, and the discarded entries are gone from the log.
     pub(super) fn finish_repair(&mut self) {
-        let complete = self.repair.as_mut().filter(|repair| repair.missing.is_empty());
+        let complete = self.repair.as_mut().filter(|repair| !repair.is_incomplete());
         if let Some(append) = complete.and_then(Repair::take_truncation) {
             self.write_log(append);
         }
         let durable = self.append.durable == self.append.emitted;
-        let Some(repair) = self.repair.take_if(|repair| repair.missing.is_empty() && durable) else { return };
+        let Some(repair) = self.repair.take_if(|repair| !repair.is_incomplete() && durable) else { return };
         if let Err(fatal) = self.start_raft(repair) {
             self.fail(fatal);
         }
@@ -350,7 +427,9 @@ impl Node {
         assert!(log.last() >= hard_state.commit, "committed entries are intact");
         self.consensus = Consensus::new(&self.config, log, applied.index)?;
         self.first_election();
-        self.event(NodeEvent::LogRepaired { entries: repair.entries, bytes: repair.bytes });
+        if repair.had_damaged_entries {
+            self.event(NodeEvent::LogRepaired { entries: repair.entries, bytes: repair.bytes });
+        }
         Ok(())
     }
 }

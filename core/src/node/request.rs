@@ -150,6 +150,11 @@ impl Node {
         request: Request,
         timeout: Option<Duration>,
     ) {
+        match self.damage_response(&request) {
+            Some(Ok(body)) => return self.respond(id, body),
+            Some(Err(error)) => return self.reply(id, Err(error)),
+            None => {}
+        }
         let bytes = self.requests.bytes;
         if self.requests.len() >= self.config.requests_max
             || bytes > 0 && bytes + request.bytes() > self.config.requests_bytes_max
@@ -169,7 +174,7 @@ impl Node {
             match self.state.permits_request(&caller, &request) {
                 Ok(Ok(())) => {}
                 Ok(Err(refusal)) => return self.reply(id, Err(refusal)),
-                Err(fatal) => return self.fail(fatal),
+                Err(fatal) => return self.fail_read(id, fatal),
             }
         }
         let limit = self.config.request_timeout();

@@ -26,13 +26,7 @@ pub(super) fn recover_log(
     applied: LogStart,
 ) -> Result<(Recovered, Option<Append>), Fatal> {
     let Recovered { mut log_start, mut hard_state, mut entries, mut damaged } = recovered;
-    if applied.index < log_start.index {
-        return Err(Fatal(format!(
-            "the backend has applied {} but the log begins after {}: the backend is older than the log; \
-             remove this member and add it again with an empty data directory",
-            applied.index, log_start.index
-        )));
-    }
+    check_age(applied, log_start)?;
     let term_at_applied = if applied.index == log_start.index {
         Some(log_start.term)
     } else {
@@ -78,10 +72,21 @@ pub(super) fn recover_log(
     Ok((Recovered { log_start, hard_state, entries, damaged }, first))
 }
 
+/// Checks that a backend at `applied` needs no entry before the start of the log.
+pub(super) fn check_age(applied: LogStart, log_start: LogStart) -> Result<(), Fatal> {
+    if applied.index < log_start.index {
+        return Err(Fatal(format!(
+            "the backend has applied {} but the log begins after {}: the backend is older than the log",
+            applied.index, log_start.index
+        )));
+    }
+    Ok(())
+}
+
 /// Returns the number of applied entries at the start of a log that came from etcd. They must not be sent to
 /// other members: a takeover by release 0.1.1 copied entries that a snapshot had superseded, and restored
 /// data is not in any entry.
-fn applied_from_etcd(entries: &[LogEntry], applied: Index) -> usize {
+pub(super) fn applied_from_etcd(entries: &[LogEntry], applied: Index) -> usize {
     let is_translated =
         |entry: &LogEntry| Command::decode(&entry.data).is_ok_and(|command| command.id == CommandId::ETCD);
     let prefix = entries
@@ -185,7 +190,7 @@ impl Node {
         }
     }
 
-    /// Accepts a peer's state in place of missing entries, if they are still missing.
+    /// Accepts a peer's state in place of missing entries or a lost state, if it is still needed.
     fn install_state(&mut self, index: Index, term: Term) -> bool {
         let wanted = self.repair.as_ref().is_some_and(|repair| repair.wants(LogStart { index, term }));
         if wanted {

@@ -158,7 +158,7 @@ impl Node {
             held_leases: self.state.held_leases(),
             removed: self.removed,
             cluster_version: self.state.cluster_version().map(str::to_owned),
-            alarms: self.state.alarms().collect(),
+            alarms: self.state.alarms().chain(self.unreplicated_alarm()).collect(),
             auth_revision: self.state.auth().revision(),
             features: self.state.features().collect(),
             members: self.state.members(),

@@ -23,6 +23,7 @@ use crate::types::Revision;
 use crate::wal::{HardState, LogEntry, LogStart, Metadata};
 
 mod auth;
+mod damage;
 mod disk;
 mod downgrade;
 mod failover;

@@ -171,9 +171,9 @@ impl Node {
             (WakeupReason::Repair, self.next_repair()),
             (WakeupReason::Deadline, self.requests.next_deadline()),
             (WakeupReason::ReadRetry, self.reads.next_deadline()),
-            (WakeupReason::Lease, self.next_lease_deadline()),
+            (WakeupReason::Lease, self.next_lease_deadline().filter(|_| !self.is_read_only())),
             (WakeupReason::Watch, self.watch.next_deadline()),
-            (WakeupReason::V2Expiry, self.next_v2_expiry()),
+            (WakeupReason::V2Expiry, self.next_v2_expiry().filter(|_| !self.is_read_only())),
             (WakeupReason::Flush, flush),
             (WakeupReason::Publish, (self.leader != 0).then_some(self.publish.due)),
             (WakeupReason::Compaction, self.timers.compaction.as_ref().map(Compactor::next_deadline)),
@@ -192,7 +192,9 @@ impl Node {
         self.retry_reads();
         self.publish_attributes();
         self.drive_leases();
-        self.expire_v2();
+        if !self.is_read_only() {
+            self.expire_v2();
+        }
         self.compact_automatically();
     }
 
@@ -221,6 +223,7 @@ impl Node {
             self.retry_forwarded();
             self.drive_leaving();
             self.notify_last_voter();
+            self.raise_damage_alarm();
             self.resign_if_stalled();
         }
     }
@@ -239,6 +242,9 @@ impl Node {
             let timeout = self.config.election_timeout();
             let after_outage = self.timers.leader_contact.is_none_or(|at| self.now.since(at) >= timeout);
             self.state.promote_leases(self.now, after_outage);
+        }
+        if self.is_read_only() {
+            return;
         }
         // The expired lease is the applied lease with this ID. If the log already has a revocation of it, the
         // log may also have a new grant of the same ID, which this proposal would revoke by mistake. This
@@ -262,7 +268,7 @@ impl Node {
         let revision = self.state.store().revision();
         let Some(compactor) = &mut self.timers.compaction else { return };
         let Some(target) = compactor.due(self.now, revision) else { return };
-        let may = self.is_leader() && !self.state.is_migrating();
+        let may = self.is_leader() && !self.state.is_migrating() && !self.is_read_only();
         if may && target > self.state.store().compact_revision() {
             self.propose_internal(Op::Compact { revision: target });
         }
@@ -333,12 +339,16 @@ impl Node {
 
     /// Returns whether the flush started by [`Node::begin_final_flush`] is not durable yet.
     pub fn is_final_flush_pending(&self) -> bool {
-        self.flush.flushed < self.flush.final_index
+        self.flush.flushed < self.flush.final_index && !self.is_read_only()
     }
 
     /// Starts a flush, a compaction or a defragmentation when one is due.
     pub(super) fn maintain_storage(&mut self) {
-        if self.failed || self.snapshots.installing.is_some() || self.apply_queue.is_offloaded() {
+        if self.failed
+            || self.snapshots.installing.is_some()
+            || self.apply_queue.is_offloaded()
+            || self.is_read_only()
+        {
             return;
         }
         let pending = self.state.store().pending();

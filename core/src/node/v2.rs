@@ -86,7 +86,7 @@ impl Node {
             }
             V2Request::Find(watch) => match self.find_v2(watch) {
                 Ok(result) => self.respond_v2(id, result),
-                Err(fatal) => self.fail(fatal),
+                Err(fatal) => self.fail_read(id, fatal),
             },
             V2Request::Wait(watch) => self.wait_v2(id, pending, watch),
             V2Request::Stats => {
@@ -114,7 +114,7 @@ impl Node {
             Ok(V2Result::Nothing) => {}
             Ok(_) if planted::on(Bug::V2WaitsForNext) => {}
             Ok(result) => return self.respond_v2(id, result),
-            Err(fatal) => return self.fail(fatal),
+            Err(fatal) => return self.fail_read(id, fatal),
         }
         if self.v2.waiters.add(id, watch) {
             let deadline = self.now + WAIT_TIMEOUT;

@@ -61,7 +61,9 @@ pub use access::AuthUpdate;
 pub use alarms::{alarm_key, decode_alarms};
 pub use apply::{Applied, Changes, Effect, Step};
 pub use large::{LargeCommand, LargeCommandDone};
-pub use position::{Voters, applied_position, bootstrap_batch, cluster_batch};
+pub use position::{
+    Voters, applied_position, bootstrap_batch, cluster_batch, stored_cluster, stored_position,
+};
 pub use translated::Replay;
 pub use version::{downgrade_command, parse_version};
 

@@ -2,16 +2,18 @@
 //! the changes that they describe.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::Replicated;
-use crate::backend::{Batch, Table};
+use crate::backend::{Backend, Batch, Table};
 use crate::cluster::Cluster;
 use crate::error::Fatal;
 use crate::mvcc::{Store, StoreView};
-use crate::types::MemberId;
+use crate::types::{ClusterId, MemberId};
 use crate::wal::LogStart;
 
 const META_APPLIED: &[u8] = b"applied";
@@ -80,6 +82,23 @@ pub fn applied_position(view: &StoreView) -> Result<LogStart, Fatal> {
         }
     }
     Ok(LogStart::default())
+}
+
+/// Returns the applied position of a backend's last commit.
+///
+/// # Errors
+/// As [`applied_position`].
+pub fn stored_position(backend: Arc<dyn Backend>) -> Result<LogStart, Fatal> {
+    applied_position(&Store::open(backend)?.view())
+}
+
+/// Returns the members in a backend's last commit, if they are readable.
+pub fn stored_cluster(backend: &dyn Backend, id: ClusterId) -> Option<Cluster> {
+    let view = backend.view().ok()?;
+    let rows = view.range(Table::Members, Bound::Unbounded, Bound::Unbounded).ok()?;
+    let rows: Result<Vec<_>, _> =
+        rows.map(|row| row.map(|(key, value)| (Table::Members, key, value))).collect();
+    Cluster::load(id, rows.ok()?).ok()
 }
 
 /// Returns the initial backend contents for a member of a new cluster. They contain the configured members,

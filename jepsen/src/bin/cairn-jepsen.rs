@@ -12,8 +12,8 @@ use cairn_harness::figures::Figures;
 use cairn_harness::{Binary, Error, Result};
 use cairn_jepsen::report;
 use cairn_jepsen::scenario::{
-    CheckFile, CorruptLog, CountEvents, Environment, ForceNew, GrowShrink, HalfFailures, KillLeader,
-    KillSingle, Leasing, Mixed, Running, Upgrade, Watchers, WipedDisk,
+    BitFlips, CheckFile, CorruptLog, CountEvents, Environment, ForceNew, GrowShrink, HalfFailures,
+    KillLeader, KillSingle, Leasing, Mixed, Running, Upgrade, Watchers, WipedDisk,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -49,6 +49,8 @@ enum Command {
     /// Corrupt a follower's log and check that the other members repair it (Cairn only)
     #[command(alias = "rotten-log")]
     CorruptLog(CorruptLog),
+    /// Flip bits in one member's database and check that the member repairs it (Cairn only)
+    BitFlips(BitFlips),
     /// Perform a rolling upgrade, a downgrade and a second upgrade under load
     Upgrade(Upgrade),
     /// Run ten thousand watchers while two clients stop reading
@@ -139,6 +141,7 @@ async fn run(command: Command, report: &Path) -> Result<Figures> {
         Command::KillSingle(scenario) => scenario.run(&binary).await,
         Command::Leasing(scenario) => scenario.run(&binary).await,
         Command::CorruptLog(scenario) => scenario.run(&binary).await,
+        Command::BitFlips(scenario) => scenario.run(&binary).await,
         Command::Upgrade(scenario) => scenario.run(&binary).await,
         Command::Watchers(scenario) => scenario.run(&binary, &std::env::current_exe()?).await,
         Command::Environment(scenario) => scenario.run(&binary).await,

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use cairn_harness::client::{Client, Event, Outcome, prefix_range};
 use cairn_harness::figures::Figures;
-use cairn_harness::{Binary, Error, Member, Ports, Result, TIMEOUT, programs};
+use cairn_harness::{Binary, Deadline, Error, Member, Ports, Result, TIMEOUT, http, programs};
 use clap::ValueEnum;
 use tempfile::TempDir;
 
@@ -57,6 +57,8 @@ enum Start {
     Failed { code: Option<i32>, log: String },
     /// The server became healthy.
     Healthy,
+    /// The server runs with the CORRUPT alarm, and has written this log.
+    Alarmed { log: String },
     /// The process neither exited nor became healthy in time.
     Undecided,
 }
@@ -257,11 +259,15 @@ impl Environment {
         let start = instance.restart().await?;
         describe(&mut figures, &format!("{what}: start"), &start);
         match start {
-            Start::Failed { code, log } => {
+            Start::Failed { .. } if binary.cairn => {
+                return Err(instance.failure("the member must raise an alarm instead of exiting", &figures));
+            }
+            Start::Failed { .. } => {}
+            Start::Alarmed { log } => {
                 // A wrong magic number implies offset 0, and a truncated file has no offset to report.
                 let located = ["offset", "truncated", "magic number"].iter().any(|word| log.contains(word));
                 let named = log.contains("snap/db") && located;
-                if binary.cairn && (code == Some(0) || !named) {
+                if binary.cairn && !named {
                     return Err(instance.failure("the failure must name the file and the offset", &figures));
                 }
             }
@@ -275,7 +281,7 @@ impl Environment {
                     }
                 }
                 Reads { failed: Some((key, log)), .. } => {
-                    let reason = log.lines().rev().find(|line| line.contains("state database"));
+                    let reason = log.lines().rev().find(|line| line.contains("found damage"));
                     let reason = reason.unwrap_or("none");
                     figures.add(
                         format!("{what}: data after the start"),
@@ -371,6 +377,7 @@ fn describe(figures: &mut Figures, what: &str, start: &Start) {
             format!("fails ({code:?}): {}", reason.get(..400).unwrap_or(reason))
         }
         Start::Healthy => "is healthy".to_owned(),
+        Start::Alarmed { .. } => "raises the CORRUPT alarm".to_owned(),
         Start::Undecided => format!("neither exits nor becomes healthy within {START_TIMEOUT:?}"),
     };
     figures.add(what, text);
@@ -423,8 +430,8 @@ impl Instance {
                     }
                 }
                 Outcome::Refused(error) | Outcome::Unknown(error) => {
-                    // If the process exits, its log is complete only afterwards.
-                    let exited = self.member.process().wait_exit_async(START_TIMEOUT).await.is_ok();
+                    // The member's log is complete only when the member has exited or restarted itself.
+                    let exited = matches!(wait_for_start(&mut self.member).await, Start::Failed { .. });
                     let log = format!("{error}\n{}", self.member.log());
                     reads.failed.get_or_insert((event.key.clone(), log));
                     if exited && !matches!(self.restart().await?, Start::Healthy) {
@@ -441,13 +448,22 @@ impl Instance {
     }
 }
 
+/// Waits until the member is healthy, reports the CORRUPT alarm or exits.
 async fn wait_for_start(member: &mut Member) -> Start {
-    match member.wait_healthy_async(START_TIMEOUT).await {
-        Ok(_) => Start::Healthy,
-        Err(_) => match member.process().wait_exit_async(Duration::ZERO).await {
-            Ok(status) => Start::Failed { code: status.code(), log: member.log() },
-            Err(_) => Start::Undecided,
-        },
+    let (deadline, url) = (Deadline::after(START_TIMEOUT), member.client_url());
+    let health = http::Request::new("GET", &format!("{url}/health"));
+    loop {
+        if let Some(status) = member.process().exit_status() {
+            return Start::Failed { code: status.code(), log: member.log() };
+        }
+        match http::send_async(&health, Duration::from_secs(1)).await {
+            Ok(response) if response.status == 200 => return Start::Healthy,
+            Ok(response) if response.text().contains("CORRUPT") => {
+                return Start::Alarmed { log: member.log() };
+            }
+            _ if deadline.pause_async("the start").await.is_err() => return Start::Undecided,
+            _ => {}
+        }
     }
 }
 

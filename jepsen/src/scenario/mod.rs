@@ -2,6 +2,7 @@
 //!
 //! Most scenarios only inject faults and wait for recovery. [`crate::verify`] then checks the data.
 
+mod bit_flips;
 mod check_file;
 mod corrupt_log;
 mod environment;
@@ -17,6 +18,7 @@ mod upgrade;
 mod watchers;
 mod wiped_disk;
 
+pub use bit_flips::BitFlips;
 pub use check_file::CheckFile;
 pub use corrupt_log::CorruptLog;
 pub use environment::{Check, Environment};

@@ -192,6 +192,8 @@ impl Probes {
             return Err(Error::Migrating.to_string());
         }
         match tokio::time::timeout(self.timeout, self.admission.probe(serializable, self.timeout)).await {
+            // A restart would only begin the repair again.
+            Ok(Err(Error::Repairing)) if serializable => Ok(()),
             Ok(result) => result.map_err(|error| error.to_string()),
             Err(_) => Err("context deadline exceeded".to_owned()),
         }

@@ -125,6 +125,9 @@ pub(crate) enum Command {
     /// Checks the log of a data directory against its database
     #[command(display_order = BEYOND_ETCDCTL)]
     Verify(utl::VerifyArgs),
+    /// Creates a new member from what is readable in a damaged data directory
+    #[command(display_order = BEYOND_ETCDCTL)]
+    Salvage(Box<crate::salvage::SalvageArgs>),
     /// Prints the flags of all commands
     #[command(display_order = BEYOND_ETCDCTL)]
     Options(Words),

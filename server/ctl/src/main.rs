@@ -34,6 +34,7 @@ mod output;
 mod parse;
 mod progress;
 mod role;
+mod salvage;
 mod snapshot;
 mod takeover;
 mod txn;
@@ -138,6 +139,7 @@ async fn dispatch(cli: Cli, line: &[OsString]) -> Outcome {
         Command::Utl(command) => utl::run(&client.global.write_out, command),
         Command::Hashkv(args) => utl::hashkv(&client.global.write_out, &args),
         Command::Verify(args) => utl::verify(&args),
+        Command::Salvage(args) => salvage::run(*args),
         Command::Version(_) | Command::Help(_) | Command::Options(_) | Command::Completion(_) => Ok(()),
     }
 }

@@ -59,6 +59,26 @@ impl DataDir {
         self.snap().join(format!("db.{suffix}"))
     }
 
+    /// Returns whether a member has found damage in the database, and has not recovered from it yet.
+    pub fn is_suspect(&self) -> bool {
+        self.backend_with_suffix("suspect").exists()
+    }
+
+    /// Records durably whether the next start must verify the whole database. The record is an empty file, so it
+    /// needs no free block.
+    ///
+    /// # Errors
+    /// The directory cannot be written.
+    pub fn set_suspect(&self, suspect: bool) -> io::Result<()> {
+        let path = self.backend_with_suffix("suspect");
+        if suspect {
+            private_file(&path)?;
+        } else if path.exists() {
+            fs::remove_file(&path)?;
+        }
+        sync_parent(&path)
+    }
+
     /// Returns whether a member has used this directory.
     pub fn has_member(&self) -> bool {
         self.root.join("member").exists()

@@ -8,7 +8,8 @@
 //!
 //! - [`snapshot`] reads a snapshot file in etcd's format, [`export`] writes one, and [`backups`] manages a
 //!   directory of them.
-//! - [`restore`] creates a new member from a snapshot, using [`import`].
+//! - [`restore`] creates a new member from a snapshot, using [`import`]. [`salvage`] creates one from a damaged
+//!   directory.
 //! - [`takeover`] converts a directory that etcd wrote, and can undo that. [`etcd`] reads etcd's WAL and
 //!   snapshot files.
 //! - [`verify`] checks a directory without changing it, and [`copy`] defragments or copies one.
@@ -27,6 +28,7 @@ mod member_files;
 mod new_member;
 pub mod peer_urls;
 pub mod restore;
+pub mod salvage;
 pub mod snapshot;
 pub mod takeover;
 pub mod verify;

@@ -79,6 +79,25 @@ pub struct RestoreSummary {
 /// # Errors
 /// A message with the problem and its remedy. No partial files remain.
 pub fn restore(options: &RestoreOptions, progress: Progress<'_>) -> Result<RestoreSummary, String> {
+    let open = |dir: &DataDir| {
+        let mut snapshot = SnapshotFile::open(&options.snapshot)?;
+        if !options.skip_hash_check {
+            snapshot.verify()?;
+        }
+        if let Some(view) = snapshot.cairn_view()? {
+            snapshot = export::temporary(view, &dir.snap()).map_err(|error| snapshot.describe(&error))?;
+        }
+        Ok(snapshot)
+    };
+    restore_from(options, open, progress)
+}
+
+/// Restores the snapshot that `open` returns. `open` may put temporary files into the new directory.
+pub(crate) fn restore_from(
+    options: &RestoreOptions,
+    open: impl FnOnce(&DataDir) -> Result<SnapshotFile, String>,
+    progress: Progress<'_>,
+) -> Result<RestoreSummary, String> {
     let (cluster, member_id) = new_cluster(options)?;
     let bump = i64::try_from(options.bump_revision).map_err(|_| "--bump-revision is too large".to_owned())?;
     let root = options.data_dir.to_str().ok_or("the data directory's name is not UTF-8")?;
@@ -86,13 +105,7 @@ pub fn restore(options: &RestoreOptions, progress: Progress<'_>) -> Result<Resto
     let (member, file) = NewMember::create(&dir, |dir| {
         format!("data-dir {dir:?} not empty or could not be read; restore into a new directory")
     })?;
-    let mut snapshot = SnapshotFile::open(&options.snapshot)?;
-    if !options.skip_hash_check {
-        snapshot.verify()?;
-    }
-    if let Some(view) = snapshot.cairn_view()? {
-        snapshot = export::temporary(view, &dir.snap()).map_err(|error| snapshot.describe(&error))?;
-    }
+    let snapshot = open(&dir)?;
     let source = Source::open(&snapshot)?;
 
     // A small cache suffices, because each commit rereads only the nodes at which the previous commit ended.

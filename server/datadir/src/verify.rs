@@ -167,8 +167,8 @@ fn check_fit(dir: &DataDir, log: &Recovered, applied: LogStart) -> Result<(), St
     let (database, wal) = (dir.backend(), dir.wal());
     if applied.index < log.log_start.index {
         return Err(format!(
-            "{} has applied entry {}, but the log in {} starts after {}: the database is older than the log; remove \
-             this member and add it again with an empty data directory",
+            "{} has applied entry {}, but the log in {} starts after {}: the database is older than the log; the \
+             next start fetches a state from the other members",
             database.display(),
             applied.index,
             wal.display(),

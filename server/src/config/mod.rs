@@ -212,6 +212,8 @@ pub struct Config {
     /// Zero disables the check.
     pub corrupt_check_time: Duration,
     pub compact_hash_check_time: Duration,
+    /// Zero disables the scrub.
+    pub scrub_interval: Duration,
     /// Empty allows all.
     pub cors: Vec<String>,
     /// Empty allows all.

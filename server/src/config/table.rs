@@ -284,6 +284,7 @@ pub static FLAGS: &[Flag] = &[
     // Data checks and background work
     flag("Data checks and background work", "corrupt-check-time", "0s", Duration, "3.6", Works, "Interval between comparisons of the members' hashes; 0 disables them."),
     flag("Data checks and background work", "compact-hash-check-time", "1m", Duration, "3.6", Works, "Interval between comparisons of compaction hashes."),
+    flag("Data checks and background work", "scrub-interval", "1h", Duration, "cairn", Works, "Interval between background verifications of the database's checksums; 0 disables them."),
     flag("Data checks and background work", "compaction-batch-limit", "1000", Int, "3.6", Works, "Maximum revisions to remove in one compaction batch."),
     flag("Data checks and background work", "compaction-sleep-interval", "10ms", Duration, "3.6", Works, "Pause between compaction batches."),
     flag("Data checks and background work", "watch-progress-notify-interval", "10m", Duration, "3.6", Works, "Interval between progress notifications on an idle watch."),

@@ -71,6 +71,11 @@ pub(crate) enum Event {
         id: u64,
         result: Result<Reply, Error>,
     },
+    /// A read for a client has failed. `id` is its request, unless the reader ends the response itself.
+    ReadFailed {
+        id: Option<u64>,
+        fatal: Fatal,
+    },
     /// A worker has hit a fatal error.
     Fatal(Fatal),
     /// Transfer leadership, then signal the channel.
@@ -96,7 +101,10 @@ impl Notice {
     /// Returns whether the process acts on this notice, instead of only logging it.
     fn is_actionable(&self) -> bool {
         match self {
-            Self::Node(event) => matches!(event, NodeEvent::Published { .. } | NodeEvent::RemovedSelf),
+            Self::Node(event) => matches!(
+                event,
+                NodeEvent::Published { .. } | NodeEvent::RemovedSelf | NodeEvent::DatabaseRepaired { .. }
+            ),
             Self::Missed(_) => false,
             Self::Fatal(_) => true,
         }
@@ -300,7 +308,10 @@ impl Machine for Driver {
             }
             Event::Call(call) => self.accept_call(batch, call),
             Event::ReadDone { id, result } => self.respond(id, result),
-            Event::Fatal(fatal) => self.fail(fatal),
+            Event::ReadFailed { id, .. } if self.node.is_read_only() => {
+                id.into_iter().for_each(|id| self.respond(id, Err(Error::Corrupt)));
+            }
+            Event::ReadFailed { fatal, .. } | Event::Fatal(fatal) => self.fail(fatal),
             Event::Resign(done) => {
                 self.node.handle(now, Input::Resign);
                 if self.node.progress().resigning {

@@ -77,8 +77,9 @@ fn run_reads(queue: Receiver<ReadJob>, shared: &Weak<Shared>, metrics: &Metrics)
     for job in queue {
         let Some(pool) = shared.upgrade().map(ReadPool) else { return };
         let _open = metrics.view_opened();
+        let id = Some(job.id);
         let done = cairn_background::run(PAUSE_AFTER, || pool.run(job));
-        if done.unwrap_or_else(|fatal| pool.0.events.send(Event::Fatal(fatal))).is_err() {
+        if done.unwrap_or_else(|fatal| pool.0.events.send(Event::ReadFailed { id, fatal })).is_err() {
             return;
         }
     }
@@ -92,7 +93,7 @@ fn run_slices(queue: Receiver<RowSlices>, shared: &Weak<Shared>, metrics: &Metri
         match rows.read() {
             Ok(slice) => pool.send_slice(rows, slice),
             Err(fatal) => {
-                if pool.0.events.send(Event::Fatal(fatal)).is_err() {
+                if pool.0.events.send(Event::ReadFailed { id: None, fatal }).is_err() {
                     return;
                 }
             }

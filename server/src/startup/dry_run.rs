@@ -125,7 +125,7 @@ fn inspect(report: &mut Report, config: &Config, dir: &DataDir) -> Result<Option
 /// Starts a node on Cairn's files. The node does no I/O, and repairs of the files stay in memory.
 fn check_member(dir: &DataDir) -> Result<(), String> {
     let (log, backend) = (verify::read_log(dir)?, verify::open_read_only(dir)?);
-    super::check_owner(dir, log.metadata.member_id, &backend, &log.entries)?;
+    super::database::check_owner(dir, log.metadata.member_id, &backend, &log.entries)?;
     let config = node::Config::new(log.metadata.member_id, log.metadata.cluster_id, 0, 0);
     Node::start(config, log.into(), backend, Time(0)).map(drop).map_err(|fatal| fatal.0)
 }

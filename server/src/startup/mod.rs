@@ -7,6 +7,7 @@
 //! Invariant: the WAL is created last. A process that dies during its first start leaves no WAL, and the next
 //! start repeats the first start (see `missing_wal`).
 
+mod database;
 mod dry_run;
 mod missing_wal;
 mod preflight;
@@ -23,15 +24,12 @@ use cairn_core::api::Member;
 use cairn_core::backend::tree::TreeBackend;
 use cairn_core::backend::{Backend, Batch, Table};
 use cairn_core::cluster::Cluster;
-use cairn_core::command::{Command, MemberChange, Op};
 use cairn_core::mvcc::Store;
-use cairn_core::node::{Recovered, applied_position, bootstrap_batch, force_new_cluster};
-use cairn_core::types::MemberId;
-use cairn_core::wal::{Append, HardState, LogEntry, LogStart, Metadata, TailReport, Wal, WalOptions};
-use cairn_datadir::backend_file::{self, BackendFile, FileState};
-use cairn_datadir::data_dir::{self, DataDir};
+use cairn_core::node::{Damage, Recovered, applied_position, bootstrap_batch, force_new_cluster};
+use cairn_core::wal::{Append, HardState, LogStart, Metadata, TailReport, Wal, WalOptions};
+use cairn_datadir::backend_file::FileState;
+use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::peer_urls::{resolve_host, same_urls};
-use cairn_datadir::verify;
 use cairn_datadir::wal_disk::{DiskTimes, FsDisk};
 
 use crate::config::{ClusterState, Config, Url};
@@ -59,6 +57,7 @@ pub(crate) struct InitialState {
     pub(crate) recovered: Recovered,
     pub(crate) backend: Arc<TreeBackend>,
     pub(crate) backend_file: FileState,
+    pub(crate) damage: Option<Damage>,
     /// Members to connect to before the replicated state lists them.
     pub(crate) peers: Vec<Member>,
     /// Whether the member existed before this start.
@@ -135,50 +134,39 @@ fn restart(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<InitialState,
     if let TailReport::Torn { .. } = &found.tail {
         tracing::warn!(tail = ?found.tail, "repaired the torn end of the log");
     }
-    if !dir.backend().exists() {
-        return Err(format!(
-            "{} is missing although the log exists; remove this member and add it again with an empty data \
-             directory",
-            dir.backend().display()
-        ));
+    let (metadata, recovered) = (found.metadata, Recovered::from(found));
+    let ((backend, backend_file), mut damage) = database::open_existing(config, dir, metadata, &recovered)?;
+    // Peers of release 0.1.0 do not announce their URLs, so the flags replace an unreadable membership.
+    if let Some(Damage::Lost { members }) = &mut damage
+        && members.is_empty()
+        && let Ok((initial, _)) = configured_cluster(config)
+        && initial.id() == metadata.cluster_id
+    {
+        members.extend(initial.members().cloned());
     }
-    let (backend, backend_file) = open_backend(config, dir)?;
-    let metadata = found.metadata;
-    check_owner(dir, metadata.member_id, &backend, &found.entries)?;
     let mut state = InitialState {
         metadata,
         wal,
         wal_times,
-        recovered: found.into(),
+        recovered,
+        damage,
         backend,
         backend_file,
         peers: Vec::new(),
         restarted: true,
         boot: boot_number(),
     };
-    if config.force_new_cluster {
+    // A member that serves only reads has no other members to remove.
+    if config.force_new_cluster && state.damage != Some(Damage::ReadOnly) {
         state.force_new_cluster()?;
     }
     Ok(state)
 }
 
-/// Checks that the WAL and the database belong to the same member. A wrong mount can pair those of two
-/// members.
-fn check_owner(dir: &DataDir, id: MemberId, backend: &TreeBackend, log: &[LogEntry]) -> Result<(), String> {
-    // An etcd member joins by replaying the log, so its database may be older than its own addition.
-    let adds_it = |entry: &LogEntry| {
-        let op = Command::decode(&entry.data).map(|command| command.op);
-        matches!(op, Ok(Op::Member(MemberChange::Add(member))) if member.id == id)
-    };
-    let view = backend.view().map_err(|fatal| fatal.0)?;
-    verify::check_owner(dir, id, &*view)
-        .or_else(|error| if log.iter().any(adds_it) { Ok(()) } else { Err(error) })
-}
-
 /// Starts a single-member cluster from the database alone, after the WAL was lost.
 fn start_without_wal(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<InitialState, String> {
     let (initial, local) = configured_cluster(config)?;
-    let (backend, backend_file) = open_backend(config, dir)?;
+    let (backend, backend_file) = database::open(config, dir)?;
     let view = Store::open(backend.clone()).map_err(|fatal| fatal.0)?.view();
     let log_start = applied_position(&view).map_err(|fatal| fatal.0)?;
     let rows = view.rows(Some((Table::Members, Bytes::new()))).collect::<Result<Vec<_>, _>>();
@@ -274,7 +262,7 @@ fn create_backend(
     dir: &DataDir,
     batch: &Batch,
 ) -> Result<(Arc<TreeBackend>, FileState), String> {
-    let (backend, backend_file) = open_backend(config, dir)?;
+    let (backend, backend_file) = database::open(config, dir)?;
     // The WAL has no copy of the first commit, so sealing writes it to both heads of the database.
     backend.commit(batch).and_then(|()| backend.seal()).map_err(|fatal| fatal.0)?;
     Ok((backend, backend_file))
@@ -301,6 +289,7 @@ fn create_wal(
         backend,
         backend_file,
         peers: Vec::new(),
+        damage: None,
         restarted: false,
         boot: boot_number(),
     })
@@ -308,23 +297,6 @@ fn create_wal(
 
 fn wal_options(config: &Config) -> WalOptions {
     WalOptions { fsync: !config.unsafe_no_fsync, ..WalOptions::default() }
-}
-
-fn open_backend(config: &Config, dir: &DataDir) -> Result<(Arc<TreeBackend>, FileState), String> {
-    let path = dir.backend();
-    let (file, state) = BackendFile::open(&path)
-        .map_err(|error| format!("cannot open backend {}: {error}", path.display()))?;
-    if !config.unsafe_no_fsync {
-        // Make the file's name durable. It may come from a snapshot that was installed just before a crash,
-        // and must not disappear in another crash.
-        data_dir::sync_dir(&dir.snap()).map_err(|error| format!("{}: {error}", dir.snap().display()))?;
-    }
-    let backend = TreeBackend::open(file, backend_file::options(!config.unsafe_no_fsync))
-        .map_err(|fatal| format!("cannot open backend {}: {}", path.display(), fatal.0))?;
-    if let Some(damage) = backend.damaged_head() {
-        tracing::warn!(path = %path.display(), error = damage, "a head block of the backend is lost; the lost block may have recorded the last commit");
-    }
-    Ok((Arc::new(backend), state))
 }
 
 /// Returns the wall-clock time in nanoseconds, so that later starts have larger numbers.

@@ -11,6 +11,7 @@ pub mod history;
 mod lease;
 mod linearizability;
 pub mod raft;
+pub(crate) mod repair;
 pub(crate) mod stall;
 pub(crate) mod state;
 mod v2;

@@ -2,12 +2,13 @@
 //! decisions of its own.
 
 use cairn_core::api::{ResponseBody, WatchBatch};
+use cairn_core::error::Error;
 use cairn_core::node::{Input, Job, NodeEvent, Output, ReadTask};
 use cairn_core::types::{MemberId, Revision};
 use cairn_core::work;
 
 use super::Cluster;
-use crate::checks::{Checks, stall};
+use crate::checks::{Checks, is_fatal, stall};
 use crate::coverage::{Activity, Point};
 use crate::disk::{LogJob, StorageJob};
 use crate::history::Reply;
@@ -83,7 +84,10 @@ impl Cluster {
         let work = work::done() - work_before;
         event_loop.busy_until = now + work * world.options.limits.unit;
 
+        member.applied_max = member.applied_max.max(applied_before);
+        let repair = process.before_repair.filter(|_| !is_fatal(&outputs));
         let checked = stall::check_work(&world.options, id, work, inputs)
+            .and_then(|()| repair.map_or(Ok(()), |before| before.check(id, node, &outputs)))
             .and_then(|()| checks.check_iteration(world, id, node, observed, &outputs));
         checked.map(|()| outputs).map_err(|violation| world.fail(violation)).ok()
     }
@@ -220,6 +224,12 @@ impl Cluster {
             NodeEvent::BecameCandidate { .. } => self.note_activity(world, id, Activity::Campaigning),
             NodeEvent::AlarmRaised { .. } => self.note_activity(world, id, Activity::NoSpace),
             NodeEvent::CompactionFinished { .. } => world.stats.compactions += 1,
+            NodeEvent::DatabaseRepaired { .. } => {
+                let Some(member) = self.members.get_mut(&id) else { return };
+                member.is_suspect = false;
+                let was_lost = member.process.as_ref().is_some_and(|process| process.before_repair.is_some());
+                world.coverage.add(Point::DatabaseRepaired, u64::from(was_lost));
+            }
             NodeEvent::LogEntryUnavailable(_) => {
                 if let Some(process) = self.members.process_mut(id) {
                     process.is_unrepairable = true;
@@ -237,8 +247,12 @@ impl Cluster {
         boot: u64,
         task: &ReadTask,
     ) -> Option<Reply> {
-        self.members.process_of_boot(id, boot)?.calls.background_reads -= 1;
-        task.run().map_err(|fatal| self.exit(world, id, &fatal.into())).ok()
+        let process = self.members.process_of_boot(id, boot)?;
+        process.calls.background_reads -= 1;
+        match task.run() {
+            Err(_) if process.node.is_read_only() => Some(Err(Error::Corrupt)),
+            result => result.map_err(|fatal| self.exit(world, id, &fatal.into())).ok(),
+        }
     }
 
     /// Runs a background job and passes its result to the node, unless the process has ended.

@@ -8,9 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_checkers::page::Kind;
 use cairn_core::backend::Batch;
 use cairn_core::backend::mem::MemBackend;
+use cairn_core::error::Fatal;
 use cairn_core::feature::Feature;
 use cairn_core::mvcc;
-use cairn_core::node::{Node, Recovered};
+use cairn_core::node::{Damage, Node, Recovered, check_continuity};
 use cairn_core::rng::Rng;
 use cairn_core::types::MemberId;
 use cairn_core::wal::{Append, HardState, LogStart, Metadata, TailReport, Wal};
@@ -20,9 +21,10 @@ use super::storage::Storage;
 use super::{Cluster, Member, Process};
 use crate::checks::durability::DurableState;
 use crate::checks::raft::LogMirror;
+use crate::checks::repair::BeforeRepair;
 use crate::checks::{ObservedProcess, state};
 use crate::coverage::Point;
-use crate::disk::{SimDisk, StorageError, Store, WalDir};
+use crate::disk::{Engine, SimDisk, StorageError, Store, WalDir};
 use crate::model::Model;
 use crate::rule::Rule;
 use crate::time::{MS, SECOND};
@@ -72,6 +74,8 @@ impl Cluster {
             removed: false,
             damage: None,
             broken: false,
+            is_suspect: false,
+            applied_max: 0,
             old_image: None,
         };
         self.members.insert(id, member);
@@ -113,7 +117,7 @@ impl Cluster {
         let clock = Clock::new(now, rng.below(1000 * SECOND), rate);
         let all_members = self.members.ids();
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };
-        let disk = &member.disk;
+        let disk = member.disk.clone();
         if keep_image {
             member.old_image = Some((now, disk.duplicate()));
         }
@@ -124,19 +128,24 @@ impl Cluster {
             world.fail(violation);
             return Ok(());
         }
-        let store = disk.classify(|| Store::open(options.engine, disk, generation, &member.memory))?;
+        let metadata = found.metadata;
+        let is_torn = matches!(found.tail, TailReport::Torn { .. });
+        let recovered = Recovered::from(found);
+        let (store, damage) = open_store(member, options.engine, generation, metadata, &recovered)?;
+        let is_lost = matches!(damage, Some(Damage::Lost { .. }));
+        let before_repair = is_lost.then(|| BeforeRepair::new(&recovered, member.applied_max));
         let mut config = options.config(id, self.founders.id(), boot, &member.name);
         config.features.clone_from(&features);
         if features.is_empty() {
             config.capabilities.clear();
         }
         let capabilities = config.capabilities.clone();
-        let mut log = LogMirror::new(found.log_start.index, found.entries.clone());
-        world.coverage.add(Point::TornTailCut, u64::from(matches!(found.tail, TailReport::Torn { .. })));
-        world.coverage.add(Point::Replayed, u64::from(!found.entries.is_empty()));
+        config.damage = damage;
+        let mut log = LogMirror::new(recovered.log_start.index, recovered.entries.clone());
+        world.coverage.add(Point::TornTailCut, u64::from(is_torn));
+        world.coverage.add(Point::Replayed, u64::from(!recovered.entries.is_empty()));
         world.coverage.add(Point::ClockDrifts, u64::from(rate != 1_000_000));
-        let damaged: Vec<u64> = found.damaged.iter().map(|damaged| damaged.id.index).collect();
-        let recovered = Recovered::from(found);
+        let damaged: Vec<u64> = recovered.damaged.iter().map(|damaged| damaged.id.index).collect();
         world.log(|| {
             let (start, state) = (recovered.log_start, recovered.hard_state);
             format!("{id:16x} starts (boot {boot}): log after {start:?} to {}, {state:?}", log.last())
@@ -145,8 +154,16 @@ impl Cluster {
             .trace
             .record(|recorded| recorded.mark(now, id, Kind::Up, boot, format!("follower, boot {boot}")));
 
-        let flushed = mvcc::Store::open(store.backend())?;
-        let node = Node::start(config, recovered, store.backend(), clock.local(now))?;
+        let start = || -> Result<_, Fatal> {
+            let flushed = mvcc::Store::open(store.backend())?;
+            let node = Node::start(config, recovered, store.backend(), clock.local(now))?;
+            let checked = match state::check_flushed(model, id, &flushed.view(), node.progress().applied) {
+                Err(_) if node.is_read_only() => Ok(()),
+                checked => checked?,
+            };
+            Ok((node, checked))
+        };
+        let (node, checked) = start().inspect_err(|_| member.is_suspect |= store.is_damaged())?;
         let status = node.status();
         if node.is_repairing() {
             // The node has no Raft log yet. The recovered log starts after the last damaged entry that is
@@ -159,8 +176,11 @@ impl Cluster {
             log.retain_range(status.first, status.last);
         }
         // A joining member gets the addresses of all members from the cluster.
-        let known =
-            if status.members.is_empty() { all_members.into_iter().collect() } else { BTreeSet::new() };
+        let known = if status.members.is_empty() && !is_lost {
+            all_members.into_iter().collect()
+        } else {
+            BTreeSet::new()
+        };
         member.paused = false;
         let process = member.process.insert(Process {
             member: id,
@@ -176,11 +196,12 @@ impl Cluster {
             calls: Calls::default(),
             observed: ObservedProcess::new(log, status.applied),
             is_unrepairable: false,
+            before_repair,
             recent_activities: BTreeMap::new(),
         });
         process.schedule(world, 1);
         self.announce_all(world, id);
-        if let Err(violation) = state::check_flushed(model, id, &flushed.view(), status.applied)? {
+        if let Err(violation) = checked {
             world.fail(violation);
         }
         Ok(())
@@ -189,12 +210,23 @@ impl Cluster {
     /// Ends a process that has hit a fatal error.
     pub(super) fn exit(&mut self, world: &mut World, id: MemberId, error: &StorageError) {
         let Some(member) = self.members.get_mut(&id) else { return };
+        member.is_suspect |=
+            member.process.as_ref().is_some_and(|process| process.storage.store.is_damaged());
         // A dead disk simulates a kill in the middle of a write, so the process would never have seen the
         // error.
         if !member.disk.is_dead() {
             check_exit(world, member, error);
         }
         self.crash(world, id);
+    }
+
+    /// Runs a pass of the scrub, which ends the process if it finds damage.
+    pub(crate) fn scrub(&mut self, world: &mut World, id: MemberId) {
+        let Some(member) = self.members.get(&id) else { return };
+        let Some(process) = &member.process else { return };
+        if let Err(error) = member.disk.classify(|| process.storage.store.verify()) {
+            self.exit(world, id, &error);
+        }
     }
 
     /// Kills a member's process, possibly with a power loss, and schedules its restart.
@@ -271,6 +303,34 @@ impl Cluster {
     }
 }
 
+/// Opens a member's database as the server does. A database that is suspect or cannot be used is examined first.
+fn open_store(
+    member: &mut Member,
+    engine: Engine,
+    generation: u64,
+    ids: Metadata,
+    log: &Recovered,
+) -> Result<(Store, Option<Damage>), StorageError> {
+    let (disk, memory) = (&member.disk, &member.memory);
+    let open = || {
+        let store = Store::open(engine, disk, generation, memory)?;
+        check_continuity(store.backend(), log).map(|_| store)
+    };
+    let failure = match (!member.is_suspect).then(|| disk.classify(open)) {
+        Some(Ok(store)) => return Ok((store, None)),
+        Some(Err(error)) => Some(error),
+        None => None,
+    };
+    let damage = Store::diagnose(engine, disk, ids, log);
+    let store = match (&damage, failure) {
+        (Damage::Gone, Some(error)) => return Err(error),
+        (Damage::Lost { .. }, _) => Store::empty(engine, disk, generation)?,
+        _ => disk.classify(open)?,
+    };
+    member.is_suspect = true;
+    Ok((store, Some(damage)))
+}
+
 /// Checks that a disk error or damage explains a fatal error, and marks the member as broken if a restart
 /// cannot help.
 fn check_exit(world: &mut World, member: &mut Member, error: &StorageError) {
@@ -287,7 +347,10 @@ fn check_exit(world: &mut World, member: &mut Member, error: &StorageError) {
         return world
             .fail(Rule::UnexpectedStop.violated(format!("{id:x} does not name what failed: {message}")));
     }
-    if !error.is_disk_full && !injected.io || is_damaged && message.contains("cannot be read") {
+    let is_repairable = member.is_suspect && message.contains("the state database");
+    let is_log_unreadable =
+        is_damaged && message.contains("write-ahead log: ") && message.contains("cannot be read");
+    if !error.is_disk_full && !injected.io && !is_repairable || is_log_unreadable {
         world.coverage.hit(Point::DamageFound);
         member.broken = true;
     }

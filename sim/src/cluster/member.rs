@@ -11,7 +11,6 @@ use cairn_core::types::MemberId;
 use super::process::Process;
 use crate::checks::durability::DurableState;
 use crate::disk::{Directory, SimDisk};
-use crate::fault::Fault;
 use crate::random::pick;
 use crate::world::runtime::Machine;
 
@@ -34,7 +33,11 @@ pub(crate) struct Member {
     pub(crate) damage: Option<Damage>,
     /// The member cannot start, and the operator must replace it.
     pub(crate) broken: bool,
-    /// The time of an earlier start and a copy of the disk at that time, for [`Fault::Rollback`].
+    /// The durable record that the next start must verify the whole database.
+    pub(crate) is_suspect: bool,
+    /// The highest index that any process of the member has applied.
+    pub(crate) applied_max: u64,
+    /// The time of an earlier start and a copy of the disk at that time, for a rollback.
     pub(crate) old_image: Option<(u64, SimDisk)>,
 }
 
@@ -42,7 +45,6 @@ pub(crate) struct Member {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Damage {
     pub(crate) at: u64,
-    pub(crate) fault: Fault,
     pub(crate) directory: Directory,
 }
 

@@ -11,6 +11,7 @@ use cairn_core::types::MemberId;
 use super::storage::Storage;
 use super::tripwire::RECENT_NANOS;
 use crate::checks::ObservedProcess;
+use crate::checks::repair::BeforeRepair;
 use crate::coverage::Activity;
 use crate::disk::StorageJob;
 use crate::history::Op;
@@ -116,6 +117,8 @@ pub(crate) struct Process {
     pub(crate) observed: ObservedProcess,
     /// The node has reported that no peer has an entry that its damaged log needs.
     pub(crate) is_unrepairable: bool,
+    /// Set if the process started without its database.
+    pub(super) before_repair: Option<BeforeRepair>,
     /// When the process last started each activity that has no duration in the simulation.
     pub(super) recent_activities: BTreeMap<Activity, u64>,
 }

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use cairn_core::error::Fatal;
-use cairn_core::node::Input;
+use cairn_core::node::{Input, Recovered, check_continuity};
 use cairn_core::rng::Rng;
 use cairn_core::types::MemberId;
 use cairn_core::wal::Wal;
@@ -165,6 +165,12 @@ impl Cluster {
             }
             Err(error) => return self.exit(world, id, &error),
         };
+        if let (Some(Input::SnapshotInstalled { .. }), Some(before)) = (&report, process.before_repair)
+            && let Ok(applied) = check_continuity(storage.store.backend(), &Recovered::default())
+            && let Err(violation) = before.check_installed(id, applied.index)
+        {
+            return world.fail(violation);
+        }
         if !storage.storage_jobs.is_empty() {
             world.schedule(delay, Event::StorageDone { member: id, boot });
         }

@@ -310,9 +310,11 @@ impl SimDisk {
         self.state().coverage.clone()
     }
 
-    /// Returns whether every sector of every file is readable, including unused sectors.
-    pub fn is_readable(&self) -> bool {
-        self.state().files.values().all(FileBytes::is_readable)
+    /// Returns whether every sector of the log's files is readable, including unused sectors.
+    pub fn is_log_readable(&self) -> bool {
+        let state = self.state();
+        let mut ids = state.directories[Directory::Wal as usize].now.values();
+        ids.all(|id| state.files.get(id).is_none_or(FileBytes::is_readable))
     }
 
     /// Returns the names of the files in a directory.

@@ -10,7 +10,9 @@ use cairn_core::backend::tree::{TreeBackend, TreeOptions};
 use cairn_core::backend::{Backend, Batch, Size};
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::compact_batch;
+use cairn_core::node::{Damage, Recovered, diagnose};
 use cairn_core::types::Revision;
+use cairn_core::wal::Metadata;
 
 use super::device::{Directory, SimDisk};
 use super::files::OpenFile;
@@ -113,6 +115,34 @@ impl Store {
         disk.sync_directory(Directory::Snap, generation).map_err(|error| io("made durable", &error))?;
         let backend = Arc::new(open_file(disk, DB, generation, engine)?);
         Ok(Self::Tree { backend, disk: disk.clone(), generation })
+    }
+
+    /// Returns an empty database in memory, for a member whose database is lost. A snapshot replaces the file.
+    pub(crate) fn empty(engine: Engine, disk: &SimDisk, generation: u64) -> Result<Self, Fatal> {
+        let backend = Arc::new(TreeBackend::in_memory(options(engine))?);
+        Ok(Self::Tree { backend, disk: disk.clone(), generation })
+    }
+
+    /// Examines the whole database on a copy of the disk.
+    pub(crate) fn diagnose(engine: Engine, disk: &SimDisk, ids: Metadata, log: &Recovered) -> Damage {
+        if engine == Engine::Memory {
+            return Damage::Gone;
+        }
+        let copy = disk.duplicate();
+        let generation = copy.start_process();
+        copy.clear_faults();
+        copy.limit_free_space(None);
+        diagnose(open_file(&copy, DB, generation, engine).map(Arc::new), ids, log).0
+    }
+
+    /// Returns whether a read has found damage.
+    pub(crate) fn is_damaged(&self) -> bool {
+        matches!(self, Self::Tree { backend, .. } if backend.damage().is_some())
+    }
+
+    /// Runs a pass of the scrub.
+    pub(crate) fn verify(&self) -> Result<(), Fatal> {
+        if let Self::Tree { backend, .. } = self { backend.verify() } else { Ok(()) }
     }
 
     /// Returns the backend for the node.

@@ -2,8 +2,8 @@
 //!
 //! Recovery requires a good copy of every committed entry. For that reason, at most one member is damaged at
 //! a time, all others are healthy voters, and no membership change is in progress. The damaged member must
-//! repair itself, or refuse to start and name the file, so that the operator replaces it. A single-member
-//! cluster has no other copy and must refuse.
+//! repair its database. It must also repair its log, or refuse to start and name the file, so that the operator
+//! replaces it. A single-member cluster has no other copy, and must never return a wrong result.
 //!
 //! No member can distinguish damage to the last batch of its log from a write that was never acknowledged.
 //! Each damage is first tried on a copy of the disk, and skipped if it is of that kind.
@@ -57,8 +57,11 @@ impl DamagePolicy {
 /// damaged.
 pub(crate) fn inject(world: &mut World, cluster: &mut Cluster, fault: Fault, id: MemberId) -> bool {
     let has_database = world.options.engine != Engine::Memory;
-    let directory =
-        if has_database && world.fault_rng.chance(1, 2) { Directory::Snap } else { Directory::Wal };
+    let directory = if has_database && (world.fault_rng.chance(1, 2) || fault == Fault::Rollback) {
+        Directory::Snap
+    } else {
+        Directory::Wal
+    };
     // Sectors are damaged under a running process. Whole files are changed only while the member is down.
     if !matches!(fault, Fault::ReadFails | Fault::BitRot | Fault::WriteLost | Fault::WriteMisdirected) {
         cluster.crash(world, id);
@@ -83,7 +86,7 @@ pub(crate) fn inject(world: &mut World, cluster: &mut Cluster, fault: Fault, id:
     };
     let Some(description) = description else { return false };
     world.log(|| format!("{id:16x} DAMAGE {description}"));
-    member.damage = Some(Damage { at: world.now, fault, directory });
+    member.damage = Some(Damage { at: world.now, directory });
     true
 }
 

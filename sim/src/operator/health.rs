@@ -1,10 +1,10 @@
 //! Decides whether a damaged member has recovered, needs more time, or must be replaced.
 
+use cairn_core::node::Damage;
 use cairn_core::wal::Wal;
 
 use crate::cluster::{Cluster, Member};
 use crate::disk::{Directory, Store, WalDir};
-use crate::fault::Fault;
 use crate::options::Options;
 use crate::world::World;
 
@@ -13,15 +13,15 @@ use crate::world::World;
 pub(crate) enum Health {
     /// The member has restarted and needs nothing that was damaged.
     Recovered,
-    /// The member is fetching log entries from its peers, or has not restarted yet.
+    /// The member is fetching log entries or a state from its peers, or has not restarted yet.
     Repairing,
-    /// The member is still running and has not read its log since the damage.
+    /// The member is still running and has not read the damaged part.
     Unnoticed,
     /// The member would refuse to start, or no peer has the entries that it needs.
     Broken,
 }
 
-/// Inspects the members whose damage is old enough. Restarts a member that has not noticed its damage, and
+/// Inspects the members whose damage is old enough. Scrubs and restarts a member that has not noticed its damage, and
 /// marks a member that cannot recover as broken.
 pub(super) fn inspect_damaged_members(world: &mut World, cluster: &mut Cluster) {
     let delay = if world.faults_enabled { world.options.inspection_delay } else { 0 };
@@ -34,7 +34,10 @@ pub(super) fn inspect_damaged_members(world: &mut World, cluster: &mut Cluster) 
         match diagnose(member, &world.options) {
             Health::Recovered => member.damage = None,
             Health::Repairing => {}
-            Health::Unnoticed => cluster.crash(world, id),
+            Health::Unnoticed => {
+                cluster.scrub(world, id);
+                cluster.crash(world, id);
+            }
             Health::Broken => {
                 member.broken = true;
                 cluster.crash(world, id);
@@ -47,21 +50,27 @@ pub(super) fn inspect_damaged_members(world: &mut World, cluster: &mut Cluster) 
 pub(crate) fn diagnose(member: &Member, options: &Options) -> Health {
     let Some(damage) = member.damage else { return Health::Recovered };
     let has_restarted = member.process.as_ref().is_some_and(|process| process.started > damage.at);
-    if damage.fault == Fault::Rollback {
-        // Only a restart shows whether the log still has the entries that the older database lacks.
-        return if has_restarted { Health::Recovered } else { Health::Repairing };
-    }
     let copy = member.disk.duplicate();
     let generation = copy.start_process();
     let open = || Wal::open(WalDir::new(copy.clone(), generation), options.wal());
     let Ok((_, found)) = cairn_core::planted::without(open) else { return Health::Broken };
-    let is_repairable = damage.directory == Directory::Wal
-        && copy.is_readable()
-        && Store::open(options.engine, &copy, generation, &member.memory).is_ok();
+    if damage.directory == Directory::Snap {
+        let is_intact = Store::diagnose(options.engine, &copy, found.metadata, &found.into()) == Damage::Gone;
+        return match &member.process {
+            None => Health::Repairing,
+            // The operator never replaces a member for its database.
+            Some(_) if member.is_suspect => Health::Repairing,
+            Some(_) if has_restarted && is_intact => Health::Recovered,
+            Some(_) => Health::Unnoticed,
+        };
+    }
+    // An unreadable sector of the database that is not in use does no harm.
+    let is_repairable = copy.is_log_readable();
     match &member.process {
         _ if !is_repairable => Health::Broken,
         // Only a restart shows whether the database needs entries that are missing from the front of the log.
         None => Health::Repairing,
+        Some(_) if member.is_suspect => Health::Repairing,
         // Only a restart repairs the log. Damage that looks like a torn tail now becomes a hole after the
         // next append.
         Some(_) if !has_restarted => Health::Unnoticed,

@@ -160,7 +160,7 @@ fn writing_an_unreadable_sector_repairs_it() {
     disk.damage(Fault::ReadFails, Directory::Wal).unwrap();
     let mut bytes = [0; 512];
     assert!(file.read_at(0, &mut bytes).is_err() && file.read_at(0, &mut bytes).is_err());
-    assert!(!disk.is_readable());
+    assert!(!disk.is_log_readable());
     file.write_all_at(0, &[8; 512]).unwrap();
     assert_eq!(file.read_at(0, &mut bytes).unwrap(), 512);
     assert_eq!(bytes, [8; 512]);

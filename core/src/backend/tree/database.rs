@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use super::edit::Edit;
 use super::head::Head;
 use super::node::BLOCK;
-use super::pages::{HEAD_BLOCKS, Pages, damaged, invalid};
+use super::pages::{HEAD_BLOCKS, Pages, invalid};
 use super::space::{Extent, Space};
 use super::{TreeOptions, lock};
 use crate::backend::{Batch, Size};
@@ -90,14 +90,7 @@ impl Database {
 
     fn new(pages: Pages, options: TreeOptions, head: Head, damaged_head: Option<String>) -> io::Result<Self> {
         let space = match head.map {
-            Some(map) => {
-                let bytes = pages.blocks(map)?;
-                let found = crc32fast::hash(&bytes);
-                if found != map.sum {
-                    return Err(damaged(map, found));
-                }
-                Space::from_bytes(&bytes, head.blocks)
-            }
+            Some(map) => Space::from_bytes(&pages.read_map(map)?, head.blocks),
             None => {
                 let mut space = Space::default();
                 space.grow(head.blocks);
@@ -175,6 +168,16 @@ impl Database {
     /// Writes the last commit to the other head as well.
     pub(super) fn seal(&self) -> io::Result<()> {
         self.write_second_head(&mut lock(&self.writer))
+    }
+
+    /// Rewrites both heads if any of their copies is damaged.
+    pub(super) fn mend_heads(&self) -> io::Result<()> {
+        let mut writer = lock(&self.writer);
+        if writer.sealed && !writer.in_doubt && !Head::are_intact(&*self.pages.file) {
+            self.write_second_head(&mut writer)?;
+            self.write_second_head(&mut writer)?;
+        }
+        Ok(())
     }
 
     fn write_second_head(&self, writer: &mut Writer) -> io::Result<()> {

@@ -49,13 +49,38 @@ fn pointer(bytes: &[u8], at: usize) -> Option<Pointer> {
 
 /// Returns whether a file has this engine's format, even if the file is damaged.
 pub fn is_database(file: &dyn DiskFile) -> bool {
-    COPY_OFFSETS.into_iter().flat_map(|copy| [copy, BLOCK + copy]).any(|offset| {
+    copy_offsets().any(|offset| {
         let mut magic = [0; MAGIC.len()];
-        read_exact(file, offset as u64, &mut magic).is_ok() && magic == MAGIC
+        read_exact(file, offset, &mut magic).is_ok() && magic == MAGIC
     })
 }
 
+/// Returns whether a later release has written the file, which is then unreadable but not damaged.
+pub fn is_newer_format(file: &dyn DiskFile) -> bool {
+    copy_offsets().filter_map(|offset| read_copy(file, offset)).any(|bytes| {
+        let is_intact = crc32fast::hash(&bytes[..CHECKSUM_OFFSET]) == u32_at(&bytes, CHECKSUM_OFFSET);
+        is_intact && bytes[..8] == MAGIC && u32_at(&bytes, 8) > FORMAT_ALL_TABLES
+    })
+}
+
+/// Returns the file offsets of all copies of both heads.
+fn copy_offsets() -> impl Iterator<Item = u64> {
+    COPY_OFFSETS.into_iter().flat_map(|copy| [copy as u64, (BLOCK + copy) as u64])
+}
+
+fn read_copy(file: &dyn DiskFile, offset: u64) -> Option<[u8; LEN]> {
+    let mut bytes = [0; LEN];
+    read_exact(file, offset, &mut bytes).ok().map(|()| bytes)
+}
+
 impl Head {
+    /// Returns whether all copies of both heads are valid.
+    pub(super) fn are_intact(file: &dyn DiskFile) -> bool {
+        copy_offsets().all(|offset| {
+            read_copy(file, offset).is_some_and(|bytes| Self::from_bytes(&bytes, offset).is_ok())
+        })
+    }
+
     /// Returns the newest readable head, and the other head's error if it is unreadable. The unreadable head
     /// may have been the newer of the two.
     pub(super) fn find(file: &dyn DiskFile) -> io::Result<(Self, Option<String>)> {

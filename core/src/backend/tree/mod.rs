@@ -31,12 +31,16 @@ mod invariants;
 mod node;
 mod pages;
 mod read_ahead;
+mod remains;
+mod scrub;
 mod space;
 #[cfg(test)]
 mod tests;
 mod view;
 
-pub use self::head::is_database;
+pub use self::head::{is_database, is_newer_format};
+pub use self::remains::{Gap, Remains};
+pub use self::scrub::Scrub;
 
 /// The batch size of [`TreeBackend::copy_to`], in bytes.
 const COPY_BYTES: usize = 8 << 20;
@@ -44,8 +48,7 @@ const COPY_BYTES: usize = 8 << 20;
 fn fatal(doing: &str, error: &dyn Display) -> Fatal {
     Fatal(format!(
         "the state database failed while {doing}: {error}; check the disk and the permissions of the data \
-         directory, and if the database is corrupt restore the member from a snapshot, or remove it from \
-         the cluster, delete its data directory and add it again"
+         directory. If no other member has intact data, restore a snapshot or run cairnctl salvage"
     ))
 }
 
@@ -105,6 +108,11 @@ impl TreeBackend {
     /// the two, the database is one commit behind.
     pub fn damaged_head(&self) -> Option<String> {
         self.database().damaged_head.clone()
+    }
+
+    /// Returns the first error of a block that was damaged or unreadable, whichever reader found it.
+    pub fn damage(&self) -> Option<Fatal> {
+        self.database().pages.damage.get().map(|error| fatal("reading", error))
     }
 
     /// Returns the engine's settings.

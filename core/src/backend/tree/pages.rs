@@ -5,7 +5,7 @@
 //! misdirected writes as well as flipped bits.
 
 use std::io;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
 
 use bytes::BytesMut;
 
@@ -24,6 +24,8 @@ const UNCHECKED_BLOCKS_MAX: u32 = 1024;
 pub(super) struct Pages {
     pub(super) file: Box<dyn DiskFile>,
     pub(super) cache: Cache,
+    /// The first error of a block in use.
+    pub(super) damage: OnceLock<String>,
     spare: Mutex<Vec<BytesMut>>,
 }
 
@@ -46,7 +48,7 @@ pub(super) fn read_exact(file: &dyn DiskFile, offset: u64, out: &mut [u8]) -> io
     Ok(())
 }
 
-pub(super) fn damaged(at: Pointer, found: u32) -> io::Error {
+fn damaged(at: Pointer, found: u32) -> io::Error {
     invalid(at.block, &format!("its checksum is {found:08x}, not {:08x}", at.sum))
 }
 
@@ -68,11 +70,11 @@ pub(super) fn invalid(block: u32, what: &str) -> io::Error {
 
 impl Pages {
     pub(super) fn new(file: Box<dyn DiskFile>, cache_bytes: usize) -> Self {
-        Self { file, cache: Cache::new(cache_bytes), spare: Mutex::default() }
+        Self { file, cache: Cache::new(cache_bytes), damage: OnceLock::new(), spare: Mutex::default() }
     }
 
     /// Reads the blocks that a pointer refers to, without verifying them.
-    pub(super) fn blocks(&self, at: Pointer) -> io::Result<BytesMut> {
+    fn blocks(&self, at: Pointer) -> io::Result<BytesMut> {
         let too_large =
             at.blocks > UNCHECKED_BLOCKS_MAX && u64::from(at.blocks) * BLOCK as u64 > self.file.len()?;
         if at.block < HEAD_BLOCKS || at.blocks == 0 || too_large {
@@ -88,11 +90,29 @@ impl Pages {
         self.spare.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn read(&self, at: Pointer) -> io::Result<Node> {
-        Node::check(self.blocks(at)?.freeze(), at.sum).map_err(|damage| match damage {
-            Damage::Checksum(found) => damaged(at, found),
-            Damage::Layout => invalid(at.block, "an item is out of bounds"),
-        })
+    /// Reads and verifies a node, without the cache.
+    pub(super) fn read(&self, at: Pointer) -> io::Result<Node> {
+        let node = self.blocks(at).and_then(|blocks| {
+            Node::check(blocks.freeze(), at.sum).map_err(|damage| match damage {
+                Damage::Checksum(found) => damaged(at, found),
+                Damage::Layout => invalid(at.block, "an item is out of bounds"),
+            })
+        });
+        node.inspect_err(|error| self.record(error))
+    }
+
+    /// Reads and verifies the map of used blocks.
+    pub(super) fn read_map(&self, at: Pointer) -> io::Result<BytesMut> {
+        let map = self.blocks(at).and_then(|bytes| match crc32fast::hash(&bytes) {
+            found if found == at.sum => Ok(bytes),
+            found => Err(damaged(at, found)),
+        });
+        map.inspect_err(|error| self.record(error))
+    }
+
+    #[cold]
+    fn record(&self, error: &io::Error) {
+        self.damage.get_or_init(|| error.to_string());
     }
 
     /// Calls `inspect` with the node at `at`.

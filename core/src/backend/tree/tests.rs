@@ -427,3 +427,49 @@ fn a_large_scan_reads_adjacent_leaves_together_and_names_an_unreadable_leaf() {
         assert!(error.0.contains(&format!("at offset {offset}:")), "{error}");
     }
 }
+
+/// Each flip is either found by a pass in small steps, or harmless. A salvage accounts for every row.
+#[test]
+fn a_scrub_finds_the_damage_that_the_cache_hides() {
+    let (disk, mut found) = (MemDisk::new(), 0);
+    let backend = TreeBackend::open(create(&disk), options(1 << 24)).unwrap();
+    commit(&backend, 1);
+    let rows = read_all(&*backend.view().unwrap()).unwrap();
+    let blocks = usize::try_from(backend.size().total).unwrap() / BLOCK;
+    for offset in (2..blocks).map(|block| block * BLOCK + 9) {
+        disk.damage(NAME, |bytes| bytes[offset] ^= 4);
+        let mut pass = Scrub::default();
+        let mut result = Ok(());
+        while result.is_ok() && !pass.is_done() {
+            result = backend.scrub(&mut pass, 1);
+        }
+        let reread = open(&disk).and_then(|reopened| read_all(&*reopened.view()?));
+        assert_eq!(result.is_ok(), reread.is_ok(), "at offset {offset}");
+        found += usize::from(result.is_err());
+
+        let remains = Remains::open(disk.open(NAME).unwrap()).unwrap();
+        for table in Table::ALL {
+            let mut read = Rows::new();
+            let mut keep = |key, value| {
+                read.insert((table, key), value);
+                Ok(())
+            };
+            let gaps = remains.rows(table, &mut keep).unwrap();
+            let mut expected = rows.clone();
+            expected.retain(|(of, key), _| *of == table && !gaps.iter().any(|gap| gap.contains(key)));
+            assert_eq!(read, expected, "at offset {offset}");
+        }
+        disk.damage(NAME, |bytes| bytes[offset] ^= 4);
+    }
+    assert!(found > 3 * Table::ALL.len() && backend.damage().is_some(), "{found}");
+}
+
+#[test]
+fn a_scrub_rewrites_damaged_heads() {
+    let disk = MemDisk::new();
+    let backend = TreeBackend::open(create(&disk), options(0)).unwrap();
+    commit(&backend, 1);
+    disk.damage(NAME, |bytes| bytes[..2 * BLOCK].fill(0));
+    backend.verify().unwrap();
+    assert_eq!(read_all(&*open(&disk).unwrap().view().unwrap()), read_all(&*backend.view().unwrap()));
+}

@@ -6,6 +6,7 @@ mod backup;
 mod chains;
 mod cluster;
 mod corruption;
+mod damage;
 mod deployers;
 mod diagnostics;
 mod dns;

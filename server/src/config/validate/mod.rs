@@ -139,6 +139,7 @@ pub(super) fn build(
         tracing: traces::options(values)?,
         corrupt_check_time: values.duration("corrupt-check-time"),
         compact_hash_check_time: values.duration("compact-hash-check-time"),
+        scrub_interval: values.duration("scrub-interval"),
         cors: word_set(values.str("cors")),
         host_whitelist: word_set(values.str("host-whitelist")),
         enable_v2: values.bool("enable-v2"),

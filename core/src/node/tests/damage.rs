@@ -1,0 +1,58 @@
+//! Repair of a damaged database.
+
+use super::*;
+use crate::node::Damage;
+
+/// Returns a cluster in which only the leader and a lagging, isolated follower are up. The leader has restarted
+/// without its database and its membership, with the log that `edit` leaves. Also returns the leader's ID.
+fn damaged_beside_lagging_peer(edit: fn(&mut Recovered)) -> (TestCluster, u64) {
+    let mut cluster = TestCluster::new(3, |_| {});
+    cluster.run(Duration::from_secs(4));
+    let (id, lagging) = (cluster.leader().unwrap(), cluster.follower());
+    cluster.faults.isolated.insert(lagging);
+    cluster.put(id, "key", "older").unwrap();
+    cluster.put(id, "key", "value").unwrap();
+    let log = cluster.members.remove(&id).unwrap().log;
+    cluster.members.retain(|id, _| *id == lagging);
+
+    let mut recovered = log.recovered();
+    edit(&mut recovered);
+    let mut config = Config::new(id, cluster.membership.id(), 1000, cluster.seed);
+    config.damage = Some(Damage::Lost { members: Vec::new() });
+    let driver = Driver::start(config, recovered, log, Arc::new(MemBackend::new()), cluster.now);
+    cluster.members.insert(id, driver.unwrap());
+    cluster.drain(id);
+    (cluster, id)
+}
+
+/// The lagging member cannot get the acknowledged writes without the damaged member.
+#[test]
+fn a_state_from_a_lagging_peer_is_completed_from_the_log() {
+    let (mut cluster, id) = damaged_beside_lagging_peer(|_| {});
+    let before = cluster.members[&id].log.recovered().hard_state;
+    cluster.run(Duration::from_secs(5));
+    let read = RangeRequest { key: "key".into(), serializable: true, ..RangeRequest::default() };
+    assert_eq!(cluster.call(id, Request::Range(read)), Err(Error::Repairing));
+    assert_eq!(cluster.members[&id].log.recovered().hard_state, before);
+
+    cluster.faults.isolated.clear();
+    cluster.run(Duration::from_secs(10));
+    for id in cluster.ids() {
+        assert_eq!(cluster.value(id, "key").as_deref(), Some("value"));
+    }
+    assert_eq!(cluster.hashes().len(), 1);
+}
+
+#[test]
+fn a_state_that_the_log_does_not_continue_is_not_fetched() {
+    let (mut cluster, id) = damaged_beside_lagging_peer(|log| {
+        let last = log.entries.pop().unwrap();
+        let released = log.entries.pop().unwrap();
+        (log.log_start, log.entries) = (LogStart { index: released.index, term: released.term }, vec![last]);
+    });
+    cluster.faults.isolated.clear();
+    cluster.run(Duration::from_secs(10));
+    assert!(cluster.members[&id].node.is_repairing());
+    assert!(cluster.events.iter().any(|(_, event)| matches!(event, NodeEvent::StateUnavailable { .. })));
+    assert!(!cluster.events.iter().any(|(_, event)| matches!(event, NodeEvent::SnapshotSending { .. })));
+}

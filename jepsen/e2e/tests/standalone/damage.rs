@@ -1,0 +1,134 @@
+//! A damaged database: its repair from peers, a member without peers, and `cairnctl salvage`.
+
+use std::fs;
+use std::path::Path;
+
+use cairn_e2e::ctl::{Tool, ctl, enable_auth, run, try_ctl};
+use cairn_e2e::servers::Side;
+use cairn_e2e::wait::wait_until;
+use cairn_harness::{Member, http, programs};
+
+const FLAGS: &[&str] = &["--bcrypt-cost=4", "--heartbeat-interval=50", "--election-timeout=500"];
+
+/// Returns a value that gets a block of its own.
+fn large(word: &str) -> String {
+    word.repeat(10_000 / word.len())
+}
+
+/// Flips a bit in every occurrence of `text` in a member's database, and returns the file's new contents.
+fn damage(member: &Member, text: &str) -> Vec<u8> {
+    let path = member.data_dir.join("member/snap/db");
+    let mut bytes = fs::read(&path).unwrap();
+    let found: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(text.as_bytes())).collect();
+    assert!(!found.is_empty(), "the database lacks {text}");
+    found.into_iter().for_each(|at| bytes[at] ^= 1);
+    fs::write(path, &bytes).unwrap();
+    bytes
+}
+
+/// Returns the status and the body of a page, or nothing while the member does not respond.
+fn page(member: &Member, path: &str) -> (u16, String) {
+    let response = http::send(&http::Request::new("GET", &format!("{}{path}", member.client_url())));
+    response.map(|response| (response.status, response.text())).unwrap_or_default()
+}
+
+/// Replaces a stopped member's data directory with the result of a salvage, and returns the findings.
+fn salvage(member: &mut Member, to: &Path, flags: &[&str]) -> Result<String, String> {
+    let mut command = programs::command(Tool::Cairnctl.binary());
+    command.arg("salvage").arg("--from-data-dir").arg(&member.data_dir).arg("--data-dir").arg(to).args(flags);
+    command.args(["--name", &member.name, "--initial-cluster", &member.initial_cluster]);
+    let findings = run(command.args(["--initial-advertise-peer-urls", &member.peer_url()])).into_result()?;
+    member.data_dir = to.to_owned();
+    Ok(findings)
+}
+
+#[test]
+fn a_member_without_its_membership_waits_for_a_peer_and_keeps_the_damaged_file() {
+    let mut cluster = Side::Cairn.start(3, FLAGS);
+    let url = cluster.client_url(0);
+    ctl(&url, "put key value");
+    enable_auth(&url);
+    for member in &mut cluster.members {
+        member.terminate().unwrap();
+    }
+    let member = &mut cluster.members[0];
+    let damaged = damage(member, "http://");
+    // Neither the database nor the flags name the peers.
+    member.initial_cluster = format!("{}={}", member.name, member.peer_url());
+    member.spawn().unwrap();
+    wait_until("the probe names the damage", || page(member, "/readyz").1.contains("database is damaged"));
+    assert_eq!(page(member, "/livez").0, 200);
+    assert_ne!(page(member, "/config/local/log").0, 405, "a route for root is open");
+    assert!(fs::read(member.data_dir.join("member/snap/db")).unwrap()[8192..] == damaged[8192..]);
+
+    // The two members have no quorum until the repair is done.
+    cluster.members[1].spawn().unwrap();
+    cluster.members[0].wait_healthy().unwrap();
+    assert_eq!(ctl(&url, "--user=root:r get key --print-value-only").trim(), "value");
+    assert!(try_ctl(&url, "get key").is_err());
+    wait_until("the record is removed", || {
+        !cluster.members[0].data_dir.join("member/snap/db.suspect").exists()
+    });
+}
+
+#[test]
+fn a_single_member_raises_an_alarm_and_is_salvaged() {
+    let mut cluster = Side::Cairn.start(1, FLAGS);
+    let (url, to) = (cluster.client_url(0), cluster.directory().join("salvaged"));
+    for (key, word) in
+        [("dead", "overwritten"), ("dead", "live"), ("old", "older"), ("old", "rotten"), ("new", "rotten")]
+    {
+        ctl(&url, &format!("put {key} {}", large(word)));
+    }
+    enable_auth(&url);
+    let member = &mut cluster.members[0];
+    member.terminate().unwrap();
+    damage(member, &large("overwritten"));
+    damage(member, &large("rotten"));
+    member.start().unwrap();
+    let as_root = |line: &str| try_ctl(&url, &format!("--user=root:r {line}"));
+    as_root("put last write").unwrap();
+    // The compaction may or may not respond before it finds the damage.
+    let _: Result<_, _> = as_root("compact 6");
+    wait_until("the alarm is raised", || page(member, "/health").1.contains("ALARM CORRUPT"));
+    assert_eq!(as_root("get dead --print-value-only").unwrap().trim(), large("live"));
+    for refused in ["get old", "get a z", "put a b", "alarm disarm"] {
+        assert!(as_root(refused).unwrap_err().contains("corrupt cluster"), "{refused}");
+    }
+    assert_eq!(member.log().matches("restarting the member").count(), 1, "{}", member.log_tail());
+    member.kill();
+
+    let database = member.data_dir.join("member/snap/db");
+    let before = fs::read(&database).unwrap();
+    let findings = salvage(member, &to, &[]).unwrap();
+    assert!(fs::read(&database).unwrap() == before);
+    assert!(findings.contains("lost: key \"new\", written at revision 6"), "{findings}");
+    assert!(findings.contains("key \"old\" at revision 5; it has its value of revision 4"), "{findings}");
+    assert!(!findings.contains("\"dead\""), "{findings}");
+    member.start().unwrap();
+    let values = as_root("get a z --print-value-only").unwrap();
+    assert_eq!(values.lines().collect::<Vec<_>>(), [&large("live"), "write", &large("older")]);
+    assert!(as_root("get dead --rev 1000000000").unwrap_err().contains("compacted"));
+    assert!(try_ctl(&url, "get dead").is_err());
+    as_root("put a b").unwrap();
+}
+
+#[test]
+fn a_salvage_drops_damaged_users_only_on_request() {
+    let mut cluster = Side::Cairn.start(1, FLAGS);
+    let (url, to) = (cluster.client_url(0), cluster.directory().join("salvaged"));
+    ctl(&url, "put key value");
+    enable_auth(&url);
+    let member = &mut cluster.members[0];
+    member.terminate().unwrap();
+    damage(member, "uroot");
+    member.spawn().unwrap();
+    wait_until("the alarm is raised", || page(member, "/health").1.contains("ALARM CORRUPT"));
+    assert!(try_ctl(&url, "--command-timeout=300ms get key").is_err());
+    member.kill();
+
+    assert!(salvage(member, &to, &[]).unwrap_err().contains("--discard-auth") && !to.exists());
+    assert!(salvage(member, &to, &["--discard-auth"]).unwrap().contains("AUTHENTICATION IS OFF"));
+    member.start().unwrap();
+    assert_eq!(ctl(&url, "get key --print-value-only").trim(), "value");
+}

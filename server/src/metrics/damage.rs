@@ -1,0 +1,48 @@
+//! Metrics of the scrub, and of damage to the database.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use super::text::{Counter, Gauge, Page};
+
+/// The scrub's progress and the database's condition.
+#[derive(Debug, Default)]
+pub(crate) struct DamageMetrics {
+    damaged: Gauge,
+    repairs: Counter,
+    bytes: Counter,
+    passes: Counter,
+    last_pass: Gauge,
+}
+
+impl DamageMetrics {
+    pub(crate) fn found(&self) {
+        self.damaged.set(1);
+    }
+
+    pub(super) fn repaired(&self) {
+        self.damaged.set(0);
+        self.repairs.inc();
+    }
+
+    pub(crate) fn scrubbed(&self, bytes: u64) {
+        self.bytes.add(bytes);
+    }
+
+    pub(crate) fn scrub_finished(&self, at: SystemTime) {
+        self.passes.inc();
+        self.last_pass.set(at.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs());
+    }
+
+    pub(super) fn encode(&self, page: &mut Page) {
+        let help = "Whether the database is damaged and not repaired yet.";
+        page.gauge("cairn_backend_damaged", help, &[], &self.damaged);
+        let help = "The total number of recoveries from damage to the database.";
+        page.counter("cairn_backend_repairs_total", help, &[], &self.repairs);
+        let help = "The total number of bytes that the scrub has verified.";
+        page.counter("cairn_scrub_bytes_total", help, &[], &self.bytes);
+        let help = "The total number of complete passes of the scrub.";
+        page.counter("cairn_scrub_passes_total", help, &[], &self.passes);
+        let help = "Unix time at which the last pass of the scrub ended; 0 if there is none.";
+        page.gauge("cairn_scrub_last_pass_timestamp_seconds", help, &[], &self.last_pass);
+    }
+}

@@ -76,7 +76,9 @@ pub(super) fn spawn_isolated<T: Send + 'static>(
 ) -> Result<impl Future<Output = Result<T>>> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let (done, result) = oneshot::channel();
-    cairn_background::spawn("isolated", move || {
+    std::thread::Builder::new().name("isolated".to_owned()).spawn(move || {
+        // On Linux the priority is per thread. If it cannot be lowered, the measurement is only noisier.
+        let _ = rustix::process::setpriority_process(None, 19);
         // The receiver is gone if the scenario has already failed.
         let _ = done.send(runtime.block_on(client));
     })?;

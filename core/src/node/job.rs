@@ -65,7 +65,7 @@ impl JobDone {
 }
 
 impl Job {
-    /// Returns whether the job may run at low priority, because no write or watcher waits for it.
+    /// Returns whether the job may be paced, because no write or watcher waits for it.
     pub fn is_background(&self) -> bool {
         matches!(self.0, Work::Hash { .. })
     }

@@ -1,19 +1,13 @@
-//! Low-priority threads for bulk work, such as defragmentation, snapshots and full scans.
+//! Paces bulk work, such as defragmentation, snapshots and full scans, so that it does not delay requests.
 //!
 //! [`spawn`] and [`spawn_scoped`] start a background thread. [`run`] treats work on an ordinary thread as
 //! background work once a grace period has passed. Long loops call [`pause`] regularly.
 //!
-//! A low priority is not enough. When all cores are busy, the scheduler lets even the lowest-priority thread
-//! finish its time slice of a few milliseconds, and a client's write waits meanwhile. Background work
-//! therefore sleeps briefly in [`pause`], and resumes when no other thread needs the core.
+//! When all cores are busy, the scheduler lets a thread finish its time slice of a few milliseconds, and a
+//! client's write waits meanwhile. Background work therefore sleeps briefly in [`pause`].
 //!
-//! Two alternatives do not work:
-//!
-//! - Yielding. If the background thread is the only runnable thread, each yield advances its virtual time by
-//!   200 ms because of its low weight. Linux 6.18 then schedules all other threads against that time,
-//!   including the kernel threads that flush the disk. A write was seen to wait for 116 ms.
-//! - `SCHED_IDLE`. The disk serves that class last, so a write can wait for an inode block that the
-//!   background thread is writing.
+//! The threads keep the normal priority. With a low priority, other processes on a busy host would starve a
+//! backup, a repair or the snapshot for a new member.
 
 use std::cell::Cell;
 use std::io;
@@ -22,8 +16,6 @@ use std::num::NonZeroU64;
 use std::thread::{self, Builder, JoinHandle, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-/// The nice value of background threads. They still get a small share of a busy core.
-const LOWEST_PRIORITY: i32 = 19;
 /// The CPU time that background work may use between two sleeps.
 const TIME_SLICE: Duration = Duration::from_micros(250);
 /// The length of a sleep. Setting a timer takes 10 us or more in a virtual machine, so a shorter sleep could
@@ -86,23 +78,12 @@ fn reduce_timer_slack() {
 #[cfg(not(target_os = "linux"))]
 fn reduce_timer_slack() {}
 
-fn lower_priority() {
-    NEXT_PAUSE.set(Some(Instant::now()));
-    // On Linux the priority is per thread, and lowering it needs no privilege.
-    if let Err(error) = rustix::process::setpriority_process(None, LOWEST_PRIORITY) {
-        tracing::debug!(%error, "cannot lower the priority of a background thread");
-    }
-}
-
 /// Starts a background thread.
 ///
 /// # Errors
 /// The thread cannot be created.
 pub fn spawn(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
-    thread::Builder::new().name(name.to_owned()).spawn(move || {
-        lower_priority();
-        work();
-    })
+    Builder::new().name(name.to_owned()).spawn(move || run(Duration::ZERO, work))
 }
 
 /// Starts a scoped background thread.
@@ -114,10 +95,7 @@ pub fn spawn_scoped<'scope, T: Send + 'scope>(
     name: &str,
     work: impl FnOnce() -> T + Send + 'scope,
 ) -> io::Result<ScopedJoinHandle<'scope, T>> {
-    Builder::new().name(name.to_owned()).spawn_scoped(scope, move || {
-        lower_priority();
-        work()
-    })
+    Builder::new().name(name.to_owned()).spawn_scoped(scope, move || run(Duration::ZERO, work))
 }
 
 #[cfg(test)]
@@ -158,10 +136,9 @@ mod tests {
     }
 
     #[test]
-    fn only_the_background_thread_has_low_priority() {
-        let priority = || rustix::process::getpriority_process(None).unwrap();
-        let before = priority();
-        let inside = thread::scope(|scope| spawn_scoped(scope, "bulk", priority).unwrap().join().unwrap());
-        assert_eq!((inside, priority()), (LOWEST_PRIORITY, before));
+    fn a_background_thread_is_paced_at_the_normal_priority() {
+        let state = || (rustix::process::getpriority_process(None).unwrap(), NEXT_PAUSE.get().is_some());
+        let inside = thread::scope(|scope| spawn_scoped(scope, "bulk", state).unwrap().join().unwrap());
+        assert_eq!(inside, (state().0, true));
     }
 }

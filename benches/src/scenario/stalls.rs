@@ -257,13 +257,22 @@ impl Stalls {
         let client = Client::new(&url, Duration::from_millis(500));
         while client.put("back", "value").await.ok().is_none() {
             if begin.elapsed() > TIMEOUT {
-                return Err(Error::new("the isolated member accepts no put"));
+                let states: Vec<String> = others.iter().map(|pid| process_state(*pid)).collect();
+                return Err(Error::new(format!(
+                    "the isolated member accepts no put; its peers are {states:?}"
+                )));
             }
         }
         let resumed = begin.elapsed();
         join_all(writers).await?;
         Ok(resumed)
     }
+}
+
+/// Returns the kernel's description of a process's state, such as `T (stopped)` or `Z (zombie)`.
+fn process_state(pid: u32) -> String {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
+    status.lines().find_map(|line| line.strip_prefix("State:")).unwrap_or("gone").trim().to_owned()
 }
 
 async fn leader_url(cluster: &Cluster) -> Result<String> {

@@ -12,11 +12,15 @@ use std::collections::BTreeSet;
 pub enum Capability {
     /// Reports about links, and messages that pass through a third member.
     Relay,
+    /// Reports about a follower's storage, and turns to defragment.
+    Condition,
+    /// The mark on the messages of a member with an empty log, and the refusal of such a member.
+    Blank,
 }
 
 impl Capability {
     /// All capabilities of this version.
-    pub const ALL: &[Self] = &[Self::Relay];
+    pub const ALL: &[Self] = &[Self::Relay, Self::Condition, Self::Blank];
 
     /// Returns [`Capability::ALL`] as a set.
     pub fn all() -> BTreeSet<Self> {
@@ -27,6 +31,8 @@ impl Capability {
     pub fn name(self) -> &'static str {
         match self {
             Self::Relay => "relay",
+            Self::Condition => "condition",
+            Self::Blank => "blank",
         }
     }
 

@@ -82,6 +82,11 @@ bugs! {
     LeaseExpiresOnPromotion: "a new leader expires leases at once instead of restarting their TTL";
     OldLeaderRevokes: "a deposed leader still revokes leases (etcd 15247)";
     StalledLeaderRevokes: "a stalled leader stays in office and revokes leases whose renewals are pending";
+    SlowLeaderStays: "a leader stays in office although only its own disk is slow";
+    SlowDisksMoveLeader: "a leader with a slow disk hands over although all disks are slow";
+    WipedMemberVotes: "the vote of a member that lost its data directory counts";
+    DefragmentTogether: "a member gets its turn to defragment while another member defragments";
+    AlarmClearedEarly: "NOSPACE is cleared although the quota is still exhausted";
     RenewExpired: "an expired lease is renewed while its revocation is in flight (etcd 15247)";
     RenewRevoked: "renewing a revoked lease succeeds (etcd PR 20615)";
     WatchProgressOvertakes: "a progress notification overtakes events (etcd 15220)";

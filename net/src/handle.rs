@@ -157,6 +157,8 @@ pub struct MemberStatus {
     pub is_learner: bool,
     /// Whether the cluster is the target of a migration, and therefore serves no clients.
     pub is_migrating: bool,
+    /// Why the storage keeps this member from serving, if it does.
+    pub stall: Option<cairn_core::node::Stall>,
     /// The cluster version, e.g. `3.7.0`; empty until it is decided.
     pub cluster_version: String,
     /// The active NOSPACE and CORRUPT alarms.

@@ -21,12 +21,18 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
         NodeEvent::LeaderLost { leader, term } => {
             tracing::info!("raft.node: {local} lost leader {} at term {term}", hex(*leader));
         }
-        NodeEvent::LeaderStalled { applied, committed } => tracing::warn!(
+        NodeEvent::LeaderStalled { reason, target } => tracing::warn!(
             "local-member-id" = local,
-            "applied-index" = applied,
-            "committed-index" = committed,
-            "leader cannot apply committed entries, probably because of a stalled disk; transferring leadership"
+            "transferee-member-id" = hex(*target),
+            reason = %reason,
+            "the leader's storage does not keep up; transferring leadership"
         ),
+        NodeEvent::AutoDefragStarted { size } => tracing::info!(
+            "current-db-size-bytes" = size.total,
+            "current-db-size-in-use-bytes" = size.in_use,
+            "starting an automatic defragmentation"
+        ),
+        NodeEvent::SpaceRecovered => tracing::info!("every member is below the quota; disarming NOSPACE"),
         NodeEvent::Published { name, client_urls } => tracing::info!(
             "local-member-id" = local,
             "local-member-attributes" = format!("{{Name:{name} ClientURLs:[{}]}}", client_urls.join(" ")),

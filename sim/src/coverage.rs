@@ -35,11 +35,13 @@ pub enum Point {
     Replayed,
     SnapshotInstalled,
     OutcomeUnknown,
+    AutoDefragmented,
+    AlarmCleared,
 }
 
 impl Point {
     /// All variants, in order.
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 25] = [
         Self::MessageLost,
         Self::MessageDuplicated,
         Self::MessageReordered,
@@ -63,6 +65,8 @@ impl Point {
         Self::Replayed,
         Self::SnapshotInstalled,
         Self::OutcomeUnknown,
+        Self::AutoDefragmented,
+        Self::AlarmCleared,
     ];
 }
 

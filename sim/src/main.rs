@@ -6,7 +6,7 @@ use cairn_core::planted::Bug;
 use cairn_sim::cli::planted::{self, Search};
 use cairn_sim::cli::shrink::shrink;
 use cairn_sim::cli::swarm::{self, Swarm};
-use cairn_sim::cli::{report, speed};
+use cairn_sim::cli::{report, speed, stability};
 use cairn_sim::options::Selection;
 use cairn_sim::{Options, ctrl, migration};
 
@@ -27,6 +27,8 @@ const USAGE: &str = "usage:
       Tests recovery from every combination of corruption in four entries on three members.
   cargo sim speed [--seconds S]
       Measures simulated cluster-hours per CPU-minute.
+  cargo sim stability [--hours N] [--start S]
+      Simulates a healthy cluster with jitter, one hour per seed, and fails if its leader changes.
   cargo planted [BUG...] [--seeds N] [--start S] [--jobs J] [--seconds S]
       Runs seeds with each injected bug until the bug is found.
   cargo planted [shrink|migration] SEED --bug BUG
@@ -112,6 +114,7 @@ fn main() -> ExitCode {
             println!("{table}");
             ExitCode::from(u8::from(!table.is_right()))
         }
+        (Some("stability"), _) => stable_hours(number("--start", 1), number("--hours", 1)),
         (Some("speed"), _) => {
             println!("{}", speed::measure(number("--seconds", 3600)));
             ExitCode::SUCCESS
@@ -130,6 +133,22 @@ fn migrations(seeds: std::ops::Range<u64>, bug: Option<Bug>) -> ExitCode {
         }
     }
     println!("{count} seeds, {failures} failures");
+    ExitCode::from(u8::from(failures > 0))
+}
+
+/// Runs the stability check for one simulated hour per seed.
+fn stable_hours(start: u64, hours: u64) -> ExitCode {
+    let (mut operations, mut failures) = (0, 0);
+    for seed in start..start + hours {
+        match stability::check(seed, 3600) {
+            Ok(count) => operations += count,
+            Err(violation) => {
+                failures += 1;
+                println!("FAILED seed {seed}: {violation}");
+            }
+        }
+    }
+    println!("{hours} hours, {operations} operations, {failures} failures");
     ExitCode::from(u8::from(failures > 0))
 }
 

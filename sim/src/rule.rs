@@ -38,6 +38,10 @@ pub enum Rule {
     Stall,
     /// A full disk affects only its member while a quorum has space.
     FullDisk,
+    /// The leadership moves away from a slow disk, and otherwise stays.
+    Leadership,
+    /// Members defragment themselves one at a time, and NOSPACE is cleared only below the quota.
+    Upkeep,
     /// A process stops only for a disk error or damaged data, and names the file that failed.
     UnexpectedStop,
     /// A member whose database is repaired keeps its vote and its log, and never serves or leads with an older state.
@@ -70,6 +74,8 @@ impl Rule {
             Self::Permission => "permission",
             Self::Stall => "stall",
             Self::FullDisk => "full disk",
+            Self::Leadership => "leadership",
+            Self::Upkeep => "upkeep",
             Self::UnexpectedStop => "unexpected stop",
             Self::Repair => "repair",
             Self::Liveness => "liveness",

@@ -35,6 +35,23 @@ pub enum Damage {
     },
 }
 
+/// The policy of `--auto-defrag`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AutoDefrag {
+    /// The least free space that is worth reclaiming, unless a quarter of the quota is less.
+    pub free_bytes_min: u64,
+    /// How long the space must have been free, and how long a NOSPACE alarm stays active at least.
+    pub delay: Duration,
+    /// The minimum time between two automatic defragmentations of one member.
+    pub interval: Duration,
+}
+
+impl Default for AutoDefrag {
+    fn default() -> Self {
+        Self { free_bytes_min: 16 << 20, delay: Duration::from_secs(5), interval: Duration::from_secs(300) }
+    }
+}
+
 /// A node's settings, including the limit of every queue that a peer or a client can fill.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
@@ -88,6 +105,8 @@ pub struct Config {
     pub learners_max: usize,
     /// The automatic compaction policy, if any.
     pub auto_compaction: Option<AutoCompaction>,
+    /// The automatic defragmentation policy, if any.
+    pub auto_defrag: Option<AutoDefrag>,
     /// The number of rows that a read may visit on the node's thread before it moves to another thread. 4 KiB
     /// of values count as one row.
     pub inline_rows_max: usize,
@@ -150,6 +169,7 @@ impl Config {
             health_interval: Duration::from_secs(5),
             learners_max: 1,
             auto_compaction: None,
+            auto_defrag: None,
             inline_rows_max: 256,
             apply_rows_max: 1000,
             slice_work_max: 100_000,

@@ -126,6 +126,11 @@ impl Consensus {
         self.raw.raft.raft_log.last_index()
     }
 
+    /// Returns the term of the last entry.
+    pub(super) fn last_term(&self) -> Term {
+        self.raw.raft.raft_log.last_term()
+    }
+
     /// Returns the index of the last durable entry.
     pub(super) fn last_persisted(&self) -> Index {
         self.raw.raft.raft_log.persisted

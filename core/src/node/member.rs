@@ -278,7 +278,7 @@ impl Node {
     /// Proposes this member's attributes until they are applied. The leader then proposes the cluster version
     /// if there is none.
     pub(super) fn publish_attributes(&mut self) {
-        if self.leader == 0 || self.publish.due > self.now {
+        if !self.may_publish() || self.publish.due > self.now {
             return;
         }
         let own = self.config.member_id;
@@ -318,20 +318,22 @@ impl Node {
         }
     }
 
-    /// If this member leads, transfers the leadership to the most up-to-date connected voter. A voter with a
-    /// full disk is chosen only if there is no other.
+    /// If this member leads, transfers the leadership to the best successor.
     pub(super) fn resign(&mut self) {
-        if !self.is_leader() {
-            return;
-        }
-        let own = self.config.member_id;
-        let best = self
-            .voters()
-            .into_iter()
-            .filter(|id| *id != own && self.connected_to(*id))
-            .max_by_key(|id| (!self.has_full_disk(*id), self.consensus.matched(*id)));
-        if let Some(target) = best {
+        if self.is_leader()
+            && let Some(target) = self.best_successor()
+        {
             self.consensus.transfer_leader(target);
         }
+    }
+
+    /// Returns the most up-to-date connected voter. A voter with a full or stalled disk is chosen only if there is no
+    /// other.
+    pub(super) fn best_successor(&self) -> Option<MemberId> {
+        let own = self.config.member_id;
+        self.voters()
+            .into_iter()
+            .filter(|id| *id != own && self.connected_to(*id))
+            .max_by_key(|id| (!self.has_full_disk(*id), !self.reports_lag(*id), self.consensus.matched(*id)))
     }
 }

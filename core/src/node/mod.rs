@@ -14,7 +14,9 @@
 //! - `repair`: fetches damaged log entries, or a whole state, from peers before Raft starts.
 //! - `damage`: what a member with a damaged database serves.
 //! - `failover`: an early election when the leader's process has exited.
-//! - `stall`: a leader that cannot apply entries resigns.
+//! - `stall`: a leader with a slow or hung disk resigns.
+//! - `condition`, `auto_defrag`: followers' reports about their storage, and `--auto-defrag`.
+//! - `amnesia`: a member that lost its data directory does not vote.
 //! - `space`: full disks, and backpressure from slow flushes.
 //! - `timers`: ticks, deadlines, lease expiry, flushes and automatic compaction.
 //! - `snapshot`: catches a follower up with a snapshot.
@@ -27,10 +29,13 @@
 //! **Invariant:** `compacted <= flushed <= applied <= min(committed, persisted) <= last`.
 
 mod accepted;
+mod amnesia;
 mod apply;
 mod apply_counts;
 mod apply_queue;
 mod auth;
+mod auto_defrag;
+mod condition;
 mod config;
 mod consensus;
 mod damage;
@@ -82,7 +87,7 @@ use crate::wal::{self, Damaged, HardState, LogEntry, LogStart};
 use crate::watch::WatchHub;
 
 pub use apply_counts::{APPLIED_OPS, AppliedOps};
-pub use config::{AutoCompaction, Config, Damage};
+pub use config::{AutoCompaction, AutoDefrag, Config, Damage};
 pub use damage::{check_continuity, diagnose};
 pub use force::force_new_cluster;
 pub use input::Input;
@@ -90,6 +95,7 @@ pub use job::{Job, JobDone};
 pub use offline::{apply_offline, unapplied_log};
 pub use output::{NodeEvent, Output};
 pub use read::ReadTask;
+pub use stall::Stall;
 pub use status::{Progress, Role, Status, Wakeup, WakeupReason};
 
 pub use crate::state::{
@@ -154,7 +160,9 @@ pub struct Node {
     routing: propose::ProposalRouter,
     reads: read::Reads,
     renewals: renewal::Renewals,
-    stall: stall::Stall,
+    stalls: stall::Stalls,
+    conditions: condition::Conditions,
+    auto_defrag: auto_defrag::AutoDefragState,
     append: ready::Appends,
     timers: timers::Timers,
     snapshots: snapshot::Snapshots,
@@ -232,7 +240,9 @@ impl Node {
             timers: timers::Timers::new(&config, now),
             reads: read::Reads::default(),
             renewals: renewal::Renewals::default(),
-            stall: stall::Stall::default(),
+            stalls: stall::Stalls::default(),
+            conditions: condition::Conditions::default(),
+            auto_defrag: auto_defrag::AutoDefragState::default(),
             now,
             consensus,
             state,
@@ -375,6 +385,7 @@ impl Node {
         self.after_apply();
         self.drive_watch();
         self.maintain_storage();
+        self.measure_latencies();
         self.invariants();
     }
 
@@ -436,6 +447,10 @@ impl Node {
             // Valid only as the header of a snapshot transfer.
             PeerMessage::RepairSnapshot { .. } => {}
             PeerMessage::ForwardAs { id, caller, request } => self.handle_forward(from, id, caller, request),
+            PeerMessage::Condition(condition) => self.handle_condition(from, condition),
+            PeerMessage::DefragTurn(report) => self.handle_defrag_turn(report),
+            PeerMessage::RaftFromBlank(message) => self.step_from_blank(from, message),
+            PeerMessage::AlreadyBootstrapped => self.handle_already_bootstrapped(from),
         }
     }
 
@@ -483,6 +498,13 @@ impl Node {
         }
         if self.repair.is_some() {
             return;
+        }
+        if message.heartbeat_commit().is_some_and(|commit| commit > self.consensus.last()) {
+            // A heartbeat commits only entries that this member has acknowledged.
+            self.handle_already_bootstrapped(from);
+            if self.failed {
+                return;
+            }
         }
         if from == self.leader {
             self.timers.leader_contact = Some(self.now);

@@ -144,11 +144,16 @@ pub enum NodeEvent {
         leader: MemberId,
         term: Term,
     },
-    /// This leader cannot apply committed entries, and tries to transfer its leadership.
+    /// This leader does not keep up, and tries to transfer its leadership.
     LeaderStalled {
-        applied: Index,
-        committed: Index,
+        reason: super::Stall,
+        target: MemberId,
     },
+    AutoDefragStarted {
+        size: crate::backend::Size,
+    },
+    /// Every member has room again, so this leader proposes to disarm the NOSPACE alarms.
+    SpaceRecovered,
     /// This member's attributes are in the replicated state.
     Published {
         name: String,

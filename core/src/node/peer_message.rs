@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use super::condition::{Condition, ReportId};
 use super::raft_types::RaftMessage;
 use crate::api::{Request, ResponseBody};
 use crate::caller::Caller;
@@ -82,6 +83,14 @@ pub(super) enum PeerMessage {
     RepairSnapshot { index: Index, term: Term },
     /// [`PeerMessage::Forward`] on behalf of an authenticated user.
     ForwardAs { id: CommandId, caller: Caller, request: Request },
+    /// A follower reports the condition of its storage.
+    Condition(Condition),
+    /// The leader lets the sender of this report defragment.
+    DefragTurn(ReportId),
+    /// A Raft message from a member that has no entry of any leader.
+    RaftFromBlank(RaftMessage),
+    /// The response to [`PeerMessage::RaftFromBlank`] if the sender knows that the member has run before.
+    AlreadyBootstrapped,
 }
 
 /// A member's response for one requested entry. There is no response for an entry that the member has

@@ -228,6 +228,15 @@ impl RaftMessage {
         self.kind == MessageType::MsgAppend as i32
     }
 
+    /// Returns the commit index if this is a heartbeat.
+    pub(super) fn heartbeat_commit(&self) -> Option<Index> {
+        (self.kind == MessageType::MsgHeartbeat as i32).then_some(self.commit)
+    }
+
+    pub(super) fn is_heartbeat_response(&self) -> bool {
+        self.kind == MessageType::MsgHeartbeatResponse as i32
+    }
+
     pub(super) fn is_vote_request(&self) -> bool {
         self.kind == MessageType::MsgRequestVote as i32
     }

@@ -2,15 +2,17 @@
 //!
 //! Acknowledgements and vote requests that depend on an append are held until that append is durable. Each
 //! batch of Raft's work is tied to an append. A batch with nothing to persist waits for the preceding append.
+//!
+//! A heartbeat response promises nothing about the disk and is not held. Otherwise a leader would lose its quorum
+//! whenever the followers' syncs take longer than an election timeout.
 
 use std::collections::VecDeque;
 
 use super::consensus::Ready;
-use super::peer_message::PeerMessage;
 use super::raft_types::RaftMessage;
 use super::{Node, NodeEvent, Output, Role};
 use crate::planted::{self, Bug};
-use crate::wal::Append;
+use crate::wal::{Append, LogEntry};
 
 /// The work that waits for appends to become durable.
 #[derive(Debug, Default)]
@@ -19,12 +21,14 @@ pub(super) struct Appends {
     pub(super) emitted: u64,
     /// The sequence number of the last durable append.
     pub(super) durable: u64,
-    /// Raft's ready numbers with the append that each waits for, in order.
-    waiting: VecDeque<(u64, u64)>,
+    /// Raft's ready numbers with the append that each waits for and the size of its entries, in order.
+    waiting: VecDeque<(u64, u64, usize)>,
     /// Messages with the append that they wait for, in order.
     held: VecDeque<(u64, Vec<RaftMessage>)>,
     /// The append that persists the commit of the last membership change.
     change: u64,
+    /// The size of the entries in the appends that Raft still waits for.
+    waiting_bytes: usize,
 }
 
 impl Appends {
@@ -96,11 +100,17 @@ impl Node {
         self.emit(Output::Append { seq: self.append.emitted, append });
     }
 
-    pub(super) fn emit_append(&mut self, number: u64, append: Append, held: Vec<RaftMessage>) {
+    pub(super) fn emit_append(&mut self, number: u64, append: Append, mut held: Vec<RaftMessage>) {
+        let bytes = append.entries.iter().map(LogEntry::size).sum();
         if append != Append::default() {
             self.write_log(append);
         }
-        self.append.waiting.push_back((number, self.append.emitted));
+        self.append.waiting.push_back((number, self.append.emitted, bytes));
+        self.append.waiting_bytes += bytes;
+        // Each heartbeat response lets the leader send more entries, so a large backlog holds these responses too.
+        if self.append.waiting_bytes < self.config.log_bytes_max / 8 {
+            self.send_messages(held.extract_if(.., |message| message.is_heartbeat_response()).collect());
+        }
         if planted::on(Bug::AckBeforeFsync) {
             self.send_messages(held);
         } else if !held.is_empty() {
@@ -120,7 +130,8 @@ impl Node {
     fn settle_appends(&mut self) {
         let durable = self.append.durable;
         let mut number = None;
-        while let Some((next, _)) = self.append.waiting.pop_front_if(|(_, seq)| *seq <= durable) {
+        while let Some((next, _, bytes)) = self.append.waiting.pop_front_if(|(_, seq, _)| *seq <= durable) {
+            self.append.waiting_bytes -= bytes;
             number = Some(next);
         }
         if let Some(number) = number {
@@ -142,7 +153,7 @@ impl Node {
                 self.send_snapshot(message);
             } else {
                 self.appends.0 += u64::from(message.is_append());
-                self.send(message.to, &PeerMessage::Raft(message));
+                self.send(message.to, &self.mark_if_blank(message));
             }
         }
     }

@@ -242,8 +242,7 @@ impl Node {
                 let deadline = timeout.map_or(Time(u64::MAX), |timeout| self.now + timeout);
                 self.requests.insert(id, Pending { deadline, ..pending(Wait::Defragment) });
                 if first {
-                    self.flush.defragment_wanted = true;
-                    self.flush.wanted = true;
+                    self.flush.request_defragment();
                 }
             }
             Request::MoveLeader { target } => self.move_leader(id, *target, pending(Wait::Transfer(*target))),
@@ -336,7 +335,7 @@ impl Node {
     }
 
     /// Returns whether `cost` more bytes fit in the quota, counting unflushed changes.
-    fn has_space(&self, cost: u64) -> bool {
+    pub(super) fn has_space(&self, cost: u64) -> bool {
         let used = self.size.in_use + self.state.store().pending().bytes as u64;
         self.config.quota_bytes.is_none_or(|quota| used + cost <= quota)
     }

@@ -1,6 +1,6 @@
 //! A node's status as plain data.
 
-use super::{AppliedOps, Node};
+use super::{AppliedOps, Node, Stall};
 use crate::api::{AlarmMember, Member, StatusResponse};
 use crate::error::Error;
 use crate::feature::Feature;
@@ -80,6 +80,8 @@ pub struct Status {
     pub v2_changes: v2::Stats,
     pub published: bool,
     pub removed: bool,
+    /// Why the storage keeps this member from serving, if it does.
+    pub stall: Option<Stall>,
     /// Whether the cluster is being filled by a migration.
     pub is_migrating: bool,
     /// The number of leases that a migration has copied and that must not expire yet.
@@ -157,6 +159,7 @@ impl Node {
             is_migrating: self.state.is_migrating(),
             held_leases: self.state.held_leases(),
             removed: self.removed,
+            stall: self.stall(),
             cluster_version: self.state.cluster_version().map(str::to_owned),
             alarms: self.state.alarms().chain(self.unreplicated_alarm()).collect(),
             auth_revision: self.state.auth().revision(),

@@ -22,7 +22,9 @@ use crate::testing::{Driver, Log, MemLog, Task, TestCluster, bootstrap};
 use crate::types::Revision;
 use crate::wal::{HardState, LogEntry, LogStart, Metadata};
 
+mod amnesia;
 mod auth;
+mod auto_defrag;
 mod damage;
 mod disk;
 mod downgrade;
@@ -38,6 +40,7 @@ mod removed;
 mod renewals;
 mod repair;
 mod slices;
+mod stall;
 mod terms;
 mod translated;
 mod upkeep;

@@ -50,7 +50,7 @@ pub(super) struct FlushState {
     compacting: bool,
     defragmenting: bool,
     pub(super) wanted: bool,
-    pub(super) defragment_wanted: bool,
+    defragment_wanted: bool,
     /// The applied index that the flush in flight covers.
     covers: u64,
     flushed: u64,
@@ -72,6 +72,16 @@ impl FlushState {
 
     fn is_idle(&self) -> bool {
         !self.in_flight && !self.defragmenting && !self.compacting
+    }
+
+    /// Schedules a flush and then a defragmentation.
+    pub(super) fn request_defragment(&mut self) {
+        (self.defragment_wanted, self.wanted) = (true, true);
+    }
+
+    /// Returns whether a defragmentation is scheduled or running.
+    pub(super) fn is_defragmenting(&self) -> bool {
+        self.defragment_wanted || self.defragmenting
     }
 
     pub(super) fn reset(&mut self, flushed: u64) {
@@ -175,7 +185,7 @@ impl Node {
             (WakeupReason::Watch, self.watch.next_deadline()),
             (WakeupReason::V2Expiry, self.next_v2_expiry().filter(|_| !self.is_read_only())),
             (WakeupReason::Flush, flush),
-            (WakeupReason::Publish, (self.leader != 0).then_some(self.publish.due)),
+            (WakeupReason::Publish, self.may_publish().then_some(self.publish.due)),
             (WakeupReason::Compaction, self.timers.compaction.as_ref().map(Compactor::next_deadline)),
         ];
         candidates
@@ -225,6 +235,8 @@ impl Node {
             self.notify_last_voter();
             self.raise_damage_alarm();
             self.resign_if_stalled();
+            self.drive_auto_defrag();
+            self.report_condition();
         }
     }
 
@@ -459,6 +471,7 @@ impl Node {
     pub(super) fn handle_defragmented(&mut self, result: Result<(), String>, size: Size) {
         self.size = size;
         self.flush.defragmenting = false;
+        self.finish_auto_defrag();
         if self.snapshots.installing.is_none()
             && let Err(fatal) = self.state.refresh()
         {

@@ -155,7 +155,7 @@ impl Probes {
         for &(name, test) in checks {
             let result = match test {
                 Test::SerializableRead => self.read(true).await,
-                Test::LinearizableRead => self.read(false).await,
+                Test::LinearizableRead => self.read_unless_stalled().await,
                 Test::Status(fails, reason) if fails(&self.admission.status().borrow()) => {
                     Err(reason.to_owned())
                 }
@@ -181,6 +181,15 @@ impl Probes {
             lines.clear();
         }
         plain_text(StatusCode::OK, &(lines + "ok"))
+    }
+
+    /// Fails at once if this member's storage is stalled. A read would only time out, without naming the reason.
+    async fn read_unless_stalled(&self) -> Result<(), String> {
+        let stall = self.admission.status().borrow().stall;
+        match stall {
+            Some(stall) => Err(stall.to_string()),
+            None => self.read(false).await,
+        }
     }
 
     /// Reads one key, which need not exist. The read bypasses permission checks, so it works with

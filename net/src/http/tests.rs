@@ -271,3 +271,13 @@ async fn a_writable_page_blocks_untrusted_origins() {
         "* trusts no origin"
     );
 }
+
+#[tokio::test]
+async fn a_stalled_member_is_live_but_not_ready() {
+    let stall = cairn_core::node::Stall::LogHangs;
+    let router = routes(true, MemberStatus { stall: Some(stall), ..with_leader() }, "*", &[]);
+    let (status, body) = get(&router, "/readyz").await;
+    assert_eq!(status, 503);
+    assert!(body.contains(&format!("[-]linearizable_read failed: {stall}\n")), "{body}");
+    assert_eq!(get(&router, "/livez").await.0, 200);
+}

@@ -201,6 +201,7 @@ pub struct Config {
     pub socket_reuse_port: bool,
     /// `None` disables automatic compaction.
     pub auto_compaction: Option<AutoCompaction>,
+    pub auto_defrag: bool,
     pub compaction_batch_limit: u64,
     pub compaction_sleep_interval: Duration,
     pub watch_progress_notify_interval: Duration,

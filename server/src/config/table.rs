@@ -217,6 +217,7 @@ pub static FLAGS: &[Flag] = &[
     flag("Clustering", "auto-compaction-retention", "0", Str, "3.4", Works, "Hours, a duration or a number of revisions to keep; 0 disables compaction."),
     flag("Clustering", "v2-deprecation", "write-only", Enum(&["not-yet", "write-only", "write-only-skip-check", "write-only-drop-data", "gone"]), "3.5", NoOp("the v2 store is always kept"), "Phase of the v2 store's removal."),
     flag("Clustering", "enable-v2", "false", Bool, "3.4", Works, "Serve the keys of the v2 API."),
+    flag("Clustering", "auto-defrag", "false", Bool, "cairn", Works, "Defragment when half of the database is free, one member at a time, and clear NOSPACE below the quota."),
     flag("Clustering", "auto-promote", "false", Bool, "cairn", Works, "Promote learners as soon as they have caught up."),
     flag("Clustering", "next-cluster-version-compatible", "false", Bool, "3.4.45", NoOp("a release opens any data whose features it knows"), "Accept data of the next version."),
     // Backups

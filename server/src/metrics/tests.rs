@@ -36,6 +36,7 @@ fn status() -> Status {
         role: Role::Leader,
         leader: 0xab,
         term: 3,
+        stall: None,
         first: 1,
         last: 20,
         committed: 19,

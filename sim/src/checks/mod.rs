@@ -21,7 +21,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_checkers::Violation;
 use cairn_checkers::lease::Leases;
 use cairn_checkers::page::Kind;
-use cairn_core::api::{AlarmKind, Request};
+use cairn_core::api::{AlarmAction, AlarmKind, Request};
 use cairn_core::command::{Command, Op as CommandOp};
 use cairn_core::node::{AuthUpdate, Input, Node, NodeEvent, Output, Progress, Role};
 use cairn_core::types::MemberId;
@@ -212,7 +212,9 @@ impl Checks {
             lease::check_committed(&mut self.leases, world.now, (entry.index, entry.term), &op, is_internal)?;
         }
         match op {
-            CommandOp::Alarm { alarm: AlarmKind::NoSpace, .. } if is_internal => {
+            CommandOp::Alarm { action: AlarmAction::Activate, alarm: AlarmKind::NoSpace, .. }
+                if is_internal =>
+            {
                 self.check_full_disks(&world.options)?
             }
             CommandOp::Member(_) => {

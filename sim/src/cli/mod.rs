@@ -4,6 +4,7 @@ pub mod planted;
 pub mod report;
 pub mod shrink;
 pub mod speed;
+pub mod stability;
 pub mod swarm;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -223,6 +223,14 @@ impl Cluster {
             }
             NodeEvent::BecameCandidate { .. } => self.note_activity(world, id, Activity::Campaigning),
             NodeEvent::AlarmRaised { .. } => self.note_activity(world, id, Activity::NoSpace),
+            NodeEvent::AutoDefragStarted { .. } => {
+                world.coverage.hit(Point::AutoDefragmented);
+                self.check_defragments_alone(world, id);
+            }
+            NodeEvent::SpaceRecovered => {
+                world.coverage.hit(Point::AlarmCleared);
+                self.check_below_quota(world, id);
+            }
             NodeEvent::CompactionFinished { .. } => world.stats.compactions += 1,
             NodeEvent::DatabaseRepaired { .. } => {
                 let Some(member) = self.members.get_mut(&id) else { return };
@@ -236,6 +244,24 @@ impl Cluster {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// Checks that no other member is defragmenting automatically. A removed member no longer counts for the leader,
+    /// so the check ends with the first membership change.
+    fn check_defragments_alone(&self, world: &mut World, id: MemberId) {
+        let mut processes = self.members.values().filter_map(|member| member.process.as_ref());
+        let other = processes.find(|process| process.member != id && process.node.is_auto_defragmenting());
+        if let Some(other) = other.filter(|_| world.stats.membership_changes == 0) {
+            world.fail(Rule::Upkeep.violated(format!("{id:x} and {:x} defragment together", other.member)));
+        }
+    }
+
+    /// Checks that a leader that clears NOSPACE has at least a twentieth of its quota free.
+    fn check_below_quota(&self, world: &mut World, id: MemberId) {
+        let in_use = self.members.process(id).map_or(0, |process| process.node.status().db_size_in_use);
+        if world.options.quota_bytes.is_some_and(|quota| in_use > quota - quota / 20) {
+            world.fail(Rule::Upkeep.violated(format!("{id:x} clears NOSPACE with {in_use} bytes in use")));
         }
     }
 

@@ -37,7 +37,7 @@ pub struct Cluster {
     pub(crate) slowdowns: Slowdowns,
     pub(crate) tripwire: Tripwire,
     /// The initial membership, which also determines the cluster ID.
-    founders: Membership,
+    pub(crate) founders: Membership,
     /// The number of process starts so far. Each process has a unique boot number.
     boots: u64,
 }

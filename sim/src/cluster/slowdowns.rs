@@ -11,6 +11,8 @@ use crate::world::World;
 pub(crate) enum DiskSpeed {
     /// Every job takes 20 times longer.
     Slow,
+    /// Every job takes this much longer.
+    Delayed(u64),
     /// No new job finishes before this time.
     StuckUntil(u64),
 }
@@ -42,6 +44,7 @@ impl Slowdowns {
         match self.disks.get(&id) {
             None => drawn.min(5 * SECOND),
             Some(DiskSpeed::Slow) => (20 * drawn).min(5 * SECOND),
+            Some(DiskSpeed::Delayed(delay)) => delay + drawn,
             Some(DiskSpeed::StuckUntil(until)) => until.saturating_sub(world.now) + drawn,
         }
     }

@@ -9,7 +9,7 @@ mod selection;
 
 use std::time::Duration;
 
-use cairn_core::node::Config;
+use cairn_core::node::{AutoDefrag, Config};
 use cairn_core::planted::Bug;
 use cairn_core::rng::Rng;
 use cairn_core::types::MemberId;
@@ -373,6 +373,9 @@ impl Options {
         config.requests_bytes_max = pick(bounds, &[20_000, 1 << 30, 1 << 30]);
         config.unflushed_bytes_max = pick(bounds, &[200_000, 256 << 20]);
         config.health_interval = Duration::from_millis(pick(bounds, &[50, 500]));
+        let delay = Duration::from_millis(300);
+        let policy = AutoDefrag { free_bytes_min: 4096, delay, interval: 10 * delay };
+        config.auto_defrag = bounds.chance(1, 3).then_some(policy);
         config
     }
 }

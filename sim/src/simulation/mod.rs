@@ -1,5 +1,6 @@
 //! A simulation run: creates the parts, and dispatches events to them.
 
+mod half_failures;
 mod recovery;
 mod report;
 #[cfg(test)]

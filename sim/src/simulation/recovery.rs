@@ -8,10 +8,11 @@ use cairn_core::api::{AuthRequest, AuthResponse, Request, ResponseBody, V2Reques
 use cairn_core::node::Role;
 use cairn_core::types::MemberId;
 
-use super::Simulation;
+use super::{Simulation, half_failures};
 use crate::checks::convergence;
 use crate::checks::state::all_keys;
 use crate::cluster::{DiskSpeed, Member};
+use crate::fault::Weights;
 use crate::model::auth::State;
 use crate::rule::Rule;
 use crate::time::{MS, SECOND, unix};
@@ -23,7 +24,7 @@ const CONVERGENCE_TIMEOUT: u64 = 90 * SECOND;
 const ELECTION_ROUNDS: u64 = 5;
 /// The time after the election in which the members that were healthy when the faults ended must catch up.
 const CATCH_UP_TIMEOUT: u64 = 10 * SECOND;
-/// One seed in this many runs [`return_to_new_leader`], and another runs [`renew_at_stalled_leader`].
+/// One seed in this many runs each of the scripted scenarios.
 const SCENARIO_ONE_IN: u64 = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,6 +47,9 @@ pub(super) fn run(sim: &mut Simulation) -> Result<Recovery, Violation> {
     wait_for_catch_up(sim, &healthy)?;
     wait_for_convergence(sim, deadline)?;
     match sim.world.options.seed % SCENARIO_ONE_IN {
+        _ if sim.world.options.faults == Weights::none() => {}
+        12 => half_failures::slow_down_disks(sim)?,
+        37 => half_failures::restart_wiped_member(sim)?,
         24 => renew_at_stalled_leader(sim)?,
         49 => return_to_new_leader(sim)?,
         _ => {}

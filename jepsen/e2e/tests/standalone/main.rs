@@ -31,5 +31,6 @@ mod status_page;
 mod tls_handshakes;
 mod tls_migration;
 mod tokens;
+mod unattended;
 mod v2;
 mod websocket;

@@ -126,6 +126,7 @@ pub(super) fn build(
         grpc_keepalive_timeout: values.duration("grpc-keepalive-timeout"),
         socket_reuse_port: values.bool("socket-reuse-port"),
         auto_compaction,
+        auto_defrag: values.bool("auto-defrag"),
         compaction_batch_limit: limits::at_least_one(values, "compaction-batch-limit")?,
         compaction_sleep_interval: values.duration("compaction-sleep-interval"),
         watch_progress_notify_interval: match values.duration("watch-progress-notify-interval") {

@@ -1,0 +1,87 @@
+//! Leadership when disks are slow or hang.
+
+use super::*;
+use crate::node::Stall;
+
+/// Writes for six seconds, while the members in `slow` take `sync` for each batch of appends.
+fn write_with_slow_disks(cluster: &mut TestCluster, at: u64, slow: &[u64], sync: Duration) {
+    let end = cluster.now + Duration::from_secs(6);
+    while cluster.now < end {
+        slow.iter().for_each(|id| cluster.stall(*id, Task::Append));
+        cluster.send(at, put("k", "v"));
+        cluster.run(sync);
+        slow.iter().for_each(|id| cluster.resume(*id));
+        cluster.deliver();
+    }
+}
+
+fn stalls(cluster: &TestCluster) -> Vec<Stall> {
+    let reason = |(_, event): &(u64, NodeEvent)| match event {
+        NodeEvent::LeaderStalled { reason, .. } => Some(*reason),
+        _ => None,
+    };
+    cluster.events.iter().filter_map(reason).collect()
+}
+
+#[test]
+fn a_leader_with_slow_syncs_hands_over_and_stays_ready() {
+    let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
+    write_with_slow_disks(&mut cluster, follower, &[leader], Duration::from_millis(300));
+    assert_ne!(cluster.leader().unwrap(), leader);
+    assert_eq!(stalls(&cluster), [Stall::LogIsSlow]);
+    assert_eq!(cluster.members[&leader].node.status().stall, None);
+}
+
+#[test]
+fn the_leader_stays_if_every_quorum_has_a_slow_disk() {
+    for (count, sync_ms) in [(2, 300), (3, 300), (3, 2500)] {
+        let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
+        let term = cluster.members[&leader].node.status().term;
+        let slow = [vec![leader], cluster.others(leader)].concat();
+        write_with_slow_disks(&mut cluster, follower, &slow[..count], Duration::from_millis(sync_ms));
+        assert_eq!(cluster.leader(), Some(leader), "{count} disks, {sync_ms} ms");
+        assert_eq!(cluster.members[&leader].node.status().term, term, "{count} disks, {sync_ms} ms");
+    }
+}
+
+#[test]
+fn a_leader_with_a_hung_log_hands_over_and_reports_the_reason() {
+    let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
+    cluster.stall(leader, Task::Append);
+    cluster.put(follower, "k", "v").unwrap();
+    cluster.run(Duration::from_millis(1100));
+    assert_ne!(cluster.leader().unwrap(), leader);
+    assert_eq!(cluster.members[&leader].node.status().stall, Some(Stall::LogHangs));
+    cluster.resume(leader);
+    cluster.run(Duration::from_millis(200));
+    assert_eq!(cluster.members[&leader].node.status().stall, None);
+}
+
+#[test]
+fn a_leader_that_cannot_apply_hands_over_only_to_a_member_that_can() {
+    for healthy in [0, 1] {
+        let (mut cluster, leader, _) = TestCluster::settled(3, |config| config.unflushed_bytes_max = 10_000);
+        cluster.announce_capabilities();
+        cluster.run(Duration::from_secs(1));
+        let members = [cluster.others(leader), vec![leader]].concat();
+        members[healthy..].iter().for_each(|id| cluster.stall(*id, Task::Flush));
+        for number in 0..100 {
+            cluster.send(leader, put(&format!("k{number}"), &"v".repeat(500)));
+        }
+        cluster.run(Duration::from_secs(10));
+        assert_eq!(cluster.leader(), Some(if healthy == 1 { members[0] } else { leader }));
+        assert_eq!(cluster.members[&leader].node.status().stall, Some(Stall::ApplyHangs));
+    }
+}
+
+#[test]
+fn a_follower_with_a_hung_log_buffers_a_bounded_number_of_entries() {
+    let (mut cluster, leader, follower) = TestCluster::settled(3, |config| config.log_bytes_max = 1 << 20);
+    cluster.stall(follower, Task::Append);
+    for _ in 0..1000 {
+        cluster.put(leader, "k", &"v".repeat(1000)).unwrap();
+        cluster.step(Duration::from_millis(100));
+    }
+    let last = cluster.members[&follower].node.status().last;
+    assert!(last < 500, "the follower has accepted {last} entries");
+}

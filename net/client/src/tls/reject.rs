@@ -133,8 +133,10 @@ impl Fault {
             Self::WrongUsage => CertificateError::InvalidPurpose,
             Self::UnknownIssuer => CertificateError::UnknownIssuer,
             Self::Revoked { .. } => CertificateError::Revoked,
-            Self::WrongHost(_) | Self::NameNotAllowed(_) => CertificateError::NotValidForName,
-            Self::NotAllowed(_) => CertificateError::ApplicationVerificationFailure,
+            // The alert is "bad certificate", as from Go.
+            Self::WrongHost(_) | Self::NameNotAllowed(_) | Self::NotAllowed(_) => {
+                CertificateError::NotValidForName
+            }
             Self::Other(text) => {
                 CertificateError::Other(rustls::OtherError(Arc::new(io::Error::other(text.clone()))))
             }

@@ -10,6 +10,7 @@ use prost::Message as _;
 
 use crate::args::Words;
 use crate::client::Client;
+use crate::compat::Compat;
 use crate::error::{CtlError, Outcome};
 use crate::output::{self, Format, json::Object};
 
@@ -48,7 +49,8 @@ pub(crate) async fn run(client: &Client, command: AlarmCommand) -> Outcome {
 
 fn show(client: &Client, response: &pb::AlarmResponse) -> Outcome {
     let line = |alarm: &pb::AlarmMember| {
-        format!("memberID:{} alarm:{} \n", alarm.member_id, alarm.alarm().as_str_name())
+        let space = if Compat::V3_7.applies() { "" } else { " " };
+        format!("memberID:{} alarm:{}{space}\n", alarm.member_id, alarm.alarm().as_str_name())
     };
     match client.format {
         Format::Simple => output::print(response.alarms.iter().map(line).collect::<String>().as_bytes()),
@@ -61,10 +63,11 @@ fn show(client: &Client, response: &pb::AlarmResponse) -> Outcome {
         }
         Format::Fields => {
             let mut out = String::new();
-            output::push_header(&mut out, &response.header.unwrap_or_default());
+            output::push_header(&mut out, &response.header.unwrap_or_default(), client.global.hex);
             for alarm in &response.alarms {
-                let name = output::quote(alarm.alarm().as_str_name().as_bytes());
-                let _ = writeln!(out, "\"MemberID\" : {}\n\"AlarmType\" : {name}\n", alarm.member_id);
+                let name = output::text_field(alarm.alarm().as_str_name());
+                let member = output::id_field(alarm.member_id, client.global.hex);
+                let _ = writeln!(out, "\"MemberID\" : {member}\n\"AlarmType\" : {name}\n");
             }
             output::print(out.as_bytes())
         }

@@ -10,9 +10,11 @@ use cairn_client::tls::{Connector, TlsOptions};
 use cairn_core::go::format_duration;
 use clap::{ArgAction, Args};
 
+use crate::compat::{Compat, SINCE_3_6};
 use crate::environment::Notes;
 use crate::error::{CtlError, Outcome};
 use crate::login::Login;
+use crate::parse::integer;
 
 /// The flags that every command accepts.
 #[derive(Debug, Clone, Args)]
@@ -41,6 +43,12 @@ pub(crate) struct Global {
     /// keepalive timeout for client connections
     #[arg(long, global = true, default_value = "6s", value_parser = crate::parse::duration)]
     pub(crate) keepalive_timeout: Duration,
+    /// largest request to send, in bytes (0: 2 MiB in a compatibility mode, otherwise no limit)
+    #[arg(long, global = true, default_value = "0", value_parser = integer, display_order = SINCE_3_6)]
+    pub(crate) max_request_bytes: i64,
+    /// largest response to accept, in bytes (0: no limit)
+    #[arg(long, global = true, default_value = "0", value_parser = integer, display_order = SINCE_3_6)]
+    pub(crate) max_recv_bytes: i64,
     /// The TLS flags.
     #[command(flatten)]
     pub(crate) tls: Tls,
@@ -74,12 +82,13 @@ impl Global {
         Self { discovery, environment: Notes::default(), debug: false, ..self.clone() }
     }
 
-    /// Prints the flags as environment variables, for `--debug`. Passwords are hidden.
+    /// Prints the flags as environment variables, for `--debug`. Passwords and tokens are hidden.
     pub(crate) fn print_debug(&self) {
         let hidden = |text: &str| if text.is_empty() { "" } else { "<hidden>" }.to_owned();
         let (tls, discovery) = (&self.tls, &self.discovery);
         let user = self.login.user.split(':').next().unwrap_or_default();
         for (flag, value) in [
+            ("auth-jwt-token", hidden(&self.login.auth_jwt_token)),
             ("cacert", tls.cacert.clone()),
             ("cert", tls.cert.clone()),
             ("command-timeout", format_duration(self.command_timeout)),
@@ -95,11 +104,19 @@ impl Global {
             ("keepalive-time", format_duration(self.keepalive_time)),
             ("keepalive-timeout", format_duration(self.keepalive_timeout)),
             ("key", tls.key.clone()),
+            ("max-recv-bytes", self.max_recv_bytes.to_string()),
+            ("max-request-bytes", self.max_request_bytes.to_string()),
             ("password", hidden(&self.login.password)),
             ("user", user.to_owned()),
             ("write-out", self.write_out.clone()),
         ] {
-            eprintln!("{}={value}", crate::environment::variable(flag));
+            let is_later = match flag {
+                "auth-jwt-token" => !Compat::V3_7.applies(),
+                _ => flag.starts_with("max-") && !Compat::V3_6.applies(),
+            };
+            if !is_later {
+                eprintln!("{}={value}", crate::environment::variable(flag));
+            }
         }
     }
 }
@@ -141,7 +158,8 @@ pub(crate) struct Discovery {
 impl Tls {
     /// Returns whether any flag requests TLS.
     fn is_wanted(&self) -> bool {
-        !(self.cacert.is_empty() && self.cert.is_empty() && self.key.is_empty() && self.insecure_transport)
+        let has_files = [&self.cacert, &self.cert, &self.key].iter().any(|path| !path.is_empty());
+        has_files || !self.insecure_transport || (self.insecure_skip_tls_verify && Compat::V3_6.applies())
     }
 
     /// Builds a dialer with these TLS settings.

@@ -6,7 +6,7 @@
 use clap::{Parser, Subcommand};
 
 use crate::args::{Global, Words};
-use crate::usage::BEYOND_ETCDCTL;
+use crate::compat::{BEYOND_ETCDCTL, SINCE_3_6, SINCE_3_7};
 use crate::{
     alarm, backup, check, completion, concurrency, downgrade, endpoint, kv, lease, maintenance, member,
     migrate, mirror, role, txn, user, utl, watch,
@@ -105,11 +105,11 @@ pub(crate) enum Command {
     #[command(override_usage = "[command]", long_about = long::HELP)]
     Help(Words),
     /// Downgrade related commands
-    #[command(subcommand, override_usage = "<subcommand>", display_order = BEYOND_ETCDCTL)]
+    #[command(subcommand, override_usage = "<subcommand>", display_order = SINCE_3_6)]
     Downgrade(downgrade::DowngradeCommand),
     /// Works on data directories and snapshot files, without a server
-    #[command(subcommand, override_usage = "<subcommand>", display_order = BEYOND_ETCDCTL)]
-    Utl(utl::UtlCommand),
+    #[command(override_usage = "<subcommand>", display_order = BEYOND_ETCDCTL)]
+    Utl(utl::UtlArgs),
     /// Lists, verifies and restores scheduled backups
     #[command(subcommand, override_usage = "<subcommand>", display_order = BEYOND_ETCDCTL)]
     Backup(backup::BackupCommand),
@@ -129,7 +129,7 @@ pub(crate) enum Command {
     #[command(display_order = BEYOND_ETCDCTL)]
     Salvage(Box<crate::salvage::SalvageArgs>),
     /// Prints the flags of all commands
-    #[command(display_order = BEYOND_ETCDCTL)]
+    #[command(display_order = SINCE_3_7)]
     Options(Words),
 }
 

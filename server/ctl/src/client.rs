@@ -8,14 +8,15 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_client::Pool;
 use cairn_client::dial::{Dialer, with_scheme};
-use cairn_client::pool::{DialEvent, WaitOptions};
+use cairn_client::pool::{DialEvent, MessageLimits, WaitOptions};
 use tokio::sync::OnceCell;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Response, Status};
 
 use crate::args::Global;
+use crate::compat::Compat;
 use crate::error::{CtlError, EXIT_BAD_CONNECTION, EXIT_ERROR, Outcome};
-use crate::login;
+use crate::login::{self, Credentials};
 use crate::output::Format;
 
 /// A command's access to a cluster. Clones share the discovered endpoints and the credentials.
@@ -32,7 +33,7 @@ pub(crate) struct Client {
 
 struct Prepared {
     dialer: Dialer,
-    credentials: Option<(String, String)>,
+    credentials: Option<Credentials>,
     endpoints: Vec<String>,
 }
 
@@ -101,7 +102,7 @@ impl Client {
         self.connect_to(&[endpoint.to_owned()], Some(self.deadline())).await
     }
 
-    /// Connects to any of `endpoints`. Without a deadline, keeps trying forever.
+    /// Connects to any of `endpoints`. Without a deadline, only a login is limited in time.
     pub(crate) async fn connect_to(&self, endpoints: &[String], deadline: Option<Instant>) -> Outcome<Pool> {
         let prepared = self.prepared().await?;
         let urls = urls(endpoints, self.global.is_secure());
@@ -116,18 +117,32 @@ impl Client {
                 )));
             }
         }
-        let mut pool = Pool::waiting(prepared.dialer.clone(), urls, self.wait_options());
-        if let Some((name, password)) = prepared.credentials.clone() {
-            pool = pool.logged_in(name, password);
-        }
+        let login_timeout =
+            self.global.dial_timeout.saturating_mul(u32::try_from(urls.len()).unwrap_or(u32::MAX));
+        let limit = |bytes: i64| usize::try_from(bytes).ok().filter(|bytes| *bytes > 0);
+        let pool =
+            Pool::waiting(prepared.dialer.clone(), urls, self.wait_options()).with_limits(MessageLimits {
+                request_bytes_max: limit(self.global.max_request_bytes),
+                response_bytes_max: limit(self.global.max_recv_bytes),
+            });
+        let (pool, deadline, code) = match prepared.credentials.clone() {
+            None => (pool, deadline, EXIT_ERROR),
+            Some(Credentials::Token(token)) => (pool.with_token(token), deadline, EXIT_ERROR),
+            Some(Credentials::Password(name, password)) if deadline.is_some() && !Compat::V3_4.applies() => {
+                (pool.logged_in(name, password), deadline, EXIT_ERROR)
+            }
+            // etcdctl logs in while it dials.
+            Some(Credentials::Password(name, password)) => {
+                let deadline = self.deadline().max(Instant::now() + login_timeout);
+                (pool.logged_in(name, password), Some(deadline), EXIT_BAD_CONNECTION)
+            }
+        };
         let opened = async {
             pool.connect().await.map_err(|status| login::denied(&status))?;
             Ok(pool)
         };
-        match deadline {
-            None => opened.await,
-            Some(deadline) => timeout_at(deadline, opened).await.unwrap_or_else(|_| Err(self.timed_out())),
-        }
+        let Some(deadline) = deadline else { return opened.await };
+        timeout_at(deadline, opened).await.unwrap_or_else(|_| Err(CtlError { code, ..self.timed_out() }))
     }
 
     fn wait_options(&self) -> WaitOptions {

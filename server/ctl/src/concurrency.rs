@@ -18,17 +18,16 @@ use cairn_client::proto::v3electionpb::{CampaignRequest, LeaderRequest, ResignRe
 use cairn_client::proto::v3lockpb::LockRequest;
 use cairn_client::proto::v3lockpb::lock_client::LockClient;
 use clap::Args;
-use prost::Message as _;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tonic::codegen::Bytes;
 use tonic::{Response, Status};
 
 use crate::args::Words;
 use crate::client::Client;
+use crate::compat::Compat;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::lease::{RETRY_PAUSE, keep};
-use crate::output::{self, Format};
-use crate::parse::int64;
+use crate::parse::integer;
 use crate::{child, kv};
 
 /// The TTL of an election's lease in seconds, as in etcd's concurrency package.
@@ -38,7 +37,7 @@ const ELECTION_TTL: i64 = 60;
 #[derive(Debug, Args)]
 pub(crate) struct LockArgs {
     /// timeout for session
-    #[arg(long, default_value = "10", value_parser = int64)]
+    #[arg(long, default_value = "10", value_parser = integer)]
     ttl: i64,
     /// The name, and the command to run while the lock is held
     #[command(flatten)]
@@ -91,7 +90,7 @@ impl Session {
     /// Prints a key and its value.
     async fn show(&self, client: &Client, key: Bytes) -> Outcome {
         let request = pb::RangeRequest { key, ..Default::default() };
-        show(client, &client.call(KvClient::new(self.pool.clone()).range(request)).await?)
+        kv::show_get(client, &client.call(KvClient::new(self.pool.clone()).range(request)).await?, false)
     }
 
     /// Revokes the lease, which releases the lock or the leadership.
@@ -169,7 +168,13 @@ async fn hold(client: &Client, session: &Session, name: Bytes, command: &[OsStri
             child.wait().await?
         }
     };
-    if status.success() { Ok(()) } else { Err(CtlError::new(EXIT_ERROR, child::describe(status))) }
+    let code = match status.code() {
+        Some(0) => return Ok(()),
+        _ if !Compat::V3_5.applies() => EXIT_ERROR,
+        // Go reports -1 for a process that a signal has ended.
+        code => code.and_then(|code| u8::try_from(code).ok()).unwrap_or(u8::MAX),
+    };
+    Err(CtlError::new(code, child::describe(status)))
 }
 
 /// Runs `elect`.
@@ -205,7 +210,11 @@ async fn observe(client: &Client, name: Bytes) -> Outcome {
                 if revision > shown {
                     shown = revision;
                     let kvs = leader.kv.into_iter().collect();
-                    show(client, &pb::RangeResponse { header: leader.header, kvs, ..Default::default() })?;
+                    kv::show_get(
+                        client,
+                        &pb::RangeResponse { header: leader.header, kvs, ..Default::default() },
+                        false,
+                    )?;
                 }
             }
             pool.fail_over();
@@ -242,14 +251,4 @@ async fn campaign(client: &Client, name: Bytes, value: Bytes) -> Outcome {
     };
     let closed = session.close(client).await;
     led.and(closed)
-}
-
-fn show(client: &Client, response: &pb::RangeResponse) -> Outcome {
-    match client.format {
-        Format::Simple => output::print(&kv::simple_get(response, client.global.hex, false)),
-        Format::Json => output::print_line(&kv::json_get(response)),
-        Format::Fields => output::print(kv::fields_get(response).as_bytes()),
-        Format::Protobuf => output::print(&response.encode_to_vec()),
-        Format::Table => Err(client.format.unsupported()),
-    }
 }

@@ -5,6 +5,8 @@
 
 use std::fmt::Write as _;
 
+use cairn_client::Pool;
+use cairn_client::error::is_refusal;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -14,9 +16,10 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::args::Words;
 use crate::client::Client;
-use crate::error::{CtlError, EXIT_ERROR, Outcome};
+use crate::compat::Compat;
+use crate::error::{CtlError, EXIT_BAD_CONNECTION, EXIT_ERROR, Outcome};
 use crate::output::{self, Format, json, json::Object, table};
-use crate::parse::int64;
+use crate::parse::integer;
 
 /// The flags and subcommands of `endpoint`.
 #[derive(Debug, Args)]
@@ -50,7 +53,7 @@ struct HashArgs {
     #[command(flatten)]
     _words: Words,
     /// maximum revision to hash (default: all revisions)
-    #[arg(long, default_value = "0", value_parser = int64, allow_hyphen_values = true)]
+    #[arg(long, default_value = "0", value_parser = integer, allow_hyphen_values = true)]
     rev: i64,
 }
 
@@ -59,8 +62,43 @@ pub(crate) async fn endpoints(client: &Client, cluster: bool) -> Outcome<Vec<Str
     if !cluster {
         return Ok(client.endpoints().await?.to_vec());
     }
-    let members = crate::member::list(client).await?.members;
+    client.check().await?;
+    let listed = crate::member::list(client).await.map_err(|error| match error.code {
+        EXIT_ERROR if Compat::V3_4.applies() => CtlError::new(
+            EXIT_ERROR,
+            format!("failed to fetch endpoints from etcd cluster member list: {error}"),
+        ),
+        _ => error,
+    });
+    let members = listed?.members;
     Ok(members.into_iter().flat_map(|member| member.client_ur_ls).collect())
+}
+
+/// Sends a request to one endpoint. The inner error concerns only that endpoint. The outer error is a failed login,
+/// which ends the command in etcdctl.
+pub(crate) async fn ask<T>(
+    client: &Client,
+    endpoint: &str,
+    request: impl AsyncFnOnce(MaintenanceClient<Pool>) -> Result<tonic::Response<T>, tonic::Status>,
+) -> Outcome<Outcome<T>> {
+    match client.connect_one(endpoint).await {
+        Ok(pool) => Ok(client.call(request(MaintenanceClient::new(pool))).await),
+        Err(error)
+            if error.code == EXIT_BAD_CONNECTION && error.status.is_none() && Compat::V3_4.applies() =>
+        {
+            Err(error)
+        }
+        Err(error) => Ok(Err(error)),
+    }
+}
+
+/// Formats the results as a JSON list. Since 3.6, an empty list is `null`.
+fn print_json<T>(results: &[T], show: impl Fn(&T) -> String) -> Outcome {
+    output::print_line(&if results.is_empty() && Compat::V3_6.applies() {
+        "null".to_owned()
+    } else {
+        json::list(results, show)
+    })
 }
 
 /// Runs a subcommand.
@@ -76,11 +114,9 @@ pub(crate) async fn run(client: &Client, args: EndpointArgs) -> Outcome {
 async fn hash(client: &Client, endpoints: &[String], revision: i64) -> Outcome {
     let (mut results, mut failed) = (Vec::new(), Ok(()));
     for endpoint in endpoints {
-        let result = async {
-            let pool = client.connect_one(endpoint).await?;
-            client.call(MaintenanceClient::new(pool).hash_kv(pb::HashKvRequest { revision })).await
-        };
-        match result.await {
+        match ask(client, endpoint, async |mut member| member.hash_kv(pb::HashKvRequest { revision }).await)
+            .await?
+        {
             Ok(hash) => results.push((endpoint.clone(), hash)),
             Err(error) => {
                 eprintln!("Failed to get the hash of endpoint {endpoint} ({error})");
@@ -88,33 +124,42 @@ async fn hash(client: &Client, endpoints: &[String], revision: i64) -> Outcome {
             }
         }
     }
-    show_hash(client.format, &results)?;
+    show_hash(client, &results)?;
     failed
 }
 
-fn show_hash(format: Format, results: &[(String, pb::HashKvResponse)]) -> Outcome {
-    let rows: Vec<Vec<String>> =
-        results.iter().map(|(endpoint, hash)| vec![endpoint.clone(), hash.hash.to_string()]).collect();
+fn show_hash(client: &Client, results: &[(String, pb::HashKvResponse)]) -> Outcome {
+    let (format, has_revision) = (client.format, Compat::V3_6.applies());
+    let titles = &["ENDPOINT", "HASH", "HASH REVISION"][..2 + usize::from(has_revision)];
+    let row = |(endpoint, hash): &(String, pb::HashKvResponse)| {
+        [endpoint.clone(), hash.hash.to_string(), hash.hash_revision.to_string()][..titles.len()].to_vec()
+    };
+    let rows: Vec<_> = results.iter().map(row).collect();
     match format {
         Format::Simple => {
             let lines: String = rows.iter().map(|row| format!("{}\n", row.join(", "))).collect();
             output::print(lines.as_bytes())
         }
-        Format::Table => output::print(table::draw(&["ENDPOINT", "HASH"], &rows).as_bytes()),
-        Format::Json => output::print_line(&json::list(results, |(endpoint, hash)| {
+        Format::Table => output::print(table::draw(titles, &rows).as_bytes()),
+        Format::Json => print_json(results, |(endpoint, hash)| {
             let body = Object::new()
                 .header(&hash.header)
                 .opt_number("hash", hash.hash)
                 .opt_number("compact_revision", hash.compact_revision)
+                .opt_number("hash_revision", if has_revision { hash.hash_revision } else { 0 })
                 .end();
             Object::new().text("Endpoint", endpoint).raw("HashKV", body).end()
-        })),
+        }),
         Format::Fields => {
             let mut out = String::new();
             for (endpoint, hash) in results {
-                output::push_header(&mut out, &hash.header.unwrap_or_default());
+                output::push_header(&mut out, &hash.header.unwrap_or_default(), client.global.hex);
                 let endpoint = output::quote(endpoint.as_bytes());
-                let _ = writeln!(out, "\"Endpoint\" : {endpoint}\n\"Hash\" : {}\n", hash.hash);
+                let _ = writeln!(out, "\"Endpoint\" : {endpoint}\n\"Hash\" : {}", hash.hash);
+                if has_revision {
+                    let _ = writeln!(out, "\"HashRevision\" : {}", hash.hash_revision);
+                }
+                out.push('\n');
             }
             output::print(out.as_bytes())
         }
@@ -126,11 +171,7 @@ async fn status(client: &Client, endpoints: &[String]) -> Outcome {
     let mut results = Vec::new();
     let mut failed = false;
     for endpoint in endpoints {
-        let result = async {
-            let pool = client.connect_one(endpoint).await?;
-            client.call(MaintenanceClient::new(pool).status(pb::StatusRequest {})).await
-        };
-        match result.await {
+        match ask(client, endpoint, async |mut member| member.status(pb::StatusRequest {}).await).await? {
             Ok(status) => results.push((endpoint.clone(), status)),
             Err(error) => {
                 eprintln!("Failed to get the status of endpoint {endpoint} ({error})");
@@ -138,68 +179,86 @@ async fn status(client: &Client, endpoints: &[String]) -> Outcome {
             }
         }
     }
-    show_status(client.format, &results)?;
+    show_status(client, &results)?;
     if failed { Err(CtlError::silent(EXIT_ERROR)) } else { Ok(()) }
 }
 
-fn show_status(format: Format, results: &[(String, pb::StatusResponse)]) -> Outcome {
-    let rows: Vec<Vec<String>> = results
-        .iter()
-        .map(|(endpoint, s)| {
-            let header = s.header.unwrap_or_default();
-            vec![
-                endpoint.clone(),
-                format!("{:x}", header.member_id),
-                s.version.clone(),
-                output::size(s.db_size.max(0) as u64),
-                (s.leader == header.member_id).to_string(),
-                s.is_learner.to_string(),
-                s.raft_term.to_string(),
-                s.raft_index.to_string(),
-                s.raft_applied_index.to_string(),
-                s.errors.join(", "),
-            ]
-        })
-        .collect();
+/// Returns the titles and cells of an endpoint's row.
+fn status_columns(endpoint: &str, s: &pb::StatusResponse) -> Vec<(&'static str, String)> {
+    let (member, downgrade) =
+        (s.header.unwrap_or_default().member_id, s.downgrade_info.clone().unwrap_or_default());
+    let size = |bytes: i64| output::size(bytes.max(0) as u64);
+    let unused = 100 - (s.db_size_in_use * 100).checked_div(s.db_size).unwrap_or(100);
+    let (always, later) = (Compat::Native, Compat::V3_6);
+    let columns = [
+        (always, "ENDPOINT", endpoint.to_owned()),
+        (always, "ID", format!("{member:x}")),
+        (always, "VERSION", s.version.clone()),
+        (later, "STORAGE VERSION", s.storage_version.clone()),
+        (always, "DB SIZE", size(s.db_size)),
+        (later, "IN USE", size(s.db_size_in_use)),
+        (later, "PERCENTAGE NOT IN USE", format!("{unused}%")),
+        (later, "QUOTA", size(s.db_size_quota)),
+        (always, "IS LEADER", (s.leader == member).to_string()),
+        (always, "IS LEARNER", s.is_learner.to_string()),
+        (always, "RAFT TERM", s.raft_term.to_string()),
+        (always, "RAFT INDEX", s.raft_index.to_string()),
+        (always, "RAFT APPLIED INDEX", s.raft_applied_index.to_string()),
+        (always, "ERRORS", s.errors.join(", ")),
+        (later, "DOWNGRADE TARGET VERSION", downgrade.target_version),
+        (later, "DOWNGRADE ENABLED", downgrade.enabled.to_string()),
+    ];
+    columns.into_iter().filter(|(since, ..)| since.applies()).map(|(_, title, cell)| (title, cell)).collect()
+}
+
+fn status_fields(endpoint: &str, s: &pb::StatusResponse) -> String {
+    let downgrade = s.downgrade_info.clone().unwrap_or_default();
+    let errors: Vec<_> = s.errors.iter().map(|error| output::text_field(error)).collect();
+    let (always, later) = (Compat::Native, Compat::V3_6);
+    let fields = [
+        (always, "Version", output::quote(&s.version)),
+        (later, "StorageVersion", output::quote(&s.storage_version)),
+        (always, "DBSize", s.db_size.to_string()),
+        (later, "DBSizeInUse", s.db_size_in_use.to_string()),
+        (later, "DBSizeQuota", s.db_size_quota.to_string()),
+        (always, "Leader", s.leader.to_string()),
+        (always, "IsLearner", s.is_learner.to_string()),
+        (always, "RaftIndex", s.raft_index.to_string()),
+        (always, "RaftTerm", s.raft_term.to_string()),
+        (always, "RaftAppliedIndex", s.raft_applied_index.to_string()),
+        (always, "Errors", format!("[{}]", errors.join(" "))),
+        (always, "Endpoint", output::quote(endpoint)),
+        (later, "DowngradeTargetVersion", output::quote(&downgrade.target_version)),
+        (later, "DowngradeEnabled", downgrade.enabled.to_string()),
+    ];
+    let fields = fields.iter().filter(|(since, ..)| since.applies());
+    fields.map(|(_, name, value)| format!("\"{name}\" : {value}\n")).collect::<String>() + "\n"
+}
+
+fn show_status(client: &Client, results: &[(String, pb::StatusResponse)]) -> Outcome {
+    let format = client.format;
+    let row = |(endpoint, status): &(String, _)| {
+        status_columns(endpoint, status).into_iter().map(|(_, cell)| cell).collect()
+    };
+    let rows: Vec<Vec<String>> = results.iter().map(row).collect();
     match format {
         Format::Simple => {
             let lines: String = rows.iter().map(|row| format!("{}\n", row.join(", "))).collect();
             output::print(lines.as_bytes())
         }
         Format::Table => {
-            let titles = [
-                "ENDPOINT",
-                "ID",
-                "VERSION",
-                "DB SIZE",
-                "IS LEADER",
-                "IS LEARNER",
-                "RAFT TERM",
-                "RAFT INDEX",
-                "RAFT APPLIED INDEX",
-                "ERRORS",
-            ];
+            let titles: Vec<_> =
+                status_columns("", &Default::default()).into_iter().map(|(title, _)| title).collect();
             output::print(table::draw(&titles, &rows).as_bytes())
         }
-        Format::Json => output::print_line(&json::list(results, |(endpoint, status)| {
+        Format::Json => print_json(results, |(endpoint, status)| {
             Object::new().text("Endpoint", endpoint).raw("Status", json_status(status)).end()
-        })),
+        }),
         Format::Fields => {
             let mut out = String::new();
             for (endpoint, s) in results {
-                output::push_header(&mut out, &s.header.unwrap_or_default());
-                let quote = |text: &str| output::quote(text.as_bytes());
-                let errors: Vec<_> = s.errors.iter().map(|error| quote(error)).collect();
-                let _ = writeln!(out, "\"Version\" : {}\n\"DBSize\" : {}", quote(&s.version), s.db_size);
-                let _ = writeln!(out, "\"Leader\" : {}\n\"IsLearner\" : {}", s.leader, s.is_learner);
-                let _ = writeln!(out, "\"RaftIndex\" : {}\n\"RaftTerm\" : {}", s.raft_index, s.raft_term);
-                let _ = writeln!(out, "\"RaftAppliedIndex\" : {}", s.raft_applied_index);
-                let _ = writeln!(
-                    out,
-                    "\"Errors\" : [{}]\n\"Endpoint\" : {}\n",
-                    errors.join(" "),
-                    quote(endpoint)
-                );
+                output::push_header(&mut out, &s.header.unwrap_or_default(), client.global.hex);
+                out.push_str(&status_fields(endpoint, s));
             }
             output::print(out.as_bytes())
         }
@@ -218,9 +277,11 @@ fn json_status(s: &pb::StatusResponse) -> String {
         .opt_number("raftAppliedIndex", s.raft_applied_index)
         .opt_list("errors", &s.errors, |error| json::string(error))
         .opt_number("dbSizeInUse", s.db_size_in_use)
-        .opt_bool("isLearner", s.is_learner)
-        .opt_text("storageVersion", &s.storage_version)
-        .opt_number("dbSizeQuota", s.db_size_quota);
+        .opt_bool("isLearner", s.is_learner);
+    if matches!(Compat::current(), Compat::V3_4 | Compat::V3_5) {
+        return object.end();
+    }
+    object = object.opt_text("storageVersion", &s.storage_version).opt_number("dbSizeQuota", s.db_size_quota);
     if let Some(info) = &s.downgrade_info {
         let info =
             Object::new().opt_bool("enabled", info.enabled).opt_text("targetVersion", &info.target_version);
@@ -259,22 +320,44 @@ async fn health(client: &Client, endpoints: Vec<String>) -> Outcome {
     }
 }
 
-/// Performs a linearizable read, which needs a quorum. `PermissionDenied` also counts as healthy.
+/// Performs a linearizable read, which needs a quorum, and then looks for alarms. A read without permission also
+/// shows that the endpoint works.
 async fn check(client: &Client, endpoint: String) -> Health {
-    let start = Instant::now();
-    let deadline = client.deadline();
-    let result = async {
+    let (start, deadline) = (Instant::now(), client.deadline());
+    let read = async {
         let pool = client.connect_to(std::slice::from_ref(&endpoint), Some(deadline)).await?;
         let request = pb::RangeRequest { key: "health".into(), ..Default::default() };
-        match timeout_at(deadline, KvClient::new(pool).range(request)).await {
-            Ok(Ok(_)) => Ok(()),
-            Ok(Err(status)) if status.code() == tonic::Code::PermissionDenied => Ok(()),
-            Ok(Err(status)) => Err(CtlError::from(status)),
+        match timeout_at(deadline, KvClient::new(pool.clone()).range(request)).await {
+            Ok(Err(status)) if status.code() != tonic::Code::PermissionDenied => Err(CtlError::from(status)),
+            Ok(_) => Ok(pool),
             Err(_) => Err(CtlError::deadline()),
         }
     };
-    let error = result.await.err().map(|error| error.text).unwrap_or_default();
-    Health { endpoint, took: format_duration(start.elapsed()), error }
+    let read = read.await;
+    let took = match &read {
+        Err(error) if error.code == EXIT_BAD_CONNECTION && Compat::V3_4.applies() => String::new(),
+        _ => format_duration(start.elapsed()),
+    };
+    let error = match read {
+        Ok(pool) => alarm_error(pool, deadline).await,
+        Err(error) => error.text,
+    };
+    Health { endpoint, took, error }
+}
+
+/// Describes the active alarms; empty if there are none.
+async fn alarm_error(pool: Pool, deadline: Instant) -> String {
+    match timeout_at(deadline, MaintenanceClient::new(pool).alarm(pb::AlarmRequest::default())).await {
+        Ok(Ok(response)) => {
+            let alarms = response.into_inner().alarms;
+            let names: String =
+                alarms.iter().map(|alarm| format!("{} ", alarm.alarm().as_str_name())).collect();
+            if names.is_empty() { names } else { format!("Active Alarm(s): {names}") }
+        }
+        // Before 3.5, the check needs no permission to list alarms.
+        Ok(Err(status)) if is_refusal(&status) && !Compat::V3_5.applies() => String::new(),
+        _ => "Unable to fetch the alarm list".to_owned(),
+    }
 }
 
 fn show_health(format: Format, results: &[Health]) -> Outcome {
@@ -282,10 +365,14 @@ fn show_health(format: Format, results: &[Health]) -> Outcome {
         Format::Simple => {
             // etcdctl 3.4 prints all results on stderr, including the healthy endpoints.
             for Health { endpoint, took, error } in results {
-                if error.is_empty() {
-                    eprintln!("{endpoint} is healthy: successfully committed proposal: took = {took}");
-                } else {
+                let healthy =
+                    format!("{endpoint} is healthy: successfully committed proposal: took = {took}");
+                if !error.is_empty() {
                     eprintln!("{endpoint} is unhealthy: failed to commit proposal: {error}");
+                } else if Compat::V3_5.applies() {
+                    output::print_line(&healthy)?;
+                } else {
+                    eprintln!("{healthy}");
                 }
             }
             Ok(())
@@ -299,14 +386,14 @@ fn show_health(format: Format, results: &[Health]) -> Outcome {
                 .collect();
             output::print(table::draw(&["ENDPOINT", "HEALTH", "TOOK", "ERROR"], &rows).as_bytes())
         }
-        Format::Json => output::print_line(&json::list(results, |h| {
+        Format::Json => print_json(results, |h| {
             Object::new()
                 .text("endpoint", &h.endpoint)
                 .raw("health", h.error.is_empty())
                 .text("took", &h.took)
                 .opt_text("error", &h.error)
                 .end()
-        })),
+        }),
         Format::Fields => {
             let mut out = String::new();
             for h in results {

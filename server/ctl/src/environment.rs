@@ -8,21 +8,28 @@ use std::ffi::OsString;
 
 use clap::{ArgMatches, Command, parser::ValueSource};
 
+use crate::compat::Compat;
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
+use crate::log;
 
 const PREFIX: &str = "ETCDCTL_";
-/// Selects the API version; it has no corresponding flag.
+/// Selects the API version before 3.6; it has no corresponding flag.
 const API: &str = "ETCDCTL_API";
 /// Variables that supply the arguments of `watch`. Other commands do not recognize them.
 const WATCH: [&str; 2] = ["ETCDCTL_WATCH_KEY", "ETCDCTL_WATCH_RANGE_END"];
+const LOG_FIELD: &str = "environment-variable";
 
 /// Deferred warnings and errors about the environment.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Notes {
+    /// The assignments of variables that belong to no flag.
+    unknown: Vec<String>,
     warnings: Vec<String>,
     conflict: Option<String>,
     /// A file flag that was given an empty value.
     empty: Option<&'static str>,
+    /// Whether the flag or its variable sets `--command-timeout`.
+    pub(crate) has_command_timeout: bool,
 }
 
 impl Notes {
@@ -39,19 +46,28 @@ impl Notes {
     /// # Errors
     /// A flag and its variable are both set.
     pub(crate) fn report(&self) -> Outcome {
-        for warning in &self.warnings {
-            eprintln!("pkg/flags: {warning}");
-        }
-        match &self.conflict {
-            None => Ok(()),
-            Some(variable) => {
-                eprintln!(
-                    "pkg/flags: conflicting environment variable \"{variable}\" is shadowed by corresponding \
-                     command-line flag (either unset environment variable or disable flag)"
-                );
-                Err(CtlError::silent(EXIT_ERROR))
+        for assignment in &self.unknown {
+            if Compat::V3_5.applies() {
+                log::client("warn", "unrecognized environment variable", &[(LOG_FIELD, assignment)]);
+            } else {
+                log::flags('W', &format!("unrecognized environment variable {assignment}"));
             }
         }
+        for warning in &self.warnings {
+            log::flags('W', warning);
+        }
+        let Some(variable) = &self.conflict else { return Ok(()) };
+        let shadowed = "is shadowed by corresponding command-line flag (either unset environment variable or disable flag)";
+        if Compat::V3_5.applies() {
+            log::client(
+                "fatal",
+                &format!("conflicting environment variable {shadowed})"),
+                &[(LOG_FIELD, variable)],
+            );
+        } else {
+            log::flags('C', &format!("conflicting environment variable \"{variable}\" {shadowed}"));
+        }
+        Err(CtlError::silent(EXIT_ERROR))
     }
 }
 
@@ -63,8 +79,11 @@ pub(crate) fn variable(flag: &str) -> String {
 /// Returns the flags that the environment adds to a command. `path` starts with the root command.
 pub(crate) fn flags(path: &[&Command], matches: &ArgMatches) -> (Vec<OsString>, Notes) {
     let is_watch = path[path.len() - 1].get_name() == "watch";
-    let set = std::env::vars().filter(|(name, _)| {
-        name.starts_with(PREFIX) && name != API && !(is_watch && WATCH.contains(&name.as_str()))
+    let text = |word: OsString| word.to_string_lossy().into_owned();
+    let set = std::env::vars_os().map(|(name, value)| (text(name), text(value))).filter(|(name, _)| {
+        let is_used =
+            (name == API && !Compat::V3_6.applies()) || (is_watch && WATCH.contains(&name.as_str()));
+        name.starts_with(PREFIX) && !is_used
     });
     let set: Vec<_> = set.collect();
     read(path, matches, &set)
@@ -77,6 +96,7 @@ fn read(path: &[&Command], matches: &ArgMatches, set: &[(String, String)]) -> (V
         source(matches, flag) == Some(ValueSource::CommandLine)
             && matches.get_one::<String>(flag).is_some_and(String::is_empty)
     });
+    notes.has_command_timeout = source(matches, "command_timeout").is_some();
     for (name, value) in set {
         let global =
             above.iter().flat_map(|command| command.get_arguments()).filter(|flag| flag.is_global_set());
@@ -84,7 +104,7 @@ fn read(path: &[&Command], matches: &ArgMatches, set: &[(String, String)]) -> (V
             .filter_map(|flag| Some((flag, flag.get_long()?)))
             .find(|(_, long)| variable(long) == *name);
         let Some((flag, long)) = flag else {
-            notes.warnings.push(format!("unrecognized environment variable {name}={value}"));
+            notes.unknown.push(format!("{name}={value}"));
             continue;
         };
         if source(matches, flag.get_id().as_str()) == Some(ValueSource::CommandLine) {
@@ -92,13 +112,18 @@ fn read(path: &[&Command], matches: &ArgMatches, set: &[(String, String)]) -> (V
             continue;
         }
         if value.is_empty() {
-            notes.warnings.push(format!("unrecognized environment variable {name}="));
+            notes.unknown.push(format!("{name}="));
             continue;
         }
         let word = OsString::from(format!("--{long}={value}"));
         let trial = Command::new("flag").no_binary_name(true).arg(flag.clone());
         match trial.try_get_matches_from([&word]) {
-            Ok(_) => flags.push(word),
+            Ok(_) => {
+                notes.has_command_timeout |= long == "command-timeout";
+                flags.push(word);
+            }
+            // etcdctl ignores the value silently.
+            Err(_) if Compat::V3_4.applies() => {}
             Err(error) => {
                 let why = std::error::Error::source(&error).map(ToString::to_string).unwrap_or_default();
                 notes.warnings.push(format!("invalid value \"{value}\" for {name} is ignored: {why}"));

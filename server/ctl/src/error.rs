@@ -8,6 +8,8 @@ use std::io::IsTerminal as _;
 use cairn_core::error::Error;
 use tonic::{Code, Status};
 
+use crate::compat::{Compat, Tool};
+
 /// A failure without a more specific code.
 pub(crate) const EXIT_ERROR: u8 = 1;
 /// The cluster could not be reached, or closed the connection.
@@ -69,16 +71,26 @@ impl CtlError {
         self.status.as_ref().map(cairn_client::error::of)
     }
 
-    /// Prints the error and exits with its code. On a terminal, also prints a hint; scripts see only
-    /// etcdctl's message.
+    /// Sets the code with which etcdctl reports a failed request of this command. Without a compatibility mode,
+    /// only a refused request gets that code.
+    pub(crate) fn with_code(self, code: u8) -> Self {
+        let is_refusal = self.status.as_ref().is_some_and(cairn_client::error::is_refusal);
+        if is_refusal || Compat::V3_4.applies() { Self { code, ..self } } else { self }
+    }
+
+    /// Prints the error and exits with its code. On a terminal, `cairnctl` colours the line as a whole, so that
+    /// scripts still match it, and adds a hint.
     pub(crate) fn exit(&self) -> ! {
-        let error = console::style("Error:").for_stderr().red().bold();
+        let is_decorated = Tool::current() == Tool::Cairnctl && std::io::stderr().is_terminal();
         match self.text.as_str() {
             "" => {}
             text if self.bare => eprintln!("{text}"),
-            text => eprintln!("{error} {text}"),
+            text if is_decorated => {
+                eprintln!("{}", console::style(format!("Error: {text}")).for_stderr().red())
+            }
+            text => eprintln!("Error: {text}"),
         }
-        if let Some(advice) = advice(&self.text).filter(|_| std::io::stderr().is_terminal()) {
+        if let Some(advice) = advice(&self.text).filter(|_| is_decorated) {
             eprintln!("{}", console::style(advice).for_stderr().dim());
         }
         std::process::exit(i32::from(self.code))
@@ -164,7 +176,17 @@ pub(crate) fn status_text(status: &Status) -> String {
     match status.code() {
         Code::DeadlineExceeded => "context deadline exceeded".to_owned(),
         Code::Cancelled if message.contains("Timeout") => "context deadline exceeded".to_owned(),
-        code => format!("rpc error: code = {code:?} desc = {message}"),
+        _ => grpc_text(status),
+    }
+}
+
+/// Formats a status in gRPC's format. tonic's bare transport error is followed by its root cause.
+pub(crate) fn grpc_text(status: &Status) -> String {
+    let text = format!("rpc error: code = {:?} desc = {}", status.code(), status.message());
+    let causes = std::iter::successors(std::error::Error::source(status), |cause| cause.source());
+    match causes.last().map(ToString::to_string).filter(|_| status.message() == "transport error") {
+        Some(cause) => format!("{text}: {cause}"),
+        None => text,
     }
 }
 
@@ -177,5 +199,12 @@ mod tests {
         let error = CtlError::from(Status::resource_exhausted("etcdserver: mvcc: database space exceeded"));
         assert!(advice(&error.text).is_some_and(|advice| advice.contains("alarm disarm")), "{error}");
         assert_eq!(advice("exit status 3"), None);
+    }
+
+    #[test]
+    fn a_transport_error_names_its_cause() {
+        let mut status = Status::unknown("transport error");
+        status.set_source(std::sync::Arc::new(std::io::Error::other("bad certificate")));
+        assert_eq!(status_text(&status), "rpc error: code = Unknown desc = transport error: bad certificate");
     }
 }

@@ -5,20 +5,23 @@
 
 use std::fmt::Write as _;
 use std::io::Read;
+use std::time::Duration;
 
+use cairn_client::Pool;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use cairn_client::proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use cairn_core::types::prefix_end;
 use clap::Args;
 use prost::Message as _;
+use tonic::{Response, Status};
 
 use crate::args::Words;
 use crate::client::Client;
+use crate::compat::{Compat, SINCE_3_5, SINCE_3_6, SINCE_3_7};
 use crate::error::{CtlError, EXIT_BAD_FEATURE, EXIT_ERROR, Outcome};
 use crate::output::{self, Format, json, json::Object};
-use crate::parse::{int64, parse_i64};
-use crate::usage::BEYOND_ETCDCTL;
+use crate::parse::{int64, integer, parse_i64};
 
 /// The flags of `put`.
 #[derive(Debug, Args)]
@@ -54,7 +57,7 @@ pub(crate) struct GetArgs {
     #[arg(long, default_value = "")]
     sort_by: String,
     /// Maximum number of results
-    #[arg(long, default_value = "0", value_parser = int64, allow_hyphen_values = true)]
+    #[arg(long, default_value = "0", value_parser = integer, allow_hyphen_values = true)]
     limit: i64,
     /// Get keys with matching prefix
     #[arg(long)]
@@ -63,17 +66,32 @@ pub(crate) struct GetArgs {
     #[arg(long)]
     from_key: bool,
     /// Specify the kv revision
-    #[arg(long, default_value = "0", value_parser = int64, allow_hyphen_values = true)]
+    #[arg(long, default_value = "0", value_parser = integer, allow_hyphen_values = true)]
     rev: i64,
     /// Get only the keys
     #[arg(long)]
     keys_only: bool,
     /// Get only the count
-    #[arg(long, display_order = BEYOND_ETCDCTL)]
+    #[arg(long, display_order = SINCE_3_5)]
     count_only: bool,
     /// Only write values when using the "simple" output format
     #[arg(long)]
     print_value_only: bool,
+    /// Minimum create revision
+    #[arg(long, default_value = "0", value_parser = integer, display_order = SINCE_3_6)]
+    min_create_rev: i64,
+    /// Maximum create revision
+    #[arg(long, default_value = "0", value_parser = integer, display_order = SINCE_3_6)]
+    max_create_rev: i64,
+    /// Minimum modification revision
+    #[arg(long, default_value = "0", value_parser = integer, display_order = SINCE_3_6)]
+    min_mod_rev: i64,
+    /// Maximum modification revision
+    #[arg(long, default_value = "0", value_parser = integer, display_order = SINCE_3_6)]
+    max_mod_rev: i64,
+    /// Use the RangeStream RPC
+    #[arg(long, display_order = SINCE_3_7)]
+    stream: bool,
 }
 
 /// The flags of `del`.
@@ -91,7 +109,7 @@ pub(crate) struct DelArgs {
     #[arg(long)]
     from_key: bool,
     /// delete the range [key, range_end)
-    #[arg(long, display_order = BEYOND_ETCDCTL)]
+    #[arg(long, display_order = SINCE_3_5)]
     range: bool,
 }
 
@@ -105,19 +123,25 @@ pub(crate) struct CompactionArgs {
     physical: bool,
 }
 
+/// How long `del` waits before it deletes a range without `--range`, since 3.6.
+const RANGE_DELAY: Duration = Duration::from_secs(2);
 const CHOOSE_ONE: &str = "`--prefix` and `--from-key` cannot be set at the same time, choose one";
 const ONE_ARGUMENT: &str =
     "too many arguments, only accept one argument when `--prefix` or `--from-key` is set";
 
+async fn connect(client: &Client) -> Outcome<KvClient<Pool>> {
+    Ok(KvClient::new(client.connect().await?).max_decoding_message_size(usize::MAX))
+}
+
 /// Runs `put`.
 pub(crate) async fn put(client: &Client, args: PutArgs) -> Outcome {
     let request = put_request(&args, &mut std::io::stdin())?;
-    let mut kv = KvClient::new(client.connect().await?);
+    let mut kv = connect(client).await?;
     let response = client.call(kv.put(request)).await?;
     match client.format {
         Format::Simple => output::print(&simple_put(&response, client.global.hex)),
         Format::Json => output::print_line(&json_put(&response)),
-        Format::Fields => output::print(fields_put(&response).as_bytes()),
+        Format::Fields => output::print(fields_put(&response, client.global.hex).as_bytes()),
         Format::Protobuf => output::print(&response.encode_to_vec()),
         Format::Table => Err(client.format.unsupported()),
     }
@@ -165,15 +189,41 @@ pub(crate) async fn get(client: &Client, args: GetArgs) -> Outcome {
     if args.count_only && client.format != Format::Fields {
         return Err(CtlError::args("--count-only is only for `--write-out=fields`"));
     }
-    let mut kv = KvClient::new(client.connect().await?.clone()).max_decoding_message_size(usize::MAX);
-    let response = client.call(kv.range(request)).await?;
+    let mut kv = connect(client).await?;
+    let response = if args.stream {
+        client.call(range_stream(&mut kv, request)).await?
+    } else {
+        client.call(kv.range(request)).await?
+    };
+    show_get(client, &response, args.print_value_only)
+}
+
+/// Prints a range response in the selected format.
+pub(crate) fn show_get(client: &Client, response: &pb::RangeResponse, value_only: bool) -> Outcome {
     match client.format {
-        Format::Simple => output::print(&simple_get(&response, client.global.hex, args.print_value_only)),
-        Format::Json => output::print_line(&json_get(&response)),
-        Format::Fields => output::print(fields_get(&response).as_bytes()),
+        Format::Simple => output::print(&simple_get(response, client.global.hex, value_only)),
+        Format::Json => output::print_line(&json_get(response)),
+        Format::Fields => output::print(fields_get(response, client.global.hex).as_bytes()),
         Format::Protobuf => output::print(&response.encode_to_vec()),
         Format::Table => Err(client.format.unsupported()),
     }
+}
+
+/// Reads a range as a stream, and merges the parts.
+async fn range_stream(
+    kv: &mut KvClient<Pool>,
+    request: pb::RangeRequest,
+) -> Result<Response<pb::RangeResponse>, Status> {
+    let (mut parts, mut merged) =
+        (kv.range_stream(request).await?.into_inner(), pb::RangeResponse::default());
+    while let Some(part) = parts.message().await? {
+        let part = part.range_response.unwrap_or_default();
+        merged.kvs.extend(part.kvs);
+        merged.header = part.header.or(merged.header);
+        merged.more |= part.more;
+        merged.count = merged.count.max(part.count);
+    }
+    Ok(Response::new(merged))
 }
 
 /// Builds the request of a `get`.
@@ -187,14 +237,13 @@ pub(crate) fn get_request(args: &GetArgs) -> Outcome<pb::RangeRequest> {
     if args.prefix && args.from_key {
         return Err(CtlError::args(CHOOSE_ONE));
     }
+    if args.keys_only && args.count_only && Compat::V3_5.applies() {
+        return Err(CtlError::args(
+            "`--keys-only` and `--count-only` cannot be set at the same time, choose one",
+        ));
+    }
     let feature = |text: String| CtlError::new(EXIT_BAD_FEATURE, text);
-    let serializable = match args.consistency.as_str() {
-        "l" => false,
-        "s" => true,
-        other => {
-            return Err(feature(format!("unknown consistency flag {}", output::quote(other.as_bytes()))));
-        }
-    };
+    let serializable = is_serializable(&args.consistency)?;
     if words.args.len() > 1 && (args.prefix || args.from_key) {
         return Err(CtlError::args(ONE_ARGUMENT));
     }
@@ -215,8 +264,17 @@ pub(crate) fn get_request(args: &GetArgs) -> Outcome<pb::RangeRequest> {
     if target == SortTarget::Key && order == SortOrder::Ascend {
         // This is the server's natural order, and requesting it explicitly would make the server sort.
         order = SortOrder::None;
-    } else if target != SortTarget::Key && order == SortOrder::None {
+    } else if target != SortTarget::Key && order == SortOrder::None && !args.stream && !Compat::V3_4.applies()
+    {
+        // etcdctl sends no order, and the server then applies the limit before it sorts.
         order = SortOrder::Ascend;
+    }
+    for (name, min, max) in
+        [("Create", args.min_create_rev, args.max_create_rev), ("Mod", args.min_mod_rev, args.max_mod_rev)]
+    {
+        if max > 0 && min > max {
+            return Err(feature(format!("getMin{name}Rev(={min}) > getMax{name}Rev(={max})")));
+        }
     }
     let (key, range_end) = range(words, args.prefix, args.from_key);
     Ok(pb::RangeRequest {
@@ -229,8 +287,22 @@ pub(crate) fn get_request(args: &GetArgs) -> Outcome<pb::RangeRequest> {
         serializable,
         keys_only: args.keys_only,
         count_only: args.count_only,
-        ..Default::default()
+        min_mod_revision: args.min_mod_rev.max(0),
+        max_mod_revision: args.max_mod_rev.max(0),
+        min_create_revision: args.min_create_rev.max(0),
+        max_create_revision: args.max_create_rev.max(0),
     })
+}
+
+/// Parses the value of `--consistency`.
+pub(crate) fn is_serializable(consistency: &str) -> Outcome<bool> {
+    match consistency {
+        "l" => Ok(false),
+        "s" => Ok(true),
+        other => {
+            Err(CtlError::new(EXIT_BAD_FEATURE, format!("unknown consistency flag {}", output::quote(other))))
+        }
+    }
 }
 
 /// Returns the key and the range end. With `prefix` or `from_key`, an empty key selects all keys.
@@ -251,12 +323,12 @@ fn range(words: &Words, prefix: bool, from_key: bool) -> (Vec<u8>, Vec<u8>) {
 /// Runs `del`.
 pub(crate) async fn del(client: &Client, args: DelArgs) -> Outcome {
     let request = del_request(&args)?;
-    let mut kv = KvClient::new(client.connect().await?);
+    let mut kv = connect(client).await?;
     let response = client.call(kv.delete_range(request)).await?;
     match client.format {
         Format::Simple => output::print(&simple_del(&response, client.global.hex)),
         Format::Json => output::print_line(&json_del(&response)),
-        Format::Fields => output::print(fields_del(&response).as_bytes()),
+        Format::Fields => output::print(fields_del(&response, client.global.hex).as_bytes()),
         Format::Protobuf => output::print(&response.encode_to_vec()),
         Format::Table => Err(client.format.unsupported()),
     }
@@ -276,6 +348,20 @@ pub(crate) fn del_request(args: &DelArgs) -> Outcome<pb::DeleteRangeRequest> {
         return Err(CtlError::args(ONE_ARGUMENT));
     }
     let (key, range_end) = range(&args.words, args.prefix, args.from_key);
+    let is_unconfirmed = args.words.args.len() > 1 && !args.range;
+    if is_unconfirmed && Compat::V3_6.applies() {
+        eprintln!(
+            "Warning: Keys between {} and {} will be deleted. Please interrupt the command within next 2 seconds to \
+             cancel. You can provide `--range` flag to avoid the delay.",
+            output::quote(&key),
+            output::quote(&range_end)
+        );
+        std::thread::sleep(RANGE_DELAY);
+    } else if is_unconfirmed && Compat::V3_5.applies() {
+        eprintln!(
+            "In etcd v3.6, the operation will be suspended for a few seconds to provide the user time to verify range."
+        );
+    }
     Ok(pb::DeleteRangeRequest { key: key.into(), range_end: range_end.into(), prev_kv: args.prev_kv })
 }
 
@@ -285,7 +371,7 @@ pub(crate) async fn compaction(client: &Client, args: CompactionArgs) -> Outcome
         return Err(CtlError::args("compaction command needs 1 argument"));
     }
     let revision = int64(&args.words.text(0)).map_err(|e| CtlError::new(EXIT_ERROR, e))?;
-    let mut kv = KvClient::new(client.connect().await?);
+    let mut kv = connect(client).await?;
     client.call(kv.compact(pb::CompactionRequest { revision, physical: args.physical })).await?;
     output::print_line(&format!("compacted revision {revision}"))
 }
@@ -346,33 +432,33 @@ pub(crate) fn json_del(response: &pb::DeleteRangeResponse) -> String {
 }
 
 /// Formats a put response as fields.
-pub(crate) fn fields_put(response: &pb::PutResponse) -> String {
+pub(crate) fn fields_put(response: &pb::PutResponse, hex: bool) -> String {
     let mut out = String::new();
-    output::push_header(&mut out, &response.header.unwrap_or_default());
+    output::push_header(&mut out, &response.header.unwrap_or_default(), hex);
     if let Some(kv) = &response.prev_kv {
-        output::push_kv_fields(&mut out, "Prev", kv);
+        output::push_kv_fields(&mut out, "Prev", kv, hex);
     }
     out
 }
 
 /// Formats a range response as fields.
-pub(crate) fn fields_get(response: &pb::RangeResponse) -> String {
+pub(crate) fn fields_get(response: &pb::RangeResponse, hex: bool) -> String {
     let mut out = String::new();
-    output::push_header(&mut out, &response.header.unwrap_or_default());
+    output::push_header(&mut out, &response.header.unwrap_or_default(), hex);
     for kv in &response.kvs {
-        output::push_kv_fields(&mut out, "", kv);
+        output::push_kv_fields(&mut out, "", kv, hex);
     }
     let _ = writeln!(out, "\"More\" : {}\n\"Count\" : {}", response.more, response.count);
     out
 }
 
 /// Formats a delete response as fields.
-pub(crate) fn fields_del(response: &pb::DeleteRangeResponse) -> String {
+pub(crate) fn fields_del(response: &pb::DeleteRangeResponse, hex: bool) -> String {
     let mut out = String::new();
-    output::push_header(&mut out, &response.header.unwrap_or_default());
+    output::push_header(&mut out, &response.header.unwrap_or_default(), hex);
     let _ = writeln!(out, "\"Deleted\" : {}", response.deleted);
     for kv in &response.prev_kvs {
-        output::push_kv_fields(&mut out, "Prev", kv);
+        output::push_kv_fields(&mut out, "Prev", kv, hex);
     }
     out
 }

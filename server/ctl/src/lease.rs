@@ -15,6 +15,7 @@ use tonic::metadata::MetadataMap;
 
 use crate::args::Words;
 use crate::client::Client;
+use crate::compat::Compat;
 use crate::error::{CtlError, EXIT_BAD_CONNECTION, Outcome};
 use crate::output::{self, Format, json, json::Object};
 use crate::parse::{int64, parse_i64};
@@ -72,30 +73,43 @@ pub(crate) async fn run(client: &Client, command: LeaseCommand) -> Outcome {
     }
 }
 
+/// Gives a failed request the exit code of `timetolive`, `list` and `keep-alive`.
+fn failed(error: CtlError) -> CtlError {
+    if error.status.is_some() { error.with_code(EXIT_BAD_CONNECTION) } else { error }
+}
+
 fn lease_id(words: &Words) -> Outcome<i64> {
     parse_i64(&words.text(0), 16)
         .map_err(|error| CtlError::args(format!("bad lease ID arg ({error}), expecting ID in Hex")))
 }
 
-/// Prints a response in the selected format.
+/// Prints a response in the selected format. Of all responses except that of `revoke`, which alone has no `fields`,
+/// etcdctl encodes only the header as protobuf.
 fn show(
     client: &Client,
     response: &impl Message,
     simple: String,
     json: String,
     header: Option<pb::ResponseHeader>,
-    fields: &[(&str, i64)],
+    fields: Option<&[(&str, i64)]>,
 ) -> Outcome {
     match client.format {
         Format::Simple => output::print(simple.as_bytes()),
         Format::Json => output::print_line(&json),
         Format::Fields => {
             let mut out = String::new();
-            output::push_header(&mut out, &header.unwrap_or_default());
-            for (name, number) in fields {
-                let _ = writeln!(out, "\"{name}\" : {number}");
+            output::push_header(&mut out, &header.unwrap_or_default(), client.global.hex);
+            for (name, number) in fields.unwrap_or_default() {
+                let _ = writeln!(
+                    out,
+                    "\"{name}\" : {}",
+                    output::lease_field(*number, client.global.hex && *name == "ID")
+                );
             }
             output::print(out.as_bytes())
+        }
+        Format::Protobuf if fields.is_some() && Compat::V3_4.applies() => {
+            output::print(&header.unwrap_or_default().encode_to_vec())
         }
         Format::Protobuf => output::print(&response.encode_to_vec()),
         Format::Table => Err(client.format.unsupported()),
@@ -119,7 +133,7 @@ async fn grant(client: &Client, words: &Words) -> Outcome {
         .text("Error", &response.error)
         .end();
     let fields = [("ID", response.id), ("TTL", response.ttl)];
-    show(client, &response, simple, json, response.header, &fields)
+    show(client, &response, simple, json, response.header, Some(&fields))
 }
 
 async fn revoke(client: &Client, words: &Words) -> Outcome {
@@ -132,7 +146,7 @@ async fn revoke(client: &Client, words: &Words) -> Outcome {
     let response =
         revoked.map_err(|error| CtlError::new(error.code, format!("failed to revoke lease ({error})")))?;
     let json = Object::new().header(&response.header).end();
-    show(client, &response, format!("lease {id:016x} revoked\n"), json, response.header, &[])
+    show(client, &response, format!("lease {id:016x} revoked\n"), json, response.header, None)
 }
 
 async fn time_to_live(client: &Client, args: &TimeToLiveArgs) -> Outcome {
@@ -140,9 +154,9 @@ async fn time_to_live(client: &Client, args: &TimeToLiveArgs) -> Outcome {
         return Err(CtlError::args("lease timetolive command needs lease ID as argument"));
     }
     let id = lease_id(&args.words)?;
-    let mut lease = LeaseClient::new(client.connect().await?);
+    let mut lease = LeaseClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
     let request = pb::LeaseTimeToLiveRequest { id, keys: args.keys };
-    let response = client.call(lease.lease_time_to_live(request)).await?;
+    let response = client.call(lease.lease_time_to_live(request)).await.map_err(failed)?;
     let mut simple = match (response.granted_ttl, response.ttl) {
         (0, -1) => format!("lease {id:016x} already expired"),
         (granted, left) => {
@@ -167,7 +181,7 @@ async fn time_to_live(client: &Client, args: &TimeToLiveArgs) -> Outcome {
         .raw("keys", keys)
         .end();
     let fields = [("ID", response.id), ("TTL", response.ttl), ("GrantedTTL", response.granted_ttl)];
-    show(client, &response, simple, json, response.header, &fields)?;
+    show(client, &response, simple, json, response.header, Some(&fields))?;
     if client.format == Format::Fields {
         for key in &response.keys {
             output::print_line(&format!("\"Key\" : {}", output::quote(key)))?;
@@ -177,8 +191,8 @@ async fn time_to_live(client: &Client, args: &TimeToLiveArgs) -> Outcome {
 }
 
 async fn list(client: &Client) -> Outcome {
-    let mut lease = LeaseClient::new(client.connect().await?);
-    let response = client.call(lease.lease_leases(pb::LeaseLeasesRequest {})).await?;
+    let mut lease = LeaseClient::new(client.connect().await?).max_decoding_message_size(usize::MAX);
+    let response = client.call(lease.lease_leases(pb::LeaseLeasesRequest {})).await.map_err(failed)?;
     let mut simple = format!("found {} leases\n", response.leases.len());
     for lease in &response.leases {
         let _ = writeln!(simple, "{:016x}", lease.id);
@@ -186,7 +200,7 @@ async fn list(client: &Client) -> Outcome {
     let leases = json::list(&response.leases, |lease| Object::new().raw("id", lease.id).end());
     let json = Object::new().header_fields(&response.header).raw("leases", leases).end();
     let fields: Vec<_> = response.leases.iter().map(|lease| ("ID", lease.id)).collect();
-    show(client, &response, simple, json, response.header, &fields)
+    show(client, &response, simple, json, response.header, Some(&fields))
 }
 
 async fn keep_alive(client: &Client, args: &KeepAliveArgs) -> Outcome {
@@ -196,7 +210,8 @@ async fn keep_alive(client: &Client, args: &KeepAliveArgs) -> Outcome {
     let id = lease_id(&args.words)?;
     let pool = client.connect().await?;
     if args.once {
-        let response = pool.renew_lease(id, MetadataMap::new()).await?;
+        let response =
+            pool.renew_lease(id, MetadataMap::new()).await.map_err(|status| failed(status.into()))?;
         if response.ttl <= 0 {
             return Err(CtlError::new(EXIT_BAD_CONNECTION, Error::LeaseNotFound.to_string()));
         }
@@ -204,7 +219,7 @@ async fn keep_alive(client: &Client, args: &KeepAliveArgs) -> Outcome {
     }
     // The TTL is unknown until the first response.
     let initial_ttl = client.global.command_timeout;
-    keep(&pool, id, initial_ttl, |response| show_renewal(client, response)).await?;
+    keep(&pool, id, initial_ttl, |response| show_renewal(client, response)).await.map_err(failed)?;
     match client.format {
         Format::Simple => output::print_line(&format!("lease {id:016x} expired or revoked.")),
         _ => Ok(()),
@@ -216,7 +231,7 @@ fn show_renewal(client: &Client, response: &pb::LeaseKeepAliveResponse) -> Outco
     let json =
         Object::new().header_fields(&response.header).raw("ID", response.id).raw("TTL", response.ttl).end();
     let fields = [("ID", response.id), ("TTL", response.ttl)];
-    show(client, response, simple, json, response.header, &fields)
+    show(client, response, simple, json, response.header, Some(&fields))
 }
 
 /// Renews a lease three times per TTL, with failover, until the lease no longer exists.

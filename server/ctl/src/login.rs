@@ -1,17 +1,19 @@
-//! `--user` and `--password`, and the password prompt.
+//! `--user`, `--password` and `--auth-jwt-token`, and the password prompt.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::os::fd::AsFd;
 
 use clap::Args;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
+use tonic::metadata::AsciiMetadataValue;
 use tonic::{Code, Status};
 
+use crate::compat::SINCE_3_7;
 use crate::error::{CtlError, EXIT_BAD_CONNECTION, Outcome};
 use crate::output::print;
 
 /// The credential flags.
-#[derive(Clone, Args)]
+#[derive(Clone, Default, Args)]
 pub(crate) struct Login {
     /// username[:password] for authentication (prompt if password is not supplied)
     #[arg(long, global = true, default_value = "")]
@@ -19,6 +21,18 @@ pub(crate) struct Login {
     /// password for authentication (if this option is used, --user option shouldn't include password)
     #[arg(long, global = true, default_value = "")]
     pub(crate) password: String,
+    /// JWT token used for authentication (if this option is used, --user and --password should not be set)
+    #[arg(long, global = true, default_value = "", display_order = SINCE_3_7)]
+    pub(crate) auth_jwt_token: String,
+}
+
+/// How a command authenticates.
+#[derive(Clone)]
+pub(crate) enum Credentials {
+    /// A user's name and password.
+    Password(String, String),
+    /// A token that another program has obtained.
+    Token(AsciiMetadataValue),
 }
 
 impl std::fmt::Debug for Login {
@@ -28,25 +42,33 @@ impl std::fmt::Debug for Login {
 }
 
 impl Login {
-    /// Returns the name and password, prompting if necessary, or `None` if no user is set.
-    pub(crate) fn credentials(&self) -> Outcome<Option<(String, String)>> {
-        if self.user.is_empty() {
-            return Ok(None);
+    /// Creates the flags for a user and a password.
+    pub(crate) fn of(user: &str, password: &str) -> Self {
+        Self { user: user.to_owned(), password: password.to_owned(), ..Self::default() }
+    }
+
+    /// Returns the credentials, if any, and prompts for a missing password. A token takes precedence over a user.
+    pub(crate) fn credentials(&self) -> Outcome<Option<Credentials>> {
+        if !self.auth_jwt_token.is_empty() {
+            let token = self.auth_jwt_token.parse();
+            let token =
+                token.map_err(|_| CtlError::args("--auth-jwt-token contains an invalid character"))?;
+            return Ok(Some(Credentials::Token(token)));
         }
-        if !self.password.is_empty() {
-            return Ok(Some((self.user.clone(), self.password.clone())));
-        }
-        match self.user.split_once(':') {
-            Some((name, password)) => Ok(Some((name.to_owned(), password.to_owned()))),
-            None => Ok(Some((self.user.clone(), read_password("Password: ")?))),
-        }
+        let (name, password) = match self.user.split_once(':') {
+            _ if self.user.is_empty() => return Ok(None),
+            _ if !self.password.is_empty() => (self.user.as_str(), self.password.clone()),
+            Some((name, password)) => (name, password.to_owned()),
+            None => (self.user.as_str(), read_password("Password: ")?),
+        };
+        Ok(Some(Credentials::Password(name.to_owned(), password)))
     }
 }
 
 /// Converts the error of a rejected login.
 pub(crate) fn denied(status: &Status) -> CtlError {
     let text = match status.code() {
-        Code::Unknown => format!("rpc error: code = Unknown desc = {}", status.message()),
+        Code::Unknown => crate::error::grpc_text(status),
         _ => crate::error::status_text(status),
     };
     CtlError::new(EXIT_BAD_CONNECTION, text)

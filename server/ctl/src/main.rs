@@ -1,9 +1,10 @@
 //! `cairnctl`, Cairn's command-line client.
 //!
 //! It parses the command line, runs one command on a single-threaded runtime, and turns an error into a line
-//! on stderr and an exit code. Output, messages and exit codes match etcdctl 3.4. Invoked as `etcdctl` or
-//! `etcdutl`, it acts as that tool. It keeps no state between runs.
+//! on stderr and an exit code. Output, messages and exit codes match etcdctl. It keeps no state
+//! between runs.
 //!
+//! - [`compat`] says which of etcd's tools and which release the process imitates.
 //! - [`cli::Command`] lists the commands, and each command group has its own module.
 //! - [`args::Global`] holds the global flags, and [`usage`] makes clap parse and print like etcdctl.
 //! - [`Client`] gives a command its connections. Failover and retries come from [`cairn_client::Pool`].
@@ -17,6 +18,7 @@ mod check;
 mod child;
 mod cli;
 mod client;
+mod compat;
 mod completion;
 mod concurrency;
 mod downgrade;
@@ -25,6 +27,7 @@ mod environment;
 mod error;
 mod kv;
 mod lease;
+mod log;
 mod login;
 mod maintenance;
 mod member;
@@ -35,6 +38,7 @@ mod parse;
 mod progress;
 mod role;
 mod salvage;
+mod schema;
 mod snapshot;
 mod takeover;
 mod txn;
@@ -52,12 +56,13 @@ use clap::ArgMatches;
 
 use crate::cli::{Cli, Command};
 use crate::client::Client;
+use crate::compat::{Compat, Tool};
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::output::Format;
-use crate::usage::{Parsed, Tool};
+use crate::usage::Parsed;
 
-/// The etcdctl release that `cairnctl` is compatible with.
-const ETCDCTL_VERSION: &str = "3.4.23";
+/// The default of etcd's client library for `--max-request-bytes`.
+const REQUEST_BYTES_MAX: i64 = 2 << 20;
 
 fn main() {
     if let Err(error) = run() {
@@ -67,7 +72,8 @@ fn main() {
 
 fn run() -> Outcome {
     let mut line = std::env::args_os();
-    let tool = Tool::called(&PathBuf::from(line.next().unwrap_or_default()));
+    compat::select(&PathBuf::from(line.next().unwrap_or_default())).map_err(CtlError::args)?;
+    let tool = Tool::current();
     let line: Vec<OsString> = line.collect();
     if tool == Tool::Etcdutl {
         return utl::main(&line);
@@ -99,14 +105,21 @@ fn parsed<C: clap::FromArgMatches>(matches: &ArgMatches) -> Outcome<C> {
 }
 
 fn version() -> Outcome {
-    output::print_line(&format!("etcdctl version: {ETCDCTL_VERSION}\nAPI version: 3.4"))
+    let name = if Tool::current() == Tool::Etcdutl { "etcdutl" } else { "etcdctl" };
+    let (version, api) = (Compat::current().version(), Compat::current().api_version());
+    output::print_line(&format!("{name} version: {version}\nAPI version: {api}"))
 }
 
 fn runtime() -> Outcome<tokio::runtime::Runtime> {
     Ok(tokio::runtime::Builder::new_current_thread().enable_all().build()?)
 }
 
-async fn dispatch(cli: Cli, line: &[OsString]) -> Outcome {
+async fn dispatch(mut cli: Cli, line: &[OsString]) -> Outcome {
+    // A migration must copy values of any size.
+    let copies = matches!(cli.command, Command::Migrate(_) | Command::Takeover(_));
+    if Compat::V3_4.applies() && cli.global.max_request_bytes == 0 && !copies {
+        cli.global.max_request_bytes = REQUEST_BYTES_MAX;
+    }
     let client = Client::new(cli.global);
     match cli.command {
         Command::Put(args) => kv::put(&client, args).await,
@@ -136,7 +149,7 @@ async fn dispatch(cli: Cli, line: &[OsString]) -> Outcome {
         Command::Check(command) => check::run(&client, command).await,
         Command::Lock(args) => concurrency::lock(&client, args).await,
         Command::Elect(args) => concurrency::elect(&client, args).await,
-        Command::Utl(command) => utl::run(&client.global.write_out, command),
+        Command::Utl(args) => utl::run(&client.global.write_out, &args.locking, args.command),
         Command::Hashkv(args) => utl::hashkv(&client.global.write_out, &args),
         Command::Verify(args) => utl::verify(&args),
         Command::Salvage(args) => salvage::run(*args),

@@ -4,15 +4,20 @@ use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::PathBuf;
 
+use cairn_client::error::is_refusal;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use cairn_core::go::format_duration;
 use cairn_datadir::data_dir::{new_private_file, sync_parent};
 use clap::{Args, Subcommand};
 use prost::Message as _;
+use tokio::time::{Instant, timeout_at};
 
 use crate::args::Words;
 use crate::client::Client;
-use crate::error::{CtlError, EXIT_ERROR, EXIT_INTERRUPTED, Outcome};
+use crate::compat::Compat;
+use crate::error::{CtlError, EXIT_ERROR, EXIT_INTERRUPTED, Outcome, grpc_text};
+use crate::log;
 use crate::output::{self, Format, json::Object};
 use crate::parse::member_id;
 use crate::progress::Progress;
@@ -54,25 +59,34 @@ pub(crate) enum SnapshotCommand {
     #[command(override_usage = "<filename> [options]")]
     Restore(Box<crate::snapshot::RestoreArgs>),
     /// Writes a snapshot file from a member's data directory, without a server
-    #[command(override_usage = "<filename> --data-dir {data dir} [options]", display_order = crate::usage::BEYOND_ETCDCTL)]
+    #[command(override_usage = "<filename> --data-dir {data dir} [options]", display_order = crate::compat::BEYOND_ETCDCTL)]
     Export(crate::snapshot::ExportArgs),
 }
 
 /// Runs `defrag` on one member at a time, so that at most one member is slow.
 pub(crate) async fn defrag(client: &Client, args: DefragArgs) -> Outcome {
     if !args.data_dir.is_empty() {
+        if Compat::current() == Compat::V3_5 {
+            eprintln!("Use `etcdutl defrag` instead. The --data-dir is going to be decomissioned in v3.6.\n");
+        }
         return crate::utl::defrag(&args.data_dir);
     }
     let mut failed = false;
     for endpoint in crate::endpoint::endpoints(client, args.cluster).await? {
-        let defragmented = async {
-            let pool = client.connect_one(&endpoint).await?;
-            client.call(MaintenanceClient::new(pool).defragment(pb::DefragmentRequest {})).await
+        let start = Instant::now();
+        let result = crate::endpoint::ask(client, &endpoint, async |mut member| {
+            member.defragment(pb::DefragmentRequest {}).await
+        })
+        .await?;
+        let (took, stop) = if Compat::V3_6.applies() {
+            (format!(". took {}", format_duration(start.elapsed())), ".")
+        } else {
+            (String::new(), "")
         };
-        match defragmented.await {
-            Ok(_) => output::print_line(&format!("Finished defragmenting etcd member[{endpoint}]"))?,
+        match result {
+            Ok(_) => output::print_line(&format!("Finished defragmenting etcd member[{endpoint}]{took}"))?,
             Err(error) => {
-                eprintln!("Failed to defragment etcd member[{endpoint}] ({error})");
+                eprintln!("Failed to defragment etcd member[{endpoint}]{took}{stop} ({error})");
                 failed = true;
             }
         }
@@ -109,14 +123,29 @@ pub(crate) async fn move_leader(client: &Client, words: Words) -> Outcome {
 
 /// Runs a subcommand of `snapshot`.
 pub(crate) async fn snapshot(client: &Client, command: SnapshotCommand) -> Outcome {
-    let words = match command {
-        SnapshotCommand::Save(words) => words,
-        SnapshotCommand::Status(words) => return crate::snapshot::status(&client.global.write_out, &words),
-        SnapshotCommand::Restore(args) => return crate::snapshot::restore(*args),
-        SnapshotCommand::Export(args) => return crate::snapshot::export(&args),
+    let deprecated = |name: &str| {
+        if Compat::current() == Compat::V3_5 {
+            eprintln!("Deprecated: Use `etcdutl snapshot {name}` instead.\n");
+        }
     };
+    match command {
+        SnapshotCommand::Save(words) => save_as(client, &words).await,
+        SnapshotCommand::Status(words) => {
+            deprecated("status");
+            crate::snapshot::status(&client.global.write_out, &words)
+        }
+        SnapshotCommand::Restore(args) => {
+            deprecated("restore");
+            crate::snapshot::restore(*args)
+        }
+        SnapshotCommand::Export(args) => crate::snapshot::export(&args),
+    }
+}
+
+async fn save_as(client: &Client, words: &Words) -> Outcome {
     if words.args.len() != 1 {
-        return Err(CtlError::args("snapshot save expects one argument"));
+        let name = if Compat::V3_6.applies() { " <filename>" } else { "" };
+        return Err(CtlError::args(format!("snapshot save expects one argument{name}")));
     }
     let path = PathBuf::from(&words.args[0]);
     let endpoints = client.endpoints().await?;
@@ -133,30 +162,53 @@ pub(crate) async fn snapshot(client: &Client, command: SnapshotCommand) -> Outco
         let part = part.display();
         CtlError::new(EXIT_INTERRUPTED, format!("could not open {part} (open {part}: {text})"))
     })?;
-    let saved = save(client, endpoint, file).await.and_then(|()| Ok(fs::rename(&part, &path)?));
-    if saved.is_err() {
+    log::client("info", "created temporary db file", &[("path", &part.to_string_lossy())]);
+    log::client("info", "fetching snapshot", &[("endpoint", endpoint)]);
+    // The default timeout would be too short for a large database.
+    let saved = if client.global.environment.has_command_timeout && Compat::V3_4.applies() {
+        timeout_at(client.deadline(), save(client, endpoint, file))
+            .await
+            .unwrap_or_else(|_| Err(CtlError::deadline()))
+    } else {
+        save(client, endpoint, file).await
+    };
+    let saved = saved.and_then(|version| Ok(fs::rename(&part, &path).map(|()| version)?));
+    let version = saved.map_err(|mut error| {
         let _ = fs::remove_file(&part);
-    }
-    saved?;
+        if let Some(status) =
+            error.status.as_ref().filter(|status| is_refusal(status) && Compat::V3_6.applies())
+        {
+            error.text = grpc_text(status);
+        }
+        error.with_code(EXIT_INTERRUPTED)
+    })?;
     sync_parent(&path)?;
-    output::print_line(&format!("Snapshot saved at {}", path.display()))
+    log::client("info", "fetched snapshot", &[("endpoint", endpoint)]);
+    log::client("info", "saved", &[("path", &path.to_string_lossy())]);
+    output::print_line(&format!("Snapshot saved at {}", path.display()))?;
+    if Compat::V3_6.applies() && !version.is_empty() {
+        output::print_line(&format!("Server version {version}"))?;
+    }
+    Ok(())
 }
 
-/// Writes an endpoint's snapshot to a file.
-pub(crate) async fn save(client: &Client, endpoint: &str, mut file: File) -> Outcome {
+/// Writes an endpoint's snapshot to a file, and returns the version that the server reports with it.
+pub(crate) async fn save(client: &Client, endpoint: &str, mut file: File) -> Outcome<String> {
     let pool = client.connect_one(endpoint).await?;
     let mut maintenance = MaintenanceClient::new(pool).max_decoding_message_size(usize::MAX);
     let mut parts = maintenance.snapshot(pb::SnapshotRequest {}).await?.into_inner();
-    let (mut size, progress) = (0, Progress::bytes());
+    let (mut size, mut version, progress) = (0, String::new(), Progress::bytes());
     while let Some(part) = parts.message().await? {
         file.write_all(&part.blob)?;
         size += part.blob.len() as u64;
         progress.set(size, Some(size + part.remaining_bytes));
+        version = version.max(part.version);
     }
     drop(progress);
     if size % PAGE_BYTES != DIGEST_BYTES {
         let text = format!("sha256 checksum not found [bytes: {size}]");
         return Err(CtlError::new(EXIT_INTERRUPTED, text));
     }
-    Ok(file.sync_all()?)
+    file.sync_all()?;
+    Ok(version)
 }

@@ -20,11 +20,11 @@ use tonic::codegen::Bytes;
 
 use crate::args::{Global, Tls, Words};
 use crate::client::Client;
+use crate::compat::{Compat, SINCE_3_5, SINCE_3_6};
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::login::Login;
 use crate::output;
-use crate::parse::int64;
-use crate::usage::BEYOND_ETCDCTL;
+use crate::parse::integer;
 use crate::watch::ResumingWatcher;
 
 /// The number of keys per range request.
@@ -60,16 +60,16 @@ pub(crate) struct MirrorArgs {
     #[arg(long, default_value = "true")]
     dest_insecure_transport: bool,
     /// Destination username[:password] for authentication (prompt if password is not supplied)
-    #[arg(long, default_value = "", display_order = BEYOND_ETCDCTL)]
+    #[arg(long, default_value = "", display_order = SINCE_3_5)]
     dest_user: String,
     /// Destination password for authentication
-    #[arg(long, default_value = "", display_order = BEYOND_ETCDCTL)]
+    #[arg(long, default_value = "", display_order = SINCE_3_5)]
     dest_password: String,
     /// Kv revision to start to mirror
-    #[arg(long, default_value = "0", value_parser = int64, display_order = BEYOND_ETCDCTL)]
+    #[arg(long, default_value = "0", value_parser = integer, display_order = SINCE_3_6)]
     rev: i64,
     /// Maximum number of operations permitted in a transaction during syncing updates
-    #[arg(long, default_value = "128", value_parser = clap::value_parser!(u32).range(1..), display_order = BEYOND_ETCDCTL)]
+    #[arg(long, default_value = "128", value_parser = clap::value_parser!(u32).range(1..), display_order = SINCE_3_6)]
     max_txn_ops: u32,
 }
 
@@ -98,7 +98,7 @@ pub(crate) async fn run(client: &Client, args: &MirrorArgs) -> Outcome {
             insecure_skip_tls_verify: false,
             insecure_transport: args.dest_insecure_transport,
         },
-        login: Login { user: args.dest_user.clone(), password: args.dest_password.clone() },
+        login: Login::of(&args.dest_user, &args.dest_password),
         ..client.global.without_cluster()
     });
     let into = match (args.no_dest_prefix, args.dest_prefix.as_str()) {
@@ -115,7 +115,12 @@ pub(crate) async fn run(client: &Client, args: &MirrorArgs) -> Outcome {
         copied: Cell::new(0),
     };
     let copy = async {
-        let revision = if args.rev > 0 { args.rev } else { mirror.copy_state().await? + 1 };
+        // etcdctl treats revision 1 like no revision, so it works after a compaction too.
+        let revision = if args.rev > i64::from(Compat::V3_6.applies()) {
+            args.rev
+        } else {
+            mirror.copy_state().await? + 1
+        };
         mirror.follow(revision).await
     };
     tokio::pin!(copy);

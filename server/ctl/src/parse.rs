@@ -5,9 +5,25 @@ use std::time::Duration;
 
 use cairn_core::go::{parse_duration, quote};
 
+use crate::compat::Compat;
+
 /// Parses a decimal integer. The error is Go's message.
 pub(crate) fn int64(input: &str) -> Result<i64, String> {
     parse_i64(input, 10)
+}
+
+/// Parses the value of an integer flag, whose prefix selects the radix. The error is Go's message.
+pub(crate) fn integer(input: &str) -> Result<i64, String> {
+    let (sign, digits) = input.split_at(usize::from(input.starts_with(['-', '+'])));
+    let (radix, digits) = match digits.to_ascii_lowercase().as_bytes() {
+        [b'0', b'x', ..] => (16, &digits[2..]),
+        [b'0', b'o', ..] => (8, &digits[2..]),
+        [b'0', b'b', ..] => (2, &digits[2..]),
+        [b'0', ..] if Compat::V3_4.applies() => (8, digits),
+        _ => (10, digits),
+    };
+    let number = format!("{sign}{digits}");
+    parse_i64(&number, radix).map_err(|error| error.replace(&quote(&number), &quote(input)))
 }
 
 /// Parses an integer in `radix`. The error is Go's message.

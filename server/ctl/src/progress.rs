@@ -1,8 +1,10 @@
-//! Progress bars for slow operations. They are drawn only if stderr is a terminal.
+//! Progress bars for slow operations. They are drawn only if stderr is a terminal, and not under etcd's names.
 
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
+
+use crate::compat::Tool;
 
 const REDRAW_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -26,6 +28,9 @@ impl Progress {
     }
 
     fn styled(bar: ProgressBar, template: &str) -> Self {
+        if Tool::current() != Tool::Cairnctl {
+            return Self(ProgressBar::hidden());
+        }
         if let Ok(style) = ProgressStyle::with_template(template) {
             bar.set_style(style);
         }

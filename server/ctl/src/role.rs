@@ -11,6 +11,7 @@ use prost::Message as _;
 
 use crate::args::Words;
 use crate::client::Client;
+use crate::compat::Compat;
 use crate::error::{CtlError, Outcome};
 use crate::output::{self, Format, json, json::Object};
 
@@ -88,14 +89,26 @@ pub(crate) async fn run(client: &Client, command: RoleCommand) -> Outcome {
             let name = words.only("role add command requires role name as its argument")?;
             let mut auth = AuthClient::new(client.connect().await?);
             let reply = client.call(auth.role_add(pb::AuthRoleAddRequest { name: name.clone() })).await?;
-            output::print_done(client.format, &reply.header, &reply, &format!("Role {name} created"))
+            output::print_done(
+                client.format,
+                client.global.hex,
+                &reply.header,
+                &reply,
+                &format!("Role {name} created"),
+            )
         }
         RoleCommand::Delete(words) => {
             let role = words.only("role delete command requires role name as its argument")?;
             let mut auth = AuthClient::new(client.connect().await?);
             let reply =
                 client.call(auth.role_delete(pb::AuthRoleDeleteRequest { role: role.clone() })).await?;
-            output::print_done(client.format, &reply.header, &reply, &format!("Role {role} deleted"))
+            output::print_done(
+                client.format,
+                client.global.hex,
+                &reply.header,
+                &reply,
+                &format!("Role {role} deleted"),
+            )
         }
         RoleCommand::Get(words) => get(client, &words).await,
         RoleCommand::List(words) => list(client, &words).await,
@@ -121,7 +134,13 @@ async fn grant(client: &Client, args: KeyArgs) -> Outcome {
     let mut auth = AuthClient::new(client.connect().await?);
     let request = pb::AuthRoleGrantPermissionRequest { name: name.clone(), perm: Some(perm) };
     let reply = client.call(auth.role_grant_permission(request)).await?;
-    output::print_done(client.format, &reply.header, &reply, &format!("Role {name} updated"))
+    output::print_done(
+        client.format,
+        client.global.hex,
+        &reply.header,
+        &reply,
+        &format!("Role {name} updated"),
+    )
 }
 
 async fn revoke(client: &Client, args: KeyArgs) -> Outcome {
@@ -141,7 +160,7 @@ async fn revoke(client: &Client, args: KeyArgs) -> Outcome {
     let mut auth = AuthClient::new(client.connect().await?);
     let request = pb::AuthRoleRevokePermissionRequest { role, key: key.into(), range_end: end.into() };
     let reply = client.call(auth.role_revoke_permission(request)).await?;
-    output::print_done(client.format, &reply.header, &reply, &line)
+    output::print_done(client.format, client.global.hex, &reply.header, &reply, &line)
 }
 
 async fn get(client: &Client, words: &Words) -> Outcome {
@@ -168,7 +187,7 @@ pub(crate) fn show(client: &Client, role: &str, reply: &pb::AuthRoleGetResponse)
         }
         Format::Fields => {
             let mut out = String::new();
-            output::push_header(&mut out, &reply.header.unwrap_or_default());
+            output::push_header(&mut out, &reply.header.unwrap_or_default(), client.global.hex);
             for perm in &reply.perm {
                 let _ = writeln!(out, "\"PermType\" :  {}", perm.perm_type().as_str_name());
                 let _ = writeln!(out, "\"Key\" : {}", output::quote(&perm.key));
@@ -198,7 +217,7 @@ async fn list(client: &Client, words: &Words) -> Outcome {
         }
         Format::Fields => {
             let mut out = String::new();
-            output::push_header(&mut out, &reply.header.unwrap_or_default());
+            output::push_header(&mut out, &reply.header.unwrap_or_default(), client.global.hex);
             out.push_str("\"Roles\" :");
             for role in &reply.roles {
                 let _ = write!(out, " {}", output::quote(role.as_bytes()));
@@ -217,11 +236,17 @@ fn describe(role: &str, permissions: &[Permission]) -> String {
     for (title, other) in [("KV Read:", Type::Write), ("KV Write:", Type::Read)] {
         out.push_str(title);
         out.push('\n');
+        if role == "root" && permissions.is_empty() && Compat::V3_6.applies() {
+            out.push_str("\t[, <open ended>\n");
+        }
         for permission in permissions.iter().filter(|permission| permission.perm_type() != other) {
             let key = String::from_utf8_lossy(&permission.key);
             let end = String::from_utf8_lossy(&permission.range_end);
             let _ = match permission.range_end.as_ref() {
                 [] => writeln!(out, "\t{key}"),
+                [0] if key.is_empty() && matches!(Compat::current(), Compat::V3_4 | Compat::V3_5) => {
+                    writeln!(out, "\t[, <open ended> (prefix )")
+                }
                 [0] => writeln!(out, "\t[{key}, <open ended>"),
                 bytes if bytes == prefix_end(&permission.key) => {
                     writeln!(out, "\t[{key}, {end}) (prefix {key})")

@@ -10,10 +10,11 @@ use cairn_datadir::snapshot::{SnapshotFile, is_cairn_database};
 use clap::Args;
 
 use crate::args::Words;
+use crate::compat::{Compat, SINCE_3_5};
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
+use crate::log;
 use crate::output::{self, Format, json::Object, table};
 use crate::progress::Progress;
-use crate::usage::BEYOND_ETCDCTL;
 
 /// The flags of `snapshot restore`.
 #[derive(Debug, Args)]
@@ -42,12 +43,15 @@ pub(crate) struct RestoreArgs {
     #[arg(long)]
     skip_hash_check: bool,
     /// How much to increase the latest revision after restore
-    #[arg(long, default_value = "0", display_order = BEYOND_ETCDCTL)]
+    #[arg(long, default_value = "0", display_order = SINCE_3_5)]
     bump_revision: u64,
     /// Mark the latest revision after restore as the point of scheduled compaction (required if --bump-revision > 0,
     /// disallowed otherwise)
-    #[arg(long, display_order = BEYOND_ETCDCTL)]
+    #[arg(long, display_order = SINCE_3_5)]
     mark_compacted: bool,
+    /// Size of etcd's memory map in bytes; it has no effect, because Cairn does not map its database
+    #[arg(long, default_value = "0", display_order = SINCE_3_5)]
+    initial_memory_map_size: u64,
 }
 
 /// The flags of `snapshot export`.
@@ -104,31 +108,41 @@ pub(crate) fn status(format: &str, words: &Words) -> Outcome {
         return Err(CtlError::args("snapshot status requires exactly one argument"));
     };
     let failed = |error| CtlError::new(EXIT_ERROR, error);
-    let status = SnapshotFile::open(Path::new(path)).and_then(|file| file.status()).map_err(failed)?;
-    let cells = vec![
+    let file = SnapshotFile::open(Path::new(path)).map_err(failed)?;
+    let status = file.status().map_err(failed)?;
+    let (keys, version) = if Compat::V3_6.applies() {
+        (file.live_keys().map_err(failed)?, Some(file.storage_version().map_err(failed)?.unwrap_or_default()))
+    } else {
+        (status.rows, None)
+    };
+    let mut cells = vec![
         format!("{:x}", status.hash),
         status.revision.to_string(),
-        status.rows.to_string(),
+        keys.to_string(),
         output::size(status.size),
     ];
+    cells.extend(version.clone());
     match format {
         Format::Simple => output::print_line(&cells.join(", ")),
         Format::Table => {
-            let titles = ["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE"];
-            output::print(table::draw(&titles, &[cells]).as_bytes())
+            let titles = &["HASH", "REVISION", "TOTAL KEYS", "TOTAL SIZE", "VERSION"][..cells.len()];
+            output::print(table::draw(titles, &[cells]).as_bytes())
         }
-        Format::Json => output::print_line(
-            &Object::new()
+        Format::Json => {
+            let object = Object::new()
                 .raw("hash", status.hash)
                 .raw("revision", status.revision)
-                .raw("totalKey", status.rows)
-                .raw("totalSize", status.size)
-                .end(),
-        ),
+                .raw("totalKey", keys)
+                .raw("totalSize", status.size);
+            output::print_line(
+                &version.iter().fold(object, |object, version| object.text("version", version)).end(),
+            )
+        }
         Format::Fields => {
             let mut out = String::new();
             let _ = writeln!(out, "\"Hash\" : {}\n\"Revision\" : {}", status.hash, status.revision);
-            let _ = writeln!(out, "\"Keys\" : {}\n\"Size\" : {}", status.rows, status.size);
+            let _ = writeln!(out, "\"Keys\" : {keys}\n\"Size\" : {}", status.size);
+            out.extend(version.map(|version| format!("\"Version\" : {version}\n")));
             output::print(out.as_bytes())
         }
         Format::Protobuf => Err(format.unsupported()),
@@ -141,9 +155,22 @@ pub(crate) fn restore(args: RestoreArgs) -> Outcome {
         return Err(CtlError::args("snapshot restore requires exactly one argument"));
     };
     if args.mark_compacted != (args.bump_revision > 0) {
-        return Err(CtlError::args("--mark-compacted required if --bump-revision"));
+        let condition = if Compat::V3_5.applies() { "--revision-bump > 0" } else { "--bump-revision" };
+        return Err(CtlError::args(format!("--mark-compacted required if {condition}")));
     }
     let data_dir = if args.data_dir.is_empty() { format!("{}.etcd", args.name) } else { args.data_dir };
+    let dir = DataDir::new(&data_dir, Some(args.wal_dir.as_str()).filter(|dir| !dir.is_empty()));
+    let log_step = |message| {
+        let (wal, snap) = (dir.wal().to_string_lossy(), dir.snap());
+        let fields = [
+            ("path", path.to_string_lossy()),
+            ("wal-dir", wal),
+            ("data-dir", dir.root().to_string_lossy()),
+            ("snap-dir", snap.to_string_lossy()),
+        ];
+        log::offline("info", message, &fields.each_ref().map(|(name, value)| (*name, value.as_ref())));
+    };
+    log_step("restoring snapshot");
     let options = RestoreOptions {
         snapshot: PathBuf::from(path),
         skip_hash_check: args.skip_hash_check,
@@ -171,6 +198,10 @@ pub(crate) fn restore(args: RestoreArgs) -> Outcome {
         ),
         Some(v2) => eprintln!("restored v2 keys and users at index {}; --enable-v2 serves them", v2.index),
         None => {}
+    }
+    if Compat::V3_4.applies() {
+        log_step("restored snapshot");
+        return Ok(());
     }
     let data = restored.data;
     eprintln!(

@@ -16,6 +16,7 @@ use prost::Message as _;
 
 use crate::args::Words;
 use crate::client::Client;
+use crate::compat::Compat;
 use crate::error::{CtlError, EXIT_INVALID_INPUT, Outcome};
 use crate::output::{self, Format, json::Object};
 use crate::parse::{int64, parse_i64};
@@ -53,7 +54,7 @@ pub(crate) async fn txn(client: &Client, args: TxnArgs) -> Outcome {
     match client.format {
         Format::Simple => output::print(&simple(&response, client.global.hex)),
         Format::Json => output::print_line(&json(&response)),
-        Format::Fields => output::print(fields(&response).as_bytes()),
+        Format::Fields => output::print(fields(&response, client.global.hex).as_bytes()),
         Format::Protobuf => output::print(&response.encode_to_vec()),
         Format::Table => Err(client.format.unsupported()),
     }
@@ -172,13 +173,18 @@ fn simple(response: &pb::TxnResponse, hex: bool) -> Vec<u8> {
 
 fn json(response: &pb::TxnResponse) -> String {
     let operation = |response: &pb::ResponseOp| {
-        let (name, body) = match &response.response {
-            Some(Response::ResponsePut(put)) => ("ResponsePut", kv::json_put(put)),
-            Some(Response::ResponseRange(range)) => ("ResponseRange", kv::json_get(range)),
-            Some(Response::ResponseDeleteRange(del)) => ("ResponseDeleteRange", kv::json_del(del)),
-            Some(Response::ResponseTxn(txn)) => ("ResponseTxn", json(txn)),
+        let (names, body) = match &response.response {
+            Some(Response::ResponsePut(put)) => (["ResponsePut", "response_put"], kv::json_put(put)),
+            Some(Response::ResponseRange(range)) => {
+                (["ResponseRange", "response_range"], kv::json_get(range))
+            }
+            Some(Response::ResponseDeleteRange(del)) => {
+                (["ResponseDeleteRange", "response_delete_range"], kv::json_del(del))
+            }
+            Some(Response::ResponseTxn(txn)) => (["ResponseTxn", "response_txn"], json(txn)),
             None => return "{\"Response\":null}".to_owned(),
         };
+        let name = names[usize::from(Compat::V3_5.applies())];
         Object::new().raw("Response", Object::new().raw(name, body).end()).end()
     };
     Object::new()
@@ -188,16 +194,16 @@ fn json(response: &pb::TxnResponse) -> String {
         .end()
 }
 
-fn fields(response: &pb::TxnResponse) -> String {
+fn fields(response: &pb::TxnResponse, hex: bool) -> String {
     let mut out = String::new();
-    output::push_header(&mut out, &response.header.unwrap_or_default());
+    output::push_header(&mut out, &response.header.unwrap_or_default(), hex);
     let _ = writeln!(out, "\"Succeeded\" : {}", response.succeeded);
     for response in response.responses.iter().filter_map(|response| response.response.as_ref()) {
         out.push_str(&match response {
-            Response::ResponsePut(put) => kv::fields_put(put),
-            Response::ResponseRange(range) => kv::fields_get(range),
-            Response::ResponseDeleteRange(del) => kv::fields_del(del),
-            Response::ResponseTxn(txn) => fields(txn),
+            Response::ResponsePut(put) => kv::fields_put(put, hex),
+            Response::ResponseRange(range) => kv::fields_get(range, hex),
+            Response::ResponseDeleteRange(del) => kv::fields_del(del, hex),
+            Response::ResponseTxn(txn) => fields(txn, hex),
         });
     }
     out

@@ -10,11 +10,11 @@ use prost::Message as _;
 
 use crate::args::Words;
 use crate::client::Client;
+use crate::compat::SINCE_3_5;
 use crate::error::{CtlError, Outcome};
 use crate::login::{read_line, read_password};
 use crate::output::{self, Format, json::Object};
 use crate::role;
-use crate::usage::BEYOND_ETCDCTL;
 
 /// The subcommands of `auth`.
 #[derive(Debug, Subcommand)]
@@ -24,7 +24,7 @@ pub(crate) enum AuthCommand {
     /// Disables authentication
     Disable(Words),
     /// Returns authentication status
-    #[command(display_order = BEYOND_ETCDCTL)]
+    #[command(display_order = SINCE_3_5)]
     Status(Words),
 }
 
@@ -173,7 +173,13 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
             let mut auth = AuthClient::new(client.connect().await?);
             let reply =
                 client.call(auth.user_delete(pb::AuthUserDeleteRequest { name: name.clone() })).await?;
-            output::print_done(client.format, &reply.header, &reply, &format!("User {name} deleted"))
+            output::print_done(
+                client.format,
+                client.global.hex,
+                &reply.header,
+                &reply,
+                &format!("User {name} deleted"),
+            )
         }
         UserCommand::Get(args) => get(client, args).await,
         UserCommand::List(words) => {
@@ -203,7 +209,7 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
             let mut auth = AuthClient::new(client.connect().await?);
             let change = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
             let reply = client.call(auth.user_change_password(change)).await?;
-            output::print_done(client.format, &reply.header, &reply, "Password updated")
+            output::print_done(client.format, client.global.hex, &reply.header, &reply, "Password updated")
         }
         UserCommand::GrantRole(words) => {
             let message = "user grant command requires user name and role name as its argument";
@@ -213,6 +219,7 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
             let reply = client.call(auth.user_grant_role(grant)).await?;
             output::print_done(
                 client.format,
+                client.global.hex,
                 &reply.header,
                 &reply,
                 &format!("Role {role} is granted to user {user}"),
@@ -226,6 +233,7 @@ pub(crate) async fn run(client: &Client, command: UserCommand) -> Outcome {
             let reply = client.call(auth.user_revoke_role(revoke)).await?;
             output::print_done(
                 client.format,
+                client.global.hex,
                 &reply.header,
                 &reply,
                 &format!("Role {role} is revoked from user {name}"),
@@ -260,7 +268,13 @@ async fn add(client: &Client, args: AddArgs) -> Outcome {
     let request =
         pb::AuthUserAddRequest { name: name.clone(), password, options: Some(options), ..Default::default() };
     let reply = client.call(auth.user_add(request)).await?;
-    output::print_done(client.format, &reply.header, &reply, &format!("User {name} created"))
+    output::print_done(
+        client.format,
+        client.global.hex,
+        &reply.header,
+        &reply,
+        &format!("User {name} created"),
+    )
 }
 
 fn new_password(name: &str, how: &Interactive) -> Outcome<String> {

@@ -8,6 +8,7 @@
 
 use std::ffi::OsString;
 use std::path::Path;
+use std::time::{Duration, Instant};
 
 use cairn_core::mvcc::{HashKv, Store};
 use cairn_core::node::applied_position;
@@ -18,11 +19,17 @@ use cairn_datadir::{copy, verify};
 use clap::{Args, Parser, Subcommand};
 
 use crate::args::Words;
+use crate::compat::{BEYOND_ETCDCTL, Compat, SINCE_3_6, SINCE_3_7, Tool};
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::output::{self, Format, json::Object, table};
-use crate::parse::int64;
+use crate::parse::integer;
 use crate::snapshot::{self, RestoreArgs};
-use crate::usage::{self, Parsed, Tool};
+use crate::usage::{self, Parsed};
+use crate::{completion, log, schema};
+
+/// The pause between two looks at the lock of a data directory.
+const LOCK_PAUSE: Duration = Duration::from_millis(50);
+const NO_DATA_DIR: &str = "required flag(s) \"data-dir\" not set";
 
 /// The command line of `etcdutl`.
 #[derive(Debug, Parser)]
@@ -36,8 +43,44 @@ struct Utl {
     /// set the output format (fields, json, protobuf, simple, table)
     #[arg(short = 'w', long, global = true, default_value = "simple")]
     write_out: String,
+    #[command(flatten)]
+    locking: Locking,
     #[command(subcommand)]
     command: EtcdutlCommand,
+}
+
+/// The flags and subcommands of `cairnctl utl`.
+#[derive(Debug, Args)]
+pub(crate) struct UtlArgs {
+    #[command(flatten)]
+    pub(crate) locking: Locking,
+    #[command(subcommand)]
+    pub(crate) command: UtlCommand,
+}
+
+/// The flag for a data directory that is in use.
+#[derive(Debug, Args)]
+pub(crate) struct Locking {
+    /// time to wait to obtain a file lock on db file, 0 to block indefinitely
+    #[arg(
+        long,
+        global = true,
+        default_value = if Compat::V3_5.applies() { "10s" } else { "1ns" },
+        value_parser = crate::parse::duration,
+        display_order = SINCE_3_7
+    )]
+    timeout: Duration,
+}
+
+impl Locking {
+    /// Waits until the directory is free or the timeout has passed. The command then takes the lock, or reports why it
+    /// cannot.
+    fn wait(&self, data_dir: &Path) {
+        let (dir, start) = (DataDir::new(&data_dir.to_string_lossy(), None), Instant::now());
+        while dir.is_in_use() && (self.timeout.is_zero() || start.elapsed() < self.timeout) {
+            std::thread::sleep(LOCK_PAUSE);
+        }
+    }
 }
 
 /// The commands when the binary is invoked as `etcdutl`.
@@ -45,6 +88,9 @@ struct Utl {
 enum EtcdutlCommand {
     #[command(flatten)]
     Utl(UtlCommand),
+    /// Generate completion script
+    #[command(subcommand, display_order = SINCE_3_6)]
+    Completion(completion::CompletionCommand),
     /// Prints the version of etcdutl
     Version(Words),
     /// Help about any command
@@ -57,15 +103,22 @@ enum EtcdutlCommand {
 pub(crate) enum UtlCommand {
     /// Backs up a member's data directory
     Backup(BackupArgs),
+    /// commands for checking properties
+    #[command(subcommand, override_usage = "<subcommand>")]
+    Check(schema::CheckCommand),
     /// Defragments the storage of a data directory
     Defrag(DefragArgs),
     /// Prints the KV history hash of a snapshot file or a data directory
-    #[command(override_usage = "<filename or data directory>")]
+    #[command(override_usage = "<filename or data directory>", display_order = SINCE_3_6)]
     Hashkv(HashArgs),
+    /// Sets the storage version of a data directory in etcd's format
+    #[command(display_order = SINCE_3_6)]
+    Migrate(schema::MigrateArgs),
     /// Manages etcd node snapshots
     #[command(subcommand, override_usage = "<subcommand>")]
     Snapshot(FileCommand),
     /// Checks the log of a data directory against its database
+    #[command(display_order = BEYOND_ETCDCTL)]
     Verify(VerifyArgs),
 }
 
@@ -79,7 +132,7 @@ pub(crate) enum FileCommand {
     #[command(override_usage = "<filename> --data-dir {output dir} [options]")]
     Restore(Box<RestoreArgs>),
     /// Writes a snapshot file from a member's data directory, without a server
-    #[command(override_usage = "<filename> --data-dir {data dir} [options]", display_order = usage::BEYOND_ETCDCTL)]
+    #[command(override_usage = "<filename> --data-dir {data dir} [options]", display_order = BEYOND_ETCDCTL)]
     Export(snapshot::ExportArgs),
 }
 
@@ -116,7 +169,7 @@ pub(crate) struct HashArgs {
     #[command(flatten)]
     words: Words,
     /// maximum revision to hash (default: latest revision)
-    #[arg(long, default_value = "0", value_parser = int64)]
+    #[arg(long, default_value = "0", value_parser = integer)]
     rev: i64,
 }
 
@@ -140,11 +193,21 @@ pub(crate) fn main(line: &[OsString]) -> Outcome {
     };
     let utl: Utl = crate::parsed(&matches)?;
     match utl.command {
-        EtcdutlCommand::Utl(command) => run(&utl.write_out, command),
-        EtcdutlCommand::Version(_) => {
-            let version = crate::ETCDCTL_VERSION;
-            output::print_line(&format!("etcdutl version: {version}\nAPI version: 3.4"))
+        EtcdutlCommand::Utl(chosen) => {
+            let missing = match &chosen {
+                UtlCommand::Defrag(args) if args.data_dir.is_empty() => Some(NO_DATA_DIR.to_owned()),
+                UtlCommand::Hashkv(args) if args.words.args.len() != 1 => {
+                    Some(format!("accepts 1 arg(s), received {}", args.words.args.len()))
+                }
+                _ => None,
+            };
+            match missing.filter(|_| Compat::V3_5.applies()) {
+                Some(text) => Err(usage::misuse(Tool::Etcdutl, &usage::locate(&command, line).0, text)),
+                None => run(&utl.write_out, &utl.locking, chosen),
+            }
         }
+        EtcdutlCommand::Completion(shell) => completion::run(Tool::Etcdutl, command, &shell),
+        EtcdutlCommand::Version(_) => crate::version(),
         EtcdutlCommand::Help(words) => {
             output::print(usage::topic(Tool::Etcdutl, &command, &words.args).as_bytes())
         }
@@ -152,8 +215,20 @@ pub(crate) fn main(line: &[OsString]) -> Outcome {
 }
 
 /// Runs a command.
-pub(crate) fn run(format: &str, command: UtlCommand) -> Outcome {
+pub(crate) fn run(format: &str, locking: &Locking, command: UtlCommand) -> Outcome {
+    match &command {
+        UtlCommand::Defrag(DefragArgs { data_dir })
+        | UtlCommand::Migrate(schema::MigrateArgs { data_dir, .. })
+        | UtlCommand::Verify(VerifyArgs { data_dir, .. }) => locking.wait(Path::new(data_dir)),
+        UtlCommand::Hashkv(args) => {
+            let path = args.words.text(0);
+            locking.wait(Path::new(path.strip_suffix("member/snap/db").unwrap_or(&path)));
+        }
+        _ => {}
+    }
     match command {
+        UtlCommand::Check(command) => schema::check(&command),
+        UtlCommand::Migrate(args) => schema::migrate(&args),
         UtlCommand::Backup(args) => backup(&args),
         UtlCommand::Defrag(args) => defrag(&args.data_dir),
         UtlCommand::Hashkv(args) => hashkv(format, &args),
@@ -192,11 +267,31 @@ pub(crate) fn backup(args: &BackupArgs) -> Outcome {
 /// Runs `defrag --data-dir`.
 pub(crate) fn defrag(data_dir: &str) -> Outcome {
     if data_dir.is_empty() {
-        return Err(failed("required flag(s) \"data-dir\" not set".to_owned()));
+        return Err(failed(NO_DATA_DIR.to_owned()));
     }
-    copy::defragment(&DataDir::new(data_dir, None)).map_err(|error| {
-        eprintln!("Failed to defragment etcd data[{data_dir}] ({error})");
-        CtlError::silent(EXIT_ERROR)
+    let dir = DataDir::new(data_dir, None);
+    let log_step = |message| {
+        if Compat::V3_5.applies() {
+            let size = output::size(dir.backend().metadata().map_or(0, |file| file.len()));
+            log::offline(
+                "info",
+                message,
+                &[("path", &dir.backend().to_string_lossy()), ("current-db-size", &size)],
+            );
+        }
+    };
+    let found = if Compat::V3_5.applies() { SnapshotFile::open(&dir.backend()).map(drop) } else { Ok(()) };
+    let defragmented = found.and_then(|()| {
+        log_step("defragmenting");
+        copy::defragment(&dir).map(|()| log_step("finished defragmenting directory"))
+    });
+    defragmented.map_err(|error| {
+        let text = format!("Failed to defragment etcd data[{data_dir}] ({error})");
+        match Tool::current() {
+            _ if !Compat::V3_5.applies() => CtlError::plain(EXIT_ERROR, text),
+            Tool::Etcdctl => failed(error),
+            Tool::Cairnctl | Tool::Etcdutl => failed(text),
+        }
     })
 }
 

@@ -100,3 +100,43 @@ fn a_valid_v3_command_line_is_never_read_as_v2() {
         assert_eq!((code, error.to_owned()), run(line, "2"), "{line}");
     }
 }
+
+#[test]
+fn the_variable_or_a_file_beside_the_executable_selects_the_release() {
+    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
+    let (archive, links) = (directory.path().join("archive"), directory.path());
+    std::fs::create_dir(&archive).unwrap();
+    std::fs::hard_link(PROGRAM, archive.join("cairnctl")).unwrap();
+    for name in ["cairnctl", "etcdctl", "etcdutl"] {
+        std::os::unix::fs::symlink("archive/cairnctl", links.join(name)).unwrap();
+    }
+    let version = |name: &str, variable: &str| {
+        let output =
+            Command::new(links.join(name)).arg("version").env("CAIRNCTL_COMPAT", variable).output().unwrap();
+        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        (output.status.code().unwrap(), text.lines().last().unwrap().to_owned())
+    };
+    let api = |release: &str| (0, format!("API version: {release}"));
+
+    std::fs::write(links.join("cairnctl.compat"), "3.6\n").unwrap();
+    assert_eq!(version("etcdctl", ""), api("3.4"), "a file beside the link does not count");
+    std::fs::write(archive.join("cairnctl.compat"), "3.7\n").unwrap();
+    assert_eq!(
+        ["cairnctl", "etcdctl", "etcdutl"].map(|name| version(name, "")),
+        ["3.4", "3.7", "3.7"].map(api)
+    );
+    assert_eq!(["cairnctl", "etcdctl"].map(|name| version(name, "3.5")), ["3.5", "3.5"].map(api));
+
+    let error = "Error: invalid value \"3.8\" in CAIRNCTL_COMPAT: expected 3.4, 3.5, 3.6 or 3.7";
+    assert_eq!(version("cairnctl", "3.8"), (128, error.to_owned()));
+    std::fs::write(archive.join("cairnctl.compat"), "latest").unwrap();
+    let (code, error) = version("etcdutl", "");
+    assert!(code == 128 && error.contains("archive/cairnctl.compat"), "{error}");
+}
+
+#[test]
+fn completions_can_omit_the_descriptions() {
+    let has_descriptions = |args: &[&str]| cairnctl(args).1.contains("gRPC endpoints");
+    assert!(has_descriptions(&["completion", "zsh"]));
+    assert!(!has_descriptions(&["completion", "zsh", "--no-descriptions"]));
+}

@@ -44,7 +44,10 @@ pub fn defragment(dir: &DataDir) -> Result<(), String> {
 }
 
 /// Replaces the database with the file that `fill` writes. The owner stays the same, also when root runs the tool.
-fn replace_database(dir: &DataDir, fill: impl Fn(&File, &Path) -> Result<(), String>) -> Result<(), String> {
+pub(crate) fn replace_database(
+    dir: &DataDir,
+    fill: impl Fn(&File, &Path) -> Result<(), String>,
+) -> Result<(), String> {
     let (path, copy) = (dir.backend(), dir.backend_with_suffix("defrag"));
     let replaced = new_private_file(&copy).and_then(|file| {
         fill(&file, &copy).map_err(io::Error::other)?;

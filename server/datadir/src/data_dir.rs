@@ -84,6 +84,13 @@ impl DataDir {
         self.root.join("member").exists()
     }
 
+    /// Returns whether a process holds Cairn's lock or etcd's. The answer may be outdated at once.
+    pub fn is_in_use(&self) -> bool {
+        [self.lock_file(), self.backend()].iter().any(|path| {
+            File::open(path).is_ok_and(|file| matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)))
+        })
+    }
+
     /// Returns whether only a proxy has used this directory.
     pub fn has_only_proxy(&self) -> bool {
         self.root.join("proxy").exists() && !self.has_member()

@@ -4,16 +4,18 @@
 //! digest. A copy of Cairn's database has a different format, and is read as the snapshot that a member would
 //! export from it.
 
+use std::collections::HashSet;
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use cairn_core::backend::tree;
 use cairn_core::bolt::export::Snapshot;
 use cairn_core::bolt::has_checksum;
 use cairn_core::bolt::read::{ReadAt, ReadError, Reader};
-use cairn_core::bolt::rows::{BUCKETS, parse_revision_key};
+use cairn_core::bolt::rows::{BUCKETS, STORAGE_VERSION, decode_key_value, parse_revision_key};
 use cairn_core::bolt::write::{EachRow, Plan, Rows, WriteError};
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::apply_offline;
@@ -163,6 +165,50 @@ impl SnapshotFile {
             WriteError::Source(text) => self.describe(&text),
             other => self.describe(&other),
         })
+    }
+
+    /// Counts the keys that exist at the last revision. All keys are held in memory.
+    ///
+    /// # Errors
+    /// The file is not a database, or a page is damaged.
+    pub fn live_keys(&self) -> Result<u64, String> {
+        let mut keys = HashSet::new();
+        self.for_each_row("key", &mut |revision, value| {
+            let key =
+                decode_key_value(&Bytes::copy_from_slice(value)).map_err(WriteError::Source)?.key.to_vec();
+            match parse_revision_key(revision) {
+                Some((_, true)) => keys.remove(&key),
+                _ => keys.insert(key),
+            };
+            Ok(())
+        })?;
+        Ok(keys.len() as u64)
+    }
+
+    /// Returns the storage version, which etcd records since 3.6.
+    ///
+    /// # Errors
+    /// The file is not a database, or a page is damaged.
+    pub fn storage_version(&self) -> Result<Option<String>, String> {
+        let mut version = None;
+        self.for_each_row("meta", &mut |key, value| {
+            if key == STORAGE_VERSION && !value.is_empty() {
+                version = Some(String::from_utf8_lossy(value).into_owned());
+            }
+            Ok(())
+        })?;
+        Ok(version)
+    }
+
+    /// Reads a bucket, whichever format the file has.
+    fn for_each_row(&self, bucket: &str, each: &mut EachRow<'_>) -> Result<(), String> {
+        let read = match self.cairn_view()? {
+            Some(view) => {
+                Snapshot::new(view).map_err(|fatal| self.describe(&fatal.0))?.for_each(bucket, each)
+            }
+            None => self.for_each(bucket, each),
+        };
+        read.map_err(|error| self.describe(&error))
     }
 
     /// Returns a view of the store if the file is a database in Cairn's format.

@@ -28,8 +28,11 @@ pub(super) enum Address {
 /// Converts an endpoint to a URL. `host:port` gets the scheme `https` if `is_tls`, otherwise `http`. `:port`
 /// means localhost.
 pub fn with_scheme(endpoint: &str, is_tls: bool) -> String {
-    if endpoint.contains("://") || split_unix(endpoint).is_some() {
+    if split_unix(endpoint).is_some() {
         return endpoint.to_owned();
+    }
+    if let Some((scheme, rest)) = endpoint.split_once("://") {
+        return format!("{}://{rest}", scheme.to_ascii_lowercase());
     }
     let host = if endpoint.starts_with(':') { "localhost" } else { "" };
     format!("{}://{host}{endpoint}", if is_tls { "https" } else { "http" })

@@ -18,6 +18,8 @@ use crate::proto::etcdserverpb::auth_client::AuthClient;
 pub(super) struct Login {
     name: String,
     password: String,
+    /// A token that replaces the name and the password.
+    given_token: Option<AsciiMetadataValue>,
     session: Mutex<Option<Session>>,
 }
 
@@ -37,7 +39,11 @@ impl fmt::Debug for Login {
 
 impl Login {
     pub(super) fn new(name: String, password: String) -> Self {
-        Self { name, password, session: Mutex::new(None) }
+        Self { name, password, given_token: None, session: Mutex::new(None) }
+    }
+
+    pub(super) fn with_token(token: AsciiMetadataValue) -> Self {
+        Self { given_token: Some(token), ..Self::new(String::new(), String::new()) }
     }
 
     /// Returns the token, and logs in over `link` if necessary. With `per_link`, each connection has its own login.
@@ -46,6 +52,9 @@ impl Login {
         link: &Link,
         per_link: bool,
     ) -> Result<Option<AsciiMetadataValue>, Status> {
+        if self.given_token.is_some() {
+            return Ok(self.given_token.clone());
+        }
         let mut session = self.session.lock().await;
         if let Some(session) = session.as_ref().filter(|session| !per_link || session.link == link.id) {
             return Ok(session.token.clone());
@@ -65,7 +74,7 @@ impl Login {
     /// Logs out if a new login may fix `error`, and returns whether it did.
     pub(super) async fn reset_after(&self, error: &Error) -> bool {
         let needs_login = error::needs_login(error);
-        if !needs_login && *error != Error::PermissionDenied {
+        if self.given_token.is_some() || (!needs_login && *error != Error::PermissionDenied) {
             return false;
         }
         let mut session = self.session.lock().await;

@@ -31,6 +31,7 @@
 //! | After an `Unavailable` response | keeps the connection and the token | reconnects and logs in again |
 
 mod endpoint;
+mod limits;
 mod login;
 mod membership;
 mod mode;
@@ -55,6 +56,7 @@ use tonic::{Code, Status, transport};
 use tower::{Service, ServiceExt as _};
 
 use self::endpoint::{Endpoint, Link};
+pub use self::limits::MessageLimits;
 use self::login::Login;
 use self::mode::Mode;
 pub use self::mode::{DialEvent, WaitOptions};
@@ -81,6 +83,7 @@ pub struct Pool {
     login: Option<Arc<Login>>,
     /// The proxy's client connection on whose behalf requests are sent.
     caller: Option<u64>,
+    limits: MessageLimits,
 }
 
 #[derive(Debug)]
@@ -139,13 +142,30 @@ impl Pool {
     fn with_mode(dialer: Dialer, configured: Vec<String>, mode: Mode) -> Self {
         let endpoints = Mutex::new(configured.iter().map(|url| Endpoint::new(url.clone(), None)).collect());
         let shared = Arc::new(Shared { dialer, mode, configured, endpoints, failed: Notify::new() });
-        Self { shared, login: None, caller: None }
+        Self { shared, login: None, caller: None, limits: MessageLimits::default() }
     }
 
     /// Returns a handle to the same connections that authenticates as a user.
     #[must_use]
     pub fn logged_in(&self, name: String, password: String) -> Self {
         Self { login: Some(Arc::new(Login::new(name, password))), ..self.clone() }
+    }
+
+    /// Returns a handle to the same connections that presents a token from elsewhere, and never logs in.
+    #[must_use]
+    pub fn with_token(&self, token: AsciiMetadataValue) -> Self {
+        Self { login: Some(Arc::new(Login::with_token(token))), ..self.clone() }
+    }
+
+    /// Returns a handle to the same connections that refuses larger messages.
+    #[must_use]
+    pub fn with_limits(&self, limits: MessageLimits) -> Self {
+        Self { limits, ..self.clone() }
+    }
+
+    /// Returns the message limits. The caller of [`Connection::watch`] applies them itself.
+    pub fn limits(&self) -> MessageLimits {
+        self.limits
     }
 
     /// Returns a handle whose bulk streams use connections dedicated to `caller`. A member limits response memory per
@@ -305,6 +325,7 @@ impl Pool {
         head.extensions.clear();
         (head.method, head.version) = (http::Method::POST, http::Version::HTTP_2);
         let body = body.collect().await?.to_bytes();
+        self.limits.check_request(&body)?;
         let method = head.uri.path();
         let caller = self.caller.filter(|_| BULK_STREAMS.contains(&method));
         let (mut search, mut retries, mut may_log_in) = (self.search(), 0, true);
@@ -316,6 +337,7 @@ impl Pool {
                 Ok(response) => {
                     // Only a response without messages has its status in the headers.
                     let Some(status) = Status::from_header_map(response.headers()) else {
+                        let response = response.map(|body| self.limits.limit_response(body));
                         return Ok(if caller.is_some() { connection.attach_to(response) } else { response });
                     };
                     if may_log_in && self.reset_login_after(&error::of(&status)).await {

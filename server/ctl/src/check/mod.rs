@@ -17,9 +17,9 @@ use tokio::time::timeout;
 use self::load::{Load, Results, StopCondition};
 use crate::args::Words;
 use crate::client::{Client, urls};
+use crate::compat::{BEYOND_ETCDCTL, Compat};
 use crate::error::{CtlError, EXIT_BAD_FEATURE, EXIT_ERROR, EXIT_INVALID_INPUT, Outcome};
 use crate::output::{self, print_line};
-use crate::usage::BEYOND_ETCDCTL;
 
 /// The timeout of each cleanup request: the deletion, the compaction and the defragmentation.
 const CLEAN_TIMEOUT: Duration = Duration::from_secs(30);
@@ -108,7 +108,7 @@ fn workload(name: &str) -> Outcome<usize> {
 
 async fn perf(client: &Client, args: &PerfArgs) -> Outcome {
     let (rate, clients) = [(150, 50), (1000, 200), (8000, 500), (15000, 1000)][workload(&args.load)?];
-    expect_empty(client, &args.prefix).await?;
+    expect_empty(client, &args.prefix, if Compat::V3_5.applies() { "'" } else { "" }).await?;
     let load = Load {
         prefix: &args.prefix,
         clients,
@@ -147,7 +147,7 @@ async fn perf(client: &Client, args: &PerfArgs) -> Outcome {
 async fn datascale(client: &Client, args: &DatascaleArgs) -> Outcome {
     let (keys, clients) =
         [(10_000, 50), (100_000, 200), (1_000_000, 500), (3_000_000, 1000)][workload(&args.load)?];
-    expect_empty(client, &args.prefix).await?;
+    expect_empty(client, &args.prefix, "").await?;
     let before = memory(client, "before").await?;
     print_line(&format!(
         "Start data scale check for work load [{keys} key-value pairs, 1024 bytes per key-value, {clients} concurrent \
@@ -165,7 +165,8 @@ async fn datascale(client: &Client, args: &DatascaleArgs) -> Outcome {
     print_line(&format!("PASS: Approximate system memory used : {megabytes:.2} MB."))
 }
 
-async fn expect_empty(client: &Client, prefix: &str) -> Outcome {
+/// Fails if the prefix has keys. The message has `quote` around the suggested command.
+async fn expect_empty(client: &Client, prefix: &str, quote: &str) -> Outcome {
     let request = pb::RangeRequest {
         key: prefix.as_bytes().to_vec().into(),
         range_end: prefix_end(prefix.as_bytes()).into(),
@@ -177,7 +178,7 @@ async fn expect_empty(client: &Client, prefix: &str) -> Outcome {
         return Ok(());
     }
     let text = format!(
-        "prefix {} has keys. Delete with etcdctl del --prefix {prefix} first",
+        "prefix {} has keys. Delete with {quote}etcdctl del --prefix {prefix}{quote} first",
         output::quote(prefix.as_bytes())
     );
     Err(CtlError::new(EXIT_INVALID_INPUT, text))

@@ -12,10 +12,10 @@ use prost::Message as _;
 use self::replace::ReplaceArgs;
 use crate::args::Words;
 use crate::client::Client;
+use crate::compat::{BEYOND_ETCDCTL, Compat, SINCE_3_6};
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
-use crate::output::{self, Format, json::Object, table};
+use crate::output::{self, Format, json, json::Object, table};
 use crate::parse::member_id;
-use crate::usage::BEYOND_ETCDCTL;
 
 /// The subcommands of `member`.
 #[derive(Debug, Subcommand)]
@@ -25,7 +25,7 @@ pub(crate) enum MemberCommand {
         long_about = "When --write-out is set to simple, this command prints out comma-separated member lists for each \
                       endpoint.\nThe items in the lists are ID, Status, Name, Peer Addrs, Client Addrs, Is Learner."
     )]
-    List(Words),
+    List(ListArgs),
     /// Adds a member into the cluster
     #[command(override_usage = "<memberName> [options]")]
     Add(AddArgs),
@@ -44,6 +44,21 @@ pub(crate) enum MemberCommand {
     /// Replaces a member. While the old member is up, the new member becomes a voter first
     #[command(override_usage = "<memberID or name> <memberName> [options]", display_order = BEYOND_ETCDCTL)]
     Replace(ReplaceArgs),
+}
+
+/// The flags of `member list`.
+#[derive(Debug, Args)]
+pub(crate) struct ListArgs {
+    #[command(flatten)]
+    _words: Words,
+    /// Linearizable(l) or Serializable(s)
+    #[arg(long, default_value = default_consistency(), display_order = SINCE_3_6)]
+    consistency: String,
+}
+
+/// Returns the default of `--consistency`. etcdctl 3.4 needs no quorum to list the members.
+fn default_consistency() -> &'static str {
+    if Compat::current() == Compat::V3_4 { "s" } else { "l" }
 }
 
 /// The flags of `member add`.
@@ -70,7 +85,7 @@ pub(crate) struct UpdateArgs {
 /// Runs a subcommand.
 pub(crate) async fn run(client: &Client, command: MemberCommand) -> Outcome {
     match command {
-        MemberCommand::List(_) => show(client, &list(client).await?),
+        MemberCommand::List(args) => show(client, &list_with(client, &args.consistency).await?),
         MemberCommand::Add(args) => add(client, &args).await,
         MemberCommand::Remove(words) => remove(client, &words).await,
         MemberCommand::Update(args) => update(client, &args).await,
@@ -130,7 +145,8 @@ async fn add(client: &Client, args: &AddArgs) -> Outcome {
     let request = pb::MemberAddRequest { peer_ur_ls, is_learner: args.learner };
     let response = client.call(cluster.member_add(request)).await?;
     let added = response.member.clone().unwrap_or_default();
-    changed(client, &response, &response.header, &response.members, Some(&added), (added.id, "added to"))?;
+    let done = if added.is_learner && Compat::V3_6.applies() { "added as learner to" } else { "added to" };
+    changed(client, &response, &response.header, &response.members, Some(&added), (added.id, done))?;
     if client.format != Format::Simple {
         return Ok(());
     }
@@ -142,7 +158,8 @@ async fn add(client: &Client, args: &AddArgs) -> Outcome {
     }
     let quote = |text: &str| output::quote(text.as_bytes());
     let conf = quote(&conf.join(","));
-    let (name, peers) = (quote(&name), quote(&added.peer_ur_ls.join(",")));
+    let peers = if Compat::V3_4.applies() { args.peer_urls.clone() } else { added.peer_ur_ls.join(",") };
+    let (name, peers) = (quote(&name), quote(&peers));
     output::print_line(&format!(
         "\nETCD_NAME={name}\nETCD_INITIAL_CLUSTER={conf}\nETCD_INITIAL_ADVERTISE_PEER_URLS={peers}\n\
          ETCD_INITIAL_CLUSTER_STATE=\"existing\""
@@ -186,14 +203,12 @@ fn changed(
             let cluster = header.unwrap_or_default().cluster_id;
             output::print_line(&format!("Member {id:16x} {done} cluster {cluster:16x}"))
         }
-        Format::Json => {
-            let object = Object::new().header(header);
-            let object = match added {
-                Some(member) => object.raw("member", json_member(member)),
-                None => object,
-            };
-            output::print_line(&object.opt_list("members", members, json_member).end())
-        }
+        Format::Json => output::print_line(&json_members(
+            header,
+            added,
+            members,
+            client.global.hex && Compat::V3_7.applies(),
+        )),
         Format::Protobuf => output::print(&response.encode_to_vec()),
         Format::Fields | Format::Table => Err(client.format.unsupported()),
     }
@@ -201,8 +216,13 @@ fn changed(
 
 /// Fetches the member list.
 pub(crate) async fn list(client: &Client) -> Outcome<pb::MemberListResponse> {
+    list_with(client, default_consistency()).await
+}
+
+async fn list_with(client: &Client, consistency: &str) -> Outcome<pb::MemberListResponse> {
+    let linearizable = !crate::kv::is_serializable(consistency)?;
     let mut cluster = ClusterClient::new(client.connect().await?);
-    client.call(cluster.member_list(pb::MemberListRequest { linearizable: true })).await
+    client.call(cluster.member_list(pb::MemberListRequest { linearizable })).await
 }
 
 fn row(member: &pb::Member) -> Vec<String> {
@@ -217,10 +237,48 @@ fn row(member: &pb::Member) -> Vec<String> {
     ]
 }
 
-fn json_member(member: &pb::Member) -> String {
-    let string = |text: &String| crate::output::json::string(text);
-    Object::new()
-        .opt_number("ID", member.id)
+/// Formats a response as JSON. With `hex`, the IDs are hexadecimal strings.
+fn json_members(
+    header: &Option<pb::ResponseHeader>,
+    added: Option<&pb::Member>,
+    members: &[pb::Member],
+    hex: bool,
+) -> String {
+    let mut object = Object::new();
+    if hex {
+        let header = header.unwrap_or_default();
+        let ids = Object::new()
+            .text("cluster_id", &format!("{:x}", header.cluster_id))
+            .text("member_id", &format!("{:x}", header.member_id));
+        object = object.raw(
+            "header",
+            ids.opt_number("revision", header.revision).opt_number("raft_term", header.raft_term).end(),
+        );
+    } else {
+        object = object.header(header);
+    }
+    if let Some(member) = added {
+        object = object.raw("member", json_member(member, hex));
+    }
+    object.opt_list("members", members, |member| json_member(member, hex)).end()
+}
+
+fn json_member(member: &pb::Member, hex: bool) -> String {
+    let string = |text: &String| json::string(text);
+    let object = if hex {
+        Object::new().text("ID", &format!("{:x}", member.id))
+    } else {
+        Object::new().opt_number("ID", member.id)
+    };
+    // Before 3.7, the hexadecimal form omits no field but `isLearner`, and 3.5 spells one name differently.
+    if hex && !Compat::V3_7.applies() {
+        let list =
+            |urls: &[String]| if urls.is_empty() { "null".to_owned() } else { json::list(urls, string) };
+        let client_urls = if Compat::V3_6.applies() { "clientURLs" } else { "clientURLS" };
+        let object = object.text("name", &member.name).raw("peerURLs", list(&member.peer_ur_ls));
+        return object.raw(client_urls, list(&member.client_ur_ls)).end();
+    }
+    object
         .opt_text("name", &member.name)
         .opt_list("peerURLs", &member.peer_ur_ls, string)
         .opt_list("clientURLs", &member.client_ur_ls, string)
@@ -239,15 +297,21 @@ fn show(client: &Client, response: &pb::MemberListResponse) -> Outcome {
             let titles = ["ID", "STATUS", "NAME", "PEER ADDRS", "CLIENT ADDRS", "IS LEARNER"];
             output::print(table::draw(&titles, &rows).as_bytes())
         }
-        Format::Json => output::print_line(
-            &Object::new().header(&response.header).opt_list("members", &response.members, json_member).end(),
-        ),
+        Format::Json => {
+            let hex = client.global.hex && Compat::V3_5.applies();
+            output::print_line(&json_members(&response.header, None, &response.members, hex))
+        }
         Format::Fields => {
             let mut out = String::new();
-            output::push_header(&mut out, &response.header.unwrap_or_default());
+            output::push_header(&mut out, &response.header.unwrap_or_default(), client.global.hex);
             for member in &response.members {
                 let quote = |text: &str| output::quote(text.as_bytes());
-                let _ = writeln!(out, "\"ID\" : {}\n\"Name\" : {}", member.id, quote(&member.name));
+                let _ = writeln!(
+                    out,
+                    "\"ID\" : {}\n\"Name\" : {}",
+                    output::id_field(member.id, client.global.hex),
+                    quote(&member.name)
+                );
                 for url in &member.peer_ur_ls {
                     let _ = writeln!(out, "\"PeerURL\" : {}", quote(url));
                 }

@@ -154,7 +154,7 @@ impl MigrateArgs {
                 insecure_skip_tls_verify: global.tls.insecure_skip_tls_verify,
                 insecure_transport: true,
             },
-            login: Login { user: self.to_user.clone(), password: self.to_password.clone() },
+            login: Login::of(&self.to_user, &self.to_password),
             ..global.without_cluster()
         }
     }

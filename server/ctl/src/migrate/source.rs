@@ -129,7 +129,7 @@ impl Source {
         let endpoints = self.client.endpoints().await?;
         let mut saved = Err(CtlError::args("no source endpoint is available"));
         for endpoint in endpoints {
-            saved = maintenance::save(&self.client, endpoint, File::create(file.path())?).await;
+            saved = maintenance::save(&self.client, endpoint, File::create(file.path())?).await.map(drop);
             if saved.is_ok() {
                 break;
             }

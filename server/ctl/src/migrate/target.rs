@@ -203,8 +203,7 @@ impl Target {
     /// independently.
     pub(super) async fn await_serving(&self, urls: Vec<String>) {
         // An anonymous read is enough, since any other refusal comes after the check for a closed target.
-        let login = Login { user: String::new(), password: String::new() };
-        let client = Client::new(Global { login, ..self.global.clone() });
+        let client = Client::new(Global { login: Login::default(), ..self.global.clone() });
         let mut probes = JoinSet::new();
         for url in urls {
             probes.spawn(timeout(PROBE_TIMEOUT, probe(client.clone(), url)));

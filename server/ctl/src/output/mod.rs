@@ -13,6 +13,7 @@ use cairn_client::proto::mvccpb::KeyValue;
 pub(crate) use cairn_core::go::quote;
 use prost::Message;
 
+use crate::compat::Compat;
 use crate::error::{CtlError, EXIT_BAD_FEATURE, Outcome};
 
 /// The value of `--write-out`.
@@ -72,6 +73,7 @@ pub(crate) fn print_line(line: &str) -> Outcome {
 /// Prints a response that contains only a header; the `simple` format prints `line` instead.
 pub(crate) fn print_done(
     format: Format,
+    hex: bool,
     header: &Option<ResponseHeader>,
     reply: &impl Message,
     line: &str,
@@ -81,7 +83,7 @@ pub(crate) fn print_done(
         Format::Json => print_line(&json::Object::new().header(header).end()),
         Format::Fields => {
             let mut out = String::new();
-            push_header(&mut out, &header.unwrap_or_default());
+            push_header(&mut out, &header.unwrap_or_default(), hex);
             print(out.as_bytes())
         }
         Format::Protobuf => print(&reply.encode_to_vec()),
@@ -111,21 +113,38 @@ pub(crate) fn push_kv(out: &mut Vec<u8>, kv: &KeyValue, hex: bool, value_only: b
 }
 
 /// Appends the header in the `fields` format.
-pub(crate) fn push_header(out: &mut String, header: &ResponseHeader) {
-    let _ = writeln!(out, "\"ClusterID\" : {}", header.cluster_id);
-    let _ = writeln!(out, "\"MemberID\" : {}", header.member_id);
-    let _ = writeln!(out, "\"Revision\" : {}", header.revision);
+pub(crate) fn push_header(out: &mut String, header: &ResponseHeader, hex: bool) {
+    let _ = writeln!(out, "\"ClusterID\" : {}", id_field(header.cluster_id, hex));
+    let _ = writeln!(out, "\"MemberID\" : {}", id_field(header.member_id, hex));
+    if header.revision > 0 || !Compat::V3_6.applies() {
+        let _ = writeln!(out, "\"Revision\" : {}", header.revision);
+    }
     let _ = writeln!(out, "\"RaftTerm\" : {}", header.raft_term);
 }
 
 /// Appends a key-value pair in the `fields` format; `prefix` is empty or `Prev`.
-pub(crate) fn push_kv_fields(out: &mut String, prefix: &str, kv: &KeyValue) {
+pub(crate) fn push_kv_fields(out: &mut String, prefix: &str, kv: &KeyValue, hex: bool) {
     let _ = writeln!(out, "\"{prefix}Key\" : {}", quote(&kv.key));
     let _ = writeln!(out, "\"{prefix}CreateRevision\" : {}", kv.create_revision);
     let _ = writeln!(out, "\"{prefix}ModRevision\" : {}", kv.mod_revision);
     let _ = writeln!(out, "\"{prefix}Version\" : {}", kv.version);
     let _ = writeln!(out, "\"{prefix}Value\" : {}", quote(&kv.value));
-    let _ = writeln!(out, "\"{prefix}Lease\" : {}", kv.lease);
+    let _ = writeln!(out, "\"{prefix}Lease\" : {}", lease_field(kv.lease, hex));
+}
+
+/// Formats a member or cluster ID for the `fields` format, to which `--hex` applies since 3.6.
+pub(crate) fn id_field(id: u64, hex: bool) -> String {
+    if hex && Compat::V3_6.applies() { format!("{id:x}") } else { id.to_string() }
+}
+
+/// Formats a lease ID for the `fields` format.
+pub(crate) fn lease_field(id: i64, hex: bool) -> String {
+    if hex && Compat::V3_6.applies() { format!("{id:016x}") } else { id.to_string() }
+}
+
+/// Formats a name or a message for the `fields` format. Unlike etcdctl, the default mode quotes it.
+pub(crate) fn text_field(text: &str) -> String {
+    if Compat::V3_4.applies() { text.to_owned() } else { quote(text) }
 }
 
 /// Formats a size as etcdctl does: in decimal units, with one decimal place for values below ten.

@@ -6,7 +6,7 @@ use std::ffi::OsString;
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-use super::{BEYOND_ETCDCTL, Tool};
+use crate::compat::Tool;
 
 /// The maximum edit distance of a suggested command.
 const DISTANCE_MAX: usize = 2;
@@ -38,6 +38,13 @@ pub(super) fn explain(error: &clap::Error, path: &[&Command], words: &[OsString]
             }
             format!("flag needs an argument: {}", flag.split([' ', '=']).next().unwrap_or_default())
         }
+        ErrorKind::MissingRequiredArgument => {
+            let Some(ContextValue::Strings(flags)) = error.get(ContextKind::InvalidArg) else { return flag };
+            let name = |flag: &String| {
+                format!("\"{}\"", flag.trim_start_matches('-').split(' ').next().unwrap_or(flag))
+            };
+            format!("required flag(s) {} not set", flags.iter().map(name).collect::<Vec<_>>().join(", "))
+        }
         _ => {
             let text = error.to_string();
             text.strip_prefix("error: ").unwrap_or(&text).trim_end().to_owned()
@@ -60,7 +67,7 @@ fn names(shown: &str, path: &[&Command]) -> String {
 pub(super) fn similar(tool: Tool, root: &Command, name: &str) -> Vec<String> {
     let name = name.to_lowercase();
     root.get_subcommands()
-        .filter(|command| tool != Tool::Etcdctl || command.get_display_order() < BEYOND_ETCDCTL)
+        .filter(|command| tool.lists(command.get_display_order()))
         .map(|command| command.get_name().to_owned())
         .filter(|known| strsim::levenshtein(known, &name) <= DISTANCE_MAX || known.starts_with(&name))
         .collect()

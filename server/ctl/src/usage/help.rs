@@ -1,4 +1,4 @@
-//! Renders help in etcdctl's layout, from which scripts extract commands and flags.
+//! Renders help in the layout of etcdctl 3.4 to 3.6, from which scripts extract commands and flags.
 
 use std::ffi::OsStr;
 use std::fmt::Write as _;
@@ -7,11 +7,10 @@ use clap::builder::ValueParser;
 use clap::{Arg, Command};
 
 use super::columns::align;
-use super::{BEYOND_ETCDCTL, Tool};
-use crate::ETCDCTL_VERSION;
+use crate::compat::{Compat, Tool};
 
 /// Renders the help of the last command in `path`, which starts with the root command.
-pub(crate) fn render(tool: Tool, path: &[&Command]) -> String {
+pub(super) fn render(tool: Tool, path: &[&Command]) -> String {
     let Some((command, ancestors)) = path.split_last() else { return String::new() };
     let name = |command: &Command| match command.get_name() {
         // The root command has the name under which the binary was invoked.
@@ -28,10 +27,11 @@ pub(crate) fn render(tool: Tool, path: &[&Command]) -> String {
     }
     text.push_str(" [flags]\n");
     if ancestors.is_empty() {
-        let _ = write!(text, "\nVERSION:\n\t{ETCDCTL_VERSION}\n");
+        let _ = write!(text, "\nVERSION:\n\t{}\n", Compat::current().version());
     }
     if has_subcommands(command) {
-        text.push_str("\nAPI VERSION:\n\t3.4\n\n\nCOMMANDS:\n");
+        let gap = if Compat::V3_6.applies() { "" } else { "\n" };
+        let _ = writeln!(text, "\nAPI VERSION:\n\t{}\n{gap}\nCOMMANDS:", Compat::current().api_version());
         subcommands(tool, command, "", &mut text);
     }
     if let Some(long) = command.get_long_about() {
@@ -40,33 +40,44 @@ pub(crate) fn render(tool: Tool, path: &[&Command]) -> String {
             let _ = writeln!(text, "\t{line}");
         }
     }
-    let of = |command: &&Command, global: bool| -> Vec<Arg> {
-        let flags = command.get_arguments().filter(|arg| arg.get_long().is_some_and(|name| name != "help"));
-        flags.filter(|flag| !global || flag.is_global_set()).cloned().collect()
-    };
-    let mut own = of(command, false);
-    let about = format!("help for {}", name(command));
-    own.push(Arg::new("help").short('h').long("help").num_args(0..=1).default_value("false").help(about));
-    let _ = write!(text, "\nOPTIONS:\n{}", flags(tool, own));
-    let inherited: Vec<Arg> = ancestors.iter().flat_map(|ancestor| of(ancestor, true)).collect();
+    let _ = write!(text, "\nOPTIONS:\n{}", flag_lines(listed_flags(tool, &[command], Some(&name(command)))));
+    let inherited = listed_flags(tool, ancestors, None);
     if !inherited.is_empty() {
-        let _ = write!(text, "\nGLOBAL OPTIONS:\n{}", flags(tool, inherited));
+        let _ = write!(text, "\nGLOBAL OPTIONS:\n{}", flag_lines(inherited));
+    }
+    if Compat::V3_6.applies() {
+        text = text.replace("\n\t", "\n  ");
     }
     align(&text) + "\n"
 }
 
-/// Renders the global flags for the `options` command.
-pub(crate) fn options(tool: Tool, root: &Command) -> String {
-    let global = root.get_arguments().filter(|arg| arg.get_long().is_some_and(|name| name != "help"));
-    let text = format!(
-        "The following options can be passed to any command:\n\n{}",
-        flags(tool, global.cloned().collect())
-    );
-    align(&text)
+/// Returns the flags that the help lists, in order. With the `name` of a command, these are its own flags and `--help`.
+/// Without a name, they are the flags that `commands` pass on to their subcommands.
+pub(super) fn listed_flags(tool: Tool, commands: &[&Command], name: Option<&str>) -> Vec<Arg> {
+    let is_listed = |flag: &&Arg| {
+        flag.get_long().is_some_and(|long| long != "help")
+            && (name.is_some() || flag.is_global_set())
+            && tool.lists(flag.get_display_order())
+            && !flag.is_hide_set()
+    };
+    let mut flags: Vec<_> =
+        commands.iter().flat_map(|command| command.get_arguments()).filter(is_listed).cloned().collect();
+    let help = Arg::new("help").short('h').long("help").num_args(0..=1).default_value("false");
+    flags.extend(name.map(|name| help.help(format!("help for {name}"))));
+    flags.sort_by_key(|flag| flag.get_long().map(str::to_owned));
+    flags
+}
+
+/// Returns the subcommands that the help lists, in order.
+pub(super) fn listed_commands(tool: Tool, command: &Command) -> Vec<&Command> {
+    let is_listed = |command: &&Command| !command.is_hide_set() && tool.lists(command.get_display_order());
+    let mut commands: Vec<_> = command.get_subcommands().filter(is_listed).collect();
+    commands.sort_by_key(|command| command.get_name());
+    commands
 }
 
 /// Returns the part of the usage line after the command's name.
-fn arguments(command: &Command) -> String {
+pub(super) fn arguments(command: &Command) -> String {
     let usage = command.clone().render_usage().to_string();
     // Without `override_usage`, clap generates a usage line that starts with the command's name.
     match usage.strip_prefix("Usage: ") {
@@ -79,15 +90,8 @@ fn has_subcommands(command: &Command) -> bool {
     command.get_subcommands().next().is_some()
 }
 
-fn is_shown(tool: Tool, order: usize) -> bool {
-    tool != Tool::Etcdctl || order < BEYOND_ETCDCTL
-}
-
 fn subcommands(tool: Tool, command: &Command, above: &str, text: &mut String) {
-    let mut list: Vec<&Command> =
-        command.get_subcommands().filter(|command| !command.is_hide_set()).collect();
-    list.sort_by_key(|command| command.get_name());
-    for command in list.into_iter().filter(|command| is_shown(tool, command.get_display_order())) {
+    for command in listed_commands(tool, command) {
         let name = format!("{above}{}", command.get_name());
         if has_subcommands(command) {
             subcommands(tool, command, &format!("{name} "), text);
@@ -97,17 +101,16 @@ fn subcommands(tool: Tool, command: &Command, above: &str, text: &mut String) {
     }
 }
 
-fn flags(tool: Tool, mut flags: Vec<Arg>) -> String {
-    flags.sort_by_key(|flag| flag.get_long().map(str::to_owned));
+/// Renders one line for each flag, with a tab before its description.
+pub(super) fn flag_lines(flags: Vec<Arg>) -> String {
     let mut text = String::new();
-    for flag in flags.iter().filter(|flag| is_shown(tool, flag.get_display_order()) && !flag.is_hide_set()) {
+    for flag in &flags {
         let _ = match flag.get_short() {
             Some(short) => write!(text, "  -{short}, --"),
             None => write!(text, "      --"),
         };
         let name = flag.get_long().unwrap_or_default();
-        let default: Vec<_> = flag.get_default_values().iter().map(|value| value.to_string_lossy()).collect();
-        let default = default.join(",");
+        let default = default_value(flag);
         let is_text = flag.get_value_parser().type_id() == ValueParser::string().type_id();
         let _ = match (is_switch(flag), is_text) {
             (true, _) => write!(text, "{name}[={default}]"),
@@ -118,6 +121,11 @@ fn flags(tool: Tool, mut flags: Vec<Arg>) -> String {
         let _ = writeln!(text, "\t{}", flag.get_help().cloned().unwrap_or_default());
     }
     text
+}
+
+/// Returns a flag's default as it would be written on the command line.
+pub(super) fn default_value(flag: &Arg) -> String {
+    flag.get_default_values().iter().map(|value| value.to_string_lossy()).collect::<Vec<_>>().join(",")
 }
 
 /// Returns whether a flag is a Boolean that needs no value.

@@ -4,56 +4,21 @@
 //! - Flags follow Go: a Boolean flag may have a value, and a value may start with a dash.
 //! - A command group without a subcommand prints its help and succeeds.
 //! - Help and error messages have their own wording and layout.
-//!
-//! [`Tool`] is the name under which the binary was invoked. As `etcdctl`, it hides Cairn's own commands and
-//! flags.
 
+mod cobra;
 mod columns;
 mod errors;
 mod help;
 
 use std::ffi::OsString;
 
+use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command, CommandFactory, FromArgMatches};
 
-pub(crate) use self::help::{options, render};
+use crate::compat::{Compat, Tool};
 use crate::environment::{self, Notes};
 use crate::error::{CtlError, EXIT_ERROR, Outcome};
 use crate::parse::boolean;
-
-/// The `display_order` that marks commands and flags that etcdctl 3.4 does not have.
-pub(crate) const BEYOND_ETCDCTL: usize = 2000;
-
-/// The name under which the binary was invoked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Tool {
-    /// `cairnctl`, or any unrecognized name.
-    Cairnctl,
-    /// `etcdctl`
-    Etcdctl,
-    /// `etcdutl`
-    Etcdutl,
-}
-
-impl Tool {
-    /// Returns the tool for the path in `argv[0]`.
-    pub(crate) fn called(path: &std::path::Path) -> Self {
-        match path.file_name().and_then(|name| name.to_str()) {
-            Some("etcdctl") => Self::Etcdctl,
-            Some("etcdutl") => Self::Etcdutl,
-            _ => Self::Cairnctl,
-        }
-    }
-
-    /// Returns the tool's name.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Cairnctl => "cairnctl",
-            Self::Etcdctl => "etcdctl",
-            Self::Etcdutl => "etcdutl",
-        }
-    }
-}
 
 /// The result of parsing a command line.
 pub(crate) enum Parsed {
@@ -106,12 +71,12 @@ pub(crate) fn parse(tool: Tool, command: &Command, words: &[OsString]) -> Outcom
         Ok(matches) => matches,
         Err(error) => {
             let path = locate(command, words).0;
-            let text = errors::explain(&error, &path, words);
-            // etcdctl prints the error both before and after the help.
-            eprintln!("Error: {text}");
-            crate::output::print(render(tool, &path).as_bytes())?;
-            eprintln!();
-            return Err(CtlError::new(EXIT_ERROR, text));
+            if error.kind() == ErrorKind::MissingRequiredArgument
+                && words.iter().any(|word| word == "-h" || word == "--help")
+            {
+                return Ok(Parsed::Text(render(tool, &path)));
+            }
+            return Err(misuse(tool, &path, errors::explain(&error, &path, words)));
         }
     };
     let mut path = vec![command];
@@ -131,7 +96,8 @@ pub(crate) fn parse(tool: Tool, command: &Command, words: &[OsString]) -> Outcom
         return Ok(Parsed::Text(render(tool, &path)));
     }
     let (flags, notes) = environment::flags(&path, &matches);
-    if flags.is_empty() {
+    // etcd's etcdutl reads no variables.
+    if flags.is_empty() || (tool == Tool::Etcdutl && Compat::V3_4.applies()) {
         return Ok(Parsed::Run(Box::new(matches), notes));
     }
     let (before, after) = words.split_at(locate(command, words).1);
@@ -140,6 +106,40 @@ pub(crate) fn parse(tool: Tool, command: &Command, words: &[OsString]) -> Outcom
     let matches =
         matches.map_err(|error| CtlError::new(EXIT_ERROR, errors::explain(&error, &path, words)))?;
     Ok(Parsed::Run(Box::new(matches), notes))
+}
+
+/// Prints a usage error and the help of the last command in `path`.
+pub(crate) fn misuse(tool: Tool, path: &[&Command], text: String) -> CtlError {
+    eprintln!("Error: {text}");
+    if uses_cobra(tool) {
+        eprint!("{}", cobra::usage(tool, path));
+    } else if let Err(error) = crate::output::print(render(tool, path).as_bytes()) {
+        return error;
+    }
+    eprintln!();
+    repeated(tool, text)
+}
+
+/// Returns a usage error that was already printed. etcdutl, and etcdctl before 3.6, print it again at the end.
+fn repeated(tool: Tool, text: String) -> CtlError {
+    let is_repeated = tool == Tool::Etcdutl || !Compat::V3_6.applies();
+    if is_repeated { CtlError::new(EXIT_ERROR, text) } else { CtlError::silent(EXIT_ERROR) }
+}
+
+fn uses_cobra(tool: Tool) -> bool {
+    if tool == Tool::Etcdutl { Compat::V3_5.applies() } else { Compat::V3_7.applies() }
+}
+
+fn render(tool: Tool, path: &[&Command]) -> String {
+    if uses_cobra(tool) { cobra::help(tool, path) } else { help::render(tool, path) }
+}
+
+/// Renders the global flags for the `options` command.
+pub(crate) fn options(tool: Tool, root: &Command) -> String {
+    let flags = help::listed_flags(tool, &[root], None);
+    let lines =
+        if uses_cobra(tool) { cobra::flag_lines(flags) } else { columns::align(&help::flag_lines(flags)) };
+    format!("The following options can be passed to any command:\n\n{lines}")
 }
 
 fn unknown(tool: Tool, root: &Command, name: &str) -> CtlError {
@@ -151,7 +151,7 @@ fn unknown(tool: Tool, root: &Command, name: &str) -> CtlError {
         text.extend(similar.iter().map(|name| format!("\t{name}\n")));
     }
     eprintln!("Error: {text}\nRun '{program} --help' for usage.");
-    CtlError::new(EXIT_ERROR, text)
+    repeated(tool, text)
 }
 
 /// Returns the output of `help` for these arguments.
@@ -160,13 +160,17 @@ pub(crate) fn topic(tool: Tool, command: &Command, words: &[OsString]) -> String
     if let Some(word) = words.get(rest).filter(|_| path.len() == 1) {
         // This is how Go prints a string slice with %#q.
         eprintln!("Unknown help topic [`{}`]", word.to_string_lossy());
+        if uses_cobra(tool) {
+            eprint!("{}", cobra::usage(tool, &path));
+            return String::new();
+        }
     }
     render(tool, &path)
 }
 
 /// Returns the commands that the arguments name, starting with the root, and the index after the last command
 /// name.
-fn locate<'c>(root: &'c Command, words: &[OsString]) -> (Vec<&'c Command>, usize) {
+pub(crate) fn locate<'c>(root: &'c Command, words: &[OsString]) -> (Vec<&'c Command>, usize) {
     let found = find(root, words);
     let rest = found.last().map_or(0, |(at, _)| at + 1);
     (std::iter::once(root).chain(found.into_iter().map(|(_, command)| command)).collect(), rest)
@@ -211,13 +215,14 @@ fn find<'c>(root: &'c Command, words: &[OsString]) -> Vec<(usize, &'c Command)> 
     found
 }
 
-/// Finds a subcommand by its name or by a unique prefix. Cairn's own commands never make a prefix ambiguous
-/// that etcdctl accepts.
+/// Finds a subcommand by its name or by a unique prefix. Commands that the selected release lacks never make a
+/// prefix ambiguous that it accepts.
 fn child<'c>(command: &'c Command, name: &str) -> Option<&'c Command> {
     let exact = command.get_subcommands().find(|command| command.get_name() == name);
     let unique = |beyond: bool| {
         let mut similar = command.get_subcommands().filter(|command| {
-            command.get_name().starts_with(name) && (beyond || command.get_display_order() < BEYOND_ETCDCTL)
+            command.get_name().starts_with(name)
+                && (beyond || Compat::current().has(command.get_display_order()))
         });
         similar.next().filter(|_| similar.next().is_none())
     };

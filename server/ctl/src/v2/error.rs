@@ -1,5 +1,8 @@
 //! The errors and exit codes of v2 commands, which match etcdctl's.
 
+use crate::compat::Compat;
+use crate::error::{CtlError, EXIT_BAD_ARGS};
+
 /// Invalid arguments, or a failure without a more specific code.
 pub(crate) const EXIT_ARGS: u8 = 1;
 /// No endpoint accepted a connection.
@@ -10,6 +13,11 @@ pub(crate) const EXIT_COMMAND: u8 = 3;
 pub(crate) const EXIT_SERVER: u8 = 4;
 /// Not all members are healthy.
 pub(crate) const EXIT_UNHEALTHY: u8 = 5;
+
+/// Returns the error for a missing argument.
+pub(crate) fn required(what: &str) -> CtlError {
+    CtlError::new(if Compat::V3_5.applies() { EXIT_BAD_ARGS } else { EXIT_ARGS }, format!(" {what} required"))
+}
 
 /// A failed v2 request.
 #[derive(Debug)]

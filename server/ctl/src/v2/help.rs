@@ -161,7 +161,7 @@ pub(super) fn general() -> String {
     format!(
         "NAME:\n   etcdctl - A simple command line client for etcd.\n\nUSAGE:\n   etcdctl [global options] command \
          [command options] [arguments...]\n\nVERSION:\n   {}\n\nCOMMANDS:\n{}\nGLOBAL OPTIONS:\n{}",
-        crate::ETCDCTL_VERSION,
+        crate::compat::Compat::current().version(),
         columns(&rows),
         columns(GLOBAL)
     )

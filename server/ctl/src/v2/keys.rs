@@ -6,7 +6,7 @@ use cairn_client::escape;
 use serde::{Deserialize, Serialize};
 
 use super::client::{Client, Request, Response, query};
-use super::error::{EXIT_ARGS, EXIT_SERVER, Failure};
+use super::error::{EXIT_ARGS, EXIT_SERVER, Failure, required};
 use super::flags::{Flag, Parsed, switch, value};
 use crate::error::{CtlError, Outcome};
 use crate::output::{print, print_line};
@@ -109,10 +109,6 @@ pub(super) fn path(key: &str, fields: &[(&str, String)]) -> String {
     format!("/v2/keys{slash}{}{mark}{query}", escape::path(key))
 }
 
-fn missing(what: &str) -> CtlError {
-    CtlError::new(EXIT_ARGS, format!(" {what} required"))
-}
-
 fn refused(failure: Failure) -> CtlError {
     CtlError::new(EXIT_SERVER, format!(" {failure}{}", failure.details()))
 }
@@ -161,7 +157,7 @@ fn reading(args: &Parsed) -> Vec<(&'static str, String)> {
 }
 
 async fn get(client: &Client, args: &Parsed, format: Format) -> Outcome {
-    let key = args.words.first().ok_or_else(|| missing("key"))?;
+    let key = args.words.first().ok_or_else(|| required("key"))?;
     let (event, index) = send(client, &Request::new("GET", path(key, &reading(args)))).await?;
     if event.node.dir {
         return Err(CtlError::plain(EXIT_ARGS, format!("{}: is a directory", event.node.key)));
@@ -198,7 +194,7 @@ fn names(directory: &Node, args: &Parsed, lines: &mut String) {
 }
 
 async fn remove(client: &Client, command: &str, args: &Parsed, format: Format) -> Outcome {
-    let key = args.words.first().ok_or_else(|| missing("key"))?;
+    let key = args.words.first().ok_or_else(|| required("key"))?;
     let mut fields = Vec::new();
     let index: u64 = args.number("with-index").map_err(super::bad_flag)?;
     if !args.text("with-value").is_empty() {
@@ -226,7 +222,7 @@ fn ttl(args: &Parsed, fields: &mut Vec<(&'static str, String)>) -> Outcome {
 }
 
 async fn directory(client: &Client, command: &str, args: &Parsed, format: Format) -> Outcome {
-    let key = args.words.first().ok_or_else(|| missing("key"))?;
+    let key = args.words.first().ok_or_else(|| required("key"))?;
     let mut fields = Vec::new();
     ttl(args, &mut fields)?;
     let mut conditions = vec![("dir", "true".to_owned())];
@@ -241,7 +237,7 @@ async fn directory(client: &Client, command: &str, args: &Parsed, format: Format
 
 /// Runs `mk`, `set` or `update`.
 async fn write(client: &Client, command: &str, args: &Parsed, format: Format) -> Outcome {
-    let key = args.words.first().ok_or_else(|| missing("key"))?;
+    let key = args.words.first().ok_or_else(|| required("key"))?;
     let mut fields = vec![("value", text(args)?)];
     ttl(args, &mut fields)?;
     let mut conditions = Vec::new();
@@ -272,6 +268,6 @@ fn text(args: &Parsed) -> Outcome<String> {
     let mut value = Vec::new();
     match std::io::stdin().read_to_end(&mut value) {
         Ok(read) if read > 0 => Ok(String::from_utf8_lossy(&value).into_owned()),
-        _ => Err(missing("value")),
+        _ => Err(required("value")),
     }
 }

@@ -1,6 +1,7 @@
 //! etcdctl's v2 command line (`ETCDCTL_API=2`), which uses HTTP.
 //!
-//! Without the variable, a command or flag that exists only in v2 also selects this mode, because documents
+//! Without the variable and without a compatibility mode, a command or flag that exists only in v2 also selects
+//! this mode, because documents
 //! for older etcd releases omit the variable. Messages and exit codes match etcdctl 3.4.
 //!
 //! Invariant: without the variable, a valid v3 command line is never treated as v2.
@@ -25,6 +26,7 @@ use self::error::{EXIT_ARGS, EXIT_COMMAND, EXIT_CONNECTION, EXIT_SERVER};
 use self::flags::{Flag, Parsed, switch, value};
 use self::keys::Format;
 use crate::args::Discovery;
+use crate::compat::Compat;
 use crate::error::{CtlError, Outcome};
 use crate::login::read_password;
 use crate::output::{print, print_line};
@@ -69,8 +71,10 @@ const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379,http://127.0.0.1:4001";
 /// `ETCDCTL_API` names an unknown version.
 pub(crate) fn is_selected(words: &[String], is_valid_v3: impl FnOnce() -> bool) -> Outcome<bool> {
     match std::env::var("ETCDCTL_API").as_deref() {
+        _ if Compat::V3_6.applies() => Ok(false),
         Ok("2") => Ok(true),
         Ok("3") => Ok(false),
+        Err(_) | Ok("") if Compat::V3_4.applies() => Ok(false),
         Err(_) | Ok("") => {
             let is_v2 = has_positional_peer_urls(words) || (has_v2_syntax(words) && !is_valid_v3());
             if is_v2 {
@@ -81,7 +85,10 @@ pub(crate) fn is_selected(words: &[String], is_valid_v3: impl FnOnce() -> bool) 
             }
             Ok(is_v2)
         }
-        Ok(other) => Err(CtlError::plain(EXIT_ARGS, format!("unsupported API version {other}"))),
+        Ok(other) => {
+            let colon = if Compat::V3_5.applies() { ":" } else { "" };
+            Err(CtlError::plain(EXIT_ARGS, format!("unsupported API version{colon} {other}")))
+        }
     }
 }
 
@@ -136,7 +143,7 @@ pub(crate) async fn run(words: &[String]) -> Outcome {
         global.default_from(name, variable);
     }
     if global.is_on("version") {
-        return print_line(&format!("etcdctl version: {}\nAPI version: 2", crate::ETCDCTL_VERSION));
+        return print_line(&format!("etcdctl version: {}\nAPI version: 2", Compat::current().version()));
     }
     let words = std::mem::take(&mut global.words);
     let Some((command, words)) = words.split_first() else { return print(help::general().as_bytes()) };

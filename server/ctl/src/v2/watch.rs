@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use super::client::{Client, Request, Response};
-use super::error::{EXIT_ARGS, EXIT_SERVER, Failure};
+use super::error::{EXIT_ARGS, EXIT_SERVER, Failure, required};
 use super::flags::{Flag, Parsed, switch, value};
 use super::keys::{Event, Format, path};
 use crate::error::{CtlError, Outcome};
@@ -55,7 +55,7 @@ impl Watcher<'_> {
 
 /// Runs `watch`.
 pub(super) async fn watch(client: &Client, args: &Parsed, format: Format) -> Outcome {
-    let key = args.words.first().ok_or_else(|| CtlError::new(EXIT_ARGS, " key required"))?;
+    let key = args.words.first().ok_or_else(|| required("key"))?;
     let recursive = args.is_on("recursive");
     let after = args.number("after-index").map_err(super::bad_flag)?;
     let mut watcher = Watcher { client, key, recursive, after };
@@ -77,7 +77,7 @@ pub(super) async fn watch(client: &Client, args: &Parsed, format: Format) -> Out
 /// Runs `exec-watch`, which starts a process for each event and passes the event in environment variables.
 pub(super) async fn exec_watch(client: &Client, args: &Parsed) -> Outcome {
     let [key, command, rest @ ..] = args.words.as_slice() else {
-        return Err(CtlError::new(EXIT_ARGS, " key and command to exec required"));
+        return Err(required("key and command to exec"));
     };
     // A `--` between the key and the command is not part of the command.
     let (command, rest) = match (command.as_str(), rest) {

@@ -68,14 +68,12 @@ pub(super) fn command(words: &[OsString]) -> Outcome<(&[OsString], &[OsString])>
 /// Builds the request for a range.
 ///
 /// # Errors
-/// There are too few or too many arguments.
+/// The key is missing, or a range end is combined with `--prefix`.
 pub(super) fn request(range: Vec<OsString>, flags: &Flags) -> Outcome<pb::WatchCreateRequest> {
     let mut range = range.into_iter().map(OsString::into_vec);
     let key = range.next().ok_or_else(|| CtlError::args(COUNT))?;
-    let end = range.next();
-    if range.next().is_some() {
-        return Err(CtlError::args(COUNT));
-    }
+    // With more than two arguments, etcdctl watches only the key.
+    let end = range.next().filter(|_| range.next().is_none());
     if flags.prefix && end.is_some() {
         return Err(CtlError::args("`range_end` and `--prefix` are mutually exclusive"));
     }

@@ -21,11 +21,11 @@ use self::arguments::Environment;
 pub(crate) use self::resuming::ResumingWatcher;
 use crate::args::Words;
 use crate::client::Client;
+use crate::compat::{Compat, SINCE_3_5};
 use crate::error::{CtlError, EXIT_ERROR, EXIT_INTERRUPTED, EXIT_INVALID_INPUT, Outcome};
 use crate::output::{self, Format, json, json::Object};
-use crate::parse::int64;
-use crate::usage::{self, BEYOND_ETCDCTL};
-use crate::words;
+use crate::parse::integer;
+use crate::{usage, words};
 
 /// The arguments of `watch`.
 #[derive(Debug, Args)]
@@ -46,13 +46,13 @@ struct Flags {
     #[arg(long)]
     prefix: bool,
     /// Revision to start watching
-    #[arg(long, default_value = "0", value_parser = int64)]
+    #[arg(long, default_value = "0", value_parser = integer)]
     rev: i64,
     /// get the previous key-value pair before the event happens
     #[arg(long)]
     prev_kv: bool,
     /// get periodic watch progress notification from server
-    #[arg(long, display_order = BEYOND_ETCDCTL)]
+    #[arg(long, display_order = SINCE_3_5)]
     progress_notify: bool,
 }
 
@@ -90,8 +90,10 @@ async fn interactive(client: &Client, environment: Environment) -> Outcome {
     let mut requesters = Vec::new();
     loop {
         let line = lines.next_line().await?;
-        let line =
-            line.ok_or_else(|| CtlError::new(EXIT_INVALID_INPUT, "Error reading watch request line: EOF"))?;
+        let error = if Compat::V3_5.applies() { "error" } else { "Error" };
+        let line = line.ok_or_else(|| {
+            CtlError::new(EXIT_INVALID_INPUT, format!("{error} reading watch request line: EOF"))
+        })?;
         let words = words::split(&line)?;
         match words.first().and_then(|word| word.to_str()) {
             None => eprintln!("Invalid command: {line} (watch and progress supported)"),
@@ -132,7 +134,13 @@ async fn interactive(client: &Client, environment: Environment) -> Outcome {
 /// Prints a watcher's events until the server cancels it.
 async fn follow(client: &Client, mut watcher: ResumingWatcher, run: &[OsString]) -> Outcome {
     loop {
-        let response = watcher.next().await?;
+        let response = match watcher.next().await {
+            Err(error) if Compat::V3_4.applies() => {
+                eprintln!("watch was canceled ({error})");
+                return Ok(());
+            }
+            response => response?,
+        };
         if response.canceled {
             let reason = match (response.compact_revision, response.cancel_reason.as_str()) {
                 (1.., _) => Error::Compacted.to_string(),
@@ -209,28 +217,43 @@ fn show(client: &Client, response: &pb::WatchResponse) -> Outcome {
                 }
                 object.end()
             });
+            let events =
+                if response.events.is_empty() && Compat::V3_7.applies() { "null".to_owned() } else { events };
             let line = Object::new()
                 .raw("Header", json::header_object(&response.header.unwrap_or_default()))
                 .raw("Events", events)
                 .raw("CompactRevision", response.compact_revision)
                 .raw("Canceled", response.canceled)
-                .raw("Created", false)
-                .end();
-            output::print_line(&line)
+                .raw("Created", false);
+            let line = if Compat::V3_7.applies() {
+                line.text("CancelReason", &response.cancel_reason)
+            } else {
+                line
+            };
+            output::print_line(&line.end())
         }
         Format::Fields => {
             let mut out = String::new();
-            output::push_header(&mut out, &response.header.unwrap_or_default());
+            output::push_header(&mut out, &response.header.unwrap_or_default(), client.global.hex);
             for event in &response.events {
                 let _ = writeln!(out, "\"Type\" : {}", event.r#type().as_str_name());
                 if let Some(kv) = &event.prev_kv {
-                    output::push_kv_fields(&mut out, "Prev", kv);
+                    output::push_kv_fields(&mut out, "Prev", kv, client.global.hex);
                 }
                 if let Some(kv) = &event.kv {
-                    output::push_kv_fields(&mut out, "", kv);
+                    output::push_kv_fields(&mut out, "", kv, client.global.hex);
                 }
             }
             output::print(out.as_bytes())
+        }
+        Format::Protobuf if Compat::V3_4.applies() => {
+            let response = pb::WatchResponse {
+                watch_id: 0,
+                created: false,
+                cancel_reason: String::new(),
+                ..response.clone()
+            };
+            output::print(&response.encode_to_vec())
         }
         Format::Protobuf => output::print(&response.encode_to_vec()),
         Format::Table => Err(client.format.unsupported()),

@@ -13,6 +13,7 @@ use cairn_client::pool::Connection;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::etcdserverpb::watch_request::RequestUnion;
 use cairn_core::error::Error;
+use prost::Message as _;
 use tokio::sync::mpsc::{Sender, channel};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
@@ -91,6 +92,7 @@ impl ResumingWatcher {
             }
             match received {
                 Ok(Some(response)) => {
+                    self.pool.limits().check_response(response.encoded_len())?;
                     let is_first = response.created && !response.canceled;
                     self.advance(&response);
                     if !is_first {

@@ -9,13 +9,18 @@
 //! - A [`script::Script`] is a list of `etcdctl` commands. [`transcript`] runs it against both servers and compares the
 //!   output, after [`normalise`] has masked the values that may differ.
 //! - [`side_by_side`] compares `cairnctl` with `etcdctl` against one server.
+//! - [`matrix`] selects the [`clients`] that `cairnctl` is compared with, and [`recording`] keeps their outputs.
 //! - [`certificates`], [`metrics`], [`ranges`] and [`websocket`] support the tests of those features.
 
+mod background;
 pub mod certificates;
+pub mod clients;
 pub mod ctl;
+pub mod matrix;
 pub mod metrics;
 pub mod normalise;
 pub mod ranges;
+pub mod recording;
 pub mod script;
 pub mod servers;
 pub mod side_by_side;

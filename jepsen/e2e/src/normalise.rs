@@ -28,7 +28,7 @@ static PATTERNS: LazyLock<Vec<(Regex, &'static str)>> = LazyLock::new(|| {
         ),
         // Raft terms and indexes in the JSON, fields, simple and table formats.
         (r#""(raft_term|raftTerm|raftIndex|raftAppliedIndex|dbSize|dbSizeInUse)":\d+"#, r#""$1":<n>"#),
-        (r#""(RaftTerm|RaftIndex|RaftAppliedIndex|DBSize)" : \d+"#, r#""$1" : <n>"#),
+        (r#""(RaftTerm|RaftIndex|RaftAppliedIndex|DBSize|DBSizeInUse)" : \d+"#, r#""$1" : <n>"#),
         (r"(true|false), (true|false), \d+, \d+, \d+, ", "$1, $2, <term>, <index>, <applied>, "),
         (
             r"\| +(true|false) \| +(true|false) \| +\d+ \| +\d+ \| +\d+ \|",
@@ -41,6 +41,8 @@ static PATTERNS: LazyLock<Vec<(Regex, &'static str)>> = LazyLock::new(|| {
         // Durations and sizes.
         (r"took = [0-9.]+(ns|\x{b5}s|ms|s)\b", "took = <duration>"),
         (r"\b\d+(\.\d+)?(ns|\x{b5}s|ms)\b", "<duration>"),
+        (r"(\. took )[0-9.]+s\b", "$1<duration>"),
+        (r"\b\d+%", "<percent>"),
         (r"remaining\(-?\d+s\)", "remaining(<n>s)"),
         (r"\b\d+(\.\d+)? (B|kB|MB|GB)\b", "<size>"),
         // Versions: three numbers that are not part of an IP address.
@@ -89,6 +91,17 @@ impl Names {
     /// Returns the normalised form of a command's output.
     pub fn apply(&mut self, output: &str) -> String {
         let mut output = output.to_owned();
+        // The patterns know the table frame of 3.4. A table with the frame of 3.7 gets a mark instead.
+        let is_boxed = output.starts_with('\u{250c}');
+        if is_boxed {
+            let frame = |character| match character {
+                '\u{2500}' => '-',
+                '\u{2502}' => '|',
+                '\u{250c}'..='\u{253c}' => '+',
+                other => other,
+            };
+            output = output.chars().map(frame).collect();
+        }
         for (text, name) in &self.texts {
             output = output.replace(text, name);
         }
@@ -137,7 +150,7 @@ impl Names {
                 output = pattern.replace_all(&output, *with).into_owned();
             }
         }
-        output
+        if is_boxed { format!("<box>\n{output}") } else { output }
     }
 }
 

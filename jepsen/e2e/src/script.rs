@@ -4,6 +4,7 @@
 //! which are filled in when the step runs:
 //!
 //! - `{EP0}`, `{PEER0}` and `{ID0}`: a member's client URL, peer URL and hexadecimal ID
+//! - `{ADDR0}`: a member's client address
 //! - `{EPS}`: all client URLs
 //! - `{SPARE}` and `{SPARE_EP}`: the peer and client URL of a member that may join later
 //! - `{PORT1}` to `{PORT4}`: ports that nothing listens on
@@ -22,6 +23,8 @@ pub struct Script {
     pub mirror: bool,
     /// Whether clients reach the first member through a gRPC proxy of the same implementation.
     pub proxied: bool,
+    /// The minor version of the oldest `etcdctl` that the script applies to.
+    pub since: u32,
     /// Additional flags for every member.
     pub flags: Vec<&'static str>,
     /// The steps, in order.
@@ -30,7 +33,7 @@ pub struct Script {
 
 /// Creates a script for a single-member cluster.
 pub fn script(name: &'static str, steps: Vec<Step>) -> Script {
-    Script { name, members: 1, mirror: false, proxied: false, flags: Vec::new(), steps }
+    Script { name, members: 1, mirror: false, proxied: false, since: 4, flags: Vec::new(), steps }
 }
 
 impl Script {
@@ -49,6 +52,12 @@ impl Script {
     /// Sends the commands through a gRPC proxy.
     pub fn proxied(mut self) -> Script {
         self.proxied = true;
+        self
+    }
+
+    /// Limits the script to the tools of etcd 3.`minor` and later.
+    pub fn since(mut self, minor: u32) -> Script {
+        self.since = minor;
         self
     }
 

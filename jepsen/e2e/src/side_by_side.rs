@@ -8,25 +8,21 @@
 //! is a temporary directory.
 
 use std::net::{SocketAddr, TcpListener};
-
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{LazyLock, Mutex};
 
-use cairn_harness::{Cluster, diff, programs};
-use regex::Regex;
+use cairn_harness::Cluster;
 use socket2::{Domain, Socket, Type};
 
-use crate::ctl::{Tool, cairnctl_as, run_with_input};
+use crate::background::Background;
+use crate::clients::Client;
+use crate::matrix::{self, Pair};
 use crate::normalise::Names;
-use crate::script::split;
+use crate::script::Ctl;
 use crate::servers::Side;
 
 /// The number of command lines that run concurrently.
 const THREADS: usize = 4;
-
-/// The timestamp at the start of Go's log lines.
-static TIME: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new(r"^\d+/\d+/\d+ [\d:.]+ |^\d{4}-\d\d-\d\d [\d:.]+ [A-Z] \| ").expect("valid"));
 
 /// A single-member Cairn cluster and two addresses without a server.
 #[derive(Debug)]
@@ -49,7 +45,7 @@ impl SideBySide {
         let mute = TcpListener::bind("127.0.0.1:0").expect("a loopback port");
         let clients = Self { cluster, _dead: socket, dead, mute };
         for line in setup {
-            let outcome = clients.run(&Tool::Etcdctl.binary(), line);
+            let outcome = clients.run(&Client::installed(), line);
             assert!(outcome.ends_with("exit 0\n"), "$ {line}\n{outcome}");
         }
         clients
@@ -65,66 +61,59 @@ impl SideBySide {
         self.cluster.directory()
     }
 
-    /// Runs each line with both clients, and panics if any output differs.
+    /// Runs each line with each pair of clients of the [`matrix`], and panics if any output differs.
     pub fn expect_same(&self, lines: &[&str]) {
-        let (next, different) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
-        let ours = cairnctl_as("etcdctl");
-        std::thread::scope(|scope| {
-            for _ in 0..THREADS {
-                scope.spawn(|| {
-                    while let Some(line) = lines.get(next.fetch_add(1, Ordering::Relaxed)) {
-                        let [theirs, ours] =
-                            [&Tool::Etcdctl.binary(), &ours].map(|client| self.run(client, line));
-                        if theirs != ours {
-                            let text = format!("$ {line}\n{}", diff(&theirs, &ours));
-                            different.lock().expect("the lock is not poisoned").push(text);
-                        }
-                    }
-                });
-            }
-        });
-        let different = different.into_inner().expect("all threads have ended");
+        let different: Vec<_> =
+            matrix::pairs().iter().flat_map(|pair| self.differences(pair, lines)).collect();
         assert!(
             different.is_empty(),
-            "{} of {} command lines differ (- etcdctl, + cairnctl):\n\n{}",
+            "{} command lines differ:\n\n{}",
             different.len(),
-            lines.len(),
             different.join("\n")
         );
     }
 
+    fn differences(&self, pair: &Pair, lines: &[&str]) -> Vec<String> {
+        // etcdctl 3.6 has no v2 commands, and some of those lines would change the state as v3 commands.
+        let lines: Vec<_> =
+            lines.iter().filter(|line| pair.theirs.minor < 6 || !line.contains("ETCDCTL_API=2")).collect();
+        let (next, different) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+        std::thread::scope(|scope| {
+            for _ in 0..THREADS {
+                scope.spawn(|| {
+                    while let Some(line) = lines.get(next.fetch_add(1, Ordering::Relaxed)) {
+                        let [theirs, ours] = [&pair.theirs, &pair.ours].map(|client| self.run(client, line));
+                        let text = pair
+                            .difference("", line, &theirs, &ours)
+                            .map(|text| format!("{}\n{text}", pair.describe()));
+                        different.lock().expect("the lock is not poisoned").extend(text);
+                    }
+                });
+            }
+        });
+        different.into_inner().expect("all threads have ended")
+    }
+
     /// Runs a line with one client, and returns its normalised output and exit code.
-    pub fn run(&self, client: &std::path::Path, line: &str) -> String {
+    pub fn run(&self, client: &Client, line: &str) -> String {
         let (line, input) = line.split_once(" <<< ").unwrap_or((line, ""));
         let endpoint = self.url().replace("http://", "");
         let directory = self.directory().display().to_string();
         let line = line.replace("{EP}", &endpoint).replace("{DEAD}", &self.dead.to_string());
         let mute = self.mute.local_addr().expect("a bound socket").to_string();
-        let mut words = split(&line.replace("{MUTE}", &mute).replace("{DIR}", &directory));
-        let mut command = programs::command(client);
-        let is_variable = |word: &String| word.starts_with("ETCDCTL_") && word.contains('=');
-        let variables: Vec<_> = words.iter().take_while(|word| is_variable(word)).cloned().collect();
-        words.drain(..variables.len());
-        for (name, value) in variables.iter().filter_map(|word| word.split_once('=')) {
-            command.env(name, value);
-        }
-        if !line.contains("--endpoints") && !line.contains("ETCDCTL_ENDPOINTS") {
-            let scheme = if line.contains("ETCDCTL_API=2") { "http://" } else { "" };
-            command.arg(format!("--endpoints={scheme}{endpoint}"));
-        }
-        command.args(words).current_dir(self.directory());
-        let output = run_with_input(&mut command, input);
+        let line = line.replace("{MUTE}", &mute).replace("{DIR}", &directory);
+        let mut command =
+            client.command(&line, &if line.contains("ETCDCTL_API=2") { self.url() } else { endpoint });
+        command.current_dir(self.directory());
+        let output =
+            Background::start(command, Ctl::default(), client.style.terminal).complete(input.as_bytes());
         let mut rendered = String::new();
-        for (stream, text) in [("out", output.stdout), ("err", output.stderr)] {
-            let text = Names::default().apply(&text);
-            // Ignore the client library's log, cairnctl's reason for a failed connection, and etcdctl's
-            // complaint that there is no terminal.
-            let ignored = ["{\"level\":", "cannot connect to ", "stty: "];
-            for line in text.lines().filter(|line| !ignored.iter().any(|prefix| line.starts_with(prefix))) {
-                rendered += &format!("{stream}| {}\n", TIME.replace(line, ""));
+        for (stream, bytes) in [("out", output.stdout), ("err", output.stderr)] {
+            for line in Names::default().apply(&String::from_utf8_lossy(&bytes)).lines() {
+                rendered += &format!("{stream}| {line}\n");
             }
         }
-        let code = output.code.map_or("by a signal".to_owned(), |code| code.to_string());
+        let code = output.status.code().map_or("by a signal".to_owned(), |code| code.to_string());
         rendered + &format!("exit {code}\n")
     }
 }

@@ -5,26 +5,17 @@
 //! diff of each step that differs. A wait that times out is recorded too.
 
 use std::collections::BTreeMap;
-use std::io::{Read, Write};
-use std::path::PathBuf;
-use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::{Arc, Mutex};
-use std::thread::JoinHandle;
-use std::time::Duration;
 
-use cairn_harness::{Cluster, Deadline, Ports, Signal, diff, programs, signal};
+use cairn_harness::{Cluster, Deadline, Ports, Signal, diff, signal};
 use regex::Regex;
 use serde_json::Value;
 
-use crate::ctl::{Tool, cairnctl_as};
+use crate::background::{AWAIT_TIMEOUT, Background, Output};
+use crate::clients::{Client, Style};
 use crate::normalise::{self, Names};
-use crate::script::{Ctl, Script, Step, Until, split};
+use crate::script::{Ctl, Script, Step, Until};
 use crate::servers::{Proxy, Side};
-
-/// How long one foreground command may run.
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(100);
-/// How long to wait for a background command's output, or for a repeated command's condition.
-const AWAIT_TIMEOUT: Duration = Duration::from_secs(15);
+use crate::{matrix, recording};
 
 /// One step's name and its normalised outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,8 +37,12 @@ pub struct Transcript {
 
 /// Runs the script against both servers, one after the other on the same ports. Panics if any step differs.
 ///
-/// If `CAIRN_TRANSCRIPT_PROXIED` is set, the commands go through each server's gRPC proxy.
+/// If `CAIRN_TRANSCRIPT_PROXIED` is set, the commands go through each server's gRPC proxy. If the
+/// [`matrix`] is selected, the clients are compared instead of the servers.
 pub fn compare(script: &Script) {
+    if matrix::is_selected() {
+        return compare_clients(script);
+    }
     if std::env::var_os("CAIRN_TRANSCRIPT_PROXIED").is_some() {
         return compare_concurrently(&proxied(script));
     }
@@ -82,24 +77,56 @@ pub fn compare_concurrently(script: &Script) {
     expect_equal(script, &etcd, &ours);
 }
 
-/// Runs the script against Cairn with `etcdctl` and then with `cairnctl`. The log lines of etcdctl's client
-/// library are ignored.
+/// Runs the script against Cairn with each reference client of the [`matrix`], and then with `cairnctl`.
 pub fn compare_clients(script: &Script) {
-    let ports = ports(script);
-    let [etcdctl, cairnctl] = [Tool::Etcdctl.binary(), cairnctl_as("etcdctl")].map(|client| {
-        let mut transcript = run_with_client(client, Side::Cairn, script, &ports, true);
-        for record in &mut transcript.records {
-            let logged = |line: &&str| line.starts_with("err| {\"level\":");
-            record.outcome = record
-                .outcome
-                .lines()
-                .filter(|line| !logged(line))
-                .map(|line| line.to_owned() + "\n")
-                .collect();
+    let (ports, mut report) = (ports(script), String::new());
+    for pair in matrix::pairs().iter().filter(|pair| pair.can_run(script)) {
+        let [theirs, ours] = [&pair.theirs, &pair.ours]
+            .map(|client| run_with_client(client.clone(), Side::Cairn, script, &ports, true));
+        let mut different: Vec<_> = (theirs.records.iter().zip(&ours.records))
+            .filter_map(|(theirs, ours)| {
+                pair.difference(script.name, &theirs.step, &theirs.outcome, &ours.outcome)
+            })
+            .collect();
+        if theirs.records.len() != ours.records.len() {
+            different.push("a wait timed out with one client".to_owned());
         }
-        transcript
-    });
-    expect_equal(script, &etcdctl, &cairnctl);
+        if !different.is_empty() {
+            report += &format!(
+                "script {:?} differs ({}):\n\n{}\n",
+                script.name,
+                pair.describe(),
+                different.join("\n")
+            );
+        }
+    }
+    assert!(report.is_empty(), "{report}");
+}
+
+/// Like [`compare_clients`], and also compares the 3.7 mode of `cairnctl` with the output that was recorded from 3.7.
+/// A script that etcdctl 3.4 cannot run is checked on a terminal, with its flags rearranged.
+pub fn compare_with_recording(script: &Script) {
+    compare_clients(script);
+    let style = if script.since > 4 { Style { api: false, ..Style::all()[1] } } else { Style::PLAIN };
+    let ours = Client::cairnctl(Some(7)).with(style);
+    let text = |client: &Client| -> String {
+        let transcript = run_with_client(client.with(style), Side::Cairn, script, &ports(script), false);
+        let step = |record: &Record| {
+            format!(
+                "$ {}\n{}",
+                record.step,
+                matrix::comparable(&ours, &record.outcome).replace("exit 0\n", "")
+            )
+        };
+        transcript.records.iter().map(step).collect()
+    };
+    let (recorded, found) = (recording::load(script.name, 7, text), text(&ours));
+    assert!(
+        recorded == found,
+        "script {:?} differs (- etcd 3.7, + cairnctl):\n{}",
+        script.name,
+        diff(&recorded, &found)
+    );
 }
 
 /// Panics with a diff of each step that differs.
@@ -131,10 +158,10 @@ pub fn ports(script: &Script) -> Vec<Ports> {
 /// Runs the script against one server. If `ids` is set, the raw member and cluster IDs are recorded as the
 /// first step.
 pub fn run_script(side: Side, script: &Script, ports: &[Ports], ids: bool) -> Transcript {
-    run_with_client(Tool::Etcdctl.binary(), side, script, ports, ids)
+    run_with_client(Client::installed().with(Style { api: true, ..Style::PLAIN }), side, script, ports, ids)
 }
 
-fn run_with_client(client: PathBuf, side: Side, script: &Script, ports: &[Ports], ids: bool) -> Transcript {
+fn run_with_client(client: Client, side: Side, script: &Script, ports: &[Ports], ids: bool) -> Transcript {
     let cluster = side.start_on(&ports[..script.members], &script.flags);
     let mirror = script.mirror.then(|| side.start_on(&ports[script.members + 1..script.members + 2], &[]));
     let mut runner = Runner {
@@ -162,7 +189,7 @@ fn run_with_client(client: PathBuf, side: Side, script: &Script, ports: &[Ports]
 }
 
 struct Runner {
-    client: PathBuf,
+    client: Client,
     cluster: Cluster,
     mirror: Option<Cluster>,
     spare: Ports,
@@ -181,7 +208,7 @@ impl Runner {
             let ports = self.cluster.members[member].ports;
             self.value(&format!("EP{member}"), ports.client_url());
             self.value(&format!("PEER{member}"), ports.peer_url());
-            self.names.text(&format!("127.0.0.1:{}", ports.client), &format!("ADDR{member}"));
+            self.value(&format!("ADDR{member}"), format!("127.0.0.1:{}", ports.client));
             endpoints.push(ports.client_url());
         }
         self.values.insert("EPS".to_owned(), endpoints.join(","));
@@ -229,8 +256,7 @@ impl Runner {
         match step {
             Step::Ctl(command) => self.ctl(command),
             Step::Spawn(name, command) => {
-                let child = self.command(&command.line).spawn().expect("etcdctl starts");
-                let mut background = Background::new(child, command.clone());
+                let mut background = self.start(command);
                 background.feed(&command.stdin);
                 self.background.insert(name.clone(), background);
             }
@@ -275,18 +301,10 @@ impl Runner {
         self.background.get_mut(name).unwrap_or_else(|| panic!("no background command {name:?}"))
     }
 
-    /// Returns the client command for `line` with its placeholders filled in. The endpoint defaults to
-    /// `{EP0}`.
-    fn command(&self, line: &str) -> Command {
-        let mut command = programs::command(&self.client);
-        command.env("ETCDCTL_API", "3");
-        let line = self.fill(line);
-        if !line.contains("--endpoints") {
-            command.arg(format!("--endpoints={}", self.values["EP0"]));
-        }
-        command.args(split(&line));
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        command
+    /// Starts a command with its placeholders filled in. The endpoint defaults to `{EP0}`.
+    fn start(&self, command: &Ctl) -> Background {
+        let program = self.client.command(&self.fill(&command.line), &self.values["EP0"]);
+        Background::start(program, command.clone(), self.client.style.terminal)
     }
 
     fn fill(&self, text: &str) -> String {
@@ -298,14 +316,7 @@ impl Runner {
     }
 
     fn run(&self, command: &Ctl) -> Output {
-        let child = self.command(&command.line).spawn().expect("etcdctl starts");
-        let mut background = Background::new(child, command.clone());
-        background.feed(self.fill_bytes(&command.stdin).as_slice());
-        background.stdin = None;
-        if Deadline::after(COMMAND_TIMEOUT).poll("the exit", || background.exit_status()).is_err() {
-            background.kill();
-        }
-        background.finish()
+        self.start(command).complete(&self.fill_bytes(&command.stdin))
     }
 
     fn fill_bytes(&self, stdin: &[u8]) -> Vec<u8> {
@@ -446,99 +457,4 @@ fn describe(command: &Ctl) -> String {
         length if length > SHOWN_MAX => format!("etcdctl {} <<< ({length} bytes)", command.line),
         _ => format!("etcdctl {} <<< {stdin:?}", command.line),
     }
-}
-
-struct Output {
-    stdout: Vec<u8>,
-    stderr: Vec<u8>,
-    status: ExitStatus,
-}
-
-/// A running client. Two threads collect its stdout and stderr.
-struct Background {
-    child: Child,
-    command: Ctl,
-    stdin: Option<std::process::ChildStdin>,
-    outputs: [Arc<Mutex<Vec<u8>>>; 2],
-    readers: Vec<JoinHandle<()>>,
-    sync_keys: Vec<String>,
-}
-
-impl Background {
-    fn new(mut child: Child, command: Ctl) -> Background {
-        let stdout = collect(child.stdout.take().expect("piped"));
-        let stderr = collect(child.stderr.take().expect("piped"));
-        let stdin = child.stdin.take();
-        Background {
-            child,
-            command,
-            stdin,
-            outputs: [stdout.0, stderr.0],
-            readers: vec![stdout.1, stderr.1],
-            sync_keys: Vec::new(),
-        }
-    }
-
-    fn feed(&mut self, bytes: &[u8]) {
-        if let Some(stdin) = &mut self.stdin {
-            // If the command exits before it has read everything, its output shows that.
-            let _ = stdin.write_all(bytes).and_then(|()| stdin.flush());
-        }
-    }
-
-    /// Returns stdout without the events caused by [`Step::Sync`].
-    fn stdout(&self) -> Vec<u8> {
-        let mut text = self.outputs[0].lock().expect("readers do not panic").clone();
-        for key in &self.sync_keys {
-            let event = format!("PUT\n{key}\nsync\n");
-            text = String::from_utf8_lossy(&text).replace(&event, "").into_bytes();
-        }
-        text
-    }
-
-    fn lines(&self) -> usize {
-        self.stdout().iter().filter(|byte| **byte == b'\n').count()
-    }
-
-    fn exit_status(&mut self) -> Option<ExitStatus> {
-        self.child.try_wait().expect("a child can be waited for")
-    }
-
-    fn wait_until(&mut self, holds: impl Fn(&mut Background) -> bool) -> bool {
-        Deadline::after(AWAIT_TIMEOUT).poll("the condition", || holds(self).then_some(())).is_ok()
-    }
-
-    fn kill(&mut self) {
-        // This fails only if the process has already exited.
-        let _ = self.child.kill();
-    }
-
-    fn finish(mut self) -> Output {
-        let status = self.child.wait().expect("a child can be waited for");
-        for reader in self.readers.drain(..) {
-            reader.join().expect("readers do not panic");
-        }
-        let stderr = self.outputs[1].lock().expect("readers do not panic").clone();
-        Output { stdout: self.stdout(), stderr, status }
-    }
-}
-
-impl Drop for Background {
-    fn drop(&mut self) {
-        self.kill();
-        // This fails only if the exit status was already collected.
-        let _ = self.child.wait();
-    }
-}
-
-fn collect(mut stream: impl Read + Send + 'static) -> (Arc<Mutex<Vec<u8>>>, JoinHandle<()>) {
-    let collected = Arc::new(Mutex::new(Vec::new()));
-    let shared = Arc::clone(&collected);
-    let reader = std::thread::spawn(move || {
-        let mut buffer = [0; 8192];
-        while let Ok(length @ 1..) = stream.read(&mut buffer) {
-            shared.lock().expect("the lock is not poisoned").extend_from_slice(&buffer[..length]);
-        }
-    });
-    (collected, reader)
 }

@@ -15,7 +15,7 @@ use crate::error::Context as _;
 use crate::{Error, Result};
 
 /// Prefixes of the variables that configure servers and clients. Child processes must not inherit them from the user.
-const CONFIGURATION_PREFIXES: [&str; 2] = ["ETCD", "CAIRN_"];
+const CONFIGURATION_PREFIXES: [&str; 3] = ["ETCD", "CAIRN_", "CAIRNCTL_"];
 
 /// Prefixes of the variables that cargo sets for the program it runs. Build scripts watch some of them, so a nested
 /// build that inherited them would recompile dependencies.
@@ -82,7 +82,7 @@ pub fn find(name: &str) -> Result<PathBuf> {
     found.ok_or_else(|| Error::new(format!("`{name}` is required, but it is not on the PATH")))
 }
 
-/// Creates a command that has no standard input and inherits no `ETCD*` or `CAIRN_*` variable.
+/// Creates a command that has no standard input and inherits no `ETCD*`, `CAIRN_*` or `CAIRNCTL_*` variable.
 pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     remove_variables(&mut command, &CONFIGURATION_PREFIXES);

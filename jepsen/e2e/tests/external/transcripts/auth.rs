@@ -1,7 +1,7 @@
 //! The auth, user and role commands, before and after authentication is enabled.
 
 use cairn_e2e::script::{Script, Step, all, await_exit, await_lines, ctl, script, spawn, stop};
-use cairn_e2e::transcript::{compare, compare_clients};
+use cairn_e2e::transcript::{compare, compare_clients, compare_with_recording};
 
 /// Valid and invalid uses of every auth, user and role command.
 fn commands() -> Vec<Step> {
@@ -200,12 +200,12 @@ fn auth_survives_a_crash() {
 
 #[test]
 fn cairnctl_auth_commands() {
-    compare_clients(&with_fast_hashing(script("cairnctl_auth_commands", commands())));
+    compare_with_recording(&with_fast_hashing(script("cairnctl_auth_commands", commands())));
 }
 
 #[test]
 fn cairnctl_auth_permissions() {
-    compare_clients(&with_fast_hashing(script("cairnctl_auth_permissions", permissions())));
+    compare_with_recording(&with_fast_hashing(script("cairnctl_auth_permissions", permissions())));
 }
 
 /// Unlike etcd, Cairn cancels a watcher when its user loses read permission.

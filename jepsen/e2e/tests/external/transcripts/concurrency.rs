@@ -24,7 +24,7 @@ fn lock() {
         ctl("get l/ --prefix --keys-only"),
         ctl("lease list"),
         // A holder that dies loses the lock when its lease expires.
-        spawn("dead", "lock l --ttl=2"),
+        spawn("dead", "lock l --ttl=2").replace("l/.*", "l/<lease>"),
         await_lines("dead", 1),
         stop("dead"),
         ctl("lock l echo next"),

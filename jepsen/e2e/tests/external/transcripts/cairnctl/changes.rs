@@ -2,7 +2,7 @@
 //! server.
 
 use cairn_e2e::script::{Step, Until, all, await_exit, await_lines, ctl, interrupt, script, spawn, stop};
-use cairn_e2e::transcript::compare_clients;
+use cairn_e2e::transcript::{compare_clients, compare_with_recording};
 
 #[test]
 fn keys() {
@@ -24,7 +24,7 @@ fn keys() {
         "compaction",
     ]));
     steps.extend([spawn("w", "watch b --rev=4"), await_lines("w", 3), stop("w")]);
-    compare_clients(&script("cairnctl_keys", steps));
+    compare_with_recording(&script("cairnctl_keys", steps));
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn lease() {
         ctl("lease revoke {S}"),
         await_exit("alive"),
     ]);
-    compare_clients(&script("cairnctl_lease", steps));
+    compare_with_recording(&script("cairnctl_lease", steps));
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn members() {
     steps.extend(all(&[
         "member add",
         "member add x",
-        "member add x {SPARE_EP}",
+        "ETCDCTL_API=3 member add x {SPARE_EP}",
         "member add x --peer-urls={PEER0}",
         "member remove",
         "member remove xyz",
@@ -120,7 +120,7 @@ fn members() {
         ctl("member remove {N}"),
         ctl("member remove {N}"),
     ]);
-    compare_clients(&script("cairnctl_members", steps));
+    compare_with_recording(&script("cairnctl_members", steps));
 }
 
 #[test]
@@ -152,7 +152,7 @@ fn maintenance() {
         "snapshot save {DIR}/s.db",
         "version",
     ]));
-    compare_clients(&script("cairnctl_maintenance", steps));
+    compare_with_recording(&script("cairnctl_maintenance", steps));
 }
 
 #[test]
@@ -163,7 +163,7 @@ fn move_leader() {
         ctl("move-leader {ID1} --endpoints={EPS}"),
         ctl("endpoint status --endpoints={EPS}").until(Until::Contains("true")),
     ];
-    compare_clients(&script("cairnctl_move_leader", steps).members(3));
+    compare_with_recording(&script("cairnctl_move_leader", steps).members(3));
 }
 
 #[test]
@@ -193,5 +193,5 @@ fn concurrency() {
         ctl("get e/ --prefix --keys-only"),
         stop("listener"),
     ];
-    compare_clients(&script("cairnctl_concurrency", steps));
+    compare_with_recording(&script("cairnctl_concurrency", steps));
 }

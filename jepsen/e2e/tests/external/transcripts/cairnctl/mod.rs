@@ -3,9 +3,11 @@
 //!
 //! `cairnctl` runs under the name `etcdctl` here, because its messages include the program name.
 
+mod behaviour;
 mod changes;
 mod failover;
-
+mod inventory;
 mod reading;
+mod releases;
 mod usage;
 mod v2;

@@ -1,6 +1,6 @@
 //! Read-only command lines in every output format, and command lines that are rejected.
 
-use cairn_e2e::ctl::Tool;
+use cairn_e2e::clients::Client;
 use cairn_e2e::side_by_side::SideBySide;
 
 /// Returns each line once for each output format.
@@ -146,7 +146,7 @@ fn users_and_roles() {
         "user add root:r",
         "put a 1",
     ];
-    let clients = SideBySide::start(&[], &setup);
+    let clients = SideBySide::start(&["--bcrypt-cost=4"], &setup);
     expect_same(&clients, &in_all_formats(&["role get r", "user get u", "role list", "user list"]));
     clients.expect_same(&[
         "user get --detail u",
@@ -168,7 +168,7 @@ fn users_and_roles() {
         "role revoke-permission",
         "auth enable x",
     ]);
-    let client = Tool::Etcdctl.binary();
+    let client = Client::installed();
     assert!(clients.run(&client, "auth enable").ends_with("exit 0\n"));
     clients.expect_same(&[
         "get a",

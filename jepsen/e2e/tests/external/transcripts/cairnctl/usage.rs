@@ -1,6 +1,6 @@
 //! Help texts, invalid flags, environment variables and connection failures.
 
-use cairn_e2e::ctl::{Tool, cairnctl_as};
+use cairn_e2e::clients::Client;
 use cairn_e2e::side_by_side::SideBySide;
 
 /// All `etcdctl` commands except `migrate`, which reads etcd's own files.
@@ -45,7 +45,7 @@ fn help_and_usage_errors() {
             .run(client, "help")
             .replace("out| \tmigrate\t\t\tMigrates keys in a v2 store to a mvcc store\n", "")
     };
-    assert_eq!(help(&cairnctl_as("etcdctl")), help(&Tool::Etcdctl.binary()));
+    assert_eq!(help(&Client::cairnctl(None)), help(&Client::installed()));
 }
 
 #[test]

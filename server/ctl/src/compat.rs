@@ -7,8 +7,6 @@ use std::path::Path;
 use std::sync::OnceLock;
 
 const VARIABLE: &str = "CAIRNCTL_COMPAT";
-/// The file beside the executable that selects the release for the names `etcdctl` and `etcdutl`.
-const FILE_NAME: &str = "cairnctl.compat";
 
 /// The `display_order` of commands and flags that etcd 3.5 added.
 pub(crate) const SINCE_3_5: usize = 1005;
@@ -21,7 +19,7 @@ pub(crate) const BEYOND_ETCDCTL: usize = 2000;
 
 static SELECTED: OnceLock<(Tool, Compat)> = OnceLock::new();
 
-/// The name under which the binary was invoked.
+/// The tool that the process acts as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tool {
     /// `cairnctl`, or any unrecognized name.
@@ -43,39 +41,27 @@ pub(crate) enum Compat {
     V3_7,
 }
 
-/// Selects the tool and the release for this process. `program` is `argv[0]`.
+/// Selects the tool and the release for this process. `CAIRNCTL_COMPAT` overrides `default`.
 ///
 /// # Errors
-/// The variable or the file names no known release, or the file cannot be read.
-pub(crate) fn select(program: &Path) -> Result<(), String> {
-    let tool = match program.file_name().and_then(|name| name.to_str()) {
-        Some("etcdctl") => Tool::Etcdctl,
-        Some("etcdutl") => Tool::Etcdutl,
-        _ => Tool::Cairnctl,
-    };
-    let compat = match std::env::var_os(VARIABLE).filter(|value| !value.is_empty()) {
-        Some(value) => Compat::named(&value.to_string_lossy(), VARIABLE),
-        None if tool == Tool::Cairnctl => Ok(Compat::Native),
-        None => from_file(),
-    };
-    SELECTED.get_or_init(|| (tool, compat.clone().unwrap_or(Compat::Native)));
+/// The variable names no known release.
+pub(crate) fn select(tool: Tool, default: Compat) -> Result<(), String> {
+    let variable = std::env::var_os(VARIABLE).filter(|value| !value.is_empty());
+    let compat = variable.map_or(Ok(default), |value| Compat::named(&value.to_string_lossy()));
+    SELECTED.get_or_init(|| (tool, compat.clone().unwrap_or(default)));
     compat.map(drop)
 }
 
-fn from_file() -> Result<Compat, String> {
-    // Without /proc, the executable's path is unknown, and the tool must still work.
-    let Ok(executable) = std::env::current_exe().and_then(std::fs::canonicalize) else {
-        return Ok(Compat::Native);
-    };
-    let path = executable.with_file_name(FILE_NAME);
-    match std::fs::read_to_string(&path) {
-        Ok(text) => Compat::named(text.trim(), &path.display().to_string()),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(Compat::Native),
-        Err(error) => Err(format!("cannot read {}: {error}", path.display())),
-    }
-}
-
 impl Tool {
+    /// Returns the tool that `argv[0]` names.
+    pub(crate) fn called(program: &Path) -> Self {
+        match program.file_name().and_then(|name| name.to_str()) {
+            Some("etcdctl") => Self::Etcdctl,
+            Some("etcdutl") => Self::Etcdutl,
+            _ => Self::Cairnctl,
+        }
+    }
+
     /// Returns the selected tool.
     pub(crate) fn current() -> Self {
         SELECTED.get().map_or(Self::Cairnctl, |(tool, _)| *tool)
@@ -112,11 +98,11 @@ impl Compat {
         Self::current() >= self
     }
 
-    fn named(name: &str, source: &str) -> Result<Self, String> {
+    fn named(name: &str) -> Result<Self, String> {
         let mut releases = [Self::V3_4, Self::V3_5, Self::V3_6, Self::V3_7].into_iter();
         releases
             .find(|release| release.api_version() == name)
-            .ok_or_else(|| format!("invalid value {name:?} in {source}: expected 3.4, 3.5, 3.6 or 3.7"))
+            .ok_or_else(|| format!("invalid value {name:?} in {VARIABLE}: expected 3.4, 3.5, 3.6 or 3.7"))
     }
 
     /// Returns whether the release has a command or flag with this `display_order`.

@@ -102,36 +102,31 @@ fn a_valid_v3_command_line_is_never_read_as_v2() {
 }
 
 #[test]
-fn the_variable_or_a_file_beside_the_executable_selects_the_release() {
-    let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
-    let (archive, links) = (directory.path().join("archive"), directory.path());
-    std::fs::create_dir(&archive).unwrap();
-    std::fs::hard_link(PROGRAM, archive.join("cairnctl")).unwrap();
-    for name in ["cairnctl", "etcdctl", "etcdutl"] {
-        std::os::unix::fs::symlink("archive/cairnctl", links.join(name)).unwrap();
+fn the_variable_overrides_the_default_release_of_each_program() {
+    let directory = tempfile::tempdir().unwrap();
+    let link = directory.path().join("etcdctl");
+    std::os::unix::fs::symlink(PROGRAM, &link).unwrap();
+    for (program, tool, default) in [
+        (Path::new(PROGRAM), "etcdctl", "3.4"),
+        (link.as_path(), "etcdctl", "3.4"),
+        (Path::new(env!("CARGO_BIN_EXE_cairn-etcdctl")), "etcdctl", "3.7"),
+        (Path::new(env!("CARGO_BIN_EXE_cairn-etcdutl")), "etcdutl", "3.7"),
+    ] {
+        let version = |variable: &str| {
+            let output =
+                Command::new(program).arg("version").env("CAIRNCTL_COMPAT", variable).output().unwrap();
+            (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+        };
+        for (variable, release) in [("", default), ("3.5", "3.5")] {
+            let (code, text) = version(variable);
+            assert!(
+                code == Some(0) && text.starts_with(&format!("{tool} version: {release}.")),
+                "{program:?}: {text}"
+            );
+        }
+        let error = "Error: invalid value \"3.8\" in CAIRNCTL_COMPAT: expected 3.4, 3.5, 3.6 or 3.7\n";
+        assert_eq!(version("3.8"), (Some(128), error.to_owned()));
     }
-    let version = |name: &str, variable: &str| {
-        let output =
-            Command::new(links.join(name)).arg("version").env("CAIRNCTL_COMPAT", variable).output().unwrap();
-        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        (output.status.code().unwrap(), text.lines().last().unwrap().to_owned())
-    };
-    let api = |release: &str| (0, format!("API version: {release}"));
-
-    std::fs::write(links.join("cairnctl.compat"), "3.6\n").unwrap();
-    assert_eq!(version("etcdctl", ""), api("3.4"), "a file beside the link does not count");
-    std::fs::write(archive.join("cairnctl.compat"), "3.7\n").unwrap();
-    assert_eq!(
-        ["cairnctl", "etcdctl", "etcdutl"].map(|name| version(name, "")),
-        ["3.4", "3.7", "3.7"].map(api)
-    );
-    assert_eq!(["cairnctl", "etcdctl"].map(|name| version(name, "3.5")), ["3.5", "3.5"].map(api));
-
-    let error = "Error: invalid value \"3.8\" in CAIRNCTL_COMPAT: expected 3.4, 3.5, 3.6 or 3.7";
-    assert_eq!(version("cairnctl", "3.8"), (128, error.to_owned()));
-    std::fs::write(archive.join("cairnctl.compat"), "latest").unwrap();
-    let (code, error) = version("etcdutl", "");
-    assert!(code == 128 && error.contains("archive/cairnctl.compat"), "{error}");
 }
 
 #[test]

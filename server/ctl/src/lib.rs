@@ -4,12 +4,12 @@
 //! on stderr and an exit code. Output, messages and exit codes match etcdctl. It keeps no state
 //! between runs.
 //!
-//! - [`compat`] says which of etcd's tools and which release the process imitates.
-//! - [`cli::Command`] lists the commands, and each command group has its own module.
-//! - [`args::Global`] holds the global flags, and [`usage`] makes clap parse and print like etcdctl.
-//! - [`Client`] gives a command its connections. Failover and retries come from [`cairn_client::Pool`].
-//! - [`CtlError`] carries the message and the exit code, and [`output`] has the output formats.
-//! - [`v2`] is the separate command line of `ETCDCTL_API=2`.
+//! - `compat` says which of etcd's tools and which release the process imitates.
+//! - `cli::Command` lists the commands, and each command group has its own module.
+//! - `args::Global` holds the global flags, and `usage` makes clap parse and print like etcdctl.
+//! - `Client` gives a command its connections. Failover and retries come from `cairn_client::Pool`.
+//! - `CtlError` carries the message and the exit code, and `output` has the output formats.
+//! - `v2` is the separate command line of `ETCDCTL_API=2`.
 
 mod alarm;
 mod args;
@@ -64,17 +64,31 @@ use crate::usage::Parsed;
 /// The default of etcd's client library for `--max-request-bytes`.
 const REQUEST_BYTES_MAX: i64 = 2 << 20;
 
-fn main() {
-    if let Err(error) = run() {
+/// Runs `cairnctl`. Invoked as `etcdctl` or `etcdutl`, it acts as that tool. It follows etcd 3.4 by default.
+pub fn cairnctl() {
+    let program = PathBuf::from(std::env::args_os().next().unwrap_or_default());
+    run_or_exit(Tool::called(&program), Compat::Native);
+}
+
+/// Runs `etcdctl` under any name. It follows etcd 3.7 by default.
+pub fn etcdctl() {
+    run_or_exit(Tool::Etcdctl, Compat::V3_7);
+}
+
+/// Runs `etcdutl` under any name. It follows etcd 3.7 by default.
+pub fn etcdutl() {
+    run_or_exit(Tool::Etcdutl, Compat::V3_7);
+}
+
+fn run_or_exit(tool: Tool, default: Compat) {
+    if let Err(error) = compat::select(tool, default).map_err(CtlError::args).and_then(|()| run()) {
         error.exit();
     }
 }
 
 fn run() -> Outcome {
-    let mut line = std::env::args_os();
-    compat::select(&PathBuf::from(line.next().unwrap_or_default())).map_err(CtlError::args)?;
     let tool = Tool::current();
-    let line: Vec<OsString> = line.collect();
+    let line: Vec<OsString> = std::env::args_os().skip(1).collect();
     if tool == Tool::Etcdutl {
         return utl::main(&line);
     }

@@ -1,0 +1,5 @@
+//! The `etcdctl` of the release archive.
+
+fn main() {
+    cairn_ctl::etcdctl();
+}

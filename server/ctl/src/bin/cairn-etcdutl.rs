@@ -1,0 +1,5 @@
+//! The `etcdutl` of the release archive.
+
+fn main() {
+    cairn_ctl::etcdutl();
+}

@@ -1,0 +1,5 @@
+//! Cairn's command-line client.
+
+fn main() {
+    cairn_ctl::cairnctl();
+}

@@ -98,6 +98,14 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has recovered from damage to its database."
           description: "Check the member's disk. A restart of the member ends this alert (docs/damage.md)."
+      - alert: CairnPeerLinkDown
+        expr: cairn_network_peer_relayed == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} reaches member {{ $labels.To }} only through another member."
+          description: "Check the routes, firewalls and peer certificates between the two members (docs/guarantees.md)."
       - alert: CairnCertificateExpires
         expr: cairn_tls_certificate_expiry_days < 14
         for: 1h

@@ -41,6 +41,11 @@ bugs! {
     CommitWithoutQuorum: "a leader commits entries as soon as its own log has them";
     ForgetVoteAnswer: "a vote response that waited for a sync is dropped";
     UnknownPeerUnanswered: "a member cannot respond to a leader that joined while the member was down";
+    RelayMissesOneWayLoss: "a member that still hears a peer does not look for another path to it";
+    RelayNeverEnds: "messages keep going through a relay after the direct link has healed";
+    RelayUnannounced: "relay messages are sent to a release that does not know them";
+    SnapshotNotRelayed: "snapshots use the direct link although it is down";
+    LostProposalWaits: "a proposal that was lost on the way to the leader waits for its timeout";
     SnapshotFailureIgnored: "a failed snapshot is never reported to Raft";
     SnapshotKeepsApplied: "after a snapshot the member continues from its old applied index (etcd PR 13933)";
     SnapshotForgetsLeases: "leases are not loaded from an installed snapshot";

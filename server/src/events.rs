@@ -33,6 +33,17 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
             "starting an automatic defragmentation"
         ),
         NodeEvent::SpaceRecovered => tracing::info!("every member is below the quota; disarming NOSPACE"),
+        NodeEvent::RelayStarted { peer, via } => tracing::warn!(
+            "local-member-id" = local,
+            "remote-peer-id" = hex(*peer),
+            "relay-member-id" = hex(*via),
+            "the direct link to the peer is down; started relaying through another member"
+        ),
+        NodeEvent::RelayEnded { peer } => tracing::info!(
+            "local-member-id" = local,
+            "remote-peer-id" = hex(*peer),
+            "stopped relaying; sending to the peer directly"
+        ),
         NodeEvent::Published { name, client_urls } => tracing::info!(
             "local-member-id" = local,
             "local-member-attributes" = format!("{{Name:{name} ClientURLs:[{}]}}", client_urls.join(" ")),

@@ -106,6 +106,7 @@ impl Member {
             undone_at: undo::undone_at(dir, cluster_id),
             ..PeerConfig::new(cluster_id, member_id)
         };
+        let (created_at, undone_at) = (peer_config.created_at, peer_config.undone_at);
         let transport = Transport::new(peer_config, receiver, runtime);
         transport.set_own_urls(config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect());
         for member in &initial_state.peers {
@@ -114,7 +115,7 @@ impl Member {
         let peers = Arc::new(Peers::new(transport, inbox.clone(), metrics.clone()));
 
         let started = Instant::now();
-        let node_config = node_config(config, &initial_state);
+        let node_config = node::Config { created_at, undone_at, ..node_config(config, &initial_state) };
         let node = Node::start(node_config, initial_state.recovered, initial_state.backend.clone(), Time(0))
             .map_err(|Fatal(what)| match initial_state.backend.damaged_head() {
                 Some(damage) => format!("{}: {damage}; {what}", dir.backend().display()),

@@ -114,6 +114,22 @@ function memberProblems(cluster) {
   return found;
 }
 
+/** One problem for each pair of members whose direct link is down, in one direction or in both. */
+function linkProblems(cluster) {
+  const named = (id) => name(cluster.members.find((member) => member.id === id) ?? { id });
+  const found = new Map();
+  for (const member of cluster.members) {
+    for (const [peer, via] of member.report?.relays ?? []) {
+      const [one, other] = [member.id, peer].map(named).sort();
+      found.set([member.id, peer].sort().join(), {
+        title: `The link between ${one} and ${other} is down`,
+        text: `${named(via)} relays their messages. Check the routes, firewalls and peer certificates between the two members.`,
+      });
+    }
+  }
+  return [...found.values()];
+}
+
 function databaseProblems(cluster) {
   return cluster.members.flatMap((member) => {
     const { dbSize, quota } = member.report ?? {};
@@ -159,6 +175,6 @@ export function problems(cluster, now) {
   const held = cluster.heldLeases > 0 && !cluster.migrating
     ? [{ title: "Leases copied by a migration do not expire", text: "Stop the old cluster, then run cairnctl migrate --to URL --source-stopped." }]
     : [];
-  const found = [...alarms, ...memberProblems(cluster), ...databaseProblems(cluster), ...expiring, ...backupProblems(cluster, now), ...migrating, ...held];
+  const found = [...alarms, ...memberProblems(cluster), ...linkProblems(cluster), ...databaseProblems(cluster), ...expiring, ...backupProblems(cluster, now), ...migrating, ...held];
   return found.sort((one, other) => Boolean(other.alarm) - Boolean(one.alarm));
 }

@@ -19,6 +19,19 @@ pub enum Point {
     MessageThrottled,
     MessageClogged,
     MessageCut,
+    RelayStarted,
+    SnapshotRelayed,
+    /// Counts runs, not scenarios.
+    AvailabilityChecked,
+    WriteInTime,
+    LeaseKept,
+    Chained,
+    QuorumLoss,
+    ConstrainedElection,
+    RandomLinks,
+    LeaderDiskHangs,
+    LeaderFrozen,
+    LeaderDeaf,
     ClockDrifts,
     PowerLost,
     WriteNotSynced,
@@ -41,7 +54,7 @@ pub enum Point {
 
 impl Point {
     /// All variants, in order.
-    pub const ALL: [Self; 25] = [
+    pub const ALL: [Self; 37] = [
         Self::MessageLost,
         Self::MessageDuplicated,
         Self::MessageReordered,
@@ -49,6 +62,18 @@ impl Point {
         Self::MessageThrottled,
         Self::MessageClogged,
         Self::MessageCut,
+        Self::RelayStarted,
+        Self::SnapshotRelayed,
+        Self::AvailabilityChecked,
+        Self::WriteInTime,
+        Self::LeaseKept,
+        Self::Chained,
+        Self::QuorumLoss,
+        Self::ConstrainedElection,
+        Self::RandomLinks,
+        Self::LeaderDiskHangs,
+        Self::LeaderFrozen,
+        Self::LeaderDeaf,
         Self::ClockDrifts,
         Self::PowerLost,
         Self::WriteNotSynced,

@@ -48,6 +48,10 @@ pub enum Rule {
     Repair,
     /// The cluster recovers after the faults end.
     Liveness,
+    /// A healthy majority that is connected within one hop keeps serving during faults.
+    Availability,
+    /// A member receives no message that its release does not know.
+    Compatibility,
     /// All members have the same hash at the end of a run.
     Convergence,
     /// The switch of a live migration is safe and completes.
@@ -79,6 +83,8 @@ impl Rule {
             Self::UnexpectedStop => "unexpected stop",
             Self::Repair => "repair",
             Self::Liveness => "liveness",
+            Self::Availability => "availability",
+            Self::Compatibility => "compatibility",
             Self::Convergence => "convergence",
             Self::Migration => "migration",
         }

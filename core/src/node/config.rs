@@ -139,6 +139,11 @@ pub struct Config {
     pub damage: Option<Damage>,
     /// The capabilities that this member uses. Tests use a subset to imitate an older release.
     pub capabilities: BTreeSet<Capability>,
+    /// When this member's data directory was created, in Unix milliseconds.
+    pub created_at: u64,
+    /// When an undo of a takeover last discarded this member's log, in Unix milliseconds, or 0. Relayed messages of a
+    /// peer with an older data directory are dropped.
+    pub undone_at: u64,
 }
 
 impl Config {
@@ -184,6 +189,8 @@ impl Config {
             features: BTreeSet::from(Feature::ALL),
             damage: None,
             capabilities: Capability::all(),
+            created_at: 0,
+            undone_at: 0,
         }
     }
 

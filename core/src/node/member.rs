@@ -105,24 +105,26 @@ impl Node {
     /// Applies the health rules of etcd 3.7. A member, even a learner, may be added only if the healthy voters
     /// would be a quorum with one more voter; a single voter may always add one. A connected voter may not be
     /// removed if fewer than a quorum of healthy voters would remain. A disconnected voter may always be
-    /// removed.
+    /// removed. A peer behind a relay counts as disconnected, because the change might remove the relay.
     ///
     /// Only the member that receives the request applies these rules, so they may differ between releases.
     fn endangers_quorum(&self, change: &MemberChange) -> bool {
         let own = self.config.member_id;
+        let is_direct = |id: MemberId| self.links.relay_to(id).is_none();
         let healthy = |id: &&MemberId| {
             **id == own
-                || self
-                    .connected
-                    .get(*id)
-                    .is_some_and(|since| self.now.since(*since) >= self.config.health_interval)
+                || is_direct(**id)
+                    && self
+                        .connected
+                        .get(*id)
+                        .is_some_and(|since| self.now.since(*since) >= self.config.health_interval)
         };
         let voters = self.voters();
         let present = voters.iter().filter(healthy).count();
         match change {
             MemberChange::Add(_) => voters.len() > 1 && present <= voters.len().div_ceil(2),
             MemberChange::Remove(id) => {
-                let is_connected_voter = voters.contains(id) && self.connected_to(*id);
+                let is_connected_voter = voters.contains(id) && self.connected_to(*id) && is_direct(*id);
                 is_connected_voter && present.saturating_sub(1) < 1 + (voters.len() - 1) / 2
             }
             MemberChange::Promote(_) | MemberChange::Update(..) => false,

@@ -17,6 +17,7 @@
 //! - `stall`: a leader with a slow or hung disk resigns.
 //! - `condition`, `auto_defrag`: followers' reports about their storage, and `--auto-defrag`.
 //! - `amnesia`: a member that lost its data directory does not vote.
+//! - `relay`, `link`: route messages around a broken link. `resend` repeats the requests that it lost.
 //! - `space`: full disks, and backpressure from slow flushes.
 //! - `timers`: ticks, deadlines, lease expiry, flushes and automatic compaction.
 //! - `snapshot`: catches a follower up with a snapshot.
@@ -47,6 +48,7 @@ mod hash;
 mod input;
 mod invariants;
 mod job;
+mod link;
 mod member;
 mod offline;
 mod output;
@@ -56,9 +58,11 @@ mod raft_log;
 mod raft_types;
 mod read;
 mod ready;
+mod relay;
 mod renewal;
 mod repair;
 mod request;
+mod resend;
 mod snapshot;
 mod space;
 mod stall;
@@ -94,6 +98,7 @@ pub use input::Input;
 pub use job::{Job, JobDone};
 pub use offline::{apply_offline, unapplied_log};
 pub use output::{NodeEvent, Output};
+pub use peer_message::required_capability;
 pub use read::ReadTask;
 pub use stall::Stall;
 pub use status::{Progress, Role, Status, Wakeup, WakeupReason};
@@ -176,6 +181,8 @@ pub struct Node {
     peers: BTreeMap<MemberId, Vec<String>>,
     /// The time since which each peer has been connected.
     connected: BTreeMap<MemberId, Time>,
+    links: relay::Links,
+    resend: resend::Resend,
     size: Size,
     flush: timers::FlushState,
     publish: member::Publish,
@@ -269,6 +276,8 @@ impl Node {
             capabilities: BTreeMap::new(),
             peers: BTreeMap::new(),
             connected: BTreeMap::new(),
+            links: relay::Links::default(),
+            resend: resend::Resend::default(),
             size,
             flush: timers::FlushState::default(),
             publish: member::Publish::default(),
@@ -324,14 +333,14 @@ impl Node {
             Input::WatchProgress { stream } => self.watch.request_progress(stream),
             Input::WatchCredit { stream, responses } => self.watch.credit(stream, responses),
             Input::WatchClose { stream } => self.watch.close(stream),
-            Input::Peer { from, message } => self.handle_peer(from, &message),
-            Input::PeerConnected { peer } => self.handle_peer_connected(peer),
+            Input::Peer { from, message } => self.handle_peer(from, None, &message),
+            Input::PeerConnected { peer } => self.handle_link_opened(peer),
             Input::PeerAnnounced { peer, features } => self.handle_announced(peer, features),
             Input::PeerCapabilities { peer, capabilities } => {
                 self.capabilities.insert(peer, capabilities);
             }
-            Input::PeerUnreachable { peer } => self.handle_peer_unreachable(peer),
-            Input::PeerLost { peer } => self.handle_peer_lost(peer),
+            Input::PeerUnreachable { peer } => self.handle_link_failed(peer),
+            Input::PeerLost { peer } => self.handle_link_lost(peer),
             Input::Removed => self.handle_removed(),
             Input::Appended { seq } => self.handle_appended(seq),
             Input::Flushed { size } => self.handle_flushed(size),
@@ -409,21 +418,19 @@ impl Node {
         }
     }
 
-    fn send(&mut self, to: MemberId, message: &PeerMessage) {
-        if to != self.config.member_id && to != 0 {
-            self.emit(Output::Send { to, message: message.encode() });
-        }
-    }
-
     fn is_leader(&self) -> bool {
         self.role == Role::Leader
     }
 
-    fn handle_peer(&mut self, from: MemberId, bytes: &[u8]) {
+    /// Handles a message that arrived directly, or through the relay `via`.
+    fn handle_peer(&mut self, from: MemberId, via: Option<MemberId>, bytes: &[u8]) {
         if self.state.cluster().is_removed(from) {
             return;
         }
         let Some(message) = PeerMessage::decode(bytes) else { return };
+        if !self.admit(from, via, &message) {
+            return;
+        }
         // After a send queue overflowed, only an incoming message shows that the peer is healthy again.
         self.handle_peer_connected(from);
         match message {
@@ -451,6 +458,10 @@ impl Node {
             PeerMessage::DefragTurn(report) => self.handle_defrag_turn(report),
             PeerMessage::RaftFromBlank(message) => self.step_from_blank(from, message),
             PeerMessage::AlreadyBootstrapped => self.handle_already_bootstrapped(from),
+            PeerMessage::Probe(probe) => self.handle_probe(from, via, &probe),
+            PeerMessage::Relay { to, message } => self.handle_relay(from, to, message),
+            PeerMessage::Relayed { from: sender, message } => self.handle_peer(sender, Some(from), &message),
+            PeerMessage::RelayLost { peer } => self.handle_relay_lost(from, peer),
         }
     }
 

@@ -115,6 +115,14 @@ pub enum Output {
         /// The peer.
         id: MemberId,
     },
+    /// Send snapshots and calls for a peer through another member, including transfers in progress. The node
+    /// routes its messages itself.
+    SetRelay {
+        /// The peer.
+        to: MemberId,
+        /// The relay, or `None` for the direct link.
+        via: Option<MemberId>,
+    },
     /// Users, tokens or permissions changed. This precedes the reply to the request that changed them.
     Auth(AuthUpdate),
     /// An event to log or to count in a metric.
@@ -154,6 +162,15 @@ pub enum NodeEvent {
     },
     /// Every member has room again, so this leader proposes to disarm the NOSPACE alarms.
     SpaceRecovered,
+    /// The peer does not receive this member's messages directly, so they go through `via`.
+    RelayStarted {
+        peer: MemberId,
+        via: MemberId,
+    },
+    /// Messages to the peer use the direct link again, because it works or because the relay does not.
+    RelayEnded {
+        peer: MemberId,
+    },
     /// This member's attributes are in the replicated state.
     Published {
         name: String,

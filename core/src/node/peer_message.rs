@@ -11,6 +11,7 @@ use super::condition::{Condition, ReportId};
 use super::raft_types::RaftMessage;
 use crate::api::{Request, ResponseBody};
 use crate::caller::Caller;
+use crate::capability::Capability;
 use crate::command::CommandId;
 use crate::error::Error;
 use crate::types::{Index, MemberId, Term};
@@ -91,6 +92,51 @@ pub(super) enum PeerMessage {
     RaftFromBlank(RaftMessage),
     /// The response to [`PeerMessage::RaftFromBlank`] if the sender knows that the member has run before.
     AlreadyBootstrapped,
+    /// Tests a path to the receiver, and reports on the paths from it.
+    Probe(Probe),
+    /// Asks the receiver to pass an encoded message on to `to`.
+    Relay { to: MemberId, message: Bytes },
+    /// An encoded message that the sender passes on for `from`.
+    Relayed { from: MemberId, message: Bytes },
+    /// The sender has lost all connections with `peer`, whose process has most likely exited.
+    RelayLost { peer: MemberId },
+}
+
+/// The paths on which the sender hears the receiver.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Probe {
+    pub(super) boot: u64,
+    /// Increases within a boot. The copies of a probe on different paths have the same number.
+    pub(super) number: u64,
+    /// The sender is trying all paths, and needs a probe in response.
+    pub(super) searching: bool,
+    pub(super) hears_directly: bool,
+    /// The relays, with the most recently used first.
+    pub(super) hears_through: Vec<MemberId>,
+    /// Set in a relayed probe.
+    pub(super) introduction: Option<Introduction>,
+}
+
+/// The announcements that the sender would make on a direct connection.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Introduction {
+    pub(super) features: String,
+    pub(super) capabilities: String,
+    pub(super) created_at: u64,
+    pub(super) undone_at: u64,
+}
+
+/// Returns the capability that the receiver of an encoded message must have announced.
+pub fn required_capability(message: &[u8]) -> Option<Capability> {
+    match PeerMessage::decode(message)? {
+        PeerMessage::Probe(_)
+        | PeerMessage::Relay { .. }
+        | PeerMessage::Relayed { .. }
+        | PeerMessage::RelayLost { .. } => Some(Capability::Relay),
+        PeerMessage::Condition(_) | PeerMessage::DefragTurn(_) => Some(Capability::Condition),
+        PeerMessage::RaftFromBlank(_) | PeerMessage::AlreadyBootstrapped => Some(Capability::Blank),
+        _ => None,
+    }
 }
 
 /// A member's response for one requested entry. There is no response for an entry that the member has

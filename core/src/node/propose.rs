@@ -6,6 +6,7 @@
 //!   leader.
 //! - A current leader may still append a duplicate of a message that it refused, so the command is resent to
 //!   that leader only.
+//! - A message that may have been lost is resent to the same leader, by `resend`.
 //! - After a leader change without a response, the outcome is unknown until this member applies an entry of a
 //!   later term. Terms never decrease along the log (Raft 5.4), so a command from an earlier term that is not
 //!   applied by then never will be. It is then proposed again.
@@ -14,6 +15,7 @@
 //! Invariant: no command is ever in the log twice.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
 
 use bytes::Bytes;
 
@@ -45,7 +47,7 @@ pub(super) struct ProposalRouter {
     /// Proposals that the presumed leader definitely refused. They wait for the next tick or the next leader,
     /// because an immediate retry would be refused again in a tight loop.
     refused: BTreeMap<u64, Proposal>,
-    /// Proposals sent to the leader, kept in case it refuses them.
+    /// Proposals sent to the leader, kept in case it refuses them or they are lost.
     sent: BTreeMap<u64, Proposal>,
     /// Proposals with an unknown outcome, because their leader was lost or could not append them, with that
     /// leader's term.
@@ -80,6 +82,12 @@ impl ProposalRouter {
         }
         self.waiting.remove(&id);
         self.refused.remove(&id);
+    }
+
+    /// Returns the range of request IDs that covers the proposals sent to the current leader.
+    pub(super) fn sent_ids(&self) -> Range<u64> {
+        let ends = self.sent.first_key_value().zip(self.sent.last_key_value());
+        ends.map_or(0..0, |((first, _), (last, _))| *first..*last + 1)
     }
 
     fn wait(&mut self, proposal: Proposal) {
@@ -337,6 +345,13 @@ impl Node {
         for proposal in refused {
             self.route(&proposal);
         }
+    }
+
+    /// Resends the first of these requests' proposals to the current leader. Returns its request ID and its size.
+    pub(super) fn resend_first(&mut self, ids: Range<u64>) -> Option<(u64, usize)> {
+        let proposal = self.routing.sent.range(ids).next()?.1.clone();
+        self.route(&proposal);
+        Some((proposal.id.seq, proposal.data.len()))
     }
 
     /// Handles a change of leader or term. The outcome of the proposals in flight in `term` is now unknown.

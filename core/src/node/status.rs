@@ -1,5 +1,7 @@
 //! A node's status as plain data.
 
+use std::collections::BTreeMap;
+
 use super::{AppliedOps, Node, Stall};
 use crate::api::{AlarmMember, Member, StatusResponse};
 use crate::error::Error;
@@ -94,6 +96,8 @@ pub struct Status {
     pub auth_revision: u64,
     pub members: Vec<Member>,
     pub removed_members: Vec<MemberId>,
+    /// Each peer that this member reaches only through another member, with that member.
+    pub relays: BTreeMap<MemberId, MemberId>,
     /// The number of Raft append messages since startup.
     pub appends_sent: u64,
     pub appends_received: u64,
@@ -166,6 +170,7 @@ impl Node {
             features: self.state.features().collect(),
             members: self.state.members(),
             removed_members: self.state.cluster().removed().collect(),
+            relays: self.links.relays(),
             appends_sent: self.appends.0,
             appends_received: self.appends.1,
         }

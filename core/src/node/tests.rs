@@ -36,6 +36,7 @@ mod hash;
 mod health;
 mod migration;
 mod propose;
+mod relay;
 mod removed;
 mod renewals;
 mod repair;

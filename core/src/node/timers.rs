@@ -229,6 +229,8 @@ impl Node {
             }
         }
         if due {
+            self.drive_links();
+            self.resend_overdue();
             self.retry_proposals();
             self.retry_forwarded();
             self.drive_leaving();

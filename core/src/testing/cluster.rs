@@ -38,6 +38,8 @@ pub fn membership(size: usize) -> Cluster {
 pub struct Faults {
     /// Messages and snapshots from or to these members are lost.
     pub isolated: BTreeSet<MemberId>,
+    /// Messages and snapshots on these links, each from a sender to a recipient, are lost.
+    pub cut: BTreeSet<(MemberId, MemberId)>,
     /// Every message is delivered twice.
     pub duplicate_messages: bool,
     /// Messages that match this predicate are lost.
@@ -233,7 +235,11 @@ impl<L: Log> TestCluster<L> {
     }
 
     fn send_snapshot(&mut self, from: MemberId, to: MemberId, view: u64, header: Bytes) {
-        let ok = self.faults.failed_snapshots == 0 && self.can_reach(from, to);
+        let has_path = match self.members[&from].node.status().relays.get(&to) {
+            Some(&via) => self.can_reach(from, via) && self.can_reach(via, to),
+            None => self.can_reach(from, to),
+        };
+        let ok = self.faults.failed_snapshots == 0 && has_path;
         self.faults.failed_snapshots = self.faults.failed_snapshots.saturating_sub(1);
         let sender = self.member(from);
         let snapshot = sender.node.take_view(view).expect("the node announced the view");
@@ -246,7 +252,9 @@ impl<L: Log> TestCluster<L> {
 
     fn can_reach(&self, from: MemberId, to: MemberId) -> bool {
         let isolated = &self.faults.isolated;
-        self.members.contains_key(&to) && !isolated.contains(&from) && !isolated.contains(&to)
+        let is_cut =
+            isolated.contains(&from) || isolated.contains(&to) || self.faults.cut.contains(&(from, to));
+        self.members.contains_key(&to) && !is_cut
     }
 
     /// Delivers the oldest message, or drops it if its recipient is unreachable. Returns `false` if no message

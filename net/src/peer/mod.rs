@@ -11,6 +11,7 @@
 mod connect;
 mod contact;
 mod queue;
+mod relay;
 mod route;
 mod server;
 mod snapshot;

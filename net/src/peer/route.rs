@@ -16,6 +16,8 @@ use super::{PeerConfig, PeerEvents, REMOVED_TEXT};
 const CLUSTER: &str = "x-etcd-cluster-id";
 const FROM: &str = "x-server-from";
 const TO: &str = "x-raft-to";
+/// The member that is asked to pass a snapshot or a call on to its recipient.
+const VIA: &str = "x-cairn-via";
 /// The sender's peer URLs. Optional; used by a receiver that does not know the sender yet.
 const PEER_URLS: &str = "x-peerurls";
 const PROTOCOL: &str = "x-cairn-peer-protocol";
@@ -50,6 +52,27 @@ pub(super) fn routed<T>(config: &PeerConfig, to: MemberId, body: T) -> Request<T
     request
 }
 
+/// Like [`routed`], for a request that is sent to the relay `via` if there is one.
+pub(super) fn routed_via<T>(config: &PeerConfig, to: MemberId, via: Option<MemberId>, body: T) -> Request<T> {
+    let mut request = routed(config, to, body);
+    if let Some(via) = via {
+        let value = MetadataValue::try_from(format!("{via:x}")).expect("digits are valid in metadata");
+        request.metadata_mut().insert(VIA, value);
+    }
+    request
+}
+
+/// Wraps `body` in the request that a relay passes on. It has the original route, and cannot be relayed again.
+pub(super) fn relayed<T>(original: &MetadataMap, body: T) -> Request<T> {
+    let mut request = Request::new(body);
+    for name in [CLUSTER, FROM, TO, PROTOCOL, CREATED_AT, UNDONE_AT] {
+        if let Some(value) = original.get(name) {
+            request.metadata_mut().insert(name, value.clone());
+        }
+    }
+    request
+}
+
 /// Adds the sender's peer URLs, if they are valid metadata.
 pub(super) fn add_urls<T>(request: &mut Request<T>, urls: &[String]) {
     if let Ok(value) = MetadataValue::try_from(urls.join(","))
@@ -68,19 +91,44 @@ pub(super) fn urls(metadata: &MetadataMap) -> Vec<String> {
     text.split(',').filter(is_complete).map(str::to_owned).collect()
 }
 
-/// Checks the route, and returns the sender.
+/// Checks the route of a request for this member, and returns the sender.
 pub(super) fn check(
     config: &PeerConfig,
     events: &dyn PeerEvents,
     metadata: &MetadataMap,
 ) -> Result<MemberId, Status> {
-    let field = |name: &str, radix| {
-        metadata
-            .get(name)
-            .and_then(|value| value.to_str().ok())
-            .and_then(|text| u64::from_str_radix(text, radix).ok())
-            .ok_or_else(|| Status::failed_precondition(format!("missing or malformed {name}")))
-    };
+    check_hop(config, events, metadata, TO)
+}
+
+/// If this member is asked to relay the request, checks the route up to here and returns the recipient.
+pub(super) fn check_relay(
+    config: &PeerConfig,
+    events: &dyn PeerEvents,
+    metadata: &MetadataMap,
+) -> Result<Option<MemberId>, Status> {
+    if !metadata.contains_key(VIA) {
+        return Ok(None);
+    }
+    check_hop(config, events, metadata, VIA)?;
+    number(metadata, TO, 16).map(Some)
+}
+
+fn number(metadata: &MetadataMap, name: &str, radix: u32) -> Result<u64, Status> {
+    metadata
+        .get(name)
+        .and_then(|value| value.to_str().ok())
+        .and_then(|text| u64::from_str_radix(text, radix).ok())
+        .ok_or_else(|| Status::failed_precondition(format!("missing or malformed {name}")))
+}
+
+/// Checks the route from the sender to this member, which the field `receiver` must name. Returns the sender.
+fn check_hop(
+    config: &PeerConfig,
+    events: &dyn PeerEvents,
+    metadata: &MetadataMap,
+    receiver: &str,
+) -> Result<MemberId, Status> {
+    let field = |name: &str, radix| number(metadata, name, radix);
     let protocol = field(PROTOCOL, 10)?;
     if protocol != PROTOCOL_VERSION {
         return Err(Status::failed_precondition(format!(
@@ -100,7 +148,7 @@ pub(super) fn check(
             config.cluster_id
         )));
     }
-    let (from, to) = (field(FROM, 16)?, field(TO, 16)?);
+    let (from, to) = (field(FROM, 16)?, field(receiver, 16)?);
     if to != config.member_id {
         // Start scripts discard this member's data when they find this line, so a removed sender must not
         // cause it.

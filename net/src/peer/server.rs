@@ -20,6 +20,7 @@ use super::proto::peer_server::{self, Peer};
 use super::proto::{
     CallRequest, CallResponse, MessageBatch, MessagesAck, SnapshotAck, SnapshotChunk, snapshot_chunk::Part,
 };
+use super::relay::{self, Directory};
 use super::{ENCODED_BYTES_MAX, PeerConfig, PeerEvents, SnapshotSink, route};
 
 /// The gRPC service to add to the peer listener's routes.
@@ -49,6 +50,7 @@ pub struct PeerService {
     slots: Arc<Mutex<BTreeMap<MemberId, Arc<Slot>>>>,
     contacts: Arc<Contacts>,
     introduce: UrlsCallback,
+    directory: Directory,
     stopped: watch::Receiver<bool>,
 }
 
@@ -64,9 +66,10 @@ impl PeerService {
         events: Arc<dyn PeerEvents>,
         contacts: Arc<Contacts>,
         introduce: UrlsCallback,
+        directory: Directory,
         stopped: watch::Receiver<bool>,
     ) -> Self {
-        Self { config, events, slots: Arc::default(), contacts, introduce, stopped }
+        Self { config, events, slots: Arc::default(), contacts, introduce, directory, stopped }
     }
 
     /// Returns the service with its size limits, ready for `Routes::add_service`.
@@ -227,6 +230,10 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<SnapshotChunk>>,
     ) -> Result<Response<Self::InstallSnapshotStream>, Status> {
+        if let Some(to) = route::check_relay(&self.config, &*self.events, request.metadata())? {
+            let acks = relay::snapshot(&self.config, &self.directory, to, request, self.stopped.clone());
+            return acks.await.map(Response::new);
+        }
         let from = route::check(&self.config, &*self.events, request.metadata())?;
         let (acks, acked) = mpsc::channel(4);
         let service = self.clone();
@@ -240,6 +247,9 @@ impl Peer for PeerService {
     }
 
     async fn call(&self, request: Request<CallRequest>) -> Result<Response<CallResponse>, Status> {
+        if let Some(to) = route::check_relay(&self.config, &*self.events, request.metadata())? {
+            return relay::call(&self.directory, to, request).await;
+        }
         let from = route::check(&self.config, &*self.events, request.metadata())?;
         let body = self.events.call(from, request.into_inner().body).await.map_err(Status::unknown)?;
         Ok(Response::new(CallResponse { body }))

@@ -6,18 +6,20 @@
 //!
 //! Invariant: `kept` contains the consecutive chunks just before `read`.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use cairn_core::types::MemberId;
 use tokio::sync::{mpsc, watch};
+use tokio::task::JoinHandle;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status, Streaming};
 
 use super::connect::{client, dial};
 use super::proto::{SnapshotAck, SnapshotChunk, SnapshotData, SnapshotEnd, snapshot_chunk::Part};
+use super::relay::Directory;
 use super::{CHUNK_BYTES_MAX, PeerConfig, REMOVED_TEXT, route};
 
 /// The maximum number of chunks in flight.
@@ -29,6 +31,8 @@ const ACK_TIMEOUT: Duration = Duration::from_secs(60);
 
 type Report = Box<dyn FnOnce(Result<(), String>) + Send>;
 type Chunks = Box<dyn Iterator<Item = Result<Bytes, String>> + Send>;
+/// A read of the source on the blocking pool. It returns the source with the chunk.
+type Read = JoinHandle<(Chunks, Option<Result<Bytes, String>>)>;
 
 /// Reports the outcome exactly once, even when the runtime drops the task.
 pub(super) struct OutcomeReporter(Option<Report>);
@@ -86,6 +90,8 @@ pub(super) struct Transfer {
     to: MemberId,
     header: Bytes,
     chunks: Option<Chunks>,
+    /// The read in progress. It outlives an attempt that is cancelled, or the source would seem to have ended.
+    reading: Option<Read>,
     /// The number of the next chunk to read from the source.
     read: u64,
     total_crc: crc32fast::Hasher,
@@ -101,6 +107,7 @@ impl Transfer {
             to,
             header,
             chunks: Some(chunks),
+            reading: None,
             read: 0,
             total_crc: crc32fast::Hasher::new(),
             kept: VecDeque::new(),
@@ -112,19 +119,28 @@ impl Transfer {
     pub(super) async fn run(
         mut self,
         mut urls: watch::Receiver<Vec<String>>,
+        mut relays: watch::Receiver<BTreeMap<MemberId, MemberId>>,
+        directory: Directory,
         mut stopped: watch::Receiver<bool>,
     ) -> Result<(), Failure> {
         let failure = |reason: &str| Failure::Final(reason.to_owned());
         let mut failed = 0;
         let mut rotation = 0;
+        let to = self.to;
         loop {
-            let targets = urls.borrow_and_update().clone();
+            let via = relays.borrow().get(&to).copied();
+            let targets = match via {
+                Some(via) => directory(via).map(|address| address.urls).unwrap_or_default(),
+                None => urls.borrow().clone(),
+            };
             let url =
                 targets.get(rotation % targets.len().max(1)).ok_or_else(|| failure("the peer has no URL"))?;
             let before = self.stored;
             let gone = async { while urls.changed().await.is_ok() {} };
+            let rerouted = async { relays.wait_for(|relays| relays.get(&to).copied() != via).await.is_ok() };
             let attempt = tokio::select! {
-                attempt = self.attempt(url) => attempt,
+                attempt = self.attempt(url, via) => attempt,
+                true = rerouted => Err(Failure::Retry("the path to the peer changed".to_owned())),
                 () = gone => return Err(failure("the peer was removed")),
                 _ = stopped.wait_for(|stopped| *stopped) => return Err(failure("the transport stopped")),
             };
@@ -149,12 +165,12 @@ impl Transfer {
         }
     }
 
-    async fn attempt(&mut self, url: &str) -> Result<(), Failure> {
+    async fn attempt(&mut self, url: &str, via: Option<MemberId>) -> Result<(), Failure> {
         let channel = dial(&self.config, url).await?;
         let (outbound, body) = mpsc::channel(1);
         let offer = SnapshotChunk { part: Some(Part::Offer(self.header.clone())) };
         outbound.send(offer).await.map_err(|_| Failure::Retry("the connection closed".to_owned()))?;
-        let request = route::routed(&self.config, self.to, ReceiverStream::new(body));
+        let request = route::routed_via(&self.config, self.to, via, ReceiverStream::new(body));
         let mut client = client(channel);
         let opened = tokio::time::timeout(ACK_TIMEOUT, client.install_snapshot(request)).await;
         let mut acks = opened.map_err(|_| timed_out())??.into_inner();
@@ -192,13 +208,17 @@ impl Transfer {
             return Ok(Some(data.clone()));
         }
         while self.read <= seq {
-            let Some(mut chunks) = self.chunks.take() else { return Ok(None) };
-            let (chunks, payload) = tokio::task::spawn_blocking(move || {
-                let payload = chunks.next();
-                (chunks, payload)
-            })
-            .await
-            .map_err(|_| Failure::Final("reading the snapshot failed".to_owned()))?;
+            if let Some(mut chunks) = self.chunks.take() {
+                self.reading = Some(tokio::task::spawn_blocking(move || {
+                    let payload = chunks.next();
+                    (chunks, payload)
+                }));
+            }
+            let Some(reading) = &mut self.reading else { return Ok(None) };
+            let read = reading.await;
+            self.reading = None;
+            let (chunks, payload) =
+                read.map_err(|_| Failure::Final("reading the snapshot failed".to_owned()))?;
             // An exhausted iterator is dropped rather than polled again.
             let Some(payload) = payload else { return Ok(None) };
             self.chunks = Some(chunks);

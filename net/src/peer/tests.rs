@@ -428,3 +428,66 @@ async fn a_snapshot_is_delivered_and_a_bad_source_is_reported() {
     a.transport.send_snapshot(9, Bytes::new(), Box::new(std::iter::empty()), unknown_peer);
     assert_eq!(outcome.recv().await.unwrap(), Err("member 9 is not a peer".to_owned()));
 }
+
+/// Returns a sender, a relay and a recipient. The sender's URL for the recipient accepts connections and stays silent.
+async fn behind_a_relay() -> ([Node; 3], impl Sized) {
+    let (mut a, mut b, c) = (node(1), node(2), node(3));
+    let ((to_b, url_b), (to_c, url_c)) = (b.serve(ANY), c.serve(ANY));
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    a.transport.set_peer(2, vec![url_b]);
+    a.transport.set_peer(3, vec![format!("http://{}", silent.local_addr().unwrap())]);
+    b.transport.set_peer(3, vec![url_c]);
+    a.until(|event| *event == Event::Connected(2)).await;
+    b.until(|event| *event == Event::Connected(3)).await;
+    ([a, b, c], (to_b, to_c, silent))
+}
+
+#[tokio::test]
+async fn a_relayed_call_is_checked_by_the_relay_and_by_its_recipient() {
+    let ([a, b, c], _listeners) = behind_a_relay().await;
+    let call = || a.transport.call(3, Bytes::from_static(b"?"), Duration::from_secs(20));
+    a.transport.set_relay(3, Some(2));
+    assert_eq!(&call().await.unwrap()[..], [1, b'?']);
+    for checker in [&b, &c] {
+        checker.member.removed.lock().unwrap().insert(1);
+        assert!(route::is_removed_error(&call().await.unwrap_err()));
+        checker.member.removed.lock().unwrap().clear();
+    }
+    b.transport.remove_peer(3);
+    assert_eq!(call().await.unwrap_err().message(), "the relay has no connection to member 3");
+}
+
+#[tokio::test]
+async fn a_snapshot_moves_to_a_new_path_in_the_middle_of_a_read() {
+    let ([a, b, mut c], _listeners) = behind_a_relay().await;
+    let (_to_c, url_c) = c.serve(ANY);
+    let chunks: Vec<Bytes> = (0..30u8).map(|number| vec![number; 1000].into()).collect();
+    // The source holds back one chunk until the path has changed.
+    let (reached, mut is_reached) = mpsc::unbounded_channel();
+    let (proceed, may_proceed) = std::sync::mpsc::channel::<()>();
+    let source = chunks.clone().into_iter().enumerate().map(move |(number, chunk)| {
+        if number == 20 {
+            reached.send(()).unwrap();
+            let _ = may_proceed.recv();
+        }
+        Ok(chunk)
+    });
+    let (done, outcome) = tokio::sync::oneshot::channel();
+    a.transport.send_snapshot(
+        3,
+        Bytes::new(),
+        Box::new(source),
+        Box::new(|result| done.send(result).unwrap()),
+    );
+    a.transport.set_relay(3, Some(2));
+    is_reached.recv().await.unwrap();
+    a.transport.set_peer(3, vec![url_c]);
+    a.transport.set_relay(3, None);
+    b.transport.stop();
+    tokio::task::yield_now().await;
+    drop(proceed);
+    assert_eq!(outcome.await.unwrap(), Ok(()));
+    assert_eq!(c.until(|event| matches!(event, Event::Snapshot(_))).await, Event::Snapshot(chunks));
+    assert_eq!(*c.member.offers.lock().unwrap(), 1, "the transfer was resumed");
+    assert_eq!(*b.member.offers.lock().unwrap(), 0);
+}

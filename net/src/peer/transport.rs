@@ -27,6 +27,7 @@ use super::connect::{client, dial};
 use super::contact::Contacts;
 use super::proto::{CallRequest, MessageBatch, MessagesAck};
 use super::queue::{Lane, PushOutcome};
+use super::relay::{Address, Directory};
 use super::server::PeerService;
 use super::{MESSAGE_BYTES_MAX, PeerConfig, PeerEvents, route, snapshot};
 
@@ -59,6 +60,9 @@ struct Shared {
     peers: Mutex<BTreeMap<MemberId, Arc<Peer>>>,
     /// This member's peer URLs.
     own_urls: Arc<RwLock<Vec<String>>>,
+    /// The relay of each peer that has one.
+    relays: watch::Sender<BTreeMap<MemberId, MemberId>>,
+    directory: Directory,
     contacts: Arc<Contacts>,
     stopped: watch::Sender<bool>,
     /// Shared by all listeners, so that a snapshot transfer can resume on any of them.
@@ -84,15 +88,23 @@ impl Transport {
                     Self { shared }.introduce(id, urls);
                 }
             });
+            let transport = shared.clone();
+            let directory: Directory = Arc::new(move |id| {
+                let peer = transport.upgrade()?.peers().get(&id).cloned()?;
+                let (urls, channel) = (peer.urls.borrow().clone(), peer.link().clone());
+                Some(Address { urls, channel })
+            });
             let service = PeerService::new(
                 config.clone(),
                 events.clone(),
                 contacts.clone(),
                 introduce,
+                directory.clone(),
                 stopped.subscribe(),
             );
             let (peers, own_urls) = (Mutex::default(), Arc::default());
-            Shared { config, events, runtime, peers, own_urls, contacts, stopped, service }
+            let relays = watch::Sender::new(BTreeMap::new());
+            Shared { config, events, runtime, peers, own_urls, relays, directory, contacts, stopped, service }
         });
         Self { shared }
     }
@@ -185,6 +197,15 @@ impl Transport {
         self.shared.peers().remove(&id);
     }
 
+    /// Sends snapshots and calls for `to` through the peer `via`, or directly again. A transfer in progress resumes
+    /// on the new path.
+    pub fn set_relay(&self, to: MemberId, via: Option<MemberId>) {
+        self.shared.relays.send_modify(|relays| {
+            relays.remove(&to);
+            relays.extend(via.map(|via| (to, via)));
+        });
+    }
+
     /// Queues a message. It is dropped if the peer is unknown or too slow.
     pub fn send(&self, to: MemberId, message: Bytes) {
         self.push(to, message, |peer| &peer.bulk);
@@ -225,9 +246,10 @@ impl Transport {
         };
         let transfer = snapshot::Transfer::new(self.shared.config.clone(), to, header, chunks);
         let (urls, stopped) = (peer.urls.subscribe(), self.shared.stopped.subscribe());
+        let (relays, directory) = (self.shared.relays.subscribe(), self.shared.directory.clone());
         let events = self.shared.events.clone();
         self.shared.runtime.spawn(async move {
-            let result = transfer.run(urls, stopped).await;
+            let result = transfer.run(urls, relays, directory, stopped).await;
             if matches!(result, Err(snapshot::Failure::Removed)) {
                 events.removed();
             }
@@ -241,10 +263,11 @@ impl Transport {
     /// The peer rejected the call, is not connected, or did not respond in time.
     pub fn call(&self, to: MemberId, body: Bytes, timeout: Duration) -> BoxFuture<'_, Result<Bytes, Status>> {
         Box::pin(async move {
-            let link = self.shared.peers().get(&to).and_then(|peer| peer.link().clone());
+            let via = self.shared.relays.borrow().get(&to).copied();
+            let link = self.shared.peers().get(&via.unwrap_or(to)).and_then(|peer| peer.link().clone());
             let channel =
                 link.ok_or_else(|| Status::unavailable(format!("no connection to member {to:x}")))?;
-            let request = route::routed(&self.shared.config, to, CallRequest { body });
+            let request = route::routed_via(&self.shared.config, to, via, CallRequest { body });
             let mut client = client(channel);
             let response = tokio::time::timeout(timeout, client.call(request)).await;
             let response =

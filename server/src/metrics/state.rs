@@ -74,6 +74,11 @@ fn encode_labelled(page: &mut Page, status: &Status) {
             1,
         );
     }
+    for peer in status.members.iter().filter(|member| member.id != status.member_id) {
+        let help = "Whether messages to the peer go through another member, because the direct link is down.";
+        let (to, relayed) = (format!("{:x}", peer.id), u64::from(status.relays.contains_key(&peer.id)));
+        page.sample("cairn_network_peer_relayed", Kind::Gauge, help, &[("To", to.as_str())], relayed);
+    }
 }
 
 fn encode_counts(page: &mut Page, status: &Status) {

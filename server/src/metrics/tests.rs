@@ -69,6 +69,7 @@ fn status() -> Status {
         removed_members: Vec::new(),
         appends_sent: 7,
         appends_received: 0,
+        relays: [(0xcd, 0xef)].into(),
     }
 }
 
@@ -271,6 +272,7 @@ fn the_node_status_is_exported() {
         "etcd_debugging_store_writes_total{action=\"set\"} 4",
         "etcd_debugging_server_alarms{server_id=\"cd\",alarm_type=\"NOSPACE\"} 1",
         "etcd_network_known_peers{Local=\"ab\",Remote=\"cd\"} 1",
+        "cairn_network_peer_relayed{To=\"cd\"} 1",
     ] {
         assert!(page.lines().any(|found| found == line), "{line} is not in\n{page}");
     }

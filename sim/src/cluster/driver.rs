@@ -29,6 +29,10 @@ impl Cluster {
         let delay = self.slowdowns.scheduling_delay(world, id);
         let Some(member) = self.members.get_mut(&id) else { return };
         let Some(process) = member.process.as_mut().filter(|process| process.boot == boot) else { return };
+        if let Input::PeerLost { peer } = input {
+            // The next connection repeats the announcement.
+            process.peers.announced.remove(&peer);
+        }
         process.event_loop.inbox.push_back(input);
         if !process.event_loop.scheduled && !member.paused {
             process.schedule(world, delay);
@@ -196,6 +200,10 @@ impl Cluster {
                 process.peers.removed.insert(peer);
                 process.peers.connected.remove(&peer);
             }
+            Output::SetRelay { to, via } => {
+                process.peers.relays.remove(&to);
+                process.peers.relays.extend(via.map(|via| (to, via)));
+            }
 
             // Only the checks use this output.
             Output::Auth(_) => {}
@@ -222,6 +230,7 @@ impl Cluster {
                 self.note_activity(world, id, Activity::ExpiringLease);
             }
             NodeEvent::BecameCandidate { .. } => self.note_activity(world, id, Activity::Campaigning),
+            NodeEvent::RelayStarted { .. } => world.coverage.hit(Point::RelayStarted),
             NodeEvent::AlarmRaised { .. } => self.note_activity(world, id, Activity::NoSpace),
             NodeEvent::AutoDefragStarted { .. } => {
                 world.coverage.hit(Point::AutoDefragmented);
@@ -317,5 +326,6 @@ fn trace_code(output: &Output) -> u64 {
         Output::Repair { .. } => 17,
         Output::StartJob { .. } => 18,
         Output::Auth(_) => 19,
+        Output::SetRelay { .. } => 30,
     }
 }

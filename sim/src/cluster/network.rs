@@ -87,7 +87,7 @@ impl Network {
     }
 
     /// Returns whether a link currently delivers messages.
-    pub(super) fn is_open(&self, link: Link) -> bool {
+    pub(crate) fn is_open(&self, link: Link) -> bool {
         self.faults_on(link).all(|(_, fault)| matches!(fault, LinkFault::Echo | LinkFault::Throttle(_)))
     }
 

@@ -76,6 +76,8 @@ pub(super) struct Peers {
     pub(super) connected: BTreeSet<MemberId>,
     /// The boot of each peer whose capabilities the node was last given.
     pub(super) announced: BTreeMap<MemberId, u64>,
+    /// The member through which snapshots go to each peer that has a relay.
+    pub(super) relays: BTreeMap<MemberId, MemberId>,
     /// The number of outgoing snapshot transfers.
     pub(super) snapshots_in_flight: u64,
 }

@@ -6,12 +6,13 @@
 use bytes::Bytes;
 use cairn_core::backend::Batch;
 use cairn_core::mvcc::StoreView;
-use cairn_core::node::Input;
+use cairn_core::node::{Input, required_capability};
 use cairn_core::planted::{self, Bug};
 use cairn_core::types::MemberId;
 
 use super::{Cluster, LinkFault};
 use crate::coverage::{Activity, Point};
+use crate::rule::Rule;
 use crate::time::MS;
 use crate::world::{Event, Tag, World};
 
@@ -78,10 +79,16 @@ impl Cluster {
             // Every message carries the sender's URLs.
             process.peers.known.insert(from);
         }
-        let boot = process.boot;
-        if let Some(announcement) = self.take_capabilities(from, to) {
-            self.feed(world, to, boot, announcement);
+        if process.capabilities.is_empty()
+            && let Some(capability) = required_capability(&message)
+        {
+            let problem = format!("{from:x} sent a message of {capability:?} to the older release {to:x}");
+            return world.fail(Rule::Compatibility.violated(problem));
         }
+        let boot = process.boot;
+        // Both ends of a connection announce their capabilities.
+        self.announce_capabilities(world, from, to);
+        self.announce_capabilities(world, to, from);
         self.feed(world, to, boot, Input::Peer { from, message });
     }
 
@@ -119,23 +126,24 @@ impl Cluster {
         }
     }
 
-    /// Returns the announcement of the capabilities of `from`, once for each pair of processes.
-    fn take_capabilities(&mut self, from: MemberId, to: MemberId) -> Option<Input> {
-        let boot = self.members.process(from)?.boot;
-        if self.members.process_mut(to)?.peers.announced.insert(from, boot) == Some(boot) {
-            return None;
+    /// Announces the capabilities of `from` to `to`, unless that process knows them.
+    fn announce_capabilities(&mut self, world: &mut World, from: MemberId, to: MemberId) {
+        let (Some(sender), Some(receiver)) = (self.members.process(from), self.members.process(to)) else {
+            return;
+        };
+        if receiver.peers.announced.get(&from) == Some(&sender.boot) {
+            return;
         }
-        let capabilities = self.members.process(from)?.capabilities.clone();
-        Some(Input::PeerCapabilities { peer: from, capabilities })
+        let (sender_boot, boot, capabilities) = (sender.boot, receiver.boot, sender.capabilities.clone());
+        if let Some(receiver) = self.members.process_mut(to) {
+            receiver.peers.announced.insert(from, sender_boot);
+        }
+        self.feed(world, to, boot, Input::PeerCapabilities { peer: from, capabilities });
     }
 
     /// Announces the features and the capabilities of `from` on its new connection to `to`.
     fn announce(&mut self, world: &mut World, from: MemberId, to: MemberId) {
-        if let Some(announcement) = self.take_capabilities(from, to)
-            && let Some(boot) = self.members.process(to).map(|receiver| receiver.boot)
-        {
-            self.feed(world, to, boot, announcement);
-        }
+        self.announce_capabilities(world, from, to);
         let (Some(sender), Some(receiver)) = (self.members.process(from), self.members.process(to)) else {
             return;
         };
@@ -155,8 +163,12 @@ impl Cluster {
         header: Bytes,
         view: &StoreView,
     ) {
-        let arrived =
-            self.network.is_open((from, to)) && !(world.faults_enabled && self.network.rng.chance(1, 10));
+        let via = self.members.process(from).and_then(|sender| sender.peers.relays.get(&to).copied());
+        let has_path = via.map_or(self.network.is_open((from, to)), |via| {
+            let runs = self.members.get(&via).is_some_and(|relay| relay.process.is_some() && !relay.paused);
+            runs && self.network.is_open((from, via)) && self.network.is_open((via, to))
+        });
+        let arrived = has_path && !(world.faults_enabled && self.network.rng.chance(1, 10));
         let Some(sender) = self.members.process_of_boot(from, boot) else { return };
         sender.peers.snapshots_in_flight -= 1;
         let mut ok = false;
@@ -173,6 +185,7 @@ impl Cluster {
                 Ok(incoming) => {
                     process.storage.incoming = Some(incoming);
                     ok = true;
+                    world.coverage.add(Point::SnapshotRelayed, u64::from(via.is_some()));
                     let boot = process.boot;
                     self.feed(world, to, boot, Input::SnapshotReceived { from, header });
                     self.note_activity(world, to, Activity::ReceivingSnapshot);

@@ -50,6 +50,7 @@ pub(crate) struct ObservedProcess {
     pub(crate) applied_range: (u64, u64),
     /// A snapshot is being installed, and `log` does not reflect it yet.
     pub(crate) installing: bool,
+    pub(crate) snapshots_installed: u64,
     pub(crate) auth_enabled: bool,
     auth_revision: u64,
     /// The applied index at which the state was last compared with the model.
@@ -174,6 +175,7 @@ impl Checks {
                 // entries.
                 observed.log.retain_range(*index + 1, observed.log.last());
                 observed.installing = false;
+                observed.snapshots_installed += 1;
             }
             Output::Auth(AuthUpdate::State { enabled, revision }) => {
                 (observed.auth_enabled, observed.auth_revision) = (*enabled, *revision);

@@ -38,6 +38,10 @@ impl Slowdowns {
         self.cpus.remove(&id);
     }
 
+    pub(crate) fn has_slow_disk(&self, id: MemberId) -> bool {
+        self.disks.contains_key(&id)
+    }
+
     /// Draws the duration of a job on a member's disk.
     pub(super) fn disk_delay(&self, world: &mut World, id: MemberId, latency: Latency) -> u64 {
         let drawn = latency.draw(&mut world.rng);

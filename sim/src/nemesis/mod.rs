@@ -8,6 +8,7 @@
 //! other seeds.
 
 pub(crate) mod damage;
+pub(crate) mod half_failures;
 mod late_proposals;
 mod links;
 mod processes;
@@ -237,6 +238,10 @@ pub(crate) fn end_faults(world: &mut World, cluster: &mut Cluster, model: &Model
     world.log(|| "the faults end".to_owned());
     cluster.network.heal_all(world);
     cluster.slowdowns = Slowdowns::default();
+    // The scheduled end of a fault must not end a fault of a later scenario.
+    world.queue.expedite(world.now, |event| {
+        matches!(event, Event::Fault(FaultEvent::Resume { .. } | FaultEvent::RestoreSpeed { .. }))
+    });
     world.options.disable_latency_outliers();
     // A job that started on a slow disk must not prolong the fault.
     world.queue.expedite(world.now + MS, |event| matches!(event, Event::JobDone { .. }));

@@ -1,6 +1,8 @@
 //! A simulation run: creates the parts, and dispatches events to them.
 
+mod availability;
 mod half_failures;
+mod liveness;
 mod recovery;
 mod report;
 #[cfg(test)]

@@ -8,7 +8,7 @@ use cairn_core::api::{AuthRequest, AuthResponse, Request, ResponseBody, V2Reques
 use cairn_core::node::Role;
 use cairn_core::types::MemberId;
 
-use super::{Simulation, half_failures};
+use super::{Simulation, half_failures, liveness};
 use crate::checks::convergence;
 use crate::checks::state::all_keys;
 use crate::cluster::{DiskSpeed, Member};
@@ -46,6 +46,11 @@ pub(super) fn run(sim: &mut Simulation) -> Result<Recovery, Violation> {
     wait_for_leader(sim)?;
     wait_for_catch_up(sim, &healthy)?;
     wait_for_convergence(sim, deadline)?;
+    // Clusters of five are rare, and have more kinds of partial partitions.
+    for number in 0..if sim.world.options.members > 3 { 3 } else { 1 } {
+        liveness::run(sim, number)?;
+        wait_for_convergence(sim, sim.world.now + CONVERGENCE_TIMEOUT)?;
+    }
     match sim.world.options.seed % SCENARIO_ONE_IN {
         _ if sim.world.options.faults == Weights::none() => {}
         12 => half_failures::slow_down_disks(sim)?,

@@ -12,7 +12,7 @@ use std::time::Instant;
 
 use cairn_checkers::history::NEVER;
 use cairn_checkers::page::{Kind, Mark, Page};
-use cairn_checkers::{Change, History, Operation, Verdicts, Violation, suite};
+use cairn_checkers::{Change, History, Operation, Verdict, Verdicts, Violation, suite};
 use cairn_harness::figures::Figures;
 use cairn_harness::{Error, Result};
 
@@ -223,23 +223,19 @@ pub fn figures(figures: Figures) {
     update(|_, recorded| recorded.figures.extend(figures));
 }
 
-/// Runs all checkers on the report's history, records their verdicts and returns them as figures.
+/// Runs all checkers on the report's history, and records and prints their verdicts.
 ///
 /// # Errors
 /// Returns the first violation, with its operations.
-pub fn check() -> Result<Figures> {
+pub fn check() -> Result<()> {
     current().with(|recorded| {
         let mut verdicts = Verdicts::default();
         let outcome = suite::check(&recorded.history, &mut verdicts);
-        let mut figures = Figures::default();
-        for verdict in &verdicts.0 {
-            figures.add(
-                &verdict.checker,
-                format!("holds for {} {}", verdict.checked.unwrap_or(0), verdict.what),
-            );
+        for Verdict { checker, checked, what, .. } in verdicts.0.iter().filter(|verdict| verdict.holds) {
+            println!("{checker:<44} holds for {} {what}", checked.unwrap_or(0));
         }
         recorded.verdicts.0.extend(verdicts.0);
-        let Err(violation) = outcome else { return Ok(figures) };
+        let Err(violation) = outcome else { return Ok(()) };
         let blamed =
             recorded.history.operations.iter().filter(|op| violation.operations.contains(&op.number));
         let error = blamed.take(20).fold(Error::new(&violation), Error::with);

@@ -38,7 +38,8 @@ impl CheckFile {
     pub fn run(history: History) -> Result<Figures> {
         let complete = history.changes.is_some();
         report::current().import(history);
-        let mut figures = report::check()?;
+        report::check()?;
+        let mut figures = Figures::default();
         if !complete {
             figures.add(
                 "not checked without `changes`",

@@ -19,6 +19,9 @@ use super::fuse::{self, Files, Request};
 /// How long a blocked sync takes if the disk is never repaired.
 pub(super) const FOREVER: Duration = Duration::MAX;
 
+/// The scheduling priority of a disk's threads.
+const NICENESS: i32 = -10;
+
 /// A mounted disk. Dropping it unmounts it.
 #[derive(Debug)]
 pub(super) struct Disk {
@@ -74,6 +77,9 @@ pub(super) fn open_device() -> Result<File> {
 
 /// Responds to the kernel's requests until the disk is unmounted.
 fn serve(device: &Arc<File>, mut files: Files, delay: &Weak<Delay>) {
+    // A disk does not wait for the CPU. On a busy host, each write would otherwise wait for this thread's turn.
+    // The disk also works if the priority is denied.
+    let _ = rustix::process::setpriority_process(Some(rustix::thread::gettid()), NICENESS);
     let mut buffer = vec![0; fuse::REQUEST_BYTES_MAX];
     while let Some(delay) = delay.upgrade() {
         let request = match (&**device).read(&mut buffer).map_err(|error| Errno::from_io_error(&error)) {

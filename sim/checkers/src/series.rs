@@ -7,7 +7,7 @@ use crate::history::{NEVER, Operation, Outcome};
 /// The largest number of intervals.
 const INTERVALS_MAX: u64 = 2_000;
 /// The shortest interval. A shorter one would often be empty under a light load.
-const INTERVAL_MIN: u64 = 200_000_000;
+const INTERVAL_MIN: u64 = 300_000_000;
 
 /// Consecutive intervals of equal length, starting at time zero.
 #[derive(Debug, Serialize)]
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn operations_count_where_they_end() {
-        let ops = [op(0, MS), op(0, 2 * MS), op(0, 9 * MS), op(250 * MS, NEVER), op(MS, 401 * MS)];
+        let ops = [op(0, MS), op(0, 2 * MS), op(0, 9 * MS), op(350 * MS, NEVER), op(201 * MS, 601 * MS)];
         let expected = [
             Interval { succeeded: 3, failed: 0, median: 2 * MS, longest: 9 * MS },
             Interval { failed: 1, ..Interval::default() },

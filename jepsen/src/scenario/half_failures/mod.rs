@@ -35,7 +35,7 @@ pub struct HalfFailures {
     #[arg(long, default_value = "10")]
     pub runs: NonZeroU32,
     /// Runs that proceed at the same time.
-    #[arg(long, default_value = "12")]
+    #[arg(long, default_value = "8")]
     pub jobs: NonZeroU16,
     /// Duration of a fault in seconds.
     #[arg(long, default_value = "12")]

@@ -62,16 +62,13 @@ async fn run(testbed: &mut Testbed, duration: Duration, seed: u64) -> Result<Fig
     let checked = async {
         survived?;
         workloads.settle(&testbed.endpoints()[0]).await?;
-        let verdicts = check(testbed.cluster()).await?;
-        workloads.check_progress().map(|()| verdicts)
+        check(testbed.cluster()).await?;
+        workloads.check_progress()
     };
     let checked = checked.await;
     figures.extend(workloads.figures());
     match checked {
-        Ok(verdicts) => {
-            figures.extend(verdicts);
-            Ok(figures)
-        }
+        Ok(()) => Ok(figures),
         Err(error) => {
             let error = error.with(&figures);
             report::figures(figures);
@@ -81,7 +78,7 @@ async fn run(testbed: &mut Testbed, duration: Duration, seed: u64) -> Result<Fig
 }
 
 /// Reads the changes from the newest member, and checks the history and each member's final state against them.
-async fn check(cluster: &Cluster) -> Result<Figures> {
+async fn check(cluster: &Cluster) -> Result<()> {
     let (last, _) = verify::wait_for_equal_data(cluster).await?;
     report::holds("equal data (HashKV)", cluster.members.len() as u64, "members");
     let clients: Vec<Client> = cluster.client_urls().iter().map(|url| Client::new(url, TIMEOUT)).collect();
@@ -90,7 +87,7 @@ async fn check(cluster: &Cluster) -> Result<Figures> {
         changes.map_err(|_| Error::new(format!("the changes up to revision {last} did not arrive")))??;
     let replay = Replay::new(&changes);
     report::changes(changes);
-    let figures = report::check()?;
+    report::check()?;
     let replay = replay.map_err(Error::new)?;
     for client in &clients {
         let request = pb::RangeRequest { revision: last, ..prefix_range(PREFIX) };
@@ -100,7 +97,7 @@ async fn check(cluster: &Cluster) -> Result<Figures> {
             .map_err(|violation| Error::new(format!("{}: {violation}", client.url)))?;
     }
     report::holds("the final state", clients.len() as u64, "members");
-    Ok(figures)
+    Ok(())
 }
 
 /// Returns the changes up to revision `last`.

@@ -19,13 +19,13 @@ pub mod escape;
 pub mod follow;
 mod forward;
 pub mod http1;
-pub mod name_servers;
 pub mod nesting;
 pub mod peers;
 pub mod pool;
 pub mod prefixed;
 pub mod proto;
 pub mod registry;
+mod resolver;
 pub mod srv;
 pub mod tls;
 

@@ -1,12 +1,9 @@
 //! DNS SRV lookups, which members, clients and proxies use to find a cluster.
 
 use futures::future::BoxFuture;
-use hickory_proto::rr::{Name, RData, RecordType};
+use hickory_resolver::proto::rr::{RData, RecordType};
 
-use crate::name_servers::NameServers;
-
-/// How many times the list of name servers is tried.
-const ATTEMPTS: usize = 2;
+use crate::resolver::Resolver;
 
 /// An SRV record.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -21,25 +18,16 @@ pub struct Record {
     pub port: u16,
 }
 
-/// Looks up `_SERVICE._tcp.DOMAIN` with the system's name servers.
+/// Looks up `_SERVICE._tcp.DOMAIN` by the system's resolver rules. A domain that ends with a dot is absolute.
 ///
 /// # Errors
 /// The lookup failed or found no records.
 pub fn lookup<'a>(service: &'a str, domain: &'a str) -> BoxFuture<'a, Result<Vec<Record>, String>> {
     Box::pin(async move {
-        let name = format!("_{service}._tcp.{}.", domain.trim_end_matches('.'));
-        let query_name = Name::from_ascii(&name).map_err(|error| format!("lookup {name}: {error}"))?;
-        let failed = |why: &str| format!("lookup {}: {why}", name.trim_end_matches('.'));
-        let servers = NameServers::of_this_machine();
-        let mut found = None;
-        for _ in 0..ATTEMPTS {
-            // A UDP packet may be lost.
-            found = servers.look_up(&query_name, RecordType::SRV).await;
-            if found.is_some() {
-                break;
-            }
-        }
-        let found = found.ok_or_else(|| failed("no name server responded"))?;
+        let name = format!("_{service}._tcp.{domain}");
+        let failed = |why: &str| format!("lookup {name}: {why}");
+        let mut resolver = Resolver::of_system().map_err(|why| failed(&why))?;
+        let found = resolver.look_up(&name, RecordType::SRV).await.map_err(|why| failed(&why))?;
         let mut records: Vec<Record> = found
             .iter()
             .filter_map(|record| match &record.data {
@@ -54,7 +42,7 @@ pub fn lookup<'a>(service: &'a str, domain: &'a str) -> BoxFuture<'a, Result<Vec
             .collect();
         // Name servers rotate the records, so sort them to give every host the same order.
         records.sort_by(|a, b| (a.priority, &a.target, a.port).cmp(&(b.priority, &b.target, b.port)));
-        if records.is_empty() { Err(failed("no such host")) } else { Ok(records) }
+        Ok(records)
     })
 }
 
@@ -66,8 +54,10 @@ pub async fn clients(domain: &str, name: &str) -> Result<Vec<(String, Record)>, 
     let suffix = if name.is_empty() { String::new() } else { format!("-{name}") };
     let mut found = Vec::new();
     let mut errors = Vec::new();
-    for (service, scheme) in [("etcd-client-ssl", "https"), ("etcd-client", "http")] {
-        match lookup(&format!("{service}{suffix}"), domain).await {
+    let [secure, plain] = ["etcd-client-ssl", "etcd-client"].map(|service| format!("{service}{suffix}"));
+    let (secure, plain) = tokio::join!(lookup(&secure, domain), lookup(&plain, domain));
+    for (records, scheme) in [(secure, "https"), (plain, "http")] {
+        match records {
             Ok(records) => found.extend(records.into_iter().map(|record| {
                 let url = format!("{scheme}://{}:{}", record.target, record.port);
                 (url, record)

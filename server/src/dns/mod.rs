@@ -6,6 +6,7 @@
 //! the cluster, and the last known records are served while the cluster is unavailable.
 
 mod answer;
+mod forwarder;
 mod options;
 mod server;
 mod service;
@@ -17,7 +18,6 @@ mod udp;
 use std::sync::Arc;
 
 use cairn_client::follow::Change;
-use cairn_client::name_servers::NameServers;
 use cairn_net::listener::BindError;
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::mpsc;
@@ -26,6 +26,7 @@ use tokio::task::JoinSet;
 pub(crate) use self::options::DnsOptions;
 
 use self::answer::Zones;
+use self::forwarder::Forwarder;
 use self::server::Sockets;
 use self::table::Table;
 
@@ -93,7 +94,7 @@ impl Dns {
                 table.change(change);
             }
         });
-        sockets.serve(Arc::new(zones), Arc::new(NameServers::new(options.forward)), &mut tasks)?;
+        sockets.serve(Arc::new(zones), Arc::new(Forwarder::new(options.forward)), &mut tasks)?;
         Ok(Serving { _tasks: tasks, _threads: threads })
     }
 }

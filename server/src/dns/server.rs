@@ -9,7 +9,6 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_client::name_servers::NameServers;
 use cairn_net::fair::Source;
 use cairn_net::listener::{BindError, Slot, Slots};
 use hickory_proto::op::{Edns, Message, MessageType, Metadata, OpCode, ResponseCode};
@@ -21,6 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::answer::{Answer, Item, Zones};
+use super::forwarder::Forwarder;
 use super::options::Transport;
 use super::udp;
 
@@ -48,7 +48,7 @@ pub(super) struct Sockets {
 #[derive(Debug)]
 struct Server {
     zones: Arc<Zones>,
-    forwarder: Arc<NameServers>,
+    forwarder: Arc<Forwarder>,
     forwarded: Arc<Semaphore>,
 }
 
@@ -88,7 +88,7 @@ impl Sockets {
     pub(super) fn serve(
         self,
         zones: Arc<Zones>,
-        forwarder: Arc<NameServers>,
+        forwarder: Arc<Forwarder>,
         tasks: &mut JoinSet<()>,
     ) -> Result<(), String> {
         let forwarded = Arc::new(Semaphore::new(FORWARDED_MAX));

@@ -2,11 +2,11 @@
 
 use std::net::IpAddr;
 
-use hickory_proto::rr::{Name, RData, RecordType};
+use hickory_resolver::proto::rr::{Name, RData, RecordType};
 
 use super::certificate::Certificate;
 use super::reject::{Fault, wrong_host};
-use crate::name_servers::NameServers;
+use crate::resolver::Resolver;
 
 /// Checks that the certificate lists the address, or that one of its DNS names matches by forward or reverse lookup. A
 /// certificate without addresses and names is valid for any address.
@@ -56,7 +56,10 @@ pub(super) async fn names_of(address: IpAddr) -> Vec<String> {
     }
     // The C library may have further sources of names.
     let first = tokio::task::spawn_blocking(move || dns_lookup::lookup_addr(&address).ok());
-    let records = NameServers::of_this_machine().look_up(&Name::from(address), RecordType::PTR).await;
+    let records = match Resolver::of_system() {
+        Ok(mut resolver) => resolver.look_up(&Name::from(address).to_ascii(), RecordType::PTR).await.ok(),
+        Err(_) => None,
+    };
     let names = records.into_iter().flatten().filter_map(|record| match record.data {
         RData::PTR(name) => Some(name.0.to_ascii()),
         _ => None,

@@ -21,5 +21,7 @@ done
 for n in 0 1 2; do eventually healthy "infra$n.example.com:2379"; done
 [ "$(etcdctl --discovery-srv example.com member list | grep -c ', started, infra')" = 3 ]
 
-start gateway etcd gateway start --discovery-srv=example.com --insecure-discovery --listen-addr=127.0.0.1:23790
+# The search list completes the domain.
+printf 'nameserver 127.0.0.1\nsearch com\noptions ndots:5\n' >resolv.conf
+start gateway etcd gateway start --discovery-srv=example --insecure-discovery --listen-addr=127.0.0.1:23790
 eventually etcdctl --endpoints=127.0.0.1:23790 put foo bar

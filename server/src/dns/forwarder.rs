@@ -1,9 +1,9 @@
-//! A DNS stub resolver without a cache. It forwards other clients' queries and looks up records.
+//! Passes queries for other domains to the name servers of `--dns-forward`, without a cache.
 //!
 //! Queries and responses are forwarded unchanged, so every record type and option works.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use futures::future::BoxFuture;
@@ -18,30 +18,23 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A list of name servers, which are tried in order until one responds.
 #[derive(Debug)]
-pub struct NameServers {
+pub(super) struct Forwarder {
     servers: Vec<SocketAddr>,
 }
 
-impl NameServers {
-    /// Creates a resolver for these addresses.
-    pub fn new(servers: Vec<SocketAddr>) -> Self {
+impl Forwarder {
+    /// Creates a forwarder for these addresses.
+    pub(super) fn new(servers: Vec<SocketAddr>) -> Self {
         Self { servers }
     }
 
-    /// Uses the servers in `/etc/resolv.conf`. Like other resolvers, falls back to localhost if the file
-    /// lists none.
-    pub fn of_this_machine() -> Self {
-        let text = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
-        Self::new(configured(&text))
-    }
-
     /// Returns whether the list is empty.
-    pub fn is_empty(&self) -> bool {
+    pub(super) fn is_empty(&self) -> bool {
         self.servers.is_empty()
     }
 
     /// Forwards a query in wire format. Returns `None` if no server responds.
-    pub fn pass<'a>(&'a self, query: &'a [u8], over_tcp: bool) -> BoxFuture<'a, Option<Vec<u8>>> {
+    pub(super) fn pass<'a>(&'a self, query: &'a [u8], over_tcp: bool) -> BoxFuture<'a, Option<Vec<u8>>> {
         Box::pin(async move {
             for server in &self.servers {
                 let response = async {
@@ -58,7 +51,7 @@ impl NameServers {
     }
 
     /// Looks up the records of a name. Returns `None` if no server sends a valid response.
-    pub async fn look_up(&self, name: &Name, kind: RecordType) -> Option<Vec<Record>> {
+    pub(super) async fn look_up(&self, name: &Name, kind: RecordType) -> Option<Vec<Record>> {
         let mut query = Message::query();
         query.metadata.recursion_desired = true;
         query.add_query(Query::query(name.clone(), kind));
@@ -69,21 +62,6 @@ impl NameServers {
         }
         Some(response.answers)
     }
-}
-
-fn configured(text: &str) -> Vec<SocketAddr> {
-    let address = |line: &str| {
-        let mut words = line.split_whitespace();
-        let value = (words.next() == Some("nameserver")).then(|| words.next()).flatten()?;
-        // Link-local addresses have a scope such as `%eth0`.
-        let (address, scope) = value.split_once('%').unwrap_or((value, ""));
-        match address.parse().ok()? {
-            IpAddr::V4(address) => Some((address, 53).into()),
-            IpAddr::V6(address) => Some(SocketAddrV6::new(address, 53, 0, scope.parse().unwrap_or(0)).into()),
-        }
-    };
-    let servers: Vec<SocketAddr> = text.lines().filter_map(address).collect();
-    if servers.is_empty() { vec![(Ipv4Addr::LOCALHOST, 53).into()] } else { servers }
 }
 
 /// Returns whether `response` is a DNS response with the ID of `query`.
@@ -120,19 +98,5 @@ async fn query_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
         Ok(response)
     } else {
         Err(io::Error::other("the response does not match the query"))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn name_servers_are_read_from_resolv_conf() {
-        let text =
-            "# nameserver 10.0.0.9\nsearch example.com\nnameserver 10.0.0.1\n nameserver\tfe80::1%2 # x\n";
-        let found: Vec<String> = configured(text).iter().map(ToString::to_string).collect();
-        assert_eq!(found, ["10.0.0.1:53", "[fe80::1%2]:53"]);
-        assert_eq!(configured("nameserver x"), [(Ipv4Addr::LOCALHOST, 53).into()]);
     }
 }

@@ -102,7 +102,7 @@ impl Query<'_> {
             RecordType::A | RecordType::AAAA | RecordType::TXT => {
                 self.resolve(zone, name, kind, &mut Vec::new())
             }
-            RecordType::CNAME => self.alias(name),
+            RecordType::CNAME => self.alias(zone, name),
             RecordType::PTR => self.pointers(name),
             RecordType::SRV => self.services(zone, name, &mut additionals),
             RecordType::MX => self.mail(zone, name, &mut additionals),
@@ -151,7 +151,10 @@ impl Query<'_> {
                 Kind::Address(ip) if is_wanted(ip) && seen.insert(service.host.clone()) => {
                     records.push(Item::Record(address(name, ttl, ip)));
                 }
-                Kind::Text if kind == RecordType::TXT && seen.insert(service.text.clone()) => {
+                Kind::Text | Kind::Alias if kind == RecordType::TXT && !service.text.is_empty() => {
+                    if !seen.insert(service.text.clone()) {
+                        continue;
+                    }
                     let parts = service.text.as_bytes().chunks(255).map(<[u8]>::to_vec);
                     let Ok(text) = TXT::try_new(parts) else { continue };
                     records.push(Item::Record(Record::from_rdata(name.clone(), ttl, RData::TXT(text))));
@@ -185,8 +188,18 @@ impl Query<'_> {
         Ok(records)
     }
 
-    fn alias(&self, name: &Name) -> Records {
-        let found = self.find(name, true, RecordType::CNAME)?;
+    /// Returns the alias that an address query for `name` follows.
+    fn alias(&self, zone: &Name, name: &Name) -> Records {
+        let found = match self.find(name, true, RecordType::CNAME) {
+            Err(LookupError::Name) if name != zone => {
+                let mut below = self.find(name, false, RecordType::CNAME)?;
+                below.retain(|found| {
+                    !host_name(&found.service.host).is_some_and(|target| name.zone_of(&target))
+                });
+                below
+            }
+            found => found?,
+        };
         let first = found.first().filter(|found| !matches!(found.service.kind(), Kind::Address(_)));
         let target = first.and_then(|found| Some((found.ttl, host_name(&found.service.host)?)));
         let record =
@@ -196,8 +209,19 @@ impl Query<'_> {
 
     fn pointers(&self, name: &Name) -> Records {
         let mut seen = HashSet::new();
-        let found = self.find(name, true, RecordType::PTR)?.into_iter();
-        let names = found.filter(|found| !matches!(found.service.kind(), Kind::Address(_)));
+        let found = match self.find(name, true, RecordType::PTR) {
+            // A key below the name belongs to the name if `targetstrip` removes the additional labels.
+            Err(LookupError::Name) => {
+                let mut below = self.find(name, false, RecordType::PTR)?;
+                let depth = |found: &ServiceRecord| {
+                    self.table.labels(&found.key).len().saturating_sub(name.iter().count())
+                };
+                below.retain(|found| usize::try_from(found.service.targetstrip) == Ok(depth(found)));
+                below
+            }
+            found => found?,
+        };
+        let names = found.into_iter().filter(|found| !matches!(found.service.kind(), Kind::Address(_)));
         Ok(names
             .filter_map(|found| Some((found.ttl, host_name(&found.service.host)?)))
             .filter(|(_, target)| seen.insert(target.clone()))

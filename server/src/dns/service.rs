@@ -36,7 +36,7 @@ pub(super) enum Kind {
     Address(IpAddr),
     /// Another name.
     Alias,
-    /// A TXT record.
+    /// Only a TXT record.
     Text,
 }
 
@@ -58,8 +58,9 @@ impl Service {
     pub(super) fn kind(&self) -> Kind {
         match self.host.parse::<IpAddr>() {
             Ok(address) => Kind::Address(address.to_canonical()),
-            Err(_) if self.text.is_empty() => Kind::Alias,
-            Err(_) => Kind::Text,
+            Err(_) if self.host.is_empty() => Kind::Text,
+            // external-dns stores its ownership note in the text of an alias.
+            Err(_) => Kind::Alias,
         }
     }
 

@@ -121,6 +121,32 @@ fn aliases_are_followed_without_loops() {
     }
 }
 
+/// external-dns appends a random label to each key, and stores its ownership note in the text.
+#[test]
+fn records_of_external_dns_are_served() {
+    let (zones, _) = zones(&[
+        ("test/skydns/web/1a", r#"{"host":"10.0.0.1","text":"owner","targetstrip":1}"#),
+        ("test/skydns/www/2b", r#"{"host":"web.skydns.test","text":"owner","targetstrip":1}"#),
+        ("arpa/in-addr/10/0/1/7/3c", r#"{"host":"web.skydns.test","text":"owner","targetstrip":1}"#),
+    ]);
+    let answers = |name: &str, kind| texts(&query(&zones, name, kind).answers);
+    let alias = "www.skydns.test. 300 CNAME web.skydns.test.";
+    assert_eq!(answers("www.skydns.test.", RecordType::A), ["web.skydns.test. 300 A 10.0.0.1", alias]);
+    assert_eq!(answers("www.skydns.test.", RecordType::CNAME), [alias]);
+    assert_eq!(answers("www.skydns.test.", RecordType::TXT), ["www.skydns.test. 300 TXT owner"]);
+    assert_eq!(
+        answers("7.1.0.10.in-addr.arpa.", RecordType::PTR),
+        ["7.1.0.10.in-addr.arpa. 300 PTR web.skydns.test."]
+    );
+    for (name, kind) in [
+        ("web.skydns.test.", RecordType::CNAME),
+        ("skydns.test.", RecordType::CNAME),
+        ("1.0.10.in-addr.arpa.", RecordType::PTR),
+    ] {
+        assert_eq!(answers(name, kind), [""; 0], "{name}");
+    }
+}
+
 #[test]
 fn txt_ptr_apex_and_ns_records_are_served() {
     let long = "x".repeat(300);

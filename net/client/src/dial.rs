@@ -6,13 +6,14 @@
 mod target;
 
 use std::io;
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::{TcpSocket, TcpStream, UnixStream, lookup_host};
 use tonic::transport::{Channel, Endpoint};
 
 use self::target::Address;
@@ -23,11 +24,13 @@ use crate::tls::{Connector, Protocol};
 #[derive(Clone, Debug, Default)]
 pub struct Dialer {
     tls: Option<Connector>,
+    /// The source address of TCP connections; `None` leaves the choice to the kernel.
+    source: Option<IpAddr>,
 }
 
 impl From<Connector> for Dialer {
     fn from(tls: Connector) -> Self {
-        Self { tls: Some(tls) }
+        Self { tls: Some(tls), source: None }
     }
 }
 
@@ -46,6 +49,12 @@ pub trait Io: AsyncRead + AsyncWrite + Unpin + Send + Sync + std::fmt::Debug {}
 impl<T: AsyncRead + AsyncWrite + Unpin + Send + Sync + std::fmt::Debug> Io for T {}
 
 impl Dialer {
+    /// Sets the source address of TCP connections.
+    #[must_use]
+    pub fn with_source(self, source: Option<IpAddr>) -> Self {
+        Self { source, ..self }
+    }
+
     /// Returns the TLS connector, if one was configured.
     pub fn tls(&self) -> Option<&Connector> {
         self.tls.as_ref()
@@ -55,12 +64,38 @@ impl Dialer {
     pub(crate) async fn connect(&self, target: &Target, protocol: Protocol) -> io::Result<Stream> {
         let stream = match &target.address {
             Address::Port(port) => {
-                let stream = TcpStream::connect((target.host.as_str(), *port)).await?;
+                let stream = self.connect_tcp(&target.host, *port).await?;
                 stream.set_nodelay(true)?;
                 Stream::Plain(stream)
             }
             Address::Socket(path) => Stream::Boxed(Box::new(UnixStream::connect(path).await?)),
         };
+        self.secure(target, protocol, stream).await
+    }
+
+    async fn connect_tcp(&self, host: &str, port: u16) -> io::Result<TcpStream> {
+        let Some(source) = self.source else { return TcpStream::connect((host, port)).await };
+        let mut failure = io::Error::other(format!("{host} has no address of the same family as {source}"));
+        for address in
+            lookup_host((host, port)).await?.filter(|address| address.is_ipv4() == source.is_ipv4())
+        {
+            let socket = if source.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+            socket.bind((source, 0).into())?;
+            match socket.connect(address).await {
+                Ok(stream) => return Ok(stream),
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
+    }
+
+    /// Performs the TLS handshake on an open connection, if the target uses TLS.
+    pub(crate) async fn secure(
+        &self,
+        target: &Target,
+        protocol: Protocol,
+        stream: Stream,
+    ) -> io::Result<Stream> {
         if !target.is_tls() {
             return Ok(stream);
         }
@@ -186,5 +221,20 @@ impl AsyncWrite for Stream {
             Self::Plain(stream) => Pin::new(stream).poll_shutdown(cx),
             Self::Boxed(stream) => Pin::new(stream).poll_shutdown(cx),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_connection_comes_from_the_source_address() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let target = Target::parse(&format!("http://{}", listener.local_addr().unwrap())).unwrap();
+        let source = IpAddr::from([127, 0, 0, 9]);
+        let _stream =
+            Dialer::default().with_source(Some(source)).connect(&target, Protocol::Http2).await.unwrap();
+        assert_eq!(listener.accept().await.unwrap().1.ip(), source);
     }
 }

@@ -4,6 +4,8 @@
 //! The caller sets the timeout and the limit on the response size. [`send`] follows redirects, because a
 //! member may redirect to another member.
 
+mod proxy;
+
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -81,7 +83,7 @@ impl Request {
         self
     }
 
-    /// Sends the request through the HTTP proxy at this URL.
+    /// Sends the request through the HTTP proxy at this URL, which may contain a user and a password.
     #[must_use]
     pub fn through(mut self, proxy: &str) -> Self {
         let scheme = if proxy.contains("://") { "" } else { "http://" };
@@ -224,14 +226,9 @@ pub fn send_once<'a>(dialer: &'a Dialer, request: &'a Request) -> BoxFuture<'a, 
     Box::pin(async move {
         let (target, path) = Target::parse_request(&request.url).map_err(unsent)?;
         let host = target.authority().to_owned();
-        let (target, path) = match &request.proxy {
-            Some(_) if target.is_tls() => {
-                return Err(unsent("an https URL cannot be requested through a proxy"));
-            }
-            // A request to a proxy contains the absolute URL.
-            Some(proxy) => (Target::parse(proxy).map_err(unsent)?, request.url.clone()),
-            None => (target, path),
-        };
+        // A proxy reads a plain request, which contains the absolute URL. A request with TLS passes through a tunnel.
+        let reading_proxy = request.proxy.as_deref().filter(|_| !target.is_tls());
+        let path = if reading_proxy.is_some() { request.url.clone() } else { path };
         let mut message = http::Request::builder()
             .method(request.method.as_str())
             .uri(path)
@@ -239,7 +236,15 @@ pub fn send_once<'a>(dialer: &'a Dialer, request: &'a Request) -> BoxFuture<'a, 
             .map_err(unsent)?;
         *message.headers_mut() = request.headers.clone();
         message.headers_mut().insert(header::HOST, HeaderValue::from_str(&host).map_err(unsent)?);
-        let connected = dialer.connect(&target, Protocol::Http1);
+        if let Some(proxy) = reading_proxy {
+            proxy::authorize(proxy, message.headers_mut());
+        }
+        let connected = async {
+            match &request.proxy {
+                Some(proxy) => proxy::connect(dialer, proxy, &target).await,
+                None => dialer.connect(&target, Protocol::Http1).await,
+            }
+        };
         let connected = match request.connect_timeout {
             Some(limit) => timeout(limit, connected)
                 .await

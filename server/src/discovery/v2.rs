@@ -110,7 +110,8 @@ impl Discovery {
             return Err(format!("the discovery URL {url:?} must start with http:// or https://"));
         }
         if !proxy.is_empty() {
-            tracing::info!("proxy-url" = proxy, "running proxy with discovery");
+            // The URL may contain a password.
+            tracing::info!("proxy-url" = proxy.rsplit('@').next(), "running proxy with discovery");
         }
         Ok(Self { url: url.trim_end_matches('/').to_owned(), proxy: proxy.to_owned(), dialer })
     }

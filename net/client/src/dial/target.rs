@@ -90,6 +90,13 @@ impl Target {
         &self.authority
     }
 
+    /// Returns `host:port`, with the scheme's default port if the URL has none. A Unix socket has no such address.
+    pub(crate) fn host_port(&self) -> Option<String> {
+        let Address::Port(port) = self.address else { return None };
+        let host = &self.host;
+        Some(if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") })
+    }
+
     /// Returns whether connections are encrypted.
     pub fn is_tls(&self) -> bool {
         self.is_tls

@@ -19,7 +19,8 @@ use crate::metrics::Metrics;
 /// The capacity of the queue of unwritten records.
 const QUEUED_MAX: usize = 16_384;
 /// The size at which the file is rotated, and the number of old files to keep.
-const ROTATION: Rotation = Rotation { size_bytes_max: 100 << 20, age_days_max: 0, backups_max: 10 };
+const ROTATION: Rotation =
+    Rotation { size_bytes_max: 100 << 20, age_days_max: 0, backups_max: 10, compress: false };
 
 /// Queues audit records for the writer thread.
 #[derive(Debug)]

@@ -59,6 +59,7 @@ async fn start(mut config: Config) -> Result<End, String> {
     if config.runs_as_proxy(&dir) {
         return proxy::run_http(&config, None).await.map(End::Signal);
     }
+    startup::defragment_above(config.bootstrap_defrag_bytes, &dir);
     let locked = dir.open()?;
     // Bind the ports first, so that a second server with the same flags fails before it changes any data.
     let ports = Ports::bind(&config)?;

@@ -15,6 +15,7 @@ mod backup;
 mod certificates;
 mod damage;
 mod grpc;
+mod grpc_proxy;
 mod health;
 mod peer;
 mod process;
@@ -45,6 +46,7 @@ use cairn_net::trace::Tracer;
 use tokio::runtime::Handle;
 
 pub(crate) use grpc::GrpcMetricsLayer;
+pub(crate) use grpc_proxy::GrpcProxyMetrics;
 pub(crate) use peer::PeerMetrics;
 pub(crate) use proxy::ProxyMetrics;
 pub(crate) use stages::{Stage as RequestStage, StageCounts};

@@ -291,7 +291,7 @@ impl Listeners {
         }
         table.grpc(services::METHODS.iter().copied(), Kind::GRPC, Grpc { routes, direct });
         if self.profiles {
-            profile::register(&mut table);
+            profile::register(&mut table, Policy::Anybody);
         }
         table
     }

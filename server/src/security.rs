@@ -53,8 +53,9 @@ impl Security {
             metrics: accept(any(&config.listen_metrics_urls), &client, true)?,
             dialer: match peer == TlsOptions::default() {
                 true => Dialer::default(),
-                false => Connector::open(&peer).map_err(|error| error.to_string())?.into(),
-            },
+                false => Dialer::from(Connector::open(&peer).map_err(|error| error.to_string())?),
+            }
+            .with_source(config.peer_source()),
         };
         for (message, options, acceptor) in [
             ("starting with peer TLS", &peer, &security.peer),

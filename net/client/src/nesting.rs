@@ -76,6 +76,19 @@ pub fn check<M: Name>(message: &[u8]) -> Result<(), Undecodable> {
     check_message(message, const { schema(M::PACKAGE, M::NAME) }, DEPTH_MAX)
 }
 
+/// Like [`check`], for a type that is known only at run time, and with a limit of `levels`.
+///
+/// # Errors
+/// The type is unknown, or the message is malformed or nested too deeply.
+pub fn check_named(package: &str, name: &str, message: &[u8], levels: usize) -> Result<(), Undecodable> {
+    let is_named = |schema: &&Schema| schema.package == package && schema.name.eq_ignore_ascii_case(name);
+    check_message(
+        message,
+        SCHEMAS.iter().find(is_named).ok_or(Undecodable::Structure("unknown type"))?,
+        levels,
+    )
+}
+
 fn check_message(mut message: &[u8], schema: &Schema, levels: usize) -> Result<(), Undecodable> {
     let levels = levels.checked_sub(schema.recursive.into()).ok_or(Undecodable::TxnTooDeep)?;
     // No definition has groups, so every field within one is unknown and skipped.

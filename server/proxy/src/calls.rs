@@ -27,7 +27,7 @@ use pb::request_op::Request as Op;
 use pb::response_op::Response as OpResponse;
 
 /// The compression flag and the length before each gRPC message.
-const MESSAGE_PREFIX_BYTES: usize = 5;
+pub(crate) const MESSAGE_PREFIX_BYTES: usize = 5;
 
 type Reply<T> = Result<Response<T>, Status>;
 type Responses<T> = BoxStream<'static, Result<T, Status>>;
@@ -43,7 +43,9 @@ impl GrpcProxy {
             "/etcdserverpb.KV/Put" => self.unary(request, Self::put).await,
             "/etcdserverpb.KV/DeleteRange" => self.unary(request, Self::delete).await,
             "/etcdserverpb.KV/Txn" => self.unary(request, Self::txn).await,
-            "/etcdserverpb.Cluster/MemberList" => self.unary(request, Self::member_list).await,
+            "/etcdserverpb.Cluster/MemberList" if !self.options.advertise_client_url.is_empty() => {
+                self.unary(request, Self::member_list).await
+            }
             "/etcdserverpb.Watch/Watch" => self.watches.serve(request, self.options.receive_bytes_max).await,
             "/etcdserverpb.Lease/LeaseKeepAlive" => {
                 self.renewals.serve(&self.pool, request, self.options.receive_bytes_max).await

@@ -20,6 +20,7 @@ mod hub;
 mod lease;
 mod leasing;
 mod members;
+mod message_log;
 mod namespace;
 mod owned;
 mod session;
@@ -46,6 +47,7 @@ use tonic::service::Routes;
 use self::cache::Cache;
 use self::lease::Renewals;
 use self::leasing::Leasing;
+pub use self::message_log::log_messages;
 use self::namespace::Namespace;
 use self::watch::Watches;
 
@@ -57,7 +59,7 @@ const HEALTH_TIMEOUT: Duration = Duration::from_secs(2);
 pub struct ProxyOptions {
     /// A prefix that is added to all keys and hidden from clients.
     pub namespace: Bytes,
-    /// The address at which clients reach the proxy.
+    /// The address at which clients reach the proxy. If it is empty, member lists show the cluster's members.
     pub advertise_client_url: String,
     /// The proxy's name in member lists.
     pub name: String,

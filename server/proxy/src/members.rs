@@ -53,7 +53,9 @@ impl GrpcProxy {
             *list.metadata_mut() = request.metadata().clone();
         }
         let found = KvClient::new(self.own.clone()).range(list).await?.into_inner();
-        let members = found.kvs.iter().filter_map(|row| registered(&row.value)).collect();
+        let members: Vec<_> = found.kvs.iter().filter_map(|row| registered(&row.value)).collect();
+        // A client that takes its endpoints from the list must not lose this proxy before it has registered.
+        let members = if members.is_empty() { own() } else { members };
         Ok(Response::new(pb::MemberListResponse { members, ..Default::default() }))
     }
 

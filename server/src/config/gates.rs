@@ -79,7 +79,6 @@ pub(super) fn no_effect(gate: &str, on: bool) -> Option<&'static str> {
         ("LeaseCheckpoint" | "LeaseCheckpointPersist", false) => {
             Some("remaining TTLs are always checkpointed")
         }
-        ("SetMemberLocalAddr", true) => Some("peer connections are not bound to a local address"),
         ("FastLeaseKeepAlive", false) => Some("a renewal waits only for the leadership check"),
         ("PriorityRequest", true) => Some("requests have no priorities"),
         _ => None,

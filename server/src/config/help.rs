@@ -46,7 +46,7 @@ pub(super) fn flags_text() -> String {
         if !flag.help.is_empty() {
             text.push_str(&format!("    {}\n", flag.help));
         }
-        if let Kind::Enum(words) = flag.kind {
+        if let Kind::Enum(words) | Kind::Enums(words) = flag.kind {
             text.push_str(&format!("    One of {}.\n", words.join(", ")));
         }
         match flag.status {

@@ -30,6 +30,8 @@ mod yaml;
 mod yaml_keys;
 
 #[cfg(test)]
+mod etcd_tests;
+#[cfg(test)]
 mod reference_tests;
 #[cfg(test)]
 mod tests;
@@ -51,7 +53,7 @@ pub use self::document::decode as decode_text;
 pub use self::gates::{Features, Stage};
 pub use self::schedule::Schedule;
 pub use self::services::{BackupOptions, Discovery, ProxyMode, ProxyOptions, RegistryOptions};
-pub(crate) use self::syntax::parse_go_duration;
+pub(crate) use self::syntax::parse_go_integer;
 pub(crate) use self::urls::parse_map as parse_cluster;
 pub use self::urls::{Url, join as join_urls};
 
@@ -183,6 +185,8 @@ pub struct Config {
     pub pre_vote: bool,
     /// `None` is no quota.
     pub quota_backend_bytes: Option<u64>,
+    /// The free space in the database that causes a defragmentation at the start. Zero disables it.
+    pub bootstrap_defrag_bytes: u64,
     pub unsafe_no_fsync: bool,
     pub max_txn_ops: u64,
     pub max_request_bytes: u64,
@@ -243,6 +247,14 @@ impl Config {
     /// Returns whether the process runs as the HTTP proxy. The data directory's contents override `--proxy`.
     pub(crate) fn runs_as_proxy(&self, dir: &DataDir) -> bool {
         dir.has_only_proxy() || (self.proxy.mode != ProxyMode::Off && !dir.has_member())
+    }
+
+    /// Returns the source address of peer connections that the gate `SetMemberLocalAddr` selects: the first
+    /// advertised IP address that is neither loopback nor unspecified.
+    pub(crate) fn peer_source(&self) -> Option<IpAddr> {
+        let mut addresses = self.initial_advertise_peer_urls.iter().filter_map(Url::ip);
+        let found = addresses.find(|ip| !ip.is_loopback() && !ip.is_unspecified());
+        found.filter(|_| self.features.enabled("SetMemberLocalAddr"))
     }
 
     /// Returns the time that etcd allows a request: five seconds plus two election timeouts.

@@ -21,7 +21,8 @@ const INTRODUCTION: &str = "\
 1. **A YAML file**, named by `--config-file` or `ETCD_CONFIG_FILE`. If a file is given, all other flags and variables
    are ignored, except `--dry-run`, `ETCD_DRY_RUN` and `--version`. An unknown key causes a warning.
 2. **A flag**, as `--name=value` or `--name value`. A boolean flag takes its value only after `=`, as in
-   `--pre-vote=false`.
+   `--pre-vote=false`. The last of repeated flags counts, but `--feature-gates` accumulates. An empty URL list
+   leaves the flag as it was.
 3. **An environment variable**. Setting both a flag and its variable is an error, even if they agree. An empty variable
    sets nothing, and an unknown `ETCD_` variable causes a warning.
 
@@ -55,7 +56,7 @@ fn escape(help: &str) -> String {
 
 fn type_name(kind: Kind) -> String {
     let name = match kind {
-        Kind::Enum(words) => return code_list(words.iter().copied(), ", "),
+        Kind::Enum(words) | Kind::Enums(words) => return code_list(words.iter().copied(), ", "),
         Kind::Bool => "boolean",
         Kind::Uint | Kind::Uint32 => "unsigned integer",
         Kind::Int | Kind::Int64 => "integer",
@@ -105,6 +106,10 @@ fn write_flags(page: &mut String) -> std::fmt::Result {
     for flag in FLAGS.iter().filter(|flag| flag.status == Status::Legacy) {
         writeln!(page, "- `--{}`", flag.name)?;
     }
+    writeln!(page, "\nThese YAML keys of etcd have no flag, and are **ignored** with a warning:\n")?;
+    for key in yaml_keys::IGNORED {
+        writeln!(page, "- `{key}`")?;
+    }
     writeln!(page, "\nAs in etcd, these removed flags are **refused**:\n")?;
     args::REMOVED.iter().try_for_each(|(name, instead)| writeln!(page, "- `--{name}`: use {instead}"))
 }
@@ -126,11 +131,15 @@ fn write_gates(page: &mut String) -> std::fmt::Result {
 
 fn write_proxy(page: &mut String, name: &str) -> std::fmt::Result {
     writeln!(page, "\n## {name} start\n")?;
-    writeln!(page, "These flags have no variables or YAML keys. See also [proxies](proxies.md).\n")?;
+    writeln!(
+        page,
+        "These flags have no variables or YAML keys, and can also precede `start`. A repeated list flag accumulates; of other\n\
+         repeated flags, the last counts. See also [proxies](proxies.md).\n"
+    )?;
     writeln!(page, "| Flag | Default | Meaning |\n|---|---|---|")?;
     let command = crate::proxy::Command::command();
     let start = command.find_subcommand(name).and_then(|proxy| proxy.find_subcommand("start")).unwrap();
-    for flag in start.get_arguments() {
+    for flag in start.get_arguments().filter(|flag| !flag.is_positional()) {
         let default = code_list(flag.get_default_values().iter().map(|value| value.to_str().unwrap()), ",");
         let help = escape(&flag.get_help().unwrap().to_string());
         writeln!(page, "| `--{}` | {default} | {help} |", flag.get_long().unwrap())?;

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cairn_client::dial::with_scheme;
+use cairn_client::pool::FailFastOptions;
 use cairn_client::tls::TlsOptions;
 
 use super::ConfigError;
@@ -37,6 +38,8 @@ pub struct RegistryOptions {
     pub endpoints: Vec<String>,
     /// `--discovery-request-timeout`
     pub request_timeout: Duration,
+    /// `--discovery-dial-timeout` and the keepalive flags.
+    pub connection: FailFastOptions,
     /// `--discovery-user` and `--discovery-password`
     pub login: Option<(String, String)>,
     /// `--discovery-cert` and the related TLS flags.
@@ -127,7 +130,13 @@ fn registry(values: &Values) -> Result<Option<RegistryOptions>, ConfigError> {
         None => Some((user, text("discovery-password"))),
     };
     let request_timeout = values.duration("discovery-request-timeout");
-    Ok(Some(RegistryOptions { token, endpoints, request_timeout, login, tls }))
+    let connection = FailFastOptions {
+        dial_timeout: values.duration("discovery-dial-timeout"),
+        keepalive_time: values.duration("discovery-keepalive-time"),
+        keepalive_timeout: values.duration("discovery-keepalive-timeout"),
+        ..FailFastOptions::default()
+    };
+    Ok(Some(RegistryOptions { token, endpoints, request_timeout, connection, login, tls }))
 }
 
 /// Reads the DNS server's flags.

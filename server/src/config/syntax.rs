@@ -56,8 +56,16 @@ pub(super) fn parse_int(text: &str) -> Result<i64, NumberError> {
     i64::try_from(if negative { -value } else { value }).map_err(|_| NumberError::Range)
 }
 
+/// Like [`parse_int`], with Go's reason as the error.
+pub(crate) fn parse_go_integer(text: &str) -> Result<i64, &'static str> {
+    parse_int(text).map_err(|why| match why {
+        NumberError::Syntax => "invalid syntax",
+        NumberError::Range => "value out of range",
+    })
+}
+
 /// Parses a non-negative Go duration.
-pub(crate) fn parse_go_duration(text: &str) -> Result<Duration, String> {
+pub(super) fn parse_go_duration(text: &str) -> Result<Duration, String> {
     let nanos = parse_duration(text)?;
     u64::try_from(nanos).map(Duration::from_nanos).map_err(|_| format!("{text} is negative"))
 }

@@ -4,7 +4,7 @@ use cairn_datadir::peer_urls::resolve_host;
 
 use super::*;
 
-fn run_env(args: &[&str], env: &[(&str, &str)], files: &[(&str, &str)]) -> Loaded {
+pub(super) fn run_env(args: &[&str], env: &[(&str, &str)], files: &[(&str, &str)]) -> Loaded {
     let env = env.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
     let read = |path: &str| {
         let file = files.iter().find(|(name, _)| *name == path);
@@ -21,7 +21,7 @@ fn exit(loaded: Loaded) -> (i32, String, String) {
     }
 }
 
-fn config(loaded: Loaded) -> (Config, Vec<Notice>) {
+pub(super) fn config(loaded: Loaded) -> (Config, Vec<Notice>) {
     match loaded {
         Loaded::Run { config, notices } => (*config, notices),
         Loaded::Exit { stderr, .. } => panic!("expected a start, got: {stderr}"),
@@ -90,7 +90,6 @@ fn validation_errors_match_etcd() {
         ),
         (&["--auto-compaction-mode=x"], "unknown auto-compaction-mode \"x\""),
         (&["--logger=foo"], "unknown logger option \"foo\""),
-        (&["--logger=capnslog"], "--logger=capnslog is removed in v3.5"),
         (&["--log-outputs=default,stderr"], "multi logoutput for \"default\" is not supported yet"),
         (&["--log-outputs="], "open sink \"\": open : no such file or directory"),
         (&["--log-level=foo"], "unrecognized level: \"foo\""),
@@ -607,8 +606,9 @@ fn unrelated_variables_only_warn() {
 #[test]
 fn requests_must_fit_into_a_message_to_a_peer() {
     assert_eq!(config(run_env(&["--max-request-bytes=62914560"], &[], &[])).0.max_request_bytes, 60 << 20);
-    let (code, text) = error(&["--max-request-bytes=62914561"]);
-    assert_eq!((code, text), (1, verify("--max-request-bytes must be at most 62914560 (set to 62914561)")));
+    let (config, notices) = config(run_env(&["--max-request-bytes=62914561"], &[], &[]));
+    assert_eq!(config.max_request_bytes, 60 << 20);
+    assert!(notices.iter().any(|notice| notice.msg.contains("lowered from 62914561 to 62914560")));
 }
 
 #[test]

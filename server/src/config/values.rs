@@ -57,7 +57,17 @@ impl Values {
         values
     }
 
+    /// Sets a value. As in etcd, it replaces the earlier value, except that gates accumulate and a URL list stays
+    /// if the new value is empty or one of its URLs.
     pub(super) fn insert(&mut self, flag: &'static Flag, source: Source, value: String) {
+        let earlier = self.str(flag.name);
+        let value = match flag.kind {
+            Kind::Gates if !earlier.is_empty() => format!("{earlier},{value}"),
+            Kind::Urls if value.is_empty() || earlier.split(',').any(|url| url == value) => {
+                earlier.to_owned()
+            }
+            _ => value,
+        };
         self.names.remove(flag.name);
         self.set.insert(flag.name, (source, value));
     }
@@ -85,7 +95,12 @@ impl Values {
                     let to = table::find(target).expect("a unit test checks that every alias target exists");
                     if let Some((other, theirs)) = self.set.get(target)
                         && !is_same_value(to, theirs, &value)
+                        && !is_same_value(to, theirs, to.default)
                     {
+                        // Templates often spell out the defaults of both names.
+                        if is_same_value(to, &value, to.default) {
+                            continue;
+                        }
                         let text = format!("--{name} and --{target} are set to different values");
                         return Err(ConfigError::new(text).note(format!("set by {source} and by {other}")));
                     }
@@ -165,6 +180,22 @@ impl Values {
     pub(super) fn duration(&self, name: &str) -> Duration {
         let nanos = parse_duration(self.str(name)).expect("the value was validated when it was set");
         Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))
+    }
+
+    /// Returns a number for which zero selects the default.
+    pub(super) fn uint_or_default(&self, name: &str) -> u64 {
+        match self.uint(name) {
+            0 => Values::default().uint(name),
+            number => number,
+        }
+    }
+
+    /// Returns a duration for which zero selects the default.
+    pub(super) fn duration_or_default(&self, name: &str) -> Duration {
+        match self.duration(name) {
+            Duration::ZERO => Values::default().duration(name),
+            duration => duration,
+        }
     }
 
     pub(super) fn urls(&self, name: &str) -> Vec<Url> {

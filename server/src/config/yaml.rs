@@ -37,17 +37,20 @@ pub(super) fn parse(path: &str, text: &str, notices: &mut Vec<Notice>) -> Result
     for flag in FLAGS {
         for key in yaml_keys::keys(flag) {
             known.push(key);
-            // An empty value does not override another key of the same flag.
+            // An empty value does not override another key of the same flag, nor the default of a list or a choice.
+            let keeps_default = matches!(flag.kind, Kind::Enum(_) | Kind::Enums(_) | Kind::StrList);
             if let Some(value) = find(&top, key, path)?
-                && !(is_empty(value) && values.source(flag.name).is_some())
+                && !(is_empty(value) && (keeps_default || values.source(flag.name).is_some()))
             {
                 set(&mut values, flag, key.rsplit('.').next().unwrap_or(key), value, path)?;
             }
         }
     }
-    let ignored = unknown_keys(&top, "", &known).into_iter();
-    notices
-        .extend(ignored.map(|key| Notice::warn(format!("key {key} in {path} is unknown and has no effect"))));
+    for key in unknown_keys(&top, "", &known) {
+        let is_of_etcd = yaml_keys::IGNORED.iter().any(|ignored| ignored.eq_ignore_ascii_case(&key));
+        let verdict = if is_of_etcd { "has no effect" } else { "is unknown and has no effect" };
+        notices.push(Notice::warn(format!("key {key} in {path} {verdict}")));
+    }
     Ok(values)
 }
 
@@ -84,19 +87,33 @@ fn find<'a>(map: &'a Mapping, key: &str, path: &str) -> Result<Option<&'a Value>
     }
 }
 
-/// Returns the keys below `prefix` that have a value but match no flag.
+/// Returns the keys below `prefix` that are neither a flag's key nor a section.
 fn unknown_keys(map: &Mapping, prefix: &str, known: &[&str]) -> Vec<String> {
     let mut unknown = Vec::new();
-    for (name, value) in map.iter().filter(|(_, value)| !is_empty(value)) {
-        let Some(name) = name.as_str() else { continue };
+    for (name, value) in map {
+        let name = scalar(name).unwrap_or_else(|| type_name(name).to_owned());
         let key = format!("{prefix}{name}");
-        if let Value::Mapping(inner) = value {
-            unknown.extend(unknown_keys(inner, &format!("{key}."), known));
-        } else if name.contains('.') || !known.iter().any(|known| known.eq_ignore_ascii_case(&key)) {
+        let section = format!("{key}.");
+        let is_match = |known: &&str| {
+            known.eq_ignore_ascii_case(&key)
+                || known.get(..section.len()).is_some_and(|start| start.eq_ignore_ascii_case(&section))
+        };
+        if name.contains('.') || !known.iter().any(is_match) {
             unknown.push(key);
+        } else if let Value::Mapping(inner) = value {
+            unknown.extend(unknown_keys(inner, &section, known));
         }
     }
     unknown
+}
+
+fn scalar(value: &Value) -> Option<String> {
+    match value {
+        Value::String(text) => Some(text.clone()),
+        Value::Number(number) => Some(number.to_string()),
+        Value::Bool(on) => Some(on.to_string()),
+        _ => None,
+    }
 }
 
 fn is_empty(value: &Value) -> bool {
@@ -115,12 +132,6 @@ fn lookup<'a>(map: &'a Mapping, key: &str) -> Option<&'a Value> {
 /// Converts a value to flag syntax. A wrong type gets Go's error message.
 fn convert(flag: &Flag, key: &str, value: &Value, path: &str) -> Result<String, ConfigError> {
     let wrong = |go_type: &str| mismatch(&describe(value), key, go_type, path);
-    let scalar = match value {
-        Value::String(text) => Some(text.clone()),
-        Value::Number(number) => Some(number.to_string()),
-        Value::Bool(on) => Some(on.to_string()),
-        _ => None,
-    };
     match flag.kind {
         Kind::Bool => match value {
             Value::Bool(on) => Ok(on.to_string()),
@@ -146,12 +157,12 @@ fn convert(flag: &Flag, key: &str, value: &Value, path: &str) -> Result<String, 
         },
         Kind::StrList => match value {
             Value::Sequence(items) => {
-                let items: Option<Vec<&str>> = items.iter().map(Value::as_str).collect();
+                let items: Option<Vec<String>> = items.iter().map(scalar).collect();
                 items.map(|items| items.join(",")).ok_or_else(|| wrong("[]string"))
             }
             _ => Err(wrong("[]string")),
         },
-        _ => scalar.ok_or_else(|| wrong("string")),
+        _ => scalar(value).ok_or_else(|| wrong("string")),
     }
 }
 

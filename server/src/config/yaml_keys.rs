@@ -54,6 +54,18 @@ const ADDITIONAL: &[(&str, &str)] = &[
     ("peer-crl-file", "PeerTLSInfo.CRLFile"),
     ("peer-cert-allowed-cn", "PeerTLSInfo.AllowedCN"),
     ("peer-cert-allowed-hostname", "PeerTLSInfo.AllowedHostname"),
+    ("peer-skip-client-san-verification", "PeerTLSInfo.SkipClientSANVerify"),
+    ("snapshot-catchup-entries", "SnapshotCatchUpEntries"),
+];
+
+/// Keys of etcd that have no flag and no effect.
+pub(super) const IGNORED: &[&str] = &[
+    "client-transport-security.skip-client-san-verification",
+    "discovery-config.client.auth.token",
+    "discovery-config.client.max-recv-bytes",
+    "discovery-config.client.max-request-bytes",
+    "discovery-config.client.secure.server-name",
+    "grpc-additional-server-options",
 ];
 
 /// Returns the keys that set a flag. If a file has several, the last in this order wins.

@@ -18,7 +18,7 @@ pub(super) async fn members(config: &Config, options: &RegistryOptions) -> Resul
         true => Dialer::default(),
         false => Connector::open(&options.tls).map_err(|error| error.to_string())?.into(),
     };
-    let pool = Pool::new(dialer, options.endpoints.clone());
+    let pool = Pool::fail_fast(dialer, options.endpoints.clone(), options.connection.clone());
     let registry = Registry {
         pool: match options.login.clone() {
             Some((name, password)) => pool.logged_in(name, password),

@@ -127,6 +127,8 @@ pub struct Rotation {
     pub age_days_max: u64,
     /// The number of old files to keep; 0 keeps all.
     pub backups_max: u64,
+    /// Whether old files are compressed with gzip.
+    pub compress: bool,
 }
 
 /// The logger's configuration.

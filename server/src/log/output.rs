@@ -8,7 +8,11 @@ use std::io::{self, Write};
 use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
+use std::thread::JoinHandle;
 use std::time::{Duration, SystemTime};
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
 
 use super::json::timestamp;
 use super::stream::Stream;
@@ -124,6 +128,8 @@ pub(crate) struct RotatedFile {
     size: u64,
     last_rotation: SystemTime,
     rotation: Rotation,
+    /// The thread that compresses the newest old file.
+    compression: Option<JoinHandle<()>>,
 }
 
 impl RotatedFile {
@@ -147,7 +153,14 @@ impl RotatedFile {
 
     fn with_file(file: File, path: &Path, rotation: Rotation) -> io::Result<RotatedFile> {
         let size = file.metadata()?.len();
-        Ok(RotatedFile { path: path.to_owned(), file, size, last_rotation: SystemTime::UNIX_EPOCH, rotation })
+        Ok(RotatedFile {
+            path: path.to_owned(),
+            file,
+            size,
+            last_rotation: SystemTime::UNIX_EPOCH,
+            rotation,
+            compression: None,
+        })
     }
 
     pub(crate) fn write(&mut self, line: &[u8]) -> io::Result<()> {
@@ -169,10 +182,23 @@ impl RotatedFile {
         }
         self.last_rotation = at;
         let target = self.backup_path(at);
-        std::fs::rename(&self.path, target)?;
+        self.finish_compression();
+        std::fs::rename(&self.path, &target)?;
         self.file = open_append(&self.path, self.file.metadata()?.permissions().mode() & 0o777)?;
         self.size = 0;
-        self.remove_old(now)
+        self.remove_old(now)?;
+        if self.rotation.compress {
+            // After a failure, the old file stays uncompressed.
+            self.compression = std::thread::Builder::new().spawn(move || drop(compress(&target))).ok();
+        }
+        Ok(())
+    }
+
+    /// Waits until the newest old file is compressed, so that each old file has one name.
+    pub(super) fn finish_compression(&mut self) {
+        if let Some(thread) = self.compression.take() {
+            let _ = thread.join();
+        }
     }
 
     fn parts(&self) -> (String, String) {
@@ -198,7 +224,8 @@ impl RotatedFile {
             .filter_map(|entry| {
                 let path = entry.ok()?.path();
                 let name = path.file_name()?.to_str()?;
-                let stamp = name.strip_prefix(&prefix)?.strip_suffix(&ext)?;
+                let rest = name.strip_prefix(&prefix)?;
+                let stamp = rest.strip_suffix(&format!("{ext}.gz")).or(rest.strip_suffix(&ext))?;
                 // Delete only files that rotation created.
                 let is_stamp =
                     stamp.len() == 23 && stamp.as_bytes()[10] == b'T' && stamp.starts_with(char::is_numeric);
@@ -223,4 +250,15 @@ impl RotatedFile {
         }
         Ok(())
     }
+}
+
+/// Replaces a file with `NAME.gz`.
+fn compress(path: &Path) -> io::Result<()> {
+    let mut name = path.as_os_str().to_owned();
+    name.push(".gz");
+    let mut source = File::open(path)?;
+    let target = open_append(Path::new(&name), source.metadata()?.permissions().mode() & 0o777)?;
+    let mut encoder = GzEncoder::new(target, Compression::fast());
+    let written = io::copy(&mut source, &mut encoder).and_then(|_| encoder.finish()?.sync_all());
+    std::fs::remove_file(if written.is_ok() { path } else { Path::new(&name) })
 }

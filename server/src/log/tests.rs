@@ -101,7 +101,7 @@ fn full_file_is_rotated_and_old_ones_removed() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("etcd.log");
     std::fs::write(dir.path().join("etcd-other.log"), "not ours").expect("writable");
-    let rotation = Rotation { size_bytes_max: 10, age_days_max: 0, backups_max: 2 };
+    let rotation = Rotation { size_bytes_max: 10, age_days_max: 0, backups_max: 2, compress: false };
     let mut file = RotatedFile::open(&path, rotation).expect("opens");
     for n in 0..5 {
         file.write(format!("line {n}\n").as_bytes()).expect("writes");
@@ -119,6 +119,25 @@ fn full_file_is_rotated_and_old_ones_removed() {
 }
 
 #[test]
+fn compressed_files_count_as_old_files() {
+    let dir = tempfile::tempdir().unwrap();
+    let rotation = Rotation { size_bytes_max: 10, age_days_max: 0, backups_max: 2, compress: true };
+    let mut file = RotatedFile::open(&dir.path().join("etcd.log"), rotation).unwrap();
+    for n in 0..5 {
+        file.write(format!("line {n}\n").as_bytes()).unwrap();
+    }
+    file.finish_compression();
+    let mut paths: Vec<_> =
+        std::fs::read_dir(dir.path()).unwrap().map(|entry| entry.unwrap().path()).collect();
+    paths.sort();
+    let unzip = |path| {
+        std::io::read_to_string(flate2::read::GzDecoder::new(std::fs::File::open(path).unwrap())).unwrap()
+    };
+    assert_eq!(paths.len(), 3);
+    assert_eq!([unzip(&paths[0]), unzip(&paths[1])], ["line 2\n", "line 3\n"]);
+}
+
+#[test]
 fn a_private_file_stays_private_after_rotations() {
     use std::os::unix::fs::PermissionsExt as _;
 
@@ -126,7 +145,7 @@ fn a_private_file_stays_private_after_rotations() {
     let path = dir.path().join("audit.log");
     std::fs::write(&path, "old line\n").expect("writable");
     std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o644)).expect("our file");
-    let rotation = Rotation { size_bytes_max: 10, age_days_max: 0, backups_max: 2 };
+    let rotation = Rotation { size_bytes_max: 10, age_days_max: 0, backups_max: 2, compress: false };
     RotatedFile::open_private(&path, rotation).expect("opens").write(b"new line\n").expect("writes");
     let files = std::fs::read_dir(dir.path()).expect("a directory").flatten();
     let modes: Vec<_> =

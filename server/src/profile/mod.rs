@@ -31,10 +31,10 @@ const PROFILES: [(&str, &str); 3] = [
 const GO_ONLY: [&str; 6] = ["allocs", "block", "goroutine", "mutex", "threadcreate", "trace"];
 
 /// Registers the routes. As in etcd, they require no authentication once the operator has enabled them.
-pub(crate) fn register(table: &mut RouteTable) {
-    table.http("/debug/pprof", Policy::Anybody, Port::HTTP, any(redirect));
-    table.http("/debug/pprof/", Policy::Anybody, Port::HTTP, any(index));
-    table.http("/debug/pprof/{profile}", Policy::Anybody, Port::HTTP, any(profile));
+pub(crate) fn register(table: &mut RouteTable, policy: Policy) {
+    table.http("/debug/pprof", policy, Port::HTTP, any(redirect));
+    table.http("/debug/pprof/", policy, Port::HTTP, any(index));
+    table.http("/debug/pprof/{profile}", policy, Port::HTTP, any(profile));
 }
 
 async fn redirect() -> Response {

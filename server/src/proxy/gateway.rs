@@ -14,15 +14,13 @@ use cairn_client::advertised;
 use cairn_client::dial::Dialer;
 use cairn_client::srv::{self, Record};
 use cairn_client::tls::{Connector, TlsOptions};
-use clap::builder::BoolishValueParser;
-use clap::{ArgAction, Args};
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
+use super::flags::GatewayOptions;
 use super::learned::{AdvertisedUrl, is_own, list_members};
-use crate::config::parse_go_duration;
 use crate::sd_notify;
 use crate::signals::Signals;
 
@@ -34,36 +32,6 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 const REFRESH_PAUSE: Duration = Duration::from_secs(1);
 /// The priority of discovered members, which ranks below that of any SRV record.
 const LEARNED_PRIORITY: u32 = u32::MAX;
-
-/// The flags of `gateway start`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct GatewayOptions {
-    /// listen address
-    #[arg(long, default_value = "127.0.0.1:23790")]
-    listen_addr: String,
-    /// DNS domain used to bootstrap initial cluster
-    #[arg(long, default_value = "")]
-    discovery_srv: String,
-    /// service name to query when using DNS discovery
-    #[arg(long, default_value = "")]
-    discovery_srv_name: String,
-    /// accept insecure SRV records
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true")]
-    insecure_discovery: String,
-    /// path to the client server TLS CA file.
-    #[arg(long, default_value = "")]
-    trusted_ca_file: String,
-    /// comma separated etcd cluster endpoints
-    #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379")]
-    endpoints: Vec<String>,
-    /// also use the client URLs that members advertise; false uses only the given endpoints
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true",
-        action = ArgAction::Set, value_parser = BoolishValueParser::new())]
-    follow_members: bool,
-    /// duration of delay before retrying failed endpoints
-    #[arg(long, default_value = "1m0s", value_parser = parse_go_duration)]
-    retry_delay: Duration,
-}
 
 /// A member's address.
 #[derive(Clone, Debug)]
@@ -155,20 +123,38 @@ pub(super) async fn run(options: GatewayOptions) -> ExitCode {
 }
 
 async fn start(options: GatewayOptions) -> Result<(), String> {
-    let urls = endpoints(&options).await?;
-    let backends: Vec<Backend> = urls.iter().map(|(_, backend)| backend.clone()).collect();
-    let addresses: Vec<String> = backends.iter().map(|backend| backend.address.clone()).collect();
-    let balancer = Arc::new(Mutex::new(Balancer { backends, turn: 0 }));
+    for argument in &options.stray {
+        eprintln!("ignoring the argument {argument:?}, which is not a flag");
+    }
+    let found = endpoints(&options).await?;
     let listener = TcpListener::bind(&options.listen_addr)
         .await
         .map_err(|error| format!("listen tcp {}: {error}", options.listen_addr))?;
+    let own = listener.local_addr().map_err(|error| error.to_string())?;
+    let mut urls = Vec::new();
+    for (url, backend) in found {
+        // The gateway would connect to itself until it runs out of file descriptors.
+        if backend.address.ends_with(&format!(":{}", own.port())) && is_own(&backend.address, own).await {
+            eprintln!(
+                "SRV or endpoint ({}) should not resolve to the gateway listen addr ({own})",
+                backend.address
+            );
+        } else {
+            urls.push((url, backend));
+        }
+    }
+    if urls.is_empty() {
+        return Err("no endpoints found".to_owned());
+    }
+    let backends: Vec<Backend> = urls.iter().map(|(_, backend)| backend.clone()).collect();
+    let addresses: Vec<String> = backends.iter().map(|backend| backend.address.clone()).collect();
+    let balancer = Arc::new(Mutex::new(Balancer { backends, turn: 0 }));
     let mut signals = Signals::new()?;
     eprintln!("ready to proxy client requests to [{}]", addresses.join(" "));
     sd_notify::ready();
     let urls = urls.into_iter().map(|(url, _)| url).collect();
     let outdated = Arc::new(Notify::new());
     if options.follow_members {
-        let own = listener.local_addr().map_err(|error| error.to_string())?;
         tokio::spawn(follow(balancer.clone(), urls, own, dialer(&options)?, outdated.clone()));
     }
     loop {
@@ -197,10 +183,9 @@ async fn endpoints(options: &GatewayOptions) -> Result<Vec<(String, Backend)>, S
         inactive_until: None,
         learned: None,
     };
-    if !options.discovery_srv.is_empty() {
-        let insecure =
-            matches!(options.insecure_discovery.as_str(), "true" | "1" | "t" | "T" | "TRUE" | "True");
-        let found = discovered(&options.discovery_srv, &options.discovery_srv_name, insecure).await?;
+    let found =
+        discovered(&options.discovery_srv, &options.discovery_srv_name, options.insecure_discovery).await?;
+    if !found.is_empty() {
         let row = |(url, record): (String, Record)| {
             let address = format!("{}:{}", record.target, record.port);
             (url, backend(&address, record.priority.into(), record.weight.into()))
@@ -213,24 +198,28 @@ async fn endpoints(options: &GatewayOptions) -> Result<Vec<(String, Backend)>, S
         let address = address(&url).ok_or_else(|| format!("error parsing endpoint {endpoint:?}"))?;
         found.push((url, backend(&address, 0, 0)));
     }
-    if found.is_empty() { Err("no endpoints found".to_owned()) } else { Ok(found) }
+    Ok(found)
 }
 
 /// Returns the client URLs in a domain's SRV records. URLs without TLS are included only if `insecure` is
-/// set.
+/// set. If there is no domain or no such URL, `--endpoints` applies, as in etcd.
 pub(super) async fn discovered(
     domain: &str,
     name: &str,
     insecure: bool,
 ) -> Result<Vec<(String, Record)>, String> {
+    if domain.is_empty() {
+        return Ok(Vec::new());
+    }
     let mut found = srv::clients(domain, name).await?;
     found.retain(|(url, _)| insecure || url.starts_with("https://"));
-    match found.is_empty() {
-        true => Err(format!(
-            "the SRV records of {domain} name only members without TLS; accept them with --insecure-discovery"
-        )),
-        false => Ok(found),
+    if found.is_empty() {
+        eprintln!(
+            "using --endpoints, because the SRV records of {domain} name only members without TLS; accept them with \
+             --insecure-discovery"
+        );
     }
+    Ok(found)
 }
 
 /// Returns a URL's `host:port`.

@@ -1,4 +1,4 @@
-//! `grpc-proxy start`: the gRPC proxy's flags, ports and HTTP endpoints. [`GrpcProxy`] handles the calls.
+//! `grpc-proxy start`: the gRPC proxy's ports and HTTP endpoints. [`GrpcProxy`] handles the calls.
 //!
 //! The endpoints match etcd's. `/health` checks the cluster, and `/metrics` merges a member's metrics with
 //! the proxy's, so that monitoring a proxy covers its cluster.
@@ -14,24 +14,24 @@ use cairn_client::Pool;
 use cairn_client::dial::{Dialer, Target, with_scheme};
 use cairn_client::follow;
 use cairn_client::http1::{Request, send};
-use cairn_client::tls::{Acceptor, Connector, TlsOptions, create_self_signed};
+use cairn_client::pool::{FailFastOptions, MessageLimits};
+use cairn_client::tls::{Acceptor, Connector, TlsOptions, Version, create_self_signed};
 use cairn_core::go::format_duration;
 use cairn_net::admission::Policy;
 use cairn_net::listener::{Encryption, Listener, ListenerOptions, Serving, SocketOptions};
 use cairn_net::routes::{Port, RouteTable};
 use cairn_net::services::METHODS;
-use cairn_proxy::{GrpcProxy, ProxyOptions};
-use clap::builder::BoolishValueParser;
-use clap::{ArgAction, Args};
+use cairn_proxy::{GrpcProxy, ProxyOptions, log_messages};
 use http::{StatusCode, header};
 use tokio::time::timeout;
 
+use super::flags::GrpcProxyOptions;
 use super::gateway::discovered;
-use crate::config::parse_go_duration;
 use crate::dns::{Dns, DnsOptions};
 use crate::log::{self, LogConfig, LogFormat, LogLevel, LogOutput};
-use crate::sd_notify;
+use crate::metrics::GrpcProxyMetrics;
 use crate::signals::Signals;
+use crate::{profile, sd_notify};
 
 /// The timeout for fetching a member's metrics.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,134 +44,18 @@ const GRACE_PERIOD: Duration = Duration::from_secs(2);
 /// The default interval for refreshing the member list.
 const SYNC_PERIOD: Duration = Duration::from_secs(5);
 
-/// The flags of `grpc-proxy start`.
-#[derive(Clone, Debug, Args)]
-pub(crate) struct GrpcProxyOptions {
-    /// listen address
-    #[arg(long, default_value = "127.0.0.1:23790")]
-    listen_addr: String,
-    /// domain name to query for SRV records describing cluster endpoints
-    #[arg(long, default_value = "")]
-    discovery_srv: String,
-    /// service name to query when using DNS discovery
-    #[arg(long, default_value = "")]
-    discovery_srv_name: String,
-    /// accept insecure SRV records
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true",
-        action = ArgAction::Set, value_parser = BoolishValueParser::new())]
-    insecure_discovery: bool,
-    /// comma separated etcd cluster endpoints
-    #[arg(long, value_delimiter = ',', default_value = "127.0.0.1:2379")]
-    endpoints: Vec<String>,
-    /// interval for refreshing the member list; 0 means 5 seconds
-    #[arg(long, default_value = "0s", value_parser = parse_go_duration)]
-    endpoints_auto_sync_interval: Duration,
-    /// also use the client URLs that members advertise; false uses only the given endpoints
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "true", default_missing_value = "true",
-        action = ArgAction::Set, value_parser = BoolishValueParser::new())]
-    follow_members: bool,
-    /// listen for endpoint /metrics requests on an additional interface
-    #[arg(long, default_value = "")]
-    metrics_addr: String,
-    /// advertise address to register (must be reachable by client)
-    #[arg(long, default_value = "127.0.0.1:23790")]
-    advertise_client_url: String,
-    /// prefix to use for registering proxy (must be shared with other grpc-proxy members)
-    #[arg(long, default_value = "")]
-    resolver_prefix: String,
-    /// specify TTL, in seconds, when registering proxy endpoints
-    #[arg(long, default_value_t = 0)]
-    resolver_ttl: i64,
-    /// string to prefix to all keys for namespacing requests
-    #[arg(long, default_value = "")]
-    namespace: String,
-    /// accepted without effect: the proxy serves no profiles
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true",
-        action = ArgAction::Set, value_parser = BoolishValueParser::new())]
-    enable_pprof: bool,
-    /// Data directory for persistent data
-    #[arg(long, default_value = "default.proxy")]
-    data_dir: String,
-    /// accepted without effect: members enforce their own request size limit
-    #[arg(long, default_value_t = 1_572_864)]
-    max_send_bytes: i64,
-    /// message receive limits in bytes; at most 64 MiB are accepted
-    #[arg(long, default_value_t = 2_147_483_647)]
-    max_recv_bytes: usize,
-    /// identify secure connections with etcd servers using this TLS certificate file
-    #[arg(long, default_value = "")]
-    cert: String,
-    /// identify secure connections with etcd servers using this TLS key file
-    #[arg(long, default_value = "")]
-    key: String,
-    /// verify certificates of TLS-enabled secure etcd servers using this CA bundle
-    #[arg(long, default_value = "")]
-    cacert: String,
-    /// skip authentication of etcd server TLS certificates (CAUTION: this option should be enabled only for testing
-    /// purposes)
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true",
-        action = ArgAction::Set, value_parser = BoolishValueParser::new())]
-    insecure_skip_tls_verify: bool,
-    /// name:password for the proxy's own requests: the member list, its registration, DNS records and health checks
-    #[arg(long, default_value = "")]
-    user: String,
-    /// identify secure connections to the proxy using this TLS certificate file
-    #[arg(long, default_value = "")]
-    cert_file: String,
-    /// identify secure connections to the proxy using this TLS key file
-    #[arg(long, default_value = "")]
-    key_file: String,
-    /// verify certificates of TLS-enabled secure proxy using this CA bundle
-    #[arg(long, default_value = "")]
-    trusted_ca_file: String,
-    /// proxy TLS using generated certificates
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true",
-        action = ArgAction::Set, value_parser = BoolishValueParser::new())]
-    auto_tls: bool,
-    /// validity of a generated certificate, in years
-    #[arg(long, default_value_t = 1)]
-    self_signed_cert_validity: u64,
-    /// proxy client certificate revocation list file.
-    #[arg(long, default_value = "")]
-    client_crl_file: String,
-    /// comma-separated list of supported TLS cipher suites between client and proxy
-    #[arg(long, value_delimiter = ',')]
-    listen_cipher_suites: Vec<String>,
-    /// maximum concurrent streams that each client can open at a time
-    #[arg(long, default_value_t = u32::MAX)]
-    max_concurrent_streams: u32,
-    /// ensure serializable reads have monotonically increasing store revisions across endpoints
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true",
-        action = ArgAction::Set, value_parser = BoolishValueParser::new())]
-    experimental_serializable_ordering: bool,
-    /// prefix of the leasing keys, which let the proxy own keys and serve linearizable reads of them from
-    /// memory
-    #[arg(long, default_value = "")]
-    experimental_leasing_prefix: String,
-    /// URLs to listen on for DNS queries, such as udp://0.0.0.0:53,tcp://0.0.0.0:53
-    #[arg(long, value_delimiter = ',')]
-    listen_dns_urls: Vec<String>,
-    /// domains whose DNS records are stored in keys
-    #[arg(long, value_delimiter = ',')]
-    dns_domain: Vec<String>,
-    /// prefix of the keys with DNS records
-    #[arg(long, default_value = "/skydns")]
-    dns_prefix: String,
-    /// upstream name servers for all other domains
-    #[arg(long, value_delimiter = ',')]
-    dns_forward: Vec<String>,
-    /// enable debug-level logging for grpc-proxy
-    #[arg(long, num_args = 0..=1, require_equals = true, default_value = "false", default_missing_value = "true",
-        action = ArgAction::Set, value_parser = BoolishValueParser::new())]
-    debug: bool,
-}
-
 /// Runs the proxy until it receives a signal.
 pub(super) async fn run(options: GrpcProxyOptions) -> ExitCode {
+    let profiled = if options.enable_pprof { profile::restart_with_profiles() } else { Ok(()) };
     let level = if options.debug { LogLevel::Debug } else { LogLevel::Info };
     let log = LogConfig { level, format: LogFormat::Json, outputs: vec![LogOutput::Stderr], rotation: None };
     let started = match log::init(&log) {
-        Ok(()) => start(options).await,
+        Ok(()) => {
+            if let Err(error) = profiled {
+                tracing::warn!(%error, "heap profiles are unavailable");
+            }
+            start(options).await
+        }
         Err(error) => Err(error),
     };
     match started {
@@ -187,8 +71,11 @@ async fn start(options: GrpcProxyOptions) -> Result<(), String> {
     if !options.resolver_prefix.is_empty() && options.resolver_ttl < 1 {
         return Err(format!("invalid resolver-ttl {}", options.resolver_ttl));
     }
-    if options.advertise_client_url.is_empty() {
-        return Err("--advertise-client-url must not be empty".to_owned());
+    if !options.resolver_prefix.is_empty() && options.advertise_client_url.is_empty() {
+        return Err("invalid advertise-client-url \"\"".to_owned());
+    }
+    for argument in &options.stray {
+        tracing::warn!(argument, "ignoring an argument that is not a flag");
     }
     let encryption = encryption(&options)?;
     let bind = |url: &str| Listener::bind(url, &SocketOptions::default()).map_err(|error| error.to_string());
@@ -200,7 +87,15 @@ async fn start(options: GrpcProxyOptions) -> Result<(), String> {
     };
     let dns = Dns::bind(&dns_options(&options)?).map_err(|error| error.message)?;
     let mut signals = Signals::new()?;
-    let pool = Pool::new(dialer(&options)?, endpoints(&options).await?);
+    let connection = FailFastOptions {
+        keepalive_time: options.dial_keepalive_time,
+        keepalive_timeout: options.dial_keepalive_timeout,
+        keepalive_while_idle: options.permit_without_stream,
+        ..FailFastOptions::default()
+    };
+    let request_bytes_max = Some(options.max_send_bytes).filter(|bytes| *bytes > 0);
+    let limits = MessageLimits { request_bytes_max, response_bytes_max: None };
+    let pool = Pool::fail_fast(dialer(&options)?, endpoints(&options).await?, connection).with_limits(limits);
     tracing::info!(
         address = options.listen_addr,
         endpoints = pool.urls().join(","),
@@ -225,18 +120,18 @@ async fn start(options: GrpcProxyOptions) -> Result<(), String> {
             leasing_prefix: options.experimental_leasing_prefix.clone().into(),
             resolver_prefix: options.resolver_prefix.clone(),
             serializable_ordering: options.experimental_serializable_ordering,
-            receive_bytes_max: options.max_recv_bytes.min(REQUEST_BYTES_MAX),
+            receive_bytes_max: match options.max_recv_bytes {
+                0 => REQUEST_BYTES_MAX,
+                bytes => bytes.min(REQUEST_BYTES_MAX),
+            },
         },
     );
     // The DNS server ignores the namespace, so it sees the same keys as a DNS server on a member.
     let _dns =
         dns.map(|dns| dns.serve(|prefix, out| follow::cluster(own, prefix.into(), out))).transpose()?;
-    let table = routes(Arc::new(Pages { proxy: proxy.clone(), pool }));
-    let listener_options = ListenerOptions {
-        encryption: encryption.clone(),
-        max_concurrent_streams: options.max_concurrent_streams,
-        ..ListenerOptions::default()
-    };
+    let pages = Pages { proxy: proxy.clone(), pool, metrics: GrpcProxyMetrics::new() };
+    let table = routes(Arc::new(pages), &options);
+    let listener_options = listener_options(&options, encryption.clone());
     let mut serving = Vec::new();
     let mut serve = |listener: Listener, port: Port, options| -> Result<(), String> {
         let (pages, grpc) = table.for_port(port);
@@ -249,6 +144,7 @@ async fn start(options: GrpcProxyOptions) -> Result<(), String> {
         tracing::info!(address = options.metrics_addr, "gRPC proxy listening for metrics");
         let encryption = if secure { encryption } else { Encryption::Off };
         serve(listener, Port::Metrics, ListenerOptions { encryption, ..listener_options })?;
+        tracing::info!("gRPC proxy server metrics URL serving");
     }
     if !options.resolver_prefix.is_empty() {
         tokio::spawn(proxy.clone().register(options.resolver_ttl));
@@ -262,6 +158,22 @@ async fn start(options: GrpcProxyOptions) -> Result<(), String> {
     let _ = owning.await;
     proxy.disown_keys().await;
     Ok(())
+}
+
+fn listener_options(options: &GrpcProxyOptions, encryption: Encryption) -> ListenerOptions {
+    let given = |duration: Duration| (!duration.is_zero()).then_some(duration);
+    let default = ListenerOptions::default();
+    ListenerOptions {
+        encryption,
+        max_concurrent_streams: match options.max_concurrent_streams {
+            0 => u32::MAX,
+            streams => streams,
+        },
+        keepalive_min_time: given(options.grpc_keepalive_min_time),
+        keepalive_interval: given(options.grpc_keepalive_interval),
+        keepalive_timeout: given(options.grpc_keepalive_timeout).unwrap_or(default.keepalive_timeout),
+        ..default
+    }
 }
 
 fn dns_options(options: &GrpcProxyOptions) -> Result<DnsOptions, String> {
@@ -281,14 +193,25 @@ fn path(text: &str) -> Option<std::path::PathBuf> {
 
 /// Builds the TLS settings of the proxy's own port.
 fn encryption(options: &GrpcProxyOptions) -> Result<Encryption, String> {
+    let version =
+        |name: &str, text: &str| Version::parse(text).map_err(|error| format!("{name} is invalid: {error}"));
     let mut tls = TlsOptions {
+        version_min: version("tls-min-version", &options.tls_min_version)?.unwrap_or_default(),
+        version_max: version("tls-max-version", &options.tls_max_version)?,
         cert_file: path(&options.cert_file),
         key_file: path(&options.key_file),
         trusted_ca_file: path(&options.trusted_ca_file),
         crl_file: path(&options.client_crl_file),
-        cipher_suites: options.listen_cipher_suites.clone(),
+        cipher_suites: options.listen_cipher_suites.iter().filter(|name| !name.is_empty()).cloned().collect(),
         ..TlsOptions::default()
     };
+    // Without a certificate the cipher suites are unused, so only the versions must be valid.
+    if tls.cert_file.is_none() && !options.auto_tls {
+        tls.cipher_suites.clear();
+    }
+    for warning in tls.check().map_err(|error| error.to_string())? {
+        tracing::warn!("{warning}");
+    }
     if tls.cert_file.is_none() && options.auto_tls {
         let host = options.listen_addr.rsplit_once(':').map_or("", |(host, _)| host).to_owned();
         let directory = std::path::Path::new(&options.data_dir).join("fixtures").join("proxy");
@@ -315,6 +238,9 @@ fn dialer(options: &GrpcProxyOptions) -> Result<Dialer, String> {
     if !wants_tls(options) {
         return Ok(Dialer::default());
     }
+    if options.insecure_skip_tls_verify {
+        tracing::warn!("--insecure-skip-tls-verify was given, so the members' certificates are not verified");
+    }
     let tls = TlsOptions {
         cert_file: path(&options.cert),
         key_file: path(&options.key),
@@ -330,9 +256,9 @@ fn dialer(options: &GrpcProxyOptions) -> Result<Dialer, String> {
 }
 
 async fn endpoints(options: &GrpcProxyOptions) -> Result<Vec<String>, String> {
-    if !options.discovery_srv.is_empty() {
-        let (domain, name) = (&options.discovery_srv, &options.discovery_srv_name);
-        let found = discovered(domain, name, options.insecure_discovery).await?;
+    let found =
+        discovered(&options.discovery_srv, &options.discovery_srv_name, options.insecure_discovery).await?;
+    if !found.is_empty() {
         return Ok(found.into_iter().map(|(url, _)| url).collect());
     }
     let given = options.endpoints.iter().map(|endpoint| endpoint.trim()).filter(|text| !text.is_empty());
@@ -348,9 +274,10 @@ fn host_name() -> String {
 struct Pages {
     proxy: Arc<GrpcProxy>,
     pool: Pool,
+    metrics: GrpcProxyMetrics,
 }
 
-fn routes(pages: Arc<Pages>) -> RouteTable {
+fn routes(pages: Arc<Pages>, options: &GrpcProxyOptions) -> RouteTable {
     let mut table = RouteTable::default();
     for (path, handler) in [
         ("/health", get(health)),
@@ -360,18 +287,27 @@ fn routes(pages: Arc<Pages>) -> RouteTable {
     ] {
         table.http(path, Policy::Public, Port::MONITORING, handler.with_state(pages.clone()));
     }
+    if options.enable_pprof {
+        profile::register(&mut table, Policy::Public);
+    }
+    let services = pages.metrics.layer().around(pages.proxy.routes());
+    let services = if options.experimental_enable_grpc_logging { log_messages(services) } else { services };
     // As in etcd, the proxy serves the member list itself, with the addresses of proxies.
     let policy = |path: &str| if path.ends_with("/MemberList") { Policy::Public } else { Policy::Forwarded };
-    table.grpc(METHODS.iter().map(|(path, _)| (*path, policy(path))), Port::GRPC, pages.proxy.routes());
+    table.grpc(METHODS.iter().map(|(path, _)| (*path, policy(path))), Port::GRPC, services);
     table
 }
 
 async fn health(State(pages): State<Arc<Pages>>) -> Response {
-    match pages.proxy.check_health().await {
-        Ok(()) => "{\"health\":\"true\"}".into_response(),
+    let checked = pages.proxy.check_health().await;
+    pages.metrics.checked(checked.is_ok());
+    match checked {
+        Ok(()) => r#"{"health":"true","reason":""}"#.into_response(),
         Err(reason) => {
             tracing::warn!(reason, "the proxy's health check failed");
-            (StatusCode::SERVICE_UNAVAILABLE, "{\"health\":\"false\"}").into_response()
+            let reason = serde_json::Value::from(format!("GET ERROR:{reason}"));
+            (StatusCode::SERVICE_UNAVAILABLE, format!(r#"{{"health":"false","reason":{reason}}}"#))
+                .into_response()
         }
     }
 }
@@ -381,7 +317,7 @@ fn text(body: String) -> Response {
 }
 
 async fn own_metrics(State(pages): State<Arc<Pages>>) -> Response {
-    text(pages.proxy.metrics())
+    text(pages.proxy.metrics() + &pages.metrics.encode())
 }
 
 async fn metrics(State(pages): State<Arc<Pages>>) -> Response {

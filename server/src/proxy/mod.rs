@@ -5,6 +5,7 @@
 //! - `--proxy on` forwards HTTP requests (`http`). A new member also falls back to this mode if discovery
 //!   finds the cluster full.
 
+mod flags;
 mod gateway;
 mod grpc;
 mod http;
@@ -13,47 +14,9 @@ mod peers_file;
 
 use std::process::ExitCode;
 
-use self::gateway::GatewayOptions;
-use self::grpc::GrpcProxyOptions;
+pub(crate) use self::flags::Command;
+use self::flags::{Gateway, GrpcProxy, Proxy};
 pub(crate) use self::http::run as run_http;
-
-use clap::{Parser, Subcommand};
-
-/// The binary's subcommands. The server's own flags follow Go's syntax and are parsed by `config`.
-#[derive(Debug, Parser)]
-#[command(name = "etcd", disable_help_subcommand = true)]
-pub(crate) struct Command {
-    #[command(subcommand)]
-    command: Proxy,
-}
-
-#[derive(Debug, Subcommand)]
-enum Proxy {
-    /// gateway related command
-    Gateway {
-        /// The gateway's subcommand.
-        #[command(subcommand)]
-        command: Gateway,
-    },
-    /// grpc-proxy related command
-    GrpcProxy {
-        /// The gRPC proxy's subcommand.
-        #[command(subcommand)]
-        command: GrpcProxy,
-    },
-}
-
-#[derive(Debug, Subcommand)]
-enum GrpcProxy {
-    /// start the grpc proxy
-    Start(Box<GrpcProxyOptions>),
-}
-
-#[derive(Debug, Subcommand)]
-enum Gateway {
-    /// start the gateway
-    Start(GatewayOptions),
-}
 
 /// Returns whether the arguments start with a proxy subcommand.
 pub(crate) fn is_command(args: &[String]) -> bool {
@@ -62,8 +25,7 @@ pub(crate) fn is_command(args: &[String]) -> bool {
 
 /// Runs the proxy subcommand in `args` until it receives a signal.
 pub(crate) async fn run_command(args: Vec<String>) -> ExitCode {
-    let program = std::iter::once("etcd".to_owned());
-    match Command::try_parse_from(program.chain(args)) {
+    match Command::from_args(args) {
         Ok(Command { command: Proxy::Gateway { command: Gateway::Start(options) } }) => {
             gateway::run(options).await
         }

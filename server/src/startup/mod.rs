@@ -8,6 +8,7 @@
 //! start repeats the first start (see `missing_wal`).
 
 mod database;
+mod defrag;
 mod dry_run;
 mod missing_wal;
 mod preflight;
@@ -35,6 +36,7 @@ use cairn_datadir::wal_disk::{DiskTimes, FsDisk};
 use crate::config::{ClusterState, Config, Url};
 use crate::log::hex;
 
+pub(crate) use self::defrag::defragment_above;
 pub(crate) use self::dry_run::dry_run;
 pub(crate) use self::takeover::take_over;
 

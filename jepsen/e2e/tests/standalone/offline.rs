@@ -64,6 +64,28 @@ fn a_stopped_member_is_verified_defragmented_and_backed_up() {
 }
 
 #[test]
+fn a_start_defragments_above_the_threshold() {
+    let mut cluster = Side::Cairn.start(1, &[]);
+    let url = cluster.client_url(0);
+    let ctl = |args: &[&str]| run_tool(&Tool::Cairnctl.binary(), &[&["--endpoints", &url], args].concat());
+    for _ in 0..30 {
+        ctl(&["put", "key", &"x".repeat(100_000)]);
+    }
+    await_flush(&url, &ctl(&["endpoint", "status", "-w", "json"]));
+    ctl(&["put", "key", "last"]);
+    ctl(&["compaction", "--physical", "32"]);
+    let database = cluster.directory().join("m0.data/member/snap/db");
+    let member = &mut cluster.members[0];
+    for (megabytes, is_small) in [(100, false), (1, true)] {
+        member.terminate().unwrap();
+        member.spawn_with(&[&format!("--bootstrap-defrag-threshold-megabytes={megabytes}")]).unwrap();
+        member.wait_healthy().unwrap();
+        assert_eq!(std::fs::metadata(&database).unwrap().len() < 2 << 20, is_small, "{}", member.log());
+        assert_eq!(ctl(&["get", "key"]), "key\nlast\n");
+    }
+}
+
+#[test]
 fn verify_reports_a_damaged_log() {
     let mut cluster = Side::Cairn.start(1, &[]);
     let url = cluster.client_url(0);

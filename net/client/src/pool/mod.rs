@@ -59,7 +59,7 @@ use self::endpoint::{Endpoint, Link};
 pub use self::limits::MessageLimits;
 use self::login::Login;
 use self::mode::Mode;
-pub use self::mode::{DialEvent, WaitOptions};
+pub use self::mode::{DialEvent, FailFastOptions, WaitOptions};
 use self::rules::{Delivery, is_deadline, may_retry};
 use crate::dial::Dialer;
 use crate::error;
@@ -131,7 +131,12 @@ impl Search {
 impl Pool {
     /// Creates a fail-fast pool for `urls`.
     pub fn new(dialer: Dialer, urls: Vec<String>) -> Self {
-        Self::with_mode(dialer, urls, Mode::FailFast)
+        Self::fail_fast(dialer, urls, FailFastOptions::default())
+    }
+
+    /// Like [`Self::new`], with other settings.
+    pub fn fail_fast(dialer: Dialer, urls: Vec<String>, options: FailFastOptions) -> Self {
+        Self::with_mode(dialer, urls, Mode::FailFast(options))
     }
 
     /// Creates a pool that waits until one of `urls` is available.

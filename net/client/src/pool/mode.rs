@@ -17,6 +17,19 @@ const FAIL_FAST_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// HTTP/2's largest window, so that one proxy client's unread stream does not block the others on its connection.
 const CONNECTION_WINDOW_BYTES: u32 = u32::MAX >> 1;
 
+/// The settings of a fail-fast pool. Zero selects the default of each duration.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct FailFastOptions {
+    /// The timeout for connecting; two seconds by default.
+    pub dial_timeout: Duration,
+    /// The interval between HTTP/2 pings; values below ten seconds are raised to ten.
+    pub keepalive_time: Duration,
+    /// The timeout of a ping; five seconds by default.
+    pub keepalive_timeout: Duration,
+    /// Whether a connection without requests is pinged too.
+    pub keepalive_while_idle: bool,
+}
+
 /// The settings of a waiting pool.
 #[derive(Clone)]
 pub struct WaitOptions {
@@ -46,7 +59,7 @@ pub enum DialEvent<'a> {
 
 #[derive(Debug)]
 pub(super) enum Mode {
-    FailFast,
+    FailFast(FailFastOptions),
     Waiting(WaitOptions),
 }
 
@@ -56,12 +69,14 @@ impl Mode {
     }
 
     pub(super) fn configure(&self, endpoint: transport::Endpoint) -> transport::Endpoint {
+        let or = |given: Duration, default: Duration| if given.is_zero() { default } else { given };
         match self {
-            Self::FailFast => endpoint
-                .connect_timeout(FAIL_FAST_DIAL_TIMEOUT)
+            Self::FailFast(options) => endpoint
+                .connect_timeout(or(options.dial_timeout, FAIL_FAST_DIAL_TIMEOUT))
                 .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-                .http2_keep_alive_interval(KEEPALIVE_TIME_MIN)
-                .keep_alive_timeout(FAIL_FAST_KEEPALIVE_TIMEOUT),
+                .http2_keep_alive_interval(options.keepalive_time.max(KEEPALIVE_TIME_MIN))
+                .keep_alive_timeout(or(options.keepalive_timeout, FAIL_FAST_KEEPALIVE_TIMEOUT))
+                .keep_alive_while_idle(options.keepalive_while_idle),
             Self::Waiting(options) => endpoint
                 .connect_timeout(options.dial_timeout)
                 .http2_keep_alive_interval(options.keepalive_time.max(KEEPALIVE_TIME_MIN))
@@ -71,7 +86,7 @@ impl Mode {
 
     pub(super) fn login_timeout(&self) -> Duration {
         match self {
-            Self::FailFast => Duration::MAX,
+            Self::FailFast(_) => Duration::MAX,
             Self::Waiting(options) => options.dial_timeout,
         }
     }
@@ -79,17 +94,17 @@ impl Mode {
     pub(super) fn report(&self, event: DialEvent<'_>) {
         match (self, event) {
             (Self::Waiting(options), _) => (options.on_dial)(event),
-            (Self::FailFast, DialEvent::Failed { url, reason }) => {
+            (Self::FailFast(_), DialEvent::Failed { url, reason }) => {
                 tracing::debug!(endpoint = url, why = reason, "cannot connect to a member");
             }
-            (Self::FailFast, DialEvent::Started { .. }) => {}
+            (Self::FailFast(_), DialEvent::Started { .. }) => {}
         }
     }
 
     /// Returns the status of a request whose connection failed.
     pub(super) fn transport_status(&self, error: transport::Error) -> Status {
         match (self, tls::alert(&error)) {
-            (Self::FailFast, alert) => {
+            (Self::FailFast(_), alert) => {
                 let cause = alert.unwrap_or_else(|| error.to_string());
                 Status::unavailable(format!("the member's connection was lost: {cause}"))
             }

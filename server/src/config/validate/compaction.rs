@@ -14,7 +14,8 @@ pub(super) fn auto_compaction(
     notices: &mut Vec<Notice>,
 ) -> Result<Option<AutoCompaction>, ConfigError> {
     let mode = values.str("auto-compaction-mode");
-    if !matches!(mode, "periodic" | "revision") {
+    // An empty mode is the default of etcd 3.4 and 3.5 in files, and counts as periodic.
+    if !matches!(mode, "periodic" | "revision" | "") {
         return Err(
             values.error("auto-compaction-mode", format!("unknown auto-compaction-mode {}", quote(mode)))
         );

@@ -84,14 +84,14 @@ pub(super) fn at_least_one(values: &Values, name: &str) -> Result<u64, ConfigErr
     }
 }
 
-pub(super) fn max_request_bytes(values: &Values) -> Result<u64, ConfigError> {
-    match values.uint("max-request-bytes") {
-        bytes if bytes > REQUEST_BYTES_MAX => {
-            let text = format!("--max-request-bytes must be at most {REQUEST_BYTES_MAX} (set to {bytes})");
-            Err(values.error("max-request-bytes", text).note("larger requests cannot reach other members"))
-        }
-        bytes => Ok(bytes),
+pub(super) fn max_request_bytes(values: &Values, notices: &mut Vec<Notice>) -> u64 {
+    let bytes = values.uint("max-request-bytes");
+    if bytes > REQUEST_BYTES_MAX {
+        notices.push(Notice::warn(format!(
+            "--max-request-bytes is lowered from {bytes} to {REQUEST_BYTES_MAX}: larger requests cannot reach other members"
+        )));
     }
+    bytes.min(REQUEST_BYTES_MAX)
 }
 
 pub(super) fn warn_about_limits(config: &Config, values: &Values, notices: &mut Vec<Notice>) {

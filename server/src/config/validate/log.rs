@@ -1,5 +1,7 @@
 //! Validates the logging flags.
 
+use std::collections::BTreeSet;
+
 use cairn_core::go::quote;
 
 use super::super::values::Values;
@@ -9,7 +11,8 @@ use crate::log::{LogConfig, LogFormat, LogLevel, LogOutput, Rotation};
 pub(super) fn log_config(values: &Values, notices: &mut Vec<Notice>) -> Result<LogConfig, ConfigError> {
     match values.str("logger") {
         "zap" => {}
-        "capnslog" => return Err(values.error("logger", "--logger=capnslog is removed in v3.5")),
+        "capnslog" => notices
+            .push(Notice::warn("--logger=capnslog has no effect: the log has the format of --logger=zap")),
         other => return Err(values.error("logger", format!("unknown logger option {}", quote(other)))),
     }
     let level = match values.str("log-level") {
@@ -17,18 +20,23 @@ pub(super) fn log_config(values: &Values, notices: &mut Vec<Notice>) -> Result<L
             notices.push(Notice::warn("--debug is deprecated, use --log-level=debug"));
             LogLevel::Debug
         }
+        // zap has two more names.
+        text if text.eq_ignore_ascii_case("warning") => LogLevel::Warn,
+        text if text.eq_ignore_ascii_case("dpanic") => LogLevel::Panic,
         text => LogLevel::parse(text)
             .ok_or_else(|| values.error("log-level", format!("unrecognized level: {}", quote(text))))?,
     };
     let format = match values.str("log-format") {
-        "json" => LogFormat::Json,
+        "json" | "" => LogFormat::Json,
         "console" => LogFormat::Console,
         other => {
             let text = format!("unknown log format: {other}, supported values json, console");
             return Err(values.error("log-format", text));
         }
     };
-    let names: Vec<&str> = values.str("log-outputs").split(',').collect();
+    let mut names: Vec<&str> = values.str("log-outputs").split(',').collect();
+    let mut seen = BTreeSet::new();
+    names.retain(|name| seen.insert(*name));
     if names.contains(&"") {
         return Err(values.error("log-outputs", "open sink \"\": open : no such file or directory"));
     }
@@ -66,10 +74,9 @@ fn rotation(
     if !json.is_object() {
         return Err(values.error(name, "invalid log rotation config: not an object"));
     }
-    for key in ["compress", "localtime"] {
-        if json.get(key).and_then(serde_json::Value::as_bool) == Some(true) {
-            notices.push(Notice::warn(format!("log rotation option {key} has no effect in cairn")));
-        }
+    let is_on = |key: &str| json.get(key).and_then(serde_json::Value::as_bool) == Some(true);
+    if is_on("localtime") {
+        notices.push(Notice::warn("log rotation option localtime has no effect in cairn"));
     }
     // The library etcd uses takes 0 as 100 MB.
     let size_mb = if maxsize == 0 { 100 } else { maxsize };
@@ -77,5 +84,6 @@ fn rotation(
         size_bytes_max: size_mb.saturating_mul(1024 * 1024),
         age_days_max: maxage,
         backups_max: maxbackups,
+        compress: is_on("compress"),
     })
 }

@@ -27,7 +27,6 @@ use super::{ClusterState, Config, ConfigError, Features, Notice};
 use crate::log::LogLevel;
 
 const RAFT_TIMEOUT_MIN: Duration = Duration::from_secs(5);
-const PROGRESS_INTERVAL_DEFAULT: Duration = Duration::from_secs(600);
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
 /// Checks all values and builds the configuration.
@@ -96,21 +95,18 @@ pub(super) fn build(
         auto_promote: values.bool("auto-promote"),
         strict_reconfig_check: values.bool("strict-reconfig-check"),
         force_new_cluster: values.bool("force-new-cluster"),
-        max_learners: limits::at_least_one(values, "max-learners")? as i64,
-        snapshot_count: match values.uint("snapshot-count") {
-            // etcd's server takes 0 as "the default".
-            0 => 10_000,
-            count => count,
-        },
-        snapshot_catchup_entries: values.uint("snapshot-catchup-entries"),
+        max_learners: values.int("max-learners"),
+        snapshot_count: values.uint_or_default("snapshot-count"),
+        snapshot_catchup_entries: values.uint_or_default("snapshot-catchup-entries"),
         heartbeat_ms,
         election_ms,
         initial_election_tick_advance: values.bool("initial-election-tick-advance"),
         pre_vote: values.bool("pre-vote"),
         quota_backend_bytes: limits::quota(values, notices),
+        bootstrap_defrag_bytes: values.uint("bootstrap-defrag-threshold-megabytes").saturating_mul(1 << 20),
         unsafe_no_fsync: values.bool("unsafe-no-fsync"),
         max_txn_ops: values.uint("max-txn-ops"),
-        max_request_bytes: limits::max_request_bytes(values)?,
+        max_request_bytes: limits::max_request_bytes(values, notices),
         client_rates: Rates {
             per_user: values.uint("client-requests-per-second-per-user"),
             per_address: values.uint("client-requests-per-second-per-address"),
@@ -120,22 +116,27 @@ pub(super) fn build(
         enable_grpc_gateway: values.bool("enable-grpc-gateway"),
         enable_ui: values.bool("enable-ui"),
         ui_writable: ui_writable(values)?,
-        max_concurrent_streams: values.uint("max-concurrent-streams") as u32,
+        max_concurrent_streams: values.uint_or_default("max-concurrent-streams") as u32,
         grpc_keepalive_min_time: values.duration("grpc-keepalive-min-time"),
-        grpc_keepalive_interval: values.duration("grpc-keepalive-interval"),
+        grpc_keepalive_interval: match values.duration("grpc-keepalive-timeout") {
+            Duration::ZERO => Duration::ZERO,
+            _ => values.duration("grpc-keepalive-interval"),
+        },
         grpc_keepalive_timeout: values.duration("grpc-keepalive-timeout"),
         socket_reuse_port: values.bool("socket-reuse-port"),
         auto_compaction,
         auto_defrag: values.bool("auto-defrag"),
-        compaction_batch_limit: limits::at_least_one(values, "compaction-batch-limit")?,
-        compaction_sleep_interval: values.duration("compaction-sleep-interval"),
+        compaction_batch_limit: match values.int("compaction-batch-limit") {
+            0 => Values::default().uint("compaction-batch-limit"),
+            _ => limits::at_least_one(values, "compaction-batch-limit")?,
+        },
+        compaction_sleep_interval: values.duration_or_default("compaction-sleep-interval"),
         watch_progress_notify_interval: match values.duration("watch-progress-notify-interval") {
-            // etcd's server takes 0 as "the default".
-            Duration::ZERO => PROGRESS_INTERVAL_DEFAULT,
+            Duration::ZERO => values.duration_or_default("watch-progress-notify-interval"),
             _ => limits::at_least(values, "watch-progress-notify-interval", PROGRESS_INTERVAL_MIN, notices),
         },
         warning_apply_duration: values.duration("warning-apply-duration"),
-        warning_request_duration: values.duration("warning-unary-request-duration"),
+        warning_request_duration: values.duration_or_default("warning-unary-request-duration"),
         enable_pprof: values.bool("enable-pprof"),
         tracing: traces::options(values)?,
         corrupt_check_time: values.duration("corrupt-check-time"),
@@ -146,7 +147,7 @@ pub(super) fn build(
         enable_v2: values.bool("enable-v2"),
         bcrypt_cost: auth::bcrypt_cost(values, notices),
         jwt,
-        auth_token_ttl: Duration::from_secs(values.uint("auth-token-ttl")),
+        auth_token_ttl: Duration::from_secs(values.uint_or_default("auth-token-ttl")),
         certificate_names: values.bool("client-cert-auth"),
         audit_log: Some(values.str("audit-log")).filter(|path| !path.is_empty()).map(PathBuf::from),
         metrics_extensive: values.str("metrics") == "extensive",
@@ -181,9 +182,6 @@ fn check_bind(values: &Values, name: &str) -> Result<(), ConfigError> {
     if let Some(url) = urls.iter().find(|url| !url.is_unix() && url.port_number().is_none()) {
         return Err(values.error(name, format!("listen tcp: address {}: invalid port", url.port)));
     }
-    if urls.is_empty() && matches!(name, "listen-peer-urls" | "listen-client-urls") {
-        return Err(values.error(name, format!("--{name} must not be empty")));
-    }
     Ok(())
 }
 
@@ -203,7 +201,10 @@ fn check_bootstrap_flags(values: &Values) -> Result<(), ConfigError> {
         .iter()
         .filter(|name| !values.str(name).is_empty())
         .count();
-    if ways + usize::from(values.source("initial-cluster").is_some()) > 1 {
+    let cluster = values.str("initial-cluster");
+    // In a file, etcd cannot tell the default from an absent key.
+    let is_given = values.is_set("initial-cluster") || cluster != Values::default().str("initial-cluster");
+    if ways + usize::from(is_given && !cluster.is_empty()) > 1 {
         return Err(ConfigError::new(CONFLICTING_BOOTSTRAP));
     }
     Ok(())

@@ -4,6 +4,7 @@
 
 mod access;
 mod advertised;
+mod flags;
 mod leasing;
 mod replacement;
 mod watchers;

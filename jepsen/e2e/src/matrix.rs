@@ -12,7 +12,7 @@ use regex::Regex;
 
 use crate::clients::{Client, Flags, Style};
 use crate::ctl::cairnctl_as;
-use crate::script::Script;
+use crate::script::{Script, Step};
 
 const TOOLS: &str = "CAIRN_TRANSCRIPT_TOOLS";
 const RELEASED: &str = "CAIRN_TRANSCRIPT_RELEASED";
@@ -124,7 +124,12 @@ fn released(binary: &Path) -> Client {
 impl Pair {
     /// Returns whether the reference can run a script.
     pub fn can_run(&self, script: &Script) -> bool {
-        self.theirs.minor >= script.since && !(self.is_released && script.name == CORRECTED_SCRIPT)
+        // Without `ETCDCTL_API`, 0.1.1 took `member add` and `member update` for v2 commands.
+        let has_peer_urls =
+            |step: &Step| matches!(step, Step::Ctl(command) if command.line.contains("--peer-urls"));
+        let is_misread = !self.theirs.style.api && script.steps.iter().any(has_peer_urls);
+        self.theirs.minor >= script.since
+            && !(self.is_released && (is_misread || script.name == CORRECTED_SCRIPT))
     }
 
     /// Returns the diff of one step's outcomes, unless they are equivalent.
@@ -161,7 +166,9 @@ pub fn comparable(ours: &Client, outcome: &str) -> String {
     for line in outcome.lines() {
         let stream = line.get(..3).unwrap_or_default();
         if LOG_LINE.is_match(line) {
-            let message = MESSAGES.iter().find(|message| ours.compat && line.contains(**message));
+            // cairnctl finds all wrong arguments before it warns about variables; etcdctl finds some afterwards.
+            let is_compared = ours.compat && !outcome.ends_with("exit 128\n");
+            let message = MESSAGES.iter().find(|message| is_compared && line.contains(**message));
             let variable = VARIABLE.find(line).map_or("", |found| found.as_str());
             lines.extend(message.map(|message| format!("log| {message} {variable}").trim_end().to_owned()));
         } else if has_help(stream) && !line.starts_with("err| Error: ") {

@@ -55,6 +55,13 @@ async fn start(mut config: Config) -> Result<End, String> {
     // The cluster may have grown since the operator forced it.
     config.force_new_cluster &= !damage::has_restarted();
     let dir = config.dir();
+    // A configuration file that was a pipe is empty the second time, and the defaults would start an empty cluster.
+    if damage::has_restarted() && !dir.is_suspect() {
+        return Err(format!(
+            "the configuration changed during the restart for a repair: {} is not the damaged data directory",
+            dir.root().display()
+        ));
+    }
     startup::take_over(&config, &dir).await?;
     if config.runs_as_proxy(&dir) {
         return proxy::run_http(&config, None).await.map(End::Signal);
@@ -165,6 +172,8 @@ async fn wait(
             () = tokio::time::sleep_until(quiet_until), if lacks_state => {
                 lacks_state = false;
                 listeners.serve_clients(&member.client_services)?;
+                // A service manager would otherwise kill a long repair, which would then start over.
+                sd_notify::ready();
                 continue;
             }
         };

@@ -32,6 +32,8 @@ pub enum Damage {
     Lost {
         /// The members, as far as they are known. Peers that connect are asked too.
         members: Vec<Member>,
+        /// The removed members, as far as they are known. Their states belong to an abandoned history.
+        removed: BTreeSet<MemberId>,
     },
 }
 

@@ -13,6 +13,7 @@
 //! repair. That command follows every entry that the member applied before, so no index has to survive the
 //! damage.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::{AuthUpdate, Damage, Node, NodeEvent, Output, Recovered, apply_offline, snapshot, unapplied_log};
@@ -28,6 +29,7 @@ use crate::error::{Error, Fatal};
 use crate::mvcc;
 use crate::planted::{self, Bug};
 use crate::state::{stored_cluster, stored_position};
+use crate::types::MemberId;
 use crate::wal::{EntryKind, LogStart, Metadata};
 
 /// Examines a member's whole database. `opened` is the result of opening it for reading, and `log` is the
@@ -42,11 +44,14 @@ pub fn diagnose(
     let Some(error) = verified.and(applied.clone()).err() else { return (Damage::Gone, None) };
     let stored = opened.as_ref().ok().and_then(|backend| stored_cluster(&**backend, ids.cluster_id));
     let after = applied.clone().map_or(0, |applied| applied.index);
-    let members = members_after(stored.unwrap_or_default(), log, after);
+    let (members, removed) = members_after(stored.unwrap_or_default(), log, after);
     let is_alone = matches!(&members[..], [only] if only.id == ids.member_id);
     // A member that cannot apply its log would serve data that lacks acknowledged writes.
     let replay = || apply_offline(ids, opened?, &unapplied_log(log.clone(), applied?)?.entries);
-    (if is_alone && replay().is_ok() { Damage::ReadOnly } else { Damage::Lost { members } }, Some(error))
+    (
+        if is_alone && replay().is_ok() { Damage::ReadOnly } else { Damage::Lost { members, removed } },
+        Some(error),
+    )
 }
 
 /// Checks that the log has every entry after the backend's applied position, and returns that position.
@@ -58,19 +63,25 @@ pub fn check_continuity(backend: Arc<dyn Backend>, log: &Recovered) -> Result<Lo
     snapshot::check_age(applied, log.log_start).map(|()| applied)
 }
 
-/// Returns the members after the log's changes above index `applied`. A removal counts only if it is committed.
-fn members_after(mut cluster: Cluster, log: &Recovered, applied: u64) -> Vec<Member> {
+/// Returns the members and the removed members after the log's changes above index `applied`. A removal counts only
+/// if it is committed.
+fn members_after(mut cluster: Cluster, log: &Recovered, applied: u64) -> (Vec<Member>, BTreeSet<MemberId>) {
+    let mut removed: BTreeSet<MemberId> = cluster.removed().collect();
     for entry in
         log.entries.iter().filter(|entry| entry.index > applied && entry.kind == EntryKind::ConfChange)
     {
         if let Ok(Command { op: Op::Member(change), .. }) = Command::decode(&entry.data)
             && (entry.index <= log.hard_state.commit || !matches!(change, MemberChange::Remove(_)))
         {
+            // The cluster below lacks the member if the membership is unreadable.
+            if let MemberChange::Remove(id) = change {
+                removed.insert(id);
+            }
             // A change that fails here also fails when it is applied.
             let _ = cluster.apply(&change);
         }
     }
-    cluster.members().cloned().collect()
+    (cluster.members().cloned().collect(), removed)
 }
 
 impl Node {
@@ -82,6 +93,12 @@ impl Node {
     /// Returns whether this member refuses all clients, because its database is being repaired.
     pub fn is_recovering(&self) -> bool {
         self.config.damage.is_some() && !self.is_read_only() && !planted::on(Bug::RepairServesEarly)
+    }
+
+    /// Returns whether a peer was removed, also while this member has no state.
+    pub(super) fn is_removed(&self, peer: MemberId) -> bool {
+        self.state.cluster().is_removed(peer)
+            || matches!(&self.config.damage, Some(Damage::Lost { removed, .. }) if removed.contains(&peer) && self.lacks_state())
     }
 
     /// Prepares a member that starts without its state.

@@ -103,7 +103,8 @@ impl Node {
             request,
             Request::LeaseKeepAlive { .. } | Request::LeaseTimeToLive { .. } | Request::MemberPromote { .. }
         );
-        if !allowed || !self.is_leader() || origin.origin != from {
+        // The follower resends the request until a repaired leader serves again.
+        if !allowed || !self.is_leader() || self.is_recovering() || origin.origin != from {
             return;
         }
         let id = self.routing.next_internal();

@@ -221,7 +221,7 @@ impl Node {
         let state = Replicated::open(backend, config.state_options())?;
         let (applied, voters) = (state.applied(), state.voters().clone());
         let lost = match &config.damage {
-            Some(Damage::Lost { members }) => Some(members.clone()),
+            Some(Damage::Lost { members, .. }) => Some(members.clone()),
             _ => None,
         };
         let (recovered, first_append) =
@@ -424,7 +424,7 @@ impl Node {
 
     /// Handles a message that arrived directly, or through the relay `via`.
     fn handle_peer(&mut self, from: MemberId, via: Option<MemberId>, bytes: &[u8]) {
-        if self.state.cluster().is_removed(from) {
+        if self.is_removed(from) {
             return;
         }
         let Some(message) = PeerMessage::decode(bytes) else { return };

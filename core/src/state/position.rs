@@ -92,13 +92,14 @@ pub fn stored_position(backend: Arc<dyn Backend>) -> Result<LogStart, Fatal> {
     applied_position(&Store::open(backend)?.view())
 }
 
-/// Returns the members in a backend's last commit, if they are readable.
+/// Returns the members in a backend's last commit, if they are readable, with the readable removals.
 pub fn stored_cluster(backend: &dyn Backend, id: ClusterId) -> Option<Cluster> {
     let view = backend.view().ok()?;
-    let rows = view.range(Table::Members, Bound::Unbounded, Bound::Unbounded).ok()?;
-    let rows: Result<Vec<_>, _> =
-        rows.map(|row| row.map(|(key, value)| (Table::Members, key, value))).collect();
-    Cluster::load(id, rows.ok()?).ok()
+    let read = |table| -> Option<Vec<_>> {
+        let rows = view.range(table, Bound::Unbounded, Bound::Unbounded).ok()?;
+        rows.map(|row| row.ok().map(|(key, value)| (table, key, value))).collect()
+    };
+    Cluster::load(id, read(Table::Members)?.into_iter().chain(read(Table::Removed).unwrap_or_default())).ok()
 }
 
 /// Returns the initial backend contents for a member of a new cluster. They contain the configured members,

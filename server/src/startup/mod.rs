@@ -139,7 +139,7 @@ fn restart(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<InitialState,
     let (metadata, recovered) = (found.metadata, Recovered::from(found));
     let ((backend, backend_file), mut damage) = database::open_existing(config, dir, metadata, &recovered)?;
     // Peers of release 0.1.0 do not announce their URLs, so the flags replace an unreadable membership.
-    if let Some(Damage::Lost { members }) = &mut damage
+    if let Some(Damage::Lost { members, .. }) = &mut damage
         && members.is_empty()
         && let Ok((initial, _)) = configured_cluster(config)
         && initial.id() == metadata.cluster_id

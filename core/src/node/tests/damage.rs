@@ -18,7 +18,7 @@ fn damaged_beside_lagging_peer(edit: fn(&mut Recovered)) -> (TestCluster, u64) {
     let mut recovered = log.recovered();
     edit(&mut recovered);
     let mut config = Config::new(id, cluster.membership.id(), 1000, cluster.seed);
-    config.damage = Some(Damage::Lost { members: Vec::new() });
+    config.damage = Some(Damage::Lost { members: Vec::new(), removed: BTreeSet::new() });
     let driver = Driver::start(config, recovered, log, Arc::new(MemBackend::new()), cluster.now);
     cluster.members.insert(id, driver.unwrap());
     cluster.drain(id);
@@ -55,4 +55,15 @@ fn a_state_that_the_log_does_not_continue_is_not_fetched() {
     assert!(cluster.members[&id].node.is_repairing());
     assert!(cluster.events.iter().any(|(_, event)| matches!(event, NodeEvent::StateUnavailable { .. })));
     assert!(!cluster.events.iter().any(|(_, event)| matches!(event, NodeEvent::SnapshotSending { .. })));
+}
+
+/// After `--force-new-cluster`, a removed member may return with a longer history that lacks the newer writes.
+#[test]
+fn the_state_of_a_removed_member_is_not_fetched() {
+    let (mut cluster, id) = damaged_beside_lagging_peer(|_| {});
+    let removed = cluster.others(id).into_iter().collect();
+    cluster.member(id).node.config.damage = Some(Damage::Lost { members: Vec::new(), removed });
+    cluster.faults.isolated.clear();
+    cluster.run(Duration::from_secs(10));
+    assert!(cluster.members[&id].node.lacks_state());
 }

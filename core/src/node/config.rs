@@ -71,8 +71,7 @@ pub struct Config {
     pub seed: u64,
     /// The heartbeat interval, which is also the length of a tick.
     pub heartbeat: Duration,
-    /// The election timeout in ticks. The effective timeout is randomized between this value and twice this
-    /// value.
+    /// The election timeout in ticks. The effective timeout lies between this value and twice this value.
     pub election_ticks: usize,
     /// Whether to start with most of the first election timeout already elapsed.
     pub initial_election_tick_advance: bool,

@@ -5,7 +5,7 @@
 //!
 //! The crate draws a new election timeout from the operating system's randomness whenever the role or the
 //! term may change. Every call that can cause such a change therefore goes through [`Consensus::change`],
-//! which replaces the timeout with a function of the seed, the member ID, the term and the role.
+//! which replaces the timeout with a function of the seed, the member ID, the term, the role and the voters.
 //!
 //! **Invariant:** between calls, the election timeout equals that function's value, so the same inputs always
 //! produce the same outputs.
@@ -96,11 +96,27 @@ impl Consensus {
     }
 
     fn set_election_timeout(&mut self) {
+        let turn = self.campaign_turn();
         let raft = &mut self.raw.raft;
         let base = raft.election_timeout() as u64;
-        let mut rng = Rng::derive(self.seed, &[raft.id, raft.term, raft.state as u64]);
-        let ticks = base + rng.below(base);
-        raft.set_randomized_election_timeout(usize::try_from(ticks).unwrap_or(usize::MAX));
+        let random = || Rng::derive(self.seed, &[raft.id, raft.term, raft.state as u64]).below(base);
+        // The members' ticks are not aligned. After one extra tick, the timeout has passed on all followers, so they
+        // grant a pre-vote. Turns that are two ticks apart differ by at least one tick.
+        let extra = turn.map(|turn| 1 + 2 * turn).filter(|extra| *extra < base).unwrap_or_else(random);
+        raft.set_randomized_election_timeout(usize::try_from(base + extra).unwrap_or(usize::MAX));
+    }
+
+    /// Returns this follower's position in the order in which the followers campaign if the leader falls silent.
+    /// Taking turns avoids split votes without the random delay. Later attempts have no leader and are random.
+    fn campaign_turn(&self) -> Option<u64> {
+        let raft = &self.raw.raft;
+        if raft.state != StateRole::Follower || raft.leader_id == 0 || !raft.pre_vote {
+            return None;
+        }
+        let voters = raft.prs().conf().voters().ids();
+        let followers = || voters.iter().filter(|id| *id != raft.leader_id);
+        let rank = followers().filter(|id| *id < raft.id).count() as u64;
+        (rank + raft.term).checked_rem(followers().count() as u64)
     }
 
     pub(super) fn term(&self) -> Term {

@@ -121,3 +121,21 @@ fn members_that_were_paused_keep_their_leader() {
     );
     assert_eq!((cluster.leader(), cluster.members[&leader].node.status().term), (Some(leader), term));
 }
+
+#[test]
+fn a_silent_leader_is_replaced_soon_after_the_election_timeout() {
+    for size in [3, 5] {
+        let (mut cluster, ..) = TestCluster::settled(size, |_| {});
+        for _ in 0..size {
+            let leader = cluster.leader().unwrap();
+            cluster.put(leader, "a", "1").unwrap();
+            cluster.faults.isolated.insert(leader);
+            cluster.run(Duration::from_millis(990));
+            assert_eq!(cluster.leader(), None);
+            cluster.run(Duration::from_millis(120));
+            assert!(cluster.leader().is_some());
+            cluster.faults.isolated.clear();
+            cluster.run(Duration::from_secs(1));
+        }
+    }
+}

@@ -14,6 +14,7 @@
 //! - `repair`: fetches damaged log entries, or a whole state, from peers before Raft starts.
 //! - `damage`: what a member with a damaged database serves.
 //! - `failover`: an early election when the leader's process has exited.
+//! - `quorum`: a leader that hears from no quorum steps down.
 //! - `stall`: a leader with a slow or hung disk resigns.
 //! - `condition`, `auto_defrag`: followers' reports about their storage, and `--auto-defrag`.
 //! - `amnesia`: a member that lost its data directory does not vote.
@@ -54,6 +55,7 @@ mod offline;
 mod output;
 mod peer_message;
 mod propose;
+mod quorum;
 mod raft_log;
 mod raft_types;
 mod read;
@@ -165,6 +167,7 @@ pub struct Node {
     routing: propose::ProposalRouter,
     reads: read::Reads,
     renewals: renewal::Renewals,
+    silence: quorum::Silence,
     stalls: stall::Stalls,
     conditions: condition::Conditions,
     auto_defrag: auto_defrag::AutoDefragState,
@@ -247,6 +250,7 @@ impl Node {
             timers: timers::Timers::new(&config, now),
             reads: read::Reads::default(),
             renewals: renewal::Renewals::default(),
+            silence: quorum::Silence::default(),
             stalls: stall::Stalls::default(),
             conditions: condition::Conditions::default(),
             auto_defrag: auto_defrag::AutoDefragState::default(),
@@ -520,6 +524,7 @@ impl Node {
         if from == self.leader {
             self.timers.leader_contact = Some(self.now);
         }
+        self.silence.reset(from);
         self.appends.1 += u64::from(message.is_append());
         if message.is_transfer() && self.snapshots.is_replacing_state() {
             return;

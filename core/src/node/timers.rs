@@ -237,6 +237,7 @@ impl Node {
             self.notify_last_voter();
             self.raise_damage_alarm();
             self.resign_if_stalled();
+            self.check_quorum();
             self.drive_auto_defrag();
             self.report_condition();
         }

@@ -139,3 +139,16 @@ fn a_silent_leader_is_replaced_soon_after_the_election_timeout() {
         }
     }
 }
+
+#[test]
+fn a_leader_steps_down_one_election_timeout_after_its_last_response() {
+    for phase_ms in [0, 300, 600] {
+        let (mut cluster, leader, _) = TestCluster::settled(3, |_| {});
+        cluster.run(Duration::from_millis(phase_ms));
+        cluster.faults.isolated.insert(leader);
+        cluster.run(Duration::from_millis(990));
+        assert!(cluster.members[&leader].node.is_leader());
+        cluster.run(Duration::from_millis(120));
+        assert!(!cluster.members[&leader].node.is_leader());
+    }
+}

@@ -37,8 +37,8 @@ pub use transport::Transport;
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 /// The maximum size of a gRPC message: the largest payload, and an allowance for protobuf framing.
 const ENCODED_BYTES_MAX: usize = MESSAGE_BYTES_MAX + (64 << 10);
-/// The maximum size of a snapshot chunk.
-pub const CHUNK_BYTES_MAX: usize = 1 << 20;
+/// The maximum size of a snapshot chunk. Most chunks are much smaller, but a chunk must fit the largest value.
+pub const CHUNK_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
 /// The error for a removed member. The wording is etcd's, because operators search for it.
 pub const REMOVED_TEXT: &str = "the member has been permanently removed from the cluster";
 

@@ -8,7 +8,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cairn_core::types::MemberId;
@@ -28,6 +28,9 @@ const WINDOW_CHUNKS: usize = 8;
 const ATTEMPTS_MAX: u32 = 8;
 /// How long the receiver may take to store a chunk, or to verify the whole snapshot.
 const ACK_TIMEOUT: Duration = Duration::from_secs(60);
+/// The bounds of the pause after a refusal. The node starts another transfer as soon as it learns of a failure.
+const REFUSAL_PAUSE_MIN: Duration = Duration::from_secs(1);
+const REFUSAL_PAUSE_MAX: Duration = Duration::from_secs(60);
 
 type Report = Box<dyn FnOnce(Result<(), String>) + Send>;
 type Chunks = Box<dyn Iterator<Item = Result<Bytes, String>> + Send>;
@@ -66,6 +69,9 @@ pub(super) enum Failure {
     /// Retrying cannot help.
     #[error("{0}")]
     Final(String),
+    /// The receiver cannot take the snapshot, for example because its disk is full.
+    #[error("the receiving member reports: {0}")]
+    Refused(String),
     /// The receiver reports that this member was removed from the cluster.
     #[error("{REMOVED_TEXT}")]
     Removed,
@@ -76,9 +82,8 @@ impl From<Status> for Failure {
         let text = status.message().to_owned();
         match status.code() {
             _ if route::is_removed_error(&status) => Self::Removed,
-            Code::PermissionDenied | Code::FailedPrecondition | Code::Aborted | Code::InvalidArgument => {
-                Self::Final(text)
-            }
+            Code::Aborted => Self::Refused(text),
+            Code::PermissionDenied | Code::FailedPrecondition | Code::InvalidArgument => Self::Final(text),
             _ => Self::Retry(text),
         }
     }
@@ -126,7 +131,7 @@ impl Transfer {
         let failure = |reason: &str| Failure::Final(reason.to_owned());
         let mut failed = 0;
         let mut rotation = 0;
-        let to = self.to;
+        let (to, started) = (self.to, Instant::now());
         loop {
             let via = relays.borrow().get(&to).copied();
             let targets = match via {
@@ -146,6 +151,13 @@ impl Transfer {
             };
             let reason = match attempt {
                 Err(Failure::Retry(reason)) => reason,
+                Err(refusal @ Failure::Refused(_)) => {
+                    // The view and the buffers are not needed during the pause.
+                    drop(self);
+                    let pause = (4 * started.elapsed()).clamp(REFUSAL_PAUSE_MIN, REFUSAL_PAUSE_MAX);
+                    let _ = tokio::time::timeout(pause, stopped.wait_for(|stopped| *stopped)).await;
+                    return Err(refusal);
+                }
                 result => return result,
             };
             tracing::debug!(

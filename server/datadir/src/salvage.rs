@@ -50,7 +50,7 @@ pub struct SalvageSummary {
 /// are dropped altogether, and authentication is off.
 ///
 /// # Errors
-/// The database has no readable head, authentication cannot be kept, or the new member cannot be written. No
+/// The member is running, the database has no readable head, authentication cannot be kept, or the new member cannot be written. No
 /// partial files remain.
 pub fn salvage(
     source: &DataDir,
@@ -59,6 +59,9 @@ pub fn salvage(
     progress: Progress<'_>,
 ) -> Result<SalvageSummary, String> {
     refuse_etcd(source)?;
+    if source.is_in_use() {
+        return Err(format!("{} is in use; stop the member first", source.root().display()));
+    }
     let path = source.backend();
     let file = BackendFile::read_only(&path).map_err(|error| format!("{}: {error}", path.display()))?;
     let remains = Remains::open(file).map_err(|fatal| format!("{}: {fatal}", path.display()))?;
@@ -163,7 +166,13 @@ impl Salvage {
     ) -> Result<StoreView, Fatal> {
         let applied = applied_position(&Store::open(backend.clone())?.view())?;
         let is_exact = !self.findings.iter().any(|line| !line.starts_with(UNREADABLE));
-        let read = read_log(source).map_err(Fatal).and_then(|found| {
+        let found = match source.wal() {
+            wal if wal.exists() => read_log(source),
+            wal => {
+                Err(format!("{} does not exist; pass --from-wal-dir if the member has one", wal.display()))
+            }
+        };
+        let read = found.map_err(Fatal).and_then(|found| {
             if !has_position {
                 return Err(Fatal("the database's position in the log is unreadable".to_owned()));
             }

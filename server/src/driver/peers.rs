@@ -286,7 +286,14 @@ impl Sink {
     fn commit(&mut self) -> Result<(), String> {
         let backend = self.backend.as_ref().ok_or("the snapshot transfer has already finished")?;
         self.uncommitted_bytes = 0;
-        backend.commit(&std::mem::take(&mut self.uncommitted)).map_err(|fatal| fatal.0)
+        backend.commit(&std::mem::take(&mut self.uncommitted)).map_err(|fatal| {
+            tracing::warn!(
+                "from" = hex(self.from),
+                error = fatal.0,
+                "failed to save incoming database snapshot"
+            );
+            fatal.0
+        })
     }
 }
 

@@ -150,13 +150,17 @@ async fn start(options: GatewayOptions) -> Result<(), String> {
     let addresses: Vec<String> = backends.iter().map(|backend| backend.address.clone()).collect();
     let balancer = Arc::new(Mutex::new(Balancer { backends, turn: 0 }));
     let mut signals = Signals::new()?;
-    eprintln!("ready to proxy client requests to [{}]", addresses.join(" "));
-    sd_notify::ready();
     let urls = urls.into_iter().map(|(url, _)| url).collect();
     let outdated = Arc::new(Notify::new());
     if options.follow_members {
-        tokio::spawn(follow(balancer.clone(), urls, own, dialer(&options)?, outdated.clone()));
+        match dialer(&options) {
+            Ok(dialer) => drop(tokio::spawn(follow(balancer.clone(), urls, own, dialer, outdated.clone()))),
+            // etcd's gateway reads its TLS files only for discovery, so they must not stop this gateway either.
+            Err(error) => eprintln!("not following the member list: {error}"),
+        }
     }
+    eprintln!("ready to proxy client requests to [{}]", addresses.join(" "));
+    sd_notify::ready();
     loop {
         tokio::select! {
             _ = signals.next() => return Ok(()),

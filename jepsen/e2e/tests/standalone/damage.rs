@@ -6,7 +6,7 @@ use std::path::Path;
 use cairn_e2e::ctl::{Tool, ctl, enable_auth, run, try_ctl};
 use cairn_e2e::servers::Side;
 use cairn_e2e::wait::wait_until;
-use cairn_harness::{Member, http, programs};
+use cairn_harness::{Member, block_on, http, programs};
 
 const FLAGS: &[&str] = &["--bcrypt-cost=4", "--heartbeat-interval=50", "--election-timeout=500"];
 
@@ -69,6 +69,21 @@ fn a_member_without_its_membership_waits_for_a_peer_and_keeps_the_damaged_file()
     wait_until("the record is removed", || {
         !cluster.members[0].data_dir.join("member/snap/db.suspect").exists()
     });
+}
+
+#[test]
+fn a_state_with_the_largest_value_reaches_a_member() {
+    let mut cluster = Side::Cairn.start(3, &[]);
+    let value = "v".repeat(1_500_000);
+    for key in ["a", "b"] {
+        block_on(cluster.client(0).put(key, &value)).or_fail("put").unwrap();
+    }
+    let member = &mut cluster.members[2];
+    member.terminate().unwrap();
+    fs::remove_file(member.data_dir.join("member/snap/db")).unwrap();
+    member.start().unwrap();
+    assert!(member.log().contains("received and saved database snapshot"));
+    assert_eq!(ctl(&member.client_url(), "get b --print-value-only").trim().len(), value.len());
 }
 
 #[test]

@@ -95,7 +95,7 @@ pub(super) fn identity(cert: &Path, key: &Path) -> Result<Identity, TlsError> {
     })?;
     let failed = |why: &str| TlsError(format!("tls: {why} ({}, {})", cert.display(), key.display()));
     let signing_key = signing_key(key_der).ok_or_else(|| {
-        failed("failed to parse private key: it must be RSA with 2048 to 8192 bits, P-256, P-384, P-521 or Ed25519")
+        failed("failed to parse private key: it must be RSA with 2048 to 8192 bits and two primes, P-256, P-384, P-521 or Ed25519")
     })?;
     // rustls has this check too, but it rejects certificates of version 1.
     if signing_key.public_key().is_some_and(|public| *public != *certificate.public_key) {

@@ -38,6 +38,8 @@ pub enum Stall {
 pub(super) struct Stalls {
     log_wait: Wait,
     apply_wait: Wait,
+    /// How long the current sample of `log_latency` has been pending.
+    sample_wait: Wait,
     log_latency: Latency,
     /// Measured only on a leader.
     commit_latency: Latency,
@@ -123,6 +125,8 @@ impl Node {
     pub(super) fn resign_if_stalled(&mut self) {
         let applicable = self.consensus.committed().min(self.consensus.last_persisted());
         self.stalls.log_wait.tick(self.append.durable, self.append.emitted);
+        let sample = self.stalls.log_latency.pending.map(|(seq, _)| seq);
+        self.stalls.sample_wait.tick(sample.unwrap_or(0), sample.map_or(0, |_| u64::MAX));
         self.stalls.apply_wait.tick(self.state.applied().index, applicable);
         // The `space` module decides who leads while disks are full.
         let may_resign = self.is_leader()
@@ -145,8 +149,12 @@ impl Node {
         let has_lasted = |(count, since): (u32, Time)| {
             count >= SLOW_APPENDS_MIN && self.now.since(since) >= 2 * self.config.election_timeout()
         };
-        let is_slow = self.stalls.slow_appends.is_some_and(has_lasted) && !planted::on(Bug::SlowLeaderStays);
         let log_latency = self.stalls.log_latency.current(self.now);
+        // A growing queue of appends keeps advancing, but yields too few samples.
+        let is_queued = self.stalls.sample_wait.ticks as usize >= 2 * self.config.election_ticks;
+        let is_slow = (self.stalls.slow_appends.is_some_and(has_lasted)
+            || is_queued && self.is_outpaced(log_latency))
+            && !planted::on(Bug::SlowLeaderStays);
         let stall = self.stall().filter(|stall| *stall != Stall::LogHangs || self.is_outpaced(log_latency));
         stall.or(is_slow.then_some(Stall::LogIsSlow))
     }

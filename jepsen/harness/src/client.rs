@@ -62,6 +62,8 @@ impl<T> From<Status> for Outcome<T> {
     fn from(status: Status) -> Self {
         let message = format!("{:?}: {}", status.code(), status.message());
         match status.code() {
+            // tonic derives a code from a broken connection too, such as ResourceExhausted from a GOAWAY frame.
+            _ if std::error::Error::source(&status).is_some() => Outcome::Unknown(message),
             Code::InvalidArgument
             | Code::FailedPrecondition
             | Code::OutOfRange

@@ -33,6 +33,21 @@ fn a_leader_with_slow_syncs_hands_over_and_stays_ready() {
 }
 
 #[test]
+fn a_leader_with_a_growing_queue_of_appends_hands_over() {
+    let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
+    cluster.stall(leader, Task::Append);
+    for _ in 0..12 {
+        for _ in 0..20 {
+            cluster.put(follower, "k", "v").unwrap();
+        }
+        cluster.run(Duration::from_millis(300));
+        let oldest = cluster.member(leader).delayed.remove(0);
+        cluster.input(leader, oldest);
+    }
+    assert_eq!(stalls(&cluster), [Stall::LogIsSlow]);
+}
+
+#[test]
 fn the_leader_stays_if_every_quorum_has_a_slow_disk() {
     for (count, sync_ms) in [(2, 300), (3, 300), (3, 2500)] {
         let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});

@@ -76,7 +76,7 @@ fn a_state_with_the_largest_value_reaches_a_member() {
     let mut cluster = Side::Cairn.start(3, &[]);
     let value = "v".repeat(1_500_000);
     for key in ["a", "b"] {
-        block_on(cluster.client(0).put(key, &value)).or_fail("put").unwrap();
+        block_on(async { cluster.client(0).put(key, &value).await }).or_fail("put").unwrap();
     }
     let member = &mut cluster.members[2];
     member.terminate().unwrap();

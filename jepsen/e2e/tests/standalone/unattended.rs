@@ -12,9 +12,9 @@ const QUOTA: f64 = 4e6;
 #[test]
 fn auto_defrag_shrinks_every_member_and_clears_nospace_after_a_compaction() {
     let cluster = Side::Cairn.start(3, &["--auto-defrag", &format!("--quota-backend-bytes={QUOTA}")]);
-    let (url, client, value) = (cluster.client_url(0), cluster.client(0), "v".repeat(100_000));
+    let (url, value) = (cluster.client_url(0), "v".repeat(100_000));
     let mut revision = 1;
-    while let Some(put) = block_on(client.put("key", &value)).ok() {
+    while let Some(put) = block_on(async { cluster.client(0).put("key", &value).await }).ok() {
         revision = cairn_harness::client::revision(&put.header);
     }
     wait_until("the alarm is active", || ctl(&url, "alarm list").contains("NOSPACE"));

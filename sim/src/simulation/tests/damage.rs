@@ -110,7 +110,7 @@ fn a_snapshot_replaces_damaged_entries_that_no_peer_has() {
 #[test]
 fn the_log_mirror_starts_where_the_repaired_log_starts() {
     let mut cases = 0;
-    for seed in 1..10 {
+    for seed in 1..25 {
         simulate(Options { flush_entries_max: 120, ..in_memory(seed) }, |sim| {
             let id = warm_up(sim)?;
             if !inject(sim, Fault::BitRot, id) {

@@ -150,8 +150,10 @@ impl Node {
             count >= SLOW_APPENDS_MIN && self.now.since(since) >= 2 * self.config.election_timeout()
         };
         let log_latency = self.stalls.log_latency.current(self.now);
-        // A growing queue of appends keeps advancing, but yields too few samples.
-        let is_queued = self.stalls.sample_wait.ticks as usize >= 2 * self.config.election_ticks;
+        // A growing queue of appends keeps advancing, but yields too few samples. Queues of equally slow disks can
+        // differ widely in length, so one sample counts only if the other members are fast.
+        let is_queued = self.stalls.sample_wait.ticks as usize >= 2 * self.config.election_ticks
+            && self.stalls.commit_latency.current(self.now) < self.config.heartbeat;
         let is_slow = (self.stalls.slow_appends.is_some_and(has_lasted)
             || is_queued && self.is_outpaced(log_latency))
             && !planted::on(Bug::SlowLeaderStays);

@@ -8,7 +8,8 @@ use super::codec::Link;
 use super::extent::Extent;
 use crate::disk::{Disk, DiskFile};
 
-static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
+/// One page. Linux caches a larger write as one large page, which every small append would then dirty as a whole.
+static ZEROS: [u8; 4096] = [0; 4096];
 pub(super) const SEGMENT_SUFFIX: &str = ".wal";
 
 /// A segment's name and the range of entries that it holds.

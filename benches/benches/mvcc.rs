@@ -19,7 +19,7 @@ use cairn_core::api::{
 use cairn_core::backend::Backend;
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::backend::tree::{TreeBackend, TreeOptions};
-use cairn_core::mvcc::{Store, compact_batch};
+use cairn_core::mvcc::Store;
 use cairn_core::rng::Rng;
 use criterion::{Criterion, SamplingMode, Throughput, criterion_group, criterion_main};
 
@@ -82,14 +82,7 @@ impl Bench {
     fn finish_compaction(&mut self) {
         let due = self.store.compaction_due().expect("the revision is flushed");
         self.store.compaction_started();
-        let mut cursor = Some(due.start());
-        while let Some(from) = cursor {
-            let view = self.backend.view().expect("memory does not fail");
-            let (batch, next) =
-                compact_batch(&*view, from, due.to, COMPACT_ROWS).expect("memory does not fail");
-            self.backend.commit(&batch).expect("memory does not fail");
-            cursor = next;
-        }
+        due.run(&*self.backend, COMPACT_ROWS).expect("memory does not fail");
         self.store.finish_compaction(due.to).expect("memory does not fail");
     }
 

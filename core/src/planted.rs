@@ -76,6 +76,7 @@ bugs! {
     FollowersSkipTxnReads: "followers skip a transaction's reads and miss their errors (etcd 18667)";
     VersionSurvivesDelete: "a recreated key does not restart at version 1";
     DeleteRangeMissesLast: "a range deletion misses its last key";
+    CountIgnoresChanges: "a page reports the key count that was remembered for another revision";
     CompactLosesTombstone: "a deletion at the compact revision is removed (etcd 18089, 19179)";
     CompactLosesLatest: "a compaction removes the newest version of a key at the end of a batch (etcd 17780)";
     CompactNotChecked: "reads below the compact revision succeed";

@@ -7,6 +7,7 @@
 //! - `txn`: transactions.
 //! - `large`: detection of commands that visit very many rows.
 //! - `select`: row selection and value reads for a range.
+//! - `key_count`: the number of keys that a page does not return.
 //! - `slices`: responses too large to hold in memory.
 //! - `browse`, `scan`: queries for the key browser, and scans of the whole store.
 //! - `compact`: physical removal of old revisions.
@@ -24,6 +25,7 @@ mod counts;
 mod external_sort;
 mod hash;
 mod import;
+mod key_count;
 mod large;
 mod meta;
 mod record;
@@ -39,7 +41,7 @@ pub use browse::{Group, Groups, GroupsRequest, KeyChange};
 pub use check::{
     check_delete_range, check_put, check_range, check_txn, is_read_only, is_serializable, put_cost, txn_cost,
 };
-pub use compact::{Compaction, compact_batch, compact_rows};
+pub use compact::{Compaction, CompactionPass, compact_rows};
 pub use counts::StoreCounts;
 pub use hash::{CompactedHash, HASH_METHOD, HashKv};
 pub use import::{HistoryPass, Import, KeyPass};

@@ -194,10 +194,12 @@ impl StoreView {
         ] != [0; 4];
         // etcd fetches one row more than the limit unless an *order* or a filter is given. With a sort target
         // but no order, it sorts only the fetched rows (observed with 3.4.23).
-        let fetched_max = if request.sort_order != SortOrder::None || filtered {
-            usize::MAX
-        } else {
+        let fetched_max = if request.count_only {
+            0
+        } else if request.is_key_ordered() || request.sort_order == SortOrder::None && !filtered {
             limit.saturating_add(1)
+        } else {
+            usize::MAX
         };
         let range = request.range();
         let single = match &range {
@@ -205,17 +207,11 @@ impl StoreView {
             _ => None,
         };
         let mut bytes = RowBytes { single, ..RowBytes::default() };
-        let (mut count, mut rows) = (0_i64, Vec::new());
-        let finished = self.visit(&range, revision, rows_max, |key, version| {
-            count += 1;
-            if !request.count_only && rows.len() < fetched_max {
-                rows.push(bytes.add_row(key, version));
-            }
-            Ok(ControlFlow::Continue(()))
-        })?;
-        if !finished {
+        let mut rows = Vec::new();
+        let fetch = |key: &[u8], version| rows.push(bytes.add_row(key, version));
+        let Some(count) = self.visit_page(&range, revision, fetched_max, rows_max, fetch)? else {
             return Ok(Ok(None));
-        }
+        };
         if filtered {
             rows.retain(|row| row.passes(request));
         }

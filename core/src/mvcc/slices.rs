@@ -73,7 +73,7 @@ pub struct Measured {
 
 impl RangeRequest {
     /// Returns whether the response is a contiguous part of the range in ascending key order.
-    fn is_key_ordered(&self) -> bool {
+    pub(super) fn is_key_ordered(&self) -> bool {
         let filters = [
             self.min_mod_revision,
             self.max_mod_revision,
@@ -110,12 +110,7 @@ impl StoreView {
         let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX);
         let mut measured = Measured { rows: 0, bytes: 0, more: false, count: 0, revision };
         let mut kept = Some((Vec::new(), RowBytes::default()));
-        self.visit(&request.range(), revision, None, |key, version| {
-            measured.count += 1;
-            if measured.rows == limit {
-                measured.more = true;
-                return Ok(ControlFlow::Continue(()));
-            }
+        let count = self.visit_page(&request.range(), revision, limit, None, |key, version| {
             measured.rows += 1;
             measured.bytes += row_bytes(&selected_row(key, &version, request.keys_only));
             if measured.bytes > bytes_max {
@@ -124,8 +119,9 @@ impl StoreView {
             if let Some((rows, bytes)) = &mut kept {
                 rows.push(bytes.add_row(key, version));
             }
-            Ok(ControlFlow::Continue(()))
         })?;
+        measured.count = count.expect("there is no bound on rows");
+        measured.more = measured.count > measured.rows as i64;
         Ok(Ok(match kept {
             None => Planned::Measured(measured),
             Some((rows, bytes)) => {

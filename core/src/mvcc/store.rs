@@ -17,6 +17,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use super::compact::Compaction;
 use super::counts::{ReadCounts, StoreCounts};
+use super::key_count::KeyCounts;
 use super::meta::{META_COMPACT_REVISION, META_COMPACTED, META_KEYS, META_REVISION, meta_number, meta_row};
 use super::record::{IndexRow, Meta, Record, corrupt, to_u32};
 use super::view::{Change, StoreView, Version};
@@ -60,6 +61,7 @@ pub struct Store {
     keys: i64,
     writes: StoreCounts,
     pub(super) reads: ReadCounts,
+    key_counts: KeyCounts,
 }
 
 pub(super) fn lease_key(lease: LeaseId, key: &[u8]) -> Bytes {
@@ -115,6 +117,7 @@ impl Store {
             keys,
             writes: StoreCounts::default(),
             reads: ReadCounts::default(),
+            key_counts: KeyCounts::default(),
         })
     }
 
@@ -141,6 +144,7 @@ impl Store {
             compact_revision: self.compact_revision,
             keys: self.keys,
             counts: self.reads.clone(),
+            key_counts: self.key_counts.clone(),
         }
     }
 

@@ -91,12 +91,7 @@ impl Fixture {
         self.flush();
         let due = self.store.compaction_due().unwrap();
         self.store.compaction_started();
-        let mut cursor = Some(due.start());
-        while let Some(from) = cursor {
-            let (batch, next) = compact_batch(&*self.backend.view().unwrap(), from, due.to, 2).unwrap();
-            self.backend.commit(&batch).unwrap();
-            cursor = next;
-        }
+        due.run(&self.backend, 2).unwrap();
         self.store.finish_compaction(due.to).unwrap();
     }
 
@@ -418,9 +413,7 @@ fn a_compaction_leaves_newer_versions_in_the_overlay_alone() {
     fixture.flush();
     fixture.put("a", "again");
     let due = fixture.store.compaction_due().unwrap();
-    let (batch, next) = compact_batch(&*fixture.backend.view().unwrap(), due.start(), due.to, 100).unwrap();
-    assert_eq!(next, None);
-    fixture.backend.commit(&batch).unwrap();
+    due.run(&fixture.backend, 100).unwrap();
     fixture.store.compaction_started();
     fixture.store.finish_compaction(due.to).unwrap();
     assert_eq!(fixture.keys(&all()), ["a", "b"]);

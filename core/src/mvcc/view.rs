@@ -13,6 +13,7 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 
 use super::counts::ReadCounts;
+use super::key_count::KeyCounts;
 use super::meta::{META_COMPACT_REVISION, META_KEYS, META_REVISION};
 use super::record::{IndexRow, Meta, Record, corrupt, to_u32};
 use crate::api::{RangeRequest, RangeResponse};
@@ -32,6 +33,7 @@ pub struct StoreView {
     pub(super) compact_revision: i64,
     pub(super) keys: i64,
     pub(super) counts: ReadCounts,
+    pub(super) key_counts: KeyCounts,
 }
 
 /// The result of a range read with a row limit.
@@ -118,7 +120,7 @@ pub(super) struct Version {
     pub(super) value_len: u32,
 }
 
-fn bounds(range: &KeyRange) -> (Bound<&[u8]>, Bound<&[u8]>) {
+pub(super) fn bounds(range: &KeyRange) -> (Bound<&[u8]>, Bound<&[u8]>) {
     match range {
         KeyRange::Single(key) => (Bound::Included(key), Bound::Included(key)),
         KeyRange::HalfOpen(start, end) => (Bound::Included(start), Bound::Excluded(end)),
@@ -236,6 +238,30 @@ impl StoreView {
         let mut budget = RowBudget::new(rows_max);
         self.visit_within(range, revision, &mut budget, visit)?;
         Ok(!budget.exceeded)
+    }
+
+    /// Calls `visit` for the first `visits_max` keys like [`StoreView::visit`], and returns the number of all keys in the
+    /// range. Returns `None` if more than `rows_max` rows were needed.
+    pub(super) fn visit_page(
+        &self,
+        range: &KeyRange,
+        revision: i64,
+        visits_max: usize,
+        rows_max: Option<usize>,
+        mut visit: impl FnMut(&[u8], Version),
+    ) -> Result<Option<i64>, Fatal> {
+        let (mut budget, mut visited, mut next) = (RowBudget::new(rows_max), 0, None);
+        self.visit_within(range, revision, &mut budget, |key, version| {
+            if visited == visits_max {
+                next = Some(key.to_vec());
+                return Ok(ControlFlow::Break(()));
+            }
+            visited += 1;
+            visit(key, version);
+            Ok(ControlFlow::Continue(()))
+        })?;
+        let rest = next.map_or(Ok(0), |next| self.count_from(&next, range, revision, &mut budget))?;
+        Ok((!budget.exceeded).then_some(visited as i64 + rest))
     }
 
     /// Like [`StoreView::visit`], but charges the rows to `budget`.

@@ -126,6 +126,8 @@ pub enum Input {
         /// The backend's new size.
         size: Size,
     },
+    /// A part of a physical compaction is committed. Its blocks can be reused once the node reads the new commit.
+    CompactionAdvanced,
     /// A physical compaction is committed.
     Compacted {
         /// From [`super::Output::Compact`].

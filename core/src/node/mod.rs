@@ -348,6 +348,7 @@ impl Node {
             Input::Removed => self.handle_removed(),
             Input::Appended { seq } => self.handle_appended(seq),
             Input::Flushed { size } => self.handle_flushed(size),
+            Input::CompactionAdvanced => self.handle_compaction_advanced(),
             Input::Compacted { to, size } => self.handle_compacted(to, size),
             Input::StorageFull => self.handle_storage_full(),
             Input::Defragmented { result, size } => self.handle_defragmented(result, size),

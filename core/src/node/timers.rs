@@ -450,6 +450,14 @@ impl Node {
         self.emit(Output::ReleaseLog { index: released });
     }
 
+    pub(super) fn handle_compaction_advanced(&mut self) {
+        if self.snapshots.installing.is_none()
+            && let Err(fatal) = self.state.refresh()
+        {
+            self.fail(fatal);
+        }
+    }
+
     pub(super) fn handle_compacted(&mut self, to: i64, size: Size) {
         self.size = size;
         if self.snapshots.installing.is_some() {

@@ -8,10 +8,9 @@ use super::log::Log;
 use crate::backend::{Backend, Batch, Table};
 use crate::cluster::Cluster;
 use crate::error::Fatal;
-use crate::mvcc::{StoreView, compact_batch};
+use crate::mvcc::{Compaction, StoreView};
 use crate::node::{Config, Input, Node, Output, Recovered, bootstrap_batch};
 use crate::time::Time;
-use crate::types::Revision;
 use crate::wal::HardState;
 
 /// Rows in one batch of a physical compaction. Small, so that even short tests need several batches.
@@ -152,13 +151,7 @@ impl<L: Log> Driver<L> {
     }
 
     fn compact(&self, from: i64, to: i64) -> Result<(), Fatal> {
-        let mut cursor = Some(Revision::new(from, 0));
-        while let Some(start) = cursor {
-            let (batch, next) = compact_batch(&*self.backend.view()?, start, to, COMPACTION_BATCH_ROWS)?;
-            self.backend.commit(&batch)?;
-            cursor = next;
-        }
-        Ok(())
+        Compaction { from, to }.run(&*self.backend, COMPACTION_BATCH_ROWS)
     }
 
     /// Replaces all of the backend's rows with the snapshot's rows, in one commit.

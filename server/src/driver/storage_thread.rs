@@ -16,9 +16,8 @@ use cairn_core::backend::overlay::Flush;
 use cairn_core::backend::tree::TreeBackend;
 use cairn_core::backend::{Backend, Batch, Table};
 use cairn_core::error::Fatal;
-use cairn_core::mvcc::{compact_batch, compact_rows};
+use cairn_core::mvcc::{Compaction, compact_rows};
 use cairn_core::node::Input;
-use cairn_core::types::Revision;
 use cairn_datadir::backend_file::{self, BackendFile, FileState};
 use cairn_datadir::data_dir::{self, DataDir};
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded, select};
@@ -224,24 +223,28 @@ impl Worker {
     /// etcd #19406 on the pause's length). Flushes run during the pauses; other jobs wait.
     fn compact(&mut self, from: i64, to: i64) -> Result<(), Interrupt> {
         let started = Instant::now();
-        let mut cursor = Some(Revision::new(from, 0));
-        while let Some(from) = cursor {
-            let batch_started = Instant::now();
+        let mut pass = Compaction { from, to }.start();
+        loop {
+            let step_started = Instant::now();
             let rows_max = compact_rows(self.storage.compaction_rows_max, self.storage.backend.size().total);
             // Compaction can run as background work. A flush cannot, because it frees memory.
-            let (batch, next) = cairn_background::run(Duration::ZERO, || {
-                let view = self.storage.backend.view()?;
-                let (batch, next) = compact_batch(view.as_ref(), from, to, rows_max)?;
-                drop(view);
-                self.commit(&batch)?;
-                Ok::<_, Interrupt>((batch, next))
+            let batch = cairn_background::run(Duration::ZERO, || {
+                let batch = pass.step(&*self.storage.backend.view()?, rows_max)?;
+                batch.iter().try_for_each(|batch| self.commit(batch)).map(|()| batch)
             })?;
-            let gone = batch.changes.iter().filter(|change| change.0 == Table::History).count();
-            self.storage.metrics.compacted_batch(batch_started.elapsed(), gone as u64);
-            cursor = next;
-            if cursor.is_some()
-                && let Some(flush) = self.next_flush(self.storage.compaction_pause)?
-            {
+            if let Some(batch) = &batch {
+                let gone = batch.changes.iter().filter(|change| change.0 == Table::History).count();
+                self.storage.metrics.compacted_batch(step_started.elapsed(), gone as u64);
+            }
+            if pass.is_finished() {
+                break;
+            }
+            let mut pause = Duration::ZERO;
+            if batch.is_some() {
+                self.report(Input::CompactionAdvanced)?;
+                pause = self.storage.compaction_pause;
+            }
+            if let Some(flush) = self.next_flush(pause)? {
                 let flushed = self.flush(flush)?;
                 self.report(flushed)?;
             }
@@ -506,6 +509,7 @@ mod tests {
     fn a_compaction_stops_with_the_node() {
         let running = start();
         running.jobs.send(compact()).unwrap();
+        running.until(|event| matches!(event, Event::Input(Input::CompactionAdvanced)));
         let reported = running.end();
         assert!(reported.is_empty(), "{reported:?}");
     }

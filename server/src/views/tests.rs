@@ -7,7 +7,7 @@ use cairn_core::bolt::read::{ReadAt, Reader};
 use cairn_core::bolt::rows::{self, BUCKETS, LeaseRow};
 use cairn_core::cluster::{Cluster, VERSION_KEY, encode_member};
 use cairn_core::lease::Lease;
-use cairn_core::mvcc::{Store, compact_batch};
+use cairn_core::mvcc::Store;
 use cairn_core::node::bootstrap_batch;
 
 use super::*;
@@ -46,20 +46,11 @@ fn compact(store: &mut Store, backend: &MemBackend, revision: i64) {
     flush(store, backend);
 }
 
-/// Runs one batch of physical compaction with `rows_max` rows, and returns whether it was the last.
-fn compact_physically(store: &mut Store, backend: &MemBackend, rows_max: usize) -> bool {
+fn compact_physically(store: &mut Store, backend: &MemBackend) {
     let due = store.compaction_due().unwrap();
-    let view = backend.view().unwrap();
-    let (batch, next) = compact_batch(view.as_ref(), Revision::new(due.from, 0), due.to, rows_max).unwrap();
-    backend.commit(&batch).unwrap();
-    match next {
-        None => {
-            store.compaction_started();
-            store.finish_compaction(due.to).unwrap();
-        }
-        Some(_) => store.refresh().unwrap(),
-    }
-    next.is_none()
+    store.compaction_started();
+    due.run(backend, 1000).unwrap();
+    store.finish_compaction(due.to).unwrap();
 }
 
 fn member() -> Member {
@@ -182,7 +173,7 @@ fn every_row_of_the_store_is_in_the_file() {
     let file = InMemory(export(store.view()));
     assert_eq!(names(&file), [rows::CONSISTENT_INDEX, rows::SCHEDULED_COMPACT]);
     assert_eq!(bucket(&file, "key").len(), 305, "nothing is removed yet");
-    assert!(compact_physically(&mut store, &backend, 1000));
+    compact_physically(&mut store, &backend);
     let file = InMemory(export(store.view()));
     let finished = rows::revision_key(Revision::new(303, 0), false);
     assert!(bucket(&file, "meta").contains(&(rows::FINISHED_COMPACT.into(), finished.into())));

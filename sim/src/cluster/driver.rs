@@ -3,8 +3,9 @@
 
 use cairn_core::api::{ResponseBody, WatchBatch};
 use cairn_core::error::Error;
+use cairn_core::mvcc::Compaction;
 use cairn_core::node::{Input, Job, NodeEvent, Output, ReadTask};
-use cairn_core::types::{MemberId, Revision};
+use cairn_core::types::MemberId;
 use cairn_core::work;
 
 use super::Cluster;
@@ -143,7 +144,11 @@ impl Cluster {
             Output::Compact { from, to } => {
                 world.log(|| format!("{id:16x} compaction from {from} to {to}"));
                 self.note_activity(world, id, Activity::Compacting);
-                self.queue_storage_job(world, id, StorageJob::Compact { cursor: Revision::new(from, 0), to });
+                self.queue_storage_job(
+                    world,
+                    id,
+                    StorageJob::Compact { pass: Compaction { from, to }.start() },
+                );
             }
             Output::Defragment => {
                 self.note_activity(world, id, Activity::Defragmenting);

@@ -59,10 +59,13 @@ impl Storage {
                 committed.inspect_err(|_| jobs.push_front(job))?;
                 Ok(Some(Input::Flushed { size: store.size() }))
             }
-            StorageJob::Compact { cursor, to } => {
-                let next = store.compact(cursor, to, compact_rows).inspect_err(|_| jobs.push_front(job))?;
-                let Some(cursor) = next else { return Ok(Some(Input::Compacted { to, size: store.size() })) };
-                let remainder = StorageJob::Compact { cursor, to };
+            StorageJob::Compact { ref pass } => {
+                let stepped = store.compact(pass.clone(), compact_rows);
+                let pass = stepped.inspect_err(|_| jobs.push_front(job))?;
+                if pass.is_finished() {
+                    return Ok(Some(Input::Compacted { to: pass.revision(), size: store.size() }));
+                }
+                let remainder = StorageJob::Compact { pass };
                 match jobs.front() {
                     // The database is about to be replaced, so the compaction is abandoned.
                     Some(StorageJob::Install) => {}
@@ -70,7 +73,7 @@ impl Storage {
                     Some(StorageJob::Flush { .. } | StorageJob::Discard) => jobs.insert(1, remainder),
                     _ => jobs.push_front(remainder),
                 }
-                Ok(None)
+                Ok(Some(Input::CompactionAdvanced))
             }
             StorageJob::Defragment => {
                 let result = store.defragment().map_err(|fatal| fatal.0);

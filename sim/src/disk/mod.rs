@@ -13,9 +13,9 @@ use std::io::ErrorKind;
 
 use cairn_core::backend::Batch;
 use cairn_core::error::Fatal;
+use cairn_core::mvcc::CompactionPass;
 use cairn_core::node::Input;
 use cairn_core::rng::Rng;
-use cairn_core::types::Revision;
 use cairn_core::wal::{Append, Damaged, LogEntry, Wal, WalError};
 
 pub use device::{Directory, Errors, SimDisk};
@@ -64,7 +64,7 @@ pub enum LogJob {
 #[allow(missing_docs)]
 pub enum StorageJob {
     Flush { batch: Batch },
-    Compact { cursor: Revision, to: i64 },
+    Compact { pass: CompactionPass },
     Defragment,
     Install,
     Discard,
@@ -138,7 +138,7 @@ pub fn crash_store(
     }
     let _ = match (job, incoming) {
         (StorageJob::Flush { batch }, _) => store.commit(&batch),
-        (StorageJob::Compact { cursor, to }, _) => store.compact(cursor, to, 10).map(drop),
+        (StorageJob::Compact { pass }, _) => store.compact(pass, 10).map(drop),
         (StorageJob::Defragment, _) => store.defragment(),
         (StorageJob::Install, Some(incoming)) => store.install(incoming),
         _ => Ok(()),

@@ -9,9 +9,8 @@ use cairn_core::backend::mem::MemBackend;
 use cairn_core::backend::tree::{TreeBackend, TreeOptions};
 use cairn_core::backend::{Backend, Batch, Size};
 use cairn_core::error::Fatal;
-use cairn_core::mvcc::compact_batch;
+use cairn_core::mvcc::CompactionPass;
 use cairn_core::node::{Damage, Recovered, diagnose};
-use cairn_core::types::Revision;
 use cairn_core::wal::Metadata;
 
 use super::device::{Directory, SimDisk};
@@ -169,15 +168,16 @@ impl Store {
         }
     }
 
-    /// Compacts one batch of rows. Returns the start of the next batch, or `None` if the compaction is done.
+    /// Performs one step of a compaction, and returns the pass after that step.
     ///
     /// # Errors
     /// The engine failed.
-    pub fn compact(&self, cursor: Revision, to: i64, rows: usize) -> Result<Option<Revision>, Fatal> {
+    pub fn compact(&self, mut pass: CompactionPass, rows: usize) -> Result<CompactionPass, Fatal> {
         let view = self.backend().view()?;
-        let (batch, next) = compact_batch(view.as_ref(), cursor, to, rows)?;
-        self.commit(&batch)?;
-        Ok(next)
+        if let Some(batch) = pass.step(view.as_ref(), rows)? {
+            self.commit(&batch)?;
+        }
+        Ok(pass)
     }
 
     /// Rewrites the database without its free space.

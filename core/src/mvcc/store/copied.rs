@@ -12,6 +12,7 @@ use super::{Store, lease_key};
 use crate::api::SourceChange;
 use crate::backend::Table;
 use crate::error::Fatal;
+use crate::mvcc::key_count::KeyCounts;
 use crate::mvcc::record::Meta;
 use crate::types::Revision;
 
@@ -21,6 +22,7 @@ impl Store {
     /// # Errors
     /// The backend failed or a row is corrupt.
     pub fn copy(&mut self, changes: &[SourceChange]) -> Result<(), Fatal> {
+        self.key_counts = KeyCounts::default();
         for change in changes {
             let kv = &change.kv;
             let row = self.index(&kv.key)?;
@@ -62,6 +64,7 @@ impl Store {
     /// # Errors
     /// The backend failed.
     pub fn clear(&mut self, rows_max: usize) -> Result<(), Fatal> {
+        self.key_counts = KeyCounts::default();
         let mut left = rows_max;
         for table in [Table::History, Table::Index, Table::LeaseKeys] {
             let rows = self.overlay.view().range(table, Bound::Unbounded, Bound::Unbounded)?;

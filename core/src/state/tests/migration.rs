@@ -4,7 +4,7 @@
 use super::*;
 use crate::api::{MigrationOp, MigrationStatus, SourceAuth, SourceChange};
 use crate::auth::User;
-use crate::mvcc::{HistoryRow, StoreView, compact_batch};
+use crate::mvcc::{HistoryRow, StoreView};
 use crate::rng::Rng;
 use crate::types::Revision;
 
@@ -27,13 +27,7 @@ fn compact(state: &mut Replicated, backend: &MemBackend) {
     flush(state, backend);
     let Some(due) = state.store().compaction_due() else { return };
     state.compaction_started();
-    let mut at = Some(due.start());
-    while let Some(from) = at {
-        let view = backend.view().unwrap();
-        let (batch, next) = compact_batch(&*view, from, due.to, 10).unwrap();
-        backend.commit(&batch).unwrap();
-        at = next;
-    }
+    due.run(backend, 10).unwrap();
     state.finish_compaction(due.to).unwrap();
 }
 

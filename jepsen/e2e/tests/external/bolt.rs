@@ -19,7 +19,7 @@ use cairn_core::bolt::rows::{self, BUCKETS, LeaseRow};
 use cairn_core::bolt::write::{EachRow, Plan, Rows, WriteError};
 use cairn_core::cluster::VERSION_KEY;
 use cairn_core::lease::Lease;
-use cairn_core::mvcc::{Store, compact_batch};
+use cairn_core::mvcc::Store;
 use cairn_core::node::bootstrap_batch;
 use cairn_core::types::{KeyValue, Revision};
 use cairn_e2e::ctl::{Tool, output, restore_command};
@@ -217,10 +217,10 @@ fn etcd_serves_a_store_that_was_exported_during_a_compaction() {
     backend.commit(&store.take_flush().unwrap().into_batch()).unwrap();
     store.finish_flush().unwrap();
     let due = store.compaction_due().unwrap();
-    let (batch, next) =
-        compact_batch(backend.view().unwrap().as_ref(), Revision::new(due.from, 0), due.to, 320).unwrap();
-    assert!(next.is_some(), "the compaction must be unfinished");
-    backend.commit(&batch).unwrap();
+    let mut pass = due.start();
+    let batch = std::iter::repeat_with(|| pass.step(&*backend.view().unwrap(), 20).unwrap()).flatten().next();
+    assert!(!pass.is_finished(), "the compaction must be unfinished");
+    backend.commit(&batch.unwrap()).unwrap();
     store.refresh().unwrap();
 
     let dir = tempfile::tempdir().unwrap();

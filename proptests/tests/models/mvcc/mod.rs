@@ -18,8 +18,8 @@ use cairn_core::backend::tree::{TreeBackend, TreeOptions};
 use cairn_core::backend::{Backend, Batch, Table};
 use cairn_core::error::Error;
 use cairn_core::mvcc::{
-    Change, CompactedHash, HashKv, HistoryLimits, Outcome, RangeOutcome, Store, StoreView, check_txn,
-    compact_batch,
+    Change, CompactedHash, CompactionPass, HashKv, HistoryLimits, Outcome, RangeOutcome, Store, StoreView,
+    check_txn,
 };
 use cairn_core::types::Revision;
 use cairn_proptests::{check, config, operations};
@@ -96,7 +96,7 @@ struct Run {
     /// The revision and compact revision of the last committed flush.
     durable: (i64, i64),
     /// The cursor and the target revision of the physical compaction in progress.
-    compaction: Option<(Revision, i64)>,
+    compaction: Option<CompactionPass>,
     /// The store's record of the last compaction, and the hash of that revision before it was compacted.
     compacted: Option<(CompactedHash, HashKv)>,
     /// A kept view, with the model and the hash at that time.
@@ -242,14 +242,17 @@ impl Run {
         {
             self.store.compaction_started();
             assert_eq!(self.store.compaction_due(), None);
-            self.compaction = Some((due.start(), due.to));
+            self.compaction = Some(due.start());
         }
-        let Some((cursor, to)) = self.compaction else { return };
-        let (batch, next) = compact_batch(&*self.backend.view().unwrap(), cursor, to, rows_max).unwrap();
-        self.backend.commit(&batch).unwrap();
-        self.compaction = next.map(|next| (next, to));
-        if next.is_none() {
-            self.store.finish_compaction(to).unwrap();
+        let Some(mut pass) = self.compaction.take() else { return };
+        if let Some(batch) = pass.step(&*self.backend.view().unwrap(), rows_max).unwrap() {
+            self.backend.commit(&batch).unwrap();
+        }
+        if pass.is_finished() {
+            self.store.finish_compaction(pass.revision()).unwrap();
+        } else {
+            self.store.refresh().unwrap();
+            self.compaction = Some(pass);
         }
         self.check_hashes();
     }

@@ -199,7 +199,8 @@ impl Listener {
         let Grpc { routes, direct } = grpc;
         let grpc = routes.prepare().into_axum_router();
         let http = http.into_router();
-        let serve = Arc::new(Serve { http, grpc, direct, options, phases });
+        let (open, closed) = watch::channel(());
+        let serve = Arc::new(Serve { http, grpc, direct, options, phases, closed: ListenerClosed(closed) });
         match self.socket {
             Socket::Tcp(socket) => {
                 let socket = TcpListener::from_std(socket)?;
@@ -225,7 +226,7 @@ impl Listener {
                 }));
             }
         }
-        Ok(Serving { phase })
+        Ok(Serving { phase, _open: open })
     }
 }
 
@@ -239,6 +240,19 @@ enum Phase {
 /// The handle of a running listener. Dropping it closes all connections immediately.
 pub struct Serving {
     phase: watch::Sender<Phase>,
+    _open: watch::Sender<()>,
+}
+
+/// The extension of an upgrade request. An upgraded connection leaves the listener, so its owner must close it.
+#[derive(Clone)]
+pub(crate) struct ListenerClosed(watch::Receiver<()>);
+
+impl ListenerClosed {
+    /// Completes when the listener has shut down.
+    pub(crate) async fn wait(mut self) {
+        // No value is ever sent, so this completes only when the sender is dropped.
+        let _ = self.0.changed().await;
+    }
 }
 
 impl std::fmt::Debug for Serving {
@@ -267,6 +281,7 @@ struct Serve {
     direct: Option<Direct>,
     options: ListenerOptions,
     phases: watch::Receiver<Phase>,
+    closed: ListenerClosed,
 }
 
 /// An accepted connection.
@@ -483,6 +498,9 @@ impl Serve {
             _ => request.map(axum::body::Body::new),
         };
         request.extensions_mut().insert(info);
+        if request.headers().contains_key(header::UPGRADE) {
+            request.extensions_mut().insert(self.closed.clone());
+        }
         let request = if is_grpc { request.map(headers::clear_trailers) } else { request };
         let router = if is_grpc { self.grpc.clone() } else { self.http.clone() };
         // Boxed, to keep the future of a direct call small.

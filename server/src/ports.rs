@@ -18,6 +18,7 @@ use cairn_net::http::gateway;
 use cairn_net::http::peer_port;
 use cairn_net::http::v2::{MessageStats, V2Http};
 use cairn_net::listener::{Encryption, Listener, ListenerOptions, Serving, Slots, SocketOptions};
+use cairn_net::peer::MESSAGES_PATH;
 use cairn_net::routes::{Grpc, HttpRouter, Port as Kind, RouteTable};
 use cairn_net::services::{self, Direct, ServerInfo};
 use futures::future::join_all;
@@ -161,6 +162,8 @@ pub(crate) struct Listeners {
     options: ListenerOptions,
     /// The threads that serve the client and metrics ports.
     threads: ConnectionThreads,
+    /// Serves the peer ports. A multi-threaded runtime would wake a second thread for each message.
+    peer_thread: ConnectionThreads,
     /// The limit on client connections, over all ports.
     connections_max: usize,
     security: Security,
@@ -180,8 +183,11 @@ impl Listeners {
         let threads = std::thread::available_parallelism().map_or(2, |cores| cores.get().max(2));
         let threads = ConnectionThreads::start("clients", threads)
             .map_err(|error| format!("cannot start the threads for client connections: {error}"))?;
+        let peer_thread = ConnectionThreads::start("peers", 1)
+            .map_err(|error| format!("cannot start the thread for peer connections: {error}"))?;
         Ok(Self {
             threads,
+            peer_thread,
             waiting: Some(ports),
             options: ListenerOptions {
                 max_concurrent_streams: config.max_concurrent_streams,
@@ -208,7 +214,10 @@ impl Listeners {
         let mut table = peer_port::routes(handle.status());
         let service = Routes::new(peers.transport().service().into_server());
         table.grpc(PEER_METHODS.map(|path| (path, Policy::Peer)), Kind::PEER, service);
-        let options = ListenerOptions { endpoint: "peer", ..self.options.clone() };
+        let upgrade = peers.transport().service().into_upgrade_handler();
+        table.http(MESSAGES_PATH, Policy::Peer, Kind::PEER, upgrade);
+        let threads = Some(self.peer_thread.clone());
+        let options = ListenerOptions { endpoint: "peer", threads, ..self.options.clone() };
         for port in ports.peer.drain(..) {
             tracing::info!(address = port.address(), "serving peer traffic");
             self.peers.push(port.serve(&self.security.peer, table.for_port(Kind::Peer), &options)?);
@@ -218,7 +227,8 @@ impl Listeners {
 
     /// Starts serving the metrics ports.
     pub(crate) fn serve_metrics(&mut self, client_services: &ClientServices) -> Result<(), String> {
-        let runtimes = self.threads.runtimes().cloned().chain([runtime::Handle::current()]);
+        let runtimes = self.threads.runtimes().chain(self.peer_thread.runtimes()).cloned();
+        let runtimes = runtimes.chain([runtime::Handle::current()]);
         client_services.metrics.count_tasks(runtimes);
         // These ports have their own limit, so that monitoring works when clients hold all their connections.
         let options = ListenerOptions {

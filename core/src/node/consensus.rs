@@ -58,6 +58,8 @@ pub(super) struct Ready {
 pub(super) struct Consensus {
     raw: RawNode<RaftLog>,
     seed: u64,
+    /// The term and the index of the last acknowledgement.
+    acknowledged: (Term, Index),
 }
 
 impl Consensus {
@@ -82,7 +84,7 @@ impl Consensus {
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&raft_config, log, &logger)
             .map_err(|error| Fatal(format!("the Raft state cannot be loaded: {error}")))?;
-        let mut consensus = Self { raw, seed: config.seed };
+        let mut consensus = Self { raw, seed: config.seed, acknowledged: (0, 0) };
         consensus.set_election_timeout();
         Ok(consensus)
     }
@@ -301,8 +303,27 @@ impl Consensus {
             self.step_down();
         }
         let Some(message) = message.into_raft() else { return };
+        let (committed, queued) = (self.committed(), self.raw.raft.msgs.len());
         let _ = self.change(|raw| raw.step(message));
+        self.drop_repeated_acknowledgement(committed, queued);
         self.inject_early_commit();
+    }
+
+    /// Drops the response to an append that only advanced the commit index, if it repeats the last acknowledgement.
+    /// This saves a quarter of the messages of a write. If the first acknowledgement was lost, the leader sends
+    /// another append after the next heartbeat. That append commits nothing new, so it gets a response.
+    fn drop_repeated_acknowledgement(&mut self, committed_before: Index, queued_before: usize) {
+        let raft = &mut self.raw.raft;
+        if let Some([response]) = raft.msgs.get(queued_before..)
+            && response.get_msg_type() == MessageType::MsgAppendResponse
+            && !response.reject
+        {
+            let acknowledged = (response.term, response.index);
+            let repeats = std::mem::replace(&mut self.acknowledged, acknowledged) == acknowledged;
+            if repeats && raft.raft_log.committed > committed_before {
+                raft.msgs.pop();
+            }
+        }
     }
 
     /// Commits too early if one of the corresponding bugs is injected.

@@ -100,7 +100,7 @@ pub use input::Input;
 pub use job::{Job, JobDone};
 pub use offline::{apply_offline, unapplied_log};
 pub use output::{NodeEvent, Output};
-pub use peer_message::required_capability;
+pub use peer_message::{may_overtake, required_capability};
 pub use read::ReadTask;
 pub use stall::Stall;
 pub use status::{Progress, Role, Status, Wakeup, WakeupReason};

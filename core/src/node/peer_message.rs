@@ -139,6 +139,18 @@ pub fn required_capability(message: &[u8]) -> Option<Capability> {
     }
 }
 
+/// Returns whether an encoded message may be sent ahead of earlier messages. Any order is safe, but a follower rejects
+/// an append that has overtaken another, and the leader must then send both again.
+pub fn may_overtake(message: &[u8]) -> bool {
+    match PeerMessage::decode(message) {
+        Some(PeerMessage::Raft(message)) => !message.is_append(),
+        Some(PeerMessage::Relay { message, .. } | PeerMessage::Relayed { message, .. }) => {
+            may_overtake(&message)
+        }
+        _ => true,
+    }
+}
+
 /// A member's response for one requested entry. There is no response for an entry that the member has
 /// compacted or that is damaged in its log too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -34,6 +34,7 @@ mod force;
 mod forward;
 mod hash;
 mod health;
+mod messages;
 mod migration;
 mod propose;
 mod relay;

@@ -5,6 +5,7 @@
 //! member may redirect to another member.
 
 mod proxy;
+mod upgrade;
 
 use std::time::Duration;
 
@@ -21,6 +22,8 @@ use tokio::time::timeout;
 
 use crate::dial::{Dialer, Target};
 use crate::tls::Protocol;
+
+pub use upgrade::upgrade;
 
 /// The maximum number of redirects to follow.
 const REDIRECTS_MAX: usize = 10;

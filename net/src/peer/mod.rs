@@ -14,10 +14,12 @@ mod queue;
 mod relay;
 mod route;
 mod server;
+mod session;
 mod snapshot;
 #[cfg(test)]
 mod tests;
 mod transport;
+mod wire;
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -32,6 +34,7 @@ use futures::future::BoxFuture;
 
 pub use server::{PeerServer, PeerService};
 pub use transport::Transport;
+pub use wire::PATH as MESSAGES_PATH;
 
 /// The maximum size of a message, snapshot header or call.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;

@@ -5,7 +5,7 @@
 //! cleared.
 
 use std::collections::VecDeque;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use tokio::sync::Notify;
@@ -24,11 +24,15 @@ pub(super) enum PushOutcome {
     Dropped,
 }
 
+/// Sends the messages of a lane, given their total size. Returns false if its connection has been closed.
+pub(super) type Consumer = Arc<dyn Fn(&Lane, usize) -> bool + Send + Sync>;
+
 #[derive(Default)]
 struct State {
     waiting: VecDeque<Bytes>,
     bytes: usize,
     overflowed: bool,
+    consumer: Option<Consumer>,
 }
 
 /// A bounded message queue.
@@ -57,12 +61,26 @@ impl Lane {
         }
         state.bytes += message.len();
         state.waiting.push_back(message);
-        drop(state);
-        self.filled.notify_one();
         PushOutcome::Queued
     }
 
-    /// Discards all queued messages, which are stale after a broken connection.
+    /// Hands the queued messages to the consumer, or else to the task that waits in [`Lane::batch`].
+    pub(super) fn flush(&self) {
+        let state = self.lock();
+        if !state.waiting.is_empty() {
+            let (consumer, bytes) = (state.consumer.clone(), state.bytes);
+            drop(state);
+            if !consumer.is_some_and(|consumer| consumer(self, bytes)) {
+                self.filled.notify_one();
+            }
+        }
+    }
+
+    pub(super) fn set_consumer(&self, consumer: Consumer) {
+        self.lock().consumer = Some(consumer);
+    }
+
+    /// Discards all queued messages, and the consumer, which are stale after a broken connection.
     pub(super) fn clear(&self) {
         *self.lock() = State::default();
     }
@@ -73,7 +91,7 @@ impl Lane {
             if let Some(batch) = self.take() {
                 return batch;
             }
-            // `notify_one` stores a permit if no task is waiting, so a concurrent push is not missed.
+            // `notify_one` stores a permit if no task is waiting, so a concurrent flush is not missed.
             self.filled.notified().await;
         }
     }

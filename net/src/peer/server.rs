@@ -7,12 +7,17 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
+use axum::response::IntoResponse as _;
+use axum::routing::{MethodRouter, get};
 use bytes::Bytes;
 use cairn_core::types::MemberId;
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream, Stream};
+use http::{StatusCode, header};
+use hyper_util::rt::TokioIo;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
+use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::contact::Contacts;
@@ -21,7 +26,8 @@ use super::proto::{
     CallRequest, CallResponse, MessageBatch, MessagesAck, SnapshotAck, SnapshotChunk, snapshot_chunk::Part,
 };
 use super::relay::{self, Directory};
-use super::{ENCODED_BYTES_MAX, PeerConfig, PeerEvents, SnapshotSink, route};
+use super::{ENCODED_BYTES_MAX, PeerConfig, PeerEvents, SnapshotSink, route, wire};
+use crate::listener::ListenerClosed;
 
 /// The gRPC service to add to the peer listener's routes.
 pub type PeerServer = peer_server::PeerServer<PeerService>;
@@ -87,21 +93,76 @@ impl PeerService {
             .clone()
     }
 
-    /// Delivers messages until the stream ends. An error is returned to the sender.
-    async fn receive(mut self, from: MemberId, mut inbound: Streaming<MessageBatch>) -> Result<(), Status> {
-        loop {
-            let batch = tokio::select! {
-                _ = self.stopped.wait_for(|stopped| *stopped) => return Ok(()),
-                batch = inbound.next() => batch,
-            };
-            let batch = batch.transpose().inspect_err(|_| self.events.receive_failed(from))?;
-            let Some(batch) = batch else { return Ok(()) };
-            // A member may be removed while its stream is open.
-            if self.events.is_removed(from) {
-                return Err(route::removed());
-            }
-            self.events.messages(from, batch.messages);
+    /// Returns the handler for [`super::MESSAGES_PATH`], which accepts message streams in the framed protocol.
+    pub fn into_upgrade_handler(self) -> MethodRouter {
+        get(move |request: axum::extract::Request| std::future::ready(self.upgrade(request)))
+    }
+
+    fn upgrade(&self, mut request: axum::extract::Request) -> axum::response::Response {
+        let is_framed = request.headers().get(header::UPGRADE).is_some_and(|name| name == wire::PROTOCOL);
+        let Some(closed) = request.extensions_mut().remove::<ListenerClosed>().filter(|_| is_framed) else {
+            return (StatusCode::UPGRADE_REQUIRED, [(header::UPGRADE, wire::PROTOCOL)]).into_response();
+        };
+        let metadata = MetadataMap::from_headers(request.headers().clone());
+        // The sender learns the reason from its next attempt, over gRPC.
+        let Ok(from) = self.accept(&metadata) else { return StatusCode::FORBIDDEN.into_response() };
+        let service = self.clone();
+        tokio::spawn(async move {
+            let Ok(upgraded) = hyper::upgrade::on(request).await else { return };
+            let receiver = wire::Receiver::new(TokioIo::new(upgraded), &service.config);
+            let batches = stream::unfold(receiver, async |mut receiver| {
+                Some((receiver.batch().await.map_err(Status::from), receiver))
+            });
+            let batches = futures::StreamExt::take_until(batches, closed.wait());
+            let _ = service.receive(from, route::urls(&metadata), batches).await;
+        });
+        let mut response = MetadataMap::new();
+        route::add_capabilities(&mut response);
+        let upgrade = [(header::CONNECTION, "upgrade"), (header::UPGRADE, wire::PROTOCOL)];
+        (StatusCode::SWITCHING_PROTOCOLS, upgrade, response.into_headers()).into_response()
+    }
+
+    /// Checks the route of a new message stream, reports the sender's announcements, and returns the sender.
+    fn accept(&self, metadata: &MetadataMap) -> Result<MemberId, Status> {
+        let from = route::check(&self.config, &*self.events, metadata)?;
+        self.events.announced(from, route::features(metadata));
+        self.events.capabilities(from, route::capabilities(metadata));
+        Ok(from)
+    }
+
+    /// Delivers the messages of a stream until it ends or the transport stops.
+    async fn receive(
+        mut self,
+        from: MemberId,
+        urls: Vec<String>,
+        batches: impl Stream<Item = Result<Vec<Bytes>, Status>>,
+    ) -> Result<(), Status> {
+        self.contacts.record_incoming(from);
+        // Register the URLs before the first message, which may need a response.
+        if !urls.is_empty() {
+            (self.introduce)(from, urls);
         }
+        let events = &self.events;
+        let delivered = async {
+            let mut batches = std::pin::pin!(batches);
+            while let Some(batch) = batches.next().await {
+                let batch = batch.inspect_err(|_| events.receive_failed(from))?;
+                // A member may be removed while its stream is open.
+                if events.is_removed(from) {
+                    return Err(route::removed());
+                }
+                events.messages(from, batch);
+            }
+            Ok(())
+        };
+        let received = tokio::select! {
+            _ = self.stopped.wait_for(|stopped| *stopped) => Ok(()),
+            received = delivered => received,
+        };
+        if self.contacts.ended(from) && !*self.stopped.borrow() {
+            self.events.lost(from);
+        }
+        received
     }
 
     /// Runs one attempt at a transfer, and parks the sink if the connection breaks.
@@ -200,24 +261,13 @@ impl Peer for PeerService {
         &self,
         request: Request<Streaming<MessageBatch>>,
     ) -> Result<Response<Self::MessagesStream>, Status> {
-        let from = route::check(&self.config, &*self.events, request.metadata())?;
-        self.events.announced(from, route::features(request.metadata()));
-        self.events.capabilities(from, route::capabilities(request.metadata()));
+        let from = self.accept(request.metadata())?;
         let (end, ended) = mpsc::channel(1);
-        let service = self.clone();
+        let (service, urls) = (self.clone(), route::urls(request.metadata()));
         // Spawn a task, so that reading does not depend on how the response is polled.
         tokio::spawn(async move {
-            service.contacts.record_incoming(from);
-            // Register the URLs before the first message, which may need a response.
-            let urls = route::urls(request.metadata());
-            if !urls.is_empty() {
-                (service.introduce)(from, urls);
-            }
-            let received = service.clone().receive(from, request.into_inner()).await;
-            if service.contacts.ended(from) && !*service.stopped.borrow() {
-                service.events.lost(from);
-            }
-            if let Err(status) = received {
+            let batches = request.into_inner().map(|batch| batch.map(|batch| batch.messages));
+            if let Err(status) = service.receive(from, urls, batches).await {
                 let _ = end.send(Err(status)).await;
             }
         });

@@ -119,11 +119,23 @@ fn node(id: MemberId) -> Node {
 impl Node {
     /// Serves on `url`, and returns the URL with the actual port.
     fn serve(&self, url: &str) -> (Serving, String) {
+        self.serve_with(
+            url,
+            axum::Router::new().route(MESSAGES_PATH, self.transport.service().into_upgrade_handler()),
+        )
+    }
+
+    fn serve_with(&self, url: &str, http: axum::Router) -> (Serving, String) {
         let listener = Listener::bind(url, &SocketOptions::default()).unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let routes = Routes::new(self.transport.service().into_server());
-        let serving = listener.serve(axum::Router::new(), routes, ListenerOptions::default()).unwrap();
+        let serving = listener.serve(http, routes, ListenerOptions::default()).unwrap();
         (serving, url)
+    }
+
+    fn send(&self, to: MemberId, message: Bytes) {
+        self.transport.send(to, message);
+        self.transport.flush();
     }
 
     async fn until(&mut self, wanted: impl Fn(&Event) -> bool) -> Event {
@@ -149,18 +161,62 @@ async fn messages_arrive_in_order_and_calls_get_responses() {
     a.transport.set_peer(2, vec!["http://127.0.0.1:1".to_owned(), url]);
     a.until(|event| *event == Event::Connected(2)).await;
     for number in 0..1000u32 {
-        a.transport.send(2, Bytes::copy_from_slice(&number.to_be_bytes()));
+        a.send(2, Bytes::copy_from_slice(&number.to_be_bytes()));
     }
     for number in 0..1000u32 {
         let event = b.until(|_| true).await;
         assert_eq!(event, Event::Message(1, Bytes::copy_from_slice(&number.to_be_bytes())));
     }
     a.transport.send_urgent(2, Bytes::from_static(b"urgent"));
+    a.transport.flush();
     b.until(|event| *event == Event::Message(1, Bytes::from_static(b"urgent"))).await;
     let response = a.transport.call(2, Bytes::from_static(b"?"), Duration::from_secs(5)).await.unwrap();
     assert_eq!(&response[..], [1, b'?']);
     a.transport.remove_peer(2);
     assert!(a.transport.call(2, Bytes::from_static(b"?"), Duration::from_secs(5)).await.is_err());
+}
+
+/// Large messages fill the socket, so inline writes and the writes of the peer's task alternate.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn messages_of_all_sizes_keep_their_order_in_both_protocols() {
+    for is_framed in [true, false] {
+        let (mut a, mut b) = (node(1), node(2));
+        let (_serving, url) = if is_framed { b.serve(ANY) } else { b.serve_with(ANY, axum::Router::new()) };
+        a.transport.set_peer(2, vec![url]);
+        a.until(|event| *event == Event::Connected(2)).await;
+        let message = |number: usize| {
+            let len = if number % 100 == 50 { 3 << 20 } else { number * 37 % 40_000 };
+            Bytes::from(vec![number as u8; len])
+        };
+        (0..1500).for_each(|number| a.send(2, message(number)));
+        for number in 0..1500 {
+            assert!(b.until(|_| true).await == Event::Message(1, message(number)), "message {number}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_framed_stream_breaks_if_its_pings_are_not_acknowledged() {
+    let keepalive_interval = Duration::from_millis(20);
+    let config = PeerConfig {
+        keepalive_interval,
+        keepalive_timeout: 20 * keepalive_interval,
+        ..PeerConfig::new(7, 1)
+    };
+    let mut a = node_with(config);
+    let ignore_input = async |request: axum::extract::Request| {
+        tokio::spawn(async move {
+            let mut stream = hyper_util::rt::TokioIo::new(hyper::upgrade::on(request).await.unwrap());
+            tokio::io::copy(&mut stream, &mut tokio::io::sink()).await
+        });
+        (http::StatusCode::SWITCHING_PROTOCOLS, [("connection", "upgrade"), ("upgrade", wire::PROTOCOL)])
+    };
+    let http = axum::Router::new().route(MESSAGES_PATH, axum::routing::get(ignore_input));
+    let b = node(2);
+    let (_serving, url) = b.serve_with(ANY, http);
+    a.transport.set_peer(2, vec![url]);
+    a.until(|event| *event == Event::Connected(2)).await;
+    a.until(|event| *event == Event::Unreachable(2)).await;
 }
 
 #[tokio::test]
@@ -171,10 +227,10 @@ async fn an_unknown_member_gets_responses_until_it_disconnects() {
         let (_to_b, url_b) = b.serve(ANY);
         a.transport.set_own_urls(vec![url_a.clone()]);
         a.transport.set_peer(2, vec![url_b]);
-        a.transport.send(2, Bytes::from_static(b"append"));
+        a.send(2, Bytes::from_static(b"append"));
         b.until(|event| *event == Event::Message(1, Bytes::from_static(b"append"))).await;
         // Sent immediately: the response to a first message is queued until the connection is open.
-        b.transport.send(1, Bytes::from_static(b"appended"));
+        b.send(1, Bytes::from_static(b"appended"));
         a.until(|event| *event == Event::Message(2, Bytes::from_static(b"appended"))).await;
 
         if named_later {
@@ -248,7 +304,7 @@ async fn reconnects_when_the_server_side_restarts() {
     a.until(|event| *event == Event::Unreachable(2)).await;
     let (_serving, _) = b.serve(&url);
     a.until(|event| *event == Event::Connected(2)).await;
-    a.transport.send(2, Bytes::from_static(b"again"));
+    a.send(2, Bytes::from_static(b"again"));
     b.until(|event| *event == Event::Message(1, Bytes::from_static(b"again"))).await;
 }
 
@@ -297,7 +353,7 @@ async fn a_peer_is_lost_when_both_directions_are_down() {
     from_a.shutdown(Duration::ZERO).await;
     a.until(|event| *event == Event::Unreachable(2)).await;
     a.until(|event| *event == Event::Unreachable(2)).await;
-    b.transport.send(1, Bytes::from_static(b"alive"));
+    b.send(1, Bytes::from_static(b"alive"));
     a.until(|event| match event {
         Event::Lost(_) => panic!("the peer is still connected"),
         event => *event == Event::Message(2, Bytes::from_static(b"alive")),
@@ -316,7 +372,7 @@ async fn a_message_larger_than_the_queue_arrives() {
     a.transport.set_peer(2, vec![url]);
     a.until(|event| *event == Event::Connected(2)).await;
     let large = Bytes::from(vec![7; 3 << 20]);
-    a.transport.send(2, large.clone());
+    a.send(2, large.clone());
     b.until(|event| matches!(event, Event::Message(1, message) if *message == large)).await;
 }
 
@@ -326,10 +382,10 @@ async fn overflow_drops_and_reports() {
     // Without a URL nothing is dialled, so only the full queue can cause "unreachable".
     a.transport.set_peer(2, Vec::new());
     for _ in 0..2 {
-        a.transport.send(2, Bytes::from_static(b"x"));
+        a.send(2, Bytes::from_static(b"x"));
     }
     assert!(a.events.try_recv().is_err());
-    a.transport.send(2, Bytes::from_static(b"x"));
+    a.send(2, Bytes::from_static(b"x"));
     assert_eq!(a.events.try_recv().unwrap(), Event::Unreachable(2));
     let oversize = Bytes::from(vec![0; MESSAGE_BYTES_MAX + 1]);
     a.transport.send_urgent(2, oversize);
@@ -365,7 +421,7 @@ async fn a_removed_member_is_notified_even_on_an_open_stream() {
     a.transport.set_peer(2, vec![url]);
     a.until(|event| *event == Event::Connected(2)).await;
     b.member.removed.lock().unwrap().insert(1);
-    a.transport.send(2, Bytes::from_static(b"x"));
+    a.send(2, Bytes::from_static(b"x"));
     a.until(|event| *event == Event::Removed).await;
 }
 

@@ -1,4 +1,4 @@
-//! The sending side of the peer transport. One task per peer maintains a connection with two message streams,
+//! The sending side of the peer transport. One task per peer maintains a session with two message streams,
 //! one per lane, so that a heartbeat never waits behind a large append.
 //!
 //! No method blocks the caller. A message that cannot be queued is dropped, which Raft tolerates. Each
@@ -17,22 +17,20 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use cairn_core::types::MemberId;
 use futures::future::BoxFuture;
-use futures::stream::{self, Stream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tonic::Status;
 use tonic::transport::Channel;
-use tonic::{Status, Streaming};
 
-use super::connect::{client, dial};
+use super::connect::client;
 use super::contact::Contacts;
-use super::proto::{CallRequest, MessageBatch, MessagesAck};
+use super::proto::CallRequest;
 use super::queue::{Lane, PushOutcome};
 use super::relay::{Address, Directory};
 use super::server::PeerService;
+use super::session::Session;
 use super::{MESSAGE_BYTES_MAX, PeerConfig, PeerEvents, route, snapshot};
 
-/// How long the peer may take to accept a stream on an open connection.
-const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of peers outside the applied membership. This is far more than a cluster adds while a
 /// member is offline.
 const INTRODUCED_MAX: usize = 64;
@@ -206,7 +204,7 @@ impl Transport {
         });
     }
 
-    /// Queues a message. It is dropped if the peer is unknown or too slow.
+    /// Queues a message until [`Self::flush`]. It is dropped if the peer is unknown or too slow.
     pub fn send(&self, to: MemberId, message: Bytes) {
         self.push(to, message, |peer| &peer.bulk);
     }
@@ -214,6 +212,14 @@ impl Transport {
     /// Queues a small message that must overtake bulk traffic, such as a heartbeat, a vote or a read index.
     pub fn send_urgent(&self, to: MemberId, message: Bytes) {
         self.push(to, message, |peer| &peer.urgent);
+    }
+
+    /// Starts sending the queued messages. A small batch is written on this thread, without blocking.
+    pub fn flush(&self) {
+        for peer in self.shared.peers().values() {
+            peer.urgent.flush();
+            peer.bulk.flush();
+        }
     }
 
     fn push(&self, to: MemberId, message: Bytes, lane: impl Fn(&Peer) -> &Lane) {
@@ -345,9 +351,10 @@ impl Link {
             };
             let mut gone = false;
             let status = match opened {
-                Ok(session) => {
-                    let status = self.hold(session, url, &mut urls).await;
-                    let Some(status) = status else { return };
+                Ok(mut session) => {
+                    let Some(status) = self.hold(&mut session, url, &mut urls).await else {
+                        return session.close(&self.config).await;
+                    };
                     tracing::warn!(
                         "local-member-id" = format!("{:x}", self.config.member_id),
                         "remote-peer-id" = format!("{:x}", self.id),
@@ -416,30 +423,20 @@ impl Link {
 
     /// Dials and opens both lanes. On success, the peer has accepted our route.
     async fn open(&self, url: &str) -> Result<Session, Status> {
-        let channel = dial(&self.config, url).await?;
-        let mut client = client(channel.clone());
-        let mut accepted = Vec::new();
-        let (open, opened) = watch::channel(());
-        for lane in [&self.urgent, &self.bulk] {
-            let mut request = route::routed(&self.config, self.id, batches(lane.clone(), opened.clone()));
-            route::add_urls(&mut request, &self.own_urls.read().unwrap_or_else(PoisonError::into_inner));
-            route::add_capabilities(request.metadata_mut());
-            let stream = tokio::time::timeout(ACCEPT_TIMEOUT, client.messages(request)).await;
-            let stream =
-                stream.map_err(|_| Status::deadline_exceeded("the peer did not accept the stream"))??;
-            self.events.capabilities(self.id, route::capabilities(stream.metadata()));
-            accepted.push(stream.into_inner());
-        }
-        let bulk = accepted.pop().expect("two lanes were opened");
-        let urgent = accepted.pop().expect("two lanes were opened");
-        Ok(Session { channel, urgent, bulk, _open: open })
+        let mut request = route::routed(&self.config, self.id, ());
+        route::add_urls(&mut request, &self.own_urls.read().unwrap_or_else(PoisonError::into_inner));
+        route::add_capabilities(request.metadata_mut());
+        let (route, ..) = request.into_parts();
+        let session = Session::open(&self.config, url, route, [&self.urgent, &self.bulk]).await?;
+        self.events.capabilities(self.id, route::capabilities(&session.response));
+        Ok(session)
     }
 
     /// Keeps the connection until it breaks, and returns the reason; `None` if the peer was removed from the
     /// transport.
     async fn hold(
         &self,
-        mut session: Session,
+        session: &mut Session,
         url: &String,
         urls: &mut watch::Receiver<Vec<String>>,
     ) -> Option<Status> {
@@ -453,8 +450,7 @@ impl Link {
         );
         let status = loop {
             tokio::select! {
-                ended = session.urgent.message() => break end_of(ended),
-                ended = session.bulk.message() => break end_of(ended),
+                status = session.run(&self.config) => break status,
                 changed = urls.changed() => match changed {
                     Ok(()) if urls.borrow().contains(url) => {}
                     Ok(()) => break Status::cancelled("the peer's URLs changed"),
@@ -465,31 +461,4 @@ impl Link {
         *self.peer.upgrade()?.link() = None;
         Some(status)
     }
-}
-
-/// An accepted connection; dropping it closes the connection.
-struct Session {
-    channel: Channel,
-    urgent: Streaming<MessagesAck>,
-    bulk: Streaming<MessagesAck>,
-    /// Dropping this sender ends both request bodies. The connection stays open as long as either body does.
-    _open: watch::Sender<()>,
-}
-
-fn end_of(ended: Result<Option<MessagesAck>, Status>) -> Status {
-    ended.err().unwrap_or_else(|| Status::unavailable("the peer closed the stream"))
-}
-
-/// Turns a lane into a request body. The body is polled only when the connection has room, which provides
-/// backpressure. One last batch is sent after the session ends, so that a removed member can learn of its
-/// removal.
-fn batches(lane: Arc<Lane>, open: watch::Receiver<()>) -> impl Stream<Item = MessageBatch> + Send + 'static {
-    stream::unfold(Some((lane, open)), async |state| {
-        let (lane, mut open) = state?;
-        tokio::select! {
-            messages = lane.batch() => Some((MessageBatch { messages }, Some((lane, open)))),
-            // No value is ever sent, so this completes only when the session is dropped.
-            _ = open.changed() => lane.take().map(|messages| (MessageBatch { messages }, None)),
-        }
-    })
 }

@@ -22,7 +22,10 @@ impl Driver {
             }
             Output::Repair { seq, entries } => self.to_wal(WalJob::Repair { seq, entries }),
             Output::ReleaseLog { index } => self.to_wal(WalJob::Release { index }),
-            Output::Send { to, message } => self.workers.peers.send(to, message),
+            Output::Send { to, message } => {
+                self.has_sent = true;
+                self.workers.peers.send(to, message);
+            }
             Output::Reply { id, result } => {
                 let result = result.map(|response| {
                     let view = match response.body {

@@ -153,6 +153,8 @@ pub(crate) struct Driver {
     held_back: Arc<Counts>,
     status_at: Time,
     status_due: bool,
+    /// Whether the current batch has queued messages for peers.
+    has_sent: bool,
     stopped: bool,
 }
 
@@ -173,6 +175,7 @@ impl Driver {
             timeline: Timeline::new(metrics),
             status_at: Time(0),
             status_due: true,
+            has_sent: false,
             stopped: false,
         }
     }
@@ -337,6 +340,9 @@ impl Machine for Driver {
         while let Some(next) = output {
             self.dispatch(next);
             output = self.node.poll();
+        }
+        if std::mem::take(&mut self.has_sent) {
+            self.workers.peers.transport().flush();
         }
         if let Some(done) = self.final_flush.take_if(|_| !self.node.is_final_flush_pending()) {
             let _ = done.send(());

@@ -12,7 +12,7 @@ use cairn_core::backend::{Backend, Batch, Table};
 use cairn_core::capability::Capability;
 use cairn_core::feature::Feature;
 use cairn_core::mvcc::StoreView;
-use cairn_core::node::Input;
+use cairn_core::node::{Input, may_overtake};
 use cairn_core::types::MemberId;
 use cairn_datadir::backend_file::{self, BackendFile};
 use cairn_datadir::data_dir::DataDir;
@@ -49,9 +49,10 @@ impl Peers {
         &self.transport
     }
 
+    /// Queues a message until the transport is flushed.
     pub(super) fn send(&self, to: MemberId, message: Bytes) {
         self.metrics.peer(to).sent_bytes.add(message.len() as u64);
-        if message.len() <= URGENT_BYTES_MAX {
+        if message.len() <= URGENT_BYTES_MAX && may_overtake(&message) {
             self.transport.send_urgent(to, message);
         } else {
             self.transport.send(to, message);

@@ -7,10 +7,9 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Uri, header};
 use http_body_util::Empty;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
 
+use super::upgrade;
 use crate::dial::{Dialer, Stream, Target};
 use crate::tls::Protocol;
 
@@ -39,16 +38,11 @@ async fn tunnel(stream: Stream, proxy: &str, target: &Target) -> io::Result<Stre
     let request = http::Request::connect(&address).header(header::HOST, &address).body(Empty::<Bytes>::new());
     let mut request = request.map_err(io::Error::other)?;
     authorize(proxy, request.headers_mut());
-    let (mut client, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-    tokio::spawn(connection.with_upgrades());
-    let response = client.send_request(request).await.map_err(io::Error::other)?;
+    let response = upgrade::send(stream, request).await?;
     if !response.status().is_success() {
         return Err(io::Error::other(format!("the proxy refused the tunnel: {}", response.status())));
     }
-    let upgraded = hyper::upgrade::on(response).await.map_err(io::Error::other)?;
-    // The client sends the first message of a TLS handshake, so the read buffer holds nothing of the server's.
-    let parts = upgraded.downcast::<TokioIo<Stream>>().expect("the connection was created with this type");
-    Ok(parts.io.into_inner())
+    upgrade::into_stream(response).await
 }
 
 #[cfg(test)]

@@ -79,7 +79,7 @@ fn expected(path: &str, v2: bool) -> Vec<(&'static str, Caller)> {
         | "/ui" => {
             vec![("GET", Anonymous)]
         }
-        "/members" | "/proxy/health" | "/proxy/metrics" | "/v2/config/local/proxy" => {
+        "/members" | "/cairn/messages" | "/proxy/health" | "/proxy/metrics" | "/v2/config/local/proxy" => {
             vec![("GET", Anonymous)]
         }
         "/ui/api/status" => vec![("GET", Limited)],

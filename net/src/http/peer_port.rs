@@ -1,5 +1,5 @@
 //! The peer port's HTTP routes: `/members`, from which a joining member learns the membership, and
-//! `/version`. Raft traffic uses gRPC; etcd's `/raft` paths are not served.
+//! `/version`. The `peer` module serves Raft traffic; etcd's `/raft` paths are not served.
 
 use axum::extract::State;
 use axum::response::Response;

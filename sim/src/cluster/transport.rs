@@ -63,6 +63,21 @@ impl Cluster {
         }
     }
 
+    /// Opens the connections that the links allow. A transport redials a peer even if it has no message to send, and
+    /// both ends then announce their capabilities.
+    pub(crate) fn redial(&mut self, world: &mut World) {
+        let mut running = self.members.running();
+        running.retain(|id| !self.members[id].paused);
+        for (&from, &to) in running.iter().flat_map(|from| running.iter().map(move |to| (from, to))) {
+            let has_address =
+                self.members.process(from).is_some_and(|process| process.peers.known.contains(&to));
+            if from != to && has_address && self.network.is_open((from, to)) {
+                self.report_connected(world, from, to);
+                self.announce_capabilities(world, to, from);
+            }
+        }
+    }
+
     pub(crate) fn deliver(
         &mut self,
         world: &mut World,

@@ -90,6 +90,7 @@ pub(super) fn run(sim: &mut Simulation, number: u64) -> Result<(), Violation> {
         for &change in &changes {
             half_failures::apply(&mut sim.world, &mut sim.cluster, &sim.checks.model, fault, change);
         }
+        sim.cluster.redial(&mut sim.world);
         let promise = Promise::new(sim, &voters);
         // The promise is about these voters, and the operator may still be replacing one.
         while sim.world.now < promise.start + timeouts * timeout && sim.checks.membership_index == membership

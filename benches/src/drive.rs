@@ -9,6 +9,7 @@
 //! Invariant: an open loop's latency always includes the time that an operation waited to be sent.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -120,8 +121,8 @@ impl Measurements {
 struct Tickets {
     start: Instant,
     next: AtomicU64,
-    /// The total number of operations.
-    total: u64,
+    /// The total number of operations. It is lowered to end a load early.
+    total: AtomicU64,
     deadline: Option<Instant>,
     open: Option<Open>,
 }
@@ -144,7 +145,7 @@ impl Tickets {
             return None;
         }
         let number = self.next.fetch_add(1, Ordering::Relaxed);
-        if number >= self.total {
+        if number >= self.total.load(Ordering::Relaxed) {
             return None;
         }
         let due = match &self.open {
@@ -159,9 +160,13 @@ impl Tickets {
     fn pace(&self, clients: usize) {
         let Some(open) = &self.open else { return };
         let mut released = 0;
-        while released < self.total {
+        loop {
+            let total = self.total.load(Ordering::Relaxed);
+            if released >= total {
+                break;
+            }
             let elapsed = self.start.elapsed().as_secs_f64();
-            let due = ((elapsed * open.rate) as u64 + 1).min(self.total);
+            let due = ((elapsed * open.rate) as u64 + 1).min(total);
             open.due.add_permits(usize::try_from(due - released).unwrap_or(0));
             released = due;
             let next = Duration::from_secs_f64(released as f64 / open.rate);
@@ -177,8 +182,20 @@ pub async fn drive<'a, W: Worker>(
     runtime: impl Fn(usize) -> &'a Handle,
     plan: Plan,
 ) -> Measurements {
-    let start = Instant::now();
+    drive_until(workers, runtime, plan, std::future::pending()).await
+}
+
+/// Like [`drive`], but no further operation becomes due after `stop` has completed.
+pub async fn drive_until<'a, W: Worker>(
+    workers: Vec<W>,
+    runtime: impl Fn(usize) -> &'a Handle,
+    plan: Plan,
+    stop: impl Future<Output = ()>,
+) -> Measurements {
     let clients = workers.len();
+    // Allocating the histograms of a thousand clients would delay the first operations.
+    let workers: Vec<_> = workers.into_iter().map(|worker| (worker, Measurements::new())).collect();
+    let start = Instant::now();
     let (mut total, mut deadline) = (plan.total.unwrap_or(u64::MAX), plan.duration.map(|time| start + time));
     if let Some(rate) = plan.rate {
         if let Some(time) = plan.duration {
@@ -187,14 +204,13 @@ pub async fn drive<'a, W: Worker>(
         deadline = Some(start + Duration::from_secs_f64(total as f64 / rate) + BACKLOG_MAX);
     }
     let open = plan.rate.map(|rate| Open { rate, due: Semaphore::new(0) });
-    let tickets = Arc::new(Tickets { start, next: AtomicU64::new(0), total, deadline, open });
+    let tickets = Arc::new(Tickets { start, next: AtomicU64::new(0), total: total.into(), deadline, open });
     let tasks: Vec<_> = workers
         .into_iter()
         .enumerate()
-        .map(|(number, mut worker)| {
+        .map(|(number, (mut worker, mut measured))| {
             let tickets = tickets.clone();
             runtime(number).spawn(async move {
-                let mut measured = Measurements::new();
                 while let Some((number, due)) = tickets.take().await {
                     let sent = Instant::now();
                     let result = worker.operate(number).await;
@@ -208,10 +224,23 @@ pub async fn drive<'a, W: Worker>(
         let tickets = tickets.clone();
         move || tickets.pace(clients)
     });
+    let mut finished = pin!(async {
+        let mut finished = Vec::with_capacity(clients);
+        for task in tasks {
+            finished.push(task.await.expect("a client does not panic"));
+        }
+        finished
+    });
+    let finished = tokio::select! {
+        finished = &mut finished => finished,
+        () = stop => {
+            total = total.min(plan.rate.map_or(0, |rate| (start.elapsed().as_secs_f64() * rate) as u64 + 1));
+            tickets.total.store(total, Ordering::Relaxed);
+            finished.await
+        }
+    };
     let mut all = Measurements::new();
-    for task in tasks {
-        all.add(&task.await.expect("a client does not panic"));
-    }
+    finished.iter().for_each(|measured| all.add(measured));
     pacer.await.expect("the pacer does not panic");
     let unsent =
         tickets.open.as_ref().map_or(0, |_| total.saturating_sub(tickets.next.load(Ordering::Relaxed)));
@@ -258,6 +287,14 @@ mod tests {
         assert!(measured.latency.max() >= 390_000, "{}", measured.latency.max());
         assert!(measured.latency.value_at_quantile(0.5) >= 150_000);
         assert!(measured.service.value_at_quantile(0.5) < 150_000);
+    }
+
+    #[tokio::test]
+    async fn a_stopped_open_loop_ends_without_unsent_operations() {
+        let plan = Plan { total: None, duration: Some(Duration::from_secs(3_600)), rate: Some(0.01) };
+        let runtime = Handle::current();
+        let measured = drive_until(vec![Slow(Duration::ZERO)], |_| &runtime, plan, async {}).await;
+        assert_eq!((measured.done(), measured.errors.len()), (1, 0));
     }
 
     #[test]

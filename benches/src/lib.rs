@@ -4,6 +4,7 @@
 //!   [`drive`] schedules the operations of [`drive::Worker`]s in a closed or an open loop.
 //! - [`compare`] runs a table of loads on etcd and on Cairn and checks the ratios. [`testbed::Testbed`] starts the
 //!   servers for it.
+//! - [`steady`] is a load with the shape of Kubernetes' requests, with a soak test and a test of a large database.
 //! - [`scenario`] has the stress scenarios, such as a greedy client or a million keys.
 //! - [`world`] is the in-memory cluster for the Criterion benchmarks in `benches/`.
 //!
@@ -22,6 +23,9 @@ pub mod error;
 mod frames;
 pub mod http1;
 pub mod load;
+mod machine;
+mod maintenance;
+mod median;
 pub mod options;
 mod range_rows;
 pub mod report;
@@ -29,6 +33,7 @@ pub mod scenario;
 pub mod security;
 pub mod session;
 pub mod size;
+pub mod steady;
 pub mod testbed;
 pub mod unary;
 pub mod watch;

@@ -139,7 +139,7 @@ pub async fn fill(kind: Kind, options: &LoadOptions) -> Result<(), BenchError> {
     Ok(())
 }
 
-fn check(kind: Kind, options: &LoadOptions) -> Result<(), BenchError> {
+pub(crate) fn check(kind: Kind, options: &LoadOptions) -> Result<(), BenchError> {
     let invalid = |text: &str| Err(BenchError::Options(text.to_owned()));
     if options.clients == 0 || options.conns == 0 || options.endpoints.is_empty() {
         return invalid("a load needs a client, a connection and an endpoint");
@@ -163,14 +163,14 @@ fn check(kind: Kind, options: &LoadOptions) -> Result<(), BenchError> {
 }
 
 /// Returns the resource usage of this process and the summed usage of the servers.
-fn read_usage(options: &LoadOptions) -> Result<(Usage, Option<Usage>), BenchError> {
+pub(crate) fn read_usage(options: &LoadOptions) -> Result<(Usage, Option<Usage>), BenchError> {
     let of =
         |pid| usage::of(pid).map_err(BenchError::io(format!("reading the resource usage of process {pid}")));
     let servers = options.server_pids.iter().map(|pid| of(*pid)).collect::<Result<Vec<_>, _>>()?;
     Ok((of(std::process::id())?, servers.into_iter().reduce(|sum, one| sum + one)))
 }
 
-fn used(
+pub(crate) fn used(
     options: &LoadOptions,
     before: (Usage, Option<Usage>),
     operations: u64,

@@ -12,6 +12,7 @@ use cairn_benches::error::BenchError;
 use cairn_benches::load;
 use cairn_benches::options::{Consistency, HttpCall, Kind, LoadOptions};
 use cairn_benches::scenario::{Big, HalfOpen, Lists, Overload, Stalls};
+use cairn_benches::steady::{Scale, Soak, SteadyOptions};
 use cairn_harness::Binary;
 use clap::{Parser, Subcommand};
 
@@ -105,6 +106,8 @@ enum Command {
         #[arg(long, value_enum)]
         call: HttpCall,
     },
+    /// Updates keys at a fixed rate as Kubernetes does, with watchers and compactions.
+    Steady(SteadyOptions),
     /// Runs etcd and Cairn alternately on the same disk and compares them; exits with 2 if a required bound
     /// is violated or a run fails.
     Compare {
@@ -128,6 +131,10 @@ enum Scenario {
     Stalls(Stalls),
     /// Scenario: thousands of connections never finish their TLS handshake while other clients keep working.
     HalfOpen(HalfOpen),
+    /// Scenario: a long steady load; checks that compaction keeps up and that memory and size level off.
+    Soak(Soak),
+    /// Scenario: the steady load on a large database; measures start, memory, backup and a new member.
+    Scale(Scale),
 }
 
 #[tokio::main]
@@ -145,6 +152,7 @@ async fn main() -> ExitCode {
         Command::Lock { load } => (Kind::Lock, load),
         Command::Connect { load } => (Kind::Connect, load),
         Command::Http { load, call } => (Kind::Http(call), load),
+        Command::Steady(options) => return finish(run_steady(&options).await),
         Command::Compare { options } => return finish(run_comparison(&options).await),
         Command::Scenario(scenario) => return finish(run_scenario(scenario).await),
     };
@@ -172,6 +180,16 @@ async fn run_load(kind: Kind, options: &LoadOptions) -> Result<u64, BenchError> 
     Ok(report.failures())
 }
 
+async fn run_steady(options: &SteadyOptions) -> Result<u64, BenchError> {
+    let run = options.run().await?;
+    if options.json {
+        println!("{:#}", json(&run)?);
+    } else {
+        print!("{}", run.table());
+    }
+    Ok(run.report.failures())
+}
+
 async fn run_comparison(options: &CompareOptions) -> Result<u64, BenchError> {
     let outcome = compare(options, |step| eprintln!("{step}")).await?;
     print!("{}", outcome.table());
@@ -191,6 +209,8 @@ async fn run_scenario(scenario: Scenario) -> Result<u64, BenchError> {
         Scenario::Overload(scenario) => scenario.run(&binary).await?,
         Scenario::Stalls(scenario) => scenario.run(&binary).await?,
         Scenario::HalfOpen(scenario) => scenario.run(&binary).await?,
+        Scenario::Soak(scenario) => scenario.run(&binary).await?.verdict()?,
+        Scenario::Scale(scenario) => scenario.run(&binary).await?,
     };
     println!("{figures}PASSED");
     Ok(0)

@@ -204,6 +204,12 @@ impl Kind {
     }
 }
 
+/// Parses a number of minutes with an optional fraction.
+pub(crate) fn minutes(text: &str) -> Result<Duration, String> {
+    let minutes: f64 = text.parse().map_err(|_| format!("{text} is not a number of minutes"))?;
+    Duration::try_from_secs_f64(minutes * 60.0).map_err(|error| error.to_string())
+}
+
 /// Parses a number of seconds with an optional fraction and an optional `s` suffix.
 ///
 /// # Errors

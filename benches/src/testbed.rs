@@ -35,6 +35,20 @@ impl Testbed {
         size: usize,
         security: Security,
     ) -> Result<Self, BenchError> {
+        Self::start_with(binary, parent, size, security, |_| ()).await
+    }
+
+    /// Like [`Testbed::start`], and lets `configure` change each member before it starts.
+    ///
+    /// # Errors
+    /// As [`Testbed::start`].
+    pub async fn start_with(
+        binary: &Path,
+        parent: &Path,
+        size: usize,
+        security: Security,
+        configure: impl Fn(&mut Member),
+    ) -> Result<Self, BenchError> {
         let mut cluster = Cluster::new_in(parent, binary, &Ports::for_members(size), &[QUOTA])?;
         let (flags, access) = match security {
             Security::Certificates => security::create_certificates(cluster.directory())?,
@@ -44,6 +58,7 @@ impl Testbed {
         for member in &mut cluster.members {
             member.client_tls = security == Security::Certificates;
             member.flags.extend_from_slice(&flags);
+            configure(member);
         }
         cluster.spawn_all()?;
         let mut testbed = Self { cluster, access };

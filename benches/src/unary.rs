@@ -1,4 +1,4 @@
-//! A minimal HTTP/2 client for unary gRPC calls that costs a fraction of a general client.
+//! A minimal HTTP/2 client for gRPC calls with one request that costs a fraction of a general client.
 //!
 //! The generator shares the machine's cores with the server. With `tonic`, a get costs the generator more CPU
 //! time than the server, which would hide most of a faster server's advantage. Here, one task per connection
@@ -95,11 +95,35 @@ struct PendingBody {
     body: Vec<u8>,
     sent: usize,
     window: i64,
+    /// The flags of the last frame.
+    last_flags: u8,
 }
 
 struct PendingCall {
     message: Vec<u8>,
     responder: oneshot::Sender<Response>,
+    subscriber: Option<Subscriber>,
+}
+
+/// The consumer of a call that has many responses.
+struct Subscriber {
+    handle: Box<dyn FnMut(Bytes) + Send>,
+    /// Bytes received since the stream's last window update.
+    taken: u32,
+}
+
+impl Subscriber {
+    /// Hands over the complete messages in `received`, and leaves the rest there.
+    fn deliver(&mut self, received: &mut Vec<u8>) {
+        let mut rest = &received[..];
+        while let Some(([_, len @ ..], after)) = rest.split_first_chunk::<PREFIX_BYTES>()
+            && let Some((message, after)) = after.split_at_checked(u32::from_be_bytes(*len) as usize)
+        {
+            (self.handle)(Bytes::copy_from_slice(message));
+            rest = after;
+        }
+        received.drain(..received.len() - rest.len());
+    }
 }
 
 /// Appends an HPACK string literal: the length as an integer with a 7-bit prefix, then the bytes.
@@ -163,8 +187,40 @@ impl UnaryClient {
     pub async fn call(&self, path: &'static str, request: &impl Message) -> Response {
         let (responder, response) = oneshot::channel();
         let body = grpc_message(request);
-        lock(&self.0.0).send(path, body, responder)?;
+        lock(&self.0.0).send(path, body, PendingCall { message: Vec::new(), responder, subscriber: None })?;
         response.await.unwrap_or_else(|_| Err(Status::unavailable("the connection has closed")))
+    }
+
+    /// Like [`Self::call`], and decodes the response.
+    ///
+    /// # Errors
+    /// As [`Self::call`], or the response is malformed.
+    pub async fn request<M: Message + Default>(
+        &self,
+        path: &'static str,
+        request: &impl Message,
+    ) -> Result<M, Status> {
+        M::decode(self.call(path, request).await?).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    /// Opens a stream with one request, and passes each encoded response to `handle`. The stream stays open as
+    /// long as the connection. The returned receiver yields a value when the server ends the stream.
+    ///
+    /// `handle` runs in the connection's task, so it must neither block nor use this client.
+    ///
+    /// # Errors
+    /// The connection has closed.
+    pub fn subscribe(
+        &self,
+        path: &'static str,
+        request: &impl Message,
+        handle: impl FnMut(Bytes) + Send + 'static,
+    ) -> Result<oneshot::Receiver<Response>, Status> {
+        let (responder, ended) = oneshot::channel();
+        let subscriber = Some(Subscriber { handle: Box::new(handle), taken: 0 });
+        let call = PendingCall { message: Vec::new(), responder, subscriber };
+        lock(&self.0.0).send(path, grpc_message(request), call)?;
+        Ok(ended)
     }
 }
 
@@ -173,12 +229,7 @@ fn lock(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
 }
 
 impl Shared {
-    fn send(
-        &mut self,
-        path: &'static str,
-        body: Vec<u8>,
-        responder: oneshot::Sender<Response>,
-    ) -> Result<(), Status> {
+    fn send(&mut self, path: &'static str, body: Vec<u8>, call: PendingCall) -> Result<(), Status> {
         if let Some(closed) = &self.closed {
             return Err(closed.clone());
         }
@@ -191,8 +242,9 @@ impl Shared {
         fields.iter().for_each(|(name, value)| self.field(&mut block, name, value));
         self.fields = fields;
         frame(&mut self.out, HEADERS, END_HEADERS, stream, &block);
-        self.sending.push_back(PendingBody { stream, body, sent: 0, window: self.stream_window });
-        self.waiting.insert(stream, PendingCall { message: Vec::new(), responder });
+        let last_flags = if call.subscriber.is_some() { 0 } else { END_STREAM };
+        self.sending.push_back(PendingBody { stream, body, sent: 0, window: self.stream_window, last_flags });
+        self.waiting.insert(stream, call);
         self.send_bodies();
         self.wake();
         Ok(())
@@ -234,7 +286,7 @@ impl Shared {
                 if len == 0 {
                     return true;
                 }
-                let flags = if len == left { END_STREAM } else { 0 };
+                let flags = if len == left { sending.last_flags } else { 0 };
                 frame(out, DATA, flags, sending.stream, &sending.body[sending.sent..][..len]);
                 sending.sent += len;
                 *window -= len as i64;
@@ -380,6 +432,14 @@ impl FrameReader {
                             .reserve_exact(PREFIX_BYTES + u32::from_be_bytes([a, b, c, d]) as usize);
                     }
                     waiting.message.extend_from_slice(data);
+                    if let Some(subscriber) = &mut waiting.subscriber {
+                        subscriber.deliver(&mut waiting.message);
+                        subscriber.taken += payload.len() as u32;
+                        if subscriber.taken >= WINDOW_UPDATE_BYTES {
+                            let taken = std::mem::take(&mut subscriber.taken);
+                            frame(&mut shared.out, WINDOW_UPDATE, 0, stream, &taken.to_be_bytes());
+                        }
+                    }
                 }
             }
             HEADERS => {

@@ -9,7 +9,6 @@ use cairn_client::proto::etcdserverpb::{
     Compare, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, request_op,
 };
 use cairn_core::rng::Rng;
-use prost::Message;
 use tonic::Status;
 
 use crate::connection::RANGE;
@@ -21,10 +20,10 @@ use crate::size::Size;
 use crate::unary::UnaryClient;
 use crate::zipf::Zipf;
 
-const PUT: &str = "/etcdserverpb.KV/Put";
-const TXN: &str = "/etcdserverpb.KV/Txn";
+pub(crate) const PUT: &str = "/etcdserverpb.KV/Put";
+pub(crate) const TXN: &str = "/etcdserverpb.KV/Txn";
 /// Puts per transaction when keys are written in advance. etcd allows 128 operations.
-const FILL_OPS: u64 = 100;
+pub(crate) const FILL_OPS: u64 = 100;
 
 /// The keys of a load.
 #[derive(Clone, Debug)]
@@ -186,7 +185,7 @@ impl KvWorker {
             let (mut compare, mut success, mut revision) = (Vec::new(), Vec::new(), 0);
             for number in [first, second] {
                 let range = RangeRequest { revision, ..self.range(number, 1) };
-                let found: RangeResponse = decode(&self.server.call(RANGE, &range).await?)?;
+                let found: RangeResponse = self.server.request(RANGE, &range).await?;
                 revision = found.header.map_or(0, |header| header.revision);
                 let modified = found.kvs.first().map_or(0, |kv| kv.mod_revision);
                 compare.push(Compare {
@@ -206,7 +205,7 @@ impl KvWorker {
     }
 
     async fn succeeds(&self, txn: &TxnRequest) -> Result<bool, Status> {
-        Ok(decode::<TxnResponse>(&self.server.call(TXN, txn).await?)?.succeeded)
+        Ok(self.server.request::<TxnResponse>(TXN, txn).await?.succeeded)
     }
 
     fn txn(&mut self, operation: u64, reads: u32, writes: u32) -> TxnRequest {
@@ -230,10 +229,6 @@ impl KvWorker {
         };
         TxnRequest { compare: vec![exists], success, failure: Vec::new() }
     }
-}
-
-fn decode<M: Message + Default>(message: &[u8]) -> Result<M, Status> {
-    M::decode(message).map_err(|error| Status::internal(error.to_string()))
 }
 
 impl Worker for KvWorker {

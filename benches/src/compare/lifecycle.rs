@@ -4,17 +4,16 @@ use std::time::{Duration, Instant};
 
 use cairn_client::proto::etcdserverpb::kv_client::KvClient;
 use cairn_client::proto::etcdserverpb::maintenance_client::MaintenanceClient;
-use cairn_client::proto::etcdserverpb::{
-    CompactionRequest, DefragmentRequest, PutRequest, RangeRequest, SnapshotRequest,
-};
+use cairn_client::proto::etcdserverpb::{CompactionRequest, DefragmentRequest, PutRequest, RangeRequest};
 use tokio::task::JoinHandle;
 use tonic::Status;
 
 use super::loads::{Sample, Target, check_report, cpu_us};
-use super::median::median;
-use crate::connection::{Access, Connection, Connections, connect};
+use crate::connection::{Access, Connections, connect};
 use crate::error::BenchError;
 use crate::load;
+use crate::maintenance::snapshot;
+use crate::median::median;
 use crate::options::{Consistency, Kind, LoadOptions};
 use crate::report::mebibytes;
 use crate::testbed::Testbed;
@@ -176,8 +175,8 @@ pub(super) async fn failover(target: Target<'_>) -> Result<Sample, BenchError> {
     Ok(vec![median(&times)].into())
 }
 
-/// Measures the p99 of puts at a fixed rate during each kind of storage maintenance, relative to the p99
-/// without maintenance, and the duration of the maintenance.
+/// Measures the p99 of puts at a fixed rate during each kind of storage maintenance, the duration of the
+/// maintenance, and the p99 without maintenance.
 pub(super) async fn stalls(target: Target<'_>) -> Result<Sample, BenchError> {
     let testbed = target.start(1).await?;
     for _ in 0..4 {
@@ -216,19 +215,11 @@ pub(super) async fn stalls(target: Target<'_>) -> Result<Sample, BenchError> {
     let sending = (puts().await?, joined(snapshots).await?);
     let all = [compacting, defragmenting, sending];
     let times = all.map(|(_, time)| time.as_secs_f64() * 1e3);
-    Ok([&all.map(|(p99, _)| p99 / quiet)[..], &times, &[quiet / 1e3]].concat().into())
-}
-
-/// Reads a complete snapshot and discards it.
-async fn snapshot(maintenance: MaintenanceClient<Connection>) -> Result<(), Status> {
-    let mut maintenance = maintenance.max_decoding_message_size(usize::MAX);
-    let mut chunks = maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
-    while chunks.message().await?.is_some() {}
-    Ok(())
+    Ok([&all.map(|(p99, _)| p99 / 1e3)[..], &times, &[quiet / 1e3]].concat().into())
 }
 
 /// Runs `work` once, and again while another run would finish before `until`. Returns the longest duration.
-async fn repeated<W: Future<Output = Result<(), Status>>>(
+async fn repeated<T, W: Future<Output = Result<T, Status>>>(
     until: Instant,
     work: impl Fn() -> W,
 ) -> Result<Duration, Status> {

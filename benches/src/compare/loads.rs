@@ -88,14 +88,7 @@ impl Target<'_> {
         };
         let load = LoadOptions { filled: true, ..load.clone() };
         let report = check_report(load::run(kind, &load).await?)?;
-        let latency = report.watch_us.unwrap_or(report.latency_us);
-        let mut columns = [None; COLUMNS.len()];
-        columns[0] = Some(report.throughput);
-        columns[1] = Some(latency.p50 as f64);
-        columns[2] = Some(latency.p99 as f64);
-        columns[3] = Some(latency.p999 as f64);
-        columns[4] = report.server.map(|used| used.cpu_us_per_op);
-        columns[5] = report.server.map(|used| mebibytes(used.rss_bytes));
+        let mut columns = columns(&report);
         if let Some(before) = before
             && let Some(after) = self.settled_disk_bytes().await
         {
@@ -119,6 +112,19 @@ impl Target<'_> {
         let warm_up = LoadOptions { conns: 10, clients: 100, duration, rate: None, ..load.clone() };
         load::run(Kind::Put, &warm_up).await.map(drop)
     }
+}
+
+/// Returns a report's columns, without the bytes written to the disk.
+pub(super) fn columns(report: &Report) -> Columns {
+    let latency = report.watch_us.unwrap_or(report.latency_us);
+    let mut columns = [None; COLUMNS.len()];
+    columns[0] = Some(report.throughput);
+    columns[1] = Some(latency.p50 as f64);
+    columns[2] = Some(latency.p99 as f64);
+    columns[3] = Some(latency.p999 as f64);
+    columns[4] = report.server.map(|used| used.cpu_us_per_op);
+    columns[5] = report.server.map(|used| mebibytes(used.rss_bytes));
+    columns
 }
 
 /// Returns the report if no operation failed, and the first error otherwise.

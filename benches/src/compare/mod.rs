@@ -10,14 +10,14 @@
 //! Invariant: a failed run fails its own row only.
 
 mod background;
+mod busy;
 mod lifecycle;
 mod loads;
-mod machine;
-mod median;
 mod outcome;
 mod plot;
 mod rows;
 mod secured;
+mod steady;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -26,12 +26,13 @@ use std::time::{Duration, Instant};
 use clap::Args;
 
 use crate::error::BenchError;
-use crate::options::seconds;
+use crate::machine;
+use crate::options::{minutes, seconds};
 
 /// A run that takes longer is considered hung. Loading ten million keys takes minutes.
 const RUN_TIMEOUT: Duration = Duration::from_secs(1_200);
 
-pub use machine::Machine;
+pub use crate::machine::Machine;
 pub use outcome::Outcome;
 pub use rows::{Bound, Figure, ROWS, Row};
 
@@ -63,13 +64,19 @@ pub struct CompareOptions {
     /// Duration of each load in seconds.
     #[arg(long, value_parser = seconds, default_value = "5")]
     pub duration: Duration,
-    /// Names of the rows to run [default: all except `ten-million` and `scale`].
+    /// Names of the rows to run [default: all except those of --long and --steady].
     #[arg(long, value_delimiter = ',')]
     pub rows: Vec<String>,
     /// Also run `ten-million` and `scale`.
     #[arg(long)]
     pub long: bool,
-    /// Number of keys in the `million` row.
+    /// Run the rows of the steady load and of maintenance on a busy host instead of the others.
+    #[arg(long, conflicts_with_all = ["rows", "long"])]
+    pub steady: bool,
+    /// Seconds between the compactions of the steady load, which runs for three such intervals.
+    #[arg(long, value_parser = seconds, default_value = "30")]
+    pub compaction_interval: Duration,
+    /// Number of keys in the `million` row. The sizes of the --steady rows are proportional to it.
     #[arg(long, default_value_t = 1_000_000)]
     pub keys: u64,
     /// Smoke test: run one round with short loads and few keys. The figures are meaningless.
@@ -91,6 +98,7 @@ impl CompareOptions {
             effective.rounds = 1;
             effective.repeats = 0;
             effective.duration = Duration::from_millis(700);
+            effective.compaction_interval = Duration::from_secs(1);
             effective.keys = self.keys.min(50_000);
         }
         effective
@@ -105,16 +113,11 @@ impl CompareOptions {
             )));
         }
         let wanted = |row: &&Row| match self.rows.is_empty() {
-            true => self.long || !row.long,
+            true => self.steady == rows::STEADY.contains(&row.name) && (self.long || !row.long),
             false => self.rows.iter().any(|name| name == row.name),
         };
         Ok(ROWS.iter().filter(wanted).collect())
     }
-}
-
-fn minutes(text: &str) -> Result<Duration, String> {
-    let minutes: f64 = text.parse().map_err(|_| format!("{text} is not a number of minutes"))?;
-    Duration::try_from_secs_f64(minutes * 60.0).map_err(|error| error.to_string())
 }
 
 /// Runs the comparison and calls `progress` after each step.
@@ -146,8 +149,7 @@ pub async fn compare(options: &CompareOptions, progress: impl Fn(&str)) -> Resul
             }
             let began = Instant::now();
             for target in targets {
-                // etcd keeps an index of all keys in memory, so ten million keys would measure swapping.
-                if !(row.long && target.server == "etcd") {
+                if target.server != "etcd" || row.figures.iter().any(|figure| figure.must.is_ratio()) {
                     comparison.run(round, row, target).await;
                 }
             }

@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 
 use super::background::SHARE_MAX;
 use super::loads::{COLUMNS, Columns, Point, Sample};
-use super::median::median;
 use super::{Bound, CompareOptions, Figure, Machine, ROWS, Row, plot};
 use crate::error::BenchError;
+use crate::median::median;
 use crate::report::{align_right, plain_table};
 
 const SERVERS: [&str; 2] = ["etcd", "cairn"];
@@ -75,7 +75,7 @@ impl Outcome {
     /// value is missing and the bound is a ratio.
     fn medians(&self, row: &Row, figure: &Figure) -> Option<(f64, f64)> {
         let (etcd, cairn) = (self.of(row, figure, "etcd"), self.of(row, figure, "cairn"));
-        let needs_etcd = matches!(figure.must, Bound::AtMost(_) | Bound::AtLeast(_));
+        let needs_etcd = figure.must.is_ratio();
         let missing = cairn.is_empty() || (needs_etcd && etcd.is_empty());
         (!missing).then(|| (median(etcd), median(cairn)))
     }
@@ -354,6 +354,8 @@ mod tests {
             duration: std::time::Duration::from_secs(1),
             rows: Vec::new(),
             long: false,
+            steady: false,
+            compaction_interval: std::time::Duration::from_secs(1),
             keys: 10,
             quick: false,
             plot: false,

@@ -4,7 +4,7 @@
 use std::pin::Pin;
 
 use super::loads::{self, Sample, Target};
-use super::{lifecycle, secured};
+use super::{busy, lifecycle, secured, steady};
 use crate::error::BenchError;
 use crate::options::HttpCall;
 use crate::security::Security;
@@ -19,13 +19,18 @@ pub enum Bound {
     AtMost(f64),
     /// Cairn's value is at least this multiple of etcd's.
     AtLeast(f64),
-    /// Cairn's value is below this limit. etcd's value is only displayed.
+    /// Cairn's value is below this limit.
     Below(f64),
     /// The figure is informational.
     Free,
 }
 
 impl Bound {
+    /// Returns whether the bound needs etcd's value. A row without such a bound runs only for Cairn.
+    pub fn is_ratio(self) -> bool {
+        matches!(self, Self::AtMost(_) | Self::AtLeast(_))
+    }
+
     /// Returns whether the bound holds.
     pub fn holds(self, etcd: f64, cairn: f64) -> bool {
         match self {
@@ -67,8 +72,7 @@ pub struct Row {
     pub work: &'static str,
     /// The measured figures.
     pub figures: &'static [Figure],
-    /// Whether the row takes minutes. Such a row runs only on request, only for Cairn and only in the first
-    /// round.
+    /// Whether the row takes minutes. Such a row runs only on request and only in the first round.
     pub long: bool,
     pub(super) measure: for<'a> fn(Target<'a>) -> RowFuture<'a>,
 }
@@ -95,8 +99,12 @@ const fn free(name: &'static str) -> Figure {
     Figure { name, must: Bound::Free, aim: Bound::Free }
 }
 
+/// The rows that `--steady` selects.
+pub(super) const STEADY: [&str; 6] =
+    ["steady", "steady-tenth", "steady-2ms", "busy-backup", "busy-defrag", "list-growth"];
+
 /// All rows, in the order of the table.
-pub const ROWS: [Row; 26] = [
+pub const ROWS: [Row; 32] = [
     Row {
         name: "put",
         work: "1 member, puts of 256 bytes, 100 connections / 1,000 clients",
@@ -273,11 +281,11 @@ pub const ROWS: [Row; 26] = [
     },
     Row {
         name: "stalls",
-        work: "p99 of puts during storage maintenance (--keys revisions), relative to the quiet p99",
+        work: "1,000 puts/s during storage maintenance (--keys revisions)",
         figures: &[
-            below("during compaction", 2.0, 1.2),
-            below("during defragment", 2.0, 1.2),
-            below("during a full snapshot", 2.0, 1.2),
+            at_most("p99 during compaction, ms", 0.5, 0.25),
+            at_most("p99 during defragment, ms", 0.5, 0.25),
+            at_most("p99 during a full snapshot, ms", 0.5, 0.25),
             free("compaction, ms"),
             free("defragment, ms"),
             free("full snapshot, ms"),
@@ -299,6 +307,56 @@ pub const ROWS: [Row; 26] = [
         figures: &[below("put grows to", 1.3, 1.15), below("get grows to", 1.4, 1.15)],
         long: true,
         measure: |target| Box::pin(lifecycle::scale(target)),
+    },
+    Row {
+        name: "steady",
+        work: "3 members, 1,000 updates/s of 100,000 small and 100,000 large keys, watchers, compactions",
+        figures: &[
+            at_most("CPU us/update of all members", 0.45, 0.25),
+            free("p99 us"),
+            at_most("compaction, ms", 0.5, 0.25),
+            at_most("database MiB", 1.0, 0.8),
+            at_most("list in pages of 500, ms", 0.15, 0.1),
+            at_most("list at a revision a minute old, ms", 0.3, 0.15),
+            at_least("updates/s with p99 under 100 ms", 3.0, 5.0),
+        ],
+        long: false,
+        measure: |target| Box::pin(steady::full(target)),
+    },
+    Row {
+        name: "steady-tenth",
+        work: "the load of `steady` with a tenth of the keys",
+        figures: &[at_most("CPU us/update of all members", 0.45, 0.25), at_most("p99 us", 0.5, 0.25)],
+        long: false,
+        measure: |target| Box::pin(steady::tenth(target)),
+    },
+    Row {
+        name: "steady-2ms",
+        work: "the load of `steady` with each sync delayed by 2 ms",
+        figures: &[at_least("updates/s with p99 under 100 ms", 3.0, 5.0)],
+        long: false,
+        measure: |target| Box::pin(steady::slow_syncs(target)),
+    },
+    Row {
+        name: "busy-backup",
+        work: "1 member with 260 MB of keys and values beside four busy processes, 200 puts/s",
+        figures: &[at_most("full snapshot, ms", 1.2, 0.8), at_most("p99 of puts, ms", 0.5, 0.25)],
+        long: false,
+        measure: |target| Box::pin(busy::backup(target)),
+    },
+    Row {
+        name: "busy-defrag",
+        work: "the member and the load of `busy-backup`",
+        figures: &[at_most("defragment, ms", 1.2, 0.8), at_most("p99 of puts, ms", 0.5, 0.25)],
+        long: false,
+        measure: |target| Box::pin(busy::defragment(target)),
+    },
+    Row {
+        name: "list-growth",
+        work: "1 member, a list in pages of 500 of --keys keys against a tenth of them",
+        figures: &[below("time grows to", 12.0, 10.5), free("short list, ms"), free("long list, ms")],
+        long: false,
+        measure: |target| Box::pin(steady::list_growth(target)),
     },
 ];
 

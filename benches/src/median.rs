@@ -1,7 +1,7 @@
 //! The median, which summarizes repeated measurements.
 
 /// Returns the median, or 0 for an empty slice.
-pub(super) fn median(numbers: &[f64]) -> f64 {
+pub(crate) fn median(numbers: &[f64]) -> f64 {
     let mut numbers = numbers.to_vec();
     numbers.sort_by(f64::total_cmp);
     match (numbers.len() / 2, numbers.len() % 2) {

@@ -1,4 +1,4 @@
-//! Describes the machine and the binaries of a comparison, which are needed to interpret its figures.
+//! Describes the machine and the binaries of a measurement, which are needed to interpret its figures.
 
 use std::fs::{self, OpenOptions};
 use std::os::unix::fs::FileExt;
@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use serde::Serialize;
 
-use super::median::median;
+use crate::median::median;
 
 /// The number of syncs in the disk measurement.
 const SYNCS: usize = 200;
@@ -84,7 +84,7 @@ fn version((binary, words): (&Path, &str)) -> String {
 }
 
 /// Returns the median time of a 4 KiB write and its sync, in microseconds.
-pub(super) fn sync_time(parent: &Path) -> std::io::Result<u64> {
+pub(crate) fn sync_time(parent: &Path) -> std::io::Result<u64> {
     let directory = tempfile::tempdir_in(parent)?;
     let path = directory.path().join("sync");
     let file = OpenOptions::new().write(true).create_new(true).open(path)?;

@@ -1,0 +1,256 @@
+//! Runs the steady load: updates, watchers and compactions.
+//!
+//! Invariant: a run ends only after its compactions have finished and all watchers have received its events, so the
+//! servers' CPU time includes that work.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cairn_client::proto::etcdserverpb::{CompactionRequest, RangeRequest, RangeResponse};
+use cairn_core::rng::Rng;
+use cairn_harness::client;
+use serde::Serialize;
+use tokio::sync::watch;
+
+use super::objects::{Class, Objects, Updater};
+use super::watchers::Watcher;
+use crate::connection::{Connections, RANGE, READY};
+use crate::drive::{Plan, drive, drive_until};
+use crate::error::BenchError;
+use crate::load::{check, read_usage, used};
+use crate::maintenance::database_bytes;
+use crate::median::median;
+use crate::options::{Kind, LoadOptions};
+use crate::report::{Report, mebibytes};
+use crate::testbed::Testbed;
+use crate::unary::UnaryClient;
+
+/// The usual number of updates per second.
+pub(crate) const RATE: f64 = 1_000.0;
+/// The most updates in flight. Further updates wait, and the wait counts towards their latency.
+const CLIENTS: usize = 1_000;
+const COMPACT: &str = "/etcdserverpb.KV/Compact";
+const UPDATE: Kind = Kind::Txn { reads: 0, writes: 1 };
+
+/// The measurements of one run of the steady load.
+#[derive(Clone, Debug, Serialize)]
+pub struct Run {
+    /// The measurements of the updates.
+    #[serde(flatten)]
+    pub report: Report,
+    /// The compactions, in order.
+    pub compactions: Vec<Compaction>,
+    /// The members' mean database size at the end.
+    pub database_bytes: u64,
+}
+
+/// One physical compaction.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub struct Compaction {
+    /// The seconds from the start of the run to the request.
+    pub at: f64,
+    /// The seconds from the request to the response.
+    pub seconds: f64,
+}
+
+impl Run {
+    /// Returns the median duration of the compactions in milliseconds.
+    pub fn compaction_ms(&self) -> f64 {
+        median(&self.compactions.iter().map(|compaction| compaction.seconds * 1e3).collect::<Vec<_>>())
+    }
+
+    /// Renders the run as text.
+    pub fn table(&self) -> String {
+        format!(
+            "{}{} compactions, median {:.0} ms; database {:.1} MiB\n",
+            self.report.table(),
+            self.compactions.len(),
+            self.compaction_ms(),
+            mebibytes(self.database_bytes)
+        )
+    }
+}
+
+/// The connections and the watchers of the steady load, which can be run repeatedly.
+#[derive(Debug)]
+pub(crate) struct SteadyLoad {
+    cluster: LoadOptions,
+    members: Connections<UnaryClient>,
+    objects: Arc<Objects>,
+    watchers: Vec<Watcher>,
+    interval: Duration,
+    /// The revision of the next compaction.
+    marked: i64,
+    /// The revision of the latest compaction.
+    compacted: i64,
+}
+
+impl SteadyLoad {
+    /// Writes `keys` objects of each kind to a new cluster, and opens the load.
+    pub(crate) async fn create(
+        testbed: &Testbed,
+        keys: usize,
+        interval: Duration,
+    ) -> Result<Self, BenchError> {
+        let cluster = describe(testbed);
+        let objects = Objects::create(&connect(&cluster).await?, keys).await?;
+        Self::open(cluster, objects.into(), interval).await
+    }
+
+    /// Connects to a cluster that has the objects, and creates the watchers.
+    pub(super) async fn open(
+        cluster: LoadOptions,
+        objects: Arc<Objects>,
+        interval: Duration,
+    ) -> Result<Self, BenchError> {
+        if interval.is_zero() || objects.of(Class::Small).revisions.is_empty() {
+            return Err(BenchError::Options(
+                "the steady load needs keys and a compaction interval".to_owned(),
+            ));
+        }
+        let members = connect(&cluster).await?;
+        let (mut watchers, mut marked) = (Vec::new(), 0);
+        for member in (0..cluster.endpoints.len()).map(|index| members.of(index)) {
+            // After this linearizable read, the member has no earlier write left to apply and to report.
+            marked = current_revision(&member).await?;
+            for class in Class::ALL {
+                watchers.push(Watcher::open(&member, class, &objects).await?);
+            }
+        }
+        Ok(Self { cluster, members, objects, watchers, interval, marked, compacted: 0 })
+    }
+
+    /// Returns the connection to the first member.
+    pub(crate) fn member(&self) -> UnaryClient {
+        self.members.of(0)
+    }
+
+    /// Returns the oldest readable revision. At the end of a run of whole intervals, it is two intervals old.
+    pub(crate) fn compacted(&self) -> i64 {
+        self.compacted
+    }
+
+    /// Sends the updates of two intervals at the load's rate as fast as possible, so that the first compaction of the
+    /// next run removes as much as any later one.
+    pub(crate) async fn build_history(&mut self) -> Result<(), BenchError> {
+        let total = self.cluster.rate.unwrap_or(RATE) * self.interval.as_secs_f64();
+        let plan = Plan { total: Some(total as u64), duration: None, rate: None };
+        for _ in 0..2 {
+            self.marked = current_revision(&self.member()).await?;
+            let mut updaters = self.updaters(self.marked);
+            // With all clients, a slow server's watchers would fall behind.
+            updaters.truncate(CLIENTS / 10);
+            let measured = drive(updaters, |client| self.members.runtime(client), plan).await;
+            if let Some(error) = measured.errors.keys().next() {
+                return Err(BenchError::Failed(format!("an update before the load failed: {error}")));
+            }
+        }
+        self.catch_up().await
+    }
+
+    /// Runs the load. Each whole interval of `duration` starts with a compaction.
+    pub(crate) async fn run(&mut self, rate: f64, duration: Duration) -> Result<Run, BenchError> {
+        self.run_until(rate, duration, std::future::pending()).await
+    }
+
+    /// Like [`Self::run`], but ends early when `stop` completes.
+    pub(super) async fn run_until(
+        &mut self,
+        rate: f64,
+        duration: Duration,
+        stop: impl Future<Output = ()>,
+    ) -> Result<Run, BenchError> {
+        let conns = self.cluster.endpoints.len();
+        let options = LoadOptions { rate: Some(rate), conns, clients: CLIENTS, ..self.cluster.clone() };
+        check(UPDATE, &options)?;
+        let plan = Plan { total: None, duration: Some(duration), rate: Some(rate) };
+        let updaters = self.updaters(current_revision(&self.member()).await?);
+        let (members, (running, ended)) = (self.members.clone(), watch::channel(()));
+        let before = read_usage(&options)?;
+        let updates = async {
+            let measured = drive_until(updaters, |client| members.runtime(client), plan, stop).await;
+            drop(running);
+            measured
+        };
+        let (measured, compactions) = tokio::join!(biased; updates, self.compact(duration, ended));
+        let compactions = compactions?;
+        self.catch_up().await?;
+        let mut report = Report::new(UPDATE, &options, &measured, used(&options, before, measured.done())?);
+        "steady".clone_into(&mut report.load);
+        let mut total_bytes = 0;
+        for index in 0..conns {
+            total_bytes += database_bytes(&self.members.of(index)).await?;
+        }
+        Ok(Run { report, compactions, database_bytes: total_bytes / conns as u64 })
+    }
+
+    /// Returns new clients. The seed is a revision, so that no run repeats the keys and values of an earlier one.
+    fn updaters(&self, seed: i64) -> Vec<Updater> {
+        let updater = |client: usize| Updater {
+            member: self.members.of(client),
+            objects: self.objects.clone(),
+            rng: Rng::derive(seed.unsigned_abs(), &[client as u64]),
+        };
+        (0..CLIENTS).map(updater).collect()
+    }
+
+    /// Compacts at the start of each whole interval, until `ended` loses its sender. A slow compaction delays the
+    /// next one.
+    async fn compact(
+        &mut self,
+        duration: Duration,
+        mut ended: watch::Receiver<()>,
+    ) -> Result<Vec<Compaction>, BenchError> {
+        let (start, member, mut compactions) = (Instant::now(), self.member(), Vec::new());
+        let mut ticks = tokio::time::interval(self.interval);
+        for _ in 0..duration.as_nanos() / self.interval.as_nanos() {
+            tokio::select! {
+                biased;
+                _ = ended.changed() => break,
+                _ = ticks.tick() => {}
+            }
+            let revision = std::mem::replace(&mut self.marked, current_revision(&member).await?);
+            if revision > self.compacted {
+                // With a short interval, the compaction could overtake a watcher and cancel it.
+                self.catch_up().await?;
+                let requested = Instant::now();
+                let response = member.call(COMPACT, &CompactionRequest { revision, physical: true }).await;
+                response.map_err(BenchError::prepare("a compaction"))?;
+                let (at, seconds) = ((requested - start).as_secs_f64(), requested.elapsed().as_secs_f64());
+                compactions.push(Compaction { at, seconds });
+                self.compacted = revision;
+            }
+        }
+        Ok(compactions)
+    }
+
+    async fn catch_up(&mut self) -> Result<(), BenchError> {
+        for watcher in &mut self.watchers {
+            watcher.catch_up(&self.objects).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Returns the endpoints, the processes and the credentials of all members.
+pub(super) fn describe(testbed: &Testbed) -> LoadOptions {
+    LoadOptions {
+        endpoints: testbed.cluster.client_urls(),
+        server_pids: testbed.pids(),
+        access: testbed.access.clone(),
+        ..LoadOptions::default()
+    }
+}
+
+/// Opens one connection to each member.
+pub(super) async fn connect(cluster: &LoadOptions) -> Result<Connections<UnaryClient>, BenchError> {
+    check(UPDATE, cluster)?;
+    let access = cluster.access.open(&cluster.endpoints[0]).await?;
+    Connections::open(&cluster.endpoints, cluster.endpoints.len(), &access).await
+}
+
+async fn current_revision(member: &UnaryClient) -> Result<i64, BenchError> {
+    let get = RangeRequest { key: READY.into(), ..RangeRequest::default() };
+    let response = member.request::<RangeResponse>(RANGE, &get).await;
+    Ok(client::revision(&response.map_err(BenchError::prepare("reading the revision"))?.header))
+}

@@ -2,5 +2,6 @@
 
 mod loads;
 mod scenarios;
+mod steady;
 #[path = "../support/mod.rs"]
 mod support;

@@ -1,0 +1,86 @@
+//! The steady load and the measurements that are built on it, with tiny sizes and without checks of their timing.
+
+use std::time::Duration;
+
+use cairn_benches::access::AccessOptions;
+use cairn_benches::compare::{CompareOptions, compare};
+use cairn_benches::security::Security;
+use cairn_benches::steady::{Scale, Soak, SteadyOptions};
+use cairn_harness::Binary;
+use cairn_harness::programs::cairn;
+use clap::{Args, Command};
+
+use crate::support::{MACHINE, start};
+
+fn parse<T: Args>(flags: &str) -> T {
+    let command = T::augment_args(Command::new("test").no_binary_name(true));
+    T::from_arg_matches(&command.get_matches_from(flags.split(' '))).expect("valid flags")
+}
+
+/// With twenty keys, many updates conflict and must be repeated.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_steady_load_completes_and_continues_on_its_keys() {
+    let _machine = MACHINE.lock().await;
+    let testbed = start(&cairn().unwrap(), 3, Security::Open).await;
+    let mut options = SteadyOptions {
+        endpoints: testbed.cluster.client_urls(),
+        rate: 1_000.0,
+        duration: Duration::from_millis(250),
+        compaction_interval: Duration::from_millis(125),
+        keys: 20,
+        filled: false,
+        server_pids: testbed.pids(),
+        json: false,
+        access: AccessOptions::default(),
+    };
+    for filled in [false, true] {
+        options.filled = filled;
+        let run = options.run().await.unwrap();
+        assert_eq!((run.report.operations, run.report.failures()), (250, 0), "{}", run.table());
+        assert!(!run.compactions.is_empty() && run.database_bytes > 0, "{}", run.table());
+    }
+    options.keys = 21;
+    let error = options.run().await.unwrap_err().to_string();
+    assert!(error.contains("has the count 20"), "{error}");
+}
+
+/// Cairn stands in for etcd. The rows that search for the highest rate are left out, because they depend on timing.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_rows_for_lists_and_for_a_busy_host_have_figures() {
+    let _machine = MACHINE.lock().await;
+    let flags = "--rows busy-backup,list-growth --keys 1200 --duration 0.05 --rounds 1 --repeats 0";
+    let cairn = cairn().unwrap();
+    let options = CompareOptions { etcd: cairn.clone(), etcd_v2: cairn.clone(), cairn, ..parse(flags) };
+    let outcome = compare(&options, |_| ()).await.unwrap();
+    let table = outcome.table();
+    assert_eq!(outcome.failed_runs(), 0, "{table}");
+    assert!(table.contains("p99 of puts") && table.contains("time grows to"), "{table}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_soak_test_writes_its_data_and_its_plot() {
+    let _machine = MACHINE.lock().await;
+    let results = tempfile::tempdir().unwrap();
+    let flags = "--minutes 0.005 --compaction-interval 0.1 --highest-rate 500 --keys 50 --results .";
+    let soak = Soak { results: results.path().to_owned(), ..parse(flags) };
+    soak.run(&Binary::under_test().unwrap()).await.unwrap();
+    let read = |extension: &str| {
+        let mut paths = std::fs::read_dir(results.path()).unwrap().map(|entry| entry.unwrap().path());
+        std::fs::read_to_string(paths.find(|path| path.extension().unwrap() == extension).unwrap()).unwrap()
+    };
+    let data: serde_json::Value = serde_json::from_str(&read("json")).unwrap();
+    assert_eq!(data["rate"], 350.0);
+    assert!(data["readings"][0]["rss_mib"].as_f64().unwrap() > 0.0, "{data}");
+    assert_eq!(read("svg").matches("<polyline").count(), 4);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_scale_run_checks_the_free_space_and_adds_a_member() {
+    let _machine = MACHINE.lock().await;
+    let binary = Binary::under_test().unwrap();
+    let error = parse::<Scale>("--gigabytes 1e12").run(&binary).await.unwrap_err().to_string();
+    assert!(error.contains("GB free"), "{error}");
+    let scale: Scale = parse("--gigabytes 0.003 --rate 200 --duration 0.1 --compaction-interval 0.1");
+    let figures = scale.run(&binary).await.unwrap().to_string();
+    assert!(figures.contains("backup: time") && figures.contains("new member: time"), "{figures}");
+}

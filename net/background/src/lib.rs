@@ -6,8 +6,8 @@
 //! When all cores are busy, the scheduler lets a thread finish its time slice of a few milliseconds, and a
 //! client's write waits meanwhile. Background work therefore sleeps briefly in [`pause`].
 //!
-//! The threads keep the normal priority. With a low priority, other processes on a busy host would starve a
-//! backup, a repair or the snapshot for a new member.
+//! Invariant: background work gets a share of the CPU on a busy host too, so that a backup, a repair or the snapshot
+//! for a new member finishes. Its threads keep the normal priority, and work for at least as long as they last slept.
 
 use std::cell::Cell;
 use std::io;
@@ -16,8 +16,10 @@ use std::num::NonZeroU64;
 use std::thread::{self, Builder, JoinHandle, Scope, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
-/// The CPU time that background work may use between two sleeps.
+/// The CPU time that background work may use between two short sleeps.
 const TIME_SLICE: Duration = Duration::from_micros(250);
+/// The limit of a slice after a long sleep, which may have been a pause of the whole process.
+const TIME_SLICE_MAX: Duration = Duration::from_millis(20);
 /// The length of a sleep. Setting a timer takes 10 us or more in a virtual machine, so a shorter sleep could
 /// end before the thread has left its core.
 const SLEEP_TIME: Duration = Duration::from_micros(30);
@@ -25,8 +27,8 @@ const SLEEP_TIME: Duration = Duration::from_micros(30);
 thread_local! {
     /// When [`pause`] next considers sleeping; `None` outside background work.
     static NEXT_PAUSE: Cell<Option<Instant>> = const { Cell::new(None) };
-    /// The thread's CPU time at its last sleep.
-    static CPU_AT_LAST_SLEEP: Cell<Duration> = const { Cell::new(Duration::ZERO) };
+    /// The thread's CPU time at which its slice ends.
+    static SLICE_END: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     /// Whether the thread's timer slack has been reduced.
     static SLACK_REDUCED: Cell<bool> = const { Cell::new(false) };
 }
@@ -44,13 +46,20 @@ pub fn run<T>(grace: Duration, work: impl FnOnce() -> T) -> T {
 pub fn pause() {
     if NEXT_PAUSE.get().is_some_and(|due| due <= Instant::now()) {
         // Time spent off the CPU does not count towards the slice.
-        let left = TIME_SLICE.saturating_sub(cpu_time().saturating_sub(CPU_AT_LAST_SLEEP.get()));
+        let mut left = SLICE_END.get().saturating_sub(cpu_time());
         if left.is_zero() {
+            let started = Instant::now();
             sleep_briefly();
-            CPU_AT_LAST_SLEEP.set(cpu_time());
+            left = slice_after(started.elapsed());
+            SLICE_END.set(cpu_time() + left);
         }
-        NEXT_PAUSE.set(Some(Instant::now() + if left.is_zero() { TIME_SLICE } else { left }));
+        NEXT_PAUSE.set(Some(Instant::now() + left));
     }
+}
+
+/// Returns the CPU time to use after a sleep. On a busy host, a sleep lasts until another process leaves the core.
+fn slice_after(slept: Duration) -> Duration {
+    (2 * slept).clamp(TIME_SLICE, TIME_SLICE_MAX)
 }
 
 /// Returns the CPU time that this thread has used.
@@ -113,26 +122,31 @@ mod tests {
             pause();
             assert_eq!(NEXT_PAUSE.get(), start, "the grace period has not passed");
             let work = || {
-                let start = cpu_time();
-                while cpu_time() < start + TIME_SLICE {}
+                while cpu_time() < SLICE_END.get() {}
             };
             work();
             NEXT_PAUSE.set(Some(Instant::now()));
             pause();
             assert!(NEXT_PAUSE.get() > start.map(|due| due - GRACE));
-            let slept_at = CPU_AT_LAST_SLEEP.get();
-            assert!(slept_at > Duration::ZERO);
+            let slice_end = SLICE_END.get();
+            assert!(slice_end > Duration::ZERO);
             NEXT_PAUSE.set(Some(Instant::now()));
             pause();
-            assert_eq!(CPU_AT_LAST_SLEEP.get(), slept_at, "the slice is not used up");
+            assert_eq!(SLICE_END.get(), slice_end, "the slice is not used up");
             work();
             NEXT_PAUSE.set(Some(Instant::now()));
             pause();
-            assert!(CPU_AT_LAST_SLEEP.get() > slept_at);
+            assert!(SLICE_END.get() > slice_end);
             #[cfg(target_os = "linux")]
             assert_eq!(rustix::thread::current_timer_slack().unwrap(), 1, "the timer slack is reduced");
         });
         assert_eq!(NEXT_PAUSE.get(), None);
+    }
+
+    #[test]
+    fn a_longer_sleep_earns_a_longer_slice() {
+        let slices = [0, 3, 5000].map(|millis| slice_after(Duration::from_millis(millis)));
+        assert_eq!(slices, [TIME_SLICE, Duration::from_millis(6), TIME_SLICE_MAX]);
     }
 
     #[test]

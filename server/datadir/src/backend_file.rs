@@ -53,8 +53,9 @@ impl FileState {
     }
 }
 
-/// A copy is synced after this many bytes, which is too little to delay a concurrent WAL write noticeably.
-const AHEAD_BYTES: u64 = 64 << 10;
+/// A copy is synced after this many bytes. More would delay concurrent WAL writes, and with less, the latency of the
+/// syncs would limit the copy's speed.
+const AHEAD_BYTES: u64 = 1 << 20;
 /// How much of a replaced file is truncated at once. The kernel does not yield the CPU while it drops the
 /// cached pages, which takes 5 to 12 ms for 16 MiB.
 const SHRINK_BYTES: u64 = 256 << 10;

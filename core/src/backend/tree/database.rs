@@ -252,7 +252,7 @@ impl Database {
         waiting: &[(u64, Extent)],
     ) -> io::Result<(Head, Vec<Extent>, Space)> {
         let mut head = Head { number: last.number + 1, ..last };
-        let mut edit = Edit::new(&self.pages, space, self.options.pause);
+        let mut edit = Edit::new(&self.pages, space, self.options);
         for changes in batch.changes.chunk_by(|left, right| left.0 == right.0) {
             let table = changes[0].0;
             let root = &mut head.roots[table as usize];

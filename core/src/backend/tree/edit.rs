@@ -9,6 +9,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
+use super::TreeOptions;
 use super::node::{
     BLOCK, Child, Encoder, KEY_HEAD_BYTES, Node, Pointer, Split, node_blocks, row_len, separator,
 };
@@ -21,6 +22,8 @@ pub(super) type Change = (Table, Bytes, Option<Bytes>);
 
 /// Contiguous blocks are buffered up to this size before they are written.
 const WRITE_BYTES: usize = 64 << 10;
+/// A large commit is synced after every this many bytes. A log on the same disk waits for the data ahead of it.
+const UNSYNCED_BYTES_MAX: usize = 1 << 20;
 /// A run smaller than this absorbs its next sibling.
 const SMALL_BYTES: usize = BLOCK / 3;
 /// A run is written out when it reaches this size.
@@ -30,12 +33,14 @@ const RUN_BYTES_MAX: usize = 1 << 20;
 pub(super) struct Edit<'a> {
     pages: &'a Pages,
     space: &'a mut Space,
-    pause: fn(),
+    options: TreeOptions,
     /// The extents that the last commit references and this commit does not.
     pub(super) freed: Vec<Extent>,
     /// Contiguous blocks waiting to be written, starting at block `out_first`.
     out: Vec<u8>,
     out_first: u32,
+    /// The bytes written since the last sync.
+    unsynced: usize,
 }
 
 /// Consecutive rows of a leaf that is about to be written.
@@ -171,8 +176,8 @@ impl<'c> Run<'c> {
 }
 
 impl<'a> Edit<'a> {
-    pub(super) fn new(pages: &'a Pages, space: &'a mut Space, pause: fn()) -> Self {
-        Self { pages, space, pause, freed: Vec::new(), out: Vec::new(), out_first: 0 }
+    pub(super) fn new(pages: &'a Pages, space: &'a mut Space, options: TreeOptions) -> Self {
+        Self { pages, space, options, freed: Vec::new(), out: Vec::new(), out_first: 0, unsynced: 0 }
     }
 
     /// Applies a table's changes, sorted by key, to its tree and returns the new root.
@@ -215,7 +220,7 @@ impl<'a> Edit<'a> {
         changes: Range<usize>,
         dense: bool,
     ) -> io::Result<u8> {
-        (self.pause)();
+        (self.options.pause)();
         let node = self.pages.read_for_update(child.at)?;
         self.freed.push((child.at.block, child.at.blocks));
         let level = node.level();
@@ -323,7 +328,7 @@ impl<'a> Edit<'a> {
         next.reverse();
         let mut from = run.from.clone();
         for rows in (Split { dense, items_min: 1 }).apply(lens.iter().copied()) {
-            (self.pause)();
+            (self.options.pause)();
             let bytes = lens[rows.clone()].iter().sum();
             let pieces = Run::take(&mut next, rows.len());
             let at = self.write_leaf(run, &pieces, rows.len(), bytes)?;
@@ -419,6 +424,11 @@ impl<'a> Edit<'a> {
     /// Writes the buffered blocks to the file.
     pub(super) fn write_out(&mut self) -> io::Result<()> {
         if !self.out.is_empty() {
+            if self.options.fsync && self.unsynced >= UNSYNCED_BYTES_MAX {
+                self.pages.file.sync_data()?;
+                self.unsynced = 0;
+            }
+            self.unsynced += self.out.len();
             self.pages.file.write_all_at(u64::from(self.out_first) * BLOCK as u64, &self.out)?;
             self.out.clear();
         }

@@ -73,7 +73,7 @@ impl Space {
 
     /// Returns the number of blocks to grow the file by when `count` contiguous blocks are needed.
     pub(super) fn growth(&self, count: u32) -> u32 {
-        count.max((self.blocks / 16).clamp(16, 4096))
+        count.max((self.blocks / 16).clamp(16, 1024))
     }
 
     /// Records the file's new length.

@@ -127,6 +127,11 @@ impl Cluster {
         for _ in 0..batch_size {
             let Some(job) = log_jobs.pop_front() else { break };
             match perform_log(wal, &job) {
+                Ok(Some(report @ Input::Appended { .. })) => {
+                    // As in the server, a batch has one report. Each further report would look like an instant sync.
+                    reports.pop_if(|last| matches!(last, Input::Appended { .. }));
+                    reports.push(report);
+                }
                 Ok(report) => reports.extend(report),
                 Err(error) => return self.exit(world, id, &error.into()),
             }

@@ -43,6 +43,8 @@ pub(super) struct Stalls {
     log_latency: Latency,
     /// Measured only on a leader.
     commit_latency: Latency,
+    /// The highest commit latency during the current sample of `log_latency`. One commit can be fast by chance.
+    slowest_commit: Duration,
     /// The number of consecutive slow appends, and the time of the first.
     slow_appends: Option<(u32, Time)>,
     /// The earliest time for another transfer. A leader accepts no writes while a transfer is pending.
@@ -97,8 +99,14 @@ impl Node {
         } else {
             self.stalls.commit_latency = Latency::default();
         }
-        if let Some(latency) = self.stalls.log_latency.update(now, self.append.durable, self.append.emitted) {
-            let is_slow = self.is_leader() && latency >= self.config.heartbeat && self.is_outpaced(latency);
+        let commit = self.stalls.commit_latency.current(now);
+        let slowest = self.stalls.slowest_commit.max(commit);
+        let was_idle = self.stalls.log_latency.pending.is_none();
+        let finished = self.stalls.log_latency.update(now, self.append.durable, self.append.emitted);
+        self.stalls.slowest_commit = if was_idle || finished.is_some() { commit } else { slowest };
+        if let Some(latency) = finished {
+            let is_slow =
+                self.is_leader() && latency >= self.config.heartbeat && is_outpaced(latency, slowest);
             let (count, since) = self.stalls.slow_appends.unwrap_or((0, now));
             self.stalls.slow_appends = is_slow.then_some((count.saturating_add(1), since));
         }
@@ -149,21 +157,20 @@ impl Node {
         let has_lasted = |(count, since): (u32, Time)| {
             count >= SLOW_APPENDS_MIN && self.now.since(since) >= 2 * self.config.election_timeout()
         };
-        let log_latency = self.stalls.log_latency.current(self.now);
         // A growing queue of appends keeps advancing, but yields too few samples. Queues of equally slow disks can
         // differ widely in length, so one sample counts only if the other members are fast.
         let is_queued = self.stalls.sample_wait.ticks as usize >= 2 * self.config.election_ticks
-            && self.stalls.commit_latency.current(self.now) < self.config.heartbeat;
-        let is_slow = (self.stalls.slow_appends.is_some_and(has_lasted)
-            || is_queued && self.is_outpaced(log_latency))
+            && self.stalls.slowest_commit < self.config.heartbeat;
+        let is_slow = (self.stalls.slow_appends.is_some_and(has_lasted) || is_queued)
             && !planted::on(Bug::SlowLeaderStays);
-        let stall = self.stall().filter(|stall| *stall != Stall::LogHangs || self.is_outpaced(log_latency));
+        let (log, commit) =
+            (self.stalls.log_latency.current(self.now), self.stalls.commit_latency.current(self.now));
+        let stall = self.stall().filter(|stall| *stall != Stall::LogHangs || is_outpaced(log, commit));
         stall.or(is_slow.then_some(Stall::LogIsSlow))
     }
+}
 
-    /// Returns whether the other members commit much faster than `latency`.
-    fn is_outpaced(&self, latency: Duration) -> bool {
-        latency >= SLOW_FACTOR * self.stalls.commit_latency.current(self.now)
-            || planted::on(Bug::SlowDisksMoveLeader)
-    }
+/// Returns whether the other members commit much faster than this leader's log syncs.
+fn is_outpaced(log: Duration, commit: Duration) -> bool {
+    log >= SLOW_FACTOR * commit || planted::on(Bug::SlowDisksMoveLeader)
 }

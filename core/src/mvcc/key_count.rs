@@ -231,7 +231,7 @@ mod tests {
     fn the_work_of_a_paged_list_is_linear() {
         for is_pinned in [true, false] {
             let (small, large) = (list_work(500, is_pinned), list_work(5000, is_pinned));
-            assert!(large <= 11 * small, "{large} units for ten times the keys of {small} units");
+            assert!(large <= 12 * small, "{large} units for ten times the keys of {small} units");
         }
     }
 

@@ -111,7 +111,7 @@ impl PeerService {
             let Ok(upgraded) = hyper::upgrade::on(request).await else { return };
             let receiver = wire::Receiver::new(TokioIo::new(upgraded), &service.config);
             let batches = stream::unfold(receiver, async |mut receiver| {
-                Some((receiver.batch().await.map_err(Status::from), receiver))
+                Some((receiver.batch().await.map_err(Status::from).transpose()?, receiver))
             });
             let batches = futures::StreamExt::take_until(batches, closed.wait());
             let _ = service.receive(from, route::urls(&metadata), batches).await;

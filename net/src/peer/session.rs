@@ -3,6 +3,7 @@
 //! A stream uses the [framed protocol](super::wire) if the peer accepts it. Otherwise it is a gRPC stream on the
 //! channel, which every release serves and which also reports why a peer rejects this member.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -77,29 +78,42 @@ impl LaneStream {
         route: &MetadataMap,
         lane: Arc<Lane>,
     ) -> Result<(Self, MetadataMap), Status> {
-        let opened = async {
+        let upgrade = async || {
             let headers = route.clone().into_headers();
             let upgrade =
                 cairn_client::http1::upgrade(&config.dialer, url, wire::PATH, wire::PROTOCOL, headers);
-            // The timeout leaves time for gRPC if a proxy ignores the request.
-            match timeout(2 * config.dial_timeout, upgrade).await {
-                Ok(Ok((response, stream))) => {
-                    return Ok((
-                        Self::Framed(wire::Sender::new(stream, lane)),
-                        MetadataMap::from_headers(response),
-                    ));
-                }
-                Ok(Err(error)) => tracing::debug!(url, %error, "sending peer messages over gRPC"),
-                Err(error) => tracing::debug!(url, %error, "sending peer messages over gRPC"),
-            }
-            let (open, is_open) = watch::channel(());
-            let mut request = Request::new(batches(lane, is_open));
-            *request.metadata_mut() = route.clone();
-            let (response, responses, _) = client(channel.clone()).messages(request).await?.into_parts();
-            Ok((Self::Grpc { responses: Box::new(responses), _open: open }, response))
+            let (response, stream) = timeout(2 * config.dial_timeout, upgrade).await??;
+            let sender = wire::Sender::new(stream, lane.clone());
+            io::Result::Ok((Self::Framed(sender), MetadataMap::from_headers(response)))
         };
-        let opened = timeout(ACCEPT_TIMEOUT, opened).await;
-        opened.map_err(|_| Status::deadline_exceeded("the peer did not accept the stream"))?
+        let error = match upgrade().await {
+            Ok(framed) => return Ok(framed),
+            Err(error) => error,
+        };
+        let grpc = Self::open_grpc(channel, route, lane.clone()).await?;
+        // A peer that was starting or paused has only just begun to respond.
+        if error.kind() == io::ErrorKind::TimedOut
+            && let Ok(framed) = upgrade().await
+        {
+            return Ok(framed);
+        }
+        tracing::debug!(url, %error, "sending peer messages over gRPC");
+        Ok(grpc)
+    }
+
+    async fn open_grpc(
+        channel: &Channel,
+        route: &MetadataMap,
+        lane: Arc<Lane>,
+    ) -> Result<(Self, MetadataMap), Status> {
+        let (open, is_open) = watch::channel(());
+        let mut request = Request::new(batches(lane, is_open));
+        *request.metadata_mut() = route.clone();
+        let accepted = timeout(ACCEPT_TIMEOUT, client(channel.clone()).messages(request)).await;
+        let accepted =
+            accepted.map_err(|_| Status::deadline_exceeded("the peer did not accept the stream"))??;
+        let (response, responses, _) = accepted.into_parts();
+        Ok((Self::Grpc { responses: Box::new(responses), _open: open }, response))
     }
 
     async fn run(&mut self, config: &PeerConfig) -> Status {

@@ -196,6 +196,26 @@ async fn messages_of_all_sizes_keep_their_order_in_both_protocols() {
 }
 
 #[tokio::test]
+async fn an_upgrade_that_timed_out_is_repeated_once_the_peer_responds() {
+    let mut a = node_with(PeerConfig { dial_timeout: Duration::from_millis(500), ..PeerConfig::new(7, 1) });
+    let b = node(2);
+    let requests = Arc::new(Mutex::new(0));
+    let counted = requests.clone();
+    let ignore_first_two = move |request: axum::extract::Request, next: axum::middleware::Next| {
+        let mut count = counted.lock().unwrap();
+        *count += 1;
+        let is_ignored = *count <= 2;
+        async move { if is_ignored { std::future::pending().await } else { next.run(request).await } }
+    };
+    let upgrade =
+        b.transport.service().into_upgrade_handler().layer(axum::middleware::from_fn(ignore_first_two));
+    let (_serving, url) = b.serve_with(ANY, axum::Router::new().route(MESSAGES_PATH, upgrade));
+    a.transport.set_peer(2, vec![url]);
+    a.until(|event| *event == Event::Connected(2)).await;
+    assert_eq!(*requests.lock().unwrap(), 4, "two attempts for each lane");
+}
+
+#[tokio::test]
 async fn a_framed_stream_breaks_if_its_pings_are_not_acknowledged() {
     let keepalive_interval = Duration::from_millis(20);
     let config = PeerConfig {

@@ -1,8 +1,8 @@
 //! The framed protocol, which carries one lane on a connection of its own, at a fraction of the cost of a gRPC stream.
 //!
 //! The connection starts as an HTTP/1.1 upgrade request with the route. The sender then writes each message as a
-//! big-endian 32-bit length and the payload; the length `0xffffffff` alone is a ping. While input arrives, the
-//! receiver regularly responds with one byte, which shows that the connection works.
+//! big-endian 32-bit length and the payload; two lengths stand alone, for a ping and for the end. While input
+//! arrives, the receiver regularly responds with one byte, which shows that the connection works.
 //!
 //! The thread that queues a small batch also writes it, without blocking. This saves a thread switch per message. The
 //! peer's task writes large batches, and whatever the socket does not accept at once.
@@ -32,6 +32,8 @@ pub(super) const PROTOCOL: &str = "cairn-messages/1";
 
 const HEADER_BYTES: usize = 4;
 const PING: u32 = u32::MAX;
+/// Distinguishes an orderly end from a crash of the sender.
+const END: u32 = u32::MAX - 1;
 /// The peer's task writes larger batches, so that they do not delay the node.
 const INLINE_BYTES_MAX: usize = 32 << 10;
 /// The minimum size of a read.
@@ -92,6 +94,8 @@ impl Sender {
     /// Sends the remaining messages, and waits until the receiver has read them.
     pub(super) async fn close(mut self) -> io::Result<()> {
         poll_fn(|cx| self.writer.poll_drain(&self.lane, cx)).await?;
+        self.writer.output().frames.extend_from_slice(&END.to_be_bytes());
+        poll_fn(|cx| self.writer.poll_drain(&self.lane, cx)).await?;
         poll_fn(|cx| Pin::new(&mut self.writer.output().stream).poll_shutdown(cx)).await?;
         // Closing a socket with unread input would reset the connection and could discard the messages.
         tokio::io::copy(&mut self.acknowledgements, &mut tokio::io::sink()).await.map(drop)
@@ -111,6 +115,10 @@ async fn keep_alive(writer: &Writer, input: &mut ReadHalf<Stream>, config: &Peer
         match read {
             Ok(Ok(0)) => return io::Error::other("the peer closed the stream"),
             Ok(Ok(_)) => {}
+            // The TLS library reports the exit of the peer's process in this way.
+            Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => {
+                return io::Error::other("the peer closed the stream");
+            }
             Ok(Err(error)) => return error,
             Err(_) => return io::Error::other("the peer did not acknowledge a ping"),
         }
@@ -185,14 +193,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Receiver<S> {
         Self { stream, input: BytesMut::new(), acknowledged_at: Instant::now(), acknowledge_every }
     }
 
-    /// Waits for at least one message, and returns all messages that have arrived.
-    pub(super) async fn batch(&mut self) -> io::Result<Vec<Bytes>> {
-        loop {
+    /// Waits for at least one message, and returns all messages that have arrived. Returns `None` at the end.
+    pub(super) async fn batch(&mut self) -> io::Result<Option<Vec<Bytes>>> {
+        while !self.input.starts_with(&END.to_be_bytes()) {
             if self.input.capacity() - self.input.len() < READ_BYTES / 4 {
                 self.input.reserve(READ_BYTES);
             }
-            if self.stream.read_buf(&mut self.input).await? == 0 {
-                return Err(io::ErrorKind::UnexpectedEof.into());
+            match self.stream.read_buf(&mut self.input).await? {
+                0 => return Err(io::ErrorKind::UnexpectedEof.into()),
+                // More input is probably waiting, and must not delay the other streams of this thread.
+                len if len >= READ_BYTES / 4 => tokio::task::yield_now().await,
+                _ => {}
             }
             if self.acknowledged_at.elapsed() >= self.acknowledge_every {
                 self.acknowledged_at = Instant::now();
@@ -204,9 +215,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Receiver<S> {
                 self.input = BytesMut::from(&self.input[..]);
             }
             if !messages.is_empty() {
-                return Ok(messages);
+                return Ok(Some(messages));
             }
         }
+        Ok(None)
     }
 }
 
@@ -215,6 +227,9 @@ fn split_frames(input: &mut BytesMut) -> io::Result<Vec<Bytes>> {
     let mut messages = Vec::new();
     while let Some(header) = input.first_chunk::<HEADER_BYTES>() {
         let len = u32::from_be_bytes(*header);
+        if len == END {
+            break;
+        }
         if len == PING {
             input.advance(HEADER_BYTES);
             continue;
@@ -248,6 +263,16 @@ mod tests {
             }
             assert_eq!(messages, ["a", "", "xyz"]);
             assert!(input.is_empty());
+        }
+    }
+
+    #[tokio::test]
+    async fn a_stream_without_its_end_marker_has_failed() {
+        for (bytes, is_orderly) in [(&b"\0\0\0\x01a\xff\xff\xff\xfe"[..], true), (b"\0\0\0\x01a", false)] {
+            let mut receiver =
+                Receiver::new(tokio::io::join(bytes, tokio::io::sink()), &PeerConfig::new(7, 1));
+            assert_eq!(receiver.batch().await.unwrap(), Some(vec![Bytes::from("a")]));
+            assert_eq!(receiver.batch().await.ok(), is_orderly.then_some(None));
         }
     }
 

@@ -194,16 +194,17 @@ impl PeerEvents for Receiver {
     }
 
     fn unreachable(&self, peer: MemberId) {
-        self.metrics.peer(peer).unreachable();
+        if self.metrics.peer(peer).unreachable() {
+            tracing::warn!(
+                "remote-peer-id" = hex(peer),
+                "peer-id" = hex(peer),
+                "peer became inactive (message send to peer failed)"
+            );
+        }
         self.input(Input::PeerUnreachable { peer });
     }
 
     fn lost(&self, peer: MemberId) {
-        tracing::warn!(
-            "remote-peer-id" = hex(peer),
-            "peer-id" = hex(peer),
-            "peer became inactive (message send to peer failed)"
-        );
         self.input(Input::PeerLost { peer });
     }
 

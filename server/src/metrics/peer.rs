@@ -122,13 +122,15 @@ impl PeerMetrics {
         self.active.set(1);
     }
 
-    /// Records a failed send, and a disconnect if the peer was connected.
-    pub(crate) fn unreachable(&self) {
+    /// Records a failed send, and a disconnect if the peer was connected. Returns whether it was.
+    pub(crate) fn unreachable(&self) -> bool {
         self.sent_failures.inc();
-        if self.active.value() != 0 {
+        let was_active = self.active.value() != 0;
+        if was_active {
             self.active.set(0);
             self.disconnected.inc();
         }
+        was_active
     }
 
     /// `local` and `remote` are member IDs in hexadecimal.

@@ -63,6 +63,11 @@ impl Cluster {
         }
     }
 
+    /// Returns whether a process has applied the removal of `peer`, whose own process may still be running.
+    pub(crate) fn has_removed(&self, id: MemberId, peer: MemberId) -> bool {
+        self.members.process(id).is_some_and(|process| process.peers.removed.contains(&peer))
+    }
+
     /// Opens the connections that the links allow. A transport redials a peer even if it has no message to send, and
     /// both ends then announce their capabilities.
     pub(crate) fn redial(&mut self, world: &mut World) {

@@ -89,7 +89,12 @@ fn can_lead(cluster: &Cluster, voters: &[MemberId], id: MemberId) -> bool {
 }
 
 fn connected(cluster: &Cluster, one: MemberId, other: MemberId) -> bool {
-    let delivers = |from, to| runs(cluster, from) && runs(cluster, to) && cluster.network.is_open((from, to));
+    let delivers = |from, to| {
+        runs(cluster, from)
+            && runs(cluster, to)
+            && cluster.network.is_open((from, to))
+            && !cluster.has_removed(to, from)
+    };
     let reaches = |from, to| {
         delivers(from, to)
             || cluster.members.current().any(|relay| delivers(from, relay.id) && delivers(relay.id, to))

@@ -5,7 +5,8 @@
 //! range end, by subtracting the keys between the two starts and applying the changes between the two revisions.
 //!
 //! **Invariant:** a remembered count belongs to a complete revision, whose keys never change. Results therefore do not
-//! depend on which counts are remembered.
+//! depend on which counts are remembered. This requires a history without gaps above the compact revision, so a salvaged
+//! store must be marked as compacted.
 
 use std::cmp::Reverse;
 use std::collections::VecDeque;

@@ -65,6 +65,7 @@ mod renewal;
 mod repair;
 mod request;
 mod resend;
+mod retention;
 mod snapshot;
 mod space;
 mod stall;

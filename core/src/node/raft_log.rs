@@ -30,6 +30,8 @@ pub(super) struct Retention {
     pub(super) replicated_bytes: usize,
     /// The last index that every member is known to have.
     pub(super) replicated_index: Index,
+    /// A member needs all entries after this index, which overrides the entry counts.
+    pub(super) needed_after: Option<Index>,
 }
 
 /// The in-memory log, with the Raft state that the crate reads from its storage.
@@ -103,12 +105,14 @@ impl RaftLog {
                 if log.start.index < keep.replicated_index { keep.replicated_bytes } else { keep.bytes };
             log.bytes > bound / 4 * share
         };
-        let many = held(self) > keep.entries + keep.slack;
+        let by_count =
+            self.applied.index.saturating_sub(keep.entries).min(keep.needed_after.unwrap_or(Index::MAX));
+        let many = by_count.saturating_sub(self.start.index) > keep.slack;
         if !many && !over(self, 4) {
             return false;
         }
         let before = self.start.index;
-        while many && held(self) > keep.entries || held(self) > 0 && over(self, 3) {
+        while many && self.start.index < by_count || held(self) > 0 && over(self, 3) {
             let entry = self.entries.pop_front().expect("applied entries are in the log");
             self.bytes -= entry.size();
             self.start = LogStart { index: entry.index, term: entry.term };
@@ -216,7 +220,14 @@ mod tests {
         let mut log =
             RaftLog::new(LogStart::default(), entries, HardState::default(), Voters::default(), applied);
         let bytes = usize::MAX / 4;
-        let keep = Retention { entries: 10, slack: 5, bytes, replicated_bytes: bytes, replicated_index: 0 };
+        let keep = Retention {
+            entries: 10,
+            slack: 5,
+            bytes,
+            replicated_bytes: bytes,
+            replicated_index: 0,
+            needed_after: None,
+        };
         assert!(log.compact(&keep));
         assert_eq!(log.first(), 21);
         assert!(!log.compact(&keep), "too few entries for another batch");

@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::peer_message::PeerMessage;
 use super::raft_types::{RaftMessage, SnapshotPosition};
+use super::retention::CatchingUp;
 use super::{Node, NodeEvent, Output, Recovered};
 use crate::backend::Size;
 use crate::command::{Command, CommandId};
@@ -107,6 +108,7 @@ pub(super) struct Snapshots {
     persisting: Option<u64>,
     /// The members that are receiving this member's state for a repair.
     repairing: BTreeSet<MemberId>,
+    pub(super) catching_up: CatchingUp,
 }
 
 impl Snapshots {
@@ -146,7 +148,9 @@ impl Node {
         let to = message.to;
         let LogStart { index, term } = self.state.applied();
         let voters = self.consensus.log().voters().clone();
-        message.snapshot = Some(SnapshotPosition { index, term, voters });
+        let requested = message.snapshot.replace(SnapshotPosition { index, term, voters });
+        // Raft continues after the snapshot that it requested.
+        self.snapshots.catching_up.begin(to, requested.map_or(index, |position| position.index));
         self.send_state(to, &PeerMessage::Raft(message));
     }
 
@@ -174,6 +178,9 @@ impl Node {
         }
         if self.snapshots.repairing.remove(&to) {
             return;
+        }
+        if !ok {
+            self.snapshots.catching_up.end(to);
         }
         self.consensus.report_snapshot(to, ok);
     }

@@ -7,14 +7,12 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::job::Work;
-use super::raft_log::Retention;
 use super::request::Wait;
 use super::{AutoCompaction, Config, Node, NodeEvent, Output, Wakeup, WakeupReason};
 use crate::backend::Size;
 use crate::command::Op;
 use crate::planted::{self, Bug};
 use crate::time::Time;
-use crate::types::Index;
 
 const REVISION_COMPACTION_INTERVAL: Duration = Duration::from_secs(300);
 const HOUR: Duration = Duration::from_secs(3600);
@@ -299,26 +297,7 @@ impl Node {
         self.run_confirmed_reads();
         self.release_expiry();
         self.run_waiting_hashes();
-        let keep = Retention {
-            entries: self.config.catchup_entries,
-            slack: self.config.snapshot_count,
-            bytes: self.config.log_bytes_max,
-            replicated_bytes: self.config.log_shared_bytes_max,
-            replicated_index: self.replicated_index(),
-        };
-        if self.consensus.compact(&keep) {
-            let index = self.consensus.log().first();
-            self.event(NodeEvent::LogCompacted { index });
-        }
-    }
-
-    /// Returns the last index that no member is known to lack. A follower keeps entries only in case it
-    /// becomes the leader, and assumes that its peers have everything that it has applied.
-    fn replicated_index(&self) -> Index {
-        if !self.is_leader() {
-            return self.state.applied().index;
-        }
-        self.consensus.matched_by_all()
+        self.trim_log();
     }
 
     pub(super) fn drive_watch(&mut self) {

@@ -95,3 +95,40 @@ fn large_entries_stay_in_memory_only_for_members_that_lack_them() {
     assert_eq!(cluster.value(behind, "k399"), Some(value));
     assert_eq!(cluster.hashes().len(), 1);
 }
+
+#[test]
+fn the_leader_keeps_the_entries_after_a_snapshot_up_to_the_size_limit() {
+    for (value_bytes, snapshots) in [(10, 1), (4 << 10, 2)] {
+        let (mut cluster, leader, behind) = TestCluster::settled(3, |config| {
+            (config.catchup_entries, config.snapshot_count, config.log_bytes_max) = (5, 5, 256 << 10);
+        });
+        let write_without_follower = |cluster: &mut TestCluster, value: &str| {
+            cluster.faults.isolated.insert(behind);
+            for _ in 0..100 {
+                cluster.put(leader, "k", value).unwrap();
+            }
+            cluster.faults.isolated.clear();
+        };
+        let sent = |cluster: &TestCluster| {
+            cluster
+                .events
+                .iter()
+                .filter(|(_, event)| matches!(event, NodeEvent::SnapshotSending { .. }))
+                .count()
+        };
+        write_without_follower(&mut cluster, "before");
+        while sent(&cluster) == 0 {
+            if !cluster.deliver_next() {
+                cluster.now = cluster.now + Duration::from_millis(100);
+                cluster.input(leader, Input::Wakeup);
+            }
+        }
+        // These writes arrive before the follower has acknowledged the snapshot.
+        write_without_follower(&mut cluster, &"v".repeat(value_bytes));
+        cluster.run(Duration::from_secs(3));
+        assert_eq!(sent(&cluster), snapshots, "values of {value_bytes} bytes");
+        assert_eq!(cluster.hashes().len(), 1);
+        cluster.put(leader, "k", "after").unwrap();
+        assert!(held(&cluster, leader) <= 10, "the follower has caught up");
+    }
+}

@@ -44,7 +44,7 @@ async fn the_steady_load_completes_and_continues_on_its_keys() {
     assert!(error.contains("has the count 20"), "{error}");
 }
 
-/// Cairn stands in for etcd. The rows that search for the highest rate are left out, because they depend on timing.
+/// Uses Cairn as both servers, and omits the searches for the highest rate, because their results depend on timing.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_rows_for_lists_and_for_a_busy_host_have_figures() {
     let _machine = MACHINE.lock().await;

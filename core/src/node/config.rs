@@ -82,7 +82,8 @@ pub struct Config {
     pub snapshot_count: u64,
     /// The number of applied entries that stay in memory for slow followers.
     pub catchup_entries: u64,
-    /// The maximum size of the log in memory. It overrides the two entry counts above.
+    /// The maximum size of the log in memory. It overrides the two entry counts above. A leader of a large database
+    /// may exceed it while a member catches up from a snapshot.
     pub log_bytes_max: usize,
     /// The same limit for entries that no member is known to lack.
     pub log_shared_bytes_max: usize,

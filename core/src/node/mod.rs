@@ -20,6 +20,7 @@
 //! - `amnesia`: a member that lost its data directory does not vote.
 //! - `relay`, `link`: route messages around a broken link. `resend` repeats the requests that it lost.
 //! - `space`: full disks, and backpressure from slow flushes.
+//! - `retention`: how much of the applied log stays in memory.
 //! - `timers`: ticks, deadlines, lease expiry, flushes and automatic compaction.
 //! - `snapshot`: catches a follower up with a snapshot.
 //! - `offline`: computes the state from a member's files, for tools.

@@ -83,7 +83,8 @@ pub enum Output {
         /// The rows to commit.
         flush: Flush,
     },
-    /// Compact the backend physically, in bounded batches. Complete with [`super::Input::Compacted`].
+    /// Compact the backend physically, in bounded batches. Report [`super::Input::CompactionAdvanced`] between
+    /// batches, and complete with [`super::Input::Compacted`].
     Compact {
         /// The revision to start at.
         from: i64,

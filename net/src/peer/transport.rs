@@ -209,7 +209,7 @@ impl Transport {
         self.push(to, message, |peer| &peer.bulk);
     }
 
-    /// Queues a small message that must overtake bulk traffic, such as a heartbeat, a vote or a read index.
+    /// Like [`Self::send`], for a small message that must overtake bulk traffic, such as a heartbeat or a vote.
     pub fn send_urgent(&self, to: MemberId, message: Bytes) {
         self.push(to, message, |peer| &peer.urgent);
     }

@@ -29,7 +29,7 @@ use crate::metrics::Metrics;
 const CHUNK_BYTES: usize = 512 << 10;
 /// The approximate size of one commit while a snapshot is received.
 const COMMIT_BYTES: usize = 8 << 20;
-/// Messages up to this size are sent ahead of bulk data: heartbeats, votes, read indexes and
+/// Messages up to this size, except appends, are sent ahead of bulk data: heartbeats, votes, read indexes and
 /// acknowledgements.
 const URGENT_BYTES_MAX: usize = 256;
 

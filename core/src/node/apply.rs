@@ -111,7 +111,10 @@ impl Node {
                     self.event(NodeEvent::Published { name, client_urls });
                 }
             }
-            Effect::ClusterVersionSet { version } => self.event(NodeEvent::ClusterVersionSet { version }),
+            Effect::ClusterVersionSet { version } => {
+                self.publish.due = self.now;
+                self.event(NodeEvent::ClusterVersionSet { version });
+            }
             Effect::DowngradeEnabled { target } => self.event(NodeEvent::DowngradeReady { target }),
             Effect::Auth(update) => self.publish_auth(update),
             Effect::MigrationStarted { source } => {

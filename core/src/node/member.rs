@@ -277,23 +277,25 @@ impl Node {
         member == self.config.member_id || self.connected.contains_key(&member)
     }
 
-    /// Proposes this member's attributes until they are applied. The leader then proposes the cluster version
-    /// if there is none.
+    /// Proposes this member's attributes until they are applied. The leader first proposes the cluster version
+    /// if there is none, so a member that is ready for clients always has a cluster version.
     pub(super) fn publish_attributes(&mut self) {
         if !self.may_publish() || self.publish.due > self.now {
             return;
         }
         let own = self.config.member_id;
-        if !self.publish.done && !self.removed {
+        if self.state.cluster().version().is_none() {
+            self.publish.due = self.now + PUBLISH_RETRY;
+            if self.is_leader() {
+                self.propose_internal(Op::ClusterVersion(self.config.cluster_version.clone()));
+            }
+        } else if !self.publish.done && !self.removed {
             self.publish.due = self.now + PUBLISH_RETRY;
             self.propose_internal(Op::Publish {
                 member: own,
                 name: self.config.name.clone(),
                 client_urls: self.config.client_urls.clone(),
             });
-        } else if self.is_leader() && self.state.cluster().version().is_none() {
-            self.publish.due = self.now + PUBLISH_RETRY;
-            self.propose_internal(Op::ClusterVersion(self.config.cluster_version.clone()));
         } else {
             self.publish.due = Time(u64::MAX);
         }

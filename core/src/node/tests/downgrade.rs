@@ -52,6 +52,22 @@ fn a_cluster_without_a_version_rejects_downgrade_requests() {
 }
 
 #[test]
+fn a_member_has_the_cluster_version_before_it_is_ready() {
+    for size in [1, 3] {
+        let mut cluster = TestCluster::new(size, |_| {});
+        cluster.run(Duration::from_secs(3));
+        for id in cluster.ids() {
+            let is_version = cluster.events.iter().filter_map(|(at, event)| match event {
+                NodeEvent::ClusterVersionSet { .. } if *at == id => Some(true),
+                NodeEvent::Published { .. } if *at == id => Some(false),
+                _ => None,
+            });
+            assert_eq!(is_version.collect::<Vec<_>>(), [true, false]);
+        }
+    }
+}
+
+#[test]
 fn a_downgrade_and_new_features_exclude_each_other() {
     let mut cluster = TestCluster::new(1, |_| {});
     cluster.run(Duration::from_secs(2));

@@ -1,6 +1,8 @@
 //! The block allocator: a bitmap of used blocks, kept in memory and written with each commit.
 //!
-//! Allocation is next-fit in file order, so blocks that are written together are mostly contiguous.
+//! Allocation is next-fit in file order, so blocks that are written together are mostly contiguous. A single block
+//! first fills a hole of one block. Otherwise single blocks would use up the larger holes, and the file would grow for
+//! each larger node although it has free space.
 
 use super::node::BLOCK;
 
@@ -17,6 +19,8 @@ pub(super) struct Space {
     used_blocks: u32,
     /// The block where the next search starts.
     cursor: u32,
+    /// The word of `used` where the next search for a hole of one block starts.
+    hole_cursor: usize,
 }
 
 impl Space {
@@ -25,7 +29,7 @@ impl Space {
         let (words, _) = bytes.as_chunks::<8>();
         let used: Vec<u64> = words.iter().map(|word| u64::from_le_bytes(*word)).collect();
         let used_blocks = used.iter().map(|word| word.count_ones()).sum();
-        let mut space = Self { used, blocks: 0, used_blocks, cursor: 0 };
+        let mut space = Self { used, blocks: 0, used_blocks, ..Self::default() };
         space.grow(blocks);
         space
     }
@@ -85,6 +89,12 @@ impl Space {
 
     /// Allocates `count` contiguous blocks. Returns `None` if the file must grow first.
     pub(super) fn allocate(&mut self, count: u32) -> Option<u32> {
+        if count == 1
+            && let Some(block) = self.find_hole()
+        {
+            self.mark((block, 1), true);
+            return Some(block);
+        }
         for _ in 0..2 {
             if let Some(first) = self.find(count) {
                 self.mark((first, count), true);
@@ -92,6 +102,20 @@ impl Space {
                 return Some(first);
             }
             self.cursor = 0;
+        }
+        None
+    }
+
+    /// Returns a free block between two used blocks.
+    fn find_hole(&mut self) -> Option<u32> {
+        while let Some(word) = self.used.get(self.hole_cursor) {
+            let before = self.hole_cursor.checked_sub(1).map_or(0, |at| self.used[at] >> (WORD_BITS - 1));
+            let after = self.used.get(self.hole_cursor + 1).map_or(0, |next| next << (WORD_BITS - 1));
+            let holes = !word & (word << 1 | before) & (word >> 1 | after);
+            if holes != 0 {
+                return Some(self.hole_cursor as u32 * WORD_BITS + holes.trailing_zeros());
+            }
+            self.hole_cursor += 1;
         }
         None
     }
@@ -133,6 +157,7 @@ impl Space {
     /// Frees an extent.
     pub(super) fn free(&mut self, extent: Extent) {
         self.mark(extent, false);
+        self.hole_cursor = self.hole_cursor.min((extent.0 / WORD_BITS) as usize);
     }
 }
 
@@ -164,5 +189,15 @@ mod tests {
         assert_eq!(again.used_blocks(), 200 - 129);
         again.reset_cursor();
         assert_eq!((again.allocate(1), again.allocate(1), again.allocate(9)), (Some(0), Some(1), Some(72)));
+    }
+
+    #[test]
+    fn single_blocks_leave_larger_holes_to_larger_nodes() {
+        let mut space = Space::default();
+        space.grow(200);
+        space.allocate(200);
+        [(10, 2), (63, 1), (100, 2), (128, 1), (150, 1)].into_iter().for_each(|extent| space.free(extent));
+        let allocated = [1, 1, 1, 2, 2, 1].map(|count| space.allocate(count));
+        assert_eq!(allocated, [Some(63), Some(128), Some(150), Some(10), Some(100), None]);
     }
 }

@@ -203,10 +203,10 @@ impl SteadyLoad {
     ) -> Result<Vec<Compaction>, BenchError> {
         let (start, member, mut compactions) = (Instant::now(), self.member(), Vec::new());
         let mut ticks = tokio::time::interval(self.interval);
-        for _ in 0..duration.as_nanos() / self.interval.as_nanos() {
+        for interval in 0..duration.as_nanos() / self.interval.as_nanos() {
             tokio::select! {
                 biased;
-                _ = ended.changed() => break,
+                _ = ended.changed(), if interval > 0 => break,
                 _ = ticks.tick() => {}
             }
             let revision = std::mem::replace(&mut self.marked, current_revision(&member).await?);

@@ -64,8 +64,9 @@ async fn half_open_connections_do_not_block_other_clients() {
     let scenario = HalfOpen {
         connections: 500,
         clients: 4,
-        rounds: 2,
-        phase_ms: 700,
+        // With 100 new connections or fewer, their p99 would be the maximum.
+        rounds: 4,
+        phase_ms: 2_000,
         p99_ratio_max: 20.0,
         kib_per_connection: 60,
     };

@@ -99,6 +99,8 @@ impl Cluster {
     /// A member does not become healthy.
     pub fn start_all(&mut self) -> Result<()> {
         self.spawn_all()?;
+        self.members.iter_mut().try_for_each(Member::wait_healthy)?;
+        // A health check is a linearizable read. After a second one, each member knows the attributes of all members.
         self.members.iter_mut().try_for_each(Member::wait_healthy)
     }
 

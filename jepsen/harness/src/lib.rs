@@ -40,6 +40,6 @@ pub use self::cluster::{Cluster, Leader};
 pub use self::diff::diff;
 pub use self::error::{Error, Result};
 pub use self::member::{Member, initial_cluster};
-pub use self::ports::{Ports, free_port, loopback_url};
+pub use self::ports::{NESTED_VARIABLE, Ports, free_port, loopback_url};
 pub use self::process::{Process, signal};
 pub use self::wait::{Deadline, TIMEOUT, block_on, poll};

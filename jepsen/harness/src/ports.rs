@@ -8,6 +8,10 @@ use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 const PORTS: Range<u16> = 12_000..32_000;
+const NESTED_PORTS: Range<u16> = 10_000..12_000;
+
+/// The variable that gives a test binary its own ports when another test binary runs it.
+pub const NESTED_VARIABLE: &str = "CAIRN_NESTED_TESTS";
 
 /// The two ports of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -51,13 +55,14 @@ pub fn loopback_url(port: u16) -> String {
 /// If every port of the range is in use.
 pub fn free_port() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
-    let count = u32::from(PORTS.end - PORTS.start);
+    let ports = if std::env::var_os(NESTED_VARIABLE).is_some() { NESTED_PORTS } else { PORTS };
+    let count = u32::from(ports.end - ports.start);
     // Each process starts at a different offset, so that concurrent test binaries rarely collide.
     let first = std::process::id().wrapping_mul(2_654_435_761) % count;
     (0..count)
-        .map(|_| PORTS.start + ((first + NEXT.fetch_add(1, Ordering::Relaxed)) % count) as u16)
+        .map(|_| ports.start + ((first + NEXT.fetch_add(1, Ordering::Relaxed)) % count) as u16)
         .find(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok())
-        .unwrap_or_else(|| panic!("no loopback port in {PORTS:?} is free"))
+        .unwrap_or_else(|| panic!("no loopback port in {ports:?} is free"))
 }
 
 #[cfg(test)]

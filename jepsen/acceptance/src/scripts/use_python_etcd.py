@@ -50,8 +50,8 @@ show("delete", client.delete("/app", recursive=True))
 lived = client.write("/lease", "x", ttl=30)
 print("ttl", lived.ttl, lived.expiration is not None)
 print("refresh", client.refresh("/lease", ttl=60).ttl)
-client.write("/short", "x", ttl=1)
-gone = client.watch("/short", timeout=10)
+short = client.write("/short", "x", ttl=1)
+gone = client.watch("/short", index=short.modifiedIndex + 1, timeout=10)
 print("expired", gone.action, gone.key, gone._prev_node.value)
 
 # Watches on past events, and on writes that another thread makes meanwhile.

@@ -14,6 +14,8 @@ use cairn_harness::Member;
 
 /// Kills a member after a defragmentation, which flushes all applied entries to its database.
 fn flush_and_kill(member: &mut Member) {
+    // After a linearizable read, the member has applied every acknowledged write.
+    ctl(&member.client_url(), "get key");
     ctl(&member.client_url(), "defrag");
     member.kill();
 }

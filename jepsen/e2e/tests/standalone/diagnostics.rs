@@ -183,6 +183,7 @@ async fn a_failing_collector_causes_one_warning_and_fails_no_request() {
         kv.put(put("k")).await.unwrap();
         deadline.pause_async("a dropped trace").await.unwrap();
     }
+    wait_until("the failure is logged", || cluster.members[0].log().contains("cannot export traces"));
     let log = cluster.members[0].log();
     assert_eq!(log.matches("cannot export traces").count(), 1, "{log}");
 }

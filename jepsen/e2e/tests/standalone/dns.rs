@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use cairn_e2e::ctl::{ctl, ctl_with_input};
 use cairn_e2e::servers::Side;
-use cairn_e2e::wait::eventually;
+use cairn_e2e::wait::{eventually, wait_until};
 use cairn_harness::{Cluster, free_port, loopback_url};
 
 use crate::dns_client::{query, resolve, send};
@@ -114,7 +114,8 @@ fn malformed_packets_do_no_harm() {
     let mut answer = [0; 14];
     stream.read_exact(&mut answer).unwrap();
     assert_eq!((answer[2], answer[5] & 15), (0x12, 0));
-    assert!(known());
+    // The noise may still fill the socket's buffer, so a query can be lost.
+    wait_until("the name resolves", known);
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 use cairn_e2e::ctl::{ctl, try_ctl};
 use cairn_e2e::servers::Side;
+use cairn_e2e::wait::wait_until;
 use cairn_harness::{Ports, free_port, http, loopback_url};
 
 use crate::json::send_json;
@@ -25,6 +26,12 @@ fn members_discover_each_other_and_a_surplus_member_becomes_a_proxy() {
     let (mut first, mut second) = (spawn("infra0", ports[0]), spawn("infra1", ports[1]));
     first.wait_healthy(&a).unwrap();
     second.wait_healthy(&b).unwrap();
+    for member in &ports[..2] {
+        wait_until("the member lists both client URLs", || {
+            let listed = http::get(&format!("{}/members", member.peer_url()));
+            listed.is_ok_and(|list| list.contains(&a) && list.contains(&b))
+        });
+    }
 
     // The second start uses the proxy configuration that the first start saved.
     for round in 0..2 {

@@ -31,8 +31,8 @@ at() { local endpoint=$1; shift; ETCDCTL_ENDPOINTS=$endpoint etcdctl "$@"; }
 
 # A service registers itself; its name resolves for as long as it runs.
 lease=$(etcdctl lease grant 3 | cut -d ' ' -f 2)
-etcdctl put --lease="$lease" /skydns/local/skydns/web '{"host":"10.1.1.1","ttl":1}'
 start service etcdctl lease keep-alive "$lease"
+etcdctl put --lease="$lease" /skydns/local/skydns/web '{"host":"10.1.1.1","ttl":1}'
 eventually resolves web.skydns.local 10.1.1.1
 eventually resolves www.example.com 10.8.8.8
 stop service
@@ -46,6 +46,7 @@ run_member m4 4 "$cluster,m4=http://127.0.1.4:2380" existing
 eventually healthy 127.0.1.4:2379
 first=$(at 127.0.1.2:2379 member list | grep ', m1, ' | cut -d , -f 1)
 eventually etcdctl member remove "$first"
+eventually healthy 127.0.1.4:2379
 [ "$(at 127.0.1.4:2379 member list | wc -l)" = 3 ]
 eventually watched
 [ "$(etcdctl get kept --print-value-only)" = value ]

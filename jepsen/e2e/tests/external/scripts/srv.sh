@@ -18,7 +18,8 @@ for n in 0 1 2; do
         -initial-cluster-state new -advertise-client-urls "http://infra$n.example.com:2379" \
         -listen-client-urls "http://127.0.1.1$n:2379" -listen-peer-urls "http://127.0.1.1$n:2380"
 done
-for n in 0 1 2; do eventually healthy "infra$n.example.com:2379"; done
+# After the second health check, each member knows the attributes of all members.
+for n in 0 1 2 0 1 2; do eventually healthy "infra$n.example.com:2379"; done
 [ "$(etcdctl --discovery-srv example.com member list | grep -c ', started, infra')" = 3 ]
 
 # The search list completes the domain.

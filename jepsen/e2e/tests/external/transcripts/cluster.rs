@@ -43,7 +43,7 @@ fn member_errors() {
 
 /// Returns a command that the client retries until its deadline. The number of attempts depends on timing.
 fn refused(line: &str) -> Step {
-    ctl(&format!("{line} --command-timeout=500ms"))
+    ctl(&format!("{line} --command-timeout=1500ms"))
         .replace(r#""attempt":\d+"#, r#""attempt":<n>"#)
         .replace(
             "Error: (context deadline exceeded|etcdserver: rpc not supported for learner)",

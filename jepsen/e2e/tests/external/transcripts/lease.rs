@@ -72,14 +72,16 @@ fn lease_expiry() {
     compare(&script(
         "lease_expiry",
         vec![
-            ctl("lease grant 2").capture("SHORT", 0, 1),
-            ctl("lease grant 2").capture("KEPT", 0, 1),
+            ctl("lease grant 5").capture("KEPT", 0, 1),
+            spawn("alive", "lease keep-alive {KEPT}").collapsed(),
+            await_lines("alive", 1),
+            ctl("put kept v --lease={KEPT}"),
+            // This lease is granted later, so its expiry shows that the first lease has outlived its TTL.
+            ctl("lease grant 5").capture("SHORT", 0, 1),
             ctl("put e/1 v --lease={SHORT}"),
             ctl("put e/2 v --lease={SHORT}"),
-            ctl("put kept v --lease={KEPT}"),
-            spawn("alive", "lease keep-alive {KEPT}").collapsed(),
             // All keys of a lease are deleted in one revision.
-            spawn("w", "watch e/ --prefix --rev=4 -w json"),
+            spawn("w", "watch e/ --prefix --rev=5 -w json"),
             await_lines("w", 1),
             ctl("get e/ --prefix -w json").until(Until::Contains(r#""revision":5"#)),
             ctl("get e/ --prefix --rev=4 -w json"),

@@ -30,6 +30,7 @@ const NOT_PROXIED: [&str; 4] = ["put_too_large", "watch_errors", "check_perf", "
 fn through_proxies() {
     let mut command = std::process::Command::new(std::env::current_exe().unwrap());
     command.env("CAIRN_TRANSCRIPT_PROXIED", "1").args(PROXIED.map(|module| format!("transcripts::{module}")));
+    command.env(cairn_harness::NESTED_VARIABLE, "1").arg("--test-threads=2");
     let report = output(command.args(NOT_PROXIED.iter().flat_map(|name| ["--skip", name])));
     assert!(!report.contains("running 0 tests"), "{report}");
 }

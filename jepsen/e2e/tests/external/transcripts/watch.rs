@@ -119,6 +119,8 @@ fn watch_interactive() {
             sync("w", "i/a"),
             sync("w", "i/p"),
             ctl("put i/a 1").silent(),
+            // The events of two watchers have no order.
+            await_lines("w", 3),
             ctl("put i/p2 1").silent(),
             ctl("put i/other 1").silent(),
             ctl("del i/p2").silent(),

@@ -2,8 +2,10 @@
 
 use cairn_e2e::ctl::{ctl, enable_auth, try_ctl};
 use cairn_e2e::servers::Side;
-use cairn_e2e::wait::eventually;
+use cairn_e2e::wait::{eventually, wait_until};
 use cairn_harness::{Ports, block_on, free_port, http, loopback_url};
+
+const LEARNED: &str = "added an endpoint that a member advertises";
 
 #[test]
 fn proxies_do_not_write_into_another_cluster() {
@@ -20,6 +22,8 @@ fn proxies_do_not_write_into_another_cluster() {
     gateway.wait_healthy(&loopback_url(tcp)).unwrap();
     let grpc_proxy = Side::Cairn.grpc_proxy(&cluster, "grpc", &["--debug"]);
     eventually("the HTTP proxy checks the URL", || http.log().contains("another cluster").then_some(()));
+    wait_until("the gateway learns the URL", || gateway.log().contains("discovered a member"));
+    wait_until("the gRPC proxy learns the URL", || grpc_proxy.process.log().contains(LEARNED));
     cluster.kill_all();
     for (proxy, port) in [(grpc_proxy.process, grpc_proxy.port), (gateway, tcp)] {
         eventually("the proxy checks the URL", || {
@@ -44,6 +48,7 @@ fn the_grpc_proxy_follows_the_membership_with_authentication() {
     // This makes the proxy's token stale.
     ctl(&url, "--user=root:r role add any");
     block_on(http::check_health(&proxy.url)).unwrap();
+    wait_until("the proxy learns the members", || proxy.process.log().matches(LEARNED).count() >= 2);
     cluster.members[0].kill();
     eventually("another member serves", || try_ctl(&proxy.address, "--user=root:r get key").ok());
 }

@@ -86,7 +86,7 @@ fn lease() {
         "get k",
     ]));
     steps.extend([
-        ctl("lease grant 2").capture("S", 0, 1),
+        ctl("lease grant 5").capture("S", 0, 1),
         spawn("alive", "lease keep-alive {S}").collapsed(),
         await_lines("alive", 3),
         ctl("lease revoke {S}"),

@@ -7,10 +7,11 @@ use cairn_e2e::transcript::compare_clients;
 fn long_running_commands_fail_over_to_the_next_endpoint() {
     let steps = vec![
         Step::Lead(1),
-        ctl("lease grant 3").capture("L", 0, 1),
         spawn("watch", "watch k --prefix --endpoints={EPS}"),
         sync("watch", "k"),
+        ctl("lease grant 3").capture("L", 0, 1),
         spawn("alive", "lease keep-alive {L} --endpoints={EPS}").collapsed(),
+        await_lines("alive", 1),
         spawn("first", "lock l --ttl=5 --endpoints={EPS}"),
         await_lines("first", 1),
         spawn("second", "lock l --ttl=5 --endpoints={EPS}"),

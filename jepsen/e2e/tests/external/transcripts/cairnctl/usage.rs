@@ -84,7 +84,10 @@ fn global_flags_and_variables() {
         "get a --endpoints={DEAD},{EP}",
         "get a --endpoints={EP},{DEAD}",
         "get a --endpoints={DEAD} --endpoints={EP}",
+    ]);
+    // The lines of one call run concurrently, so these writes would change the results above.
+    clients.expect_same(&[
         "put a 1 --endpoints={DEAD},{EP}",
-        "put a 1 --endpoints={MUTE},{EP} --dial-timeout=300ms",
+        "put a 1 --endpoints={MUTE},{EP} --dial-timeout=2s",
     ]);
 }

@@ -97,7 +97,7 @@ impl Balancer {
         self.backends.retain(|backend| backend.learned.as_deref().is_none_or(is_listed));
         for (address, learned) in members {
             if !self.backends.iter().any(|backend| backend.address == address) {
-                tracing::info!(address, "discovered a member");
+                eprintln!("discovered a member at [{address}]");
                 let learned = Some(Arc::new(learned));
                 self.backends.push(Backend {
                     address,

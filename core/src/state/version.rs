@@ -101,7 +101,7 @@ impl Replicated {
         let used: Vec<&str> = self.features().map(Feature::name).collect();
         if !used.is_empty() {
             return Err(Error::NotSupported(format!(
-                "the cluster uses \"{}\", and no earlier version can open its data",
+                "the cluster uses \"{}\", so only a release that supports this can open its data",
                 used.join("\", \"")
             )));
         }

@@ -124,6 +124,7 @@ fn page(recorded: &mut Recorded, command: &str, outcome: &Result<Figures>, now: 
         members: &history.members,
         operations: &history.operations,
         marks: &history.marks,
+        explanation: None,
     };
     page.html()
 }

@@ -1,8 +1,11 @@
 //! The simulator's command line. It parses the arguments and calls the subcommands in [`cairn_sim::cli`].
 
+use std::path::Path;
 use std::process::ExitCode;
 
 use cairn_core::planted::Bug;
+use cairn_sim::cli::budget::Budget;
+use cairn_sim::cli::explain::explain;
 use cairn_sim::cli::planted::{self, Search};
 use cairn_sim::cli::shrink::shrink;
 use cairn_sim::cli::swarm::{self, Swarm};
@@ -19,8 +22,10 @@ const USAGE: &str = "usage:
       An alias of swarm.
   cargo sim check [SEED...] [--seeds N] [--start S] [--jobs J] [--seconds S] [--hashes]
       Runs each seed in two processes and compares the trace hashes. --hashes prints one hash per seed instead.
-  cargo sim shrink SEED [--seconds S]
-      Removes faults and operations from a failing run as long as it still fails.
+  cargo sim shrink SEED [--seconds S] [--minutes M]
+      Removes faults and operations from a failing run as long as it still fails, for up to 2 minutes by default.
+  cargo sim explain SEED [--seconds S] [--minutes M] [--jobs J]
+      Finds the events that decide a failure, and plots its probability in the report, for up to 2 minutes by default.
   cargo sim migration [SEED] [--seeds N] [--start S]
       Simulates only the switch of a live migration. swarm includes this.
   cargo sim ctrl
@@ -31,13 +36,16 @@ const USAGE: &str = "usage:
       Simulates a healthy cluster with jitter, one hour per seed, and fails if its leader changes.
   cargo planted [BUG...] [--seeds N] [--start S] [--jobs J] [--seconds S]
       Runs seeds with each injected bug until the bug is found.
-  cargo planted [shrink|migration] SEED --bug BUG
-      Runs or shrinks one seed with one injected bug.
+  cargo planted [shrink|explain|migration] SEED --bug BUG
+      Runs, shrinks or explains one seed with one injected bug.
   cargo planted --list
       Describes the injected bugs.";
 
 /// The default of `--seconds`, the simulated duration of the fault phase.
 const DEFAULT_SECONDS: u64 = 20;
+/// The default of `--minutes`, the real time that shrinking or explaining may take.
+const DEFAULT_MINUTES: u64 = 2;
+const FAILURES_DIRECTORY: &str = "target/sim-failures";
 
 fn main() -> ExitCode {
     if !cfg!(madsim) {
@@ -49,7 +57,9 @@ fn main() -> ExitCode {
     }
     let mut args: Vec<String> = std::env::args().skip(1).collect();
     let single = |arg: Option<&String>| {
-        arg.is_some_and(|arg| arg == "shrink" || arg == "migration" || arg.parse::<u64>().is_ok())
+        arg.is_some_and(|arg| {
+            ["shrink", "explain", "migration"].contains(&arg.as_str()) || arg.parse::<u64>().is_ok()
+        })
     };
     if args.first().is_some_and(|arg| arg == "planted") && single(args.get(1)) {
         args.remove(0);
@@ -58,6 +68,7 @@ fn main() -> ExitCode {
     let number =
         |name: &str, default: u64| option(name).and_then(|text| text.parse().ok()).unwrap_or(default);
     let seconds = number("--seconds", DEFAULT_SECONDS);
+    let budget = Budget::minutes(number("--minutes", DEFAULT_MINUTES));
     let seed = |at: usize| args.get(at).and_then(|text| text.parse::<u64>().ok());
     let swarm = |seeds: u64| Swarm {
         start: number("--start", 1),
@@ -80,7 +91,15 @@ fn main() -> ExitCode {
             run_seed(Options { verbose, ..drawn(seed) }, &format!("{}{}", command(seed), selection()), report)
         }
         (Some("shrink"), _) => match seed(1) {
-            Some(seed) => shrink(drawn(seed), &command(seed)),
+            Some(seed) => shrink(drawn(seed), &command(seed), budget),
+            None => usage(),
+        },
+        (Some("explain"), _) => match seed(1) {
+            Some(seed) => {
+                let directory = Path::new(FAILURES_DIRECTORY).join(seed.to_string());
+                let command = format!("{}{}", command(seed), selection());
+                explain(drawn(seed), &command, number("--jobs", 2), budget, &directory)
+            }
             None => usage(),
         },
         (Some("batch"), _) => {
@@ -168,11 +187,11 @@ fn run_seed(options: Options, command: &str, report: bool) -> ExitCode {
         }
         Err(violation) => {
             println!("FAILED seed {seed}: {violation}");
-            ("target/sim-failures", ExitCode::FAILURE)
+            (FAILURES_DIRECTORY, ExitCode::FAILURE)
         }
     };
     if report || run.outcome.is_err() {
-        let directory = std::path::Path::new(directory).join(seed.to_string());
+        let directory = Path::new(directory).join(seed.to_string());
         match run.write(&directory) {
             Ok(page) => println!("report: {}\nreplay: {command}", page.display()),
             Err(error) => println!("no report: {}: {error}", directory.display()),

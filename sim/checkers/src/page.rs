@@ -47,6 +47,38 @@ pub struct Mark {
     pub text: String,
 }
 
+/// How the probability of a simulated failure develops over the run.
+#[derive(Clone, Debug, Serialize)]
+pub struct Explanation {
+    /// The measurements, in the order of their events.
+    pub points: Vec<Probability>,
+    /// The events at which the probability jumps.
+    pub jumps: Vec<Jump>,
+}
+
+/// The outcome of the reruns that have other randomness from one event on.
+#[derive(Clone, Debug, Serialize)]
+#[allow(missing_docs)]
+pub struct Probability {
+    pub at: u64,
+    pub event: u64,
+    pub runs: u64,
+    pub failures: u64,
+}
+
+/// An event whose random choices make the failure much more likely.
+#[derive(Clone, Debug, Serialize)]
+#[allow(missing_docs)]
+pub struct Jump {
+    pub at: u64,
+    pub event: u64,
+    /// The probabilities before and after the event.
+    pub before: f64,
+    pub after: f64,
+    /// The event and its effects.
+    pub lines: Vec<String>,
+}
+
 /// The contents of a page. Times are in nanoseconds.
 #[derive(Clone, Debug, Serialize)]
 #[allow(missing_docs)]
@@ -66,6 +98,7 @@ pub struct Page<'a> {
     #[serde(skip)]
     pub operations: &'a [Operation],
     pub marks: &'a [Mark],
+    pub explanation: Option<&'a Explanation>,
 }
 
 /// The data of `page.html`.
@@ -121,6 +154,7 @@ mod tests {
             members: &[(1, "m0".to_owned())],
             operations: &[],
             marks: &[],
+            explanation: None,
         };
         let html = page.html();
         assert!(html.contains("\"title\":\"a title\"") && html.contains("\\u003c/script>"));

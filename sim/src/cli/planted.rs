@@ -4,12 +4,11 @@
 //! Requires the feature `planted`, which the alias `cargo planted` enables.
 
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicUsize, Ordering};
 
 use cairn_checkers::Violation;
 use cairn_core::planted::Bug;
 
-use super::run_catching_panics;
+use super::{map_in_parallel, run_catching_panics};
 use crate::migration;
 use crate::options::Options;
 
@@ -95,18 +94,6 @@ impl Search {
     }
 }
 
-/// Applies `map` to all items on `jobs` threads. The results are in no particular order.
-fn map_in_parallel<T: Sync, R: Send>(items: &[T], jobs: u64, map: impl Fn(&T) -> R + Sync) -> Vec<R> {
-    let next = AtomicUsize::new(0);
-    let work = || {
-        std::iter::from_fn(|| items.get(next.fetch_add(1, Ordering::Relaxed))).map(&map).collect::<Vec<R>>()
-    };
-    std::thread::scope(|scope| {
-        let workers: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(work)).collect();
-        workers.into_iter().flat_map(|worker| worker.join().expect("a worker does not panic")).collect()
-    })
-}
-
 impl Finding {
     /// Returns the finding as a row of a Markdown table.
     fn row(&self) -> String {
@@ -125,31 +112,11 @@ impl Finding {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, feature = "planted"))]
 mod tests {
-    use std::sync::{Condvar, Mutex};
-    use std::time::Duration;
-
     use super::*;
 
-    #[test]
-    fn jobs_run_concurrently() {
-        let (started, changed) = (Mutex::new(0), Condvar::new());
-        let timed_out = map_in_parallel(&[(); 2], 2, |()| {
-            let mut count = started.lock().unwrap();
-            *count += 1;
-            changed.notify_all();
-            changed
-                .wait_timeout_while(count, Duration::from_secs(60), |count| *count < 2)
-                .unwrap()
-                .1
-                .timed_out()
-        });
-        assert_eq!(timed_out, [false, false]);
-    }
-
     /// A few short runs find these bugs. `cargo planted --seeds 1000` searches for all bugs.
-    #[cfg(feature = "planted")]
     #[test]
     fn common_bugs_are_found_within_a_few_seeds() {
         std::panic::set_hook(Box::new(|_| {}));

@@ -6,13 +6,17 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use cairn_checkers::Violation;
-use cairn_checkers::page::Page;
+use cairn_checkers::page::{Explanation, Page};
 
 use super::run_catching_panics;
 use crate::disk::Directory;
 use crate::options::{OpId, Options};
 use crate::simulation::Report;
-use crate::world::recording::{RecordedData, Recording};
+use crate::world::recording::{RecordedData, RecordedEvent, Recording};
+
+/// The limits of an event's description: its lines, and the characters of each.
+const EVENT_LINES_MAX: usize = 12;
+const EVENT_LINE_CHARS_MAX: usize = 200;
 
 /// A finished run and its recording.
 #[derive(Debug)]
@@ -22,16 +26,50 @@ pub struct Run {
     recording: Recording,
     /// The report of a run that passed, or the violation.
     pub outcome: Result<Report, Violation>,
+    /// The probability of the failure over time, if it was measured.
+    pub(super) explanation: Option<Explanation>,
 }
 
 /// Runs and records a simulation. `replay` is the command that repeats it.
 pub fn record(options: Options, replay: String) -> Run {
+    record_events(options, replay, std::iter::empty())
+}
+
+/// Like [`record`], and also describes the events with the given numbers.
+pub(super) fn record_events(options: Options, replay: String, events: impl Iterator<Item = u64>) -> Run {
     let recording = Recording::default();
+    recording
+        .with(|recorded| recorded.described.extend(events.map(|event| (event, RecordedEvent::default()))));
     let outcome = run_catching_panics(options.clone(), Some(recording.clone()));
-    Run { options, replay, recording, outcome }
+    Run { options, replay, recording, outcome, explanation: None }
 }
 
 impl Run {
+    /// Returns the number of events.
+    pub(super) fn events(&self) -> u64 {
+        self.recording.with(|recorded| recorded.events)
+    }
+
+    /// Returns a short description of an event that was passed to [`record_events`], with names instead of member IDs.
+    /// A number beyond the last event stands for the end of the run.
+    pub(super) fn event(&self, number: u64) -> RecordedEvent {
+        self.recording.with(|recorded| {
+            let Some(event) = recorded.described.get(&number).filter(|_| number <= recorded.events) else {
+                return RecordedEvent { at: recorded.now, lines: Vec::new() };
+            };
+            let shorten = |line: &String| {
+                let named = recorded.history.members.iter().fold(line.clone(), |line, (id, name)| {
+                    line.replace(&format!("{id:x}"), name).replace(&id.to_string(), name)
+                });
+                named.trim().chars().take(EVENT_LINE_CHARS_MAX).collect()
+            };
+            RecordedEvent {
+                at: event.at,
+                lines: event.lines.iter().take(EVENT_LINES_MAX).map(shorten).collect(),
+            }
+        })
+    }
+
     /// Returns the numbers of the run's faults and the IDs of its operations.
     pub(super) fn faults_and_ops(&self) -> (Vec<u64>, Vec<OpId>) {
         self.recording.with(|recorded| (recorded.fault_numbers.clone(), recorded.op_ids.clone()))
@@ -69,6 +107,7 @@ impl Run {
             members: &recorded.history.members,
             operations: &recorded.history.operations,
             marks: &recorded.history.marks,
+            explanation: self.explanation.as_ref(),
         };
         page.html()
     }

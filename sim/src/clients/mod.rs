@@ -76,7 +76,7 @@ impl Clients {
         }
         let client = &mut self.clients[index];
         let op_id = (index, client.operations);
-        let mut rng = Rng::derive(world.options.seed, &[12, index as u64, client.operations]);
+        let mut rng = Rng::derive(world.seed, &[12, index as u64, client.operations]);
         client.operations += 1;
         if !world.options.selection.includes_op(op_id) {
             return world.schedule(world.options.think.draw(&mut rng), Event::ClientNext { client: index });
@@ -102,7 +102,7 @@ impl Clients {
         if reply.is_none() {
             world.coverage.hit(Point::OutcomeUnknown);
         }
-        let mut rng = Rng::derive(world.options.seed, &[13, index as u64, client.operations]);
+        let mut rng = Rng::derive(world.seed, &[13, index as u64, client.operations]);
         world.schedule(world.options.think.draw(&mut rng), Event::ClientNext { client: index });
     }
 }

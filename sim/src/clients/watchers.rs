@@ -75,6 +75,13 @@ impl Watchers {
         Self { watchers, last_stream: 0, events: 0 }
     }
 
+    /// Replaces the watchers' generators.
+    pub(crate) fn reseed(&mut self, seed: u64) {
+        for (number, watcher) in (0..).zip(&mut self.watchers) {
+            watcher.rng = Rng::derive(seed, &[11, number]);
+        }
+    }
+
     /// Opens a stream to a random member. The watcher usually resumes, and sometimes starts over with a new
     /// request.
     pub(crate) fn open(

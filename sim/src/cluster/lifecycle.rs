@@ -12,13 +12,12 @@ use cairn_core::error::Fatal;
 use cairn_core::feature::Feature;
 use cairn_core::mvcc;
 use cairn_core::node::{Damage, Node, Recovered, check_continuity};
-use cairn_core::rng::Rng;
 use cairn_core::types::MemberId;
 use cairn_core::wal::{Append, HardState, LogStart, Metadata, TailReport, Wal};
 
 use super::process::{Calls, Clock, EventLoop, Peers};
 use super::storage::Storage;
-use super::{Cluster, Member, Process};
+use super::{Cluster, Member, Process, disk_rng};
 use crate::checks::durability::DurableState;
 use crate::checks::raft::LogMirror;
 use crate::checks::repair::BeforeRepair;
@@ -47,7 +46,7 @@ impl Cluster {
         start: LogStart,
     ) {
         let options = &world.options;
-        let disk = SimDisk::new(Rng::derive(options.seed, &[0xd15c, id]));
+        let disk = SimDisk::new(disk_rng(world.seed, id));
         disk.allow_garbling(options.garble);
         let powered = disk.clone();
         let machine = world.runtime.create_machine(&name, Box::new(move || powered.power_off()));
@@ -135,6 +134,7 @@ impl Cluster {
         let is_lost = matches!(damage, Some(Damage::Lost { .. }));
         let before_repair = is_lost.then(|| BeforeRepair::new(&recovered, member.applied_max));
         let mut config = options.config(id, self.founders.id(), boot, &member.name);
+        config.seed = world.seed;
         config.features.clone_from(&features);
         if features.is_empty() {
             config.capabilities.clear();

@@ -19,6 +19,7 @@ mod transport;
 mod tripwire;
 
 use cairn_core::cluster::Cluster as Membership;
+use cairn_core::rng::Rng;
 use cairn_core::types::MemberId;
 
 pub(crate) use self::driver::ToClient;
@@ -42,6 +43,10 @@ pub struct Cluster {
     boots: u64,
 }
 
+fn disk_rng(seed: u64, id: MemberId) -> Rng {
+    Rng::derive(seed, &[0xd15c, id])
+}
+
 impl Cluster {
     /// Returns a cluster whose members have not been created yet.
     pub(crate) fn new(seed: u64, founders: Membership) -> Self {
@@ -52,6 +57,14 @@ impl Cluster {
             tripwire: Tripwire::default(),
             founders,
             boots: 0,
+        }
+    }
+
+    /// Replaces the generators of the network and the disks.
+    pub(crate) fn reseed(&mut self, seed: u64) {
+        self.network.rng = Network::new(seed).rng;
+        for (id, member) in self.members.iter() {
+            member.disk.replace_rng(disk_rng(seed, *id));
         }
     }
 

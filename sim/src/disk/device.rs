@@ -185,6 +185,10 @@ impl SimDisk {
         })))
     }
 
+    pub(crate) fn replace_rng(&self, rng: Rng) {
+        self.state().rng = rng;
+    }
+
     pub(super) fn state(&self) -> MutexGuard<'_, State> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -101,7 +101,7 @@ impl Nemesis {
 
 /// Runs `body` with the generator of fault `number`.
 fn with_own_rng(targets: &mut Targets<'_>, number: u64, body: impl FnOnce(&mut Targets<'_>, u64)) {
-    let own = Rng::derive(targets.world.options.seed, &[0xfa17, number]);
+    let own = Rng::derive(targets.world.seed, &[0xfa17, number]);
     let shared = std::mem::replace(&mut targets.world.fault_rng, own);
     body(targets, number);
     targets.world.fault_rng = shared;

@@ -38,6 +38,16 @@ pub struct Mix {
     pub admin: u64,
 }
 
+/// The point from which a run continues with other randomness. The options stay the same, and so do the events that
+/// are already scheduled and the election timeouts of running members.
+#[derive(Clone, Copy, Debug)]
+pub struct Branch {
+    /// The number of the first event with other randomness. Events are counted from 1.
+    pub event: u64,
+    /// Distinguishes the branches at one event.
+    pub number: u64,
+}
+
 /// The options of a run. Times are in nanoseconds. Fields without a comment are passed to each node's
 /// [`Config`].
 #[derive(Clone, Debug)]
@@ -50,6 +60,8 @@ pub struct Options {
     pub bug: Option<Bug>,
     /// The faults and operations to include.
     pub selection: Selection,
+    /// Where the run leaves the course of its seed.
+    pub branch: Option<Branch>,
     /// The initial number of members.
     pub members: usize,
     /// The duration of the first phase, in which faults are injected and clients send requests.
@@ -172,6 +184,7 @@ impl Options {
             verbose: false,
             bug: None,
             selection: Selection::default(),
+            branch: None,
             members,
             fault_duration: seconds * SECOND,
             clients: 1 + rng.below(8) as usize,

@@ -72,7 +72,7 @@ pub(super) fn run(sim: &mut Simulation, number: u64) -> Result<(), Violation> {
         sim.run_for(100 * MS)?;
     }
     let Some((leader, voters)) = stable_voters(sim) else { return Ok(()) };
-    let rng = &mut Rng::derive(sim.world.options.seed, &[0xa7a1, number]);
+    let rng = &mut Rng::derive(sim.world.seed, &[0xa7a1, number]);
     let (scenario, stages) = half_failures::draw(rng, &voters, leader);
     let (timeout, membership) = (sim.world.options.election_timeout(), sim.checks.membership_index);
     let mut clients: Vec<Client> = voters.iter().map(|member| Client::start(sim, rng, *member)).collect();

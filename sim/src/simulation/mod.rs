@@ -110,6 +110,10 @@ impl Simulation {
     /// Handles all events up to the time `end`, or up to the first violation.
     fn run_until(&mut self, end: u64) -> Result<(), Violation> {
         while let Some(event) = self.world.next_event(end) {
+            if self.world.branch() {
+                self.cluster.reseed(self.world.seed);
+                self.watchers.reseed(self.world.seed);
+            }
             self.handle(event);
         }
         self.world.violation.clone().map_or(Ok(()), Err)

@@ -19,8 +19,9 @@ use self::recording::Recording;
 use self::runtime::Runtime;
 pub(crate) use self::trace::{Tag, Trace};
 use crate::coverage::Coverage;
-use crate::options::Options;
+use crate::options::{Branch, Options};
 use crate::rule::Rule;
+use crate::time::MS;
 
 /// A run with more events than this is assumed to be in a busy loop.
 const EVENTS_MAX: u64 = 20_000_000;
@@ -47,6 +48,8 @@ pub struct Stats {
 pub struct World {
     pub(crate) options: Options,
     pub(crate) runtime: Runtime,
+    /// The seed of all random choices during the run. A branch replaces it.
+    pub(crate) seed: u64,
     /// The time of the current event.
     pub(crate) now: u64,
     pub(crate) queue: Queue,
@@ -69,6 +72,7 @@ impl World {
     pub(crate) fn new(options: Options, runtime: Runtime, recording: Option<Recording>) -> Self {
         let seed = runtime.seed();
         Self {
+            seed,
             now: runtime.now(),
             runtime,
             queue: Queue::default(),
@@ -85,7 +89,11 @@ impl World {
     }
 
     pub(crate) fn schedule(&mut self, delay: u64, event: impl Into<Event>) {
-        self.queue.push(self.now + delay, event.into());
+        let event = event.into();
+        self.trace.record(|recorded| {
+            recorded.describe_event(|| format!("schedules in {:.3} ms: {event:?}", delay as f64 / MS as f64));
+        });
+        self.queue.push(self.now + delay, event);
     }
 
     /// Delivers an input to a process after the latency of a message between two of its threads.
@@ -109,7 +117,19 @@ impl World {
             self.fail(Rule::Liveness.violated("too many events: the run is in a busy loop"));
             return None;
         }
+        self.trace.record(|recorded| recorded.begin_event(self.now, &event));
         Some(event)
+    }
+
+    /// If the run branches at the current event, replaces the seed and the world's generators, and returns true.
+    pub(crate) fn branch(&mut self) -> bool {
+        let Some(Branch { event, number }) = self.options.branch.filter(|at| at.event == self.stats.events)
+        else {
+            return false;
+        };
+        self.seed = Rng::derive(self.seed, &[0xb4a2, event, number]).next_u64();
+        (self.rng, self.fault_rng) = (Rng::derive(self.seed, &[1]), Rng::derive(self.seed, &[2]));
+        true
     }
 
     /// Returns a number that is unique in this run. It identifies a network fault or a new member's address.

@@ -2,21 +2,34 @@
 //!
 //! **Invariant:** recording does not change a run, and costs nothing when it is off.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use cairn_checkers::page::{Kind, Mark};
 use cairn_checkers::{History, Outcome, Verdict};
 use cairn_core::node::NodeEvent;
 
+use super::Event;
 use crate::disk::SimDisk;
 use crate::options::OpId;
+
+/// The time of an event, and lines that describe the event and its effects.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct RecordedEvent {
+    pub(crate) at: u64,
+    pub(crate) lines: Vec<String>,
+}
 
 /// The contents of a [`Recording`].
 #[derive(Debug, Default)]
 pub(crate) struct RecordedData {
-    /// The time of the last line.
+    /// The time of the last line or event.
     pub(crate) now: u64,
     pub(crate) lines: Vec<String>,
+    /// The number of events so far.
+    pub(crate) events: u64,
+    /// The events to describe, by number. The caller inserts the numbers before the run.
+    pub(crate) described: BTreeMap<u64, RecordedEvent>,
     /// Operation `n` is at index `n - 1`. Only a run that does not panic has more than operations, members and marks.
     pub(crate) history: History,
     /// The name and disk of each member.
@@ -39,6 +52,21 @@ impl Recording {
 }
 
 impl RecordedData {
+    pub(super) fn begin_event(&mut self, now: u64, event: &Event) {
+        self.now = now;
+        self.events += 1;
+        if let Some(described) = self.described.get_mut(&self.events) {
+            *described = RecordedEvent { at: now, lines: vec![format!("{event:?}")] };
+        }
+    }
+
+    /// Adds a line to the description of the current event, if that event is wanted.
+    pub(super) fn describe_event(&mut self, line: impl FnOnce() -> String) {
+        if let Some(described) = self.described.get_mut(&self.events) {
+            described.lines.push(line());
+        }
+    }
+
     pub(crate) fn add_member(&mut self, id: u64, name: &str, disk: &SimDisk) {
         self.history.members.push((id, name.to_owned()));
         self.disks.push((name.to_owned(), disk.clone()));

@@ -60,13 +60,15 @@ impl Trace {
     /// Prints or records a line with its time, if either is enabled.
     pub(super) fn line(&self, now: u64, text: impl FnOnce() -> String) {
         if self.verbose || self.recording.is_some() {
-            let line = format!("{:>12.6} {}", now as f64 / 1e9, text());
+            let text = text();
+            let line = format!("{:>12.6} {text}", now as f64 / 1e9);
             if self.verbose {
                 println!("{line}");
             }
             self.record(|recorded| {
                 recorded.now = now;
                 recorded.lines.push(line);
+                recorded.describe_event(|| text);
             });
         }
     }

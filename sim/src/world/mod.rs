@@ -48,7 +48,7 @@ pub struct Stats {
 pub struct World {
     pub(crate) options: Options,
     pub(crate) runtime: Runtime,
-    /// The seed of all random choices during the run. A branch replaces it.
+    /// The seed of the generators of faults, clients, links and disks. A branch replaces it.
     pub(crate) seed: u64,
     /// The time of the current event.
     pub(crate) now: u64,

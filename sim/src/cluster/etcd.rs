@@ -1,6 +1,6 @@
-//! Stand-ins for members of etcd, in a run that starts with a transition.
+//! Simulated members of etcd, in a run that starts with a transition.
 //!
-//! A stand-in is a Cairn node that announces nothing. Its links carry only what etcd's protocol can express, so its
+//! Such a member is a Cairn node that announces nothing. Its links carry only what etcd's protocol can express, so its
 //! proposals have no term and no protection against duplicates. The simulator cannot run etcd itself.
 
 use std::collections::BTreeMap;

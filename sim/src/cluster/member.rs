@@ -29,9 +29,9 @@ pub(crate) struct Member {
     /// `None` while the member is down.
     pub(crate) process: Option<Process>,
     pub(crate) paused: bool,
-    /// The latest process stands in for etcd.
+    /// The latest process simulates etcd.
     pub(crate) is_etcd: bool,
-    /// A process that starts before this time stands in for etcd.
+    /// A process that starts before this time simulates etcd.
     pub(crate) etcd_until: u64,
     /// The member has left the cluster and is never started again.
     pub(crate) removed: bool,

@@ -7,7 +7,7 @@
 //! - `driver` runs a node's event loop and performs its outputs.
 //! - `storage` simulates the log thread and the storage thread.
 //! - `transport` connects the processes to the network.
-//! - `etcd` makes members stand in for etcd.
+//! - `etcd` makes members simulate etcd.
 
 mod driver;
 mod etcd;

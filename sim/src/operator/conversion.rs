@@ -1,4 +1,4 @@
-//! A conversion from etcd. Each stand-in for etcd restarts as Cairn at its own time, which stands for its replacement.
+//! A conversion from etcd. Each member that simulates etcd restarts as Cairn at its own time, instead of a replacement.
 //! Meanwhile the operator keeps trying to finish, often together with the addition of a member.
 //!
 //! **Invariant:** a run without a transition draws no random numbers here.
@@ -11,7 +11,7 @@ use crate::clients::Requests;
 use crate::cluster::Cluster;
 use crate::world::World;
 
-/// Restarts the stand-ins whose time has come, and tries to end the transition.
+/// Restarts the members that are due for conversion, and tries to end the transition.
 pub(super) fn advance(world: &mut World, cluster: &mut Cluster, requests: &mut Requests) {
     if !world.options.transition {
         return;

@@ -157,7 +157,7 @@ pub struct Options {
     pub membership_changes: bool,
     /// The members start as an older version and are upgraded one at a time.
     pub upgrade: bool,
-    /// The run starts in a transition, and some members stand in for etcd until they are converted.
+    /// The run starts in a transition, and some members simulate etcd until they are converted.
     pub transition: bool,
     /// The members route messages around broken links.
     pub can_relay: bool,
@@ -444,7 +444,7 @@ impl Options {
         Rng::derive(self.seed, &[0x7570, id]).below(self.fault_duration / 2 + 1)
     }
 
-    /// Returns for how long a member that is created in a transition stands in for etcd.
+    /// Returns for how long a member that is created in a transition simulates etcd.
     pub(crate) fn etcd_duration(&self, id: MemberId) -> u64 {
         let rng = &mut Rng::derive(self.seed, &[0xe7cd, id]);
         if rng.chance(1, 3) { 0 } else { rng.below(self.fault_duration / 2 + 1) }

@@ -1,4 +1,4 @@
-//! Members in a transition. A member that has announced nothing stands in for etcd.
+//! Members in a transition. A member that has announced nothing simulates etcd.
 
 use super::*;
 use crate::api::{AuthOp, AuthRequest, Permission, PermissionKind};

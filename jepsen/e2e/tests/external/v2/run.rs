@@ -89,7 +89,11 @@ fn normalise(text: &str) -> String {
     ] {
         text = Regex::new(pattern).expect("a valid pattern").replace_all(&text, with).into_owned();
     }
-    text
+    // The remaining time of a long TTL depends on the speed of the host.
+    let round_up = |ttl: &regex::Captures<'_>| {
+        format!("\"ttl\":{}", ttl[1].parse::<u64>().expect("a number").next_multiple_of(10))
+    };
+    Regex::new(r#""ttl":(\d{2,9})\b"#).expect("a valid pattern").replace_all(&text, round_up).into_owned()
 }
 
 fn sorted(text: &str, separator: &str) -> String {

@@ -6,7 +6,7 @@ use cairn_core::go::{format_duration, quote};
 use cairn_net::peer::MESSAGE_BYTES_MAX;
 
 use super::super::values::Values;
-use super::super::{Config, ConfigError, Notice, urls};
+use super::super::{ClusterState, Config, ConfigError, Notice, urls};
 use crate::log::LogLevel;
 
 const ELECTION_MS_MAX: u64 = 50_000;
@@ -112,7 +112,9 @@ pub(super) fn warn_about_limits(config: &Config, values: &Values, notices: &mut 
     if config.unsafe_no_fsync {
         notices.push(Notice::warn("running with --unsafe-no-fsync: a crash can lose acknowledged writes"));
     }
-    if let Ok(members) = urls::parse_map(&config.initial_cluster)
+    // The list of a joining member also has learners, and members that are about to leave.
+    if config.initial_cluster_state == ClusterState::New
+        && let Ok(members) = urls::parse_map(&config.initial_cluster)
         && !members.is_empty()
         && members.len() % 2 == 0
     {

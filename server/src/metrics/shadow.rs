@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::text::{Kind, Page};
 
-/// What one comparison has covered. A hash covers only a revision.
+/// What one comparison has covered. A comparison of the keys has only a revision.
 #[derive(Clone, Copy, Debug, Default, Serialize)]
 pub(crate) struct Verified {
     pub(crate) revision: i64,
@@ -22,12 +22,12 @@ pub(crate) struct Verified {
 /// The results of one kind of comparison, since the process started.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Check {
-    passed: u64,
+    pub(crate) passed: u64,
     incomplete: u64,
     /// The Unix time of the last comparison that passed, or 0.
     time: u64,
     #[serde(flatten)]
-    verified: Verified,
+    pub(crate) verified: Verified,
     /// What went wrong in the last attempt.
     pub(crate) problem: Option<String>,
 }
@@ -54,7 +54,7 @@ pub(crate) struct ShadowStatus {
     pub(crate) waiting: Option<String>,
     /// The leader's release.
     pub(crate) etcd_version: String,
-    /// The comparisons of hashes.
+    /// The comparisons of hashes, or of the latest changes in a large database.
     pub(crate) keys: Check,
     /// The comparisons of snapshots.
     pub(crate) state: Check,

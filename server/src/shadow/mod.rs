@@ -4,6 +4,7 @@
 //! After a difference or an unsupported entry, the member *stops* for good: it serves only its status and never leads. A
 //! learner also disconnects, whereas a voter keeps voting and storing entries.
 
+mod compare;
 mod journal;
 mod verify;
 

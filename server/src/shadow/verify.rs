@@ -1,7 +1,6 @@
-//! Compares the shadow with etcd's members, in two ways.
+//! Schedules the comparisons with etcd's members, and decides whether the shadow must stop.
 //!
-//! The hash covers the keys and needs only the peer port. A snapshot covers the whole state, but needs the client port, and
-//! root's permissions if authentication is enabled. Both read etcd's whole database, so their intervals grow with its size.
+//! The keys are compared in every interval. A snapshot reads etcd's whole database, so its interval grows with the size.
 //!
 //! Invariant: the shadow stops only if a difference with a majority of etcd's voters appears twice in a row, and no
 //! member agrees with the shadow.
@@ -10,48 +9,25 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_client::Pool;
 use cairn_client::dial::Dialer;
-use cairn_client::peers::fetch_members;
-use cairn_client::tls::{Connector, TlsOptions};
-use cairn_core::api::{Member, RangeRequest, Request, ResponseBody};
+use cairn_core::api::{Member, RangeRequest, Request};
 use cairn_core::node::Status;
 use cairn_datadir::data_dir::DataDir;
-use cairn_datadir::shadow::{compare, scratch_file};
-use cairn_datadir::snapshot::SnapshotFile;
 use cairn_net::handle::Handle;
-use cairn_rafthttp::{Transport, client, peer};
+use cairn_rafthttp::{Transport, peer};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::Report;
+use super::compare::{Kind, Verdict};
 use super::journal::Journal;
 use crate::config::Config;
-use crate::driver::peer_calls::own_hash;
 use crate::metrics::{Check, Metrics, Verified};
-use crate::startup::read_login;
 
 /// The longest delay before a failed attempt is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A member of etcd applies no writes while it computes a hash, which takes about 4 ms per megabyte.
 const HASHED_BYTES_MAX: u64 = 32 << 20;
-/// How long a member may take to apply what the shadow has received, and the delay between two queries.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(10);
-const APPLY_POLL: Duration = Duration::from_millis(20);
-const MEMBERS_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The two comparisons.
-#[derive(Clone, Copy, Debug)]
-enum Kind {
-    Hash,
-    Snapshot,
-}
-
-/// The result of a comparison with one member.
-enum Verdict {
-    Equal(Verified),
-    Different(Vec<String>),
-}
 
 /// The task that compares.
 pub(crate) struct Verifier {
@@ -71,7 +47,7 @@ impl Verifier {
     /// Runs until the shadow has to stop.
     pub(super) async fn run(&self, journal: &Journal) -> Report {
         let interval = self.config.shadow_check_interval;
-        let mut last = [(Kind::Hash, None::<Instant>), (Kind::Snapshot, None)];
+        let mut last_snapshot = None::<Instant>;
         let mut turn = 0;
         loop {
             let is_alone = || {
@@ -91,30 +67,34 @@ impl Verifier {
                 Err(reason) => return Report::new(reason),
             };
             turn += 1;
-            for (kind, last) in &mut last {
-                let pause = interval.saturating_mul(self.intervals(*kind));
-                let is_skipped = matches!(kind, Kind::Hash) && self.is_large();
-                if !is_skipped && last.is_none_or(|last| last.elapsed() >= pause) {
-                    if let Err(report) = self.check(*kind, &members, voters.len(), journal).await {
-                        return report;
-                    }
-                    *last = Some(Instant::now());
+            if let Err(report) = self.check(self.keys_comparison(), &members, voters.len(), journal).await {
+                return report;
+            }
+            if last_snapshot.is_none_or(|last| last.elapsed() >= self.snapshot_interval()) {
+                if let Err(report) = self.check(Kind::Snapshot, &members, voters.len(), journal).await {
+                    return report;
                 }
+                last_snapshot = Some(Instant::now());
             }
             sleep(interval).await;
         }
     }
 
-    /// Returns the time between two comparisons, as a multiple of `--shadow-check-interval`.
-    fn intervals(&self, kind: Kind) -> u32 {
-        let intervals = match kind {
-            Kind::Hash => 1,
-            Kind::Snapshot => (self.snapshot_bytes.load(Ordering::Relaxed) / (8 << 20)).max(3),
-        };
-        u32::try_from(intervals).unwrap_or(u32::MAX)
+    /// Chooses how to compare the keys. The revisions are fixed here, so that each attempt covers the same changes.
+    fn keys_comparison(&self) -> Kind {
+        if !self.is_large() {
+            return Kind::Hash;
+        }
+        let after = self.metrics.shadow().update(|status| status.keys.verified.revision);
+        Kind::Changes { after, until: self.status.borrow().revision }
     }
 
-    /// Returns whether the snapshot must verify the keys too, because a hash would delay etcd's clients.
+    fn snapshot_interval(&self) -> Duration {
+        let intervals = (self.snapshot_bytes.load(Ordering::Relaxed) / (8 << 20)).max(3);
+        self.config.shadow_check_interval.saturating_mul(u32::try_from(intervals).unwrap_or(u32::MAX))
+    }
+
+    /// Returns whether a hash would delay etcd's clients.
     fn is_large(&self) -> bool {
         self.status.borrow().db_size_in_use > HASHED_BYTES_MAX
     }
@@ -125,7 +105,7 @@ impl Verifier {
     }
 
     /// Waits until the shadow has applied every entry that is committed by now, and returns its revision.
-    async fn catch_up(&self) -> Result<i64, String> {
+    pub(super) async fn catch_up(&self) -> Result<i64, String> {
         let range = RangeRequest { key: "shadow".into(), count_only: true, ..RangeRequest::default() };
         let reply = self.handle.request(Request::Range(range), None).await;
         reply.map(|reply| reply.response.header.revision).map_err(|_| {
@@ -224,7 +204,9 @@ impl Verifier {
         }
         self.metrics.shadow().update(|status| {
             let (kind, check): (_, &mut Check) = match kind {
-                Kind::Hash => ("keys", &mut status.keys),
+                // The latest changes say nothing about older keys, until a hash or a snapshot has covered those.
+                Kind::Changes { .. } if verified.is_some() && status.keys.passed == 0 => return,
+                Kind::Hash | Kind::Changes { .. } => ("keys", &mut status.keys),
                 Kind::Snapshot => ("state", &mut status.state),
             };
             if let Some(problem) = problem.as_ref().filter(|_| check.problem != problem) {
@@ -233,136 +215,10 @@ impl Verifier {
             check.record(verified, problem);
         });
     }
-
-    async fn compare(&self, kind: Kind, member: &Member, journal: &Journal) -> Result<Verdict, String> {
-        match kind {
-            Kind::Hash => self.compare_hash(member).await,
-            Kind::Snapshot => self.compare_snapshot(member, journal).await.map_err(|why| {
-                let needs_root =
-                    ["user name is empty", "permission denied", "user name not found", "user not found"];
-                let hint = if needs_root.iter().any(|text| why.contains(text)) {
-                    "; authentication is enabled, so --shadow-login-file must name a user with the role root"
-                } else {
-                    ""
-                };
-                why + hint
-            }),
-        }
-    }
-
-    async fn compare_hash(&self, member: &Member) -> Result<Verdict, String> {
-        let cluster_id = self.status.borrow().cluster_id;
-        let theirs = try_urls(&member.peer_urls, |url| peer::hash(&self.dialer, url, cluster_id)).await?;
-        let (revision, ours) = (theirs.revision(), self.catch_up().await?);
-        if ours < revision {
-            return Ok(revisions_differ("revision", revision, ours));
-        }
-        let ours = own_hash(&self.handle, revision).await?;
-        if ours.compact_revision > theirs.compact_revision {
-            Err("a compaction interrupted the comparison".to_owned())
-        } else if ours.compact_revision < theirs.compact_revision {
-            Ok(revisions_differ("compact revision", theirs.compact_revision, ours.compact_revision))
-        } else if ours.hash != theirs.hash && ours.compact_revision > 0 && self.has_no_keys(revision).await? {
-            // Without a live key, etcd's hash includes the compacted rows that it has not removed yet.
-            Err("the hashes of a cluster without keys depend on the progress of its compaction".to_owned())
-        } else if ours.hash != theirs.hash {
-            let (theirs, ours) = (theirs.hash, ours.hash);
-            Ok(Verdict::Different(vec![format!(
-                "hash at revision {revision}: etcd has {theirs}, the shadow has {ours}"
-            )]))
-        } else {
-            Ok(Verdict::Equal(Verified { revision, ..Verified::default() }))
-        }
-    }
-
-    async fn has_no_keys(&self, revision: i64) -> Result<bool, String> {
-        let (key, range_end) = ("\0".into(), "\0".into());
-        let range = RangeRequest { key, range_end, revision, count_only: true, ..RangeRequest::default() };
-        let reply =
-            self.handle.request(Request::Range(range), None).await.map_err(|error| error.to_string())?;
-        Ok(matches!(reply.response.body, ResponseBody::Range(range) if range.count == 0))
-    }
-
-    /// The member's snapshot lies between the start of the recording and the shadow's view, so the recording has all that
-    /// may differ for that reason.
-    async fn compare_snapshot(&self, member: &Member, journal: &Journal) -> Result<Verdict, String> {
-        let pool = self.connect(member)?;
-        let recording = journal.record();
-        let (start, our_revision, term) = {
-            let status = self.status.borrow();
-            // The journal sees only the entries that a leader of etcd sends.
-            if [0, status.member_id].contains(&status.leader) || !self.transport.may_be_etcd(status.leader) {
-                return Err("the comparison needs a leader that runs etcd".to_owned());
-            }
-            (recording.after.max(status.last), status.revision, status.term)
-        };
-        let deadline = Instant::now() + APPLY_TIMEOUT;
-        while client::progress(&pool, member.id).await?.applied < start {
-            if Instant::now() >= deadline {
-                return Err(format!("it has not applied entry {start}"));
-            }
-            sleep(APPLY_POLL).await;
-        }
-        let client::Progress { revision, database_bytes, .. } = client::progress(&pool, member.id).await?;
-        self.snapshot_bytes.store(database_bytes, Ordering::Relaxed);
-        let file = client::snapshot(&pool, scratch_file(&self.dir, "to-compare")?).await?;
-        let members = fetch_members(&self.dialer, &member.peer_urls, MEMBERS_TIMEOUT).await;
-        let (_, members) = members.map_err(|error| error.to_string())?;
-        self.catch_up().await?;
-        let reply = self.handle.request(Request::Snapshot, None).await.map_err(|error| error.to_string())?;
-        let view = reply.view.ok_or("the node returned no view")?;
-        let changed = recording.finish().ok_or("a snapshot from the leader interrupted the comparison")?;
-        if reply.response.header.raft_term != term {
-            return Err("an election interrupted the comparison".to_owned());
-        }
-        if !(our_revision..=view.revision()).contains(&revision) {
-            return Ok(revisions_differ("revision", revision, view.revision()));
-        }
-        let compared = tokio::task::spawn_blocking(move || {
-            cairn_background::run(Duration::ZERO, || {
-                let snapshot = SnapshotFile::from_file(file, "its snapshot".into())?;
-                snapshot.verify()?;
-                compare::compare(&view, &snapshot, &members, &changed)
-            })
-        });
-        let compare::Comparison { leases, users, roles, members, differences } =
-            compared.await.map_err(|error| error.to_string())??;
-        Ok(if differences.is_empty() {
-            Verdict::Equal(Verified { revision, leases, users, roles, members })
-        } else {
-            Verdict::Different(differences)
-        })
-    }
-
-    /// Returns a client of one member. The files are read each time, so that an operator can replace them.
-    fn connect(&self, member: &Member) -> Result<Pool, String> {
-        let TlsOptions { cert_file, key_file, client_cert_file, client_key_file, trusted_ca_file, .. } =
-            self.config.client_tls.options.clone();
-        let tls = TlsOptions {
-            cert_file,
-            key_file,
-            client_cert_file,
-            client_key_file,
-            trusted_ca_file,
-            ..Default::default()
-        };
-        let dialer = if tls == TlsOptions::default() {
-            Dialer::default()
-        } else {
-            Connector::open(&tls).map_err(|error| error.to_string())?.into()
-        };
-        let pool = Pool::new(dialer, member.client_urls.clone());
-        let Some(path) = &self.config.shadow_login_file else { return Ok(pool) };
-        read_login(path).map(|(name, password)| pool.logged_in(name, password))
-    }
-}
-
-fn revisions_differ(what: &str, theirs: i64, ours: i64) -> Verdict {
-    Verdict::Different(vec![format!("{what}: etcd has {theirs}, the shadow has {ours}")])
 }
 
 /// Returns the first success, or the last error.
-async fn try_urls<'a, T, F>(urls: &'a [String], query: impl Fn(&'a str) -> F) -> Result<T, String>
+pub(super) async fn try_urls<'a, T, F>(urls: &'a [String], query: impl Fn(&'a str) -> F) -> Result<T, String>
 where
     F: Future<Output = Result<T, String>>,
 {

@@ -65,7 +65,10 @@ async fn plan(client: &Client) -> Outcome {
         return print_line("The conversion is finished.");
     }
     survey.check_voters(None)?;
-    survey.check_no_learner()?;
+    let shadow = survey.shadow();
+    if shadow.is_none() {
+        survey.check_no_learner()?;
+    }
     // The leader goes last, which saves changes of the leader.
     let etcds = survey.members.iter().filter(|it| matches!(it.program, Program::Etcd { .. }));
     let Some(next) = etcds.min_by_key(|it| it.member.id == survey.leader).map(|it| &it.member) else {
@@ -74,16 +77,18 @@ async fn plan(client: &Client) -> Outcome {
         );
     };
     survey.check_convertible(client).await?;
+    let new = shadow.unwrap_or(next);
     let (peer_urls, client_url) =
-        (next.peer_urls.join(","), next.client_urls.first().cloned().unwrap_or_default());
-    let flags = printable(&format!(
-        "--name {} --peer-urls {peer_urls} --client-url {client_url}",
-        quoted(&next.name)
-    ));
-    let place =
-        if survey.members.len() > 1 { "on the same host" } else { "by one with other URLs than these" };
+        (new.peer_urls.join(","), new.client_urls.first().map_or("SHADOW_CLIENT_URL", String::as_str));
+    let flags =
+        printable(&format!("--name {} --peer-urls {peer_urls} --client-url {client_url}", quoted(&new.name)));
+    let place = match shadow {
+        Some(_) => "by the shadow",
+        None if survey.members.len() > 1 => "on the same host",
+        None => "by one with other URLs than these",
+    };
     print_line(&format!(
-        "To replace the next member {place}, run:\n  cairnctl convert replace {:x} {flags}",
+        "To replace the next member {place}, add your connection flags to this command:\n  cairnctl convert replace {:x} {flags}",
         next.id
     ))
 }

@@ -166,6 +166,16 @@ impl Survey {
         }
     }
 
+    /// Returns the only learner, if it is a shadow that can replace a member of etcd. With an even number of voters, an
+    /// interrupted replacement may have removed its member already.
+    pub(super) fn shadow(&self) -> Option<&Member> {
+        let (learners, voters): (Vec<_>, Vec<_>) =
+            self.members.iter().map(|it| &it.member).partition(|member| member.is_learner);
+        let [learner] = learners[..] else { return None };
+        let is_shadow = !learner.name.is_empty() && learner.client_urls.is_empty();
+        (is_shadow && voters.len() % 2 == 1 && self.has_etcd()).then_some(learner)
+    }
+
     pub(super) fn check_no_learner(&self) -> Outcome {
         match self.members.iter().find(|it| it.member.is_learner) {
             Some(learner) => {

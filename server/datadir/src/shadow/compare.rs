@@ -1,6 +1,6 @@
-//! Compares a shadow's state with a snapshot of an etcd member.
+//! Compares a shadow's state with a snapshot of an etcd member, or with that member's latest changes.
 //!
-//! The two are at different positions in the log, and etcd 3.4 does not record its position exactly. The caller therefore
+//! The state and the snapshot are at different positions in the log, and etcd 3.4 does not record its position exactly. The caller therefore
 //! collects what the entries in between may have changed, and the comparison leaves that out. Keys need no such care,
 //! because their history is compared by revision.
 
@@ -12,14 +12,17 @@ use cairn_core::bolt::export::Snapshot;
 use cairn_core::bolt::write::{Rows, WriteError};
 use cairn_core::bolt::{auth, rows};
 use cairn_core::command::Op;
-use cairn_core::mvcc::StoreView;
-use cairn_core::types::{KeyValue, LeaseId, MemberId};
+use cairn_core::mvcc::{HistoryLimits, StoreView};
+use cairn_core::types::{KeyValue, LeaseId, MemberId, Revision};
 
 use crate::import::Source;
 use crate::snapshot::SnapshotFile;
 
 /// The maximum number of items in a report.
 const REPORTED_MAX: usize = 20;
+/// The maximum number and size of the latest changes. etcd applies no writes while it reads them.
+const CHANGES_MAX: usize = 1000;
+const CHANGES_BYTES_MAX: usize = 4 << 20;
 
 /// A part of the state. An entry changes at most one part, apart from keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -152,6 +155,41 @@ pub fn compare(
         Ok(())
     })?;
     Ok(result)
+}
+
+/// Returns as many of the last revisions in `after + 1..=until` as the limits allow: the first of them, and their changes.
+///
+/// # Errors
+/// A row cannot be read.
+pub fn latest_changes(ours: &StoreView, after: i64, until: i64) -> Result<(i64, Vec<KeyValue>), String> {
+    let (mut first, mut revisions, mut count, mut bytes) = (until + 1, Vec::new(), 0, 0);
+    // Revision 1 is the empty store.
+    while first - 1 > after.max(ours.compact_revision()).max(1) && count < CHANGES_MAX {
+        let limits = HistoryLimits { rows: 1, bytes: 1, revision_rows: CHANGES_MAX - count };
+        let read = ours.changes(Revision::new(first - 1, 0), limits).map_err(|fatal| fatal.0)?;
+        let Some((changes, _)) = read else { break };
+        count += changes.len().max(1);
+        bytes += changes.iter().map(|change| change.kv.key.len() + change.kv.value.len()).sum::<usize>();
+        if bytes > CHANGES_BYTES_MAX {
+            break;
+        }
+        revisions.push(changes);
+        first -= 1;
+    }
+    Ok((first, revisions.into_iter().rev().flatten().map(|change| change.kv).collect()))
+}
+
+/// Returns the first differences between two lists of changes.
+pub fn compare_changes(ours: &[KeyValue], theirs: &[KeyValue]) -> Vec<String> {
+    let describe = |kv: &KeyValue| format!("{} at revision {}", version(kv), kv.mod_revision);
+    let mut result = Comparison::default();
+    for position in 0..ours.len().max(theirs.len()) {
+        let [ours, theirs] = [ours, theirs].map(|changes| changes.get(position));
+        if ours != theirs {
+            result.check(&"recent change", ours.map(describe).as_ref(), theirs.map(describe).as_ref());
+        }
+    }
+    result.differences
 }
 
 impl Comparison {

@@ -174,18 +174,45 @@ fn check_difference(expected: &str, cause: fn(&mut Site)) {
     }
 }
 
+fn change_value(backend: &TreeBackend) -> Vec<RowChange> {
+    let view = backend.view().unwrap();
+    let rows = view.range(Table::History, Bound::Unbounded, Bound::Unbounded).unwrap();
+    let (key, row) = rows.map(Result::unwrap).filter(|(_, row)| row.ends_with(b"value")).last().unwrap();
+    let mut row = row.to_vec();
+    *row.last_mut().unwrap() ^= 1;
+    vec![(Table::History, key, Some(row.into()))]
+}
+
 #[test]
 fn a_different_value_is_reported() {
-    check_difference("secret-name", |site| {
-        inject(&site.shadow, |backend| {
-            let view = backend.view().unwrap();
-            let mut rows = view.range(Table::History, Bound::Unbounded, Bound::Unbounded).unwrap();
-            let (key, row) = rows.next().unwrap().unwrap();
-            let mut row = row.to_vec();
-            *row.last_mut().unwrap() ^= 1;
-            vec![(Table::History, key, Some(row.into()))]
-        });
-    });
+    check_difference("secret-name", |site| inject(&site.shadow, change_value));
+}
+
+#[test]
+fn a_large_database_is_compared_between_snapshots() {
+    for release in Release::all() {
+        let mut site = Site::start(&release, 1, &[]);
+        let client = site.client(0);
+        let put = |key: &'static str, value: Vec<u8>| {
+            client.must(pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() })
+        };
+        for number in 0..40u8 {
+            let (key, value) = (vec![0xff, 0xff, number].into(), vec![number; 1 << 20].into());
+            client.must(pb::PutRequest { key, value, ..Default::default() });
+        }
+        site.join();
+        site.await_verified();
+        load::run(&site.etcd.client_urls(), &release, &mut Rng::new(2), 1000, &mut Default::default());
+        let revision = put("secret-name", "value".into()).header.unwrap().revision;
+        let status = site.await_verified();
+        assert!(status["keys"]["revision"].as_i64().unwrap() >= revision, "{status}");
+        assert!(status["keys"]["passed"].as_u64() > status["state"]["passed"].as_u64(), "{status}");
+
+        site.shadow.terminate().unwrap();
+        inject(&site.shadow, change_value);
+        let stopped = await_logged(site.shadow.spawn().unwrap(), "this member has stopped serving", 0);
+        assert!(stopped["details"].to_string().contains("recent change: etcd has"), "{stopped}");
+    }
 }
 
 #[test]
@@ -230,6 +257,8 @@ fn etcd_changes_its_members_beside_a_shadow() {
         let url = site.shadow.client_url();
         site.shadow.wait_healthy().unwrap();
         assert!(ctl(&url, "convert status").contains("Whole state: verified"));
+        // With two voters, the learner may belong to an interrupted replacement.
+        assert!(try_ctl(&site.etcd.client_url(0), "convert plan").unwrap_err().contains("is a learner"));
         assert!(try_ctl(&url, "get key --consistency=s --command-timeout=1s").is_err());
         for (method, path) in [("POST", "/v3/kv/range"), ("GET", "/ui/api/groups"), ("GET", "/v2/keys/key")] {
             let response = http::send(&Request::new(method, &format!("{url}{path}"))).unwrap();
@@ -247,6 +276,8 @@ fn etcd_changes_its_members_beside_a_shadow() {
         site.move_leader(2);
         site.shadow.spawn().unwrap();
         assert_eq!(site.await_verified()["state"]["members"], 4);
+        let plan = eventually("there is a plan", || try_ctl(&site.etcd.client_url(0), "convert plan").ok());
+        assert!(plan.contains(&format!("--name shadow --peer-urls {}", site.shadow.peer_url())), "{plan}");
 
         // With four voters, the two surviving members of etcd need the shadow's vote and acknowledgements.
         site.promote(id);

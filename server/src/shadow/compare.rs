@@ -67,9 +67,9 @@ impl Verifier {
         };
         verdict.map_err(|why| {
             let needs_root =
-                ["user name is empty", "permission denied", "user name not found", "user not found"];
+                ["user name is empty", "permission denied", "user name not found", "user not found", "authentication failed"];
             let hint = if needs_root.iter().any(|text| why.contains(text)) {
-                "; authentication is enabled, so --shadow-login-file must name a user with the role root"
+                "; authentication is enabled, so --shadow-login-file must name a user with the role root, and its password"
             } else {
                 ""
             };

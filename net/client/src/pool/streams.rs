@@ -1,8 +1,14 @@
 //! The two methods with request streams: watches and lease renewals.
 
+use std::sync::Arc;
+
+use futures::channel::oneshot;
 use futures::{Stream, StreamExt as _, stream};
+use http_body_util::BodyExt as _;
+use tonic::body::Body;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Extensions, Request, Status, Streaming};
+use tower::ServiceExt as _;
 
 use super::{Connection, Pool};
 use crate::error::{self, is_refusal};
@@ -17,6 +23,7 @@ impl Connection {
     /// Opens a watch stream. `credentials` are a proxy client's; the pool's own token takes precedence.
     ///
     /// The stream requires a leader, because a member without a leader would delay events that other members have.
+    /// Dropping the responses cancels the stream, even if `requests` never ends.
     ///
     /// # Errors
     /// The connection failed, or the member refused the stream.
@@ -29,8 +36,19 @@ impl Connection {
             credentials.insert("token", token.clone());
         }
         credentials.insert("hasleader", MetadataValue::from_static("true"));
-        let mut client = WatchClient::new(self.link.channel.clone()).max_decoding_message_size(usize::MAX);
-        let request = Request::from_parts(credentials, Extensions::new(), requests);
+        // hyper resets a stream only after both of its bodies are gone, so the response's body ends the requests.
+        let (open, closed) = oneshot::channel::<()>();
+        let open = Arc::new(open);
+        let channel = self.link.channel.clone().map_response(move |response: http::Response<Body>| {
+            response.map(|body| {
+                Body::new(body.map_frame(move |frame| {
+                    let _open = &open;
+                    frame
+                }))
+            })
+        });
+        let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
+        let request = Request::from_parts(credentials, Extensions::new(), requests.take_until(closed));
         Ok(client.watch(request).await?.into_inner())
     }
 

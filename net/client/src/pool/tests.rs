@@ -26,6 +26,16 @@ enum Step {
     FailLate(Error),
     /// Closes the connection after it has received the request.
     HangUp,
+    /// Responds at once and never ends the response, as a watch does. Notifies when the client cancels the stream.
+    StayOpen(Arc<Notify>),
+}
+
+struct NotifyOnDrop(Arc<Notify>);
+
+impl Drop for NotifyOnDrop {
+    fn drop(&mut self) {
+        self.0.notify_one();
+    }
 }
 
 /// A gRPC server that follows a script, and succeeds once the script has ended.
@@ -69,7 +79,10 @@ async fn serve(
         }
         let hang_up = hang_up.clone();
         async move {
-            let _ = request.into_body().collect().await;
+            let mut requests = request.into_body();
+            if !matches!(step, Step::StayOpen(_)) {
+                let _ = (&mut requests).collect().await;
+            }
             Ok::<_, Infallible>(match step {
                 Step::Succeed => response(Some(Vec::new()), &Status::ok("")),
                 Step::Token(token) => {
@@ -78,6 +91,14 @@ async fn serve(
                 }
                 Step::Fail(error) => status(error).into_http(),
                 Step::FailLate(error) => response(None, &status(error)),
+                Step::StayOpen(canceled) => {
+                    let held = (requests, NotifyOnDrop(canceled));
+                    let frames = futures::stream::once(async move {
+                        let _held = held;
+                        std::future::pending::<Result<Frame<Bytes>, Status>>().await
+                    });
+                    Response::new(Body::new(http_body_util::StreamBody::new(frames)))
+                }
                 Step::HangUp => {
                     hang_up.notify_one();
                     std::future::pending().await
@@ -260,6 +281,17 @@ async fn a_login_fails_over_unless_it_is_rejected() {
         let status = put(&logged_in(waits, &[&first.url, &second.url, &third.url])).await.unwrap_err();
         assert!(error::is_refusal(&status) && error::of(&status) == Error::AuthFailed, "{status}");
         assert_eq!([first.calls(), second.calls(), third.calls()], ["Authenticate", "Authenticate", ""]);
+    }
+}
+
+#[tokio::test]
+async fn dropping_the_responses_cancels_a_watch() {
+    for waits in MODES {
+        let canceled = Arc::new(Notify::new());
+        let server = Server::start([Step::StayOpen(canceled.clone())]).await;
+        let pool = pool(waits, &[&server.url]);
+        drop(pool.watch(Default::default(), MetadataMap::new()).await.unwrap());
+        tokio::time::timeout(Duration::from_secs(30), canceled.notified()).await.unwrap();
     }
 }
 

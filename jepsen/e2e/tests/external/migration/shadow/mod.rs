@@ -207,6 +207,10 @@ fn a_large_database_is_compared_between_snapshots() {
         let status = site.await_verified();
         assert!(status["keys"]["revision"].as_i64().unwrap() >= revision, "{status}");
         assert!(status["keys"]["passed"].as_u64() > status["state"]["passed"].as_u64(), "{status}");
+        // A watch that nobody reads makes etcd buffer events, and keeps etcd from shutting down.
+        wait_until("the shadow has closed its watches", || {
+            http::metric(&site.etcd.client_url(0), "etcd_debugging_mvcc_watch_stream_total").unwrap() == 0.0
+        });
 
         site.shadow.terminate().unwrap();
         inject(&site.shadow, change_value);

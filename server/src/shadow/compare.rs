@@ -3,7 +3,8 @@
 //! The hash needs only the peer port. The other kinds need the client port, and root's permissions if authentication is
 //! enabled.
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_client::Pool;
@@ -12,16 +13,20 @@ use cairn_client::peers::fetch_members;
 use cairn_client::tls::{Connector, TlsOptions};
 use cairn_core::api::{Member, RangeRequest, Request, ResponseBody};
 use cairn_core::mvcc::StoreView;
+use cairn_core::node::Status;
 use cairn_core::types::{Index, Term};
+use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::shadow::{compare, scratch_file};
 use cairn_datadir::snapshot::SnapshotFile;
-use cairn_rafthttp::{client, peer};
+use cairn_net::handle::Handle;
+use cairn_rafthttp::{Transport, client, peer};
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::journal::Journal;
-use super::verify::{Verifier, try_urls};
+use crate::config::Config;
 use crate::driver::peer_calls::own_hash;
-use crate::metrics::Verified;
+use crate::metrics::{Metrics, Verified};
 use crate::startup::read_login;
 
 /// How long a member may take to apply what the shadow has received, and the delay between two queries.
@@ -52,7 +57,36 @@ impl Verdict {
     }
 }
 
+/// The task that compares.
+pub(crate) struct Verifier {
+    pub(crate) config: Config,
+    pub(crate) dir: DataDir,
+    /// Connects to peer ports.
+    pub(crate) dialer: Dialer,
+    pub(crate) transport: Transport,
+    pub(crate) handle: Handle,
+    pub(crate) status: watch::Receiver<Status>,
+    pub(crate) metrics: Arc<Metrics>,
+    /// The size of etcd's last snapshot, which includes the free pages of its database.
+    pub(crate) snapshot_bytes: AtomicU64,
+}
+
 impl Verifier {
+    /// Waits until the shadow has applied every entry that is committed by now, and returns its revision.
+    pub(super) async fn catch_up(&self) -> Result<i64, String> {
+        let range = RangeRequest { key: "shadow".into(), count_only: true, ..RangeRequest::default() };
+        let reply = self.handle.request(Request::Range(range), None).await;
+        reply.map(|reply| reply.response.header.revision).map_err(|_| {
+            let has_leader = self.status.borrow().leader != 0;
+            if has_leader {
+                "the shadow is behind the leader, or the cluster has no quorum"
+            } else {
+                "no leader has contacted the shadow"
+            }
+            .to_owned()
+        })
+    }
+
     /// Returns the reason as the error if the comparison is incomplete.
     pub(super) async fn compare(
         &self,
@@ -211,4 +245,19 @@ async fn await_applied(pool: &Pool, member: &Member, index: Index) -> Result<cli
 
 fn revisions_differ(what: &str, theirs: i64, ours: i64) -> Verdict {
     Verdict::Different(vec![format!("{what}: etcd has {theirs}, the shadow has {ours}")])
+}
+
+/// Returns the first success, or the last error.
+pub(super) async fn try_urls<'a, T, F>(urls: &'a [String], query: impl Fn(&'a str) -> F) -> Result<T, String>
+where
+    F: Future<Output = Result<T, String>>,
+{
+    let mut result = Err("it has no URL".to_owned());
+    for url in urls {
+        result = query(url).await;
+        if result.is_ok() {
+            break;
+        }
+    }
+    result
 }

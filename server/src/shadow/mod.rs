@@ -23,8 +23,8 @@ use cairn_net::peer::PeerEvents as _;
 use cairn_rafthttp::{Events, Snapshot, USES_V2};
 use tokio::sync::watch;
 
+pub(crate) use self::compare::Verifier;
 use self::journal::Journal;
-pub(crate) use self::verify::Verifier;
 use crate::driver::Receiver;
 
 /// Why a member has stopped.

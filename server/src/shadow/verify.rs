@@ -5,43 +5,22 @@
 //! Invariant: the shadow stops only if a difference with a majority of etcd's voters appears twice in a row, and no
 //! member agrees with the shadow.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use cairn_client::dial::Dialer;
-use cairn_core::api::{Member, RangeRequest, Request};
-use cairn_core::node::Status;
-use cairn_datadir::data_dir::DataDir;
-use cairn_net::handle::Handle;
-use cairn_rafthttp::{Transport, peer};
-use tokio::sync::watch;
+use cairn_core::api::Member;
+use cairn_rafthttp::peer;
 use tokio::time::sleep;
 
 use super::Report;
-use super::compare::{Kind, Verdict};
+use super::compare::{Kind, Verdict, Verifier, try_urls};
 use super::journal::Journal;
-use crate::config::Config;
-use crate::metrics::{Check, Metrics, Verified};
+use crate::metrics::{Check, Verified};
 
 /// The longest delay before a failed attempt is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// A member of etcd applies no writes while it computes a hash, which takes about 4 ms per megabyte.
 const HASHED_BYTES_MAX: u64 = 32 << 20;
-
-/// The task that compares.
-pub(crate) struct Verifier {
-    pub(crate) config: Config,
-    pub(crate) dir: DataDir,
-    /// Connects to peer ports.
-    pub(crate) dialer: Dialer,
-    pub(crate) transport: Transport,
-    pub(crate) handle: Handle,
-    pub(crate) status: watch::Receiver<Status>,
-    pub(crate) metrics: Arc<Metrics>,
-    /// The size of etcd's last snapshot, which includes the free pages of its database.
-    pub(crate) snapshot_bytes: AtomicU64,
-}
 
 impl Verifier {
     /// Runs until the shadow has to stop.
@@ -102,21 +81,6 @@ impl Verifier {
     pub(super) fn is_promoted(&self) -> bool {
         let status = self.status.borrow();
         status.members.iter().any(|member| member.id == status.member_id && !member.is_learner)
-    }
-
-    /// Waits until the shadow has applied every entry that is committed by now, and returns its revision.
-    pub(super) async fn catch_up(&self) -> Result<i64, String> {
-        let range = RangeRequest { key: "shadow".into(), count_only: true, ..RangeRequest::default() };
-        let reply = self.handle.request(Request::Range(range), None).await;
-        reply.map(|reply| reply.response.header.revision).map_err(|_| {
-            let has_leader = self.status.borrow().leader != 0;
-            if has_leader {
-                "the shadow is behind the leader, or the cluster has no quorum"
-            } else {
-                "no leader has contacted the shadow"
-            }
-            .to_owned()
-        })
     }
 
     /// Returns etcd's voters in the order in which they are asked. The followers take turns, and the leader comes last.
@@ -215,19 +179,4 @@ impl Verifier {
             check.record(verified, problem);
         });
     }
-}
-
-/// Returns the first success, or the last error.
-pub(super) async fn try_urls<'a, T, F>(urls: &'a [String], query: impl Fn(&'a str) -> F) -> Result<T, String>
-where
-    F: Future<Output = Result<T, String>>,
-{
-    let mut result = Err("it has no URL".to_owned());
-    for url in urls {
-        result = query(url).await;
-        if result.is_ok() {
-            break;
-        }
-    }
-    result
 }

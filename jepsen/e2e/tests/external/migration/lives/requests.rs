@@ -25,8 +25,17 @@ pub(crate) struct Requests<'a> {
 
 impl Requests<'_> {
     pub(crate) fn write(&mut self) {
+        self.write_one_of(16);
+    }
+
+    /// Like [`Self::write`], but revokes no lease.
+    pub(crate) fn write_without_revoking(&mut self) {
+        self.write_one_of(15);
+    }
+
+    fn write_one_of(&mut self, kinds: u64) {
         let (put, delete, id) = (self.put(), self.delete(), pick(self.rng, &LEASES));
-        match self.rng.below(16) {
+        match self.rng.below(kinds) {
             0..=5 => self.send("put", put),
             6 | 7 => self.send("put with a lease", pb::PutRequest { lease: id, ..put }),
             8 | 9 => self.send("delete", delete),

@@ -1,8 +1,6 @@
 //! Random requests from concurrent clients of all members. Names come from small sets, so etcd refuses many requests, and
 //! most of those are in its log too.
 
-use std::sync::RwLock;
-
 use bytes::Bytes;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::rng::Rng;
@@ -27,14 +25,13 @@ pub(super) struct Outcomes {
 
 /// Sends at least `count` requests.
 pub(super) fn run(urls: &[String], release: &Release, rng: &mut Rng, count: u64, outcomes: &mut Outcomes) {
-    let users = &RwLock::new(());
     std::thread::scope(|scope| {
         let spawn = |url: &String| {
             let (mut rng, client) = (Rng::new(rng.next_u64()), Client::new(url.clone()));
             scope.spawn(move || {
                 let journal = Journal::new();
                 let mut requests = Requests { client: &client, rng: &mut rng, journal: &journal };
-                (0..count.div_ceil(CLIENTS)).for_each(|_| step(&mut requests, release, users));
+                (0..count.div_ceil(CLIENTS)).for_each(|_| step(&mut requests, release));
                 journal.steps.take()
             })
         };
@@ -45,13 +42,9 @@ pub(super) fn run(urls: &[String], release: &Release, rng: &mut Rng, count: u64,
     });
 }
 
-fn step(requests: &mut Requests<'_>, release: &Release, users: &RwLock<()>) {
+fn step(requests: &mut Requests<'_>, release: &Release) {
     let everywhere = release.applies_reads_everywhere();
-    let kind = requests.rng.below(1000);
-    // Older releases treat a request that races with a change of users differently.
-    let is_exclusive = kind < 22 && !release.has_strict_permissions();
-    let _guards = (is_exclusive.then(|| users.write()), (!is_exclusive).then(|| users.read()));
-    match kind {
+    match requests.rng.below(1000) {
         0..2 => requests.switch_auth(),
         2..22 => requests.change_users(),
         22..32 => requests.compact(),
@@ -66,11 +59,15 @@ fn step(requests: &mut Requests<'_>, release: &Release, users: &RwLock<()>) {
             let mut requests = Requests { client: &user, rng: requests.rng, journal: requests.journal };
             if release.has_strict_permissions() {
                 write(&mut requests, if everywhere { &ANY_REVISION } else { &[] });
+            } else if requests.rng.chance(1, 5) {
+                let id = pick(requests.rng, &LEASES);
+                requests.send("lease revoke", pb::LeaseRevokeRequest { id });
             } else {
                 let put = pb::PutRequest { prev_kv: false, ..requests.put() };
                 requests.send("put", put);
             }
         }
+        _ if !release.has_strict_permissions() => write_to_old_release(requests),
         _ => write(requests, if everywhere { &ANY_REVISION } else { &[0] }),
     }
 }
@@ -81,6 +78,19 @@ fn write(requests: &mut Requests<'_>, reads: &[i64]) {
         return requests.write();
     }
     let txn = txn(requests, reads, 0);
+    requests.send("transaction", txn);
+}
+
+/// Writes as `root`. Any request may carry an outdated auth revision or no user, so this omits the requests that an old release
+/// then treats differently: lease revocations, and transactions that access keys only in nested transactions.
+fn write_to_old_release(requests: &mut Requests<'_>) {
+    if requests.rng.chance(2, 3) {
+        return requests.write_without_revoking();
+    }
+    let mut txn = txn(requests, &[0], 0);
+    if txn.compare.is_empty() {
+        txn.compare.push(compare(requests));
+    }
     requests.send("transaction", txn);
 }
 

@@ -185,9 +185,9 @@ impl Verifier {
         if current_term != term {
             return Err("an election interrupted the comparison".to_owned());
         }
-        if !(our_revision..=view.revision()).contains(&revision) {
-            return Ok(revisions_differ("revision", revision, view.revision()));
-        }
+        // Different revisions are a result already, but only the rows say which request was applied differently.
+        let revisions = (!(our_revision..=view.revision()).contains(&revision))
+            .then(|| revision_difference("revision", revision, view.revision()));
         let compared = tokio::task::spawn_blocking(move || {
             cairn_background::run(Duration::ZERO, || {
                 let snapshot = SnapshotFile::from_file(file, "its snapshot".into())?;
@@ -197,6 +197,7 @@ impl Verifier {
         });
         let compare::Comparison { leases, users, roles, members, differences } =
             compared.await.map_err(|error| error.to_string())??;
+        let differences = revisions.into_iter().chain(differences).collect();
         Ok(Verdict::of(differences, Verified { revision, leases, users, roles, members }))
     }
 
@@ -244,7 +245,11 @@ async fn await_applied(pool: &Pool, member: &Member, index: Index) -> Result<cli
 }
 
 fn revisions_differ(what: &str, theirs: i64, ours: i64) -> Verdict {
-    Verdict::Different(vec![format!("{what}: etcd has {theirs}, the shadow has {ours}")])
+    Verdict::Different(vec![revision_difference(what, theirs, ours)])
+}
+
+fn revision_difference(what: &str, theirs: i64, ours: i64) -> String {
+    format!("{what}: etcd has {theirs}, the shadow has {ours}")
 }
 
 /// Returns the first success, or the last error.

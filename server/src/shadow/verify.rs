@@ -158,6 +158,7 @@ impl Verifier {
             && let Ok(Verdict::Different(details)) = self.compare(Kind::Snapshot, member, journal).await
         {
             report.details.extend(details);
+            report.details.dedup();
         }
         report.map_or(Ok(()), Err)
     }

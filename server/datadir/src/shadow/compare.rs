@@ -107,8 +107,8 @@ pub struct Comparison {
     pub differences: Vec<String>,
 }
 
-/// Compares `ours` with etcd's snapshot and member list, except for the parts in `changed`. `ours` must not be older than
-/// the snapshot.
+/// Compares `ours` with etcd's snapshot and member list, except for the parts in `changed`. A revision that only the snapshot
+/// has is a difference.
 ///
 /// # Errors
 /// A row cannot be read.

@@ -225,6 +225,15 @@ fn a_missing_lease_is_reported() {
 }
 
 #[test]
+fn a_different_revision_is_reported_with_its_key() {
+    check_difference("refused-by-the-shadow", |site| {
+        inject(&site.shadow, |_| vec![Lease::row_deletion(7)]);
+        let key = "refused-by-the-shadow".into();
+        site.client(0).must(pb::PutRequest { key, lease: 7, ..Default::default() });
+    });
+}
+
+#[test]
 fn an_additional_user_is_reported() {
     check_difference("mallory", |site| {
         inject(&site.shadow, |_| {

@@ -226,7 +226,7 @@ pub static FLAGS: &[Flag] = &[
     flag("Clustering", "auto-defrag", "false", Bool, "cairn", Works, "Defragment when half of the database is free, one member at a time, and clear NOSPACE below the quota."),
     flag("Clustering", "auto-promote", "false", Bool, "cairn", Works, "Promote learners as soon as they have caught up."),
     flag("Clustering", "shadow-check-interval", "10s", Duration, "cairn", Works, "Shortest interval between a shadow's comparisons with etcd."),
-    flag("Clustering", "shadow-login-file", "", Str, "cairn", Works, "File with USER:PASSWORD, with which a shadow fetches etcd's snapshots."),
+    flag("Clustering", "shadow-login-file", "", Str, "cairn", Works, "File with USER:PASSWORD, with which a shadow reads etcd's data."),
     flag("Clustering", "next-cluster-version-compatible", "false", Bool, "3.4.45", NoOp("a release opens any data whose features it knows"), "Accept data of the next version."),
     // Backups
     flag("Backups", "backup-dir", "", Str, "cairn", Works, "Directory for scheduled backups; the leader writes them."),

@@ -3,6 +3,7 @@
 //! As in etcdctl, the global flags are validated only at the first connection, so that errors in the
 //! arguments are reported first.
 
+use std::collections::HashMap;
 use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -29,6 +30,8 @@ pub(crate) struct Client {
     prepared: Arc<OnceCell<Prepared>>,
     /// The error of the last failed connection attempt, across all of the command's pools.
     dial_error: Arc<Mutex<Option<String>>>,
+    /// The pools of [`Self::connect_cached`], by their endpoints.
+    cached: Arc<Mutex<HashMap<Vec<String>, Pool>>>,
 }
 
 struct Prepared {
@@ -41,7 +44,7 @@ impl Client {
     /// Creates a client without connecting.
     pub(crate) fn new(global: Global) -> Self {
         let format = Format::named(&global.write_out).unwrap_or(Format::Simple);
-        Self { global, format, prepared: Arc::default(), dial_error: Arc::default() }
+        Self { global, format, prepared: Arc::default(), dial_error: Arc::default(), cached: Arc::default() }
     }
 
     /// Validates the flags once, in the order in which etcdctl reports their errors.
@@ -100,6 +103,18 @@ impl Client {
     /// Connects to a single endpoint.
     pub(crate) async fn connect_one(&self, endpoint: &str) -> Outcome<Pool> {
         self.connect_to(&[endpoint.to_owned()], Some(self.deadline())).await
+    }
+
+    /// Returns the same pool for the same endpoints. A command that polls needs this, because each login costs the cluster a
+    /// password check and a log entry.
+    pub(crate) async fn connect_cached(&self, endpoints: &[String]) -> Outcome<Pool> {
+        let cached = || self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(pool) = cached().get(endpoints) {
+            return Ok(pool.clone());
+        }
+        let pool = self.connect_to(endpoints, Some(self.deadline())).await?;
+        cached().insert(endpoints.to_vec(), pool.clone());
+        Ok(pool)
     }
 
     /// Connects to any of `endpoints`. Without a deadline, only a login is limited in time.

@@ -177,7 +177,8 @@ impl Replace {
         });
         format!(
             "Start the new member with an empty data directory and these settings:\nETCD_NAME={:?}\n\
-             ETCD_INITIAL_CLUSTER={:?}\nETCD_INITIAL_ADVERTISE_PEER_URLS={:?}\nETCD_INITIAL_CLUSTER_STATE=\"existing\"",
+             ETCD_INITIAL_CLUSTER={:?}\nETCD_INITIAL_ADVERTISE_PEER_URLS={:?}\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n\
+             Waiting for the new member to join. If it has exited, read its log and start it again.",
             self.name,
             entries.collect::<Vec<_>>().join(","),
             self.peer_urls.join(",")
@@ -247,7 +248,7 @@ fn refusal_if_stopped(status: &Value, id: MemberId) -> Option<Step> {
 /// Connects to the leader, because only the leader can move the leadership, or promote with any credentials.
 async fn leader(client: &Client, survey: &Survey) -> Outcome<Pool> {
     let leader = survey.find(survey.leader).ok_or_else(|| refusal(Error::NoLeader.to_string()))?;
-    client.connect_to(&leader.member.client_urls, Some(client.deadline())).await
+    client.connect_cached(&leader.member.client_urls).await
 }
 
 /// Returns whether repeating a request cannot help.

@@ -66,13 +66,14 @@ impl fmt::Display for Program {
 
 impl fmt::Display for Surveyed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "member {:x} ({}) {}", self.member.id, printable(&self.member.name), self.program)
+        let name = if self.member.name.is_empty() { "unstarted" } else { &self.member.name };
+        write!(f, "member {:x} ({}) {}", self.member.id, printable(name), self.program)
     }
 }
 
 /// Returns a voter's program, and its term if it leads.
 async fn inspect(client: &Client, member: &Member) -> Outcome<(Program, Option<u64>)> {
-    let pool = client.connect_to(&member.client_urls, Some(client.deadline())).await?;
+    let pool = client.connect_cached(&member.client_urls).await?;
     let status = client.call(MaintenanceClient::new(pool.clone()).status(pb::StatusRequest {})).await?;
     let id = status.header.unwrap_or_default().member_id;
     if id != member.id {
@@ -102,7 +103,7 @@ impl Survey {
         let mut listed = Err(CtlError::args("no endpoint is given"));
         for endpoint in endpoints {
             let list = async {
-                let pool = client.connect_one(endpoint).await?;
+                let pool = client.connect_cached(std::slice::from_ref(endpoint)).await?;
                 let request = pb::MemberListRequest { linearizable: true };
                 Ok((client.call(ClusterClient::new(pool.clone()).member_list(request)).await?.members, pool))
             };
@@ -178,9 +179,10 @@ impl Survey {
 
     pub(super) fn check_no_learner(&self) -> Outcome {
         match self.members.iter().find(|it| it.member.is_learner) {
-            Some(learner) => {
-                Err(refusal(format!("{learner}; name its URLs in \"convert replace\", or remove it")))
-            }
+            Some(learner) => Err(refusal(format!(
+                "{learner}; run or repeat \"convert replace\" with --peer-urls {}, or remove that learner",
+                printable(&learner.member.peer_urls.join(","))
+            ))),
             None => Ok(()),
         }
     }

@@ -69,6 +69,32 @@ impl Site {
 }
 
 #[test]
+fn a_waiting_replacement_logs_in_once() {
+    let cluster = Cluster::start(&Release::installed().server, 1, &FLAGS).unwrap();
+    let (url, ports) = (cluster.client_url(0), Ports::free());
+    let id = Client::new(url.clone()).must(pb::StatusRequest {}).header.unwrap().member_id;
+    let (peer_url, client_url) = (ports.peer_url(), ports.client_url());
+    let line = format!(
+        "--user={ROOT} convert replace {id:x} --name new --peer-urls {peer_url} --client-url {client_url}"
+    );
+    let log = cluster.directory().join("convert.log");
+    let mut command = Process::spawn(&mut Tool::Cairnctl.command_at(&url, &line), &log).unwrap();
+    command.wait_for_log("Waiting for the new member to join").unwrap();
+
+    let calls = |service: &str, method: &str| {
+        let labels =
+            format!(r#"grpc_method="{method}",grpc_service="etcdserverpb.{service}",grpc_type="unary""#);
+        http::metric(&url, &format!("grpc_server_started_total{{{labels}}}")).unwrap()
+    };
+    let (logins, polls) = (calls("Auth", "Authenticate"), calls("Cluster", "MemberList"));
+    wait_until("the command has polled", || calls("Cluster", "MemberList") >= polls + 3.0);
+    assert!(logins > 0.0);
+    assert_eq!(calls("Auth", "Authenticate"), logins);
+    let refusal = try_ctl(&url, "convert plan").unwrap_err();
+    assert!(refusal.contains("(unstarted)") && refusal.contains(&peer_url), "{refusal}");
+}
+
+#[test]
 fn a_cluster_is_converted_returned_and_finished() {
     for release in Release::all() {
         let mut site =

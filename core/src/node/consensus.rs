@@ -277,6 +277,10 @@ impl Consensus {
 
     /// Appends an entry to this leader's log. An error is definite: nothing was appended.
     pub(super) fn propose(&mut self, kind: EntryKind, data: &Bytes) -> Result<(), ()> {
+        // The node's role lags behind until the next poll. A follower would forward the entry, and report success.
+        if self.raw.raft.state != StateRole::Leader {
+            return Err(());
+        }
         let entry = LogEntry { kind, data: data.clone(), ..LogEntry::default() };
         let mut message = Message::default();
         message.set_msg_type(MessageType::MsgPropose);

@@ -1,7 +1,8 @@
 //! The messages that a member exchanges with members of etcd during a transition. The driver translates them from and to
 //! etcd's protocol.
 //!
-//! **Invariant:** a message that etcd's protocol cannot express never becomes an [`EtcdMessage`].
+//! **Invariant:** a message that etcd's protocol cannot express never becomes an [`EtcdMessage`]. Neither does a Raft message
+//! that Cairn's members ignore: etcd would act on it, unlike the simulator's model of etcd.
 
 use bytes::Bytes;
 
@@ -62,6 +63,7 @@ impl EtcdMessage {
             _ => context.to_bytes().into(),
         };
         Some(match PeerMessage::decode(message)? {
+            PeerMessage::Raft(message) if message.known_kind().is_none() => return None,
             // etcd's Raft library lacks these fields.
             PeerMessage::Raft(message) => {
                 Self::Raft(RaftMessage { commit_term: 0, request_snapshot: 0, priority: 0, ..message })

@@ -218,7 +218,7 @@ impl RaftMessage {
         }
     }
 
-    fn known_kind(&self) -> Option<MessageType> {
+    pub(super) fn known_kind(&self) -> Option<MessageType> {
         KINDS.into_iter().find(|kind| *kind as i32 == self.kind)
     }
 

@@ -3,9 +3,14 @@
 use super::*;
 use crate::api::{AuthOp, AuthRequest, Permission, PermissionKind};
 use crate::command::{Command, CommandId, MemberChange, Op};
-use crate::node::transition_rows;
+use crate::node::peer_message::PeerMessage;
+use crate::node::{EtcdMessage, RaftMessage, transition_rows};
 use crate::types::{KeyRange, Member};
 use crate::wal::EntryKind;
+
+/// The numbers of Raft's message types.
+const PROPOSE: i32 = 2;
+const HEARTBEAT: i32 = 8;
 
 fn encode(command: &Command, request_id: u64, _minor: u64) -> Result<Bytes, Error> {
     Ok(Command { id: CommandId::of_etcd(request_id), ..command.clone() }.encode_with_etcd_entry(b"entry"))
@@ -156,4 +161,39 @@ fn a_lagging_member_withholds_the_reads_that_the_user_may_no_longer_make() {
     // A user with a certificate has no auth revision.
     let refused = cluster.call_as(follower, &Caller::user("ann", u64::MAX), Request::Txn(txn)).unwrap_err();
     assert!(refused.to_string().contains("was applied"), "{refused}");
+}
+
+/// Raft has stepped down, but the node learns of that only when it is polled. etcd would append a proposal that Raft
+/// forwards, and the node would propose it again in the new term.
+#[test]
+fn a_write_in_the_batch_that_deposes_the_leader_goes_to_etcd_once() {
+    let (mut cluster, leader, successor) = in_transition(false);
+    let (now, node) = (cluster.now, &mut cluster.member(leader).node);
+    let (kind, term) = (HEARTBEAT, node.term + 1);
+    let heartbeat = RaftMessage { kind, from: successor, to: leader, term, ..RaftMessage::default() };
+    let message = EtcdMessage::Raft(heartbeat).into_input(successor).unwrap();
+    node.handle(now, Input::Peer { from: successor, message });
+    cluster.enqueue(leader, Caller::Anonymous, put("written-once", ""), None);
+
+    let is_write = |data: &[u8]| data.windows(12).any(|bytes| bytes == b"written-once");
+    let node = &mut cluster.member(leader).node;
+    let mut sent = Vec::new();
+    while let Some(output) = node.poll() {
+        match output {
+            Output::Append { seq, .. } => node.handle(now, Input::Appended { seq }),
+            Output::Send { to, message } if is_write(&message) => {
+                sent.push((to, EtcdMessage::from_output(&message)));
+            }
+            _ => {}
+        }
+    }
+    assert!(matches!(sent[..], [(to, Some(EtcdMessage::Propose(_)))] if to == successor), "{sent:?}");
+}
+
+#[test]
+fn etcd_gets_no_raft_message_that_cairn_would_ignore() {
+    for (kind, is_sent) in [(HEARTBEAT, true), (PROPOSE, false)] {
+        let message = PeerMessage::Raft(RaftMessage { kind, ..RaftMessage::default() });
+        assert_eq!(EtcdMessage::from_output(&message.encode()).is_some(), is_sent, "{kind}");
+    }
 }

@@ -202,7 +202,7 @@ impl Replace {
             if let Some((check, what, _)) = due.find(|(check, ..)| status[check]["passed"] == 0) {
                 let problem = status[check]["problem"].as_str().map(|why| format!(" ({})", printable(why)));
                 return Ok(Step::Waiting(format!(
-                    "Waiting for the shadow to verify {what}{}.",
+                    "Waiting for the new member to verify {what}{}.",
                     problem.unwrap_or_default()
                 )));
             }

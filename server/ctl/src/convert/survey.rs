@@ -180,7 +180,7 @@ impl Survey {
     pub(super) fn check_no_learner(&self) -> Outcome {
         match self.members.iter().find(|it| it.member.is_learner) {
             Some(learner) => Err(refusal(format!(
-                "{learner}; run or repeat \"convert replace\" with --peer-urls {}, or remove that learner",
+                "{learner}; start it and complete \"convert replace\" with --peer-urls {}, or remove it",
                 printable(&learner.member.peer_urls.join(","))
             ))),
             None => Ok(()),

@@ -102,7 +102,9 @@ pub struct ListenerOptions {
     pub handshakes_max: usize,
     /// The HTTP/2 flow-control window of one stream.
     pub stream_window_bytes: u32,
-    /// The HTTP/2 flow-control window of one connection.
+    /// The HTTP/2 flow-control window of one connection. The HTTP/2 library charges each unread frame as 256 bytes, and
+    /// closes the connection when these charges reach half of this window. The window must therefore be over 100 times a
+    /// stream's window, which a correct client may fill with five-byte messages.
     pub connection_window_bytes: u32,
     /// The largest HTTP/2 frame that is accepted.
     pub frame_bytes_max: u32,
@@ -129,7 +131,7 @@ impl Default for ListenerOptions {
             header_timeout: Duration::from_secs(10),
             handshakes_max: 8192,
             stream_window_bytes: 2 << 20,
-            connection_window_bytes: 16 << 20,
+            connection_window_bytes: 256 << 20,
             frame_bytes_max: 64 << 10,
             connections: None,
             slots: None,

@@ -22,6 +22,10 @@ use self::target::Address;
 pub use self::target::{Target, with_scheme};
 use crate::tls::{Connector, Protocol};
 
+/// HTTP/2's largest window, so that an unread stream does not block the others on its connection. The HTTP/2 library also
+/// derives from this window how many small frames may be unread before it closes the connection.
+const CONNECTION_WINDOW_BYTES: u32 = u32::MAX >> 1;
+
 /// Opens connections. Clones share the TLS configuration.
 #[derive(Clone, Debug, Default)]
 pub struct Dialer {
@@ -161,7 +165,8 @@ impl Dialer {
         let target = Target::parse(url)?;
         let scheme = if target.is_tls() { "https" } else { "http" };
         let endpoint = Endpoint::from_shared(format!("{scheme}://{}", target.authority()));
-        let endpoint = configure(endpoint.map_err(|error| format!("bad URL: {error}"))?);
+        let endpoint = endpoint.map_err(|error| format!("bad URL: {error}"))?;
+        let endpoint = configure(endpoint.initial_connection_window_size(CONNECTION_WINDOW_BYTES));
         let (dialer, mut may_connect) = (self.clone(), true);
         let connector = tower::service_fn(move |_: Uri| {
             let (dialer, target) = (dialer.clone(), target.clone());

@@ -239,3 +239,20 @@ async fn an_authority_with_a_scheme_is_served() {
         worlds += usize::from(kind == 0 && payload == b"world");
     }
 }
+
+#[tokio::test]
+async fn a_client_may_fill_the_window_of_an_unread_stream_with_small_messages() {
+    let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
+    let (address, options) = (listener.local_addr().unwrap(), ListenerOptions::default());
+    let never_reads =
+        axum::routing::post(async |_unread: axum::body::Body| std::future::pending::<()>().await);
+    let renewal = http2_frame(0, 0, 1, &[0; 15]);
+    let renewals = renewal.repeat(options.stream_window_bytes as usize / 15);
+    let _serving = listener.serve(hello().route("/pause", never_reads), Routes::default(), options).unwrap();
+    let mut client = RawClient::connect(address).await;
+    // The server's settings take effect when the client acknowledges them.
+    client.0.readable().await.unwrap();
+    let acknowledgement = http2_frame(4, 1, 0, &[]);
+    let post = http2_frame(HEADERS, END_HEADERS, 1, b"\x83\x86\x44\x06/pause\x41\x02ab");
+    client.expect_response_after([acknowledgement, post, renewals].concat(), 3).await;
+}

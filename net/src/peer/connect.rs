@@ -6,9 +6,8 @@ use tonic::transport::{Channel, Endpoint};
 use super::proto::peer_client::PeerClient;
 use super::{ENCODED_BYTES_MAX, PeerConfig};
 
-/// The flow-control windows of a stream and of the connection, sized for many messages in flight.
+/// The flow-control window of a stream, sized for many messages in flight.
 const STREAM_WINDOW_BYTES: u32 = 4 << 20;
-const CONNECTION_WINDOW_BYTES: u32 = 16 << 20;
 
 /// Connects to one peer URL.
 pub(super) async fn dial(config: &PeerConfig, url: &str) -> Result<Channel, Status> {
@@ -19,7 +18,6 @@ pub(super) async fn dial(config: &PeerConfig, url: &str) -> Result<Channel, Stat
             .keep_alive_timeout(config.keepalive_timeout)
             .keep_alive_while_idle(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
-            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
     };
     let connected = config.dialer.channel(url, configure).await;
     connected.map_err(|error| Status::unavailable(format!("cannot dial {url}: {error}")))

@@ -14,8 +14,6 @@ use crate::tls;
 const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
 const FAIL_FAST_DIAL_TIMEOUT: Duration = Duration::from_secs(2);
 const FAIL_FAST_KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
-/// HTTP/2's largest window, so that one proxy client's unread stream does not block the others on its connection.
-const CONNECTION_WINDOW_BYTES: u32 = u32::MAX >> 1;
 
 /// The settings of a fail-fast pool. Zero selects the default of each duration.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -73,7 +71,6 @@ impl Mode {
         match self {
             Self::FailFast(options) => endpoint
                 .connect_timeout(or(options.dial_timeout, FAIL_FAST_DIAL_TIMEOUT))
-                .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
                 .http2_keep_alive_interval(options.keepalive_time.max(KEEPALIVE_TIME_MIN))
                 .keep_alive_timeout(or(options.keepalive_timeout, FAIL_FAST_KEEPALIVE_TIMEOUT))
                 .keep_alive_while_idle(options.keepalive_while_idle),

@@ -63,6 +63,11 @@ pub(crate) fn run() {
     assert_eq!(until("a get", || container.exec(&get)), "hello\n");
     container.stop();
 
+    // Without `--data-dir`, the data must be on a volume at the working directory of etcd's image.
+    container.start(&[]);
+    until("a put", || container.exec(&["/usr/local/bin/etcdctl", "put", "greeting", "hello"]));
+    assert!(container.stop().success() && container.volume.join("default.etcd/member").exists());
+
     // A volume of another user works if it is writable. Otherwise the error must name the cause.
     let volume = container.new_volume(0o777);
     container.start(&FLAGS);
@@ -156,6 +161,7 @@ impl Container {
         let flags = flags.iter().map(|flag| json!(flag));
         spec["process"]["args"] = list(&self.config["Cmd"]).into_iter().chain(flags).collect();
         spec["process"]["env"] = self.config["Env"].clone();
+        spec["process"]["cwd"] = json!(self.config["WorkingDir"].as_str().unwrap_or("/"));
         spec["process"]["terminal"] = json!(false);
         spec["root"]["readonly"] = json!(false);
         let mut spaces = list(&spec["linux"]["namespaces"]);
@@ -169,6 +175,7 @@ impl Container {
             );
         };
         bind(&self.volume, "/etcd-data");
+        bind(&self.volume, "/var/lib/etcd");
         // The image has no shell, but `check_reaps_orphans` needs a shell.
         for program in ["/bin/sh", "/bin/sleep"] {
             bind(&fs::canonicalize(program).expect("the program is installed"), program);

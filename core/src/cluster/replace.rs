@@ -36,12 +36,32 @@ pub fn next_step(members: &[Member], old: MemberId, peer_urls: &[String], refuse
     }
 }
 
+/// Returns whether a replacement that starts now would only remove a voter, and so lower the number of tolerated failures.
+/// An interrupted replacement in a cluster of odd size leaves an even number of voters, so this is most likely a
+/// repeated command in which only the old member was changed.
+pub fn only_shrinks(members: &[Member], old: MemberId, peer_urls: &[String]) -> bool {
+    let voters = || members.iter().filter(|member| !member.is_learner);
+    next_step(members, old, peer_urls, false) == Step::Remove
+        && voters().any(|member| member.id == old)
+        && voters().count() % 2 == 1
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn member(id: MemberId, is_learner: bool) -> Member {
         Member { id, peer_urls: vec![format!("http://{id}:1")], is_learner, ..Member::default() }
+    }
+
+    #[test]
+    fn a_voter_of_an_odd_cluster_is_not_taken_for_the_new_member() {
+        let shrinks = |size: MemberId, learner: MemberId| {
+            let members: Vec<Member> = (1..=size).map(|id| member(id, id == learner)).collect();
+            only_shrinks(&members, 1, &["http://2:1".to_owned()])
+        };
+        assert_eq!([2, 3, 4, 5].map(|size| shrinks(size, 0)), [false, true, false, true]);
+        assert_eq!([1, 2, 4].map(|learner| shrinks(4, learner)), [false, false, true]);
     }
 
     #[test]

@@ -31,6 +31,14 @@ pub fn is_usable(url: &str, given: &[String]) -> bool {
         && (!target.is_local() || given().any(|given| given.is_local()))
 }
 
+/// Returns the URLs of one member to which a client may send credentials. A client that uses TLS ignores the plain URLs of a
+/// member that also advertises TLS.
+pub fn keep_tls(urls: &[String], uses_tls: bool) -> Vec<String> {
+    let is_tls = |url: &String| Target::parse(url).is_ok_and(|target| target.is_tls());
+    let needs_tls = uses_tls && urls.iter().any(is_tls);
+    urls.iter().filter(|url| is_tls(url) || !needs_tls).cloned().collect()
+}
+
 /// Returns the usable URLs of a member list, which has the client URLs of each member. `known` are the URLs
 /// in use.
 pub fn select(mut members: Vec<Vec<String>>, given: &[String], known: &[String]) -> Vec<String> {
@@ -99,6 +107,14 @@ mod tests {
         ] {
             assert_eq!(is_usable(url, &[given.to_owned()]), expected, "{url} for {given}");
         }
+    }
+
+    #[test]
+    fn a_client_with_tls_ignores_the_plain_url_of_a_member_with_tls() {
+        let urls = ["http://a:1".to_owned(), "https://a:2".to_owned()];
+        assert_eq!(keep_tls(&urls, true), urls[1..]);
+        assert_eq!(keep_tls(&urls, false), urls);
+        assert_eq!(keep_tls(&urls[..1], true), urls[..1]);
     }
 
     #[test]

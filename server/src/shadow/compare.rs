@@ -7,10 +7,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use cairn_client::Pool;
 use cairn_client::dial::Dialer;
 use cairn_client::peers::fetch_members;
 use cairn_client::tls::{Connector, TlsOptions};
+use cairn_client::{Pool, advertised};
 use cairn_core::api::{Member, RangeRequest, Request, ResponseBody};
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::Status;
@@ -145,7 +145,7 @@ impl Verifier {
     }
 
     async fn compare_changes(&self, member: &Member, after: i64, until: i64) -> Result<Verdict, String> {
-        let pool = self.connect(member)?;
+        let pool = self.connect(member).await?;
         let (applied, our_revision) = {
             let status = self.status.borrow();
             (status.applied, status.revision)
@@ -165,7 +165,7 @@ impl Verifier {
     /// The member's snapshot lies between the start of the recording and the shadow's view, so the recording has all that
     /// may differ for that reason.
     async fn compare_snapshot(&self, member: &Member, journal: &Journal) -> Result<Verdict, String> {
-        let pool = self.connect(member)?;
+        let pool = self.connect(member).await?;
         let recording = journal.record();
         let (start, our_revision, term) = {
             let status = self.status.borrow();
@@ -209,7 +209,7 @@ impl Verifier {
     }
 
     /// Returns a client of one member. The files are read each time, so that an operator can replace them.
-    fn connect(&self, member: &Member) -> Result<Pool, String> {
+    async fn connect(&self, member: &Member) -> Result<Pool, String> {
         let TlsOptions { cert_file, key_file, client_cert_file, client_key_file, trusted_ca_file, .. } =
             self.config.client_tls.options.clone();
         let tls = TlsOptions {
@@ -220,14 +220,25 @@ impl Verifier {
             trusted_ca_file,
             ..Default::default()
         };
-        let dialer = if tls == TlsOptions::default() {
-            Dialer::default()
-        } else {
+        let uses_tls = tls != TlsOptions::default();
+        let dialer = if uses_tls {
             Connector::open(&tls).map_err(|error| error.to_string())?.into()
+        } else {
+            Dialer::default()
         };
-        let pool = Pool::new(dialer, member.client_urls.clone());
-        let Some(path) = &self.config.shadow_login_file else { return Ok(pool) };
-        read_login(path).map(|(name, password)| pool.logged_in(name, password))
+        let Some(path) = &self.config.shadow_login_file else {
+            return Ok(Pool::new(dialer, member.client_urls.clone()));
+        };
+        let (name, password) = read_login(path)?;
+        let (urls, cluster) =
+            (advertised::keep_tls(&member.client_urls, uses_tls), self.status.borrow().cluster_id);
+        // The pool checks each of its connections too, but does not tell why it rejects one.
+        let checked = try_urls(&urls, |url| {
+            let found = advertised::cluster_at(&dialer, url);
+            async move { advertised::check_cluster(found.await?, cluster).map(|()| url.to_owned()) }
+        });
+        let url = checked.await.map_err(|why| format!("its client URL is not usable: {why}"))?;
+        Ok(Pool::advertised(dialer, cluster, url).logged_in(name, password))
     }
 }
 

@@ -10,6 +10,7 @@ use tonic::Status;
 use super::Pool;
 use super::endpoint::Endpoint;
 use crate::advertised;
+use crate::dial::Dialer;
 use crate::error::is_refusal;
 use crate::proto::etcdserverpb::MemberListRequest;
 use crate::proto::etcdserverpb::cluster_client::ClusterClient;
@@ -18,6 +19,13 @@ use crate::proto::etcdserverpb::cluster_client::ClusterClient;
 const LIST_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Pool {
+    /// Creates a fail-fast pool for a URL that a member of `cluster` advertises.
+    pub fn advertised(dialer: Dialer, cluster: ClusterId, url: String) -> Self {
+        let pool = Self::new(dialer, Vec::new());
+        pool.endpoints().push(Endpoint::new(url, Some(cluster)));
+        pool
+    }
+
     /// Returns [`Self::urls`] without the advertised URLs that have no verified connection.
     pub fn trusted_urls(&self) -> Vec<String> {
         let endpoints = self.endpoints();

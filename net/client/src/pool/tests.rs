@@ -28,7 +28,12 @@ enum Step {
     HangUp,
     /// Responds at once and never ends the response, as a watch does. Notifies when the client cancels the stream.
     StayOpen(Arc<Notify>),
+    /// Responds with [`SMALL_MESSAGES`] messages in a frame each. Notifies when the last one is queued.
+    Flood(Arc<Notify>),
 }
+
+/// This many messages of 32 bytes nearly fill a stream's window.
+const SMALL_MESSAGES: usize = 60_000;
 
 struct NotifyOnDrop(Arc<Notify>);
 
@@ -98,6 +103,15 @@ async fn serve(
                         std::future::pending::<Result<Frame<Bytes>, Status>>().await
                     });
                     Response::new(Body::new(http_body_util::StreamBody::new(frames)))
+                }
+                Step::Flood(queued) => {
+                    let frames = (1..=SMALL_MESSAGES).map(move |number| {
+                        if number == SMALL_MESSAGES {
+                            queued.notify_one();
+                        }
+                        Ok::<_, Status>(Frame::data(Bytes::from_static(&[0; 32])))
+                    });
+                    Response::new(Body::new(http_body_util::StreamBody::new(futures::stream::iter(frames))))
                 }
                 Step::HangUp => {
                     hang_up.notify_one();
@@ -318,4 +332,25 @@ fn configured_endpoints_stay_and_advertised_endpoints_follow_the_cluster() {
     assert_eq!(pool.urls(), ["http://b:1", "http://c:1", "http://a:1"]);
     pool.learn(1, &["http://c:1".into()]);
     assert_eq!(pool.urls(), ["http://c:1", "http://a:1"]);
+}
+
+#[tokio::test]
+async fn a_stream_survives_a_reader_that_pauses_for_many_small_messages() {
+    let queued = Arc::new(Notify::new());
+    let server = Server::start([Step::Flood(queued.clone())]).await;
+    let pool = pool(true, &[&server.url]);
+    let request = Request::post("/etcdserverpb.Watch/Watch").body(Body::empty()).unwrap();
+    let unread = pool.clone().send(request).await.unwrap();
+    timeout(Duration::from_secs(60), queued.notified()).await.expect("the connection stays open");
+    // This response follows most of the messages on the connection.
+    get(&pool).await.unwrap();
+    assert_eq!(unread.into_body().collect().await.unwrap().to_bytes().len(), 32 * SMALL_MESSAGES);
+}
+
+#[tokio::test]
+async fn an_advertised_url_gets_no_password_until_it_names_its_cluster() {
+    let server = Server::start([Step::StayOpen(Arc::default())]).await;
+    let pool = Pool::advertised(Dialer::default(), 7, server.url.clone());
+    assert!(get(&pool.logged_in("ann".to_owned(), "secret".to_owned())).await.is_err());
+    assert_eq!(server.calls(), "Watch");
 }

@@ -65,6 +65,11 @@ async fn plan(client: &Client) -> Outcome {
         return print_line("The conversion is finished.");
     }
     survey.check_voters(None)?;
+    if survey.members.iter().filter(|it| !it.member.is_learner).count() == 2 {
+        print_line(
+            "Warning: two voters tolerate no failure. If a replacement was interrupted, complete it first.",
+        )?;
+    }
     let shadow = survey.shadow();
     if shadow.is_none() {
         survey.check_no_learner()?;

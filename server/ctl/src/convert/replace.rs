@@ -21,6 +21,7 @@ use super::survey::{Program, Survey, Surveyed};
 use super::{POLL_INTERVAL, printable, refusal};
 use crate::client::Client;
 use crate::error::{CtlError, Outcome};
+use crate::member::replace::check_not_shrinking;
 use crate::output::print_line;
 
 /// The arguments of `convert replace`.
@@ -113,7 +114,10 @@ impl Replace {
                     self.name
                 )));
             }
-            Some(new) if !new.member.is_learner => return Ok(()),
+            Some(new) if !new.member.is_learner => {
+                let members: Vec<Member> = survey.members.iter().map(|it| it.member.clone()).collect();
+                return check_not_shrinking(&members, self.old, &self.peer_urls);
+            }
             Some(_) => {}
             None => survey.check_no_learner()?,
         }

@@ -2,9 +2,9 @@
 
 use std::fmt;
 
-use cairn_client::Pool;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::migrationpb::{self, migration_client::MigrationClient};
+use cairn_client::{Pool, advertised};
 use cairn_core::api::Member;
 use cairn_core::error::Error;
 use cairn_core::types::MemberId;
@@ -113,7 +113,8 @@ impl Survey {
             }
         }
         let (members, pool) = listed?;
-        let inspected = members.into_iter().map(Member::from).map(|member| async move {
+        let inspected = members.into_iter().map(Member::from).map(|mut member| async move {
+            member.client_urls = advertised::keep_tls(&member.client_urls, client.global.is_secure());
             let unknown = |why: &str| (Program::Unknown(why.to_owned()), None);
             let (program, term) = match (member.is_learner, member.client_urls.is_empty()) {
                 (true, _) => unknown("is a learner"),

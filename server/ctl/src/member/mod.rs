@@ -1,6 +1,6 @@
 //! `member list`, `add`, `remove`, `update`, `promote` and `replace`.
 
-mod replace;
+pub(crate) mod replace;
 
 use std::fmt::Write as _;
 

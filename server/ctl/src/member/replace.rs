@@ -10,7 +10,7 @@ use cairn_client::advertised;
 use cairn_client::error::is_transport_failure;
 use cairn_client::proto::etcdserverpb as pb;
 use cairn_core::api::Member;
-use cairn_core::cluster::replace::{Step, next_step};
+use cairn_core::cluster::replace::{Step, next_step, only_shrinks};
 use cairn_core::error::Error;
 use clap::Args;
 use pb::cluster_client::ClusterClient;
@@ -55,6 +55,7 @@ pub(crate) async fn run(client: &Client, args: &ReplaceArgs) -> Outcome {
     let mut members = list(client).await?;
     let old = find(&members, &old)?;
     check_urls(&members, old, &name, &urls)?;
+    check_not_shrinking(&members, old, &urls)?;
     let (mut refused, mut explained) = (false, false);
     let mut failing_since = None;
     loop {
@@ -198,13 +199,26 @@ fn check_urls(members: &[Member], old: u64, name: &str, urls: &[String]) -> Outc
     Ok(())
 }
 
+/// Rejects a replacement whose new member is an established voter.
+pub(crate) fn check_not_shrinking(members: &[Member], old: u64, urls: &[String]) -> Outcome {
+    if !only_shrinks(members, old, urls) {
+        return Ok(());
+    }
+    let text = format!(
+        "the member with these peer URLs already votes, so the cluster would only lose a voter; give the name and the URLs \
+         of a new member, or run \"member remove {old:x}\" if that is intended"
+    );
+    Err(CtlError::new(EXIT_ERROR, text))
+}
+
 /// Returns whether none of a member's client URLs responds.
 async fn is_down(client: &Client, member: &Member) -> bool {
     if member.client_urls.is_empty() {
         return true;
     }
     let deadline = Instant::now() + client.global.dial_timeout;
-    let Ok(connection) = client.connect_to(&member.client_urls, Some(deadline)).await else { return true };
+    let urls = advertised::keep_tls(&member.client_urls, client.global.is_secure());
+    let Ok(connection) = client.connect_to(&urls, Some(deadline)).await else { return true };
     client.call(MaintenanceClient::new(connection).status(pb::StatusRequest {})).await.is_err()
 }
 

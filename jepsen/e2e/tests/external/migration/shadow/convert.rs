@@ -117,6 +117,10 @@ fn a_cluster_is_converted_returned_and_finished() {
         assert!(site.ctl(mistyped).unwrap_err().contains("has no member 1"));
 
         site.replace(0, &cairn);
+        let (previous, next) = (site.replacement(0), site.replacement(1));
+        let recalled =
+            format!("{} --{}", next.split_once(" --").unwrap().0, previous.split_once(" --").unwrap().1);
+        assert!(site.ctl(&recalled).unwrap_err().contains("would only lose a voter"));
         assert!(site.ctl("convert finish").unwrap_err().contains("every member must run Cairn"));
         site.replace(1, &cairn);
         site.replace(2, &cairn);

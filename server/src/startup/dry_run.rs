@@ -139,9 +139,9 @@ async fn check_new_member(report: &mut Report, config: &Config, dialer: &Dialer)
     }
     let (cluster, local) = super::configured_cluster(config)?;
     match config.initial_cluster_state {
-        ClusterState::New => super::refuse_second_bootstrap(&cluster, &local, dialer).await,
+        ClusterState::New => super::first_start::refuse_second_bootstrap(&cluster, &local, dialer).await,
         ClusterState::Existing => {
-            if super::describe_cluster(&cluster, &local, dialer).await?.runs_etcd {
+            if super::first_start::describe_cluster(&cluster, &local, dialer).await?.runs_etcd {
                 report
                     .add(Verdict::Passed, "the cluster runs etcd, and this member can follow it as a shadow");
                 report.add(

@@ -10,6 +10,7 @@
 mod database;
 mod defrag;
 mod dry_run;
+mod first_start;
 mod missing_wal;
 mod preflight;
 mod shadow;
@@ -17,20 +18,16 @@ mod takeover;
 
 use std::fs;
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use cairn_client::dial::Dialer;
-use cairn_client::peers::fetch_members;
 use cairn_core::api::Member;
+use cairn_core::backend::Table;
 use cairn_core::backend::tree::TreeBackend;
-use cairn_core::backend::{Backend, Batch, Table};
 use cairn_core::cluster::Cluster;
 use cairn_core::mvcc::Store;
-use cairn_core::node::{
-    Damage, Recovered, applied_position, bootstrap_batch, force_new_cluster, transition_rows,
-};
-use cairn_core::types::MemberId;
+use cairn_core::node::{Damage, Recovered, applied_position, force_new_cluster};
 use cairn_core::wal::{Append, HardState, LogStart, Metadata, TailReport, Wal, WalOptions};
 use cairn_datadir::backend_file::FileState;
 use cairn_datadir::data_dir::DataDir;
@@ -45,17 +42,6 @@ pub(crate) use self::defrag::defragment_above;
 pub(crate) use self::dry_run::dry_run;
 pub(crate) use self::shadow::read_login;
 pub(crate) use self::takeover::take_over;
-
-/// The timeout for fetching the member list from one peer.
-const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
-/// The same timeout when a cluster is created. It is short because the members start together: each has bound
-/// its peer port, but serves it only after it has queried the others.
-const CREATE_TIMEOUT: Duration = Duration::from_secs(1);
-
-/// How long a joining member waits for its peers' member list to match its flags, and the delay between
-/// attempts.
-const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
-const JOIN_RETRY: Duration = Duration::from_millis(100);
 
 /// The storage and identity that a node starts from.
 pub(crate) struct InitialState {
@@ -139,8 +125,8 @@ pub(crate) async fn open_member(
         }
         write_marker(dir, None)?;
         match config.initial_cluster_state {
-            ClusterState::New => create_cluster(config, dir, disk, dialer).await,
-            ClusterState::Existing => join(config, dir, disk, dialer).await,
+            ClusterState::New => first_start::create_cluster(config, dir, disk, dialer).await,
+            ClusterState::Existing => first_start::join(config, dir, disk, dialer).await,
         }
     }
 }
@@ -206,95 +192,6 @@ fn start_without_wal(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<Ini
     Ok(state)
 }
 
-/// Handles the first start of a member of a new cluster.
-async fn create_cluster(
-    config: &Config,
-    dir: &DataDir,
-    disk: FsDisk,
-    dialer: &Dialer,
-) -> Result<InitialState, String> {
-    let (cluster, local) = configured_cluster(config)?;
-    if cluster.members().len() > 1 {
-        refuse_second_bootstrap(&cluster, &local, dialer).await?;
-    }
-    let (batch, start) = bootstrap_batch(&cluster);
-    let metadata = Metadata { cluster_id: cluster.id(), member_id: local.id };
-    create_wal(config, disk, metadata, start, create_backend(config, dir, &batch)?)
-}
-
-/// Handles the first start of a member that was added to a running cluster. The leader will send its state.
-async fn join(config: &Config, dir: &DataDir, disk: FsDisk, dialer: &Dialer) -> Result<InitialState, String> {
-    let (cluster, local) = configured_cluster(config)?;
-    let Described { cluster, own, runs_etcd } = describe_cluster(&cluster, &local, dialer).await?;
-    let metadata = Metadata { cluster_id: cluster.id(), member_id: own };
-    let peers = cluster.members().filter(|member| member.id != own).cloned().collect();
-    let shadow = runs_etcd.then(String::new);
-    write_marker(dir, shadow.as_deref())?;
-    let backend = create_backend(
-        config,
-        dir,
-        &Batch { changes: if runs_etcd { transition_rows(None) } else { Vec::new() } },
-    )?;
-    Ok(InitialState { peers, shadow, ..create_wal(config, disk, metadata, LogStart::default(), backend)? })
-}
-
-/// A running cluster, as a joining member finds it.
-struct Described {
-    cluster: Cluster,
-    own: MemberId,
-    runs_etcd: bool,
-}
-
-/// Queries the peers in turn until one reports a member list that matches the flags. Retries briefly, because
-/// a peer may not have applied the latest membership change yet.
-async fn describe_cluster(cluster: &Cluster, local: &Member, dialer: &Dialer) -> Result<Described, String> {
-    let urls = &other_urls(cluster, local);
-    let deadline = Instant::now() + JOIN_TIMEOUT;
-    loop {
-        let mut refused = None;
-        let mut last_error = String::new();
-        for url in urls {
-            match fetch_members(dialer, std::slice::from_ref(url), FETCH_TIMEOUT).await {
-                Err(error) => last_error = error.to_string(),
-                Ok((id, members)) => match cluster.join(id, &members, same_urls) {
-                    Ok(cluster) => {
-                        let own = cluster.members().find(|member| member.peer_urls == local.peer_urls);
-                        let own = own.ok_or("this member's peer URLs are not among the cluster's members")?;
-                        let runs_etcd = shadow::joins_etcd(dialer, url, &cluster, own).await?;
-                        return Ok(Described { own: own.id, cluster, runs_etcd });
-                    }
-                    Err(error) => {
-                        let listed: Vec<String> = members.iter().map(describe).collect();
-                        refused = Some((id, listed, error));
-                    }
-                },
-            }
-        }
-        let Some((id, listed, error)) = refused else {
-            return Err(format!("cannot fetch cluster info from peer urls: {last_error}"));
-        };
-        if Instant::now() >= deadline {
-            return Err(format!(
-                "error validating peerURLs {{ClusterID:{id:x} Members:[{}] RemovedMemberIDs:[]}}: {error}",
-                listed.join(" ")
-            ));
-        }
-        tokio::time::sleep(JOIN_RETRY).await;
-    }
-}
-
-/// Creates the database with its first commit.
-fn create_backend(
-    config: &Config,
-    dir: &DataDir,
-    batch: &Batch,
-) -> Result<(Arc<TreeBackend>, FileState), String> {
-    let (backend, backend_file) = database::open(config, dir)?;
-    // The WAL has no copy of the first commit, so sealing writes it to both heads of the database.
-    backend.commit(batch).and_then(|()| backend.seal()).map_err(|fatal| fatal.0)?;
-    Ok((backend, backend_file))
-}
-
 /// Creates an empty WAL that continues the database at `log_start`.
 fn create_wal(
     config: &Config,
@@ -352,36 +249,4 @@ fn configured_cluster(config: &Config) -> Result<(Cluster, Member), String> {
     let local = cluster.members().find(|member| member.name == config.name).cloned();
     let local = local.ok_or("this member is not in its own initial cluster")?;
     Ok((cluster, local))
-}
-
-/// Fails if the cluster is already running with this member, which must then rejoin instead of creating it
-/// again.
-async fn refuse_second_bootstrap(cluster: &Cluster, local: &Member, dialer: &Dialer) -> Result<(), String> {
-    let urls = other_urls(cluster, local);
-    // No response is the normal case: the peers have not started yet.
-    let Ok((id, members)) = fetch_members(dialer, &urls, CREATE_TIMEOUT).await else { return Ok(()) };
-    let known = members.iter().find(|member| member.id == local.id);
-    if id == cluster.id() && known.is_some_and(|member| !member.client_urls.is_empty()) {
-        return Err(format!("member {:x} has already been bootstrapped", local.id));
-    }
-    Ok(())
-}
-
-fn other_urls(cluster: &Cluster, local: &Member) -> Vec<String> {
-    cluster
-        .members()
-        .filter(|member| member.id != local.id)
-        .flat_map(|member| member.peer_urls.clone())
-        .collect()
-}
-
-fn describe(member: &Member) -> String {
-    format!(
-        "&{{ID:{:x} RaftAttributes:{{PeerURLs:[{}] IsLearner:{}}} Attributes:{{Name:{} ClientURLs:[{}]}}}}",
-        member.id,
-        member.peer_urls.join(" "),
-        member.is_learner,
-        member.name,
-        member.client_urls.join(" ")
-    )
 }

@@ -15,7 +15,7 @@ use crate::member_files::MemberFiles;
 use crate::new_member::NewMember;
 use crate::snapshot::SnapshotFile;
 use crate::verify::open_read_only;
-use crate::{etcd, export};
+use crate::{etcd, export, lock};
 
 /// Rewrites the database without its unused space. An etcd database keeps etcd's format.
 ///
@@ -25,9 +25,7 @@ pub fn defragment(dir: &DataDir) -> Result<(), String> {
     let path = dir.backend();
     let failed = |error: io::Error| format!("{}: {error}", path.display());
     if etcd::is_etcd_data(dir).map_err(failed)? {
-        // A running etcd holds the same lock.
-        let locked = File::open(&path).map_err(failed)?;
-        locked.try_lock().map_err(|_| format!("{} is in use by another process", path.display()))?;
+        let _locked = lock::lock_database(&path)?;
         let source = SnapshotFile::open(&path)?;
         let buckets = source.buckets()?;
         let buckets: Vec<_> = buckets.iter().map(String::as_str).collect();

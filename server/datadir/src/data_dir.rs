@@ -1,12 +1,16 @@
 //! The layout of a data directory, which is etcd's, although the files have Cairn's formats.
 //!
-//! `DATA/member/wal/*.wal` is the WAL, `DATA/member/snap/db` is the database, and `DATA/member/lock` keeps a
-//! second process out.
+//! `DATA/member/wal/*.wal` is the WAL, and `DATA/member/snap/db` is the database.
+//!
+//! A writer locks the file `DATA/member/lock`, which all releases know. It also locks the directories of the WAL and
+//! of the database, because another data directory can share either of them through a flag, a link or a mount.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+
+use crate::lock::{self, Access};
 
 /// A member's directories.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,7 +22,7 @@ pub struct DataDir {
 /// The lock on a data directory, which is released on drop.
 #[derive(Debug)]
 pub struct DirLock {
-    _file: File,
+    _files: Vec<File>,
 }
 
 impl DataDir {
@@ -86,9 +90,9 @@ impl DataDir {
 
     /// Returns whether a process holds Cairn's lock or etcd's. The answer may be outdated at once.
     pub fn is_in_use(&self) -> bool {
-        [self.lock_file(), self.backend()].iter().any(|path| {
-            File::open(path).is_ok_and(|file| matches!(file.try_lock(), Err(fs::TryLockError::WouldBlock)))
-        })
+        [self.lock_file(), self.backend(), self.snap(), self.wal.clone()]
+            .iter()
+            .any(|path| lock::is_held(path))
     }
 
     /// Returns whether only a proxy has used this directory.
@@ -172,17 +176,29 @@ impl DataDir {
     }
 
     fn lock_existing(&self) -> Result<DirLock, String> {
+        let mut files = self.lock_directories(&[], Access::Exclusive)?;
         let path = self.lock_file();
-        let file = private_file(&path).map_err(|error| format!("cannot open {}: {error}", path.display()))?;
-        match file.try_lock() {
-            Ok(()) => Ok(DirLock { _file: file }),
-            Err(fs::TryLockError::WouldBlock) => Err(format!(
-                "data directory {} is in use by another process; stop it, or give this member its \
-                 own --data-dir",
-                self.root.display()
-            )),
-            Err(fs::TryLockError::Error(error)) => Err(format!("cannot lock {}: {error}", path.display())),
-        }
+        private_file(&path).map_err(|error| format!("cannot open {}: {error}", path.display()))?;
+        files.push(lock::try_lock(&path, Access::Exclusive)?.ok_or_else(|| self.in_use(&path))?);
+        Ok(DirLock { _files: files })
+    }
+
+    /// Locks `others` and the directories of the database and of the WAL, as far as they exist.
+    pub(crate) fn lock_directories(&self, others: &[&Path], access: Access) -> Result<Vec<File>, String> {
+        let snap = self.snap();
+        lock::lock_directories(&[others, &[&snap, &self.wal]].concat(), access)
+            .map_err(|held| self.in_use(held))
+    }
+
+    fn in_use(&self, held: &Path) -> String {
+        let (what, path, flag) = match held == self.wal {
+            true => ("WAL", &self.wal, "--wal-dir"),
+            false => ("data", &self.root, "--data-dir"),
+        };
+        format!(
+            "{what} directory {} is in use by another process; stop it, or give this member its own {flag}",
+            path.display()
+        )
     }
 }
 
@@ -276,6 +292,27 @@ mod tests {
         assert_eq!(parents_to_sync(Path::new("no-such-directory")), [Path::new(".")]);
         create_dir(&b.join("c")).unwrap();
         assert!(b.join("c").is_dir());
+    }
+
+    #[test]
+    fn the_lock_covers_each_directory_that_another_member_can_share() {
+        let top = tempfile::tempdir().unwrap();
+        let path = |name: &str| top.path().join(name).to_str().unwrap().to_owned();
+        let dir = |root: &str, wal: &str| DataDir::new(&path(root), Some(&path(wal)));
+        let locked = dir("first", "wal").open().unwrap();
+        assert_eq!(fs::read_dir(path("wal")).unwrap().count(), 0, "a restore needs an empty directory");
+
+        let second = dir("second", "wal");
+        assert!(second.is_in_use() && second.open().unwrap_err().contains("its own --wal-dir"));
+        let options = crate::takeover::Options { translate: |_, _| Ok(None), learners_max: 1 };
+        assert!(crate::takeover::begin(&second, options).unwrap_err().contains("its own --wal-dir"));
+        fs::create_dir_all(path("third/member")).unwrap();
+        std::os::unix::fs::symlink(path("first/member/snap"), path("third/member/snap")).unwrap();
+        assert!(dir("third", "other").open().unwrap_err().contains("its own --data-dir"));
+
+        drop(locked);
+        second.open().unwrap();
+        dir("fourth", "fourth/member/snap").open().unwrap();
     }
 
     #[test]

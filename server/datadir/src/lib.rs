@@ -26,6 +26,7 @@ pub mod data_dir;
 pub mod etcd;
 pub mod export;
 pub mod import;
+mod lock;
 mod member_files;
 mod new_member;
 pub mod peer_urls;

@@ -1,8 +1,6 @@
 //! The checks and changes that prepare an etcd data directory for another etcd release: its storage version, and
 //! whether it holds v2 data.
 
-use std::fs::File;
-
 use bytes::Bytes;
 use cairn_core::backend::Table;
 use cairn_core::bolt::message::{Field, fields};
@@ -62,8 +60,7 @@ pub fn migrate(dir: &DataDir, target: Version, force: bool) -> Result<Migration,
             dir.root().display()
         ));
     }
-    let locked = File::open(&path).map_err(|error| source.describe(&error))?;
-    locked.try_lock().map_err(|_| format!("{} is in use by another process", path.display()))?;
+    let _locked = crate::lock::lock_database(&path)?;
     let current = match source.storage_version()? {
         Some(text) => parse_version(&text).ok_or_else(|| format!("invalid storage version {text:?}"))?,
         None => {
@@ -168,6 +165,8 @@ impl Rows for WithVersion<'_> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs::File;
+
     use super::*;
 
     /// The rows of a database of etcd 3.5.

@@ -22,7 +22,7 @@ const READS_MAX: usize = 4;
 /// Prints the report. The exit code shows whether the start would succeed.
 pub(crate) async fn dry_run(mut config: Config) -> ExitCode {
     let dir = config.dir();
-    let mut report = Report { running: files::is_in_use(&dir), ..Report::default() };
+    let mut report = Report { running: dir.is_in_use(), ..Report::default() };
     report.add(Verdict::Passed, "the flags are valid");
     report.check_directory("data directory", dir.root());
     if config.runs_as_proxy(&dir) {

@@ -9,12 +9,13 @@
 //! If the WAL directory is not renamed with `member`, its files are replaced one by one. New files are built
 //! in its subdirectory `takeover`, and etcd's files move to `etcd-3.4`.
 
-use std::fs::{self, File, TryLockError};
+use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::data_dir::{DataDir, create_dir, sync_dir};
+use crate::lock::Access;
 
 /// One of the two layouts in the module's table.
 #[derive(Clone, Debug)]
@@ -79,19 +80,9 @@ impl Layout {
     }
 }
 
-/// Locks a data directory against other takeovers and undos, until the result is dropped.
+/// Locks a data directory against members, other takeovers and undos, until the result is dropped.
 pub(super) fn lock(dir: &DataDir) -> Result<Vec<File>, String> {
-    // Lock both, because containers may share the database's volume without sharing the directory above it.
-    let files: Vec<File> = [dir.root(), &dir.snap()].into_iter().flat_map(File::open).collect();
-    if files.iter().any(try_lock_fails) {
-        return Err(format!("data directory {} is in use by another process", dir.root().display()));
-    }
-    Ok(files)
-}
-
-/// Tries to lock a file, and returns whether another process holds the lock.
-pub(super) fn try_lock_fails(file: &File) -> bool {
-    matches!(file.try_lock(), Err(TryLockError::WouldBlock))
+    dir.lock_directories(&[dir.root()], Access::Exclusive)
 }
 
 /// Returns the directory name for the kept files of an etcd version.

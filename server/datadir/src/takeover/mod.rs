@@ -29,6 +29,7 @@ pub use self::space::check_writable;
 use crate::data_dir::DataDir;
 use crate::etcd::{self, log::EtcdEntry};
 use crate::import::{ImportSummary, Progress, Source};
+use crate::lock::{self, Access};
 
 /// The advice for an operator when the files cannot be read.
 const ADVICE: &str = "Nothing was changed. If a file is damaged and other members have the data, remove this member from the \
@@ -158,15 +159,17 @@ pub fn begin(dir: &DataDir, options: Options) -> Result<Option<LockedTakeover>, 
     finish_interrupted(dir)?;
     let failed = |error: std::io::Error| format!("{}: {error}", dir.root().display());
     if etcd::is_etcd_data(dir).map_err(failed)? {
+        let in_use = |path: &Path| {
+            format!("{} is in use by a running etcd: stop it, then start this member again", path.display())
+        };
+        open_database(dir)?;
         // etcd locks its database in the same way.
-        let file = open_database(dir)?;
-        file.try_lock().map_err(|_| {
-            format!(
-                "{} is in use by a running etcd: stop it, then start this member again",
-                dir.backend().display()
-            )
-        })?;
-        locks.push(file);
+        locks.push(lock::try_lock(&dir.backend(), Access::Exclusive)?.ok_or_else(|| in_use(&dir.backend()))?);
+        // An etcd with another data directory may write this WAL.
+        let segments = etcd::log::segment_names(dir.wal()).unwrap_or_default();
+        if segments.last().is_some_and(|name| lock::is_range_held(&dir.wal().join(name))) {
+            return Err(in_use(dir.wal()));
+        }
     }
     match inspect(dir, options)? {
         TakeoverState::Nothing | TakeoverState::Interrupted => Ok(None),
@@ -182,14 +185,6 @@ pub fn begin(dir: &DataDir, options: Options) -> Result<Option<LockedTakeover>, 
 fn finish_interrupted(dir: &DataDir) -> Result<(), String> {
     let finish = |layout| StagingDir::new(layout).finish().map(drop);
     Layout::both(dir).into_iter().try_for_each(finish).map_err(|error| incomplete(dir.root(), &error))
-}
-
-/// Returns whether etcd or Cairn is running on the directory.
-pub fn is_in_use(dir: &DataDir) -> bool {
-    [dir.backend(), dir.root().join("member/lock")]
-        .iter()
-        .flat_map(File::open)
-        .any(|file| layout::try_lock_fails(&file))
 }
 
 /// Reads and checks etcd's files, without locking or writing anything.

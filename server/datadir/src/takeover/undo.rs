@@ -26,6 +26,7 @@ use super::plan;
 use crate::data_dir::{DataDir, new_private_file, sync_dir};
 use crate::etcd::log::{EtcdLog, is_segment};
 use crate::import::Source;
+use crate::lock::{Access, try_lock};
 use crate::{etcd, verify};
 
 /// The name of etcd's files during an undo.
@@ -70,15 +71,13 @@ impl Undo {
     /// The member is running, or has no usable etcd files.
     pub fn prepare(dir: &DataDir) -> Result<Self, String> {
         let root = dir.root().display();
-        let mut locks = layout::lock(dir)?;
-        if let Ok(file) = File::open(dir.lock_file()) {
-            if layout::try_lock_fails(&file) {
-                return Err(format!(
-                    "data directory {root} is in use by another process: stop the member first"
-                ));
-            }
-            locks.push(file);
+        let mut locks = Vec::new();
+        if dir.lock_file().exists() {
+            locks.push(try_lock(&dir.lock_file(), Access::Exclusive)?.ok_or_else(|| {
+                format!("data directory {root} is in use by another process: stop the member first")
+            })?);
         }
+        locks.extend(layout::lock(dir)?);
         super::finish_interrupted(dir)?;
         if let Some(layout) = Layout::both(dir).into_iter().find(|layout| layout.beside(UNDO).exists()) {
             let kept = layout.beside(UNDO);

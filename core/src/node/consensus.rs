@@ -22,6 +22,7 @@ use super::peer_message::ReadContext;
 use super::raft_log::{RaftLog, Retention};
 use super::raft_types::{self, RaftMessage, from_conf_state, from_raft, to_raft};
 use super::{Config, Role};
+use crate::api::Member;
 use crate::command::MemberChange;
 use crate::error::Fatal;
 use crate::planted::{self, Bug};
@@ -461,6 +462,32 @@ impl Consensus {
         let voters = from_conf_state(&conf_state);
         self.raw.mut_store().set_voters(voters.clone());
         Ok(Some(voters))
+    }
+
+    /// Returns whether the crate counts exactly these voters and learners.
+    pub(super) fn has_voters(&self, expected: &Voters) -> bool {
+        let configuration = self.raw.raft.prs().conf();
+        let (voters, learners) = (configuration.voters(), configuration.learners());
+        self.raw.raft.prs().iter().len() == expected.voters.len() + expected.learners.len()
+            && expected.voters.iter().all(|id| voters.contains(*id))
+            && expected.learners.iter().all(|id| learners.contains(id))
+    }
+
+    /// Replaces the voters and learners of this follower.
+    pub(super) fn set_voters(&mut self, wanted: &Voters) -> Result<(), Fatal> {
+        if self.has_voters(wanted) {
+            return Ok(());
+        }
+        let Voters { voters, learners } = self.log().voters().clone();
+        let add = |is_learner| {
+            move |id: &MemberId| MemberChange::Add(Member { id: *id, is_learner, ..Member::default() })
+        };
+        let surplus = voters.into_iter().chain(learners).filter(|id| !wanted.contains(*id));
+        // The voters come first, because the crate refuses a configuration without one.
+        let additions = wanted.voters.iter().map(add(false)).chain(wanted.learners.iter().map(add(true)));
+        additions
+            .chain(surplus.map(MemberChange::Remove))
+            .try_for_each(|change| self.apply_change(&change).map(drop))
     }
 
     /// Drops old applied entries from memory and returns whether there were any.

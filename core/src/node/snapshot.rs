@@ -5,6 +5,8 @@
 //! message is only the header. The receiver builds a second backend next to its own, and swaps them
 //! atomically once Raft has accepted the header. The log's new start is written only after the swap. A crash
 //! in between leaves a backend that is ahead of the log, which recovery handles.
+//!
+//! Invariant: no entry is applied between Raft's acceptance of a snapshot and the swap.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -188,7 +190,7 @@ impl Node {
 
     pub(super) fn handle_snapshot_received(&mut self, from: MemberId, header: &[u8]) {
         let accepted = match PeerMessage::decode(header) {
-            _ if self.snapshots.installing.is_some() => false,
+            _ if self.snapshots.installing.is_some() || self.consensus.has_snapshot() => false,
             Some(PeerMessage::Raft(message)) if self.repair.is_none() => self.step_snapshot(from, message),
             Some(PeerMessage::RepairSnapshot { index, term }) => self.install_state(index, term),
             _ => false,
@@ -214,6 +216,10 @@ impl Node {
             return false;
         }
         self.consensus.step(message);
+        if self.consensus.has_snapshot() {
+            // The crate has already taken the snapshot's voters. An older membership change would overwrite them.
+            self.apply_queue.clear();
+        }
         self.consensus.has_snapshot()
     }
 
@@ -221,7 +227,6 @@ impl Node {
     /// with the log's new start is written afterwards.
     pub(super) fn install_snapshot(&mut self, number: u64, append: Append, held: Vec<RaftMessage>) {
         let Some(start) = append.log_start else { return };
-        self.apply_queue.clear();
         let ready = Some(SnapshotReady { number, append, held });
         self.snapshots.installing = Some(SnapshotInstall { index: start.index, ready });
         self.emit(Output::InstallSnapshot);
@@ -251,6 +256,10 @@ impl Node {
     fn adopt_backend(&mut self, index: u64) -> Result<(), Fatal> {
         let auth_changed = self.state.reopen(index)?;
         let applied = self.state.applied();
+        if self.repair.is_none() {
+            // A leader of release 0.2.0 may have announced wrong voters in the snapshot's header.
+            self.consensus.set_voters(self.state.voters())?;
+        }
         self.handle_skipped_entries(applied.term);
         self.flush.reset(applied.index);
         self.hashing.forget();

@@ -47,6 +47,7 @@ mod terms;
 mod transition;
 mod translated;
 mod upkeep;
+mod voters;
 
 impl TestCluster {
     /// Returns a cluster that has committed a write and is old enough for membership changes, its leader and a

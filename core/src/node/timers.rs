@@ -55,6 +55,8 @@ pub(super) struct FlushState {
     /// The applied index of the second-to-last flush. The engine has two heads, and each commit replaces the
     /// older head. If the newer head is lost, the other still covers this index.
     flushed_before: u64,
+    /// The index up to which the log may drop its entries.
+    released: u64,
     /// The index that must be flushed without delay, because the process is stopping.
     final_index: u64,
     oldest: Option<Time>,
@@ -94,6 +96,10 @@ impl FlushState {
 
     pub(super) fn flushed(&self) -> u64 {
         self.flushed
+    }
+
+    pub(super) fn released(&self) -> u64 {
+        self.released
     }
 }
 
@@ -437,6 +443,7 @@ impl Node {
         } else {
             self.flush.flushed_before
         };
+        self.flush.released = released;
         self.emit(Output::ReleaseLog { index: released });
     }
 

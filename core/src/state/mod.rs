@@ -129,7 +129,7 @@ impl Replicated {
         let auth = Auth::load(store.scan(Table::Auth)?)
             .map_err(|what| Fatal(format!("the backend's users and roles are damaged: {what}")))?;
         let auth = if planted::on(Bug::AuthNotLoaded) { Auth::default() } else { auth };
-        Ok(Self {
+        let mut state = Self {
             cluster: load_cluster(&store, options.cluster_id)?,
             alarms: Alarms::load(&store.scan(Table::Alarms)?)?,
             features: version::load_features(&store)?,
@@ -145,7 +145,9 @@ impl Replicated {
             auth,
             applied,
             voters,
-        })
+        };
+        state.correct_voters();
+        Ok(state)
     }
 
     /// Reloads the state after a snapshot at `index` has replaced the backend. Returns whether the users,

@@ -28,6 +28,28 @@ pub struct Voters {
     pub learners: Vec<MemberId>,
 }
 
+impl Voters {
+    /// Returns the voters and learners of a membership, sorted by ID.
+    pub fn of(cluster: &Cluster) -> Self {
+        Self {
+            voters: cluster.voters().map(|member| member.id).collect(),
+            learners: cluster.learners().map(|member| member.id).collect(),
+        }
+    }
+
+    /// Returns whether a member is a voter or a learner.
+    pub fn contains(&self, id: MemberId) -> bool {
+        self.voters.contains(&id) || self.learners.contains(&id)
+    }
+
+    /// Returns whether these are the voters and learners of a membership, in any order.
+    pub fn describe(&self, cluster: &Cluster) -> bool {
+        let role = |is_learner| if is_learner { &self.learners } else { &self.voters };
+        cluster.members().len() == self.voters.len() + self.learners.len()
+            && cluster.members().all(|member| role(member.is_learner).contains(&member.id))
+    }
+}
+
 #[derive(Serialize, Deserialize)]
 struct AppliedRow {
     index: u64,
@@ -111,10 +133,7 @@ pub fn bootstrap_batch(cluster: &Cluster) -> (Batch, LogStart) {
 
 /// Returns the rows of a backend that has applied the log up to `start`, excluding client data.
 pub fn cluster_batch(cluster: &Cluster, start: LogStart) -> Batch {
-    let voters = Voters {
-        voters: cluster.voters().map(|member| member.id).collect(),
-        learners: cluster.learners().map(|member| member.id).collect(),
-    };
+    let voters = Voters::of(cluster);
     let applied = AppliedRow { index: start.index, term: start.term };
     let mut changes = cluster.rows();
     changes.push((Table::Meta, Bytes::from_static(META_VOTERS), Some(encode(&voters))));
@@ -129,6 +148,14 @@ impl Replicated {
     pub fn set_voters(&mut self, voters: Voters) {
         self.write([(Table::Meta, Bytes::from_static(META_VOTERS), Some(encode(&voters)))]);
         self.voters = voters;
+    }
+
+    /// Replaces a stored configuration that contradicts the membership. Release 0.2.0 could store such a
+    /// configuration after a snapshot; its membership was always right.
+    pub(super) fn correct_voters(&mut self) {
+        if !self.voters.describe(&self.cluster) {
+            self.set_voters(Voters::of(&self.cluster));
+        }
     }
 
     /// Writes the applied position, together with the downgrade in progress.

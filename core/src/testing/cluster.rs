@@ -46,6 +46,8 @@ pub struct Faults {
     pub drop_messages: Option<fn(&Bytes) -> bool>,
     /// The number of upcoming snapshot transfers that fail.
     pub failed_snapshots: usize,
+    /// Changes the header of each snapshot on its way.
+    pub change_snapshot_header: Option<fn(Bytes) -> Bytes>,
     /// A member that reports a fatal error is removed from the cluster. Otherwise the error causes a panic.
     pub allow_fatal_errors: bool,
 }
@@ -245,6 +247,7 @@ impl<L: Log> TestCluster<L> {
         let snapshot = sender.node.take_view(view).expect("the node announced the view");
         sender.completions.push_back(Input::SnapshotSent { to, ok });
         if ok {
+            let header = self.faults.change_snapshot_header.unwrap_or(std::convert::identity)(header);
             self.member(to).incoming_snapshot = Some(snapshot);
             self.input(to, Input::SnapshotReceived { from, header });
         }

@@ -1,0 +1,88 @@
+//! Raft's configuration always equals the membership in the replicated state.
+
+use super::*;
+use crate::backend::Table;
+use crate::node::cluster_batch;
+use crate::node::peer_message::PeerMessage;
+use crate::state::Voters;
+
+fn short_log(config: &mut Config) {
+    (config.snapshot_count, config.catchup_entries, config.unflushed_bytes_max) = (10, 5, 10_000);
+}
+
+fn counts_the_members(cluster: &TestCluster, id: u64, voters: usize) -> bool {
+    let node = &cluster.members[&id].node;
+    let members = Voters::of(node.state.cluster());
+    members.voters.len() == voters && node.consensus.has_voters(&members)
+}
+
+/// Makes the leader drop the entries that an isolated member needs.
+fn trim_log(cluster: &mut TestCluster, leader: u64, behind: u64) {
+    cluster.input(leader, Input::PeerUnreachable { peer: behind });
+    for number in 0..40 {
+        cluster.put(leader, "small", &number.to_string()).unwrap();
+    }
+    cluster.run(Duration::from_secs(2));
+    cluster.messages.clear();
+}
+
+#[test]
+fn a_queued_membership_change_is_not_applied_on_top_of_a_snapshot() {
+    let (mut cluster, leader, slow) = TestCluster::settled(3, short_log);
+    cluster.stall(slow, Task::Flush);
+    for _ in 0..3 {
+        cluster.put(leader, "large", &"x".repeat(20_000)).unwrap();
+    }
+    let learner = cluster.add_learner(leader);
+    cluster.run(Duration::from_secs(6));
+    assert_eq!(cluster.members[&slow].node.status().members.len(), 3, "the addition is still queued");
+    cluster.faults.isolated.insert(slow);
+    cluster.call(leader, Request::MemberPromote { id: learner }).unwrap();
+    trim_log(&mut cluster, leader, slow);
+
+    // The follower's response to a heartbeat makes the leader send a snapshot. The flush ends at the same time.
+    cluster.faults.isolated.clear();
+    cluster.now = cluster.now + Duration::from_millis(100);
+    cluster.input(leader, Input::Wakeup);
+    while cluster.messages.front().expect("the follower responds").0 != slow {
+        cluster.deliver_next();
+    }
+    let now = cluster.now;
+    let member = cluster.member(slow);
+    member.stalled.clear();
+    member.node.config.unflushed_bytes_max = usize::MAX;
+    std::mem::take(&mut member.delayed).into_iter().for_each(|done| member.node.handle(now, done));
+    cluster.deliver();
+    assert!(cluster.installed_snapshot(slow) && counts_the_members(&cluster, slow, 4));
+    let added =
+        |(at, event): &(u64, NodeEvent)| *at == slow && matches!(event, NodeEvent::MemberAdded { .. });
+    assert!(!cluster.events.iter().any(added), "the snapshot supersedes the addition");
+}
+
+#[test]
+fn stored_voters_that_contradict_the_membership_are_corrected() {
+    let (mut cluster, _, follower) = TestCluster::settled(3, |_| {});
+    cluster.run(Duration::from_secs(1));
+    let mut wrong = cluster_batch(&crate::testing::membership(1), LogStart::default());
+    wrong.changes.retain(|(table, key, _)| *table == Table::Meta && key == "voters");
+    assert_eq!(wrong.changes.len(), 1);
+    cluster.member(follower).backend.commit(&wrong).unwrap();
+    cluster.restart(follower);
+    assert!(counts_the_members(&cluster, follower, 3));
+}
+
+#[test]
+fn wrong_voters_in_the_header_of_a_snapshot_are_corrected() {
+    let (mut cluster, leader, behind) = TestCluster::settled(3, short_log);
+    cluster.faults.isolated.insert(behind);
+    trim_log(&mut cluster, leader, behind);
+    cluster.faults.isolated.clear();
+    cluster.faults.change_snapshot_header = Some(|header| {
+        let Some(PeerMessage::Raft(mut message)) = PeerMessage::decode(&header) else { return header };
+        let position = message.snapshot.as_mut().expect("the header has a position");
+        position.voters = Voters { voters: vec![message.from, 77], learners: vec![message.to] };
+        PeerMessage::Raft(message).encode()
+    });
+    cluster.run(Duration::from_secs(1));
+    assert!(cluster.installed_snapshot(behind) && counts_the_members(&cluster, behind, 3));
+}

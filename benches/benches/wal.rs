@@ -22,7 +22,7 @@ fn append(first: u64, count: u64) -> Append {
         .map(|index| LogEntry { term: 1, index, data: vec![7; 256].into(), ..LogEntry::default() })
         .collect();
     let hard_state = Some(HardState { term: 1, vote: 1, commit: first - 1 });
-    Append { log_start: None, entries, hard_state }
+    Append { entries, hard_state, ..Append::default() }
 }
 
 fn group<D: Disk>(group: &mut BenchmarkGroup<'_, WallTime>, disk: impl Fn() -> D, fsync: bool) {

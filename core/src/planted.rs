@@ -36,6 +36,9 @@ bugs! {
     CommitOldTerm: "an entry of an earlier term is committed by counting replicas (Raft 5.4.2)";
     WalWithoutSync: "the log is written but not synced (etcd 14370)";
     WalWithoutDirectorySync: "a new segment's name is not synced";
+    WalIgnoresEndRecord: "the log takes the loss of its last batches for a torn write";
+    LostEntriesForgotten: "a member that lost acknowledged entries votes and campaigns with its shorter log";
+    LostEntriesKeepTerm: "a member that lost acknowledged entries returns in the term in which it acknowledged them";
     ReleaseUnflushed: "the log releases entries that are not flushed to the backend yet";
     ReleaseLastFlush: "the log releases entries that only the newer of the engine's two heads covers";
     CommitWithoutQuorum: "a leader commits entries as soon as its own log has them";

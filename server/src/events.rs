@@ -158,6 +158,14 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
                  are lost, remove this member and add it again with an empty data directory"
             );
         }
+        NodeEvent::LogIncomplete { index } => {
+            tracing::warn!(
+                "last-index" = index,
+                "the log lacks entries that this member may have acknowledged; waiting for a leader to send them. \
+                 If the other members cannot elect one, stop all members and use \"cairnctl salvage\""
+            );
+        }
+        NodeEvent::LogCaughtUp { index } => tracing::info!("last-index" = index, "the log is complete again"),
         NodeEvent::LogEntryDiscarded { index, term } => {
             tracing::warn!(index, term, "a damaged log entry was never committed; discarding it");
         }

@@ -29,7 +29,7 @@ pub const ENTRIES: usize = 4;
 /// How long the reads may take before the cluster counts as unavailable.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 const STEP: Duration = Duration::from_millis(50);
-const OPTIONS: WalOptions = WalOptions { segment_bytes: 64 << 10, fsync: true };
+const OPTIONS: WalOptions = WalOptions { segment_bytes: 64 << 10, block_bytes: 512, fsync: true };
 
 /// The number of cases with each outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -111,7 +111,7 @@ fn write_log(id: u64, cluster: u64, leader: u64, start: LogStart) -> MemDisk {
     let disk = MemDisk::new();
     let metadata = Metadata { cluster_id: cluster, member_id: id };
     let state = |commit| HardState { term: 2, vote: leader, commit };
-    let first = Append { log_start: Some(start), entries: Vec::new(), hard_state: Some(state(start.index)) };
+    let first = Append { log_start: Some(start), hard_state: Some(state(start.index)), ..Append::default() };
     let mut wal = Wal::create(disk.clone(), metadata, &first, OPTIONS).expect("the disk is empty");
     for entry in 0..ENTRIES {
         let put = PutRequest {
@@ -123,7 +123,7 @@ fn write_log(id: u64, cluster: u64, leader: u64, start: LogStart) -> MemDisk {
         let data = Command { id: command, caller: Caller::Anonymous, op: Op::Put(put) }.encode().into();
         let index = start.index + 1 + entry as u64;
         let entries = vec![LogEntry { term: 2, index, kind: EntryKind::Normal, data }];
-        let append = Append { log_start: None, entries, hard_state: Some(state(index)) };
+        let append = Append { entries, hard_state: Some(state(index)), ..Append::default() };
         wal.append(&append).expect("the in-memory disk does not fail");
     }
     wal.seal().expect("the in-memory disk does not fail");

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::io;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::{Disk, DiskFile, SECTOR};
@@ -51,6 +52,8 @@ struct Data {
     cached: Vec<u8>,
     durable: Vec<u8>,
     dirty: BTreeSet<u64>,
+    /// The sectors whose reads fail, until they are written again.
+    unreadable: BTreeSet<u64>,
 }
 
 impl fmt::Debug for Data {
@@ -112,7 +115,9 @@ impl Data {
             self.cached.resize(end, 0);
         }
         self.cached[offset as usize..end].copy_from_slice(bytes);
-        self.dirty.extend(offset / SECTOR..(end as u64).div_ceil(SECTOR));
+        let sectors = offset / SECTOR..(end as u64).div_ceil(SECTOR);
+        self.unreadable.retain(|sector| !sectors.contains(sector));
+        self.dirty.extend(sectors);
     }
 
     /// Writes one sector through to the disk.
@@ -217,6 +222,14 @@ impl MemDisk {
         }
     }
 
+    /// Makes reads of a file's bytes fail, as a bad sector does.
+    pub fn make_unreadable(&self, name: &str, bytes: Range<u64>) {
+        let mut state = self.state();
+        if let Some(id) = state.names.get(name).copied() {
+            state.data(id).unreadable.extend(bytes.start / SECTOR..bytes.end.div_ceil(SECTOR));
+        }
+    }
+
     /// Returns an independent copy of the directory.
     pub fn duplicate(&self) -> Self {
         let state = self.state();
@@ -287,9 +300,14 @@ impl DiskFile for MemFile {
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         let mut state = self.disk.state();
-        let bytes = &state.data(self.id).cached;
+        let Data { cached: bytes, unreadable, .. } = &*state.data(self.id);
         let rest = usize::try_from(offset).ok().and_then(|offset| bytes.get(offset..)).unwrap_or_default();
         let len = rest.len().min(buf.len());
+        if len > 0
+            && unreadable.range(offset / SECTOR..(offset + len as u64).div_ceil(SECTOR)).next().is_some()
+        {
+            return Err(io::Error::other("input/output error"));
+        }
         buf[..len].copy_from_slice(&rest[..len]);
         Ok(len)
     }

@@ -8,7 +8,7 @@
 //! - Data is durable once [`DiskFile::sync_data`] has returned.
 //! - File names are durable once [`Disk::sync_dir`] has returned.
 //! - A rename is atomic.
-//! - Rewriting a sector of [`SECTOR`] bytes with the same contents never changes it.
+//! - A write that a power loss interrupts damages only the blocks of [`BLOCK`] bytes that it covers.
 
 mod mem;
 
@@ -17,8 +17,10 @@ use std::io;
 
 pub use self::mem::{MemDisk, MemFile};
 
-/// The assumed unit of atomic disk writes. Two log batches never share a sector.
+/// The smallest unit in which a disk writes. Two log batches never share a sector.
 pub const SECTOR: u64 = 512;
+/// The largest unit that a torn write or a bad sector destroys. Two synced writes to the log never share a block.
+pub const BLOCK: u64 = 4096;
 
 /// One directory.
 pub trait Disk: Send + Debug {

@@ -23,7 +23,7 @@ const BOOTSTRAP_TERM: Term = 1;
 
 impl Node {
     fn is_blank(&self) -> bool {
-        self.consensus.last_term() <= BOOTSTRAP_TERM && self.repair.is_none()
+        self.consensus.last_term() <= BOOTSTRAP_TERM && self.repair.is_none() && self.promised().is_none()
     }
 
     /// Returns whether this member has a leader and may publish its attributes. Applied entries are durable.

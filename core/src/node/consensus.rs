@@ -421,7 +421,7 @@ impl Consensus {
         Ready {
             messages,
             reads,
-            append: Append { log_start, entries, hard_state },
+            append: Append { log_start, entries, hard_state, promised: None },
             number,
             held,
             committed,

@@ -65,7 +65,11 @@ pub fn check_continuity(backend: Arc<dyn Backend>, log: &Recovered) -> Result<Lo
 
 /// Returns the members and the removed members after the log's changes above index `applied`. A removal counts only
 /// if it is committed.
-fn members_after(mut cluster: Cluster, log: &Recovered, applied: u64) -> (Vec<Member>, BTreeSet<MemberId>) {
+pub(super) fn members_after(
+    mut cluster: Cluster,
+    log: &Recovered,
+    applied: u64,
+) -> (Vec<Member>, BTreeSet<MemberId>) {
     let mut removed: BTreeSet<MemberId> = cluster.removed().collect();
     for entry in
         log.entries.iter().filter(|entry| entry.index > applied && entry.kind == EntryKind::ConfChange)

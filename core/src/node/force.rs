@@ -70,7 +70,9 @@ pub fn force_new_cluster(
         log_start: first.and_then(|append| append.log_start),
         entries,
         hard_state: Some(log.hard_state),
+        promised: None,
     };
+    log.promised = log.last().unmet([log.promised]);
     *recovered = log;
     Ok(append)
 }

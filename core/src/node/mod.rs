@@ -12,6 +12,7 @@
 //! - `auth`, `v2`, `hash`: requests of these APIs.
 //! - `features`: the first use of features that older releases lack, and downgrades.
 //! - `repair`: fetches damaged log entries, or a whole state, from peers before Raft starts.
+//! - `lost_entries`: a member whose log has lost batches catches up without forgetting what it acknowledged.
 //! - `damage`: what a member with a damaged database serves.
 //! - `failover`: an early election when the leader's process has exited.
 //! - `quorum`: a leader that hears from no quorum steps down.
@@ -54,6 +55,7 @@ mod input;
 mod invariants;
 mod job;
 mod link;
+mod lost_entries;
 mod member;
 mod offline;
 mod output;
@@ -93,6 +95,7 @@ use crate::command::CommandId;
 use crate::error::Fatal;
 use crate::feature::Feature;
 use crate::mvcc::StoreView;
+use crate::planted::{self, Bug};
 use crate::state::Replicated;
 use crate::time::Time;
 use crate::types::{KeyRange, MemberId, Term};
@@ -106,6 +109,7 @@ pub use etcd_message::EtcdMessage;
 pub use force::force_new_cluster;
 pub use input::Input;
 pub use job::{Job, JobDone};
+pub use lost_entries::open_log;
 pub use offline::{apply_offline, unapplied_log};
 pub use output::{NodeEvent, Output};
 pub use peer_message::{may_overtake, required_capability};
@@ -137,12 +141,24 @@ pub struct Recovered {
     pub entries: Vec<LogEntry>,
     /// The entries whose data is damaged.
     pub damaged: Vec<Damaged>,
+    /// See [`wal::Recovered::promised`].
+    pub promised: Option<LogStart>,
+    /// See [`wal::Recovered::records_snapshots`].
+    pub records_snapshots: bool,
+}
+
+impl Recovered {
+    /// Returns the position of the last entry.
+    pub fn last(&self) -> LogStart {
+        self.entries.last().map_or(self.log_start, LogEntry::position)
+    }
 }
 
 impl From<wal::Recovered> for Recovered {
     fn from(found: wal::Recovered) -> Self {
-        let wal::Recovered { log_start, hard_state, entries, damaged, .. } = found;
-        Self { log_start, hard_state, entries, damaged }
+        let wal::Recovered { log_start, hard_state, entries, damaged, promised, records_snapshots, .. } =
+            found;
+        Self { log_start, hard_state, entries, damaged, promised, records_snapshots }
     }
 }
 
@@ -207,6 +223,7 @@ pub struct Node {
     failover: Option<failover::Failover>,
     handover: transition::Handover,
     repair: Option<repair::Repair>,
+    promise: Option<lost_entries::Promise>,
     /// The number of lease IDs generated since startup.
     lease_ids: u64,
     applied_ops: AppliedOps,
@@ -228,7 +245,7 @@ impl Node {
     /// The backend cannot be read, or the log and the backend do not match.
     pub fn start(
         config: Config,
-        recovered: Recovered,
+        mut recovered: Recovered,
         backend: Arc<dyn Backend>,
         now: Time,
     ) -> Result<Node, Fatal> {
@@ -239,8 +256,12 @@ impl Node {
             Some(Damage::Lost { members, .. }) => Some(members.clone()),
             _ => None,
         };
+        // No snapshot explains the database of a member without peers, whichever release wrote its log.
+        recovered.records_snapshots |=
+            state.cluster().members().map(|member| member.id).eq([config.member_id]);
         let (recovered, first_append) =
             if lost.is_some() { (recovered, None) } else { snapshot::recover_log(recovered, applied)? };
+        let promise = recovered.promised.map(lost_entries::Promise::new);
         let damaged = recovered.damaged.first().cloned();
         let (log, repair) = if damaged.is_some() || lost.is_some() {
             let repair = repair::Repair::new(recovered, lost.is_some(), now);
@@ -302,6 +323,7 @@ impl Node {
             failover: None,
             handover: transition::Handover::default(),
             repair,
+            promise,
             lease_ids: 0,
             applied_ops: AppliedOps::default(),
             v2: v2::V2::default(),
@@ -537,8 +559,13 @@ impl Node {
         if message.heartbeat_commit().is_some_and(|commit| commit > self.consensus.last()) {
             // A heartbeat commits only entries that this member has acknowledged.
             self.handle_already_bootstrapped(from);
-            if self.failed {
-                return;
+            if message.term >= self.consensus.term() {
+                return self.fail(Fatal(format!(
+                    "the log ends at entry {}, but member {from:x} knows that this member has acknowledged later \
+                     entries. Was the data directory rolled back to an older copy? Remove this member and add it \
+                     again with an empty data directory",
+                    self.consensus.last()
+                )));
             }
         }
         if from == self.leader {
@@ -559,14 +586,21 @@ impl Node {
             // vote, does the same.
             return self.send_messages(vec![RaftMessage::vote_refusal(self.config.member_id, from, term)]);
         }
-        self.consensus.step(message);
+        if !self.is_behind_promise(&message) {
+            self.consensus.step(message);
+        }
     }
 
     /// Returns whether this member must not start or win an election yet. A member whose database was replaced first
     /// applies its committed entries, so that it never leads with an older state than it had.
     fn must_not_campaign(&self) -> bool {
         let is_behind = || !self.is_leader() && self.state.applied().index < self.consensus.committed();
-        self.config.has_diverged || self.consensus.waits_for_disk() || self.is_recovering() && is_behind()
+        self.may_only_vote() || self.consensus.waits_for_disk() || self.is_recovering() && is_behind()
+    }
+
+    /// Returns whether this member votes in elections but cannot lead.
+    fn may_only_vote(&self) -> bool {
+        self.config.has_diverged || self.promised().is_some() && !planted::on(Bug::LostEntriesForgotten)
     }
 
     /// Shortens the wait for the first leader (`--initial-election-tick-advance`).

@@ -247,6 +247,14 @@ pub enum NodeEvent {
         entries: usize,
         bytes: usize,
     },
+    /// The log has lost entries after this index, and no leader has sent them yet.
+    LogIncomplete {
+        index: Index,
+    },
+    /// The log has regained the entries that it had lost.
+    LogCaughtUp {
+        index: Index,
+    },
     /// No reachable member has applied this index, so none can replace the damaged database.
     StateUnavailable {
         index: Index,

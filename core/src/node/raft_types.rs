@@ -244,6 +244,12 @@ impl RaftMessage {
         self.kind == MessageType::MsgRequestVote as i32
     }
 
+    /// Returns the end of the sender's log if this is a request for a vote or a pre-vote.
+    pub(super) fn candidate_position(&self) -> Option<LogStart> {
+        (self.is_vote_request() || self.kind == MessageType::MsgRequestPreVote as i32)
+            .then_some(LogStart { index: self.index, term: self.log_term })
+    }
+
     pub(super) fn is_vote_response(&self) -> bool {
         self.kind == MessageType::MsgRequestVoteResponse as i32
     }

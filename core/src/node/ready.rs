@@ -124,6 +124,7 @@ impl Node {
         assert!(seq <= self.append.emitted, "append {seq} was never emitted");
         self.append.durable = self.append.durable.max(seq);
         self.settle_appends();
+        self.install_when_promised();
         self.finish_repair();
     }
 

@@ -180,7 +180,7 @@ impl Repair {
         std::mem::take(&mut self.truncation_due).then(|| {
             let last = self.recovered.entries.last().cloned();
             let log_start = last.is_none().then_some(self.recovered.log_start);
-            Append { log_start, entries: last.into_iter().collect(), hard_state: None }
+            Append { log_start, entries: last.into_iter().collect(), ..Append::default() }
         })
     }
 
@@ -192,7 +192,7 @@ impl Repair {
             Some(entry) if entry.term == id.term => {
                 (!self.missing.contains_key(&id.index)).then(|| RepairResponse::Have(entry.clone()))
             }
-            _ => Some(RepairResponse::Absent(id.index)),
+            _ => self.recovered.promised.is_none().then_some(RepairResponse::Absent(id.index)),
         }
     }
 }
@@ -312,8 +312,9 @@ impl Node {
             return None;
         }
         if !self.consensus.has_entry(id.index, id.term) {
-            // The term in the reply is a promise only once it is durable.
-            return (self.append.durable == self.append.emitted).then_some(RepairResponse::Absent(id.index));
+            // The term in the reply is a promise only once it is durable. A lost entry is not absent.
+            let is_certain = self.append.durable == self.append.emitted && self.promised().is_none();
+            return is_certain.then_some(RepairResponse::Absent(id.index));
         }
         log.entry(id.index).map(|entry| RepairResponse::Have(entry.clone()))
     }
@@ -394,6 +395,7 @@ impl Node {
                 log = Recovered { hard_state: log.hard_state, ..Recovered::default() };
             }
         }
+        log.promised = log.last().unmet([log.promised, Some(applied)]);
         let (log, first_append) = recover_log(log, applied)?;
         repair.set_log(log);
         repair.offer = None;

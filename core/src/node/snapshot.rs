@@ -3,8 +3,9 @@
 //!
 //! A snapshot consists of the rows of an immutable view, which the drivers transfer directly. Raft's snapshot
 //! message is only the header. The receiver builds a second backend next to its own, and swaps them
-//! atomically once Raft has accepted the header. The log's new start is written only after the swap. A crash
-//! in between leaves a backend that is ahead of the log, which recovery handles.
+//! atomically once Raft has accepted the header. The log records the snapshot's position as promised before the
+//! swap, and as its new start afterwards. A crash in between leaves a backend that is ahead of the log, and the
+//! promise proves the reason.
 //!
 //! Invariant: no entry is applied between Raft's acceptance of a snapshot and the swap.
 
@@ -20,7 +21,7 @@ use crate::error::{Error, Fatal};
 use crate::mvcc::StoreView;
 use crate::planted::{self, Bug};
 use crate::types::{Index, MemberId, Term};
-use crate::wal::{Append, LogEntry, LogStart};
+use crate::wal::{Append, LOST_LOG_ADVICE, LogEntry, LogStart};
 
 /// Reconciles the recovered log with the backend's applied position. Returns the log to start from, and an
 /// append that must be written first, if any.
@@ -28,8 +29,17 @@ pub(super) fn recover_log(
     recovered: Recovered,
     applied: LogStart,
 ) -> Result<(Recovered, Option<Append>), Fatal> {
-    let Recovered { mut log_start, mut hard_state, mut entries, mut damaged } = recovered;
+    let last = recovered.last();
+    let Recovered { mut log_start, mut hard_state, mut entries, mut damaged, promised, records_snapshots } =
+        recovered;
     check_age(applied, log_start)?;
+    if records_snapshots && promised.unwrap_or(last).is_behind(applied) {
+        return Err(Fatal(format!(
+            "the log ends at entry {}, but the database has applied entry {}, and no snapshot explains that: the log \
+             was cut short or rolled back; {LOST_LOG_ADVICE}",
+            last.index, applied.index
+        )));
+    }
     let term_at_applied = if applied.index == log_start.index {
         Some(log_start.term)
     } else {
@@ -53,8 +63,7 @@ pub(super) fn recover_log(
     let last = log_start.index + entries.len() as u64;
     if hard_state.commit > last {
         return Err(Fatal(format!(
-            "the log ends at {last} but {} was committed: entries are missing; remove this member and add \
-             it again with an empty data directory",
+            "the log ends at {last} but {} was committed: entries are missing; {LOST_LOG_ADVICE}",
             hard_state.commit
         )));
     }
@@ -70,10 +79,11 @@ pub(super) fn recover_log(
     }
     let first = installed.then(|| Append {
         log_start: Some(log_start),
-        entries: Vec::new(),
         hard_state: Some(hard_state),
+        ..Append::default()
     });
-    Ok((Recovered { log_start, hard_state, entries, damaged }, first))
+    let promised = entries.last().map_or(log_start, LogEntry::position).unmet([promised]);
+    Ok((Recovered { log_start, hard_state, entries, damaged, promised, records_snapshots }, first))
 }
 
 /// Checks that a backend at `applied` needs no entry before the start of the log.
@@ -125,6 +135,8 @@ impl Snapshots {
 #[derive(Debug)]
 pub(super) struct SnapshotInstall {
     index: u64,
+    /// The append that must be durable before the swap, until it is.
+    promise: Option<u64>,
     /// Raft's pending work, unless the snapshot is for a repair.
     ready: Option<SnapshotReady>,
 }
@@ -204,8 +216,7 @@ impl Node {
     fn install_state(&mut self, index: Index, term: Term) -> bool {
         let wanted = self.repair.as_ref().is_some_and(|repair| repair.wants(LogStart { index, term }));
         if wanted {
-            self.snapshots.installing = Some(SnapshotInstall { index, ready: None });
-            self.emit(Output::InstallSnapshot);
+            self.begin_install(LogStart { index, term }, None);
         }
         wanted
     }
@@ -227,15 +238,28 @@ impl Node {
     /// with the log's new start is written afterwards.
     pub(super) fn install_snapshot(&mut self, number: u64, append: Append, held: Vec<RaftMessage>) {
         let Some(start) = append.log_start else { return };
-        let ready = Some(SnapshotReady { number, append, held });
-        self.snapshots.installing = Some(SnapshotInstall { index: start.index, ready });
-        self.emit(Output::InstallSnapshot);
+        self.begin_install(start, Some(SnapshotReady { number, append, held }));
+    }
+
+    fn begin_install(&mut self, position: LogStart, ready: Option<SnapshotReady>) {
+        self.write_log(Append { promised: Some(position), ..Append::default() });
+        let promise = Some(self.append.emitted);
+        self.snapshots.installing = Some(SnapshotInstall { index: position.index, promise, ready });
+    }
+
+    /// Has the driver swap the backend once the log has recorded the snapshot's position.
+    pub(super) fn install_when_promised(&mut self) {
+        let durable = self.append.durable;
+        let installing = self.snapshots.installing.as_mut();
+        if installing.and_then(|installing| installing.promise.take_if(|seq| *seq <= durable)).is_some() {
+            self.emit(Output::InstallSnapshot);
+        }
     }
 
     pub(super) fn handle_snapshot_installed(&mut self, size: Size) {
         let Some(installing) = self.snapshots.installing.take() else { return };
         self.size = size;
-        let SnapshotInstall { index, ready } = installing;
+        let SnapshotInstall { index, ready, .. } = installing;
         if let Err(fatal) = self.adopt_backend(index) {
             return self.fail(fatal);
         }

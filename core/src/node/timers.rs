@@ -223,7 +223,7 @@ impl Node {
             if self.timers.next_tick <= self.now {
                 self.timers.next_tick = self.now + self.config.heartbeat;
             }
-            if self.config.has_diverged {
+            if self.may_only_vote() {
                 self.consensus.tick_without_campaign();
             } else if (!self.snapshots.is_replacing_state() || planted::on(Bug::TickDuringSnapshot))
                 && self.repair.is_none()
@@ -242,6 +242,7 @@ impl Node {
             self.drive_leaving();
             self.notify_last_voter();
             self.raise_damage_alarm();
+            self.report_promise();
             self.resign_if_stalled();
             self.hand_over_to_etcd();
             self.check_quorum();

@@ -48,6 +48,8 @@ pub struct MemLog {
     pub entries: Vec<LogEntry>,
     /// The entries that a restart finds damaged, by index.
     pub damaged: BTreeMap<Index, Damaged>,
+    /// The position that the log was promised to reach, if it has not.
+    pub promised: Option<LogStart>,
     /// The highest index that was released.
     pub released: Index,
 }
@@ -60,7 +62,8 @@ impl MemLog {
             (entry.kind, entry.data) = Default::default();
         }
         let damaged = self.damaged.values().cloned().collect();
-        Recovered { log_start: self.start, hard_state: self.hard_state, entries, damaged }
+        let Self { start: log_start, hard_state, promised, .. } = *self;
+        Recovered { log_start, hard_state, entries, damaged, promised, records_snapshots: true }
     }
 
     /// Returns whether a real log has recovered the same contents. It may lack a prefix of released entries.
@@ -74,7 +77,9 @@ impl MemLog {
                 && start.index <= self.released
                 && self.entries.get(dropped - 1).is_some_and(|entry| entry.term == start.term)
         };
-        valid_start && recovered.entries == self.entries[dropped..] && recovered.hard_state == self.hard_state
+        valid_start
+            && recovered.entries == self.entries[dropped..]
+            && (recovered.hard_state, recovered.promised) == (self.hard_state, self.promised)
     }
 
     /// Marks an entry's payload as damaged. Its term, index and checksum stay readable.
@@ -85,9 +90,9 @@ impl MemLog {
 }
 
 impl From<Recovered> for MemLog {
-    fn from(Recovered { log_start, hard_state, entries, damaged }: Recovered) -> Self {
+    fn from(Recovered { log_start, hard_state, entries, damaged, promised, .. }: Recovered) -> Self {
         assert!(damaged.is_empty(), "the payloads of damaged entries are unknown");
-        Self { start: log_start, hard_state, entries, ..Self::default() }
+        Self { start: log_start, hard_state, entries, promised, ..Self::default() }
     }
 }
 
@@ -104,6 +109,8 @@ impl Log for MemLog {
         }
         self.entries.extend(append.entries.iter().cloned());
         self.hard_state = append.hard_state.unwrap_or(self.hard_state);
+        let last = self.entries.last().map_or(self.start, LogEntry::position);
+        self.promised = last.unmet([self.promised, append.promised]);
         Ok(())
     }
 

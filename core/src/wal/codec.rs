@@ -19,6 +19,9 @@
 //! `segment` is the CRC of the segment header. Stale bytes in a recycled file are therefore never mistaken
 //! for new batches.
 //!
+//! Empty batches with the padding flag fill the header's block and the last block of each append. Their log start is the
+//! promised position, or zero. Releases before 0.3.0 read them as batches that change nothing.
+//!
 //! A length is used only after its CRC has been verified. Entries therefore need no size limit, and no entry
 //! can make a log unreadable (etcd #14098). The trailer repeats each entry's identity, so a damaged entry can
 //! still be identified (CTRL, FAST'18, section 3.3).
@@ -48,6 +51,11 @@ const TRAILER_MAGIC: u32 = u32::from_le_bytes(*b"CEND");
 const FLAG_LOG_START: u32 = 1;
 /// The segment is full and another one follows it.
 const FLAG_END: u32 = 2;
+/// The batch is empty, and was written together with its predecessor.
+const FLAG_PADDING: u32 = 4;
+
+/// No log exceeds this index or segment number. Rejecting larger values prevents arithmetic overflow.
+pub(super) const NUMBER_MAX: u64 = 1 << 63;
 
 /// Rounds up to whole sectors.
 pub(super) const fn sectors(len: u64) -> u64 {
@@ -76,6 +84,11 @@ pub(super) enum HeaderDamage {
 }
 
 impl SegmentHeader {
+    /// Returns whether the segment continues no other segment. It supersedes all segments with lower numbers.
+    pub(super) fn starts_log(&self) -> bool {
+        self.previous_batches == 0
+    }
+
     /// Returns the header as one sector, and the CRC that seeds the segment's chain.
     pub(super) fn encode(&self) -> (Vec<u8>, u32) {
         let mut out = Vec::with_capacity(SECTOR as usize);
@@ -174,7 +187,8 @@ impl BatchHead {
     }
 
     pub(super) fn encode(&self) -> [u8; HEAD_LEN] {
-        let mut out = Vec::with_capacity(HEAD_LEN);
+        let mut head = [0; HEAD_LEN];
+        let mut out = &mut head[..];
         out.put_u32_le(BATCH_MAGIC);
         out.put_u32_le(0);
         out.put_u64_le(self.link.seq);
@@ -188,9 +202,9 @@ impl BatchHead {
         out.put_u64_le(self.log_start.term);
         out.put_u64_le(self.previous_term);
         put_hard_state(&mut out, &self.hard_state);
-        let crc = crc32fast::hash(&out[8..]);
-        out[4..8].copy_from_slice(&crc.to_le_bytes());
-        out.try_into().expect("the fields fill the head")
+        let crc = crc32fast::hash(&head[8..]);
+        head[4..8].copy_from_slice(&crc.to_le_bytes());
+        head
     }
 
     /// Returns the new start of the log, if the batch sets one.
@@ -201,6 +215,15 @@ impl BatchHead {
     /// Returns whether the batch is the end marker of a full segment.
     pub(super) fn is_end(&self) -> bool {
         self.flags & FLAG_END != 0
+    }
+
+    pub(super) fn is_padding(&self) -> bool {
+        self.flags & FLAG_PADDING != 0
+    }
+
+    /// Returns the promised position that a padding batch carries.
+    pub(super) fn promised(&self) -> Option<LogStart> {
+        (self.is_padding() && self.log_start.index != 0).then_some(self.log_start)
     }
 }
 
@@ -240,8 +263,7 @@ pub(super) fn batch_len(append: &Append) -> u64 {
 
 /// Appends the batch to `out`, padded to a whole sector, and returns the chain after it.
 ///
-/// `hard_state` is the state once the batch is durable. Every batch stores it twice, so that the vote
-/// survives the loss of any one sector.
+/// `hard_state` is the state once the batch is durable.
 pub(super) fn encode_batch(
     out: &mut Vec<u8>,
     link: &Link,
@@ -278,6 +300,36 @@ pub(super) fn encode_batch(
     assert_eq!(out.len() - start, len);
     out.resize(start + sectors(len as u64) as usize, 0);
     chain
+}
+
+/// Appends padding batches to `out`, which will be written at `offset`, until it ends at a multiple of `block_bytes`.
+/// A promised position gets at least one batch. Advances `link` past the batches.
+pub(super) fn encode_padding(
+    out: &mut Vec<u8>,
+    link: &mut Link,
+    (offset, block_bytes): (u64, u64),
+    hard_state: &HardState,
+    last: LogStart,
+    promised: Option<LogStart>,
+) {
+    let end = (offset + out.len() as u64 + u64::from(promised.is_some())).next_multiple_of(block_bytes);
+    while offset + (out.len() as u64) < end {
+        let head = BatchHead {
+            link: *link,
+            flags: FLAG_PADDING,
+            count: 0,
+            len: (HEAD_LEN + TRAILER_TAIL_LEN) as u64,
+            log_start: promised.unwrap_or_default(),
+            previous_term: last.term,
+            hard_state: *hard_state,
+        };
+        let (head, next) = (head.encode(), out.len() + SECTOR as usize);
+        let (trailer, chain) = encode_trailer(&head, &[], hard_state);
+        out.put_slice(&head);
+        out.put_slice(&trailer);
+        out.resize(next, 0);
+        *link = Link { number: link.number + 1, chain, ..*link };
+    }
 }
 
 /// Appends an entry with its head, and returns the checksum of both.
@@ -394,7 +446,7 @@ pub(super) fn decode_batch(bytes: &Bytes, head: &BatchHead) -> Result<Batch, Bat
         return Err(damage("the entry sizes do not add up to the batch size"));
     }
     let log_start = head.new_log_start();
-    Ok(Batch { append: Append { log_start, entries, hard_state: Some(hard_state) }, chain })
+    Ok(Batch { append: Append { log_start, entries, hard_state: Some(hard_state), promised: None }, chain })
 }
 
 /// Decodes and verifies the entry at `at`. Returns the entry, the next entry's offset and the checksum.
@@ -422,6 +474,15 @@ pub(super) fn decode_entry(
     Ok((LogEntry { term, index, kind, data: bytes.slice(start..next) }, next, crc))
 }
 
+/// Returns the entry at `at` and its end, if arbitrary bytes have an intact entry there.
+pub(super) fn find_entry(bytes: &Bytes, at: usize, end: usize) -> Option<(LogEntry, usize)> {
+    let mut head = bytes.get(at..at + ENTRY_HEAD_LEN)?;
+    let (term, index, _, kind) = (head.get_u64_le(), head.get_u64_le(), head.get_u64_le(), head.get_u32_le());
+    // These tests spare most checksums.
+    let is_plausible = (1..1 << 40).contains(&term) && (1..1 << 48).contains(&index) && kind <= 1;
+    is_plausible.then(|| decode_entry(bytes, at, end).ok().map(|(entry, next, _)| (entry, next)))?
+}
+
 fn entry_crc(head: &[u8], data: &[u8]) -> u32 {
     let mut crc = crc32fast::Hasher::new();
     crc.update(head);
@@ -436,12 +497,12 @@ fn batch_crc(head: &[u8], trailer: &[u8]) -> u32 {
     crc.finalize()
 }
 
-fn put_hard_state(out: &mut Vec<u8>, state: &HardState) {
+pub(super) fn put_hard_state(out: &mut impl BufMut, state: &HardState) {
     out.put_u64_le(state.term);
     out.put_u64_le(state.vote);
     out.put_u64_le(state.commit);
 }
 
-fn take_hard_state(bytes: &mut &[u8]) -> HardState {
+pub(super) fn take_hard_state(bytes: &mut &[u8]) -> HardState {
     HardState { term: bytes.get_u64_le(), vote: bytes.get_u64_le(), commit: bytes.get_u64_le() }
 }

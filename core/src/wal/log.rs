@@ -5,18 +5,20 @@
 //! name only after its header is durable, and the name is durable before the first batch is written. A file
 //! with a segment name therefore always has a header.
 //!
-//! This module never reads the log. `replay` does that once, at startup.
+//! Each write ends at a block boundary, so a torn write cannot damage an earlier one.
+//!
+//! This module never reads the log. `open` does that once, at startup.
 
 use std::collections::VecDeque;
 use std::io;
+use std::ops::Range;
 
 use super::codec::{self, BATCHES_OFFSET, Link, SegmentHeader, sectors};
+use super::end::{END_FILE, EndRecord};
 use super::extent::Extent;
-use super::replay;
-use super::segment::{
-    ActiveSegment, SEGMENT_SUFFIX, Segment, segment_name, segment_names, void_replaced, write_zeros,
-};
-use super::{Append, AppendStats, Damaged, HardState, LogEntry, Metadata, Recovered, WalError, WalOptions};
+use super::replay::{self, ReplayedLog};
+use super::segment::{ActiveSegment, Segment, segment_name, segment_names, void_replaced, write_zeros};
+use super::{Append, AppendStats, Damaged, HardState, LogEntry, LogStart, Metadata, WalError, WalOptions};
 use crate::disk::{Disk, DiskFile, SECTOR};
 use crate::planted::{self, Bug};
 
@@ -24,17 +26,15 @@ use crate::planted::{self, Bug};
 const SPARES_MAX: usize = 4;
 /// The number of zero bytes that are preallocated per step.
 const GROW_BYTES: u64 = 1 << 20;
-/// The space that an append leaves for the seal and the end marker.
-const RESERVED_BYTES: u64 = 2 * SECTOR;
 
-const SPARE_SUFFIX: &str = ".spare";
+pub(super) const SPARE_SUFFIX: &str = ".spare";
 
 /// A file that is waiting to become a segment.
 #[derive(Debug)]
-struct SpareFile<F> {
-    name: String,
-    file: F,
-    len: u64,
+pub(super) struct SpareFile<F> {
+    pub(super) name: String,
+    pub(super) file: F,
+    pub(super) len: u64,
 }
 
 /// The write-ahead log of one member.
@@ -55,102 +55,74 @@ pub struct Wal<D: Disk> {
     spares: Vec<SpareFile<D::File>>,
     /// The unused number for the next spare's name.
     spare_number: u64,
-    /// Whether the last batch needs no successor to be distinguished from a torn write.
+    /// The segments that a rebuilt log has replaced. They are kept for a salvage until the member has caught up.
+    superseded: Vec<String>,
+    promised: Option<LogStart>,
+    /// The file of the end record, unless the disk has had no room for it.
+    end: Option<D::File>,
+    /// Whether the end record is durable.
     sealed: bool,
     poisoned: Option<String>,
     buf: Vec<u8>,
 }
 
-fn spare_name(number: u64) -> String {
+pub(super) fn spare_name(number: u64) -> String {
     format!("{number:016x}{SPARE_SUFFIX}")
 }
 
 impl<D: Disk> Wal<D> {
-    /// Creates a log with its first append, atomically.
-    ///
-    /// # Errors
-    /// [`WalError::Exists`], or a disk error.
-    ///
-    /// # Panics
-    /// As [`Wal::append`].
-    pub fn create(
-        disk: D,
-        metadata: Metadata,
-        first: &Append,
-        options: WalOptions,
-    ) -> Result<Self, WalError> {
-        let names = disk.list().map_err(WalError::io(".", "list"))?;
-        for name in names {
-            if name.ends_with(SEGMENT_SUFFIX) {
-                return Err(WalError::Exists { file: name });
-            }
-            // A spare file from an earlier log may contain batches that this log could mistake for its own.
-            if name.ends_with(SPARE_SUFFIX) {
-                disk.remove(&name).map_err(WalError::io(&name, "remove"))?;
-            }
-        }
-        let header = SegmentHeader {
-            seq: 1,
-            metadata,
-            hard_state: HardState::default(),
-            log_start: Default::default(),
-            previous_batches: 0,
-            previous_chain: 0,
-        };
-        let temporary = spare_name(0);
-        let file = disk.create(&temporary).map_err(WalError::io(&temporary, "create"))?;
-        let active = start_segment(&temporary, file, 0, &header)?;
-        let mut wal = Self {
+    /// Returns the writer of a log that was read or started.
+    pub(super) fn new(disk: D, options: WalOptions, log: ReplayedLog<D::File>) -> Self {
+        let ReplayedLog { recovered, extent, full, active, superseded, .. } = log;
+        Self {
             disk,
             options,
-            metadata,
-            hard_state: header.hard_state,
-            extent: Extent::default(),
-            full: VecDeque::new(),
+            metadata: recovered.metadata,
+            hard_state: recovered.hard_state,
+            extent,
+            full,
             active,
             spares: Vec::new(),
             spare_number: 1,
+            superseded,
+            promised: recovered.promised,
+            end: None,
             sealed: false,
             poisoned: None,
             buf: Vec::new(),
-        };
-        // Rename last, so that the log either exists with its first append or does not exist.
-        wal.write_append(first)?;
-        wal.name_segment(&temporary, &segment_name(1, 1))?;
-        wal.active.segment.name = segment_name(1, 1);
-        Ok(wal)
+        }
     }
 
-    /// Opens a log, repairs any torn write at its end, and returns its contents.
-    ///
-    /// # Errors
-    /// [`WalError::Missing`], [`WalError::Corrupt`] or another [`WalError`]. The log is unchanged, except
-    /// that a damaged header or trailer may have been restored from its redundant copy.
-    pub fn open(disk: D, options: WalOptions) -> Result<(Self, Recovered), WalError> {
-        let replayed = replay::replay(&disk, options.fsync)?;
-        let mut wal = Self {
-            disk,
-            options,
-            metadata: replayed.recovered.metadata,
-            hard_state: replayed.recovered.hard_state,
-            extent: replayed.extent,
-            full: replayed.full,
-            active: replayed.active,
-            spares: Vec::new(),
-            spare_number: 0,
-            sealed: replayed.sealed,
-            poisoned: None,
-            buf: Vec::new(),
-        };
-        let mut names = wal.disk.list().map_err(WalError::io(".", "list"))?;
+    /// Writes the first appends of a new log, and then gives its file a segment's name. The log therefore exists with
+    /// all of them or not at all.
+    pub(super) fn begin(&mut self, appends: &[Append], name: String) -> Result<(), WalError> {
+        for append in appends {
+            self.write_append(append)?;
+        }
+        self.name_segment(&self.active.segment.name, &name)?;
+        self.active.segment.name = name;
+        self.seal()
+    }
+
+    /// Finishes the opening of a log: erases a torn write, and takes over the spare files.
+    pub(super) fn resume(&mut self, torn: Range<u64>) -> Result<(), WalError> {
+        // The torn batch may be the only evidence that its predecessor was durable, until the end record is.
+        self.seal()?;
+        if !torn.is_empty() {
+            let active = &self.active;
+            write_zeros(&active.file, torn.start, torn.end)
+                .map_err(WalError::io(&active.segment.name, "cut"))?;
+            self.sync(&active.file, &active.segment.name)?;
+        }
+        let mut names = self.disk.list().map_err(WalError::io(".", "list"))?;
         names.retain(|name| name.ends_with(SPARE_SUFFIX));
         names.sort_unstable();
         for name in names {
             let number = name.strip_suffix(SPARE_SUFFIX).and_then(|hex| u64::from_str_radix(hex, 16).ok());
-            wal.spare_number = wal.spare_number.max(number.map_or(0, |number| number.saturating_add(1)));
-            wal.keep_spare(name)?;
+            self.spare_number = self.spare_number.max(number.map_or(0, |number| number.saturating_add(1)));
+            self.keep_spare(name)?;
         }
-        Ok((wal, replayed.recovered))
+        Ok(())
     }
 
     /// Returns whether the directory contains a log.
@@ -161,8 +133,8 @@ impl<D: Disk> Wal<D> {
         Ok(!segment_names(disk)?.is_empty())
     }
 
-    /// Makes one group commit durable. This takes one write and one sync, plus further syncs and a rename
-    /// when the segment is full.
+    /// Makes one group commit durable. This takes one write, one sync and one write of the end record, plus further
+    /// syncs and a rename when the segment is full.
     ///
     /// # Errors
     /// The disk failed, now or earlier. The append may or may not be durable, and the log is poisoned.
@@ -172,7 +144,19 @@ impl<D: Disk> Wal<D> {
     /// index would decrease, or a term's vote would change. Each of these is a caller bug that would make the
     /// log unreadable or break a Raft promise.
     pub fn append(&mut self, append: &Append) -> Result<AppendStats, WalError> {
-        self.poison_on_error(|wal| wal.write_append(append))
+        self.poison_on_error(|wal| {
+            let block = wal.options.block_bytes;
+            // The padding of a promise and the end marker each need a sector.
+            let end = (wal.active.offset + sectors(codec::batch_len(append)) + SECTOR)
+                .next_multiple_of(block)
+                + SECTOR;
+            if end > wal.options.segment_bytes && wal.active.offset > BATCHES_OFFSET.max(block) {
+                wal.cut()?;
+            }
+            let stats = wal.write_append(append)?;
+            wal.write_end()?;
+            Ok(stats)
+        })
     }
 
     /// Rewrites damaged entries in place and makes them durable.
@@ -192,24 +176,24 @@ impl<D: Disk> Wal<D> {
                 codec::encode_entry(&mut wal.buf, entry);
                 let file = wal.disk.open(name).map_err(WalError::io(name, "open"))?;
                 file.write_all_at(damaged.offset, &wal.buf).map_err(WalError::io(name, "write"))?;
-                if wal.options.fsync {
-                    file.sync_data().map_err(WalError::io(name, "sync"))?;
-                }
+                wal.sync(&file, name)?;
                 stats.bytes += wal.buf.len() as u64;
             }
             Ok(stats)
         })
     }
 
-    /// Writes an empty batch after the last batch, so that later damage to that batch can be distinguished
-    /// from a torn write. Does nothing if the log is already sealed.
+    /// Makes the end record durable, so that damage to the last batches is recognised after a power loss too.
     ///
     /// # Errors
     /// As [`Wal::append`].
     pub fn seal(&mut self) -> Result<(), WalError> {
         self.poison_on_error(|wal| {
-            if !wal.sealed {
-                wal.write_batch(&Append::default(), wal.hard_state, wal.extent.last.term, false)?;
+            if wal.end.is_none() {
+                wal.open_end()?;
+            }
+            if let Some(file) = wal.end.as_ref().filter(|_| !wal.sealed) {
+                wal.sync(file, END_FILE)?;
                 wal.sealed = true;
             }
             Ok(())
@@ -223,6 +207,16 @@ impl<D: Disk> Wal<D> {
     /// As [`Wal::append`].
     pub fn release(&mut self, index: u64) -> Result<(), WalError> {
         self.poison_on_error(|wal| {
+            if !wal.superseded.is_empty() {
+                if wal.promised.is_some() {
+                    return Ok(());
+                }
+                for name in std::mem::take(&mut wal.superseded) {
+                    wal.disk.remove(&name).map_err(WalError::io(&name, "remove"))?;
+                }
+                // Only the first segment of the rebuilt log shows that these are superseded.
+                wal.sync_dir()?;
+            }
             while wal.full.front().is_some_and(|segment| segment.index_max <= index) {
                 let segment = wal.full.pop_front().expect("the loop condition guarantees an element");
                 let keep = wal.spares.len() < SPARES_MAX;
@@ -323,18 +317,52 @@ impl<D: Disk> Wal<D> {
         self.check_append(append, &hard_state);
         let previous_term =
             self.extent.previous_term(append).expect("an append must not leave a gap in the log");
-        let len = sectors(codec::batch_len(append));
-        let full = self.active.offset + len + RESERVED_BYTES > self.options.segment_bytes;
-        if full && self.active.link.number > 0 {
-            self.cut()?;
-        }
-        let bytes = self.write_batch(append, hard_state, previous_term, false)?;
-        self.sealed = false;
         self.hard_state = hard_state;
         self.extent.apply(append, previous_term);
+        self.promised = self.extent.last.unmet([self.promised, append.promised]);
+        let bytes = self.write_batch(append, previous_term, false)?;
         void_replaced(&mut self.full, append);
         self.active.segment.record_append(append, &self.extent);
         Ok(AppendStats { bytes })
+    }
+
+    /// Overwrites the end record, without a sync.
+    fn write_end(&mut self) -> Result<(), WalError> {
+        let Self { metadata, hard_state, promised, .. } = *self;
+        let record = EndRecord {
+            metadata,
+            place: self.active.link.into(),
+            hard_state,
+            last: self.extent.last,
+            promised,
+        };
+        record.encode(&mut self.buf, self.options.block_bytes);
+        self.sealed = false;
+        let written = self.end.as_ref().map_or(Ok(()), |file| file.write_all_at(0, &self.buf));
+        written.map_err(WalError::io(END_FILE, "write"))
+    }
+
+    /// Opens and writes the end record. A record that cannot be read gets a new file, and with it a new block.
+    fn open_end(&mut self) -> Result<(), WalError> {
+        let is_intact = EndRecord::read(&self.disk).is_some();
+        let file = if is_intact { self.disk.open(END_FILE) } else { self.disk.create(END_FILE) };
+        let written = file.map_err(WalError::io(END_FILE, "create")).and_then(|file| {
+            self.end = Some(file);
+            self.write_end()
+        });
+        match written {
+            Ok(()) if !is_intact => self.sync_dir(),
+            // The log of an earlier release must open on a full disk too. The next seal tries again.
+            Err(WalError::Io { kind: io::ErrorKind::StorageFull, .. }) => {
+                self.end = None;
+                Ok(())
+            }
+            result => result,
+        }
+    }
+
+    fn sync(&self, file: &D::File, name: &str) -> Result<(), WalError> {
+        if self.options.fsync { file.sync_data().map_err(WalError::io(name, "sync")) } else { Ok(()) }
     }
 
     fn check_append(&self, append: &Append, hard_state: &HardState) {
@@ -356,16 +384,23 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Writes a batch at the end of the active segment and syncs it.
-    fn write_batch(
-        &mut self,
-        append: &Append,
-        hard_state: HardState,
-        previous_term: u64,
-        end: bool,
-    ) -> Result<u64, WalError> {
+    fn write_batch(&mut self, append: &Append, previous_term: u64, end: bool) -> Result<u64, WalError> {
         let active = &mut self.active;
         self.buf.clear();
-        let chain = codec::encode_batch(&mut self.buf, &active.link, append, &hard_state, previous_term, end);
+        let chain =
+            codec::encode_batch(&mut self.buf, &active.link, append, &self.hard_state, previous_term, end);
+        let mut link = Link { number: active.link.number + 1, chain, ..active.link };
+        if !end {
+            let alignment = (active.offset, self.options.block_bytes);
+            codec::encode_padding(
+                &mut self.buf,
+                &mut link,
+                alignment,
+                &self.hard_state,
+                self.extent.last,
+                self.promised,
+            );
+        }
         let bytes = self.buf.len() as u64;
         let next = active.offset + bytes;
         let name = &active.segment.name;
@@ -378,8 +413,7 @@ impl<D: Disk> Wal<D> {
         if self.options.fsync && !planted::on(Bug::WalWithoutSync) {
             active.file.sync_data().map_err(WalError::io(name, "sync"))?;
         }
-        active.offset = next;
-        active.link = Link { number: active.link.number + 1, chain, ..active.link };
+        (active.offset, active.link) = (next, link);
         Ok(bytes)
     }
 
@@ -401,18 +435,18 @@ impl<D: Disk> Wal<D> {
             previous_batches: self.active.link.number,
             previous_chain: self.active.link.chain,
         };
-        let next = start_segment(&spare.name, spare.file, spare.len, &header)?;
-        if self.options.fsync {
-            next.file.sync_data().map_err(WalError::io(&spare.name, "sync"))?;
-        }
+        let next = start_segment(spare, &header, self.promised, self.options)?;
+        self.sync(&next.file, &next.segment.name)?;
         let name = segment_name(seq, self.extent.last.index + 1);
-        self.name_segment(&spare.name, &name)?;
+        self.name_segment(&next.segment.name, &name)?;
         // If the new segment's file is ever lost, the end marker shows that it existed.
-        self.write_batch(&Append::default(), self.hard_state, self.extent.last.term, true)?;
+        self.write_batch(&Append::default(), self.extent.last.term, true)?;
         let full = std::mem::replace(&mut self.active, next);
         self.active.segment.name = name;
         self.full.push_back(full.segment);
-        Ok(())
+        // A busy log is never idle, and a rebuild trusts only a record of the last segment.
+        self.write_end()?;
+        self.seal()
     }
 
     fn next_spare_name(&mut self) -> String {
@@ -446,20 +480,25 @@ impl<D: Disk> Wal<D> {
     }
 }
 
-/// Writes both copies of a segment's header; the caller syncs.
-fn start_segment<F: DiskFile>(
-    name: &str,
-    file: F,
-    len: u64,
+/// Writes the block with both copies of a segment's header; the caller syncs.
+pub(super) fn start_segment<F: DiskFile>(
+    SpareFile { name, file, len }: SpareFile<F>,
     header: &SegmentHeader,
+    promised: Option<LogStart>,
+    options: WalOptions,
 ) -> Result<ActiveSegment<F>, WalError> {
     let (sector, crc) = header.encode();
-    file.write_all_at(0, &sector.repeat(2)).map_err(WalError::io(name, "write"))?;
+    let (mut block, mut link) =
+        (sector.repeat(2), Link { seq: header.seq, segment: crc, number: 0, chain: crc });
+    let SegmentHeader { hard_state, log_start, .. } = header;
+    codec::encode_padding(&mut block, &mut link, (0, options.block_bytes), hard_state, *log_start, promised);
+    file.write_all_at(0, &block).map_err(WalError::io(&name, "write"))?;
+    let offset = block.len() as u64;
     Ok(ActiveSegment {
         file,
-        segment: Segment { name: name.to_owned(), seq: header.seq, index_max: 0 },
-        len: len.max(BATCHES_OFFSET),
-        offset: BATCHES_OFFSET,
-        link: Link { seq: header.seq, segment: crc, number: 0, chain: crc },
+        segment: Segment { name, seq: header.seq, index_max: 0 },
+        len: len.max(offset),
+        offset,
+        link,
     })
 }

@@ -8,16 +8,20 @@
 //! - A batch torn by a crash is truncated. A batch that was durable and is damaged now is reported and never
 //!   truncated, because peers rely on it (CTRL, FAST'18).
 //! - The two cases can be distinguished because a batch is written only after its predecessor was synced, so
-//!   damage that is followed by a later batch is corruption. [`Wal::seal`] gives the last batch such a
-//!   successor when the member is idle.
+//!   damage that is followed by a later batch is corruption. The end record (`end`) is that evidence for the last
+//!   batch.
 //! - Corruption is repaired from a redundant copy where possible. An entry whose data is lost but whose
 //!   identity is known is reported, and can be rewritten with [`Wal::repair`].
+//! - After any other damage, [`Remains`] reads what is left, and the caller may rebuild the log from it.
 //! - A failed write or sync is final, and the log rejects every later call. The kernel may have dropped the
 //!   data and would report success the next time (ATC'20).
 
 mod codec;
+mod end;
 mod extent;
 mod log;
+mod open;
+mod remains;
 mod repair;
 mod replay;
 mod segment;
@@ -29,7 +33,9 @@ use std::io;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+pub use self::end::END_FILE;
 pub use self::log::Wal;
+pub use self::remains::{LogEnd, Remains, Run};
 
 /// Raft's persistent state, other than the entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -71,6 +77,11 @@ impl LogEntry {
     pub fn size(&self) -> usize {
         self.data.len() + 32
     }
+
+    /// Returns the entry's index and term.
+    pub fn position(&self) -> LogStart {
+        LogStart { index: self.index, term: self.term }
+    }
 }
 
 /// The owner of a log. It never changes and is written into every segment.
@@ -91,6 +102,19 @@ pub struct LogStart {
     pub term: u64,
 }
 
+impl LogStart {
+    /// Returns whether a log that ends here is less up to date than one that ends at `other` (Raft, section 5.4.1).
+    pub fn is_behind(self, other: Self) -> bool {
+        (self.term, self.index) < (other.term, other.index)
+    }
+
+    /// Returns the latest of the promised positions, if a log that ends here has not reached it.
+    pub fn unmet<const N: usize>(self, promised: [Option<Self>; N]) -> Option<Self> {
+        let latest = promised.into_iter().flatten().max_by_key(|position| (position.term, position.index));
+        latest.filter(|latest| self.is_behind(*latest))
+    }
+}
+
 /// One group commit, which becomes durable atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Append {
@@ -102,6 +126,9 @@ pub struct Append {
     pub entries: Vec<LogEntry>,
     /// The new hard state; `None` leaves it unchanged.
     pub hard_state: Option<HardState>,
+    /// A position that the member answers for, although the log does not reach it. The log reports the position in
+    /// [`Recovered::promised`] until it does.
+    pub promised: Option<LogStart>,
 }
 
 /// The cost of an append.
@@ -116,13 +143,15 @@ pub struct AppendStats {
 pub struct WalOptions {
     /// The segment size. A single append that is larger gets a segment of its own.
     pub segment_bytes: u64,
+    /// The size to which each write is padded: a multiple of [`SECTOR`](crate::disk::SECTOR).
+    pub block_bytes: u64,
     /// Whether to sync. False trades durability for speed (etcd's `--unsafe-no-fsync`).
     pub fsync: bool,
 }
 
 impl Default for WalOptions {
     fn default() -> Self {
-        Self { segment_bytes: 16 << 20, fsync: true }
+        Self { segment_bytes: 16 << 20, block_bytes: crate::disk::BLOCK, fsync: true }
     }
 }
 
@@ -140,6 +169,11 @@ pub enum TailReport {
         offset: u64,
         /// The defect of the batch.
         what: &'static str,
+    },
+    /// The log had lost batches, and was rebuilt from intact entries.
+    Rebuilt {
+        /// The first damage that was found.
+        damage: String,
     },
 }
 
@@ -160,6 +194,18 @@ pub struct Recovered {
     /// The entries whose data is lost, in order. In `entries` they have their term and index but no data.
     /// Rewrite them with [`Wal::repair`].
     pub damaged: Vec<Damaged>,
+    /// The position that the log was promised to reach, if it has not.
+    pub promised: Option<LogStart>,
+    /// Whether the last writer is known to record each snapshot in `promised` before it installs the snapshot.
+    /// Releases before 0.3.0 do not.
+    pub records_snapshots: bool,
+}
+
+impl Recovered {
+    /// Returns the position of the last entry.
+    pub fn last(&self) -> LogStart {
+        self.entries.last().map_or(self.log_start, LogEntry::position)
+    }
 }
 
 /// The identity and location of an entry that was durable and is damaged now.
@@ -209,6 +255,10 @@ pub struct EntryId {
     pub index: u64,
 }
 
+/// What an operator must do about a member that has lost data of its log.
+pub const LOST_LOG_ADVICE: &str = "if other voting members are intact, remove this member and add it again with an empty \
+    data directory; otherwise save the remaining data with \"cairnctl salvage\", or restore a snapshot";
+
 /// The reason why the log cannot be used. A member cannot run without its log, so these errors stop the
 /// process.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -226,12 +276,7 @@ pub enum WalError {
         text: String,
     },
     /// Data that was durable is damaged or missing.
-    #[error(
-        "write-ahead log: {file} is damaged at offset {offset}: {what}{}; remove this member and add it \
-         again with an empty data directory; its peers hold the data (a cluster of one member must be \
-         restored from a snapshot)",
-        entry_text(.entry)
-    )]
+    #[error("write-ahead log: {file} is damaged at offset {offset}: {what}{}; {LOST_LOG_ADVICE}", entry_text(.entry))]
     Corrupt {
         /// The segment.
         file: String,

@@ -133,6 +133,7 @@ fn assemble(bytes: &Bytes, head: BatchHead, rows: &[Row]) -> Option<RepairedBatc
         }
     }
     let hard_state: HardState = head.hard_state;
-    let append = Append { log_start: head.new_log_start(), entries, hard_state: Some(hard_state) };
+    let append =
+        Append { log_start: head.new_log_start(), entries, hard_state: Some(hard_state), promised: None };
     Some(RepairedBatch { head, batch: Batch { append, chain }, holes, head_bytes, trailer_bytes })
 }

@@ -2,35 +2,34 @@
 //!
 //! Every segment except the last is validated by the next segment's header, which records its batch count and
 //! final chain. Anything that fails verification there is corruption. In the last segment, the first batch
-//! that fails verification marks the end. If a later batch of the same segment follows, it was written after
-//! the failed batch was synced, so this is corruption too. Otherwise it is a torn write and is truncated.
+//! that fails verification marks the end. If the end record or a later write to the segment follows, the failed
+//! batch was synced, so this is corruption too. Otherwise it is a torn write, which the caller erases.
 //! Apart from the entries, only one batch is held in memory.
 //!
 //! A crashed process's writes may be in the page cache but not on disk, and after a failed sync the cache
-//! marks such data clean (ATC'20). Only the last batch can be in that state, so it is rewritten with the same
-//! bytes and synced before the member acts on it.
+//! marks such data clean (ATC'20). Only the last write can be in that state. Unless the end record covers it, it is
+//! rewritten with the same bytes and synced before the member acts on it.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::io;
+use std::ops::Range;
 
 use bytes::Bytes;
 
 use super::codec::{
-    self, BATCHES_OFFSET, Batch, BatchHead, HEAD_LEN, HeaderDamage, Link, SegmentHeader, sectors,
+    self, BATCHES_OFFSET, Batch, BatchHead, HEAD_LEN, HeaderDamage, Link, NUMBER_MAX, SegmentHeader, sectors,
 };
+use super::end::{EndRecord, Place};
 use super::extent::Extent;
 use super::repair::{Hole, RepairedBatch, repair};
 use super::segment::{
-    ActiveSegment, Segment, parse_segment_name, segment_name, segment_names, void_replaced, write_zeros,
+    ActiveSegment, Segment, parse_segment_name, read_up_to, segment_name, segment_names, void_replaced,
 };
-use super::{Append, Damaged, EntryId, HardState, Recovered, TailReport, WalError};
+use super::{Damaged, EntryId, HardState, Recovered, TailReport, WalError, WalOptions};
 use crate::disk::{Disk, DiskFile, SECTOR};
 use crate::planted::{self, Bug};
 
 /// The read size when scanning a segment.
 const SCAN_BYTES: usize = 64 << 10;
-/// No log reaches this index or segment number. Rejecting larger values prevents arithmetic overflow.
-const NUMBER_MAX: u64 = 1 << 63;
 
 /// A log that was read and repaired.
 #[derive(Debug)]
@@ -39,7 +38,10 @@ pub(super) struct ReplayedLog<F> {
     pub(super) extent: Extent,
     pub(super) full: VecDeque<Segment>,
     pub(super) active: ActiveSegment<F>,
-    pub(super) sealed: bool,
+    /// The segments that a rebuilt log has replaced.
+    pub(super) superseded: Vec<String>,
+    /// The remains of a torn write in the active segment.
+    pub(super) torn: Range<u64>,
 }
 
 /// A segment's file and header.
@@ -54,7 +56,6 @@ struct OpenSegment<F> {
 /// The contents of an offset where a batch may start.
 enum BatchProbe {
     Batch {
-        raw: Bytes,
         head: BatchHead,
         batch: Batch,
     },
@@ -75,18 +76,21 @@ pub(super) fn may_follow(before: &HardState, after: &HardState) -> bool {
 }
 
 /// Reads the log in the directory and repairs its end.
-pub(super) fn replay<D: Disk>(disk: &D, fsync: bool) -> Result<ReplayedLog<D::File>, WalError> {
+pub(super) fn replay<D: Disk>(disk: &D, options: WalOptions) -> Result<ReplayedLog<D::File>, WalError> {
+    let fsync = options.fsync;
+    // A running member writes the record after the batch that it describes.
+    let record = EndRecord::read(disk).filter(|_| !planted::on(Bug::WalIgnoresEndRecord));
     if fsync {
         // Make the file names durable, so that a segment read now cannot disappear in the next crash.
         disk.sync_dir().map_err(WalError::io(".", "sync"))?;
     }
-    let names = segment_names(disk).map_err(WalError::io(".", "list"))?;
-    let mut segments = Vec::with_capacity(names.len());
-    for name in names {
-        let segment = open_segment(disk, name, fsync)?;
-        check_order(segments.last(), &segment)?;
-        segments.push(segment);
+    let mut names = segment_names(disk).map_err(WalError::io(".", "list"))?;
+    let mut segments: Vec<OpenSegment<D::File>> = Vec::with_capacity(names.len());
+    while let Some(name) = names.pop_if(|_| segments.last().is_none_or(|later| !later.header.starts_log())) {
+        segments.push(open_segment(disk, name, fsync)?);
     }
+    segments.reverse();
+    segments.windows(2).try_for_each(|pair| check_order(&pair[0], &pair[1]))?;
     let first = segments.first().ok_or(WalError::Missing)?;
     let mut state = State {
         recovered: Recovered {
@@ -105,7 +109,8 @@ pub(super) fn replay<D: Disk>(disk: &D, fsync: bool) -> Result<ReplayedLog<D::Fi
         state.read_full(segment, next, fsync)?;
     }
     drop(segments);
-    state.read_last(last, fsync)
+    let record = record.filter(|record| record.metadata == last.header.metadata);
+    Ok(ReplayedLog { superseded: names, ..state.read_last(last, record, options)? })
 }
 
 struct State {
@@ -162,83 +167,87 @@ impl State {
         Ok(())
     }
 
-    /// Reads the last segment and truncates a torn write at its end.
+    /// Reads the last segment, and finds a torn write at its end.
     fn read_last<F: DiskFile>(
         mut self,
         opened: OpenSegment<F>,
-        fsync: bool,
+        record: Option<EndRecord>,
+        options: WalOptions,
     ) -> Result<ReplayedLog<F>, WalError> {
         let mut segment = opened.segment();
         let (mut offset, mut link) = (BATCHES_OFFSET, opened.link());
-        let mut sealed = true;
-        let mut last_batch = None;
-        let (what, len) = loop {
-            let end = match opened.batch_at(offset, &link)? {
-                BatchProbe::Batch { raw, head, batch } => {
-                    if head.is_end() {
-                        let missing = segment_name(opened.header.seq + 1, self.extent.last.index + 1);
-                        let what = format!(
-                            "the file is missing, although {} ends with a continuation marker",
-                            opened.name
-                        );
-                        return Err(WalError::corrupt(&missing, 0, what, None));
-                    }
-                    sealed = batch.append.log_start.is_none()
-                        && batch.append.entries.is_empty()
-                        && head.hard_state == self.recovered.hard_state;
+        let synced = record.map(|record| record.place);
+        let was_synced = |link: Link| synced.is_some_and(|synced| synced.is_after(link.into()));
+        // The start of the last write, unless that write is known to be durable.
+        let mut unproven = None;
+        let (what, torn_end) = loop {
+            if synced.is_some_and(|synced| {
+                Place { chain: synced.chain, ..link.into() } == synced && synced.chain != link.chain
+            }) {
+                return Err(WalError::corrupt(
+                    &opened.name,
+                    offset,
+                    "an older batch has replaced the last one",
+                    None,
+                ));
+            }
+            let (what, entry, len) = match opened.batch_at(offset, &link)? {
+                BatchProbe::Batch { head, .. } if head.is_end() => {
+                    let missing = segment_name(opened.header.seq + 1, self.extent.last.index + 1);
+                    let what = format!(
+                        "the file is missing, although {} ends with a continuation marker",
+                        opened.name
+                    );
+                    return Err(WalError::corrupt(&missing, 0, what, None));
+                }
+                BatchProbe::Batch { head, batch } => {
                     self.apply(&opened.name, offset, &head, &batch, &mut segment)?;
-                    last_batch = Some((offset, raw));
+                    if !head.is_padding() {
+                        unproven = (!was_synced(link)).then_some(offset);
+                    }
                     (offset, link) = (offset + sectors(head.len), link.after(&batch));
                     continue;
                 }
-                end => end,
-            };
-            let (what, entry, len) = match end {
                 BatchProbe::Damaged { what, entry, len } => (Some(what), entry, len),
-                BatchProbe::Nothing | BatchProbe::Batch { .. } => (None, None, None),
+                BatchProbe::Nothing => (None, None, None),
             };
-            let scan_from = offset + len.map_or(0, sectors);
-            let later = opened.later_batch(scan_from, &link)?;
-            let Some((later, number)) = later.filter(|_| !planted::on(Bug::WalCutsAtRot)) else {
-                break (what, len);
-            };
+            let end = offset + len.map_or(0, sectors);
+            let later = opened.later_heads(end, &link)?;
+            let is_followed = later.iter().any(|(_, head)| !head.is_padding());
+            if !is_followed && !was_synced(link) || planted::on(Bug::WalCutsAtRot) {
+                let end = later.last().map_or(end, |(at, _)| at + SECTOR);
+                break (what, end.max(offset + what.map_or(0, |_| SECTOR)));
+            }
             let what = format!(
-                "{}, and batch {} at offset {later} was written after batch {} was durable",
+                "{}, and batch {} was durable",
                 what.unwrap_or("a batch is missing"),
-                number.saturating_add(1),
                 link.number + 1
             );
             (offset, link) = self
-                .repair(&opened, offset, &link, None, &mut segment, fsync)?
+                .repair(&opened, offset, &link, None, &mut segment, options.fsync)?
                 .ok_or_else(|| WalError::corrupt(&opened.name, offset, what, entry))?;
-            // The repaired batch is not the last: the batch that proved it durable follows it.
-            last_batch = None;
+            unproven = None;
         };
-
-        let io = |op| WalError::io(&opened.name, op);
-        if let Some((offset, raw)) = &last_batch {
-            opened.file.write_all_at(*offset, raw).map_err(io("write"))?;
+        // A file is extended well ahead of its batches, so only a cut brings its end this close.
+        if record.is_none() && opened.len < options.segment_bytes && opened.ends_within(offset, &link)? {
+            return Err(WalError::corrupt(&opened.name, opened.len, "the file is cut short", None));
+        }
+        if let Some(start) = unproven {
+            let bytes = opened.read(start, (offset - start) as usize)?;
+            opened.file.write_all_at(start, &bytes).map_err(WalError::io(&opened.name, "write"))?;
+            if options.fsync {
+                opened.file.sync_data().map_err(WalError::io(&opened.name, "sync"))?;
+            }
         }
         if let Some(what) = what {
-            let cut = (offset + len.map_or(SECTOR, sectors)).min(opened.len);
             self.recovered.tail = TailReport::Torn { file: opened.name.clone(), offset, what };
-            if last_batch.is_none() && link.number > 0 {
-                // Only the torn batch proves that the repaired batch before it was durable. Replace it with
-                // an empty batch, or the next start would truncate the repaired batch too.
-                let (mut seal, state, term) = (Vec::new(), self.recovered.hard_state, self.extent.last.term);
-                let chain = codec::encode_batch(&mut seal, &link, &Append::default(), &state, term, false);
-                opened.file.write_all_at(offset, &seal).map_err(io("write"))?;
-                (offset, link, sealed) =
-                    (offset + SECTOR, Link { number: link.number + 1, chain, ..link }, true);
-            }
-            write_zeros(&opened.file, offset, cut).map_err(io("cut"))?;
         }
-        if fsync {
-            opened.file.sync_data().map_err(io("sync"))?;
-        }
-        let active = ActiveSegment { file: opened.file, segment, len: opened.len.max(offset), offset, link };
+        self.recovered.records_snapshots |= synced == Some(link.into());
         self.recovered.damaged = self.holes.into_values().collect();
-        Ok(ReplayedLog { recovered: self.recovered, extent: self.extent, full: self.full, active, sealed })
+        let torn = offset..torn_end.min(opened.len);
+        let active = ActiveSegment { file: opened.file, segment, len: opened.len.max(offset), offset, link };
+        let Self { recovered, extent, full, .. } = self;
+        Ok(ReplayedLog { recovered, extent, full, active, superseded: Vec::new(), torn })
     }
 
     /// Applies a batch that was durable and is damaged, and restores its head and trailer on disk. Returns
@@ -320,6 +329,8 @@ impl State {
         self.extent.apply(append, head.previous_term);
         self.recovered.log_start = self.extent.start;
         self.recovered.hard_state = head.hard_state;
+        self.recovered.promised = self.extent.last.unmet([self.recovered.promised, head.promised()]);
+        self.recovered.records_snapshots = head.is_padding();
         void_replaced(&mut self.full, append);
         segment.record_append(append, &self.extent);
         Ok(())
@@ -368,69 +379,58 @@ impl<F: DiskFile> OpenSegment<F> {
             return damaged("the file became shorter while it was read");
         }
         match codec::decode_batch(&raw, &head) {
-            Ok(batch) => Ok(BatchProbe::Batch { raw, head, batch }),
+            Ok(batch) => Ok(BatchProbe::Batch { head, batch }),
             Err(damage) => {
                 Ok(BatchProbe::Damaged { what: damage.what, entry: damage.entry, len: Some(head.len) })
             }
         }
     }
 
-    /// Returns the offset and number of the first batch of this segment, at or after `from`, that was written
-    /// after `link`'s batch.
-    fn later_batch(&self, from: u64, link: &Link) -> Result<Option<(u64, u64)>, WalError> {
-        let mut offset = from;
-        while offset < self.len {
+    /// Returns whether the file ends before the end of the batch that would start at `offset`.
+    fn ends_within(&self, offset: u64, link: &Link) -> Result<bool, WalError> {
+        let head = BatchHead::decode(&self.read(offset, HEAD_LEN)?).filter(|head| head.link == *link);
+        Ok(self.len.saturating_sub(offset) < head.map_or(SECTOR, |head| head.len))
+    }
+
+    /// Returns the offsets and heads of this segment's batches, at or after `from`, that follow `link`'s batch. The
+    /// list ends with the first batch of a later write.
+    fn later_heads(&self, from: u64, link: &Link) -> Result<Vec<(u64, BatchHead)>, WalError> {
+        let mut heads = Vec::new();
+        for offset in (from..self.len).step_by(SCAN_BYTES) {
             let chunk = self.read(offset, SCAN_BYTES)?;
-            for (at, sector) in chunk.chunks(SECTOR as usize).enumerate() {
-                let later = BatchHead::decode(sector).filter(|head| {
-                    head.link.seq == link.seq
-                        && head.link.segment == link.segment
-                        && head.link.number > link.number
-                });
-                if let Some(head) = later {
-                    return Ok(Some((offset + at as u64 * SECTOR, head.link.number)));
+            for (at, sector) in (offset..).step_by(SECTOR as usize).zip(chunk.chunks(SECTOR as usize)) {
+                let Some(head) = BatchHead::decode(sector) else { continue };
+                if (head.link.seq, head.link.segment) == (link.seq, link.segment)
+                    && head.link.number > link.number
+                {
+                    heads.push((at, head));
+                    if !head.is_padding() {
+                        return Ok(heads);
+                    }
                 }
             }
-            if chunk.len() < HEAD_LEN {
-                break;
-            }
-            offset += chunk.len() as u64;
         }
-        Ok(None)
+        Ok(heads)
     }
 
     /// Returns the offset and stored chain of the batch that directly follows `link`'s batch.
     fn batch_after(&self, from: u64, link: &Link) -> Result<Option<(u64, u32)>, WalError> {
-        let mut offset = from;
-        while let Some((at, number)) = self.later_batch(offset, link)? {
-            if number == link.number + 1 {
-                let head = BatchHead::decode(&self.read(at, HEAD_LEN)?);
-                return Ok(head.map(|head| (at, head.link.chain)));
-            }
-            offset = at + SECTOR;
-        }
-        Ok(None)
+        let next =
+            self.later_heads(from, link)?.into_iter().find(|(_, head)| head.link.number == link.number + 1);
+        Ok(next.map(|(at, head)| (at, head.link.chain)))
     }
 
     fn read(&self, offset: u64, len: usize) -> Result<Vec<u8>, WalError> {
-        read_up_to(&self.file, offset, len).map_err(WalError::io(&self.name, "read"))
+        read(&self.file, &self.name, offset, len)
     }
 }
 
-/// Reads `len` bytes, or fewer at the end of the file.
-fn read_up_to<F: DiskFile>(file: &F, offset: u64, len: usize) -> io::Result<Vec<u8>> {
-    let mut bytes = vec![0; len];
-    let mut filled = 0;
-    while filled < len {
-        match file.read_at(offset + filled as u64, &mut bytes[filled..]) {
-            Ok(0) => break,
-            Ok(read) => filled += read,
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error),
-        }
-    }
-    bytes.truncate(filled);
-    Ok(bytes)
+/// Reads `len` bytes, or fewer at the end of the file. A bad sector and a checksumming file system report damage as an
+/// error.
+fn read<F: DiskFile>(file: &F, name: &str, offset: u64, len: usize) -> Result<Vec<u8>, WalError> {
+    let unreadable =
+        |error| WalError::corrupt(name, offset, format!("the file cannot be read: {error}"), None);
+    read_up_to(file, offset, len).map_err(unreadable)
 }
 
 /// Opens a segment and restores a damaged copy of its header from the other copy.
@@ -441,7 +441,7 @@ fn open_segment<D: Disk>(disk: &D, name: String, fsync: bool) -> Result<OpenSegm
     };
     let file = disk.open(&name).map_err(io("open"))?;
     let len = file.len().map_err(io("measure"))?;
-    let sectors = read_up_to(&file, 0, BATCHES_OFFSET as usize).map_err(io("read"))?;
+    let sectors = read(&file, &name, 0, BATCHES_OFFSET as usize)?;
     let (one, two) = sectors.split_at(sectors.len().min(SECTOR as usize));
     let copies = [SegmentHeader::decode(one), SegmentHeader::decode(two)];
     let (header, crc) = match copies {
@@ -472,8 +472,7 @@ fn open_segment<D: Disk>(disk: &D, name: String, fsync: bool) -> Result<OpenSegm
     Ok(OpenSegment { name, file, len: len.max(BATCHES_OFFSET), header, crc })
 }
 
-fn check_order<F>(before: Option<&OpenSegment<F>>, segment: &OpenSegment<F>) -> Result<(), WalError> {
-    let Some(before) = before else { return Ok(()) };
+fn check_order<F>(before: &OpenSegment<F>, segment: &OpenSegment<F>) -> Result<(), WalError> {
     if before.header.metadata != segment.header.metadata {
         return Err(WalError::MetadataMismatch {
             file: segment.name.clone(),

@@ -84,3 +84,19 @@ pub(super) fn write_zeros<F: DiskFile>(file: &F, mut start: u64, end: u64) -> io
     }
     Ok(())
 }
+
+/// Reads `len` bytes, or fewer at the end of the file.
+pub(super) fn read_up_to<F: DiskFile>(file: &F, offset: u64, len: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = vec![0; len];
+    let mut filled = 0;
+    while filled < len {
+        match file.read_at(offset + filled as u64, &mut bytes[filled..]) {
+            Ok(0) => break,
+            Ok(read) => filled += read,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    bytes.truncate(filled);
+    Ok(bytes)
+}

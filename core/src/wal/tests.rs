@@ -8,17 +8,21 @@ use bytes::Bytes;
 use super::codec::{BATCHES_OFFSET, BatchHead, batch_len, sectors};
 use super::segment::{parse_segment_name, segment_name, segment_names};
 use super::*;
-use crate::disk::{Disk, MemDisk, SECTOR};
+use crate::disk::{BLOCK, Disk, DiskFile as _, MemDisk, SECTOR};
 use crate::rng::Rng;
 use crate::testing::{Log as _, MemLog};
 
 const METADATA: Metadata = Metadata { cluster_id: 0xc1, member_id: 0xa1 };
 
+mod remains;
 mod repair;
 
 fn options(segment_bytes: u64) -> WalOptions {
-    WalOptions { segment_bytes, fsync: true }
+    WalOptions { segment_bytes, block_bytes: SECTOR, fsync: true }
 }
+
+/// The default segment size, with batches that are padded as in releases before 0.3.0.
+const SECTORS: WalOptions = WalOptions { segment_bytes: 16 << 20, block_bytes: SECTOR, fsync: true };
 
 fn entry(term: u64, index: u64, data: &[u8]) -> LogEntry {
     LogEntry { term, index, kind: EntryKind::Normal, data: Bytes::copy_from_slice(data) }
@@ -212,28 +216,25 @@ fn a_failed_sync_poisons_the_log_and_is_not_trusted_after_a_restart() {
 }
 
 #[test]
-fn corruption_before_a_later_batch_is_reported_and_not_truncated() {
+fn corruption_of_a_synced_batch_is_reported_and_not_truncated() {
     let disk = MemDisk::new();
-    let mut wal = write(&disk, WalOptions::default(), &[entries(3, 1..=4, 900)]);
+    write(&disk, SECTORS, &[entries(3, 1..=4, 900)]);
     let name = segment_name(1, 1);
     let corrupt =
         |disk: &MemDisk| disk.damage(&name, |bytes| bytes[BATCHES_OFFSET as usize + 96 + 932 + 500] ^= 1);
 
-    let unsealed = disk.duplicate();
-    corrupt(&unsealed);
-    let recovered = reopen(&unsealed, WalOptions::default());
+    let unrecorded = disk.duplicate();
+    unrecorded.remove(END_FILE).unwrap();
+    corrupt(&unrecorded);
+    let recovered = reopen(&unrecorded, WalOptions::default());
     assert_eq!(recovered.entries, []);
     assert!(matches!(recovered.tail, TailReport::Torn { offset: BATCHES_OFFSET, .. }));
     assert_eq!(
-        reopen(&unsealed, WalOptions::default()).tail,
+        reopen(&unrecorded, WalOptions::default()).tail,
         TailReport::Clean,
         "the truncation is permanent"
     );
 
-    let syncs = disk.syncs();
-    wal.seal().unwrap();
-    wal.seal().unwrap();
-    assert_eq!(disk.syncs(), syncs + 1, "sealing twice writes once");
     corrupt(&disk);
     let recovered = reopen(&disk, WalOptions::default());
     assert_eq!((recovered.entries.len(), recovered.damaged.len(), recovered.tail), (4, 1, TailReport::Clean));
@@ -314,8 +315,8 @@ fn the_format_is_pinned() {
     let conf = LogEntry { kind: EntryKind::ConfChange, ..entry(2, 6, b"conf") };
     let first = Append { log_start: Some(LogStart { index: 5, term: 1 }), ..hard_state(1, 0xa1, 5) };
     let second = Append { entries: vec![conf, entry(2, 7, b"")], ..hard_state(2, 0xb2, 6) };
-    write(&disk, WalOptions::default(), &[first, second]).seal().unwrap();
-    assert_eq!(disk.list().unwrap(), ["0000000000000001-0000000000000001.wal"]);
+    write(&disk, SECTORS, &[first, second, Append::default()]);
+    assert_eq!(disk.list().unwrap(), ["0000000000000001-0000000000000001.wal", "log.end"]);
     let bytes = disk.bytes(&segment_name(1, 1)).unwrap();
     let hex = |range: Range<usize>| bytes[range].iter().map(|byte| format!("{byte:02x}")).collect::<String>();
     let parts = [0..92, 512..604, 1024..1156, 1536..1792, 2048..2180];
@@ -323,6 +324,48 @@ fn the_format_is_pinned() {
     assert_eq!(found, GOLDEN);
     let rest = (0..bytes.len()).filter(|at| !parts.iter().any(|part| part.contains(at)));
     assert!(rest.into_iter().all(|at| bytes[at] == 0));
+}
+
+#[test]
+fn the_formats_of_padding_and_of_the_end_record_are_pinned() {
+    let disk = MemDisk::new();
+    let promised = Some(LogStart { index: 9, term: 3 });
+    write(
+        &disk,
+        WalOptions::default(),
+        &[Append { entries: vec![entry(2, 1, b"")], promised, ..hard_state(3, 0xb2, 1) }],
+    );
+    let hex = |name: &str, range: Range<usize>| -> String {
+        disk.bytes(name).unwrap()[range].iter().map(|byte| format!("{byte:02x}")).collect()
+    };
+    assert_eq!([hex(&segment_name(1, 1), 7680..7812), hex(END_FILE, 0..108)], GOLDEN_ADDITIONS);
+}
+
+const GOLDEN_ADDITIONS: [&str; 2] = [
+    "434241541616552801000000000000000d00000000000000ed5525248d3ea0d104000000000000008400000000000000\
+     0900000000000000030000000000000002000000000000000300000000000000b2000000000000000100000000000000\
+     0300000000000000b20000000000000001000000000000000000000043454e44538e4dd9",
+    "434149524e454e4401000000c100000000000000a10000000000000001000000000000000e00000000000000538e4dd9\
+     0300000000000000b2000000000000000100000000000000010000000000000002000000000000000900000000000000\
+     030000000000000072bae882",
+];
+
+#[test]
+fn an_append_costs_one_sync_and_shares_no_block() {
+    let disk = MemDisk::new();
+    let mut wal = write(&disk, WalOptions::default(), &[Append::default()]);
+    let syncs = disk.syncs();
+    for (index, len) in (1..).zip([0, 3900, 3904, 3905, 9000]) {
+        let before = disk.bytes(&segment_name(1, 1)).unwrap();
+        wal.append(&entries(1, index..=index, len)).unwrap();
+        let after = disk.bytes(&segment_name(1, 1)).unwrap();
+        let changed =
+            before.chunks(BLOCK as usize).zip(after.chunks(BLOCK as usize)).filter(|(old, new)| old != new);
+        assert!(changed.map(|(old, _)| old).all(|old| old == [0; BLOCK as usize]), "{len}");
+    }
+    wal.seal().unwrap();
+    wal.seal().unwrap();
+    assert_eq!(disk.syncs(), syncs + 5 + 1, "sealing twice syncs once");
 }
 
 const GOLDEN: [&str; 5] = [
@@ -344,7 +387,8 @@ const GOLDEN: [&str; 5] = [
      0200000000000000b20000000000000006000000000000000000000043454e444781b64f",
 ];
 
-/// Flips one bit in every byte of a log with two segments, one byte at a time.
+/// Flips one bit in every byte of a log with two segments and no end record, one byte at a time. Releases before 0.3.0
+/// seal an idle log with an empty batch.
 #[test]
 fn no_flipped_bit_goes_unnoticed() {
     let appends = [
@@ -358,8 +402,9 @@ fn no_flipped_bit_goes_unnoticed() {
         let disk = MemDisk::new();
         let mut wal = write(&disk, options(5120), &appends);
         if sealed {
-            wal.seal().unwrap();
+            wal.append(&Append::default()).unwrap();
         }
+        disk.remove(END_FILE).unwrap();
         let names = segment_names(&disk).unwrap();
         assert_eq!(names.len(), 2);
         let (all, but_last) = (expected(&appends), expected(&appends[..appends.len() - 1]));
@@ -412,7 +457,7 @@ fn no_flipped_bit_goes_unnoticed() {
 fn a_log_is_created_atomically() {
     let first = Append { entries: entries(1, 1..=5, 400).entries, ..hard_state(1, 7, 0) };
     let mut outcomes = BTreeSet::new();
-    for changes in 0..12 {
+    for changes in 0..16 {
         for seed in 0..40 {
             let disk = MemDisk::new();
             disk.stop_after(changes);
@@ -450,7 +495,7 @@ fn creating_a_log_removes_old_spare_segments() {
     let disk = MemDisk::new();
     disk.create("left.spare").unwrap();
     write(&disk, WalOptions::default(), &[Append::default()]);
-    assert_eq!(disk.list().unwrap(), [segment_name(1, 1)]);
+    assert_eq!(disk.list().unwrap(), [&segment_name(1, 1), END_FILE]);
 }
 
 #[test]

@@ -68,7 +68,7 @@ impl AppendPlan {
             state.commit += commit.index((last - state.commit + 1) as usize) as u64;
         }
         let hard_state = (state != log.hard_state || self.rewrite_hard_state).then_some(state);
-        Append { log_start, entries, hard_state }
+        Append { log_start, entries, hard_state, ..Append::default() }
     }
 }
 
@@ -146,8 +146,9 @@ fn crash(disk: &MemDisk, crash: &Crash, options: WalOptions) {
 fn every_acknowledged_append_survives_crashes() {
     let coverage = Coverage::default();
     let segment_bytes = select(&[4096_u64, 8192, 16_384][..]);
-    check(config(300), (operations(op(), 100..=300), segment_bytes), |(ops, segment_bytes)| {
-        let options = WalOptions { segment_bytes, fsync: true };
+    let cases = (operations(op(), 100..=300), segment_bytes, select(&[512_u64, 4096][..]));
+    check(config(300), cases, |(ops, segment_bytes, block_bytes)| {
+        let options = WalOptions { segment_bytes, block_bytes, fsync: true };
         let disk = MemDisk::new();
         let mut wal = Wal::create(disk.clone(), METADATA, &Append::default(), options).unwrap();
         let mut model = MemLog::default();

@@ -71,8 +71,12 @@ pub fn backup(from: &DataDir, to: &DataDir) -> Result<(), String> {
             format!("{} is not empty; back up to a new directory", dir.display())
         })?;
         backend.copy_to(file, backend_file::options(false)).map_err(|fatal| fatal.0)?;
-        let first =
-            Append { log_start: Some(log.log_start), entries: log.entries, hard_state: Some(log.hard_state) };
+        let first = Append {
+            log_start: Some(log.log_start),
+            entries: log.entries,
+            hard_state: Some(log.hard_state),
+            ..Append::default()
+        };
         member.finish(ids, &first)
     })
 }

@@ -129,7 +129,7 @@ pub(crate) fn restore_from(
     apply_offline(ids, Arc::new(backend), &[]).map_err(|fatal| snapshot.describe(&fatal.0))?;
     let hard_state = HardState { term: start.term, vote: 0, commit: start.index };
     member
-        .finish(ids, &Append { log_start: Some(start), entries: Vec::new(), hard_state: Some(hard_state) })?;
+        .finish(ids, &Append { log_start: Some(start), hard_state: Some(hard_state), ..Append::default() })?;
     Ok(RestoreSummary { data, v2, cluster_id: ids.cluster_id, member_id })
 }
 

@@ -103,6 +103,11 @@ pub fn open_read_only(dir: &DataDir) -> Result<Arc<TreeBackend>, String> {
     open_database(&dir.backend())
 }
 
+/// Returns a member's database for [`cairn_core::node::open_log`], unless it is too damaged to be opened.
+pub fn readable_database(dir: &DataDir) -> Option<Arc<dyn Backend>> {
+    open_read_only(dir).ok().map(|backend| backend as Arc<dyn Backend>)
+}
+
 pub(crate) fn open_database(path: &Path) -> Result<Arc<TreeBackend>, String> {
     if !path.exists() {
         return Err(format!("{} does not exist", path.display()));

@@ -163,7 +163,7 @@ mod tests {
     fn a_log_on_files_is_written_recycled_and_read_back() {
         let parent = tempfile::tempdir().unwrap();
         let path = parent.path().join("wal");
-        let options = WalOptions { segment_bytes: 64 << 10, fsync: true };
+        let options = WalOptions { segment_bytes: 64 << 10, ..WalOptions::default() };
         let metadata = Metadata { cluster_id: 3, member_id: 4 };
         let mut wal = Wal::create(FsDisk::open(&path).unwrap(), metadata, &append(1), options).unwrap();
         for index in 2..=200 {

@@ -289,7 +289,7 @@ fn continues(append: &Append, more: &Append) -> bool {
         (_, None) => true,
         (None, Some(_)) => append.log_start.is_none(),
     };
-    more.log_start.is_none() && follows
+    more.log_start.is_none() && more.promised.is_none() && follows
 }
 
 /// Locks a mutex, ignoring poisoning: a panic in the WAL aborts the process.
@@ -305,7 +305,7 @@ mod tests {
 
     use super::*;
 
-    const OPTIONS: WalOptions = WalOptions { segment_bytes: 64 << 10, fsync: true };
+    const OPTIONS: WalOptions = WalOptions { segment_bytes: 64 << 10, block_bytes: 4096, fsync: true };
 
     fn append(index: u64) -> Append {
         let entry = LogEntry { term: 1, index, data: vec![index as u8; 10].into(), ..LogEntry::default() };

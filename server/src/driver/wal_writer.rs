@@ -16,7 +16,7 @@ use super::{Event, Inbox};
 use crate::metrics::{LogTimes, Metrics};
 
 /// The idle time after which the WAL is sealed, so that damage to its tail can be distinguished from a torn
-/// write.
+/// write after a power loss too.
 const SEAL_AFTER_IDLE: Duration = Duration::from_secs(1);
 
 /// A slower sync is logged as a warning.

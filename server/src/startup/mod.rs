@@ -27,12 +27,13 @@ use cairn_core::backend::Table;
 use cairn_core::backend::tree::TreeBackend;
 use cairn_core::cluster::Cluster;
 use cairn_core::mvcc::Store;
-use cairn_core::node::{Damage, Recovered, applied_position, force_new_cluster};
+use cairn_core::node::{Damage, Recovered, applied_position, force_new_cluster, open_log};
 use cairn_core::wal::{Append, HardState, LogStart, Metadata, TailReport, Wal, WalOptions};
 use cairn_datadir::backend_file::FileState;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::peer_urls::{resolve_host, same_urls};
 use cairn_datadir::shadow::{read_marker, write_marker};
+use cairn_datadir::verify;
 use cairn_datadir::wal_disk::{DiskTimes, FsDisk};
 
 use crate::config::{ClusterState, Config, Url};
@@ -105,7 +106,8 @@ pub(crate) async fn open_member(
         );
     }
     if exists {
-        let state = restart(config, dir, disk)?;
+        // etcd's leader must not be disturbed, and a forced member has no leader to fetch from.
+        let state = restart(config, dir, disk, marker.is_none() && !config.force_new_cluster)?;
         if marker.is_some() {
             shadow::check_files(state.damage.as_ref(), &state.recovered)?;
         }
@@ -131,15 +133,22 @@ pub(crate) async fn open_member(
     }
 }
 
-fn restart(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<InitialState, String> {
+fn restart(config: &Config, dir: &DataDir, disk: FsDisk, may_fetch: bool) -> Result<InitialState, String> {
     let wal_times = disk.times();
     tracing::info!(
         data_dir = %dir.root().display(),
         "the server is already initialized as member before, starting as etcd member"
     );
-    let (wal, found) = Wal::open(disk, wal_options(config)).map_err(|error| error.to_string())?;
-    if let TailReport::Torn { .. } = &found.tail {
-        tracing::warn!(tail = ?found.tail, "repaired the torn end of the log");
+    let (wal, found) = open_log(disk, wal_options(config), || verify::readable_database(dir), may_fetch)
+        .map_err(|error| error.to_string())?;
+    match &found.tail {
+        TailReport::Clean => {}
+        TailReport::Torn { .. } => tracing::warn!(tail = ?found.tail, "repaired the torn end of the log"),
+        TailReport::Rebuilt { damage } => tracing::error!(
+            wal_dir = %dir.wal().display(),
+            error = damage,
+            "the log is damaged; rebuilt it from its intact entries"
+        ),
     }
     let (metadata, recovered) = (found.metadata, Recovered::from(found));
     let ((backend, backend_file), mut damage) = database::open_existing(config, dir, metadata, &recovered)?;
@@ -201,7 +210,7 @@ fn create_wal(
     (backend, backend_file): (Arc<TreeBackend>, FileState),
 ) -> Result<InitialState, String> {
     let hard_state = HardState { term: log_start.term, vote: 0, commit: log_start.index };
-    let first = Append { log_start: Some(log_start), entries: Vec::new(), hard_state: Some(hard_state) };
+    let first = Append { log_start: Some(log_start), hard_state: Some(hard_state), ..Append::default() };
     let wal_times = disk.times();
     let wal = Wal::create(disk, metadata, &first, wal_options(config)).map_err(|error| error.to_string())?;
     let recovered = Recovered { log_start, hard_state, ..Recovered::default() };

@@ -52,7 +52,7 @@ impl Cluster {
         let machine = world.runtime.create_machine(&name, Box::new(move || powered.power_off()));
         let metadata = Metadata { cluster_id: self.founders.id(), member_id: id };
         let hard_state = HardState { term: start.term, vote: 0, commit: start.index };
-        let first = Append { log_start: Some(start), entries: Vec::new(), hard_state: Some(hard_state) };
+        let first = Append { log_start: Some(start), hard_state: Some(hard_state), ..Append::default() };
         let generation = disk.start_process();
         let memory = MemBackend::new();
         // A joining member learns from any peer whether the transition has ended.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::capability::Capability;
 use cairn_core::command::{Command, CommandId};
+use cairn_core::disk::{BLOCK, SECTOR};
 use cairn_core::error::Error;
 use cairn_core::node::{AutoDefrag, Config};
 use cairn_core::planted::Bug;
@@ -451,7 +452,12 @@ impl Options {
     }
 
     pub(crate) fn wal(&self) -> WalOptions {
-        WalOptions { segment_bytes: self.segment_bytes, fsync: true }
+        WalOptions { segment_bytes: self.segment_bytes, block_bytes: self.block_bytes(), fsync: true }
+    }
+
+    /// Returns the size of the log's blocks. Small segments keep room for several appends.
+    pub(crate) fn block_bytes(&self) -> u64 {
+        if self.segment_bytes > 8 << 10 { BLOCK } else { SECTOR }
     }
 
     /// Returns the configuration of a member's node.

@@ -9,7 +9,7 @@ use cairn_core::wal::{Append, HardState, LogEntry, Metadata, Recovered, Wal, Wal
 use cairn_sim::disk::{Directory, Engine, SimDisk, Store, WalDir};
 use cairn_sim::fault::Fault;
 
-const OPTIONS: WalOptions = WalOptions { segment_bytes: 8 << 10, fsync: true };
+const OPTIONS: WalOptions = WalOptions { segment_bytes: 8 << 10, block_bytes: 512, fsync: true };
 const ENGINE: Engine = Engine::Tree { cache_bytes: 0 };
 
 fn append(index: u64) -> Append {
@@ -198,8 +198,6 @@ fn the_log_detects_all_damage() {
                     assert!(text.starts_with("write-ahead log: "), "{fault:?} {seed}: {text}");
                     detected += 1;
                 }
-                // A file that is truncated at a batch boundary looks complete.
-                Ok(_) if fault == Fault::FileTruncated => {}
                 Ok(found) => {
                     let expected: Vec<LogEntry> = (1..=40).flat_map(|index| append(index).entries).collect();
                     // Only a comparison with the database can detect missing segments at the front.

@@ -14,7 +14,7 @@ fn a_vote_does_not_outlive_its_term() {
         log_start: LogStart { index: 3, term: 2 },
         hard_state: HardState { term, vote: 9, commit: 4 },
         entries: vec![entry(4, 2), entry(5, 3)],
-        damaged: Vec::new(),
+        ..Recovered::default()
     };
     let applied = LogStart { index: 50, term: 7 };
     for (term, expected) in [(3, (7, 0)), (7, (7, 9)), (8, (8, 9))] {

@@ -2,9 +2,9 @@
 
 use super::*;
 
-/// Returns a sealed log with one segment, the segment's name, the expected contents, and the byte range of a
+/// Returns a log with one segment, the segment's name, the expected contents, and the byte range of a
 /// batch of three entries that lies between other batches.
-fn sealed() -> (MemDisk, String, MemLog, Range<usize>) {
+fn sample() -> (MemDisk, String, MemLog, Range<usize>) {
     let appends = [
         hard_state(1, 7, 0),
         entries(1, 1..=2, 40),
@@ -12,7 +12,7 @@ fn sealed() -> (MemDisk, String, MemLog, Range<usize>) {
         Append { entries: entries(2, 6..=6, 40).entries, ..hard_state(3, 8, 5) },
     ];
     let disk = MemDisk::new();
-    write(&disk, WalOptions::default(), &appends).seal().unwrap();
+    write(&disk, SECTORS, &appends);
     let name = segment_name(1, 1);
     let batch = batches(&disk.bytes(&name).unwrap())[2].clone();
     (disk, name, expected(&appends), batch)
@@ -20,18 +20,18 @@ fn sealed() -> (MemDisk, String, MemLog, Range<usize>) {
 
 /// Repairs every damaged entry, reopens the log and checks its contents. Returns the number of repairs.
 fn repair(disk: &MemDisk, model: &MemLog) -> Result<usize, WalError> {
-    let (mut wal, recovered) = Wal::open(disk.clone(), WalOptions::default())?;
+    let (mut wal, recovered) = Wal::open(disk.clone(), SECTORS)?;
     let entry = |damaged: &Damaged| model.entries.iter().find(|entry| damaged.is(entry)).unwrap().clone();
     let repairs: Vec<_> = recovered.damaged.iter().map(|damaged| (damaged.clone(), entry(damaged))).collect();
     wal.repair(&repairs)?;
-    let again = reopen(disk, WalOptions::default());
+    let again = reopen(disk, SECTORS);
     assert!(model.matches(&again) && again.damaged.is_empty(), "{again:?}");
     Ok(repairs.len())
 }
 
 #[test]
 fn one_copy_of_an_identity_is_enough() {
-    let (disk, name, model, batch) = sealed();
+    let (disk, name, model, batch) = sample();
     let (head, trailer) = (batch.start..batch.start + 96, batch.end - 36 - 3 * 28..batch.end);
     let data = batch.start + 96 + 32 + 1200 + 32 + 100;
     // The second entry's identity is stored twice: before the entry and in the trailer.
@@ -70,8 +70,8 @@ fn one_copy_of_an_identity_is_enough() {
 
 #[test]
 fn whole_sectors_are_repaired_or_refused_and_never_truncated() {
-    let (disk, name, model, _) = sealed();
-    let end = batches(&disk.bytes(&name).unwrap()).last().unwrap().start / SECTOR as usize;
+    let (disk, name, model, _) = sample();
+    let end = batches(&disk.bytes(&name).unwrap()).last().unwrap().end.div_ceil(SECTOR as usize);
     let (mut whole, mut refused) = (0, 0);
     for fill in [0, 0xff] {
         // Overwrites one sector or two adjacent sectors.
@@ -95,20 +95,20 @@ fn whole_sectors_are_repaired_or_refused_and_never_truncated() {
 fn damage_to_an_entry_that_was_replaced_is_ignored() {
     let disk = MemDisk::new();
     let appends = [entries(1, 1..=4, 900), entries(2, 3..=3, 10)];
-    write(&disk, WalOptions::default(), &appends).seal().unwrap();
+    write(&disk, SECTORS, &appends);
     let at = |entry: usize| BATCHES_OFFSET as usize + 96 + entry * 932 + 500;
     disk.damage(&segment_name(1, 1), |bytes| bytes[at(3)] ^= 1);
-    let recovered = reopen(&disk, WalOptions::default());
+    let recovered = reopen(&disk, SECTORS);
     assert!(expected(&appends).matches(&recovered) && recovered.damaged.is_empty());
     disk.damage(&segment_name(1, 1), |bytes| bytes[at(1)] ^= 1);
-    assert_eq!(reopen(&disk, WalOptions::default()).damaged[0].id, EntryId { term: 1, index: 2 });
+    assert_eq!(reopen(&disk, SECTORS).damaged[0].id, EntryId { term: 1, index: 2 });
 }
 
 #[test]
 fn only_an_identical_entry_can_repair_a_damaged_entry() {
-    let (disk, name, model, batch) = sealed();
+    let (disk, name, model, batch) = sample();
     disk.damage(&name, |bytes| bytes[batch.start + 96 + 32 + 5] ^= 1);
-    let damaged = reopen(&disk, WalOptions::default()).damaged.remove(0);
+    let damaged = reopen(&disk, SECTORS).damaged.remove(0);
     let right = model.entries[2].clone();
     assert!(damaged.is(&right));
     assert!(!damaged.is(&LogEntry { term: 3, ..right.clone() }));
@@ -122,9 +122,9 @@ fn damage_to_entries_that_a_snapshot_replaced_is_ignored() {
     let disk = MemDisk::new();
     let start = Some(LogStart { index: 20, term: 2 });
     let appends = [entries(1, 1..=4, 900), Append { log_start: start, ..hard_state(2, 0, 20) }];
-    write(&disk, WalOptions::default(), &appends).seal().unwrap();
+    write(&disk, SECTORS, &appends);
     disk.damage(&segment_name(1, 1), |bytes| bytes[BATCHES_OFFSET as usize + 96 + 932 + 500] ^= 1);
-    let recovered = reopen(&disk, WalOptions::default());
+    let recovered = reopen(&disk, SECTORS);
     assert!(expected(&appends).matches(&recovered) && recovered.damaged.is_empty());
 }
 
@@ -135,13 +135,13 @@ fn a_valid_entry_from_another_batch_counts_as_damage() {
     let [disk, other] = [1, 2].map(|byte| {
         let disk = MemDisk::new();
         let entries = (1..=3).map(|index| entry(1, index, &[byte; 900])).collect();
-        write(&disk, WalOptions::default(), &[Append { entries, ..Append::default() }]).seal().unwrap();
+        write(&disk, SECTORS, &[Append { entries, ..Append::default() }]);
         disk
     });
     let name = segment_name(1, 1);
     let second = BATCHES_OFFSET as usize + 96 + 932..BATCHES_OFFSET as usize + 96 + 2 * 932;
     let bytes = other.bytes(&name).unwrap()[second.clone()].to_vec();
     disk.damage(&name, |old| old[second.clone()].copy_from_slice(&bytes));
-    let recovered = reopen(&disk, WalOptions::default());
+    let recovered = reopen(&disk, SECTORS);
     assert_eq!(recovered.damaged.iter().map(|damaged| damaged.id.index).collect::<Vec<_>>(), [2]);
 }

@@ -46,7 +46,7 @@ fn kinds(data: &Path) -> BTreeSet<String> {
     let backend = Arc::new(TreeBackend::open(file, TreeOptions::default()).unwrap());
     let view = Store::open(backend).unwrap().view();
     let applied = applied_position(&view).unwrap().index;
-    let options = WalOptions { segment_bytes: 64 << 20, fsync: false };
+    let options = WalOptions { segment_bytes: 64 << 20, fsync: false, ..WalOptions::default() };
     let (_, found) = Wal::open(FsDisk::open(&data.join("member/wal")).unwrap(), options).unwrap();
     let entries = found.entries.iter().filter(|entry| entry.index > applied && !entry.data.is_empty());
     let kind = |data: &[u8]| {

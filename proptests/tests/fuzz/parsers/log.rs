@@ -4,7 +4,7 @@ use cairn_core::api::{AuthOp, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use cairn_core::caller::Caller;
 use cairn_core::command::{Command, CommandId, MemberChange, Op};
 use cairn_core::disk::{Disk as _, MemDisk};
-use cairn_core::wal::{Append, HardState, LogEntry, LogStart, Metadata, Wal, WalOptions};
+use cairn_core::wal::{Append, HardState, LogEntry, LogStart, Metadata, Remains, Run, Wal, WalOptions};
 
 use super::Format;
 use super::input::{damage, integer, join, padded, put, split};
@@ -18,24 +18,25 @@ const SECTOR: usize = 512;
 const HEAD_BYTES: usize = 96;
 const ROW: usize = 28;
 const TAIL: usize = 36;
-const OPTIONS: WalOptions = WalOptions { segment_bytes: 7 * SECTOR as u64, fsync: false };
+const OPTIONS: WalOptions =
+    WalOptions { segment_bytes: 7 * SECTOR as u64, block_bytes: SECTOR as u64, fsync: false };
 
 fn append(term: u64, indexes: &[u64]) -> Append {
     let entry = |&index| LogEntry { term, index, data: "data".into(), ..LogEntry::default() };
     let hard_state = Some(HardState { term, vote: 1, commit: 1 });
-    Append { log_start: None, entries: indexes.iter().map(entry).collect(), hard_state }
+    Append { entries: indexes.iter().map(entry).collect(), hard_state, ..Append::default() }
 }
 
-/// The parts of a sealed log with these appends.
+/// The parts of a log with these appends.
 fn written(appends: &[Append]) -> Vec<Vec<u8>> {
     let disk = MemDisk::new();
     let mut wal = Wal::create(disk.clone(), Metadata::default(), &appends[0], OPTIONS).unwrap();
     for append in &appends[1..] {
         wal.append(append).unwrap();
     }
-    wal.seal().unwrap();
+    wal.append(&Append::default()).unwrap();
     let mut parts = vec![vec![0; 4]];
-    for name in disk.list().unwrap() {
+    for name in disk.list().unwrap().into_iter().filter(|name| name.ends_with(".wal")) {
         let file = disk.bytes(&name).unwrap();
         parts.push(file[..84].to_vec());
         let batches = file.chunks(SECTOR).filter(|sector| sector.starts_with(b"CBAT"));
@@ -108,6 +109,8 @@ fn disk(input: &[u8]) -> MemDisk {
             file.append(&mut part);
         }
     }
+    // A segment is extended ahead of its batches.
+    files.iter_mut().for_each(|file| file.extend([0; SECTOR]));
     damage(&mut files, parts[0]);
     let disk = MemDisk::new();
     for (name, file) in names.iter().zip(files) {
@@ -121,6 +124,11 @@ fn disk(input: &[u8]) -> MemDisk {
 /// An accepted log must be contiguous, have the same contents when it is reopened, and accept an append.
 fn open(input: &[u8]) -> bool {
     let disk = disk(input);
+    if let Ok(remains) = Remains::read(&disk) {
+        for Run { start, entries, .. } in &remains.runs {
+            assert!(entries.iter().zip(start.index + 1..).all(|(entry, index)| entry.index == index));
+        }
+    }
     let Ok((_, log)) = Wal::open(disk.clone(), OPTIONS) else { return false };
     let first = log.log_start.index + 1;
     let next = first + log.entries.len() as u64;
@@ -182,7 +190,7 @@ fn invalid_logs_with_valid_checksums_are_refused() {
 #[test]
 fn a_damaged_batch_before_a_torn_batch_survives_restarts() {
     let mut parts = written(&[append(1, &[1, 2]), append(1, &[3])]);
-    // No seal, and one changed bit in the data of each batch.
+    // No empty batch at the end, and one changed bit in the data of each batch.
     parts.pop();
     parts[0] = vec![0, 129, 4, 1, 0, 129, 6, 1];
     let disk = disk(&join(&parts));

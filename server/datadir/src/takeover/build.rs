@@ -76,7 +76,7 @@ fn write_log(to: &DataDir, commands: &Commands, start: LogStart) -> Result<(), S
     let log = &commands.log;
     let HardState { term, vote, commit } = log.hard_state;
     let initial = HardState { term: term.max(start.term), vote, commit: start.index };
-    let first = Append { log_start: Some(start), entries: Vec::new(), hard_state: Some(initial) };
+    let first = Append { log_start: Some(start), hard_state: Some(initial), ..Append::default() };
     let disk = FsDisk::open(to.wal()).map_err(|error| format!("{}: {error}", to.wal().display()))?;
     let options = WalOptions { fsync: false, ..WalOptions::default() };
     let mut wal = Wal::create(disk, log.metadata, &first, options).map_err(|error| error.to_string())?;

@@ -1,0 +1,90 @@
+//! Members whose log has lost entries that they had acknowledged.
+
+use super::*;
+use crate::node::snapshot::recover_log;
+
+/// Restarts a member as a rebuilt log leaves it: without its unflushed entries, and in the next term.
+fn lose_entries(cluster: &mut TestCluster, id: u64, promises: bool) {
+    let Driver { mut log, backend, .. } = cluster.members.remove(&id).unwrap();
+    let applied = crate::state::stored_position(backend.clone()).unwrap();
+    let last = log.recovered().last();
+    assert!(applied.is_behind(last));
+    log.entries.retain(|entry| entry.index <= applied.index);
+    log.hard_state.commit = applied.index;
+    if promises {
+        (log.hard_state.term, log.hard_state.vote, log.promised) = (log.hard_state.term + 1, 0, Some(last));
+    }
+    cluster.messages.clear();
+    cluster.start(id, log, backend);
+}
+
+#[test]
+fn a_member_without_its_acknowledged_entries_elects_no_lagging_member() {
+    let (mut cluster, leader, damaged) = TestCluster::settled(3, |_| {});
+    cluster.run(Duration::from_secs(1));
+    let lagging = cluster.others(leader).into_iter().find(|id| *id != damaged).unwrap();
+    cluster.faults.isolated = [lagging].into();
+    cluster.put(leader, "acknowledged", "1").unwrap();
+    cluster.faults.isolated = [leader].into();
+    lose_entries(&mut cluster, damaged, true);
+    cluster.run(Duration::from_secs(10));
+    cluster.restart(damaged);
+    cluster.run(Duration::from_secs(10));
+    assert_eq!(cluster.leader(), None);
+    assert!(cluster.events.iter().any(|(_, event)| matches!(event, NodeEvent::LogIncomplete { .. })));
+
+    // The damaged member's vote is enough for the member that has the write.
+    cluster.faults.isolated = [lagging].into();
+    cluster.run(Duration::from_secs(10));
+    assert_eq!(cluster.value(damaged, "acknowledged").as_deref(), Some("1"));
+    assert_eq!(cluster.members[&damaged].log.promised, None);
+    assert_eq!(cluster.call(leader, Request::MoveLeader { target: damaged }), Ok(ResponseBody::MoveLeader));
+}
+
+#[test]
+fn a_rolled_back_member_stops_with_advice_when_its_leader_counts_on_lost_entries() {
+    let (mut cluster, leader, follower) = TestCluster::settled(3, |_| {});
+    lose_entries(&mut cluster, follower, false);
+    cluster.faults.allow_fatal_errors = true;
+    cluster.run(Duration::from_secs(1));
+    assert!(!cluster.members.contains_key(&follower));
+    cluster.put(leader, "a", "1").unwrap();
+}
+
+#[test]
+fn only_a_promise_explains_a_database_that_is_ahead_of_the_log() {
+    let applied = LogStart { index: 50, term: 7 };
+    let log = |promised| Recovered { promised, records_snapshots: true, ..Recovered::default() };
+    for promised in [None, Some(LogStart { index: 49, term: 7 })] {
+        let Fatal(text) = recover_log(log(promised), applied).unwrap_err();
+        assert!(text.contains("no snapshot explains") && text.contains("cairnctl salvage"), "{text}");
+    }
+    let (found, _) = recover_log(log(Some(applied)), applied).unwrap();
+    assert_eq!((found.log_start, found.promised), (applied, None));
+}
+
+#[test]
+fn a_snapshot_is_installed_only_after_the_log_has_recorded_its_position() {
+    let (mut cluster, leader, behind) =
+        TestCluster::settled(3, |config| (config.snapshot_count, config.catchup_entries) = (10, 5));
+    cluster.faults.isolated.insert(behind);
+    (0..40).for_each(|number| drop(cluster.put(leader, "key", &number.to_string()).unwrap()));
+    cluster.stall(behind, Task::Append);
+    cluster.faults.isolated.clear();
+    cluster.run(Duration::from_secs(1));
+    let log = cluster.members[&behind].log.clone();
+    assert!(log.promised.is_some() && !cluster.installed_snapshot(behind));
+    // Only the promise becomes durable.
+    let promised = cluster.member(behind).delayed.pop().unwrap();
+    cluster.input(behind, promised);
+    assert!(cluster.installed_snapshot(behind));
+
+    // The process exits after the swap, before the log has its new start.
+    cluster.member(behind).log = log;
+    cluster.restart(behind);
+    cluster.run(Duration::from_secs(1));
+    assert_eq!(
+        cluster.members[&behind].node.status().applied,
+        cluster.members[&leader].node.status().applied
+    );
+}

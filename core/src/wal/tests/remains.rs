@@ -1,0 +1,151 @@
+//! Logs that have lost whole blocks, and their rebuilding.
+
+use super::*;
+
+const OPTIONS: WalOptions = WalOptions { segment_bytes: 10 * BLOCK, block_bytes: BLOCK, fsync: true };
+
+/// Returns a log of several segments, with votes, replaced entries and batches of several blocks.
+fn sample() -> (MemDisk, MemLog) {
+    let with = |append: Append, term, vote, commit| Append {
+        entries: append.entries,
+        ..hard_state(term, vote, commit)
+    };
+    let mut appends =
+        vec![hard_state(1, 7, 0), entries(1, 1..=9, 1500), with(entries(1, 10..=12, 10), 1, 7, 9)];
+    appends.extend([hard_state(2, 8, 9), with(entries(2, 11..=11, 9000), 2, 8, 10)]);
+    appends.extend((12..=22).map(|index| with(entries(2, index..=index, 50), 2, 8, index - 1)));
+    appends.push(hard_state(3, 9, 21));
+    let disk = MemDisk::new();
+    write(&disk, OPTIONS, &appends);
+    assert_eq!(segment_names(&disk).unwrap().len(), 3);
+    (disk, expected(&appends))
+}
+
+/// Chooses the last run, as a member without a database does.
+fn last_run(remains: &Remains) -> Option<Recovered> {
+    let Run { start, entries, commit } = remains.runs.last()?.clone();
+    let hard_state = HardState { commit, ..remains.hard_state };
+    let log = Recovered {
+        metadata: remains.metadata?,
+        log_start: start,
+        hard_state,
+        entries,
+        ..Recovered::default()
+    };
+    Some(Recovered { promised: log.last().unmet([Some(remains.required()?)]), ..log })
+}
+
+#[test]
+fn a_run_of_lost_blocks_takes_only_its_own_entries_and_no_vote() {
+    let (disk, model) = sample();
+    let last = model.entries.last().unwrap().position();
+    for name in segment_names(&disk).unwrap() {
+        for (first, count) in (0..10).flat_map(|first| [(first, 1), (first, 3), (first, 10)]) {
+            let copy = disk.duplicate();
+            let lost = (first * BLOCK) as usize..((first + count).min(10) * BLOCK) as usize;
+            copy.damage(&name, |bytes| bytes[lost.clone()].fill(0));
+            let remains = Remains::read(&copy).unwrap();
+            assert_eq!(
+                (remains.hard_state, remains.end),
+                (model.hard_state, LogEnd::At(last)),
+                "{name} {lost:?}"
+            );
+
+            let files = segment_names(&copy)
+                .unwrap()
+                .iter()
+                .flat_map(|name| copy.bytes(name).unwrap())
+                .collect::<Vec<_>>();
+            let found = remains.entries_after(LogStart::default());
+            for entry in &model.entries {
+                let mut encoded = Vec::new();
+                codec::encode_entry(&mut encoded, entry);
+                let is_left =
+                    files.windows(encoded.len()).any(|bytes| bytes[0] == encoded[0] && bytes == encoded);
+                assert_eq!(found.contains(entry), is_left, "{name} {lost:?}: entry {}", entry.index);
+            }
+        }
+    }
+}
+
+#[test]
+fn the_loss_of_the_last_batches_is_never_taken_for_a_crash() {
+    let (disk, _) = sample();
+    let name = segment_names(&disk).unwrap().pop().unwrap();
+    let end = batches(&disk.bytes(&name).unwrap()).last().unwrap().end;
+    for offset in (0..end).step_by(BLOCK as usize) {
+        let [cut, zeroed, unrecorded] = [(); 3].map(|()| disk.duplicate());
+        cut.damage(&name, |bytes| bytes.truncate(offset));
+        zeroed.damage(&name, |bytes| bytes[offset..].fill(0));
+        unrecorded.damage(&name, |bytes| bytes.truncate(offset));
+        unrecorded.remove(END_FILE).unwrap();
+        assert_eq!(Remains::read(&unrecorded).unwrap().end, LogEnd::Unknown, "a later vote may be lost");
+        for copy in [cut, zeroed, unrecorded] {
+            assert!(matches!(Wal::open(copy, OPTIONS), Err(WalError::Corrupt { .. })), "{offset}");
+        }
+    }
+}
+
+/// A torn write can leave any of its blocks unreadable, and the end record does not cover it yet.
+#[test]
+fn a_write_that_is_torn_on_large_sectors_costs_no_earlier_append() {
+    for (block, is_unreadable) in (0..3).flat_map(|block| [(block, false), (block, true)]) {
+        let disk = MemDisk::new();
+        let appends = [entries(1, 1..=1, 10), entries(1, 2..=2, 10)];
+        let mut wal = write(&disk, OPTIONS, &appends);
+        let record = disk.bytes(END_FILE).unwrap();
+        wal.append(&entries(1, 3..=3, 9000)).unwrap();
+        disk.damage(END_FILE, |bytes| bytes.clone_from(&record));
+        let (name, torn) = (segment_name(1, 1), (3 + block) * BLOCK..(4 + block) * BLOCK);
+        disk.damage(&name, |bytes| bytes[torn.start as usize..torn.end as usize].fill(0x5a));
+        if is_unreadable {
+            disk.make_unreadable(&name, torn);
+        }
+        let (_, recovered) = Wal::open_or_rebuild(disk.clone(), OPTIONS, last_run).unwrap();
+        assert!(expected(&appends).matches(&recovered), "{block} {is_unreadable}");
+        assert_eq!(Remains::read(&disk).unwrap().end, LogEnd::At(recovered.last()));
+    }
+}
+
+#[test]
+fn a_rebuild_is_atomic_and_keeps_the_damaged_segments_until_the_promise_is_met() {
+    let (disk, model) = sample();
+    let names = segment_names(&disk).unwrap();
+    disk.damage(&names[2], |bytes| bytes[2 * BLOCK as usize..].fill(0));
+    let last = model.entries.last().unwrap().position();
+    for (changes, seed) in (0..12).flat_map(|changes| (0..8).map(move |seed| (changes, seed))) {
+        let copy = disk.duplicate();
+        copy.open(END_FILE).unwrap().sync_data().unwrap();
+        copy.stop_after(changes);
+        let _ = Wal::open_or_rebuild(copy.clone(), OPTIONS, last_run);
+        copy.crash(&mut Rng::new(seed));
+        Wal::open_or_rebuild(copy.clone(), OPTIONS, last_run).unwrap();
+
+        let (mut wal, found) = Wal::open(copy.clone(), OPTIONS).unwrap();
+        assert_eq!((found.promised, found.hard_state.term, found.hard_state.vote), (Some(last), 3, 9));
+        wal.release(found.last().index).unwrap();
+        assert!(segment_names(&copy).unwrap().starts_with(&names));
+        wal.append(&Append {
+            entries: model.entries[found.entries.len()..].to_vec(),
+            ..hard_state(3, 9, 21)
+        })
+        .unwrap();
+        wal.release(0).unwrap();
+        assert!(segment_names(&copy).unwrap().iter().all(|name| !names.contains(name)));
+        assert!(model.matches(&reopen(&copy, OPTIONS)));
+    }
+}
+
+#[test]
+fn a_promise_outlives_its_segment_and_the_end_record() {
+    let disk = MemDisk::new();
+    let promised = Some(LogStart { index: 99, term: 1 });
+    let mut wal = write(&disk, OPTIONS, &[Append { promised, ..Append::default() }]);
+    for index in 1..=30 {
+        wal.append(&entries(1, index..=index, 3904)).unwrap();
+    }
+    wal.release(30).unwrap();
+    disk.remove(END_FILE).unwrap();
+    let found = reopen(&disk, OPTIONS);
+    assert!(found.log_start.index > 20 && found.promised == promised, "{found:?}");
+}

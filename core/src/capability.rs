@@ -16,11 +16,13 @@ pub enum Capability {
     Condition,
     /// The mark on the messages of a member with an empty log, and the refusal of such a member.
     Blank,
+    /// Reports of how short of disk space a follower is.
+    Space,
 }
 
 impl Capability {
     /// All capabilities of this version.
-    pub const ALL: &[Self] = &[Self::Relay, Self::Condition, Self::Blank];
+    pub const ALL: &[Self] = &[Self::Relay, Self::Condition, Self::Blank, Self::Space];
 
     /// Returns [`Capability::ALL`] as a set.
     pub fn all() -> BTreeSet<Self> {
@@ -33,6 +35,7 @@ impl Capability {
             Self::Relay => "relay",
             Self::Condition => "condition",
             Self::Blank => "blank",
+            Self::Space => "space",
         }
     }
 

@@ -13,6 +13,7 @@ use cairn_core::node::{self, Damage, Node, Status};
 use cairn_core::time::Time;
 use cairn_core::types::MemberId;
 use cairn_datadir::data_dir::DataDir;
+use cairn_datadir::reserve::Reserve;
 use cairn_datadir::takeover::undo;
 use cairn_net::admission::Admission;
 use cairn_net::audit::Audit;
@@ -126,6 +127,8 @@ impl Member {
 
         let started = Instant::now();
         let node_config = node::Config { created_at, undone_at, ..node_config(config, &initial_state) };
+        let reserve = Reserve::new(dir);
+        let node_config = fit_flushes(node_config, &reserve);
         let node = Node::start(node_config, initial_state.recovered, initial_state.backend.clone(), Time(0))
             .map_err(|Fatal(what)| match initial_state.backend.damaged_head() {
                 Some(damage) => format!("{}: {damage}; {what}", dir.backend().display()),
@@ -164,6 +167,7 @@ impl Member {
             file: initial_state.backend_file,
             fsync: !config.unsafe_no_fsync,
             dir: dir.clone(),
+            reserve,
             incoming,
             compaction_rows_max: usize::try_from(config.compaction_batch_limit).unwrap_or(1000).max(1),
             compaction_pause: config.compaction_sleep_interval,
@@ -423,6 +427,13 @@ fn node_config(config: &Config, initial_state: &InitialState) -> node::Config {
 /// the same changes, and a quorum is slow if they all flush at once.
 fn flush_entries_max(member: MemberId) -> usize {
     50_000 - 5_000 * (member % 4) as usize
+}
+
+/// Makes the flushes smaller on a small volume, so that the log fits on it and the unflushed changes fit in the reserve.
+fn fit_flushes(config: node::Config, reserve: &Reserve) -> node::Config {
+    let bytes = reserve.flush_bytes_max().min(config.flush_bytes_max as u64);
+    let flush_appends_max = config.flush_appends_max * bytes / config.flush_bytes_max as u64;
+    node::Config { flush_bytes_max: bytes as usize, flush_appends_max, ..config }
 }
 
 /// Forwards each status of the node until the node stops.

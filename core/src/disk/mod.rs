@@ -97,6 +97,14 @@ pub trait DiskFile: Send + Sync + Debug {
     /// The durable state is unknown, even if a later sync succeeds (ATC'20). The caller must stop.
     fn sync_data(&self) -> io::Result<()>;
 
+    /// Returns the space of a range to the file system, and keeps the file's length. The range's contents are lost.
+    ///
+    /// # Errors
+    /// The file system cannot do that.
+    fn discard(&self, _offset: u64, _len: u64) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
     /// Returns whether another process has announced that it is reading the file.
     fn has_external_reader(&self) -> bool {
         false

@@ -31,6 +31,7 @@ impl Node {
         // Empty entries are a leader's first entry, or the `raft` crate's replacement for a configuration
         // change that it refused.
         work::add(20 + entry.data.len() / 512);
+        self.flush.log_bytes += entry.data.len();
         if entry.data.is_empty() {
             self.state.apply_empty(at);
             return Ok(());
@@ -48,6 +49,7 @@ impl Node {
             self.finish_applied(id, Err(Error::TooManyLearners));
             return Ok(());
         }
+        self.record_growth(&command);
         self.inject_bugs(&mut command.op);
         let origin = Origin { id, counter_index: apply_counts::counter_index(&command.op) };
         match self.state.apply(at, command, self.now)? {

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::condition::ReportId;
 use super::peer_message::PeerMessage;
-use super::{Node, NodeEvent};
+use super::{Node, NodeEvent, Shortage};
 use crate::api::{AlarmAction, AlarmKind, AlarmMember};
 use crate::command::Op;
 use crate::planted::{self, Bug};
@@ -60,9 +60,9 @@ impl Node {
         let Some(policy) = self.config.auto_defrag else { return false };
         let free = self.size.total.saturating_sub(self.size.in_use);
         let free_min = policy.free_bytes_min.min(self.config.quota_bytes.unwrap_or(u64::MAX) / 4);
-        // The copy needs disk space of its own.
+        // The copy needs disk space of its own, which may come from the reserve.
         free >= self.size.in_use.max(free_min)
-            && !self.has_full_disk(self.config.member_id)
+            && self.shortage_of(self.config.member_id) <= Shortage::Reserve
             && self.config.damage.is_none()
     }
 

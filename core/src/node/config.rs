@@ -126,8 +126,11 @@ pub struct Config {
     pub lessor: LessorOptions,
     /// The number of overlay rows that triggers a flush.
     pub flush_entries_max: usize,
-    /// The overlay size that triggers a flush.
+    /// The size of the overlay, or of the entries applied since the last flush, that triggers a flush.
     pub flush_bytes_max: usize,
+    /// The number of log appends that triggers a flush. Each append takes at least one block of the disk until two
+    /// flushes have followed it.
+    pub flush_appends_max: u64,
     /// The maximum size of unflushed changes. Above it, the node stops applying entries.
     pub unflushed_bytes_max: usize,
     /// The maximum time that applied changes stay unflushed.
@@ -189,6 +192,7 @@ impl Config {
             lessor: LessorOptions::default(),
             flush_entries_max: 50_000,
             flush_bytes_max: 32 << 20,
+            flush_appends_max: 8192,
             unflushed_bytes_max: 256 << 20,
             flush_age_max: Duration::from_secs(10),
             watch_progress_interval: Duration::from_secs(600),

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::peer_message::PeerMessage;
 use super::request::{Pending, Wait};
-use super::{Node, Output};
+use super::{Node, Output, Shortage};
 use crate::api::{AlarmAction, AlarmKind, AlarmRequest, Request, Response, ResponseBody};
 use crate::caller::Caller;
 use crate::command::CommandId;
@@ -39,7 +39,7 @@ impl Node {
         }
     }
 
-    /// Reports this member's full disk to the leader. No response is expected.
+    /// Reports this member's full disk to a leader of a release before 0.3.0. No response is expected.
     pub(super) fn report_full_disk(&mut self) {
         let (member_id, alarm) = (self.config.member_id, Some(AlarmKind::NoSpace));
         let request = Request::Alarm(AlarmRequest { action: AlarmAction::Activate, member_id, alarm });
@@ -94,8 +94,8 @@ impl Node {
         request: Request,
     ) {
         if let Request::Alarm(AlarmRequest { action: AlarmAction::Activate, member_id, alarm }) = request {
-            if self.is_leader() && member_id == from && alarm == Some(AlarmKind::NoSpace) {
-                self.record_full_disk(from);
+            if member_id == from && alarm == Some(AlarmKind::NoSpace) {
+                self.handle_shortage(from, Shortage::Reserve);
             }
             return;
         }

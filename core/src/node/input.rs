@@ -135,9 +135,19 @@ pub enum Input {
         /// The backend's new size.
         size: Size,
     },
-    /// A write failed because the disk is full, and no data was lost. The driver repeats this input on every
-    /// failed retry.
+    /// A commit failed because the disk is full and no reserve is left. No data was lost. The driver repeats this
+    /// input on every failed retry.
     StorageFull,
+    /// The database's reserve of disk space is incomplete, which the driver repeats, or is complete again.
+    DatabaseSpace {
+        /// Whether the reserve is complete.
+        has_reserve: bool,
+    },
+    /// The log cannot allocate space ahead, which the driver repeats, or can do so again.
+    LogSpace {
+        /// [`super::Shortage::Log`] if the allocated space is nearly used up.
+        shortage: super::Shortage,
+    },
     /// A defragmentation finished.
     Defragmented {
         /// The error message if it failed.

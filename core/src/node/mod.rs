@@ -20,7 +20,7 @@
 //! - `condition`, `auto_defrag`: followers' reports about their storage, and `--auto-defrag`.
 //! - `amnesia`: a member that lost its data directory does not vote.
 //! - `relay`, `link`: route messages around a broken link. `resend` repeats the requests that it lost.
-//! - `space`: full disks, and backpressure from slow flushes.
+//! - `space`: full disks, the quota, and backpressure from slow flushes.
 //! - `retention`: how much of the applied log stays in memory.
 //! - `timers`: ticks, deadlines, lease expiry, flushes and automatic compaction.
 //! - `snapshot`: catches a follower up with a snapshot.
@@ -115,6 +115,7 @@ pub use output::{NodeEvent, Output};
 pub use peer_message::{may_overtake, required_capability};
 pub use raft_types::{RaftMessage, SnapshotPosition};
 pub use read::ReadTask;
+pub use space::Shortage;
 pub use stall::Stall;
 pub use status::{Progress, Role, Status, Wakeup, WakeupReason};
 pub use summary::{Summary, WORK_KINDS};
@@ -201,8 +202,7 @@ pub struct Node {
     append: ready::Appends,
     timers: timers::Timers,
     snapshots: snapshot::Snapshots,
-    /// The time at which each member last reported a full disk. A follower tracks only itself.
-    full_disks: BTreeMap<MemberId, Time>,
+    space: space::Space,
     /// The features that each peer last announced in this run. The entry remains while a peer is down.
     announced: BTreeMap<MemberId, BTreeSet<Feature>>,
     /// The capabilities that each peer last announced in this run.
@@ -308,7 +308,7 @@ impl Node {
             routing: propose::ProposalRouter::default(),
             append: ready::Appends::default(),
             snapshots: snapshot::Snapshots::default(),
-            full_disks: BTreeMap::new(),
+            space: space::Space::default(),
             announced: BTreeMap::new(),
             capabilities: BTreeMap::new(),
             peers: BTreeMap::new(),
@@ -388,6 +388,8 @@ impl Node {
             Input::CompactionAdvanced => self.handle_compaction_advanced(),
             Input::Compacted { to, size } => self.handle_compacted(to, size),
             Input::StorageFull => self.handle_storage_full(),
+            Input::DatabaseSpace { has_reserve } => self.handle_database_space(has_reserve),
+            Input::LogSpace { shortage } => self.handle_log_space(shortage),
             Input::Defragmented { result, size } => self.handle_defragmented(result, size),
             Input::SnapshotSent { to, ok } => self.handle_snapshot_sent(to, ok),
             Input::SnapshotReceived { from, header } => self.handle_snapshot_received(from, &header),
@@ -499,6 +501,7 @@ impl Node {
             PeerMessage::ForwardAs { id, caller, request } => self.handle_forward(from, id, caller, request),
             PeerMessage::Condition(condition) => self.handle_condition(from, condition),
             PeerMessage::DefragTurn(report) => self.handle_defrag_turn(report),
+            PeerMessage::Shortage(shortage) => self.handle_shortage(from, shortage),
             PeerMessage::RaftFromBlank(message) => self.step_from_blank(from, message),
             PeerMessage::AlreadyBootstrapped => self.handle_already_bootstrapped(from),
             PeerMessage::Probe(probe) => self.handle_probe(from, via, &probe),

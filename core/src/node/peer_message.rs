@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::condition::{Condition, ReportId};
 use super::raft_types::RaftMessage;
+use super::space::Shortage;
 use crate::api::{Request, ResponseBody};
 use crate::caller::Caller;
 use crate::capability::Capability;
@@ -100,6 +101,8 @@ pub(super) enum PeerMessage {
     Relayed { from: MemberId, message: Bytes },
     /// The sender has lost all connections with `peer`, whose process has most likely exited.
     RelayLost { peer: MemberId },
+    /// A follower is short of disk space, or has space again.
+    Shortage(Shortage),
 }
 
 /// The paths on which the sender hears the receiver.
@@ -134,6 +137,7 @@ pub fn required_capability(message: &[u8]) -> Option<Capability> {
         | PeerMessage::Relayed { .. }
         | PeerMessage::RelayLost { .. } => Some(Capability::Relay),
         PeerMessage::Condition(_) | PeerMessage::DefragTurn(_) => Some(Capability::Condition),
+        PeerMessage::Shortage(_) => Some(Capability::Space),
         PeerMessage::RaftFromBlank(_) | PeerMessage::AlreadyBootstrapped => Some(Capability::Blank),
         _ => None,
     }

@@ -23,6 +23,7 @@ use bytes::Bytes;
 use super::accepted::AcceptedIds;
 use super::peer_message::{PeerMessage, ProposalKind, Refusal};
 use super::request::Wait;
+use super::space::Admission;
 use super::{Node, Role, raft_types, transition};
 use crate::api::{PutResponse, ResponseBody};
 use crate::caller::Caller;
@@ -218,6 +219,14 @@ impl Node {
         if self.state.is_in_transition() && Command::etcd_entry(&proposal.data).is_none() && !is_finish {
             return Err(());
         }
+        match self.admit_proposal(&proposal.data) {
+            Admission::Append => {}
+            Admission::Refuse(error) if proposal.id.etcd_request().is_none() => {
+                self.refuse_proposal(proposal.id, error);
+                return Ok(());
+            }
+            Admission::Wait | Admission::Refuse(_) => return Err(()),
+        }
         let result = match proposal.kind {
             ProposalKind::Normal => self.consensus.propose(EntryKind::Normal, &proposal.data),
             ProposalKind::Member => {
@@ -233,7 +242,7 @@ impl Node {
                     && let Err(error) = self.recheck_change(&proposal.data)
                     && !planted::on(Bug::QueuedChangeUnchecked)
                 {
-                    self.refuse_change(proposal.id, error);
+                    self.refuse_proposal(proposal.id, error);
                     return Ok(());
                 }
                 let kind = if is_finish { EntryKind::Normal } else { EntryKind::ConfChange };
@@ -335,8 +344,8 @@ impl Node {
         }
     }
 
-    /// Rejects a membership change that other changes have made invalid since it was requested.
-    fn refuse_change(&mut self, id: CommandId, error: Error) {
+    /// Rejects a proposal for which there is no space, or a membership change that other changes have made invalid.
+    fn refuse_proposal(&mut self, id: CommandId, error: Error) {
         if id.origin == self.config.member_id {
             self.finish(id.seq, Err(error));
         } else {

@@ -17,6 +17,11 @@ impl Silence {
         self.0.entry(peer).and_modify(|ticks| *ticks = 0);
     }
 
+    /// Returns whether a voter has sent nothing for more than `ticks_max` ticks.
+    pub(super) fn is_silent(&self, peer: MemberId, ticks_max: usize) -> bool {
+        self.0.get(&peer).is_some_and(|ticks| *ticks > ticks_max)
+    }
+
     /// Returns whether a voter has responded to one of the last heartbeats.
     pub(super) fn is_heard(&self, peer: MemberId) -> bool {
         self.0.get(&peer).is_some_and(|ticks| *ticks <= 1)
@@ -24,6 +29,11 @@ impl Silence {
 }
 
 impl Node {
+    /// Returns the number of voters that this leader has not heard from for an election timeout.
+    pub fn silent_voters(&self) -> usize {
+        self.silence.0.values().filter(|ticks| **ticks > self.config.election_ticks).count()
+    }
+
     /// Runs once per tick.
     pub(super) fn check_quorum(&mut self) {
         let before = std::mem::take(&mut self.silence.0);

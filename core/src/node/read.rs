@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::peer_message::{PeerMessage, ReadContext};
-use super::request::Pending;
+use super::request::{Pending, Wait};
 use super::{Node, NodeEvent, Output, Role, job, v2};
 use crate::api::{
     AlarmAction, AlarmMember, AuthRequest, Header, RangeRequest, Request, Response, ResponseBody,
@@ -145,7 +145,7 @@ impl Node {
         if self.consensus.own_read_index() == Some(self.state.applied().index)
             && self.state.lessor().is_primary()
         {
-            return self.run_read(id, &pending.caller, pending.request);
+            return self.run_confirmed(id, pending);
         }
         self.requests.insert(id, pending);
         if self.reads.local.len() > 2 * self.requests.len() + 1024 {
@@ -242,9 +242,16 @@ impl Node {
             }
             for id in entry.remove() {
                 if let Some(pending) = self.requests.remove(id) {
-                    self.run_read(id, &pending.caller, pending.request);
+                    self.run_confirmed(id, pending);
                 }
             }
+        }
+    }
+
+    fn run_confirmed(&mut self, id: u64, pending: Pending) {
+        match pending.wait {
+            Wait::Refusal => self.confirm_refusal(id, pending),
+            _ => self.run_read(id, &pending.caller, pending.request),
         }
     }
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use super::peer_message::ProposalKind;
 use super::{Node, NodeEvent};
 use crate::api::{
-    AlarmAction, AlarmKind, AlarmMember, AlarmRequest, AuthRequest, Header, MigrationRequest, Request,
-    Response, ResponseBody, V2Request,
+    AlarmAction, AlarmRequest, AuthRequest, Header, MigrationRequest, Request, Response, ResponseBody,
+    V2Request,
 };
 use crate::caller::Caller;
 use crate::command::{Command, Op};
@@ -20,7 +20,6 @@ use crate::mvcc;
 use crate::planted::{self, Bug};
 use crate::state::downgrade_command;
 use crate::time::Time;
-use crate::types::MemberId;
 
 /// The maximum number of committed but unapplied entries. Above it, this member rejects writes, as etcd does
 /// (`maxGapBetweenApplyAndCommitIndex`).
@@ -35,6 +34,8 @@ pub(super) enum Wait {
     Apply,
     /// A read index is confirmed and applied.
     Read,
+    /// A read index is confirmed and applied, which shows whether NOSPACE still refuses the write.
+    Refusal,
     /// The leader responds to the forwarded request.
     Forwarded,
     /// Physical compaction reaches this revision.
@@ -288,8 +289,10 @@ impl Node {
     /// Proposes a write, unless there is no space or this member is too far behind.
     pub(super) fn write(&mut self, id: u64, mut pending: Pending) {
         let committed = self.consensus.committed();
-        if self.has_full_disk(self.config.member_id) && !self.may_apply() {
-            return self.reply(id, Err(Error::NoSpace));
+        if self.is_stopped_by_disk() {
+            let error =
+                if space_needed(&pending.request).is_some() { Error::NoSpace } else { Error::VolumeFull };
+            return self.reply(id, Err(error));
         }
         if committed > self.state.applied().index + BEHIND_MAX || self.is_backlogged() {
             return self.reply(id, Err(Error::TooManyRequests));
@@ -343,8 +346,26 @@ impl Node {
         if Command::etcd_entry(&data).unwrap_or(&data).len() > self.config.request_bytes_max + more {
             return self.reply(id, Err(Error::RequestTooLarge));
         }
+        // In a transition, etcd's rules decide which writes the alarm refuses.
+        if self.is_no_space_active() && command.op.stores_data() && !self.state.is_in_transition() {
+            return self.read(id, Pending { wait: Wait::Refusal, ..pending });
+        }
         self.requests.insert(id, pending);
         self.propose_encoded(command.id, kind, data);
+    }
+
+    /// Refuses a write under NOSPACE with the error that its command would get, but without a log entry. The write has
+    /// waited like a read, because the alarm may have been disarmed through another member.
+    pub(super) fn confirm_refusal(&mut self, id: u64, pending: Pending) {
+        match op_of(&pending.request).map(|op| self.state.refusal(&pending.caller, &op)) {
+            Some(Err(fatal)) => self.fail(fatal),
+            Some(Ok(Some(refusal))) => self.reply(id, Err(refusal)),
+            _ => {
+                self.write(id, Pending { wait: Wait::Apply, leader: self.leader, ..pending });
+                // Confirmed reads run at the end of a drain; the entry must not wait for the next tick.
+                self.unfinished = true;
+            }
+        }
     }
 
     /// Returns an unused lease ID. As in etcd, a member's IDs increase across restarts, so that lock keys,
@@ -354,19 +375,6 @@ impl Node {
         let start = (self.config.boot / 1_000_000) & 0xff_ffff_ffff;
         let first = (self.config.member_id << 48) | ((start << 8) + self.lease_ids);
         self.state.lessor().choose_id(first << 1)
-    }
-
-    /// Returns whether `cost` more bytes fit in the quota, counting unflushed changes.
-    pub(super) fn has_space(&self, cost: u64) -> bool {
-        let used = self.size.in_use + self.state.store().pending().bytes as u64;
-        self.config.quota_bytes.is_none_or(|quota| used + cost <= quota)
-    }
-
-    pub(super) fn raise_no_space(&mut self, member_id: MemberId) {
-        let alarm = AlarmKind::NoSpace;
-        if !self.state.alarms().any(|active| active == AlarmMember { member_id, alarm }) {
-            self.propose_internal(Op::Alarm { action: AlarmAction::Activate, member_id, alarm });
-        }
     }
 
     pub(super) fn header(&self) -> Header {

@@ -44,6 +44,7 @@ mod removed;
 mod renewals;
 mod repair;
 mod slices;
+mod space;
 mod stall;
 mod terms;
 mod transition;

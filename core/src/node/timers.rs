@@ -20,6 +20,8 @@ const HOUR: Duration = Duration::from_secs(3600);
 const IDLE_FLUSH_DELAY: Duration = Duration::from_millis(500);
 /// During a defragmentation, this many flushes' worth of changes may accumulate in memory.
 const FLUSHES_MAX: usize = 8;
+/// On a full disk the log cannot grow, so it is released this many times as often.
+const FULL_DISK_FLUSHES: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Timers {
@@ -62,6 +64,12 @@ pub(super) struct FlushState {
     oldest: Option<Time>,
     newest: Time,
     entries_seen: usize,
+    /// The size of the entries that were applied since the last flush started.
+    pub(super) log_bytes: usize,
+    /// The number of the last append before that flush.
+    append: u64,
+    /// Whether a flush is due even without new entries, so that the log can be released.
+    release_wanted: bool,
 }
 
 impl FlushState {
@@ -246,6 +254,7 @@ impl Node {
             self.resign_if_stalled();
             self.hand_over_to_etcd();
             self.check_quorum();
+            self.drive_space();
             self.drive_auto_defrag();
             self.report_condition();
         }
@@ -386,12 +395,12 @@ impl Node {
         });
         let full = pending.entries >= self.config.flush_entries_max
             || pending.bytes >= self.config.flush_bytes_max
+            || self.is_log_long()
             || !self.may_apply();
         let early = planted::on(Bug::CompactBeforeFlush) && self.state.store().compaction_due().is_some();
-        if (urgent || full || aged || self.flush.wanted)
-            && !early
-            && self.state.applied().index > self.flush.flushed
-        {
+        let is_due =
+            (urgent || full || aged || self.flush.wanted) && self.state.applied().index > self.flush.flushed;
+        if (is_due || self.flush.release_wanted) && !early {
             return self.start_flush();
         }
         if !self.flush.is_idle() {
@@ -410,7 +419,28 @@ impl Node {
         }
     }
 
+    /// Returns whether the log needs a flush. Commands that change nothing fill the log, but not the overlay.
+    fn is_log_long(&self) -> bool {
+        let factor = if self.has_full_disk(self.config.member_id) { FULL_DISK_FLUSHES } else { 1 };
+        self.flush.log_bytes * factor >= self.config.flush_bytes_max
+            || (self.append.emitted - self.flush.append) * factor as u64 >= self.config.flush_appends_max
+    }
+
+    /// Schedules a flush if that brings the release of applied entries closer.
+    pub(super) fn release_log_soon(&mut self) {
+        self.flush.release_wanted =
+            !self.flush.in_flight && self.flush.flushed_before < self.state.applied().index;
+    }
+
+    /// Fails the requests that wait for the storage thread, which cannot commit.
+    pub(super) fn fail_storage_requests(&mut self) {
+        for id in self.requests.waiting(|wait| matches!(wait, Wait::Compaction(_) | Wait::Defragment)) {
+            self.finish(id, Err(crate::error::Error::VolumeFull));
+        }
+    }
+
     fn start_flush(&mut self) {
+        self.flush.release_wanted = false;
         let applied = self.state.applied();
         let mut position = applied;
         if planted::on(Bug::AppliedBehindData) && position.index > self.consensus.log().first() {
@@ -420,12 +450,14 @@ impl Node {
         self.flush.in_flight = true;
         self.flush.wanted = false;
         self.flush.covers = applied.index;
+        (self.flush.log_bytes, self.flush.append) = (0, self.append.emitted);
         self.flush.oldest = None;
         self.emit(Output::Flush { flush });
     }
 
     pub(super) fn handle_flushed(&mut self, size: Size) {
         self.size = size;
+        self.space.record_commit();
         if self.snapshots.installing.is_some() {
             // The backend may already have been replaced, and the store is about to be reopened.
             return;

@@ -40,26 +40,37 @@ impl Alarms {
             return None;
         }
         let active = |kind| self.0.iter().any(|alarm| alarm.alarm == kind);
-        let (writes, uses_v3_store) = match op {
-            Op::Put(_) | Op::LeaseGrant { .. } => (true, true),
-            Op::Txn(txn) => (mvcc::txn_cost(txn) > 0, true),
-            Op::DeleteRange(_) | Op::Compact { .. } | Op::LeaseRevoke { .. } => (false, true),
-            Op::V2(op) => (op.command.space_needed() > 0, false),
-            Op::Migrate(op) => (op.space_needed() > 0, false),
-            Op::LeaseCheckpoint(_)
-            | Op::Alarm { .. }
-            | Op::Member(_)
-            | Op::Publish { .. }
-            | Op::ClusterVersion(_)
-            | Op::EnableFeature(_)
-            | Op::Auth(_) => (false, false),
-        };
+        let writes = op.stores_data();
+        let uses_v3_store =
+            matches!(op, Op::Txn(_) | Op::DeleteRange(_) | Op::Compact { .. } | Op::LeaseRevoke { .. });
         if (writes || uses_v3_store) && active(AlarmKind::Corrupt) {
             Some(Error::Corrupt)
         } else if writes && active(AlarmKind::NoSpace) {
             Some(Error::NoSpace)
         } else {
             None
+        }
+    }
+}
+
+impl Op {
+    /// Returns whether the command may add data, so that NOSPACE refuses it.
+    pub(crate) fn stores_data(&self) -> bool {
+        match self {
+            Op::Put(_) | Op::LeaseGrant { .. } => true,
+            Op::Txn(txn) => mvcc::txn_cost(txn) > 0,
+            Op::V2(op) => op.command.space_needed() > 0,
+            Op::Migrate(op) => op.space_needed() > 0,
+            Op::DeleteRange(_)
+            | Op::Compact { .. }
+            | Op::LeaseRevoke { .. }
+            | Op::LeaseCheckpoint(_)
+            | Op::Alarm { .. }
+            | Op::Member(_)
+            | Op::Publish { .. }
+            | Op::ClusterVersion(_)
+            | Op::EnableFeature(_)
+            | Op::Auth(_) => false,
         }
     }
 }

@@ -5,6 +5,7 @@ use crate::api::{
     AlarmAction, AlarmMember, AuthOp, AuthResponse, ResponseBody, Secret, V2Op, V2Response, V2Result,
 };
 use crate::backend::Table;
+use crate::caller::Caller;
 use crate::command::{Command, CommandId, MemberChange, Op};
 use crate::error::{Error, Fatal};
 use crate::feature::Feature;
@@ -159,6 +160,15 @@ impl Replicated {
         };
         let Outcome { result, changes } = outcome?;
         Ok(Step::Done(Applied { result, changes: Changes::Listed(changes), events, effects }))
+    }
+
+    /// Returns the error with which [`Replicated::apply`] would refuse a command now, without running it.
+    pub(crate) fn refusal(&self, caller: &Caller, op: &Op) -> Result<Option<Error>, Fatal> {
+        Ok(self
+            .permits_op(caller, op)?
+            .err()
+            .or_else(|| self.refuses_op(op))
+            .or_else(|| self.alarms.refuse(op)))
     }
 
     /// Advances past an entry without a command.

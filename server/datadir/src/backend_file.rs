@@ -18,8 +18,10 @@ use std::time::{Duration, Instant};
 
 use cairn_core::backend::tree::TreeOptions;
 use cairn_core::disk::DiskFile;
+use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::data_dir::private_file;
+use crate::reserve::quota_as_full;
 
 /// A file's I/O status, shared between the file and the storage thread.
 #[derive(Clone, Debug, Default)]
@@ -59,6 +61,10 @@ const AHEAD_BYTES: u64 = 1 << 20;
 /// How much of a replaced file is truncated at once. The kernel does not yield the CPU while it drops the
 /// cached pages, which takes 5 to 12 ms for 16 MiB.
 const SHRINK_BYTES: u64 = 256 << 10;
+
+/// The error of a defragmentation whose copy does not fit on the disk.
+pub const NO_SPACE_FOR_COPY: &str = "no space left on device for a copy of the database: compact the history first; if \
+                                     the current keys alone are too large, the volume must grow";
 
 /// Returns the engine options that a member uses.
 pub fn options(fsync: bool) -> TreeOptions {
@@ -123,7 +129,7 @@ impl BackendFile {
             return Err(io::Error::other("the file was abandoned"));
         }
         let started = Instant::now();
-        let changed = change(&self.file);
+        let changed = change(&self.file).map_err(quota_as_full);
         let took = u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX);
         self.state.busy_nanoseconds.fetch_add(took, Ordering::Relaxed);
         changed.inspect_err(|error| {
@@ -156,6 +162,11 @@ impl DiskFile for BackendFile {
         cairn_background::pause();
         self.change(|file| file.write_all_at(buf, offset))?;
         self.hand_to_disk(buf.len() as u64)
+    }
+
+    fn discard(&self, offset: u64, len: u64) -> io::Result<()> {
+        cairn_background::pause();
+        Ok(fallocate(&*self.file, FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE, offset, len)?)
     }
 
     fn has_external_reader(&self) -> bool {
@@ -244,6 +255,39 @@ mod tests {
             assert_eq!(view.get(Table::Index, &[key]).unwrap().unwrap(), vec![0; 1000]);
         }
         assert!(writer.size().total < 5 * size);
+    }
+
+    #[test]
+    fn trimming_frees_only_the_blocks_that_no_view_and_no_head_needs() {
+        use cairn_core::backend::tree::TreeBackend;
+        use cairn_core::backend::{Backend as _, Batch, Table};
+
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("db");
+        let open = || TreeBackend::open(BackendFile::open(&path).unwrap().0, options(false)).unwrap();
+        let backend = open();
+        let commit = |len: usize| {
+            let row = |key: u8| (Table::Index, vec![key].into(), Some(vec![7; len].into()));
+            backend.commit(&Batch { changes: (0..200).map(row).collect() }).unwrap();
+        };
+        commit(10_000);
+        let view = backend.view().unwrap();
+        commit(1);
+        backend.trim().unwrap();
+        assert!((0..200).all(|key| view.get(Table::Index, &[key]).unwrap().unwrap().len() == 10_000));
+        drop(view);
+        commit(10_000);
+        commit(2);
+        backend.trim().unwrap();
+        assert!(path.metadata().unwrap().blocks() * 512 < 100_000);
+
+        let trimmed = std::fs::read(&path).unwrap();
+        for head in [0..4096, 4096..8192] {
+            let mut bytes = trimmed.clone();
+            bytes[head].fill(0);
+            std::fs::write(&path, bytes).unwrap();
+            assert_eq!(open().view().unwrap().get(Table::Index, &[0]).unwrap().unwrap().len(), 2);
+        }
     }
 
     #[test]

@@ -13,6 +13,7 @@ use crate::backend_file::{self, BackendFile};
 use crate::data_dir::{DataDir, new_private_file, sync_dir};
 use crate::member_files::MemberFiles;
 use crate::new_member::NewMember;
+use crate::reserve::Reserve;
 use crate::snapshot::SnapshotFile;
 use crate::verify::open_read_only;
 use crate::{etcd, export, lock};
@@ -35,9 +36,14 @@ pub fn defragment(dir: &DataDir) -> Result<(), String> {
     }
     let _locked = dir.open_existing()?;
     let source = open_read_only(dir)?;
+    // The member allocates its reserve again when it starts.
+    Reserve::new(dir).release();
     replace_database(dir, |_, copy| {
-        let (file, _) = BackendFile::for_copy(copy).map_err(failed)?;
-        source.copy_to(file, backend_file::options(false)).map(drop).map_err(|fatal| fatal.0)
+        let (file, state) = BackendFile::for_copy(copy).map_err(failed)?;
+        let copied = source.copy_to(file, backend_file::options(false));
+        copied.map(drop).map_err(|fatal| {
+            if state.was_full() { backend_file::NO_SPACE_FOR_COPY.to_owned() } else { fatal.0 }
+        })
     })
 }
 

@@ -2,7 +2,7 @@
 //!
 //! [`data_dir::DataDir`] knows the layout and holds the lock. [`wal_disk::FsDisk`] and
 //! [`backend_file::BackendFile`] implement the disk traits of [`cairn_core`] on real files, for the WAL and
-//! the database.
+//! the database. [`reserve`] holds space back for a full disk.
 //!
 //! The other modules work on whole directories and snapshot files:
 //!
@@ -30,6 +30,7 @@ mod lock;
 mod member_files;
 mod new_member;
 pub mod peer_urls;
+pub mod reserve;
 pub mod restore;
 pub mod salvage;
 pub mod schema;

@@ -1,8 +1,8 @@
 //! The WAL directory on a real file system.
 //!
 //! This module maps [`Disk`] directly to system calls: positioned reads and writes, `fdatasync`, and a sync
-//! of the directory, without which a crash may undo a rename (PACE, OSDI'16). It neither retries nor
-//! interprets errors; the WAL does that.
+//! of the directory, without which a crash may undo a rename (PACE, OSDI'16). It retries nothing,
+//! and its only interpretation of an error is that an exceeded quota is a full disk.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
@@ -13,6 +13,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use cairn_core::disk::{Disk, DiskFile};
+
+use crate::reserve::quota_as_full;
 
 /// An open WAL directory.
 #[derive(Debug)]
@@ -103,7 +105,7 @@ impl Disk for FsDisk {
     fn create(&self, name: &str) -> io::Result<FsFile> {
         let mut options = OpenOptions::new();
         options.read(true).write(true).create(true).truncate(true).mode(0o600);
-        options.open(self.path.join(name)).map(|file| self.file(file))
+        options.open(self.path.join(name)).map(|file| self.file(file)).map_err(quota_as_full)
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
@@ -129,16 +131,16 @@ impl DiskFile for FsFile {
     }
 
     fn write_all_at(&self, offset: u64, buf: &[u8]) -> io::Result<()> {
-        self.file.write_all_at(buf, offset)
+        self.file.write_all_at(buf, offset).map_err(quota_as_full)
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.file.set_len(len)
+        self.file.set_len(len).map_err(quota_as_full)
     }
 
     fn sync_data(&self) -> io::Result<()> {
         let started = Instant::now();
-        let synced = self.file.sync_data();
+        let synced = self.file.sync_data().map_err(quota_as_full);
         let took = u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX);
         self.times.sync_nanoseconds.fetch_add(took, Ordering::Relaxed);
         synced

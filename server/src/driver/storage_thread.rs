@@ -5,6 +5,8 @@
 //! install interrupts it, because the data is about to be replaced. A shutdown interrupts it too, because the
 //! WAL has everything that is not flushed.
 
+mod space;
+
 use std::collections::VecDeque;
 use std::fs;
 use std::path::Path;
@@ -14,19 +16,17 @@ use std::time::{Duration, Instant};
 
 use cairn_core::backend::overlay::Flush;
 use cairn_core::backend::tree::TreeBackend;
-use cairn_core::backend::{Backend, Batch, Table};
+use cairn_core::backend::{Backend, Table};
 use cairn_core::error::Fatal;
 use cairn_core::mvcc::{Compaction, compact_rows};
 use cairn_core::node::Input;
 use cairn_datadir::backend_file::{self, BackendFile, FileState};
 use cairn_datadir::data_dir::{self, DataDir};
+use cairn_datadir::reserve::Reserve;
 use crossbeam_channel::{Receiver, RecvTimeoutError, bounded, select};
 
 use super::{Event, Inbox};
 use crate::metrics::Metrics;
-
-/// The retry interval while the disk is full.
-const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The error for a defragmentation that was abandoned because of the write load.
 const TOO_MUCH: &str = "too much was written during the defragmentation: try again when there is less load";
@@ -61,6 +61,7 @@ pub(crate) struct Storage {
     pub(crate) file: FileState,
     pub(crate) fsync: bool,
     pub(crate) dir: DataDir,
+    pub(crate) reserve: Reserve,
     pub(crate) incoming: Arc<Mutex<Transfers>>,
     pub(crate) compaction_rows_max: usize,
     pub(crate) compaction_pause: Duration,
@@ -91,6 +92,8 @@ struct Worker {
     /// Jobs that arrived while another job was running.
     deferred: VecDeque<StorageJob>,
     events: Inbox,
+    /// When the node was last told that the reserve is incomplete; `None` while it is complete.
+    shortage_reported: Option<Instant>,
 }
 
 /// Starts the storage thread, which exits when the job sender is dropped.
@@ -99,13 +102,13 @@ pub(crate) fn spawn(
     jobs: Receiver<StorageJob>,
     events: Inbox,
 ) -> std::io::Result<thread::JoinHandle<()>> {
-    let mut worker = Worker { storage, jobs, deferred: VecDeque::new(), events };
+    let mut worker = Worker { storage, jobs, deferred: VecDeque::new(), events, shortage_reported: None };
     thread::Builder::new().name("storage".to_owned()).spawn(move || worker.run())
 }
 
 impl Worker {
     fn run(&mut self) {
-        while let Some(job) = self.deferred.pop_front().or_else(|| self.jobs.recv().ok()) {
+        while let Some(job) = self.next_job() {
             let reported = match self.perform(job) {
                 Ok(None) => Ok(()),
                 Ok(Some(input)) => self.report(input),
@@ -123,6 +126,23 @@ impl Worker {
         }
     }
 
+    /// Waits for a job, and looks after the reserve meanwhile. Returns `None` when the node has stopped.
+    fn next_job(&mut self) -> Option<StorageJob> {
+        loop {
+            self.keep_reserve().ok()?;
+            if let Some(job) = self.deferred.pop_front() {
+                return Some(job);
+            }
+            if self.shortage_reported.is_none() {
+                return self.jobs.recv().ok();
+            }
+            match self.jobs.recv_timeout(space::RETRY_INTERVAL) {
+                Err(RecvTimeoutError::Timeout) => {}
+                received => return received.ok(),
+            }
+        }
+    }
+
     fn report(&self, input: Input) -> Result<(), Interrupt> {
         self.events.send(Event::Input(input)).map_err(|_| Interrupt::Stopped)
     }
@@ -132,13 +152,16 @@ impl Worker {
             StorageJob::Flush { flush } => self.flush(flush)?,
             StorageJob::Compact { from, to } => {
                 self.compact(from, to)?;
+                self.reclaim()?;
                 Input::Compacted { to, size: self.storage.backend.size() }
             }
             StorageJob::Defragment => {
                 let started = Instant::now();
                 self.storage.metrics.defragment_started();
+                self.lend_reserve();
                 let result = self.defragment()?;
                 self.storage.metrics.defragmented(started.elapsed());
+                self.reclaim()?;
                 Input::Defragmented { result, size: self.storage.backend.size() }
             }
             StorageJob::Install => {
@@ -192,31 +215,6 @@ impl Worker {
         let in_file = self.storage.file.busy().saturating_sub(busy);
         self.storage.metrics.backend_committed(started.elapsed(), in_file);
         Ok(Input::Flushed { size: self.storage.backend.size() })
-    }
-
-    /// Commits a batch, and retries while the disk is full. Each failure is reported to the node, which
-    /// decides what requests to accept.
-    fn commit(&mut self, batch: &Batch) -> Result<(), Interrupt> {
-        let mut was_full = false;
-        while let Err(fatal) = self.storage.backend.commit(batch) {
-            if !self.storage.file.was_full() {
-                return Err(fatal.into());
-            }
-            if !was_full {
-                tracing::error!(
-                    path = %self.storage.dir.backend().display(),
-                    "no space left on device: nothing more can be stored until there is space again"
-                );
-            }
-            was_full = true;
-            self.report(Input::StorageFull)?;
-            let retry = Instant::now() + DISK_FULL_RETRY_INTERVAL;
-            while self.receive_until(retry)? {}
-        }
-        if was_full {
-            tracing::info!(path = %self.storage.dir.backend().display(), "there is space on the device again");
-        }
-        Ok(())
     }
 
     /// Runs a physical compaction in batches, and pauses between them to leave the disk to other work (see
@@ -313,7 +311,12 @@ impl Worker {
                 }
             };
             let copied = copy.join().expect("a panic aborts the process");
-            (copied.map_err(|fatal| if too_much { TOO_MUCH.to_owned() } else { fatal.0 }), interrupt)
+            let described = |fatal: Fatal| match (too_much, state.was_full()) {
+                (true, _) => TOO_MUCH.to_owned(),
+                (false, true) => backend_file::NO_SPACE_FOR_COPY.to_owned(),
+                (false, false) => fatal.0,
+            };
+            (copied.map_err(described), interrupt)
         })
     }
 }
@@ -415,6 +418,7 @@ mod tests {
             file: file_state(state),
             fsync: false,
             dir: layout.clone(),
+            reserve: Reserve::for_volume(&layout, 0),
             incoming: incoming.clone(),
             compaction_rows_max: 2,
             compaction_pause: FOREVER,
@@ -524,7 +528,7 @@ mod tests {
             state
         });
         running.jobs.send(compact()).unwrap();
-        running.until(|event| matches!(event, Event::Input(Input::StorageFull)));
+        running.until(|event| matches!(event, Event::Input(Input::DatabaseSpace { has_reserve: false })));
         // A retry would fail with a different, fatal error.
         let reported = running.end();
         assert!(reported.is_empty(), "{reported:?}");

@@ -81,6 +81,8 @@ pub struct Checks {
     applied_states: AppliedStates,
     /// The members whose disk has ever been reported as full.
     full_disks: BTreeSet<MemberId>,
+    /// The most voters that each member has missed as a leader, since just before the first full disk.
+    silent_voters: BTreeMap<MemberId, usize>,
     /// The log index of the last membership change, or 0.
     pub(crate) membership_index: u64,
 }
@@ -97,6 +99,7 @@ impl Checks {
             linearizability: Linearizability::default(),
             applied_states: AppliedStates::default(),
             full_disks: BTreeSet::new(),
+            silent_voters: BTreeMap::new(),
             membership_index: 0,
         }
     }
@@ -104,6 +107,11 @@ impl Checks {
     /// Returns the number of responses that were compared with the model.
     pub(crate) fn responses_checked(&self) -> u64 {
         self.linearizability.checked
+    }
+
+    pub(crate) fn note_silent_voters(&mut self, leader: MemberId, count: usize) {
+        let most = self.silent_voters.entry(leader).or_default();
+        *most = if self.full_disks.is_empty() { count } else { count.max(*most) };
     }
 
     pub(crate) fn note_full_disk(&mut self, id: MemberId) {
@@ -221,7 +229,7 @@ impl Checks {
             CommandOp::Alarm { action: AlarmAction::Activate, alarm: AlarmKind::NoSpace, .. }
                 if is_internal =>
             {
-                self.check_full_disks(&world.options)?
+                self.check_full_disks(&world.options, id.origin)?
             }
             CommandOp::Member(_) => {
                 world.stats.membership_changes += 1;
@@ -234,14 +242,15 @@ impl Checks {
         Ok(())
     }
 
-    /// Checks that full disks raise the NOSPACE alarm only if no quorum has space. The check is skipped if
+    /// Checks that full disks raise the NOSPACE alarm only if no quorum responds and has space. The check is skipped if
     /// the quota may have raised the alarm, and after a membership change, because the voters at that time
     /// are not known here.
-    fn check_full_disks(&self, options: &Options) -> Result<(), Violation> {
+    fn check_full_disks(&self, options: &Options, leader: MemberId) -> Result<(), Violation> {
         let (full, members) = (self.full_disks.len(), options.members);
+        let silent = self.silent_voters.get(&leader).copied().unwrap_or(0);
         if options.has_small_quota()
             || self.membership_index > 0
-            || members.saturating_sub(full) <= members / 2
+            || full > 0 && members.saturating_sub(full + silent) <= members / 2
         {
             return Ok(());
         }

@@ -227,6 +227,7 @@ impl Simulation {
         };
         if let Some(process) = self.cluster.members.process(id) {
             self.watchers.note_snapshots(process, &outputs);
+            self.checks.note_silent_voters(id, process.node.silent_voters());
         }
         for output in outputs {
             let Self { world, cluster, checks, watchers, .. } = self;

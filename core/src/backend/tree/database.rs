@@ -207,22 +207,9 @@ impl Database {
             // This writes one head in the new format, and the commit below replaces the other.
             self.write_second_head(&mut writer)?;
         }
-        let (last, views) = {
-            let committed = lock(&self.committed);
-            let needs = |(number, (_, needs)): (&u64, &(usize, Arc<Space>))| (*number, needs.clone());
-            (committed.head, committed.views.iter().map(needs).collect::<Vec<_>>())
-        };
-        let Writer { space, freed, external, .. } = &mut *writer;
-        *external =
-            self.pages.file.has_external_reader().then(|| external.take().unwrap_or_else(|| space.clone()));
-        freed.retain(|(number, extent)| {
-            let needed = views.iter().any(|(view, needs)| view < number && needs.is_used(extent.0))
-                || external.as_ref().is_some_and(|needs| needs.is_used(extent.0));
-            if !needed {
-                space.free(*extent);
-            }
-            needed
-        });
+        self.reclaim(&mut writer);
+        let last = lock(&self.committed).head;
+        let Writer { space, freed, .. } = &mut *writer;
         let before = space.clone();
         let (head, released, needs) = match self.write(space, last, batch, freed) {
             Ok(written) => written,
@@ -241,6 +228,39 @@ impl Database {
         drop(committed);
         self.count();
         Ok(())
+    }
+
+    /// Frees the released extents that no reader needs.
+    fn reclaim(&self, writer: &mut Writer) {
+        let needs = |(number, (_, needs)): (&u64, &(usize, Arc<Space>))| (*number, needs.clone());
+        let views: Vec<_> = lock(&self.committed).views.iter().map(needs).collect();
+        let Writer { space, freed, external, .. } = writer;
+        *external =
+            self.pages.file.has_external_reader().then(|| external.take().unwrap_or_else(|| space.clone()));
+        freed.retain(|(number, extent)| {
+            let needed = views.iter().any(|(view, needs)| view < number && needs.is_used(extent.0))
+                || external.as_ref().is_some_and(|needs| needs.is_used(extent.0));
+            if !needed {
+                space.free(*extent);
+            }
+            needed
+        });
+    }
+
+    /// Returns the free blocks to the file system.
+    pub(super) fn trim(&self) -> io::Result<()> {
+        let mut writer = lock(&self.writer);
+        if writer.in_doubt {
+            return Ok(());
+        }
+        // The older head references free blocks. If this write fails, the newer head still holds the same commit.
+        self.write_second_head(&mut writer).inspect_err(|_| writer.in_doubt = false)?;
+        self.reclaim(&mut writer);
+        let bytes = |blocks| u64::from(blocks) * BLOCK as u64;
+        writer
+            .space
+            .free_extents()
+            .try_for_each(|(first, count)| self.pages.file.discard(bytes(first), bytes(count)))
     }
 
     /// Writes a commit except for its head. Returns the head, the released extents and the referenced blocks.

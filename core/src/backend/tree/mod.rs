@@ -159,6 +159,15 @@ impl TreeBackend {
         self.database().seal().map_err(|error| fatal("completing a copy", &error))
     }
 
+    /// Returns the blocks that neither the last commit nor a reader needs to the file system. Unlike a
+    /// defragmentation, this needs no free space, and the file keeps its length.
+    ///
+    /// # Errors
+    /// The file system cannot do that. The database stays usable.
+    pub fn trim(&self) -> std::io::Result<()> {
+        self.database().trim()
+    }
+
     /// Switches to `copy`'s database. Views of the old database stay valid.
     pub fn replace(&self, copy: TreeBackend) {
         *self.database.write().unwrap_or_else(PoisonError::into_inner) = copy.database();

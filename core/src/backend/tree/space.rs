@@ -131,6 +131,15 @@ impl Space {
         }
     }
 
+    /// Returns the free extents in file order.
+    pub(super) fn free_extents(&self) -> impl Iterator<Item = Extent> {
+        let extent = |from| {
+            let first = self.next(from, false)?;
+            Some((first, self.next(first, true).unwrap_or(self.blocks) - first))
+        };
+        std::iter::successors(extent(0), move |(first, count)| extent(first + count))
+    }
+
     /// Returns the first block at or after `from` whose bit equals `used`.
     fn next(&self, from: u32, used: bool) -> Option<u32> {
         let mut at = from;

@@ -56,6 +56,17 @@ fn ann() -> Caller {
 }
 
 #[test]
+fn a_missing_permission_is_reported_before_the_nospace_alarm() {
+    let mut cluster = TestCluster::new(3, |_| {});
+    let leader = cluster.enable_auth();
+    let alarm =
+        AlarmRequest { action: AlarmAction::Activate, member_id: leader, alarm: Some(AlarmKind::NoSpace) };
+    cluster.call_as(leader, &Caller::Internal, Request::Alarm(alarm)).unwrap();
+    assert_eq!(cluster.call_as(leader, &ann(), put("x")), Err(Error::PermissionDenied));
+    assert_eq!(cluster.call_as(leader, &ann(), put("a")), Err(Error::NoSpace));
+}
+
+#[test]
 fn every_member_makes_the_same_permission_decision() {
     let mut cluster = TestCluster::new(3, |_| {});
     cluster.enable_auth();

@@ -35,9 +35,13 @@ pub(super) fn check(layout: &Layout, database_bytes: u64, log_bytes: u64) -> Res
     let shared = device(log) == device(&layout.base);
     for (directory, own) in [(&layout.base, database_bytes), (log, log_bytes)] {
         check_writable(directory)?;
-        let needed = RESERVE_BYTES + if shared { database_bytes + log_bytes } else { own };
         let volume = statvfs(directory).map_err(|error| format!("{}: {error}", directory.display()))?;
         let free = volume.f_bavail.saturating_mul(volume.f_frsize);
+        let mut needed = RESERVE_BYTES + if shared { database_bytes + log_bytes } else { own };
+        // The member also raises NOSPACE if the reserve of its database is incomplete.
+        if directory == &layout.base {
+            needed += crate::reserve::bytes_max(volume.f_blocks.saturating_mul(volume.f_frsize));
+        }
         // Some file systems report no size.
         if volume.f_blocks > 0 && free < needed {
             return Err(format!(

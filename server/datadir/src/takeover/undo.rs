@@ -27,6 +27,7 @@ use crate::data_dir::{DataDir, new_private_file, sync_dir};
 use crate::etcd::log::{EtcdLog, is_segment};
 use crate::import::Source;
 use crate::lock::{Access, try_lock};
+use crate::reserve::Reserve;
 use crate::{etcd, verify};
 
 /// The name of etcd's files during an undo.
@@ -109,6 +110,7 @@ impl Undo {
             record.sync_all()?;
         }
         rename(&self.kept, &undo)?;
+        Reserve::new(&self.dir).release();
         // The next takeover must create a new lock file, which dates the directory.
         if self.dir.lock_file().exists() {
             fs::remove_file(self.dir.lock_file())?;

@@ -1,0 +1,186 @@
+//! What a cluster logs and refuses while disks are full or a quota is exceeded.
+
+use super::*;
+use crate::api::{AuthOp, AuthRequest, DeleteRangeRequest};
+use crate::node::Shortage;
+
+fn cluster(configure: fn(&mut Config)) -> (TestCluster, u64, u64) {
+    let (mut cluster, leader, follower) = TestCluster::settled(3, configure);
+    cluster.announce_capabilities();
+    (cluster, leader, follower)
+}
+
+/// Gives every member the input, the leader last, so that the leadership does not move.
+fn fill(cluster: &mut TestCluster, input: &Input) {
+    let leader = cluster.leader().unwrap();
+    for id in cluster.others(leader).into_iter().chain([leader]) {
+        cluster.input(id, input.clone());
+        cluster.deliver();
+    }
+}
+
+fn alarm(action: AlarmAction, member_id: u64) -> Request {
+    Request::Alarm(AlarmRequest { action, member_id, alarm: Some(AlarmKind::NoSpace) })
+}
+
+fn alarmed_members(cluster: &TestCluster, at: u64) -> Vec<u64> {
+    cluster.members[&at].node.status().alarms.iter().map(|alarm| alarm.member_id).collect()
+}
+
+fn disarm(cluster: &mut TestCluster, at: u64) {
+    for member in alarmed_members(cluster, at) {
+        cluster.call(at, alarm(AlarmAction::Deactivate, member)).unwrap();
+    }
+}
+
+fn delete(key: &str) -> Request {
+    Request::DeleteRange(DeleteRangeRequest { key: key.to_owned().into(), ..DeleteRangeRequest::default() })
+}
+
+fn last(cluster: &TestCluster, id: u64) -> u64 {
+    cluster.members[&id].node.consensus.last()
+}
+
+#[test]
+fn a_write_that_the_alarm_refuses_is_not_logged() {
+    let (mut cluster, leader, follower) = cluster(|_| {});
+    cluster.call(leader, alarm(AlarmAction::Activate, leader)).unwrap();
+    let before = last(&cluster, leader);
+    for at in [leader, follower] {
+        assert_eq!(cluster.put(at, "a", "1"), Err(Error::NoSpace));
+        assert_eq!(cluster.call(at, Request::LeaseGrant { id: 0, ttl: 60 }), Err(Error::NoSpace));
+    }
+    assert_eq!(last(&cluster, leader), before);
+
+    // The follower has not heard of the disarming when the write arrives.
+    cluster.faults.isolated.insert(follower);
+    disarm(&mut cluster, leader);
+    cluster.faults.isolated.clear();
+    assert_eq!(alarmed_members(&cluster, follower), [leader]);
+    cluster.put(follower, "a", "1").unwrap();
+}
+
+#[test]
+fn disarming_the_alarm_admits_no_data_before_the_reserve_is_back() {
+    let (mut cluster, leader, follower) = cluster(|_| {});
+    fill(&mut cluster, &Input::DatabaseSpace { has_reserve: false });
+    cluster.call(follower, delete("a")).unwrap();
+    for at in [leader, follower] {
+        disarm(&mut cluster, leader);
+        assert_eq!(cluster.put(at, "a", "1"), Err(Error::NoSpace));
+        cluster.run(Duration::from_secs(3));
+    }
+    assert!(cluster.members[&leader].log.entries.iter().rev().take(4).all(|entry| {
+        matches!(crate::command::Command::decode(&entry.data).unwrap().op, crate::command::Op::Alarm { .. })
+    }));
+
+    // A write between the disarming and the next report waits for that report.
+    disarm(&mut cluster, leader);
+    let waiting = cluster.send(follower, put("a", "2"));
+    fill(&mut cluster, &Input::DatabaseSpace { has_reserve: true });
+    cluster.run(Duration::from_secs(5));
+    cluster.take_reply(waiting).unwrap().unwrap();
+    assert!(alarmed_members(&cluster, leader).is_empty());
+}
+
+#[test]
+fn the_log_is_released_on_a_full_disk_without_further_entries() {
+    let (mut cluster, id) = TestCluster::single(|_| {});
+    cluster.put(id, "a", "1").unwrap();
+    for _ in 0..3 {
+        cluster.input(id, Input::LogSpace { shortage: Shortage::Reserve });
+        cluster.run(Duration::from_secs(1));
+    }
+    assert_eq!(cluster.members[&id].log.released, last(&cluster, id));
+}
+
+#[test]
+fn commands_that_change_nothing_do_not_fill_the_log() {
+    let by_count: fn(&mut Config) = |config| config.flush_appends_max = 10;
+    for configure in [by_count, |config| config.flush_bytes_max = 1000] {
+        let (mut cluster, id) = TestCluster::single(configure);
+        for _ in 0..100 {
+            cluster.call(id, delete(&"x".repeat(100))).unwrap();
+        }
+        assert!(cluster.members[&id].log.released + 25 > last(&cluster, id));
+    }
+}
+
+#[test]
+fn without_a_reserve_the_error_says_that_the_volume_must_grow() {
+    let (mut cluster, leader, follower) = cluster(|_| {});
+    cluster.stall(follower, Task::Flush);
+    let compaction = cluster.send(follower, Request::Compact { revision: 2, physical: true });
+    let defragmentation = cluster.send(follower, Request::Defragment);
+    fill(&mut cluster, &Input::StorageFull);
+    for request in [compaction, defragmentation] {
+        assert_eq!(cluster.take_reply(request), Some(Err(Error::VolumeFull)));
+    }
+    let before = last(&cluster, leader);
+    assert_eq!(cluster.call(follower, delete("a")), Err(Error::VolumeFull));
+    assert_eq!(last(&cluster, leader), before);
+    disarm(&mut cluster, follower);
+}
+
+#[test]
+fn the_end_of_the_log_is_kept_for_restarts() {
+    let (mut cluster, leader, follower) = cluster(|_| {});
+    cluster.announce_features();
+    // The leader has space, but no quorum has.
+    for id in cluster.others(leader) {
+        cluster.input(id, Input::LogSpace { shortage: Shortage::Log });
+        cluster.deliver();
+    }
+    let before = last(&cluster, leader);
+    let role = Request::Auth(AuthRequest::Change(AuthOp::RoleAdd { name: "r".into() }));
+    for request in [delete("a"), role, alarm(AlarmAction::Deactivate, leader), Request::LeaseRevoke { id: 1 }]
+    {
+        for at in [leader, follower] {
+            assert_eq!(cluster.call(at, request.clone()), Err(Error::VolumeFull));
+        }
+    }
+    assert_eq!(last(&cluster, leader), before);
+    cluster.restart(follower);
+    cluster.run(Duration::from_secs(3));
+    assert!(last(&cluster, leader) > before, "the member publishes its attributes");
+}
+
+#[test]
+fn a_member_whose_log_is_full_serves_after_a_restart() {
+    let (mut cluster, _, follower) = cluster(|_| {});
+    cluster.run(Duration::from_secs(1));
+    cluster.faults.isolated.insert(follower);
+    cluster.events.clear();
+    cluster.restart(follower);
+    let is_published = |cluster: &TestCluster| {
+        cluster.events.iter().any(|(_, event)| matches!(event, NodeEvent::Published { .. }))
+    };
+    assert!(!is_published(&cluster));
+    cluster.input(follower, Input::LogSpace { shortage: Shortage::Log });
+    assert!(is_published(&cluster));
+}
+
+#[test]
+fn a_silent_voter_does_not_count_as_having_space() {
+    let (mut cluster, leader, full) = cluster(|_| {});
+    cluster.input(full, Input::DatabaseSpace { has_reserve: false });
+    cluster.run(Duration::from_secs(5));
+    cluster.put(leader, "a", "1").unwrap();
+    cluster.members.retain(|id, _| [leader, full].contains(id));
+    cluster.run(Duration::from_secs(5));
+    assert_eq!(alarmed_members(&cluster, leader), [full]);
+}
+
+#[test]
+fn a_member_enforces_its_quota_on_the_writes_of_other_members() {
+    let (mut cluster, leader, small) = cluster(|_| {});
+    cluster.member(small).node.config.quota_bytes = Some(10_000);
+    cluster.put(leader, "a", &"v".repeat(20_000)).unwrap();
+    cluster.run(Duration::from_secs(1));
+    assert_eq!(alarmed_members(&cluster, leader), [small]);
+    assert_eq!(cluster.hashes().len(), 1);
+    // As in etcd, only a write raises the alarm again.
+    disarm(&mut cluster, leader);
+    cluster.run(Duration::from_secs(1));
+    assert!(alarmed_members(&cluster, leader).is_empty());
+}

@@ -1,0 +1,134 @@
+//! Disk space that a member holds back, so that it can still flush, compact and defragment on a full disk.
+//!
+//! The space is allocated beyond the end of the empty file `db.reserve`. The file therefore holds no data, and a copy of
+//! the directory leaves the space out. A file system that cannot allocate space ahead has no reserve.
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::MetadataExt;
+use std::path::PathBuf;
+
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
+
+use crate::data_dir::{DataDir, private_file};
+
+/// The reserve is this part of the volume, up to [`BYTES_MAX`].
+const VOLUME_PARTS: u64 = 8;
+const BYTES_MAX: u64 = 128 << 20;
+/// While [`PLENTY_BYTES`] are free, the reserve stays this small.
+const IDLE_BYTES_MAX: u64 = 16 << 20;
+const PLENTY_BYTES: u64 = 1 << 30;
+/// The reserve never takes the last free space, because some file systems need space even to overwrite data.
+const SLACK_BYTES: u64 = 1 << 20;
+/// The reserve has room for this many flushes.
+const FLUSHES: u64 = 8;
+
+/// Returns the size of the reserve on a nearly full volume.
+pub(crate) fn bytes_max(volume_bytes: u64) -> u64 {
+    (volume_bytes / VOLUME_PARTS).min(BYTES_MAX)
+}
+
+/// The reserve on the volume of a member's database.
+#[derive(Debug)]
+pub struct Reserve {
+    path: PathBuf,
+    directory: PathBuf,
+    /// The size of the volume; 0 if it is unknown.
+    volume_bytes: u64,
+    held_bytes: u64,
+}
+
+impl Reserve {
+    /// Describes the reserve of a directory, without allocating anything.
+    pub fn new(dir: &DataDir) -> Self {
+        let volume = statvfs(dir.snap()).map(|volume| volume.f_blocks.saturating_mul(volume.f_frsize));
+        Self::for_volume(dir, volume.unwrap_or(0))
+    }
+
+    /// Like [`Reserve::new`], for a volume of the given size.
+    pub fn for_volume(dir: &DataDir, volume_bytes: u64) -> Self {
+        let path = dir.backend_with_suffix("reserve");
+        let held_bytes = path.metadata().map_or(0, |file| file.blocks() * 512);
+        Self { path, directory: dir.snap(), volume_bytes, held_bytes }
+    }
+
+    /// Returns the size of a flush that is small enough for the volume. The reserve must have room for the changes
+    /// that are not flushed when the disk becomes full.
+    pub fn flush_bytes_max(&self) -> u64 {
+        if self.volume_bytes == 0 { u64::MAX } else { self.volume_bytes / VOLUME_PARTS / FLUSHES }
+    }
+
+    /// Returns the space that this process can use besides the reserve.
+    pub fn free_bytes(&self) -> u64 {
+        let Ok(volume) = statvfs(&self.directory) else { return u64::MAX };
+        let blocks = if rustix::process::geteuid().is_root() { volume.f_bfree } else { volume.f_bavail };
+        if volume.f_blocks == 0 { u64::MAX } else { blocks.saturating_mul(volume.f_frsize) }
+    }
+
+    /// Returns the space that the reserve holds.
+    pub fn held_bytes(&self) -> u64 {
+        self.held_bytes
+    }
+
+    /// Allocates as much of the reserve as possible, and returns whether the reserve is complete.
+    pub fn refill(&mut self) -> bool {
+        let free = self.free_bytes();
+        let wanted =
+            bytes_max(self.volume_bytes).min(if free < PLENTY_BYTES { u64::MAX } else { IDLE_BYTES_MAX });
+        let len = wanted.min(self.held_bytes.saturating_add(free.saturating_sub(SLACK_BYTES)));
+        if len > self.held_bytes {
+            match self.allocate(len).map_err(quota_as_full) {
+                Ok(()) => self.held_bytes = len,
+                Err(error) if error.kind() == ErrorKind::StorageFull => {}
+                Err(error) => {
+                    tracing::warn!(path = %self.path.display(), %error, "cannot reserve space for a full disk");
+                    self.held_bytes = BYTES_MAX;
+                }
+            }
+        }
+        self.held_bytes >= wanted
+    }
+
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        Ok(fallocate(private_file(&self.path)?, FallocateFlags::KEEP_SIZE, 0, len)?)
+    }
+
+    /// Returns the reserve to the file system. Returns false if nothing was reserved.
+    pub fn release(&mut self) -> bool {
+        self.held_bytes = 0;
+        // Some file systems free the blocks of a removed file only later.
+        let _ = fs::File::options().write(true).truncate(true).open(&self.path);
+        fs::remove_file(&self.path).is_ok()
+    }
+}
+
+/// Reports an exceeded file system quota (EDQUOT) as a full disk, so that no caller has to know both errors.
+pub(crate) fn quota_as_full(error: io::Error) -> io::Error {
+    if error.kind() == ErrorKind::QuotaExceeded {
+        io::Error::new(ErrorKind::StorageFull, error)
+    } else {
+        error
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reserve_is_an_empty_file_that_outlives_the_process() {
+        let root = tempfile::tempdir().unwrap();
+        let dir = DataDir::new(root.path().to_str().unwrap(), None);
+        drop(dir.open().unwrap());
+        assert!(Reserve::for_volume(&dir, 8 << 20).refill());
+        let mut reserve = Reserve::for_volume(&dir, 8 << 20);
+        assert!(reserve.held_bytes >= 1 << 20 && reserve.path.metadata().unwrap().len() == 0);
+        assert!(reserve.release() && !reserve.release());
+    }
+
+    #[test]
+    fn an_exceeded_quota_is_a_full_disk() {
+        let error = quota_as_full(rustix::io::Errno::DQUOT.into());
+        assert!(error.kind() == ErrorKind::StorageFull && error.to_string().contains("quota"), "{error}");
+    }
+}

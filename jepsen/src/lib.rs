@@ -17,6 +17,7 @@
 
 pub mod check;
 pub mod control;
+mod damage;
 pub mod endpoint;
 pub mod load;
 pub mod proxy;

@@ -12,8 +12,8 @@ use cairn_harness::figures::Figures;
 use cairn_harness::{Binary, Error, Result};
 use cairn_jepsen::report;
 use cairn_jepsen::scenario::{
-    BitFlips, CheckFile, CorruptLog, CountEvents, Environment, ForceNew, GrowShrink, HalfFailures,
-    KillLeader, KillSingle, Leasing, Mixed, Running, Transition, Upgrade, Watchers, WipedDisk,
+    Accidents, BitFlips, BlockDamage, CheckFile, CorruptLog, CountEvents, Environment, ForceNew, GrowShrink,
+    HalfFailures, KillLeader, KillSingle, Leasing, Mixed, Running, Transition, Upgrade, Watchers, WipedDisk,
 };
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tokio::signal::unix::{SignalKind, signal};
@@ -51,6 +51,10 @@ enum Command {
     CorruptLog(CorruptLog),
     /// Flip bits in one member's database and check that the member repairs it (Cairn only)
     BitFlips(BitFlips),
+    /// Damage every block of a small member's files in every way that a device does (Cairn only, needs root)
+    BlockDamage(BlockDamage),
+    /// Reproduce the manual's table of accidents, for Cairn and optionally for etcd (needs root)
+    Accidents(Accidents),
     /// Perform a rolling upgrade, a downgrade and a second upgrade under load
     Upgrade(Upgrade),
     /// Run ten thousand watchers while two clients stop reading
@@ -144,6 +148,8 @@ async fn run(command: Command, report: &Path) -> Result<Figures> {
         Command::Leasing(scenario) => scenario.run(&binary).await,
         Command::CorruptLog(scenario) => scenario.run(&binary).await,
         Command::BitFlips(scenario) => scenario.run(&binary).await,
+        Command::BlockDamage(scenario) => scenario.run(&binary).await,
+        Command::Accidents(scenario) => scenario.run(&binary).await,
         Command::Upgrade(scenario) => scenario.run(&binary).await,
         Command::Watchers(scenario) => scenario.run(&binary, &std::env::current_exe()?).await,
         Command::Environment(scenario) => scenario.run(&binary).await,

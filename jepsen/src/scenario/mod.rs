@@ -2,7 +2,9 @@
 //!
 //! Most scenarios only inject faults and wait for recovery. [`crate::verify`] then checks the data.
 
+mod accidents;
 mod bit_flips;
+mod block_damage;
 mod check_file;
 mod corrupt_log;
 mod environment;
@@ -18,7 +20,9 @@ mod upgrade;
 mod watchers;
 mod wiped_disk;
 
+pub use accidents::Accidents;
 pub use bit_flips::BitFlips;
+pub use block_damage::BlockDamage;
 pub use check_file::CheckFile;
 pub use corrupt_log::CorruptLog;
 pub use environment::{Check, Environment};

@@ -1,4 +1,4 @@
-//! A disk whose syncs can be delayed or blocked while a server runs.
+//! A disk whose syncs can be delayed or blocked while a server runs, and which can have bad blocks.
 //!
 //! The disk is a FUSE mount of an ordinary directory, so it works for any program. A sync does not reach the
 //! host's disk: no scenario cuts the power, and the host's other work must not add to the delay.
@@ -14,7 +14,7 @@ use std::time::Duration;
 use cairn_harness::{Error, Result, programs};
 use rustix::io::Errno;
 
-use super::fuse::{self, Files, Request};
+use super::fuse::{self, BadBlocks, Files, Request};
 
 /// How long a blocked sync takes if the disk is never repaired.
 pub(super) const FOREVER: Duration = Duration::MAX;
@@ -24,7 +24,7 @@ const NICENESS: i32 = -10;
 
 /// A mounted disk. Dropping it unmounts it.
 #[derive(Debug)]
-pub(super) struct Disk {
+pub(crate) struct Disk {
     pub(super) path: PathBuf,
     delay: Arc<Delay>,
 }
@@ -37,12 +37,12 @@ struct Delay {
 }
 
 impl Disk {
-    /// Mounts a disk at `path`, which keeps its files in `storage`. Creates both directories.
-    pub(super) fn mount(path: PathBuf, storage: &Path) -> Result<Self> {
+    /// Mounts a disk at `path`, which keeps its files in `storage`. Creates `path`, and `storage` if necessary.
+    pub(crate) fn mount(path: PathBuf, storage: &Path, bad_blocks: BadBlocks) -> Result<Self> {
         fs::create_dir(&path)?;
-        fs::create_dir(storage)?;
+        fs::create_dir_all(storage)?;
         let (files, device, delay) =
-            (Files::new(storage)?, Arc::new(open_device()?), Arc::<Delay>::default());
+            (Files::new(storage, bad_blocks)?, Arc::new(open_device()?), Arc::<Delay>::default());
         let mut mount = programs::command("mount");
         mount.args(["--internal-only", "--no-mtab", "--no-canonicalize", "--types", "fuse", "--options"]);
         mount.args(["fd=0,rootmode=40000,user_id=0,group_id=0,allow_other", "cairn-jepsen"]).arg(&path);

@@ -3,7 +3,7 @@
 //!
 //! A node's ID is its inode number, and each node keeps its file open, so a rename needs no bookkeeping.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::OsStr;
 use std::fs::{self, File, Metadata, Permissions};
 use std::io::{self, Write as _};
@@ -22,6 +22,7 @@ const WRITE_BYTES_MAX: u32 = 128 << 10;
 /// The size of the largest request, which is a write with its headers.
 pub(super) const REQUEST_BYTES_MAX: usize = WRITE_BYTES_MAX as usize + 4096;
 
+const BLOCK: u64 = 4096;
 const ROOT: u64 = 1;
 /// How long the kernel may cache names and attributes. All changes pass through the kernel.
 const CACHE_SECONDS: u64 = 3600;
@@ -99,12 +100,20 @@ pub(super) fn respond(mut device: &File, id: u64, response: io::Result<Vec<u8>>)
         device.write(&[&length.to_ne_bytes()[..], &error.to_ne_bytes(), &id.to_ne_bytes(), &body].concat());
 }
 
-/// The files that the kernel knows, each with the number of its references.
-pub(super) struct Files(BTreeMap<u64, (File, u64)>);
+/// The blocks that fail with EIO, as pairs of inode number and block number. As on a real device, a block recovers
+/// when it is overwritten completely or freed. A partial write fails, because it has to read the block first.
+pub(crate) type BadBlocks = BTreeSet<(u64, u64)>;
+
+/// The files that the kernel knows.
+pub(super) struct Files {
+    /// Each file with the number of its references.
+    nodes: BTreeMap<u64, (File, u64)>,
+    bad_blocks: BadBlocks,
+}
 
 impl Files {
-    pub(super) fn new(root: &Path) -> io::Result<Self> {
-        Ok(Self(BTreeMap::from([(ROOT, (File::open(root)?, 1))])))
+    pub(super) fn new(root: &Path, bad_blocks: BadBlocks) -> io::Result<Self> {
+        Ok(Self { nodes: BTreeMap::from([(ROOT, (File::open(root)?, 1))]), bad_blocks })
     }
 
     /// Performs a request, and returns its response if it has one.
@@ -124,7 +133,7 @@ impl Files {
             LOOKUP | MKDIR | CREATE | LINK | UNLINK | RMDIR | RENAME => {
                 return Some(self.handle_name(request));
             }
-            _ => return Some(self.handle_file(request)),
+            _ => return Some(self.meet_bad_blocks(request).and_then(|()| self.handle_file(request))),
         }
         None
     }
@@ -153,6 +162,27 @@ impl Files {
             }
             _ => self.look_up(&named(0)),
         }
+    }
+
+    /// Fails a request that has to read a bad block, and forgets the bad blocks that a request replaces.
+    fn meet_bad_blocks(&mut self, request: &Request<'_>) -> io::Result<()> {
+        let (start, end) = match request.opcode {
+            READ | WRITE => (request.u64(8), request.u64(8) + u64::from(request.u32(16))),
+            SETATTR if request.u32(0) & FATTR_SIZE != 0 => (request.u64(16), u64::MAX),
+            FALLOCATE if request.u32(24) & FallocateFlags::PUNCH_HOLE.bits() != 0 => {
+                (request.u64(8), request.u64(8) + request.u64(16))
+            }
+            _ => return Ok(()),
+        };
+        let range = (request.node, start / BLOCK)..(request.node, end.div_ceil(BLOCK));
+        for (node, number) in self.bad_blocks.range(range).copied().collect::<Vec<_>>() {
+            let block_end = self.file(node)?.metadata()?.len().min((number + 1) * BLOCK);
+            if request.opcode == READ || start > number * BLOCK || end < block_end {
+                return Err(Errno::IO.into());
+            }
+            self.bad_blocks.remove(&(node, number));
+        }
+        Ok(())
     }
 
     fn handle_file(&self, request: &Request<'_>) -> io::Result<Vec<u8>> {
@@ -203,23 +233,23 @@ impl Files {
     }
 
     fn file(&self, node: u64) -> io::Result<&File> {
-        self.0.get(&node).map(|(file, _)| file).ok_or_else(|| Errno::STALE.into())
+        self.nodes.get(&node).map(|(file, _)| file).ok_or_else(|| Errno::STALE.into())
     }
 
     /// Adds a reference to a file, and returns its `fuse_entry_out`.
     fn look_up(&mut self, path: &Path) -> io::Result<Vec<u8>> {
         let metadata = fs::metadata(path)?;
         let file = File::options().read(true).write(metadata.is_file()).open(path)?;
-        self.0.entry(metadata.ino()).or_insert((file, 0)).1 += 1;
+        self.nodes.entry(metadata.ino()).or_insert((file, 0)).1 += 1;
         Ok([encode(&[metadata.ino(), 0, CACHE_SECONDS, CACHE_SECONDS, 0], &[]), attributes(&metadata)]
             .concat())
     }
 
     fn forget(&mut self, node: u64, count: u64) {
-        if let Some((_, references)) = self.0.get_mut(&node) {
+        if let Some((_, references)) = self.nodes.get_mut(&node) {
             *references = references.saturating_sub(count);
             if *references == 0 {
-                self.0.remove(&node);
+                self.nodes.remove(&node);
             }
         }
     }

@@ -8,6 +8,7 @@ mod fault;
 mod fuse;
 mod namespace;
 mod network;
+pub(crate) mod sandbox;
 
 use std::time::Duration;
 
@@ -16,8 +17,9 @@ use cairn_harness::{
 };
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use self::disk::Disk;
+pub(crate) use self::disk::Disk;
 pub use self::fault::Fault;
+use self::fuse::BadBlocks;
 pub use self::network::Loss;
 use self::network::{Interface, Network};
 use crate::endpoint::Endpoint;
@@ -134,8 +136,8 @@ impl Testbed {
         let (name, directory) = (format!("m{}", self.created), self.cluster.directory());
         self.created += 1;
         let interface = self.network.connect()?;
-        let disk =
-            Disk::mount(directory.join(format!("{name}.disk")), &directory.join(format!("{name}.files")))?;
+        let [mount_point, storage] = ["disk", "files"].map(|kind| directory.join(format!("{name}.{kind}")));
+        let disk = Disk::mount(mount_point, &storage, BadBlocks::new())?;
         let mut member = Member::new(&self.binary.path, directory, &name, Ports { client: 2379, peer: 2380 });
         member.address = interface.address;
         member.data_dir = disk.path.join("data");

@@ -111,6 +111,11 @@ impl Url {
         matches!(self.scheme.as_str(), "unix" | "unixs")
     }
 
+    /// Returns whether only processes of the same host can connect to this URL.
+    pub fn is_local(&self) -> bool {
+        self.is_unix() || self.host == "localhost" || self.ip().is_some_and(|ip| ip.is_loopback())
+    }
+
     /// Returns the port number, if it is valid.
     pub fn port_number(&self) -> Option<u16> {
         self.port.parse().ok()

@@ -155,6 +155,8 @@ pub struct MemberStatus {
     pub term: u64,
     /// Whether this member is a learner.
     pub is_learner: bool,
+    /// Whether this member refuses clients until its database is repaired.
+    pub is_recovering: bool,
     /// Whether the cluster is the target of a migration, and therefore serves no clients.
     pub is_migrating: bool,
     /// Whether members of etcd may belong to the cluster.

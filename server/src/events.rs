@@ -112,6 +112,14 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
             );
             tracing::warn!("the data-dir used by this member must be removed.");
         }
+        // The fatal error has the details.
+        NodeEvent::AlreadyBootstrapped => {}
+        NodeEvent::StrangerIgnored { peer } => tracing::warn!(
+            "local-member-id" = local,
+            "remote-peer-id" = hex(*peer),
+            "ignoring a peer that has this cluster's ID but is not a member; stop it if this member was restored or \
+             forced, and otherwise replace this member"
+        ),
         NodeEvent::AlarmRaised { member_id, alarm } => {
             tracing::warn!(alarm = alarm.name(), from = hex(*member_id), "alarm raised");
         }

@@ -9,7 +9,7 @@ use cairn_core::node::{Damage, NodeEvent};
 use cairn_datadir::data_dir::DataDir;
 use cairn_net::follow;
 
-use crate::config::Config;
+use crate::config::{ClusterState, Config};
 use crate::damage;
 use crate::discovery::{self, Found};
 use crate::dns::Dns;
@@ -35,6 +35,8 @@ const REPAIR_QUIET_TIME: Duration = Duration::from_secs(1);
 enum End {
     Signal(i32),
     Removed,
+    /// A peer has shown that this member lost an earlier data directory.
+    AlreadyBootstrapped(Fatal),
     Fatal(Fatal),
 }
 
@@ -92,6 +94,7 @@ async fn start(mut config: Config) -> Result<End, String> {
         "name" = config.name,
         "starting member"
     );
+    let is_first_start = !initial_state.restarted;
     let lacks_state = matches!(initial_state.damage, Some(Damage::Lost { .. }));
     let watched = (initial_state.damage != Some(Damage::ReadOnly)).then(|| initial_state.backend.clone());
     let restart_if_damaged = |error: String| match watched.as_ref().and_then(|backend| backend.damage()) {
@@ -124,19 +127,27 @@ async fn start(mut config: Config) -> Result<End, String> {
         serve_dns()?;
     }
     let end = wait(&mut member, &mut listeners, &dir, lacks_state, &mut serve_dns).await?;
+    let has_stored_nothing = is_first_start && !listeners.serves_clients();
     match &end {
         End::Signal(signal) => {
             tracing::info!(signal = signals::name(*signal), "received signal; shutting down");
             tracing::info!("closing etcd server");
             member.resign(Duration::from_millis(config.election_ms)).await;
         }
-        End::Removed => tokio::time::sleep(REMOVED_LINGER).await,
-        End::Fatal(fatal) => {
-            let error = restart_if_damaged(fatal.0.clone());
-            tracing::error!(zap_level = "fatal", error, "the member cannot continue");
-            // Exit without a graceful shutdown, so that open connections do not look healthy.
-            std::process::exit(1);
+        End::Removed if has_stored_nothing && config.initial_cluster_state == ClusterState::New => {
+            startup::discard(&dir);
+            abort(&startup::removed_message(member.member_id));
         }
+        End::Removed => tokio::time::sleep(REMOVED_LINGER).await,
+        End::AlreadyBootstrapped(fatal) => {
+            if has_stored_nothing {
+                startup::discard(&dir);
+            } else {
+                startup::record_refusal(&dir);
+            }
+            abort(&fatal.0);
+        }
+        End::Fatal(fatal) => abort(&restart_if_damaged(fatal.0.clone())),
     }
     // Peers are stopped after clients, because requests in flight need them to complete.
     drop(dns);
@@ -148,6 +159,12 @@ async fn start(mut config: Config) -> Result<End, String> {
     drop(locked);
     tracing::info!("closed etcd server");
     Ok(end)
+}
+
+/// Exits without a graceful shutdown, so that open connections do not look healthy.
+fn abort(error: &str) -> ! {
+    tracing::error!(zap_level = "fatal", error, "the member cannot continue");
+    std::process::exit(1)
 }
 
 /// Runs the HTTP proxy instead of a member, after discovery found the cluster full.
@@ -175,11 +192,12 @@ async fn wait(
     let quiet_until = tokio::time::Instant::now() + REPAIR_QUIET_TIME;
     let mut signals = Signals::new()?;
     let (member_id, cluster_id) = (member.member_id, member.cluster_id);
+    let mut fatal_end: fn(Fatal) -> End = End::Fatal;
     loop {
         let event = tokio::select! {
             notice = member.notices.recv() => match notice {
                 None => return Ok(End::Fatal(Fatal("the node's thread exited".to_owned()))),
-                Some(Notice::Fatal(fatal)) => return Ok(End::Fatal(fatal)),
+                Some(Notice::Fatal(fatal)) => return Ok(fatal_end(fatal)),
                 Some(Notice::Missed(events)) => {
                     tracing::warn!(events, "events were not logged because the queue was full");
                     continue;
@@ -209,6 +227,7 @@ async fn wait(
                 tracing::info!("ready to serve client requests");
                 sd_notify::ready();
             }
+            NodeEvent::AlreadyBootstrapped => fatal_end = End::AlreadyBootstrapped,
             NodeEvent::RemovedSelf => return Ok(End::Removed),
             _ => {}
         }

@@ -2,7 +2,6 @@
 //! tasks, and the handle that services use to reach the node. This module starts and stops them; `driver` has
 //! the event loop.
 
-use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
@@ -37,7 +36,7 @@ use crate::corruption::Checks;
 use crate::damage::Scrubber;
 use crate::driver::peer_calls;
 use crate::driver::{
-    self, Driver, Event, Inbox, Notice, Peers, ReadPool, Receiver, SlownessMonitor, Stopped, Storage,
+    self, Driver, Event, Inbox, Notice, Peers, ReadPool, Receiver, Roster, SlownessMonitor, Stopped, Storage,
     Transfers, WalQueue, Workers,
 };
 use crate::metrics::Metrics;
@@ -93,12 +92,13 @@ impl Member {
         metrics.track_certificates(security.clone());
         let inbox = Inbox::new();
         let incoming = Arc::new(Mutex::new(Transfers::default()));
-        let removed_members = Arc::new(RwLock::new(BTreeSet::new()));
+        let roster = Arc::new(RwLock::new(Roster::default()));
         let receiver = Arc::new(Receiver {
             events: inbox.clone(),
             dir: dir.clone(),
             incoming: incoming.clone(),
-            removed: removed_members.clone(),
+            ids: initial_state.metadata,
+            roster: roster.clone(),
             metrics: metrics.clone(),
             report: ui::report,
         });
@@ -200,7 +200,7 @@ impl Member {
                 .map_err(|error| format!("cannot open the audit log {}: {error}", path.display()))?;
             audit = Some(Arc::new(log));
         }
-        publish(&status.borrow(), &member_status, &removed_members, &peers);
+        publish(&status.borrow(), &member_status, &roster, &peers);
         let (serving, serving_status) = watch::channel(true);
         let (tracer, exporter) = config.tracing.as_ref().map(Tracer::new).transpose()?.unzip();
         if let Some(tracer) = &tracer {
@@ -257,7 +257,7 @@ impl Member {
         tasks.push(tokio::spawn(follow_status(
             status,
             member_status,
-            removed_members,
+            roster,
             peers.clone(),
             client_services.metrics.clone(),
         )));
@@ -418,6 +418,7 @@ fn node_config(config: &Config, initial_state: &InitialState) -> node::Config {
         flush_entries_max: flush_entries_max(ids.member_id),
         damage: initial_state.damage.clone(),
         has_diverged: initial_state.shadow.as_ref().is_some_and(|report| !report.is_empty()),
+        founder_wait: initial_state.founder_wait,
         etcd_encoder: cairn_rafthttp::encode_command,
         ..node::Config::new(ids.member_id, ids.cluster_id, initial_state.boot, initial_state.boot)
     }
@@ -440,7 +441,7 @@ fn fit_flushes(config: node::Config, reserve: &Reserve) -> node::Config {
 async fn follow_status(
     mut status: watch::Receiver<Status>,
     member: watch::Sender<MemberStatus>,
-    removed: Arc<RwLock<BTreeSet<u64>>>,
+    roster: Arc<RwLock<Roster>>,
     peers: Arc<Peers>,
     metrics: Arc<Metrics>,
 ) {
@@ -451,7 +452,7 @@ async fn follow_status(
             metrics.observe(&current);
             current.clone()
         };
-        publish(&status, &member, &removed, &peers);
+        publish(&status, &member, &roster, &peers);
     }
 }
 
@@ -472,14 +473,9 @@ fn scraper(inbox: &Inbox, status: &watch::Receiver<Status>, metrics: &Arc<Metric
     })
 }
 
-/// Publishes a status to the services, and gives the transport the removed members and this member's peer
+/// Publishes a status to the services, and gives the transport the membership and this member's peer
 /// URLs.
-fn publish(
-    status: &Status,
-    member: &watch::Sender<MemberStatus>,
-    removed: &RwLock<BTreeSet<u64>>,
-    peers: &Peers,
-) {
+fn publish(status: &Status, member: &watch::Sender<MemberStatus>, roster: &RwLock<Roster>, peers: &Peers) {
     if let Some(own) = status.members.iter().find(|member| member.id == status.member_id) {
         peers.transport().set_own_urls(own.peer_urls.clone());
     }
@@ -491,6 +487,7 @@ fn publish(
         is_learner: status.role == node::Role::Learner || status.is_shadow,
         is_in_transition: status.is_in_transition,
         is_shadow: status.is_shadow,
+        is_recovering: status.is_recovering,
         is_migrating: status.is_migrating,
         stall: status.stall,
         cluster_version: status.cluster_version.clone().unwrap_or_default(),
@@ -507,6 +504,5 @@ fn publish(
         *current = next;
         changed
     });
-    let ids: BTreeSet<u64> = status.removed_members.iter().copied().collect();
-    *removed.write().unwrap_or_else(PoisonError::into_inner) = ids;
+    *roster.write().unwrap_or_else(PoisonError::into_inner) = Roster::from(status);
 }

@@ -271,6 +271,11 @@ impl Listeners {
         Ok(())
     }
 
+    /// Returns whether the client ports are being served.
+    pub(crate) fn serves_clients(&self) -> bool {
+        self.waiting.is_none()
+    }
+
     /// Returns the options that the client and metrics ports share.
     fn client_options(&self, client_services: &ClientServices) -> ListenerOptions {
         ListenerOptions {

@@ -152,6 +152,9 @@ pub struct Config {
     pub undone_at: u64,
     /// Whether an earlier process has received [`Input::Diverged`](super::Input::Diverged).
     pub has_diverged: bool,
+    /// Set if this member founded its cluster alone, in an empty data directory. Its first election waits this long,
+    /// so that the peers of a lost data directory can connect.
+    pub founder_wait: Option<Duration>,
     /// Encodes the proposals of a transition.
     pub etcd_encoder: EtcdEncoder,
 }
@@ -203,6 +206,7 @@ impl Config {
             created_at: 0,
             undone_at: 0,
             has_diverged: false,
+            founder_wait: None,
             etcd_encoder: |_, _, _| Err(unsupported_in_transition("a write")),
         }
     }

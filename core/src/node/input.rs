@@ -113,6 +113,11 @@ pub enum Input {
         /// The peer.
         peer: MemberId,
     },
+    /// The transport refused a peer with this cluster's ID, because this member is the only voter and does not know it.
+    StrangerRefused {
+        /// The peer.
+        peer: MemberId,
+    },
     /// A peer rejected this member because it was removed. The removal is committed but may never reach this
     /// member's log, because the leader can apply it before replicating it here.
     Removed,
@@ -161,6 +166,16 @@ pub enum Input {
         to: MemberId,
         /// Whether the peer received the snapshot.
         ok: bool,
+    },
+    /// A peer's snapshot has begun to arrive. [`Input::SnapshotFailed`] or [`Input::SnapshotReceived`] follows.
+    SnapshotStarted {
+        /// The sender.
+        from: MemberId,
+    },
+    /// A peer's snapshot did not arrive completely, could not be stored, or belongs to another history.
+    SnapshotFailed {
+        /// The sender.
+        from: MemberId,
     },
     /// A peer's snapshot is stored and verified on disk, next to the current state.
     SnapshotReceived {

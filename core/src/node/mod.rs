@@ -11,7 +11,8 @@
 //! - `job`: expensive work on other threads.
 //! - `auth`, `v2`, `hash`: requests of these APIs.
 //! - `features`: the first use of features that older releases lack, and downgrades.
-//! - `repair`: fetches damaged log entries, or a whole state, from peers before Raft starts.
+//! - `repair`: fetches damaged log entries, or a whole state, from peers before Raft starts. `repair_source`
+//!   chooses the peer that sends the state.
 //! - `lost_entries`: a member whose log has lost batches catches up without forgetting what it acknowledged.
 //! - `damage`: what a member with a damaged database serves.
 //! - `failover`: an early election when the leader's process has exited.
@@ -69,6 +70,7 @@ mod ready;
 mod relay;
 mod renewal;
 mod repair;
+mod repair_source;
 mod request;
 mod resend;
 mod retention;
@@ -123,7 +125,7 @@ pub use transition::{EtcdEncoder, unsupported_in_transition};
 
 pub use crate::state::{
     AuthUpdate, Replay, alarm_key, applied_position, bootstrap_batch, cluster_batch, decode_alarms,
-    transition_rows,
+    stored_cluster, transition_rows,
 };
 
 use consensus::Consensus;
@@ -224,6 +226,7 @@ pub struct Node {
     handover: transition::Handover,
     repair: Option<repair::Repair>,
     promise: Option<lost_entries::Promise>,
+    strangers: amnesia::Strangers,
     /// The number of lease IDs generated since startup.
     lease_ids: u64,
     applied_ops: AppliedOps,
@@ -281,6 +284,7 @@ impl Node {
         );
         let mut node = Node {
             timers: timers::Timers::new(&config, now),
+            strangers: amnesia::Strangers::new(&config, consensus.last_term(), now),
             reads: read::Reads::default(),
             renewals: renewal::Renewals::default(),
             silence: quorum::Silence::default(),
@@ -382,6 +386,7 @@ impl Node {
             }
             Input::PeerUnreachable { peer } => self.handle_link_failed(peer),
             Input::PeerLost { peer } => self.handle_link_lost(peer),
+            Input::StrangerRefused { peer } => self.handle_stranger(peer),
             Input::Removed => self.handle_removed(),
             Input::Appended { seq } => self.handle_appended(seq),
             Input::Flushed { size } => self.handle_flushed(size),
@@ -392,7 +397,15 @@ impl Node {
             Input::LogSpace { shortage } => self.handle_log_space(shortage),
             Input::Defragmented { result, size } => self.handle_defragmented(result, size),
             Input::SnapshotSent { to, ok } => self.handle_snapshot_sent(to, ok),
-            Input::SnapshotReceived { from, header } => self.handle_snapshot_received(from, &header),
+            Input::SnapshotStarted { from } => self.handle_transfer_started(from),
+            Input::SnapshotFailed { from } => self.handle_transfer_ended(from),
+            Input::SnapshotReceived { from, .. } if self.is_stranger(from) => {
+                self.emit(Output::DiscardSnapshot)
+            }
+            Input::SnapshotReceived { from, header } => {
+                self.handle_transfer_ended(from);
+                self.handle_snapshot_received(from, &header);
+            }
             Input::SnapshotInstalled { size } => self.handle_snapshot_installed(size),
             Input::JobDone { done } => self.handle_job_done(&done),
             Input::Resign => self.resign(),
@@ -471,6 +484,9 @@ impl Node {
     fn handle_peer(&mut self, from: MemberId, via: Option<MemberId>, bytes: &[u8]) {
         if self.is_removed(from) {
             return;
+        }
+        if self.is_stranger(from) {
+            return self.handle_stranger(from);
         }
         let Some(message) = PeerMessage::decode(bytes) else { return };
         if !self.admit(from, via, &message) {
@@ -598,7 +614,10 @@ impl Node {
     /// applies its committed entries, so that it never leads with an older state than it had.
     fn must_not_campaign(&self) -> bool {
         let is_behind = || !self.is_leader() && self.state.applied().index < self.consensus.committed();
-        self.may_only_vote() || self.consensus.waits_for_disk() || self.is_recovering() && is_behind()
+        self.may_only_vote()
+            || self.strangers.listen_until.is_some()
+            || self.consensus.waits_for_disk()
+            || self.is_recovering() && is_behind()
     }
 
     /// Returns whether this member votes in elections but cannot lead.

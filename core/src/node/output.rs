@@ -209,6 +209,12 @@ pub enum NodeEvent {
     },
     /// This member was removed and must stop permanently.
     RemovedSelf,
+    /// A peer has shown that this member lost an earlier data directory. [`Output::Fatal`] follows.
+    AlreadyBootstrapped,
+    /// A peer has this cluster's ID, but belongs to another history.
+    StrangerIgnored {
+        peer: MemberId,
+    },
     AlarmRaised {
         member_id: MemberId,
         alarm: crate::api::AlarmKind,

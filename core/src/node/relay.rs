@@ -156,6 +156,7 @@ impl Node {
         for other in self.possible_relays(peer) {
             self.send_directly(other, &PeerMessage::RelayLost { peer });
         }
+        self.handle_transfer_ended(peer);
         self.handle_peer_lost(peer);
     }
 

@@ -22,15 +22,22 @@
 //! unable to commit that far without it. After a while it therefore accepts any state that its log continues,
 //! and applies the rest from the log.
 //!
+//! An index and a term identify an entry or a state only within one history, and a peer that lost its data directory
+//! has begun another. Such a peer neither offers a state nor reports an absence. Older releases do both, so this member
+//! checks too: it refuses an initial state, and counts no absence from a peer that lacks a committed command. The
+//! driver refuses a state whose membership lacks this member.
+//!
 //! Invariant: Raft starts with every entry that this member acknowledged, except entries known to be
 //! uncommitted. When in doubt, the member waits and logs what it is waiting for.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::amnesia::BOOTSTRAP_TERM;
 use super::consensus::Consensus;
 use super::peer_message::{PeerMessage, RepairResponse};
 use super::raft_log::RaftLog;
+use super::repair_source::Sources;
 use super::snapshot::{applied_from_etcd, recover_log};
 use super::{Node, NodeEvent, Output, Recovered};
 use crate::error::Fatal;
@@ -46,9 +53,6 @@ const REQUEST_ENTRIES_MAX: usize = 256;
 const REPLY_BYTES_MAX: usize = 1 << 20;
 /// The interval at which an unavailable entry is reported to the operator.
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
-/// How long an offer of state stays valid without being repeated. After that, another member's offer is
-/// accepted.
-const OFFER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of election timeouts for which a member without a state ignores peers that are behind its log.
 const PATIENCE_TIMEOUTS: u32 = 3;
 
@@ -72,8 +76,7 @@ pub(super) struct Repair {
     last_peer: MemberId,
     /// The number of consecutive replies that brought no progress.
     empty_replies: usize,
-    /// The peer that offered its state, and the time of its last offer.
-    offer: Option<(MemberId, Time)>,
+    sources: Sources,
     /// The time of the next report to the operator.
     next_report: Time,
 }
@@ -92,7 +95,7 @@ impl Repair {
             due: now,
             last_peer: 0,
             empty_replies: 0,
-            offer: None,
+            sources: Sources::default(),
             next_report: now,
         };
         repair.set_log(recovered);
@@ -110,9 +113,31 @@ impl Repair {
         self.missing.keys().next().copied().filter(|first| *first <= applied)
     }
 
-    /// Returns the peer other than `except` whose offer is still valid.
-    fn other_offer(&self, except: MemberId, now: Time) -> Option<MemberId> {
-        self.offer.filter(|(from, at)| *from != except && now < *at + OFFER_TIMEOUT).map(|(from, _)| from)
+    /// Returns whether the log has an entry of an elected leader, or starts after such an entry.
+    fn has_history(&self) -> bool {
+        self.recovered.last().term > BOOTSTRAP_TERM
+    }
+
+    /// Returns an intact, committed command if an entry may be discarded. A peer that lacks this command may have
+    /// lost its log, so that the absence of a later entry proves nothing.
+    fn witness(&self) -> Option<&LogEntry> {
+        let commit = self.recovered.hard_state.commit;
+        self.missing.last_key_value().filter(|(index, _)| **index > commit)?;
+        self.recovered.entries.iter().rfind(|entry| {
+            entry.index <= commit
+                && (1..REPLY_BYTES_MAX / 2).contains(&entry.data.len())
+                && !self.missing.contains_key(&entry.index)
+        })
+    }
+
+    /// Returns whether a reply shows that its sender lacks the witness. A sender that has compacted it says nothing.
+    fn lacks_witness(&self, responses: &[RepairResponse]) -> bool {
+        self.witness().is_some_and(|witness| {
+            responses.iter().any(|response| match response {
+                RepairResponse::Have(entry) => entry.index == witness.index && entry != witness,
+                RepairResponse::Absent(index) => *index == witness.index,
+            })
+        })
     }
 
     fn is_incomplete(&self) -> bool {
@@ -145,7 +170,10 @@ impl Repair {
             Some(_) => index >= self.state_index_min(),
             None => self.covered(index).is_some(),
         };
-        helps && (index > hard_state.commit || index <= log_start.index || self.term(index) == Some(term))
+        // A restored member and a wiped member start at the same position, with different data.
+        helps
+            && term > BOOTSTRAP_TERM
+            && (index > hard_state.commit || index <= log_start.index || self.term(index) == Some(term))
     }
 
     fn term(&self, index: Index) -> Option<Term> {
@@ -251,14 +279,16 @@ impl Node {
         let entries = if let Some(index) = wanted {
             let waits =
                 repair.lost_since.is_some_and(|since| now.since(since) >= self.config.election_timeout());
-            if waits && repair.other_offer(0, now).is_none() && repair.next_report <= now {
+            if waits && !repair.sources.is_available(now) && repair.next_report <= now {
                 repair.next_report = now + REPORT_INTERVAL;
                 unavailable = Some(NodeEvent::StateUnavailable { index: repair.state_index_min() });
             }
             // No member has this entry, so every release that has applied the index offers its state.
             vec![EntryId { index, term: Term::MAX }]
         } else {
-            repair.missing.values().take(REQUEST_ENTRIES_MAX).map(|damaged| damaged.id).collect()
+            let witness = repair.witness().map(|entry| EntryId { index: entry.index, term: entry.term });
+            let missing = repair.missing.values().map(|damaged| damaged.id);
+            witness.into_iter().chain(missing).take(REQUEST_ENTRIES_MAX).collect()
         };
         unavailable.into_iter().for_each(|event| self.event(event));
         self.send(next, &PeerMessage::RepairRequest { entries });
@@ -268,7 +298,9 @@ impl Node {
         let mut bytes = 0;
         let mut responses = Vec::new();
         let mut offers = false;
-        let applied = self.state.applied().index;
+        let LogStart { index: applied, term: applied_term } = self.state.applied();
+        let has_history =
+            self.repair.as_ref().map_or(self.consensus.last_term() > BOOTSTRAP_TERM, Repair::has_history);
         for id in entries.into_iter().take(REQUEST_ENTRIES_MAX) {
             let response = match &self.repair {
                 Some(repair) => repair.response(id),
@@ -278,12 +310,12 @@ impl Node {
                 bytes += entry.size();
             }
             offers |= !matches!(response, Some(RepairResponse::Have(_))) && id.index <= applied;
-            responses.extend(response);
+            responses.extend(response.filter(|_| has_history));
             if bytes >= REPLY_BYTES_MAX {
                 break;
             }
         }
-        if offers {
+        if offers && applied_term > BOOTSTRAP_TERM {
             self.send(from, &PeerMessage::RepairOffer { applied });
         }
         let term = self.consensus.term();
@@ -295,13 +327,30 @@ impl Node {
         let Some(repair) = &mut self.repair else { return };
         let wanted = repair.state_index_wanted(now, self.config.election_timeout());
         let helps = wanted.map_or(repair.covered(applied).is_some(), |index| index <= applied);
-        if !helps || repair.other_offer(from, now).is_some() {
-            return;
+        if helps
+            && repair.sources.offer(from, now)
+            && let Some(index) = wanted.filter(|_| self.snapshots.installing.is_none())
+        {
+            self.request_state(index);
         }
-        repair.offer = Some((from, now));
-        if let Some(index) = wanted.filter(|_| self.snapshots.installing.is_none()) {
-            // Repeating the request during the transfer has no effect.
-            self.send(from, &PeerMessage::RepairState { index });
+    }
+
+    /// Asks the source for a state that has applied `index`, unless a transfer is in progress.
+    fn request_state(&mut self, index: Index) {
+        if let Some(source) = self.repair.as_mut().and_then(|repair| repair.sources.take_request(self.now)) {
+            self.send(source, &PeerMessage::RepairState { index });
+        }
+    }
+
+    pub(super) fn handle_transfer_started(&mut self, from: MemberId) {
+        if let Some(repair) = &mut self.repair {
+            repair.sources.transfer_started(from, self.now);
+        }
+    }
+
+    pub(super) fn handle_transfer_ended(&mut self, from: MemberId) {
+        if let Some(repair) = &mut self.repair {
+            repair.sources.transfer_ended(from, self.now);
         }
     }
 
@@ -328,6 +377,7 @@ impl Node {
         let Some(repair) = &mut self.repair else { return };
         let mut repaired = Vec::new();
         let mut discarded = Vec::new();
+        let is_credible = voters.contains(&from) && !repair.lacks_witness(&responses);
         for response in responses {
             match response {
                 RepairResponse::Have(entry) => {
@@ -343,7 +393,7 @@ impl Node {
                 }
                 RepairResponse::Absent(index) => {
                     let hard_state = repair.recovered.hard_state;
-                    let counts = repair.missing.contains_key(&index) && voters.contains(&from);
+                    let counts = repair.missing.contains_key(&index) && is_credible;
                     if !counts || index <= hard_state.commit || term <= hard_state.term {
                         continue;
                     }
@@ -358,12 +408,11 @@ impl Node {
         }
         let progressed = !repaired.is_empty() || !discarded.is_empty();
         repair.empty_replies = if progressed { 0 } else { repair.empty_replies + 1 };
-        let offer = repair.other_offer(0, self.now);
+        let has_source = repair.sources.is_available(self.now);
         if repair.empty_replies < peers {
             repair.due = self.now;
-        } else if let (Some(offers), Some(&index)) = (offer, repair.missing.keys().next()) {
-            // Repeating the request during the transfer has no effect.
-            self.send(offers, &PeerMessage::RepairState { index });
+        } else if let Some(&index) = repair.missing.keys().next().filter(|_| has_source) {
+            self.request_state(index);
         } else if repair.next_report <= self.now {
             repair.next_report = self.now + REPORT_INTERVAL;
             let stuck = repair.missing.values().next().cloned();
@@ -398,7 +447,7 @@ impl Node {
         log.promised = log.last().unmet([log.promised, Some(applied)]);
         let (log, first_append) = recover_log(log, applied)?;
         repair.set_log(log);
-        repair.offer = None;
+        repair.sources = Sources::default();
         let log = repair.interim_log(applied, self.state.voters().clone());
         self.consensus = Consensus::new(&self.config, log, applied.index)?;
         self.repair = Some(repair);

@@ -84,6 +84,8 @@ pub struct Status {
     pub removed: bool,
     /// Why the storage keeps this member from serving, if it does.
     pub stall: Option<Stall>,
+    /// Whether this member refuses clients until its database is repaired.
+    pub is_recovering: bool,
     /// Whether the cluster is being filled by a migration.
     pub is_migrating: bool,
     /// Whether members of etcd may belong to the cluster.
@@ -99,6 +101,8 @@ pub struct Status {
     /// The auth revision.
     pub auth_revision: u64,
     pub members: Vec<Member>,
+    /// Whether any peer outside `members` belongs to another history, because this member is the only voter.
+    pub knows_all_members: bool,
     pub removed_members: Vec<MemberId>,
     /// Each peer that this member reaches only through another member, with that member.
     pub relays: BTreeMap<MemberId, MemberId>,
@@ -164,6 +168,7 @@ impl Node {
             store_counts: self.state.store().counts(),
             v2_changes: self.state.v2().stats(),
             published: self.publish.done,
+            is_recovering: self.is_recovering(),
             is_migrating: self.state.is_migrating(),
             is_in_transition: self.state.is_in_transition(),
             is_shadow: self.is_shadow(),
@@ -175,6 +180,7 @@ impl Node {
             auth_revision: self.state.auth().revision(),
             features: self.state.features().collect(),
             members: self.state.members(),
+            knows_all_members: self.knows_all_members(),
             removed_members: self.state.cluster().removed().collect(),
             relays: self.links.relays(),
             appends_sent: self.appends.0,

@@ -189,6 +189,7 @@ impl Node {
         });
         let candidates = [
             (WakeupReason::Tick, Some(self.timers.next_tick)),
+            (WakeupReason::Tick, self.strangers.listen_until),
             (WakeupReason::Failover, self.next_failover()),
             (WakeupReason::Repair, self.next_repair()),
             (WakeupReason::Deadline, self.requests.next_deadline()),
@@ -207,6 +208,7 @@ impl Node {
     }
 
     pub(super) fn advance_time(&mut self) {
+        self.end_founder_wait();
         self.tick();
         self.drive_failover();
         self.drive_repair();

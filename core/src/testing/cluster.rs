@@ -246,10 +246,16 @@ impl<L: Log> TestCluster<L> {
         let sender = self.member(from);
         let snapshot = sender.node.take_view(view).expect("the node announced the view");
         sender.completions.push_back(Input::SnapshotSent { to, ok });
-        if ok {
-            let header = self.faults.change_snapshot_header.unwrap_or(std::convert::identity)(header);
-            self.member(to).incoming_snapshot = Some(snapshot);
-            self.input(to, Input::SnapshotReceived { from, header });
+        if has_path {
+            let now = self.now;
+            self.member(to).node.handle(now, Input::SnapshotStarted { from });
+            if ok {
+                let header = self.faults.change_snapshot_header.unwrap_or(std::convert::identity)(header);
+                self.member(to).incoming_snapshot = Some(snapshot);
+                self.input(to, Input::SnapshotReceived { from, header });
+            } else {
+                self.input(to, Input::SnapshotFailed { from });
+            }
         }
     }
 

@@ -60,7 +60,11 @@ pub struct FetchError {
     pub reasons: Vec<String>,
 }
 
-/// Returns the cluster ID and the members from the first of `peer_urls` that responds within `timeout`.
+/// A cluster's ID and its members.
+pub type MemberList = (ClusterId, Vec<Member>);
+
+/// Returns the first list in which a member has client URLs. A list without any may come from a member that has lost
+/// its data, so it is returned only if no peer has a better list within `timeout`.
 ///
 /// # Errors
 /// No peer responded with a member list.
@@ -68,25 +72,47 @@ pub fn fetch_members<'a>(
     dialer: &'a Dialer,
     peer_urls: &'a [String],
     timeout: Duration,
-) -> BoxFuture<'a, Result<(ClusterId, Vec<Member>), FetchError>> {
+) -> BoxFuture<'a, Result<MemberList, FetchError>> {
     Box::pin(async move {
-        let requests = peer_urls.iter().map(|url| async move {
-            let result = tokio::time::timeout(timeout, members_at(dialer, url)).await;
-            (url, result.unwrap_or_else(|_| Err("timed out waiting for a response".to_owned())))
-        });
-        let mut results: FuturesUnordered<_> = requests.collect();
-        let mut reasons = Vec::new();
-        while let Some((url, result)) = results.next().await {
+        let mut results = ask_all(dialer, peer_urls, timeout);
+        let (mut initial, mut reasons) = (None, Vec::new());
+        while let Some(result) = results.next().await {
             match result {
-                Ok(found) => return Ok(found),
-                Err(reason) => {
-                    tracing::warn!(url, reason, "cannot get the cluster's members from a peer");
-                    reasons.push(format!("{url}: {reason}"));
-                }
+                Ok(list) if list.1.iter().any(|member| !member.client_urls.is_empty()) => return Ok(list),
+                Ok(list) => initial = Some(list),
+                Err(reason) => reasons.push(reason),
             }
         }
-        Err(FetchError { reasons })
+        initial.ok_or(FetchError { reasons })
     })
+}
+
+/// Returns the list of every peer that responds within `timeout`.
+pub fn fetch_member_lists<'a>(
+    dialer: &'a Dialer,
+    peer_urls: &'a [String],
+    timeout: Duration,
+) -> BoxFuture<'a, Vec<MemberList>> {
+    Box::pin(
+        ask_all(dialer, peer_urls, timeout).filter_map(|result| std::future::ready(result.ok())).collect(),
+    )
+}
+
+fn ask_all<'a>(
+    dialer: &'a Dialer,
+    peer_urls: &'a [String],
+    timeout: Duration,
+) -> FuturesUnordered<BoxFuture<'a, Result<MemberList, String>>> {
+    let ask = |url: &'a String| -> BoxFuture<'a, _> {
+        Box::pin(async move {
+            let result = tokio::time::timeout(timeout, members_at(dialer, url)).await;
+            result.unwrap_or_else(|_| Err("timed out waiting for a response".to_owned())).map_err(|reason| {
+                tracing::warn!(url, reason, "cannot get the cluster's members from a peer");
+                format!("{url}: {reason}")
+            })
+        })
+    };
+    peer_urls.iter().map(ask).collect()
 }
 
 /// The kind of server at a peer URL.
@@ -123,7 +149,7 @@ async fn get(dialer: &Dialer, url: &str, path: &str) -> Result<Reply, String> {
     Ok(send_once(dialer, &Request::new("GET", &format!("{}{path}", url.trim_end_matches('/')))).await?)
 }
 
-async fn members_at(dialer: &Dialer, url: &str) -> Result<(ClusterId, Vec<Member>), String> {
+async fn members_at(dialer: &Dialer, url: &str) -> Result<MemberList, String> {
     let response = get(dialer, url, "/members").await?.into_response();
     if !response.status().is_success() {
         return Err(format!("unexpected status {}", response.status()));
@@ -135,5 +161,9 @@ async fn members_at(dialer: &Dialer, url: &str) -> Result<(ClusterId, Vec<Member
     let body = Limited::new(response.into_body(), BODY_BYTES_MAX).collect().await;
     let body = body.map_err(|error| error.to_string())?.to_bytes();
     let members: Vec<MemberJson> = serde_json::from_slice(&body).map_err(|error| error.to_string())?;
+    if members.is_empty() {
+        // Releases before 0.3.0 respond in this way.
+        return Err("the peer has no state yet".to_owned());
+    }
     Ok((cluster, members.into_iter().map(Member::from).collect()))
 }

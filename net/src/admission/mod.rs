@@ -76,8 +76,11 @@ impl Admission {
                 limits.admit_address(address.ip(), Instant::now())?;
             }
             if policy.identifies() && auth.is_enabled() {
+                let caller = auth.identify(handle, &client.credentials, policy.needs_current_token()).await;
+                // A member under repair does not know the users and the tokens, so it cannot call any invalid.
+                let is_recovering = || handle.with_status(|status| status.is_recovering);
                 client.caller =
-                    auth.identify(handle, &client.credentials, policy.needs_current_token()).await?;
+                    caller.map_err(|error| if is_recovering() { Error::Repairing } else { error })?;
             }
             match (limits, &client.caller) {
                 (Some(limits), Caller::User(user)) => limits.admit_user(&user.name, Instant::now()),

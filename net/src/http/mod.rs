@@ -29,6 +29,8 @@ use crate::http_response::{JSON, respond};
 pub const ETCD_VERSION: &str = "3.7.1";
 /// The cluster version that is reported until the members have agreed on a version.
 const NOT_DECIDED: &str = "not_decided";
+/// The response of a member that has just joined, or whose database is being repaired, in place of an empty member list.
+const NO_STATE: &str = "this member has no state yet: ask another";
 
 #[derive(Serialize)]
 struct Versions<'a> {

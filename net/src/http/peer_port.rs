@@ -8,7 +8,7 @@ use cairn_client::peers::{CLUSTER_ID, MemberJson};
 use http::{HeaderValue, Method, StatusCode};
 use tokio::sync::watch;
 
-use super::version;
+use super::{NO_STATE, version};
 use crate::admission::Policy;
 use crate::handle::MemberStatus;
 use crate::http_response::{JSON, error, reject_method, respond};
@@ -30,6 +30,9 @@ async fn members(State(status): State<watch::Receiver<MemberStatus>>, method: Me
     if status.is_shadow {
         // A joining member would fail on an outdated list.
         return error(StatusCode::SERVICE_UNAVAILABLE, "this member is a Cairn shadow: ask another");
+    }
+    if status.members.is_empty() {
+        return error(StatusCode::SERVICE_UNAVAILABLE, NO_STATE);
     }
     let members: Vec<MemberJson> = status.members.into_iter().map(MemberJson::from).collect();
     let body = serde_json::to_string(&members).expect("members always serialize to JSON");

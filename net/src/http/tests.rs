@@ -206,6 +206,13 @@ async fn a_joining_member_fetches_what_a_peer_serves() {
     let bound = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
     let silent = format!("http://{}", bound.local_addr().unwrap());
     let wait = Duration::MAX;
+    // An older release lists no member while it has no state.
+    let listener = Listener::bind("http://127.0.0.1:0", &SocketOptions::default()).unwrap();
+    let empty = [format!("http://{}", listener.local_addr().unwrap())];
+    let older = Router::new().fallback(async || ([(cairn_client::peers::CLUSTER_ID, "babc")], "[]"));
+    let _older = listener.serve(older, Routes::default(), ListenerOptions::default()).unwrap();
+    let error = cairn_client::peers::fetch_members(&Dialer::default(), &empty, wait).await.unwrap_err();
+    assert!(error.reasons[0].contains("no state"), "{:?}", error.reasons);
     let found =
         cairn_client::peers::fetch_members(&Dialer::default(), &[silent, bad.clone(), good], wait).await;
     assert_eq!(found, Ok((0xbabc, members)));

@@ -72,6 +72,12 @@ pub trait PeerEvents: Send + Sync + 'static {
     fn removed(&self);
     /// Returns whether `id` was removed from the cluster, in which case its messages are rejected.
     fn is_removed(&self, id: MemberId) -> bool;
+    /// Returns whether `id` belongs to another history of this cluster, in which case it is rejected. The call also
+    /// tells the member that this peer has connected.
+    fn refuses_stranger(&self, id: MemberId) -> bool {
+        let _ = id;
+        false
+    }
     /// Starts receiving a snapshot that a peer offers. Unlike the other callbacks, this method may block.
     ///
     /// # Errors
@@ -86,7 +92,7 @@ pub trait PeerEvents: Send + Sync + 'static {
 
 /// Receives one snapshot. All methods may block. A sink outlives a broken connection: the sender reconnects
 /// with the same header and resumes at [`SnapshotSink::resume_at`]. If the sender offers a different snapshot
-/// instead, the sink is dropped unfinished.
+/// instead, or does not return in time, the sink is dropped unfinished.
 pub trait SnapshotSink: Send {
     /// Returns the number of the next chunk needed. All earlier chunks are stored.
     fn resume_at(&self) -> u64;
@@ -127,12 +133,14 @@ pub struct PeerConfig {
     pub dial_timeout: Duration,
     /// The initial delay between connection attempts. It doubles after each failure.
     pub backoff_min: Duration,
-    /// The maximum delay between connection attempts.
+    /// The maximum delay between connection attempts. A fifth of it applies to a peer that is down on this host.
     pub backoff_max: Duration,
     /// How often an open connection is pinged.
     pub keepalive_interval: Duration,
     /// How long to wait for a ping's acknowledgement before the connection counts as broken.
     pub keepalive_timeout: Duration,
+    /// How long an interrupted snapshot transfer can be resumed. Its partial file stays for this long.
+    pub resume_timeout: Duration,
     /// Whether snapshots are read and stored on the blocking pool. A simulation has no other threads.
     pub uses_blocking_pool: bool,
 }
@@ -154,6 +162,7 @@ impl PeerConfig {
             backoff_max: Duration::from_millis(500),
             keepalive_interval: Duration::from_secs(2),
             keepalive_timeout: Duration::from_secs(3),
+            resume_timeout: Duration::from_secs(15),
             uses_blocking_pool: true,
         }
     }

@@ -149,6 +149,8 @@ fn check_hop(
         )));
     }
     let (from, to) = (field(FROM, 16)?, field(receiver, 16)?);
+    // The recipient does not matter: the peers may have replaced this member since it lost its data.
+    let is_stranger = ![0, config.member_id].contains(&from) && events.refuses_stranger(from);
     if to != config.member_id {
         // Start scripts discard this member's data when they find this line, so a removed sender must not
         // cause it.
@@ -180,6 +182,12 @@ fn check_hop(
     }
     if events.is_removed(from) {
         return Err(removed());
+    }
+    if is_stranger {
+        return Err(Status::failed_precondition(format!(
+            "member {to:x} is the only voter of its cluster and does not know member {from:x}: it may have been wiped \
+             or restored"
+        )));
     }
     Ok(from)
 }

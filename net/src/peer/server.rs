@@ -15,6 +15,7 @@ use futures::stream::{self, BoxStream, Stream};
 use http::{StatusCode, header};
 use hyper_util::rt::TokioIo;
 use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, timeout};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataMap;
@@ -26,6 +27,7 @@ use super::proto::{
     CallRequest, CallResponse, MessageBatch, MessagesAck, SnapshotAck, SnapshotChunk, snapshot_chunk::Part,
 };
 use super::relay::{self, Directory};
+use super::snapshot::ACK_TIMEOUT;
 use super::{ENCODED_BYTES_MAX, PeerConfig, PeerEvents, SnapshotSink, route, wire};
 use crate::listener::ListenerClosed;
 
@@ -36,6 +38,7 @@ pub type PeerServer = peer_server::PeerServer<PeerService>;
 struct InterruptedTransfer {
     header: Bytes,
     sink: Box<dyn SnapshotSink>,
+    since: Instant,
 }
 
 /// The snapshot state of one sender. The transfer in progress holds the lock.
@@ -185,7 +188,10 @@ impl PeerService {
         }
         let mut sink = match parked_sink.take() {
             Some(parked) if parked.header == header => parked.sink,
-            _ => self.begin(from, header.clone()).await?,
+            other => {
+                blocking(&self.config, move || drop(other)).await?;
+                self.begin(from, header.clone()).await?
+            }
         };
         let first = SnapshotAck { next_seq: sink.resume_at(), complete: false };
         let mut alive = acks.send(Ok(first)).await.is_ok();
@@ -193,10 +199,10 @@ impl PeerService {
             let next = tokio::select! {
                 _ = self.stopped.wait_for(|stopped| *stopped) => break,
                 _ = offers.changed() => break,
-                next = inbound.message() => next,
+                next = timeout(ACK_TIMEOUT, inbound.message()) => next,
             };
             // The stream ended early, cleanly or not. The sender will reconnect and resume.
-            let Ok(Some(chunk)) = next else { break };
+            let Ok(Ok(Some(chunk))) = next else { break };
             match chunk.part {
                 Some(Part::Data(data)) => {
                     if data.seq != sink.resume_at() {
@@ -204,7 +210,7 @@ impl PeerService {
                     }
                     if crc32fast::hash(&data.payload) != data.crc {
                         // Only this chunk is corrupt, so the sender resumes here instead of starting over.
-                        *parked_sink = Some(InterruptedTransfer { header, sink });
+                        *parked_sink = Some(InterruptedTransfer { header, sink, since: Instant::now() });
                         return Err(Status::unavailable(format!(
                             "snapshot chunk {} arrived with a wrong checksum",
                             data.seq
@@ -227,8 +233,20 @@ impl PeerService {
                 _ => return Err(Status::invalid_argument("expected a snapshot chunk or an end marker")),
             }
         }
-        *parked_sink = Some(InterruptedTransfer { header, sink });
+        *parked_sink = Some(InterruptedTransfer { header, sink, since: Instant::now() });
         Err(Status::unavailable("the snapshot transfer was interrupted"))
+    }
+
+    /// Drops the sink of an interrupted transfer that its sender has not resumed in time.
+    async fn expire_parked(&self, from: MemberId) {
+        let (slot, limit) = (self.slot(from), self.config.resume_timeout);
+        sleep(limit).await;
+        // A transfer that holds the lock takes the sink.
+        if let Ok(mut parked) = slot.parked.try_lock()
+            && let Some(expired) = parked.take_if(|parked| parked.since.elapsed() >= limit)
+        {
+            let _ = blocking(&self.config, move || drop(expired)).await;
+        }
     }
 
     async fn begin(&self, from: MemberId, header: Bytes) -> Result<Box<dyn SnapshotSink>, Status> {
@@ -295,8 +313,11 @@ impl Peer for PeerService {
         let service = self.clone();
         // Spawn a task, which outlives a broken connection and parks the sink.
         tokio::spawn(async move {
-            if let Err(status) = service.receive_snapshot(from, request.into_inner(), acks.clone()).await {
-                let _ = acks.send(Err(status)).await;
+            if let Err(status) =
+                service.clone().receive_snapshot(from, request.into_inner(), acks.clone()).await
+            {
+                let report = async move { drop(acks.send(Err(status)).await) };
+                tokio::join!(report, service.expire_parked(from));
             }
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(acked))))

@@ -28,7 +28,7 @@ const WINDOW_CHUNKS: usize = 8;
 /// The maximum number of consecutive attempts that fail without storing a chunk.
 const ATTEMPTS_MAX: u32 = 8;
 /// How long the receiver may take to store a chunk, or to verify the whole snapshot.
-const ACK_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const ACK_TIMEOUT: Duration = Duration::from_secs(60);
 /// The bounds of the pause after a refusal. The node starts another transfer as soon as it learns of a failure.
 const REFUSAL_PAUSE_MIN: Duration = Duration::from_secs(1);
 const REFUSAL_PAUSE_MAX: Duration = Duration::from_secs(60);

@@ -22,6 +22,7 @@ enum Event {
     Connected(MemberId),
     Removed,
     Snapshot(Vec<Bytes>),
+    SinkDropped,
 }
 
 struct Member {
@@ -57,8 +58,14 @@ impl SnapshotSink for Sink {
         if crc32fast::hash(&self.chunks.concat()) != total_crc {
             return Err("bad total checksum".to_owned());
         }
-        let _ = self.member.events.send(Event::Snapshot(self.chunks));
+        let _ = self.member.events.send(Event::Snapshot(self.chunks.clone()));
         Ok(())
+    }
+}
+
+impl Drop for Sink {
+    fn drop(&mut self) {
+        let _ = self.member.events.send(Event::SinkDropped);
     }
 }
 
@@ -477,6 +484,18 @@ async fn a_snapshot_resumes_after_an_interruption() {
     let event = b.until(|event| matches!(event, Event::Snapshot(_))).await;
     assert_eq!(event, Event::Snapshot(pieces(40)));
     assert_eq!(*b.member.offers.lock().unwrap(), 1, "the sink of the first attempt was resumed");
+}
+
+#[tokio::test]
+async fn the_sink_of_a_transfer_that_is_not_resumed_is_dropped() {
+    let (a, mut b) =
+        (node(1), node_with(PeerConfig { resume_timeout: Duration::ZERO, ..PeerConfig::new(7, 2) }));
+    let (_serving, url) = b.serve(ANY);
+    a.transport.set_peer(2, vec![url]);
+    // The sender has read this far only after the receiver has stored a chunk.
+    let source = pieces(20).into_iter().map(Ok).chain([Err("the source failed".to_owned())]);
+    a.transport.send_snapshot(2, Bytes::new(), Box::new(source), Box::new(drop));
+    b.until(|event| *event == Event::SinkDropped).await;
 }
 
 #[tokio::test]

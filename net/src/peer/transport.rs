@@ -17,12 +17,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use cairn_core::planted::{self, Bug};
 use cairn_core::types::MemberId;
+use cairn_core::url::Url;
 use futures::future::BoxFuture;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::Instant;
-use tonic::Status;
 use tonic::transport::Channel;
+use tonic::{Code, Status};
 
 use super::connect::client;
 use super::contact::Contacts;
@@ -407,7 +408,12 @@ impl Link {
                     changed = urls.changed() => if changed.is_err() { return },
                 }
             }
-            delay = (delay * 2).clamp(self.config.backoff_min, self.config.backoff_max);
+            // A new single member waits for this dial, which shows whether it is really new. On one host, dials are
+            // cheap and that wait should be short.
+            let is_local =
+                status.code() == Code::Unavailable && Url::parse(url).is_ok_and(|url| url.is_local());
+            let delay_max = self.config.backoff_max / if is_local { 5 } else { 1 };
+            delay = (delay * 2).min(delay_max).max(self.config.backoff_min);
         }
     }
 

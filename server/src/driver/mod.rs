@@ -47,7 +47,7 @@ use crate::metrics::Metrics;
 use fairness::Client;
 pub(crate) use inbox::Stopped;
 use inbox::{Machine, QueueKey};
-pub(crate) use peers::{Peers, Receiver};
+pub(crate) use peers::{Peers, Receiver, Roster};
 pub(crate) use reads::ReadPool;
 pub(crate) use slowness::SlownessMonitor;
 pub(crate) use storage_thread::{ReceivedSnapshot, Storage, StorageJob, Transfers, spawn as spawn_storage};

@@ -12,9 +12,10 @@ use cairn_core::backend::{Backend, Batch, Table};
 use cairn_core::capability::Capability;
 use cairn_core::feature::Feature;
 use cairn_core::mvcc::StoreView;
-use cairn_core::node::{Input, may_overtake};
+use cairn_core::node::{Input, Status, may_overtake, stored_cluster};
 use cairn_core::types::MemberId;
-use cairn_datadir::backend_file::{self, BackendFile};
+use cairn_core::wal::Metadata;
+use cairn_datadir::backend_file::{self, BackendFile, FileState};
 use cairn_datadir::data_dir::DataDir;
 use cairn_net::peer::{PeerEvents, SnapshotSink, Transport};
 use futures::future::BoxFuture;
@@ -186,12 +187,32 @@ fn rows_of(mut chunk: Bytes) -> Option<Vec<(Table, Bytes, Option<Bytes>)>> {
 /// The error for a snapshot that arrives while another is being installed.
 const INSTALLING: &str = "a snapshot is being installed";
 
+/// The error for a snapshot whose file belongs to a later transfer.
+const REPLACED: &str = "a newer snapshot transfer has replaced this transfer";
+
+/// The part of the membership by which the transport rejects peers.
+#[derive(Debug, Default)]
+pub(crate) struct Roster {
+    removed: BTreeSet<MemberId>,
+    /// All members, if this member is the only voter. Any other peer then belongs to another history.
+    complete: Option<BTreeSet<MemberId>>,
+}
+
+impl From<&Status> for Roster {
+    fn from(status: &Status) -> Self {
+        let members = || status.members.iter().map(|member| member.id).collect();
+        let removed = status.removed_members.iter().copied().collect();
+        Self { removed, complete: status.knows_all_members.then(members) }
+    }
+}
+
 /// Receives messages, snapshots and connection events from the transport.
 pub(crate) struct Receiver {
     pub(crate) events: Inbox,
     pub(crate) dir: DataDir,
     pub(crate) incoming: Arc<Mutex<Transfers>>,
-    pub(crate) removed: Arc<RwLock<BTreeSet<MemberId>>>,
+    pub(crate) ids: Metadata,
+    pub(crate) roster: Arc<RwLock<Roster>>,
     pub(crate) metrics: Arc<Metrics>,
     /// Builds the status report that peers can request.
     pub(crate) report: fn(&Metrics) -> serde_json::Value,
@@ -210,7 +231,9 @@ impl Receiver {
         header: Bytes,
         fill: impl FnOnce(&TreeBackend) -> Result<(), String>,
     ) -> Result<(), String> {
-        let sink = self.sink(from, header)?;
+        let mut sink = self.sink(from, header)?;
+        // The members in a database of etcd may lag behind its log.
+        sink.owner = None;
         sink.backend.as_ref().map(fill).transpose()?;
         let no_chunks = sink.crc;
         sink.finish(no_chunks)
@@ -225,15 +248,23 @@ impl Receiver {
         transfers.started_count += 1;
         let path = self.dir.backend_with_suffix("incoming");
         let _ = fs::remove_file(&path);
-        let (file, _) =
+        let (file, state) =
             BackendFile::for_copy(&path).map_err(|error| format!("{}: {error}", path.display()))?;
         // The file is synced once, when it is complete.
-        let backend = TreeBackend::open(file, backend_file::options(false)).map_err(|fatal| fatal.0)?;
+        let backend = TreeBackend::open(file, backend_file::options(false)).map_err(|fatal| {
+            let _ = fs::remove_file(&path);
+            report_unsaved(&self.dir, from, &state, &fatal.0)
+        })?;
+        let number = transfers.started_count;
+        drop(transfers);
+        self.input(Input::SnapshotStarted { from });
         tracing::info!("from" = hex(from), "receiving database snapshot");
         let metrics = self.metrics.clone();
         metrics.peer(from).snapshot_receives.add(1);
         Ok(Box::new(Sink {
-            number: transfers.started_count,
+            number,
+            owner: Some(self.ids),
+            file: state,
             started: Instant::now(),
             metrics,
             complete: false,
@@ -309,7 +340,17 @@ impl PeerEvents for Receiver {
     }
 
     fn is_removed(&self, id: MemberId) -> bool {
-        self.removed.read().unwrap_or_else(PoisonError::into_inner).contains(&id)
+        self.roster.read().unwrap_or_else(PoisonError::into_inner).removed.contains(&id)
+    }
+
+    fn refuses_stranger(&self, id: MemberId) -> bool {
+        let roster = self.roster.read().unwrap_or_else(PoisonError::into_inner);
+        let is_stranger = roster.complete.as_ref().is_some_and(|members| !members.contains(&id));
+        drop(roster);
+        if is_stranger {
+            self.input(Input::StrangerRefused { peer: id });
+        }
+        is_stranger
     }
 
     fn begin_snapshot(&self, from: MemberId, header: Bytes) -> Result<Box<dyn SnapshotSink>, String> {
@@ -317,9 +358,29 @@ impl PeerEvents for Receiver {
     }
 }
 
-/// A snapshot that is being received.
+/// Logs why a snapshot cannot be stored, with the remedy for a full disk. Returns the error for the sender.
+fn report_unsaved(dir: &DataDir, from: MemberId, file: &FileState, cause: &str) -> String {
+    let mut error = cause.to_owned();
+    if file.was_full() {
+        error = "No space left on device: the disk needs room for a second copy of the database; free space or enlarge the \
+                 volume".to_owned();
+        if dir.is_suspect() && dir.backend().exists() {
+            error += &format!(
+                ", or stop this member, delete the damaged file {} and start the member again",
+                dir.backend().display()
+            );
+        }
+    }
+    tracing::warn!("from" = hex(from), error, "failed to save incoming database snapshot");
+    error
+}
+
+/// A snapshot that is being received. Its file is deleted unless the transfer completes.
 struct Sink {
     number: u64,
+    /// The member that the snapshot must know.
+    owner: Option<Metadata>,
+    file: FileState,
     started: Instant,
     metrics: Arc<Metrics>,
     complete: bool,
@@ -340,14 +401,23 @@ impl Sink {
     fn commit(&mut self) -> Result<(), String> {
         let backend = self.backend.as_ref().ok_or("the snapshot transfer has already finished")?;
         self.uncommitted_bytes = 0;
-        backend.commit(&std::mem::take(&mut self.uncommitted)).map_err(|fatal| {
-            tracing::warn!(
-                "from" = hex(self.from),
-                error = fatal.0,
-                "failed to save incoming database snapshot"
-            );
-            fatal.0
-        })
+        backend
+            .commit(&std::mem::take(&mut self.uncommitted))
+            .map_err(|fatal| report_unsaved(&self.dir, self.from, &self.file, &fatal.0))
+    }
+
+    /// Refuses the state of a wiped member that has founded the cluster again. Its log position may match ours.
+    fn check_owner(&self, backend: &TreeBackend) -> Result<(), String> {
+        let Some(Metadata { cluster_id, member_id }) = self.owner else { return Ok(()) };
+        let cluster = stored_cluster(backend, cluster_id);
+        if cluster.is_some_and(|cluster| cluster.member(member_id).is_some() || cluster.is_removed(member_id))
+        {
+            return Ok(());
+        }
+        let cause = format!(
+            "the state does not know member {member_id:x}; its sender may have lost its data directory"
+        );
+        Err(report_unsaved(&self.dir, self.from, &self.file, &cause))
     }
 }
 
@@ -357,6 +427,9 @@ impl SnapshotSink for Sink {
     }
 
     fn chunk(&mut self, seq: u64, payload: Bytes) -> Result<(), String> {
+        if self.incoming.lock().unwrap_or_else(PoisonError::into_inner).started_count != self.number {
+            return Err(REPLACED.to_owned());
+        }
         if seq != self.next {
             return Err(format!("received chunk {seq}, expected chunk {}", self.next));
         }
@@ -382,11 +455,12 @@ impl SnapshotSink for Sink {
         }
         self.commit()?;
         let backend = self.backend.take().ok_or("the snapshot transfer has already finished")?;
-        backend.seal().map_err(|fatal| fatal.0)?;
+        self.check_owner(&backend)?;
+        backend.seal().map_err(|fatal| report_unsaved(&self.dir, self.from, &self.file, &fatal.0))?;
         drop(backend);
         let mut transfers = self.incoming.lock().unwrap_or_else(PoisonError::into_inner);
         if transfers.started_count != self.number {
-            return Err("a newer snapshot transfer has replaced this transfer".to_owned());
+            return Err(REPLACED.to_owned());
         }
         let path = self.dir.backend_with_suffix("incoming");
         let synced = Instant::now();
@@ -410,51 +484,90 @@ impl Drop for Sink {
             peer.snapshot_receive_seconds.seconds(self.started.elapsed());
         } else {
             peer.snapshot_receive_failures.inc();
+            self.backend = None;
+            let transfers = self.incoming.lock().unwrap_or_else(PoisonError::into_inner);
+            if transfers.started_count == self.number {
+                let _ = fs::remove_file(self.dir.backend_with_suffix("incoming"));
+            }
+            drop(transfers);
+            let _ = self.events.send(Event::Input(Input::SnapshotFailed { from: self.from }));
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use cairn_core::node::bootstrap_batch;
+    use cairn_core::testing::membership;
+
     use super::*;
 
-    const FROM: [MemberId; 2] = [2, 3];
-
-    fn chunk(key: &str) -> Bytes {
-        let mut chunk = BytesMut::new();
-        chunk.put_u8(Table::Meta as u8);
-        chunk.put_u32(u32::try_from(key.len()).expect("it is short"));
-        chunk.put_u32(1);
-        chunk.put_slice(key.as_bytes());
-        chunk.put_slice(b"v");
-        chunk.freeze()
+    /// Returns the initial state of a cluster as one chunk.
+    fn state(members: usize) -> Bytes {
+        let backend = Arc::new(TreeBackend::in_memory(backend_file::options(false)).unwrap());
+        backend.commit(&bootstrap_batch(&membership(members)).0).unwrap();
+        let view = cairn_core::mvcc::Store::open(backend).unwrap().view();
+        Chunks { view, after: None, done: false }.next().unwrap().unwrap()
     }
 
-    #[test]
-    fn the_later_of_two_concurrent_snapshots_wins() {
+    /// Returns the receiver of a member that a cluster of two has, and a cluster of one lacks.
+    fn receiver() -> (Receiver, impl Sized) {
         let root = tempfile::tempdir().unwrap();
         let dir = DataDir::new(root.path().to_str().unwrap(), None);
-        let _lock = dir.open().unwrap();
+        let lock = dir.open().unwrap();
+        let member_id = membership(2).members().find(|member| member.name == "m1").unwrap().id;
         let receiver = Receiver {
             events: Inbox::new(),
             dir,
             incoming: Arc::default(),
-            removed: Arc::default(),
+            ids: Metadata { cluster_id: 1, member_id },
+            roster: Arc::default(),
             report: |_| serde_json::Value::Null,
             metrics: Arc::new(Metrics::for_tests()),
         };
-        let [mut first, mut second] = FROM.map(|from| receiver.begin_snapshot(from, Bytes::new()).unwrap());
-        let (of_first, of_second) = (chunk("first"), chunk("second"));
-        let crc = crc32fast::hash(&of_first);
-        first.chunk(0, of_first).unwrap();
-        let refused = first.finish(crc).unwrap_err();
-        assert_eq!(refused, "a newer snapshot transfer has replaced this transfer");
-        let crc = crc32fast::hash(&of_second);
-        second.chunk(0, of_second).unwrap();
-        second.finish(crc).unwrap();
+        (receiver, (lock, root))
+    }
+
+    fn send(mut sink: Box<dyn SnapshotSink>, chunk: Bytes) -> Result<(), String> {
+        let crc = crc32fast::hash(&chunk);
+        sink.chunk(0, chunk)?;
+        sink.finish(crc)
+    }
+
+    #[test]
+    fn the_later_of_two_concurrent_snapshots_wins() {
+        let (receiver, _files) = receiver();
+        let [mut first, second, third] = [2, 3, 4].map(|from| {
+            let mut sink = receiver.begin_snapshot(from, Bytes::new()).unwrap();
+            if from == 3 {
+                sink.chunk(0, state(2)).unwrap();
+            }
+            sink
+        });
+        assert_eq!(first.chunk(0, state(2)), Err(REPLACED.to_owned()));
+        drop(first);
+        assert_eq!(second.finish(crc32fast::hash(&state(2))), Err(REPLACED.to_owned()));
+        send(third, state(3)).unwrap();
         let complete = receiver.incoming.lock().unwrap().complete.take().unwrap();
-        let rows = complete.backend.view().unwrap();
-        assert!(rows.get(Table::Meta, b"second").unwrap().is_some());
-        assert!(rows.get(Table::Meta, b"first").unwrap().is_none());
+        assert_eq!(stored_cluster(&complete.backend, 1).unwrap().members().len(), 3);
+    }
+
+    #[test]
+    fn a_state_that_lacks_this_member_is_refused_and_deleted() {
+        let (receiver, _files) = receiver();
+        let refused = send(receiver.begin_snapshot(2, Bytes::new()).unwrap(), state(1)).unwrap_err();
+        assert!(refused.contains("does not know member"), "{refused}");
+        assert!(receiver.incoming.lock().unwrap().complete.is_none());
+        assert!(!receiver.dir.backend_with_suffix("incoming").exists());
+    }
+
+    #[test]
+    fn an_unfinished_transfer_leaves_no_file() {
+        let (receiver, _files) = receiver();
+        let (path, sink) =
+            (receiver.dir.backend_with_suffix("incoming"), receiver.begin_snapshot(2, Bytes::new()));
+        assert!(path.exists());
+        drop(sink);
+        assert!(!path.exists());
     }
 }

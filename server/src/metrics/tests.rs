@@ -61,6 +61,8 @@ fn status() -> Status {
         v2_changes: Stats { sets_success: 3, sets_fail: 1, expire_count: 5, ..Stats::default() },
         published: true,
         removed: false,
+        knows_all_members: false,
+        is_recovering: false,
         is_migrating: false,
         held_leases: 0,
         cluster_version: Some("3.7.0".to_owned()),

@@ -177,13 +177,14 @@ async fn refresh(
     loop {
         let mut fetched = fetch_members(&dialer, &peers, FETCH_TIMEOUT).await;
         // An advertised peer URL may lead to another cluster. Only the initial URLs may change the cluster
-        // ID.
-        if fetched.as_ref().is_ok_and(|(found, _)| cluster.is_some_and(|known| known != *found)) {
+        // ID. They are also the way back from an outdated list.
+        let is_usable = fetched.as_ref().is_ok_and(|(found, _)| cluster.is_none_or(|known| known == *found));
+        if !is_usable && (fetched.is_ok() || peers != given) {
             fetched = fetch_members(&dialer, &given, FETCH_TIMEOUT).await;
         }
         match fetched {
             Ok((id, members)) => {
-                cluster = Some(id);
+                let is_first = cluster.replace(id).is_none();
                 let clients = members.iter().flat_map(|member| member.client_urls.iter().cloned()).collect();
                 proxy.replace(id, without_other_clusters(&proxy.dialer, id, clients).await);
                 let mut found: Vec<String> =
@@ -191,11 +192,13 @@ async fn refresh(
                 found.sort();
                 if found != peers {
                     tracing::info!(from = peers.join(","), to = found.join(","), "proxy updated peer URLs");
-                    if let Err(error) = file.write(&found) {
-                        tracing::warn!(error, "proxy failed to write cluster file");
-                    }
-                    peers = found;
                 }
+                if (is_first || found != peers)
+                    && let Err(error) = file.write(&found)
+                {
+                    tracing::warn!(error, "proxy failed to write cluster file");
+                }
+                peers = found;
             }
             Err(error) => {
                 let reasons = error.reasons.join("; ");

@@ -73,7 +73,9 @@ pub(super) async fn list_members(dialer: &Dialer, url: &str) -> Option<(ClusterI
         let mut reply = send(dialer, request).await.ok()?;
         let cluster = ClusterId::from_str_radix(reply.header("x-etcd-cluster-id")?, 16).ok()?;
         let list: List = serde_json::from_slice(&reply.read(1 << 20).await.ok()?).ok()?;
-        Some((cluster, list.members.into_iter().filter_map(|member| member.urls).collect()))
+        let urls: Vec<Vec<String>> = list.members.into_iter().filter_map(|member| member.urls).collect();
+        // A member of an older release lists nothing while it has no state.
+        urls.iter().any(|urls| !urls.is_empty()).then_some((cluster, urls))
     };
     timeout(LIST_TIMEOUT, list).await.ok()?
 }

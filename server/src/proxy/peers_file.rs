@@ -33,7 +33,7 @@ impl PeersFile {
         &self.path
     }
 
-    /// Reads the stored URLs, or returns `None` if the file does not exist.
+    /// Reads the stored URLs, or returns `None` if there are none.
     pub(super) fn read(&self) -> Result<Option<Vec<String>>, String> {
         let text = match fs::read(&self.path) {
             Ok(text) => text,
@@ -46,7 +46,8 @@ impl PeersFile {
                 self.path.display()
             )
         })?;
-        Ok(Some(content.peer_urls))
+        // Release 0.2.0 may have stored an empty list.
+        Ok(Some(content.peer_urls).filter(|urls| !urls.is_empty()))
     }
 
     /// Replaces the stored URLs atomically.
@@ -80,6 +81,8 @@ mod tests {
             assert_eq!(PeersFile::open(directory.path()).expect("the same file").read(), Ok(Some(urls)));
         }
         assert_eq!(fs::read_to_string(file.path()).expect("text"), r#"{"PeerURLs":["http://c:1"]}"#);
+        file.write(&[]).expect("written");
+        assert_eq!(file.read(), Ok(None));
         fs::write(file.path(), "{").expect("damaged");
         assert!(file.read().expect_err("not JSON").contains("is damaged"));
     }

@@ -12,9 +12,10 @@ use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::takeover::{self as files, TakeoverState};
 use cairn_datadir::{etcd, verify};
 
+use super::first_start::{self, Plan};
 use super::preflight::{Report, Verdict};
 use super::{missing_wal, takeover};
-use crate::config::{ClusterState, Config};
+use crate::config::Config;
 
 /// How many times the files of a running etcd are read before the check gives up.
 const READS_MAX: usize = 4;
@@ -137,11 +138,10 @@ async fn check_new_member(report: &mut Report, config: &Config, dialer: &Dialer)
         report.add(Verdict::Unchecked, "the discovery of the other members");
         return Ok(());
     }
-    let (cluster, local) = super::configured_cluster(config)?;
-    match config.initial_cluster_state {
-        ClusterState::New => super::first_start::refuse_second_bootstrap(&cluster, &local, dialer).await,
-        ClusterState::Existing => {
-            if super::first_start::describe_cluster(&cluster, &local, dialer).await?.runs_etcd {
+    match first_start::plan(config, dialer).await? {
+        Plan::Create(..) => Ok(()),
+        Plan::Join(described) => {
+            if described.runs_etcd {
                 report
                     .add(Verdict::Passed, "the cluster runs etcd, and this member can follow it as a shadow");
                 report.add(

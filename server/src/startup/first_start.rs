@@ -1,10 +1,16 @@
 //! The first start of a member, which creates the cluster that the flags describe or joins a running cluster.
+//!
+//! An empty data directory does not prove that the member is new, so the peers are asked. One peer's answer may be
+//! outdated, and a peer without a state gives none.
+//!
+//! Invariant: a first start that the peers refuse leaves no file.
 
+use std::fs;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cairn_client::dial::Dialer;
-use cairn_client::peers::fetch_members;
+use cairn_client::peers::{fetch_member_lists, fetch_members};
 use cairn_core::api::Member;
 use cairn_core::backend::tree::TreeBackend;
 use cairn_core::backend::{Backend, Batch};
@@ -15,11 +21,12 @@ use cairn_core::wal::{LogStart, Metadata};
 use cairn_datadir::backend_file::FileState;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::peer_urls::same_urls;
+use cairn_datadir::reserve::Reserve;
 use cairn_datadir::shadow::write_marker;
 use cairn_datadir::wal_disk::FsDisk;
 
-use super::{InitialState, configured_cluster, create_wal, database, shadow};
-use crate::config::Config;
+use super::{InitialState, configured_cluster, create_wal, database, founder, shadow};
+use crate::config::{ClusterState, Config};
 
 /// The timeout for fetching the member list from one peer.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,31 +39,79 @@ const CREATE_TIMEOUT: Duration = Duration::from_secs(1);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(2);
 const JOIN_RETRY: Duration = Duration::from_millis(100);
 
-/// Handles the first start of a member of a new cluster.
-pub(super) async fn create_cluster(
-    config: &Config,
-    dir: &DataDir,
-    disk: FsDisk,
-    dialer: &Dialer,
-) -> Result<InitialState, String> {
-    let (cluster, local) = configured_cluster(config)?;
-    if cluster.members().len() > 1 {
-        refuse_second_bootstrap(&cluster, &local, dialer).await?;
-    }
-    let (batch, start) = bootstrap_batch(&cluster);
-    let metadata = Metadata { cluster_id: cluster.id(), member_id: local.id };
-    create_wal(config, disk, metadata, start, create_backend(config, dir, &batch)?)
+/// What a member without data does.
+pub(super) enum Plan {
+    /// The member creates the cluster that the flags describe, with this ID.
+    Create(Cluster, MemberId),
+    /// The member was added to a running cluster, whose leader will send the state.
+    Join(Described),
 }
 
-/// Handles the first start of a member that was added to a running cluster. The leader will send its state.
-pub(super) async fn join(
+/// Asks the peers how this member must start. Nothing is stored.
+///
+/// # Errors
+/// The member has run before, was removed, or cannot join.
+pub(super) async fn plan(config: &Config, dialer: &Dialer) -> Result<Plan, String> {
+    let (cluster, local) = configured_cluster(config)?;
+    if config.initial_cluster_state == ClusterState::New && !is_replaced(&cluster, &local, dialer).await? {
+        return Ok(Plan::Create(cluster, local.id));
+    }
+    describe_cluster(&cluster, &local, dialer).await.map(Plan::Join)
+}
+
+/// Creates the member's files.
+pub(super) async fn start(
     config: &Config,
     dir: &DataDir,
     disk: FsDisk,
     dialer: &Dialer,
 ) -> Result<InitialState, String> {
-    let (cluster, local) = configured_cluster(config)?;
-    let Described { cluster, own, runs_etcd } = describe_cluster(&cluster, &local, dialer).await?;
+    match plan(config, dialer).await.inspect_err(|_| dir.remove_empty_member())? {
+        Plan::Create(cluster, member_id) => {
+            if cluster.members().len() == 1 {
+                founder::record(dir)?;
+            }
+            let (batch, start) = bootstrap_batch(&cluster);
+            let metadata = Metadata { cluster_id: cluster.id(), member_id };
+            create_wal(config, disk, metadata, start, create_backend(config, dir, &batch)?)
+        }
+        Plan::Join(described) => join(config, dir, disk, described),
+    }
+}
+
+/// Deletes the files that this process has created, after the peers refused a member that has served no client.
+pub(crate) fn discard(dir: &DataDir) {
+    // The WAL goes first. A database without a WAL is deleted by the next start if it was never used.
+    let log = fs::read_dir(dir.wal()).into_iter().flatten().flatten().map(|entry| entry.path());
+    let log = log.filter(|path| path.extension().is_some_and(|kind| kind == "wal" || kind == "spare"));
+    for path in log.chain([dir.backend()]) {
+        if let Err(error) = fs::remove_file(&path) {
+            return tracing::warn!(path = %path.display(), %error, "cannot delete a file of the refused start");
+        }
+    }
+    // The next start deletes these records too.
+    let _ = (founder::clear(dir), write_marker(dir, None));
+    Reserve::new(dir).release();
+    dir.remove_empty_member();
+}
+
+/// Returns the error for a member whose flags yield the ID of a removed member.
+pub(crate) fn removed_message(id: MemberId) -> String {
+    format!(
+        "member {id:x} has already been bootstrapped, and was removed from the cluster. Add its peer URLs with \
+         \"cairnctl member add\", and start it again with the flags that this command prints"
+    )
+}
+
+fn bootstrapped_message(id: MemberId) -> String {
+    format!(
+        "member {id:x} has already been bootstrapped. Is the data directory mounted? If the data is lost, remove this \
+         member and add it again with an empty data directory"
+    )
+}
+
+fn join(config: &Config, dir: &DataDir, disk: FsDisk, described: Described) -> Result<InitialState, String> {
+    let Described { cluster, own, runs_etcd } = described;
     let metadata = Metadata { cluster_id: cluster.id(), member_id: own };
     let peers = cluster.members().filter(|member| member.id != own).cloned().collect();
     let shadow = runs_etcd.then(String::new);
@@ -78,15 +133,11 @@ pub(super) struct Described {
 
 /// Queries the peers in turn until one reports a member list that matches the flags. Retries briefly, because
 /// a peer may not have applied the latest membership change yet.
-pub(super) async fn describe_cluster(
-    cluster: &Cluster,
-    local: &Member,
-    dialer: &Dialer,
-) -> Result<Described, String> {
+async fn describe_cluster(cluster: &Cluster, local: &Member, dialer: &Dialer) -> Result<Described, String> {
     let urls = &other_urls(cluster, local);
     let deadline = Instant::now() + JOIN_TIMEOUT;
     loop {
-        let mut refused = None;
+        let (mut refused, mut has_run_as) = (None, None);
         let mut last_error = String::new();
         for url in urls {
             match fetch_members(dialer, std::slice::from_ref(url), FETCH_TIMEOUT).await {
@@ -95,6 +146,11 @@ pub(super) async fn describe_cluster(
                     Ok(cluster) => {
                         let own = cluster.members().find(|member| member.peer_urls == local.peer_urls);
                         let own = own.ok_or("this member's peer URLs are not among the cluster's members")?;
+                        if has_run(own) {
+                            // This peer may not have applied the member's replacement yet.
+                            has_run_as = Some(own.id);
+                            continue;
+                        }
                         let runs_etcd = shadow::joins_etcd(dialer, url, &cluster, own).await?;
                         return Ok(Described { own: own.id, cluster, runs_etcd });
                     }
@@ -105,14 +161,16 @@ pub(super) async fn describe_cluster(
                 },
             }
         }
-        let Some((id, listed, error)) = refused else {
-            return Err(format!("cannot fetch cluster info from peer urls: {last_error}"));
-        };
-        if Instant::now() >= deadline {
-            return Err(format!(
+        let error = match (has_run_as, refused) {
+            (Some(id), _) => bootstrapped_message(id),
+            (None, Some((id, listed, error))) => format!(
                 "error validating peerURLs {{ClusterID:{id:x} Members:[{}] RemovedMemberIDs:[]}}: {error}",
                 listed.join(" ")
-            ));
+            ),
+            (None, None) => return Err(format!("cannot fetch cluster info from peer urls: {last_error}")),
+        };
+        if Instant::now() >= deadline {
+            return Err(error);
         }
         tokio::time::sleep(JOIN_RETRY).await;
     }
@@ -130,21 +188,31 @@ fn create_backend(
     Ok((backend, backend_file))
 }
 
-/// Fails if the cluster is already running with this member, which must then rejoin instead of creating it
-/// again.
-pub(super) async fn refuse_second_bootstrap(
-    cluster: &Cluster,
-    local: &Member,
-    dialer: &Dialer,
-) -> Result<(), String> {
-    let urls = other_urls(cluster, local);
+/// Returns whether the cluster that the flags describe is running, and has added this member's peer URLs under a new ID.
+///
+/// # Errors
+/// That cluster knows that this member has run, or has removed it.
+async fn is_replaced(cluster: &Cluster, local: &Member, dialer: &Dialer) -> Result<bool, String> {
     // No response is the normal case: the peers have not started yet.
-    let Ok((id, members)) = fetch_members(dialer, &urls, CREATE_TIMEOUT).await else { return Ok(()) };
-    let known = members.iter().find(|member| member.id == local.id);
-    if id == cluster.id() && known.is_some_and(|member| !member.client_urls.is_empty()) {
-        return Err(format!("member {:x} has already been bootstrapped", local.id));
+    let lists = fetch_member_lists(dialer, &other_urls(cluster, local), CREATE_TIMEOUT).await;
+    let lists: Vec<_> =
+        lists.into_iter().filter(|(id, _)| *id == cluster.id()).map(|(_, list)| list).collect();
+    let members = || lists.iter().flatten();
+    let is_successor =
+        |member: &Member| member.id != local.id && same_urls(&member.peer_urls, &local.peer_urls).is_ok();
+    // Every state of the cluster lists an initial member until that member is removed.
+    if lists.iter().any(|list| list.iter().all(|member| member.id != local.id)) {
+        return if members().any(is_successor) { Ok(true) } else { Err(removed_message(local.id)) };
     }
-    Ok(())
+    if members().any(|member| member.id == local.id && has_run(member)) {
+        return Err(bootstrapped_message(local.id));
+    }
+    Ok(false)
+}
+
+/// Returns whether a member has published its attributes, which it does only with a durable log.
+fn has_run(member: &Member) -> bool {
+    !member.client_urls.is_empty()
 }
 
 fn other_urls(cluster: &Cluster, local: &Member) -> Vec<String> {

@@ -11,6 +11,7 @@ mod database;
 mod defrag;
 mod dry_run;
 mod first_start;
+mod founder;
 mod missing_wal;
 mod preflight;
 mod shadow;
@@ -18,7 +19,7 @@ mod takeover;
 
 use std::fs;
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use cairn_client::dial::Dialer;
@@ -36,11 +37,13 @@ use cairn_datadir::shadow::{read_marker, write_marker};
 use cairn_datadir::verify;
 use cairn_datadir::wal_disk::{DiskTimes, FsDisk};
 
-use crate::config::{ClusterState, Config, Url};
+use crate::config::{Config, Url};
 use crate::log::hex;
 
 pub(crate) use self::defrag::defragment_above;
 pub(crate) use self::dry_run::dry_run;
+pub(crate) use self::first_start::{discard, removed_message};
+pub(crate) use self::founder::record_refusal;
 pub(crate) use self::shadow::read_login;
 pub(crate) use self::takeover::take_over;
 
@@ -61,6 +64,8 @@ pub(crate) struct InitialState {
     pub(crate) boot: u64,
     /// The marker of a directory in a transition; `None` for an ordinary member.
     pub(crate) shadow: Option<String>,
+    /// The wait before the first election, if this member founded its cluster alone.
+    pub(crate) founder_wait: Option<Duration>,
 }
 
 impl InitialState {
@@ -105,13 +110,17 @@ pub(crate) async fn open_member(
             "--force-new-cluster does not work before \"cairnctl convert finish\"; use a member of etcd, or restore a snapshot".to_owned()
         );
     }
+    if config.force_new_cluster {
+        founder::clear(dir)?;
+    }
     if exists {
+        let founder_wait = founder::check(config, dir)?;
         // etcd's leader must not be disturbed, and a forced member has no leader to fetch from.
         let state = restart(config, dir, disk, marker.is_none() && !config.force_new_cluster)?;
         if marker.is_some() {
             shadow::check_files(state.damage.as_ref(), &state.recovered)?;
         }
-        Ok(InitialState { shadow: marker, ..state })
+        Ok(InitialState { shadow: marker, founder_wait, ..state })
     } else {
         if let Some(found) = missing_wal::clear(dir)? {
             if config.force_new_cluster {
@@ -126,10 +135,9 @@ pub(crate) async fn open_member(
             );
         }
         write_marker(dir, None)?;
-        match config.initial_cluster_state {
-            ClusterState::New => first_start::create_cluster(config, dir, disk, dialer).await,
-            ClusterState::Existing => first_start::join(config, dir, disk, dialer).await,
-        }
+        founder::clear(dir)?;
+        let state = first_start::start(config, dir, disk, dialer).await?;
+        Ok(InitialState { founder_wait: founder::check(config, dir)?, ..state })
     }
 }
 
@@ -172,6 +180,7 @@ fn restart(config: &Config, dir: &DataDir, disk: FsDisk, may_fetch: bool) -> Res
         restarted: true,
         boot: boot_number(),
         shadow: None,
+        founder_wait: None,
     };
     // A member that serves only reads has no other members to remove.
     if config.force_new_cluster && state.damage != Some(Damage::ReadOnly) {
@@ -226,6 +235,7 @@ fn create_wal(
         restarted: false,
         boot: boot_number(),
         shadow: None,
+        founder_wait: None,
     })
 }
 

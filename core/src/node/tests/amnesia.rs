@@ -67,3 +67,74 @@ fn a_new_member_does_not_publish_before_its_snapshot_arrives() {
     cluster.run(Duration::from_secs(3));
     assert!(cluster.members[&learner].node.status().published);
 }
+
+const FOUNDER_WAIT: Duration = Duration::from_millis(500);
+
+/// Returns a cluster that grew from one member to three, and that member, which has just restarted without its data.
+fn grown_with_wiped_founder(configure: fn(&mut Config)) -> (TestCluster, u64) {
+    let mut cluster = TestCluster::new(1, configure);
+    cluster.run(Duration::from_secs(1));
+    let founder = cluster.ids()[0];
+    for port in [1, 2] {
+        let peer_urls = vec![format!("http://127.0.0.1:{port}")];
+        let add = Request::MemberAdd { peer_urls, is_learner: false, unix_seconds: 1 };
+        let ResponseBody::MemberAdd { member, .. } = cluster.call(founder, add).unwrap() else { panic!() };
+        cluster.start(member.id, MemLog::default(), Arc::new(MemBackend::new()));
+        cluster.run(Duration::from_secs(6));
+    }
+    cluster.put(founder, "a", "old").unwrap();
+    cluster.members.remove(&founder);
+    cluster.run(Duration::from_secs(5));
+    start_empty(&mut cluster, founder, true);
+    cluster.events.clear();
+    (cluster, founder)
+}
+
+#[test]
+fn a_wiped_founder_stops_before_it_elects_itself() {
+    let (mut cluster, founder) = grown_with_wiped_founder(|config| config.founder_wait = Some(FOUNDER_WAIT));
+    assert_ne!(cluster.members[&founder].node.status().role, Role::Leader);
+    cluster.run(FOUNDER_WAIT);
+    assert!(!cluster.members.contains_key(&founder));
+    assert!(cluster.events.contains(&(founder, NodeEvent::AlreadyBootstrapped)));
+}
+
+#[test]
+fn a_wiped_founder_that_has_led_and_restarted_stops_when_it_meets_a_peer() {
+    let (mut cluster, founder) = grown_with_wiped_founder(|config| config.founder_wait = Some(FOUNDER_WAIT));
+    cluster.faults.isolated = [founder].into();
+    cluster.run(2 * FOUNDER_WAIT);
+    cluster.put(founder, "a", "new").unwrap();
+    cluster.restart(founder);
+    cluster.faults.isolated.clear();
+    cluster.run(Duration::from_secs(1));
+    assert!(!cluster.members.contains_key(&founder));
+    assert_eq!(cluster.value(cluster.leader().unwrap(), "a").as_deref(), Some("old"));
+}
+
+#[test]
+fn a_restored_member_ignores_the_old_members() {
+    let (mut cluster, restored) = grown_with_wiped_founder(|_| {});
+    cluster.run(Duration::from_secs(1));
+    cluster.put(restored, "a", "new").unwrap();
+    cluster.run(Duration::from_secs(5));
+    for id in cluster.ids() {
+        assert_eq!(cluster.value(id, "a").as_deref(), Some(if id == restored { "new" } else { "old" }));
+    }
+    assert!(cluster.events.iter().any(|(_, event)| matches!(event, NodeEvent::StrangerIgnored { .. })));
+}
+
+#[test]
+fn a_founder_does_not_stop_for_a_member_that_its_log_adds() {
+    let mut cluster = TestCluster::new(1, |config| config.founder_wait = Some(FOUNDER_WAIT));
+    cluster.run(Duration::from_secs(1));
+    let founder = cluster.ids()[0];
+    let learner = cluster.add_learner(founder);
+    let log = cluster.members.remove(&founder).unwrap().log;
+    let config =
+        Config { founder_wait: Some(FOUNDER_WAIT), ..Config::new(founder, cluster.membership.id(), 9, 1) };
+    let mut node = Node::start(config, log.recovered(), cluster.initial_backend(), cluster.now).unwrap();
+    assert!(node.is_stranger(learner), "the addition is not applied yet");
+    node.handle(cluster.now, Input::StrangerRefused { peer: learner });
+    assert!(!node.failed);
+}

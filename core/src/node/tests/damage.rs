@@ -3,6 +3,7 @@
 use super::*;
 use crate::api::DeleteRangeRequest;
 use crate::node::Damage;
+use crate::node::peer_message::PeerMessage;
 
 /// Returns a cluster in which only the leader and a lagging, isolated follower are up. The leader has restarted
 /// without its database and its membership, with the log that `edit` leaves. Also returns the leader's ID.
@@ -86,4 +87,80 @@ fn the_state_of_a_removed_member_is_not_fetched() {
     cluster.faults.isolated.clear();
     cluster.run(Duration::from_secs(10));
     assert!(cluster.members[&id].node.lacks_state());
+}
+
+/// Restarts a member with its log, but without its database.
+fn lose_database(cluster: &mut TestCluster, id: u64) {
+    let log = cluster.members.remove(&id).unwrap().log;
+    let mut config = Config::new(id, cluster.membership.id(), 1000, cluster.seed);
+    let members = cluster.membership.members().cloned().collect();
+    config.damage = Some(Damage::Lost { members, removed: BTreeSet::new() });
+    let driver = Driver::start(config, log.recovered(), log, Arc::new(MemBackend::new()), cluster.now);
+    cluster.members.insert(id, driver.unwrap());
+    cluster.drain(id);
+}
+
+fn senders_of_states(cluster: &TestCluster) -> Vec<u64> {
+    let sent = cluster.events.iter().filter(|(_, event)| matches!(event, NodeEvent::SnapshotSending { .. }));
+    sent.map(|(id, _)| *id).collect()
+}
+
+/// In a restored cluster, the initial state has data that no log entry repeats.
+#[test]
+fn the_initial_state_of_a_wiped_peer_is_neither_offered_nor_installed() {
+    let (mut cluster, intact, damaged) = TestCluster::settled(3, |_| {});
+    let wiped = cluster.others(intact).into_iter().find(|id| *id != damaged).unwrap();
+    cluster.faults.isolated = [intact].into();
+    cluster.messages.clear();
+    let backend = Arc::new(MemBackend::new());
+    cluster.start(wiped, bootstrap(&cluster.membership, &*backend).into(), backend);
+    lose_database(&mut cluster, damaged);
+    cluster.run(Duration::from_secs(10));
+    assert!(senders_of_states(&cluster).is_empty());
+
+    // An older release offers that state, and then gets this request.
+    let message = PeerMessage::RepairState { index: 1 }.encode();
+    cluster.input(wiped, Input::Peer { from: damaged, message });
+    assert_eq!(senders_of_states(&cluster), [wiped]);
+    assert!(cluster.members[&damaged].node.lacks_state());
+
+    cluster.members.remove(&wiped);
+    cluster.faults.isolated.clear();
+    cluster.run(Duration::from_secs(10));
+    cluster.put(damaged, "a", "1").unwrap();
+}
+
+#[test]
+fn failed_transfers_back_off_and_try_every_peer() {
+    let (mut cluster, _, damaged) = TestCluster::settled(5, |_| {});
+    cluster.faults.failed_snapshots = usize::MAX;
+    lose_database(&mut cluster, damaged);
+    // Each new connection causes a request. A transfer takes no time here, so each would start a transfer.
+    cluster.messages.clear();
+    cluster.run(Duration::from_secs(25));
+    let mut senders = senders_of_states(&cluster);
+    senders.sort_unstable();
+    assert_eq!(senders, cluster.others(damaged));
+
+    cluster.faults.failed_snapshots = 0;
+    cluster.run(Duration::from_secs(10));
+    cluster.put(damaged, "a", "1").unwrap();
+}
+
+#[test]
+fn a_peer_that_offers_but_never_sends_is_passed_over() {
+    let (mut cluster, _, damaged) = TestCluster::settled(3, |_| {});
+    cluster.faults.drop_messages =
+        Some(|message| matches!(PeerMessage::decode(message), Some(PeerMessage::RepairState { .. })));
+    let [first, second] = cluster.others(damaged)[..] else { panic!("there are two peers") };
+    cluster.faults.cut = [(damaged, second)].into();
+    lose_database(&mut cluster, damaged);
+    cluster.run(Duration::from_secs(1));
+    cluster.faults.cut.clear();
+    // The first peer takes every request for a repetition.
+    cluster.member(first).node.handle_repair_state(damaged, 1);
+    while cluster.member(first).node.poll().is_some() {}
+    cluster.faults.drop_messages = None;
+    cluster.run(Duration::from_secs(12));
+    assert_eq!(senders_of_states(&cluster), [second]);
 }

@@ -199,6 +199,7 @@ fn a_discarded_entry_does_not_reappear_after_a_restart() {
         let (mut logs, alone, index) = add_unreplicated_entry(logs, false);
         for (_, log) in logs.iter_mut().filter(|(id, _)| **id != alone) {
             log.hard_state = HardState { term: log.hard_state.term + 1, vote: 0, ..log.hard_state };
+            log.entries.push(LogEntry { term: log.hard_state.term, index, ..LogEntry::default() });
         }
         let mut cluster = started(&logs);
         cluster.deliver();
@@ -242,6 +243,27 @@ fn a_corrupt_entry_is_kept_until_a_quorum_confirms_its_absence() {
     assert_eq!(cluster.leader(), None, "the damaged member must not vote");
     assert!(events(&cluster, |event| matches!(event, NodeEvent::LogEntryUnavailable(_))) >= 1);
     assert_eq!(events(&cluster, is_repaired), 0);
+}
+
+/// The entry may be committed, and the peer that shared it has lost its log.
+#[test]
+fn a_peer_of_another_history_does_not_confirm_an_absence() {
+    let blank: fn(&mut MemLog) = |log| (log.entries, log.hard_state.commit) = (Vec::new(), log.start.index);
+    let other_commands: fn(&mut MemLog) = |log| log.entries.iter_mut().for_each(|entry| entry.data.clear());
+    let shorter: fn(&mut MemLog) = |log| {
+        log.entries.truncate(1);
+        log.hard_state.commit = log.start.index;
+    };
+    for replace in [blank, other_commands, shorter] {
+        let (mut logs, alone, _) = written_with_unreplicated_entry(false);
+        for (_, log) in logs.iter_mut().filter(|(id, _)| **id != alone) {
+            log.hard_state = HardState { term: log.hard_state.term + 1, vote: 0, ..log.hard_state };
+        }
+        replace(logs.values_mut().next_back().unwrap());
+        let mut cluster = started(&logs);
+        cluster.deliver();
+        assert!(cluster.members[&alone].node.is_repairing());
+    }
 }
 
 #[test]

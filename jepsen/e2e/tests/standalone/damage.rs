@@ -58,6 +58,10 @@ fn a_member_without_its_membership_waits_for_a_peer_and_keeps_the_damaged_file()
     member.spawn().unwrap();
     wait_until("the probe names the damage", || page(member, "/readyz").1.contains("database is damaged"));
     assert_eq!(page(member, "/livez").0, 200);
+    let members = http::Request::new("GET", &format!("{}/members", member.peer_url()));
+    assert_eq!(http::send(&members).unwrap().status, 503);
+    let members = http::Request::new("GET", &format!("{url}/v2/members"));
+    assert_eq!(http::send(&members.header("authorization".parse().unwrap(), "a token")).unwrap().status, 503);
     assert_ne!(page(member, "/config/local/log").0, 405, "a route for root is open");
     assert!(fs::read(member.data_dir.join("member/snap/db")).unwrap()[8192..] == damaged[8192..]);
 

@@ -34,3 +34,4 @@ mod tokens;
 mod unattended;
 mod v2;
 mod websocket;
+mod wiped;

@@ -44,6 +44,7 @@ fn a_wiped_member_stops_instead_of_electing_a_lagging_member() {
     cluster.members[lagging].spawn().unwrap();
     assert!(!cluster.members[wiped].process().wait_exit().unwrap().success());
     assert!(cluster.members[wiped].log().contains("has already been bootstrapped"));
+    assert!(!cluster.members[wiped].data_dir.join("member/snap/db").exists());
 
     cluster.members[complete].start().unwrap();
     cluster.members[lagging].wait_healthy().unwrap();

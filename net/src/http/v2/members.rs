@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{CLUSTER_ID, V2Call, V2Http, message};
 use crate::audit::is_auth_error;
 use crate::clock;
+use crate::http::NO_STATE;
 use crate::http_response::{JSON, TEXT, error, reject_method, respond};
 use crate::routes::admit;
 
@@ -55,6 +56,9 @@ pub(super) async fn machines(State(state): State<Arc<V2Http>>, method: Method) -
     if let Some(refusal) = reject_method(&method, "GET,HEAD") {
         return refusal;
     }
+    if state.admission.with_status(|status| status.members.is_empty()) {
+        return message(StatusCode::SERVICE_UNAVAILABLE, NO_STATE);
+    }
     let mut urls: Vec<String> = state.admission.with_status(|status| {
         status.members.iter().flat_map(|member| member.client_urls.iter().cloned()).collect()
     });
@@ -96,6 +100,7 @@ fn json_response(status: StatusCode, body: &impl Serialize) -> Response {
 impl V2Call {
     fn read(&self, name: &str) -> Response {
         self.admission.with_status(|status| match name {
+            _ if status.members.is_empty() => message(StatusCode::SERVICE_UNAVAILABLE, NO_STATE),
             "" => {
                 let members = status.members.iter().map(MemberJson::from).collect();
                 json_response(StatusCode::OK, &List { members })

@@ -1,0 +1,84 @@
+//! Members that start with an empty data directory and their old flags.
+
+use std::fs;
+
+use cairn_e2e::ctl::{ctl, try_ctl};
+use cairn_e2e::servers::Side;
+use cairn_e2e::wait::wait_until;
+use cairn_harness::{Member, Ports};
+
+const FLAGS: &[&str] =
+    &["--heartbeat-interval=50", "--election-timeout=500", "--strict-reconfig-check=false"];
+
+fn wipe(member: &mut Member) {
+    member.kill();
+    fs::remove_dir_all(&member.data_dir).unwrap();
+}
+
+fn expect_refusal(member: &mut Member, text: &str) {
+    assert_eq!(member.process().wait_exit().unwrap().code(), Some(1));
+    assert!(member.log().contains(text), "{}", member.log_tail());
+}
+
+#[test]
+fn the_first_member_of_a_grown_cluster_never_rejoins_without_its_data() {
+    let mut cluster = Side::Cairn.start(1, FLAGS);
+    let (url, ports) = (cluster.client_url(0), Ports::free());
+    ctl(&url, &format!("member add m1 --peer-urls={}", ports.peer_url()));
+    cluster.add_member(ports).start().unwrap();
+    ctl(&url, "put key old");
+    let [first, second] = &mut cluster.members[..] else { panic!("there are two members") };
+    wait_until("the peer has the key", || try_ctl(&second.client_url(), "get key").is_ok());
+
+    wipe(first);
+    first.spawn().unwrap();
+    expect_refusal(first, "has already been bootstrapped");
+    assert!(!first.data_dir.join("member/snap/db").exists(), "{}", first.log_tail());
+
+    // Without a running peer, nothing distinguishes this start from the start of a new cluster.
+    second.kill();
+    first.start().unwrap();
+    ctl(&url, "put key new");
+    first.restart().unwrap();
+    second.spawn().unwrap();
+    expect_refusal(first, "has already been bootstrapped");
+    second.kill();
+    first.spawn().unwrap();
+    expect_refusal(first, "--force-new-cluster");
+
+    first.spawn_with(&["--force-new-cluster"]).unwrap();
+    first.wait_healthy().unwrap();
+    second.spawn().unwrap();
+    first.process().wait_for_log("ignoring a peer").unwrap();
+    second.process().wait_for_log("does not know member").unwrap();
+    assert_eq!(ctl(&url, "get key"), "key\nnew\n");
+}
+
+#[test]
+fn an_initial_member_stores_nothing_until_it_is_replaced_and_then_joins() {
+    let mut cluster = Side::Cairn.start(3, FLAGS);
+    let url = cluster.client_url(0);
+    ctl(&url, "put key value");
+    let list = ctl(&url, "member list");
+    let id = list.lines().find(|line| line.contains(", m2, ")).unwrap().split(',').next().unwrap();
+    let member = &mut cluster.members[2];
+    wipe(member);
+    for existing in [true, false] {
+        member.existing = existing;
+        member.spawn().unwrap();
+        expect_refusal(member, "has already been bootstrapped");
+        assert!(!member.data_dir.join("member").exists());
+    }
+
+    wait_until("the member is removed", || {
+        let _ = try_ctl(&url, &format!("member remove {id}"));
+        try_ctl(&url, "member list").is_ok_and(|list| !list.contains(id))
+    });
+    member.spawn().unwrap();
+    expect_refusal(member, "was removed");
+    assert!(!member.data_dir.join("member").exists());
+
+    ctl(&url, &format!("member add m2 --peer-urls={}", member.peer_url()));
+    member.start().unwrap();
+    assert_eq!(ctl(&member.client_url(), "get key"), "key\nvalue\n");
+}

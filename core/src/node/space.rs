@@ -208,13 +208,15 @@ impl Node {
 
     /// On a leader: decides whether there is space for an encoded command.
     pub(super) fn admit_proposal(&self, data: &[u8]) -> Admission {
-        let shortage = if self.space.log == Shortage::Log { Shortage::Log } else { self.quorum_shortage() };
+        let of_quorum = self.quorum_shortage();
+        let shortage = if self.space.log == Shortage::Log { Shortage::Log } else { of_quorum };
         if shortage == Shortage::None {
             return Admission::Append;
         }
         match Command::decode(data) {
             Ok(command) if refused_from(&command).is_none_or(|stage| shortage < stage) => Admission::Append,
-            Ok(command) if self.is_no_space_active() => {
+            // A quorum without room in its logs may be unable to commit the alarm.
+            Ok(command) if self.is_no_space_active() || of_quorum == Shortage::Log => {
                 Admission::Refuse(if command.op.stores_data() { Error::NoSpace } else { Error::VolumeFull })
             }
             _ => Admission::Wait,
@@ -248,8 +250,9 @@ impl Node {
     /// Proposes the alarm, unless it is active or its last proposal may still be on the way.
     pub(super) fn raise_no_space(&mut self, member_id: MemberId) {
         let (alarm, applied) = (AlarmKind::NoSpace, self.state.applied().index);
+        let is_in_log = self.is_leader() && self.consensus.last() > applied;
         let is_proposed = self.space.raised.is_some_and(|(at, index)| {
-            index == applied && self.now.since(at) < self.config.election_timeout()
+            index == applied && (is_in_log || self.now.since(at) < self.config.election_timeout())
         });
         if !is_proposed && !self.state.alarms().any(|active| active == AlarmMember { member_id, alarm }) {
             self.space.raised = Some((self.now, applied));

@@ -9,17 +9,19 @@
 //!
 //! This module never reads the log. `open` does that once, at startup.
 
+mod room;
+
 use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 
-use super::codec::{self, BATCHES_OFFSET, Link, SegmentHeader, sectors};
+use super::codec::{self, Link, SegmentHeader};
 use super::end::{END_FILE, EndRecord};
 use super::extent::Extent;
 use super::replay::{self, ReplayedLog};
 use super::segment::{ActiveSegment, Segment, segment_name, segment_names, void_replaced, write_zeros};
 use super::{Append, AppendStats, Damaged, HardState, LogEntry, LogStart, Metadata, WalError, WalOptions};
-use crate::disk::{Disk, DiskFile, SECTOR};
+use crate::disk::{Disk, DiskFile};
 use crate::planted::{self, Bug};
 
 /// The number of released files that are kept for future segments.
@@ -145,12 +147,7 @@ impl<D: Disk> Wal<D> {
     /// log unreadable or break a Raft promise.
     pub fn append(&mut self, append: &Append) -> Result<AppendStats, WalError> {
         self.poison_on_error(|wal| {
-            let block = wal.options.block_bytes;
-            // The padding of a promise and the end marker each need a sector.
-            let end = (wal.active.offset + sectors(codec::batch_len(append)) + SECTOR)
-                .next_multiple_of(block)
-                + SECTOR;
-            if end > wal.options.segment_bytes && wal.active.offset > BATCHES_OFFSET.max(block) {
+            if wal.needs_cut(append) {
                 wal.cut()?;
             }
             let stats = wal.write_append(append)?;
@@ -247,11 +244,7 @@ impl<D: Disk> Wal<D> {
         if self.active.len < self.options.segment_bytes {
             return self.fill_active().map(|()| true);
         }
-        if self.spares.is_empty() {
-            let name = self.next_spare_name();
-            let file = self.disk.create(&name).map_err(WalError::io(&name, "create"))?;
-            self.spares.push(SpareFile { name, file, len: 0 });
-        }
+        self.ensure_spare()?;
         let (segment_bytes, fsync) = (self.options.segment_bytes, self.options.fsync);
         let spare = &mut self.spares[0];
         if spare.len >= segment_bytes {
@@ -420,13 +413,8 @@ impl<D: Disk> Wal<D> {
     /// Rotates to a new segment.
     fn cut(&mut self) -> Result<(), WalError> {
         let seq = self.active.segment.seq + 1;
-        let spare = if self.spares.is_empty() {
-            let name = self.next_spare_name();
-            let file = self.disk.create(&name).map_err(WalError::io(&name, "create"))?;
-            SpareFile { name, file, len: 0 }
-        } else {
-            self.spares.remove(0)
-        };
+        self.ensure_spare()?;
+        let spare = self.spares.remove(0);
         let header = SegmentHeader {
             seq,
             metadata: self.metadata,
@@ -447,6 +435,15 @@ impl<D: Disk> Wal<D> {
         // A busy log is never idle, and a rebuild trusts only a record of the last segment.
         self.write_end()?;
         self.seal()
+    }
+
+    fn ensure_spare(&mut self) -> Result<(), WalError> {
+        if self.spares.is_empty() {
+            let name = self.next_spare_name();
+            let file = self.disk.create(&name).map_err(WalError::io(&name, "create"))?;
+            self.spares.push(SpareFile { name, file, len: 0 });
+        }
+        Ok(())
     }
 
     fn next_spare_name(&mut self) -> String {
@@ -476,6 +473,8 @@ impl<D: Disk> Wal<D> {
             file.set_len(len).map_err(WalError::io(&name, "cut"))?;
         }
         self.spares.push(SpareFile { name, file, len });
+        // On a full disk, a file that needs no more space must be the next segment.
+        self.spares.sort_by_key(|spare| std::cmp::Reverse(spare.len));
         Ok(())
     }
 }

@@ -138,6 +138,34 @@ fn a_full_disk_blocks_neither_the_current_nor_the_prepared_segment() {
 }
 
 #[test]
+fn an_append_that_has_room_succeeds_on_a_full_disk() {
+    let disk = MemDisk::new();
+    let mut wal = write(&disk, options(64 << 10), &[Append::default()]);
+    while wal.prepare_next().unwrap() {}
+    let mut refusals = 0;
+    for index in 1..=100 {
+        // Some appends are larger than a segment.
+        let append = entries(1, index..=index, if index % 40 == 0 { 100_000 } else { 3000 });
+        disk.set_full(true);
+        if let Err(refused) = wal.make_room(&append) {
+            assert!(matches!(refused, WalError::Io { kind: io::ErrorKind::StorageFull, .. }), "{refused}");
+            refusals += 1;
+            disk.set_full(false);
+            wal.make_room(&append).unwrap();
+            disk.set_full(true);
+        }
+        wal.append(&append).unwrap();
+    }
+    assert!((3..20).contains(&refusals), "{refusals}");
+    disk.set_full(false);
+    wal.release(100).unwrap();
+    wal.remove_extra_spares().unwrap();
+    assert_eq!(disk.list().unwrap().iter().filter(|name| name.ends_with(".spare")).count(), 1);
+    drop(wal);
+    assert_eq!(reopen(&disk, options(64 << 10)).entries.last().unwrap().index, 100);
+}
+
+#[test]
 fn segments_are_cut_released_and_recycled() {
     let disk = MemDisk::new();
     let options = options(8192);

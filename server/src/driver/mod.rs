@@ -313,6 +313,9 @@ impl Machine for Driver {
                         self.workers.peers.etcd().into_iter().for_each(|etcd| etcd.set_cairn(peer))
                     }
                     Input::StorageFull => self.final_flush = None,
+                    Input::DatabaseSpace { has_reserve } => {
+                        self.workers.log.send(WalJob::Yield(!has_reserve), false)
+                    }
                     _ => {}
                 }
                 self.node.handle(now, input);

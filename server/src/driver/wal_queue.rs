@@ -183,7 +183,7 @@ impl WalQueue {
         let started = Instant::now();
         let done = match self.pop() {
             None => return,
-            Some(job) => writer.work(job),
+            Some(job) => writer.work(job, &self.0.events),
         };
         self.0.slow.store(started.elapsed() > self.0.inline_max, Ordering::Relaxed);
         if done.is_err() {

@@ -1,13 +1,15 @@
 //! Writes and syncs WAL appends in order, and maintains the WAL while it is idle.
 //!
 //! Invariant: `Appended` is reported only after the sync that covers the append. A failed write or sync is
-//! fatal and never retried, because the kernel may have dropped the dirty pages (ATC'20).
+//! fatal and never retried, because the kernel may have dropped the dirty pages (ATC'20). The space for an append
+//! is therefore allocated first, and an append without space waits until a release or the operator has made room.
 
+use std::collections::VecDeque;
 use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use cairn_core::node::Input;
+use cairn_core::node::{Input, Shortage};
 use cairn_core::types::Index;
 use cairn_core::wal::{Append, Damaged, LogEntry, Wal, WalError};
 use cairn_datadir::wal_disk::{DiskTimes, FsDisk};
@@ -28,13 +30,27 @@ const PREPARE_CHECK_BYTES: u64 = 1 << 20;
 const PREPARE_AFTER_IDLE: Duration = Duration::from_millis(5);
 /// The retry interval for that preparation while the disk is full. Each failure is reported to the node.
 const DISK_FULL_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// With less room, the preparation does not wait for idle time, so that a busy WAL also finds a full disk early.
+const ROOM_WANTED_BYTES: u64 = 12 << 20;
+/// This much room is kept for elections and restarts.
+const ROOM_KEPT_BYTES: u64 = 4 << 20;
 
 /// A job for the WAL.
 #[derive(Debug)]
 pub(crate) enum WalJob {
-    Append { seq: u64, append: Append },
-    Repair { seq: u64, entries: Vec<(Damaged, LogEntry)> },
-    Release { index: Index },
+    Append {
+        seq: u64,
+        append: Append,
+    },
+    Repair {
+        seq: u64,
+        entries: Vec<(Damaged, LogEntry)>,
+    },
+    Release {
+        index: Index,
+    },
+    /// Whether to leave the free space to the database, which has used its reserve.
+    Yield(bool),
 }
 
 /// The WAL and the state of its idle maintenance.
@@ -45,24 +61,79 @@ pub(super) struct Writer {
     sealed: bool,
     /// Bytes appended since the next segment was last known to be prepared.
     unprepared: u64,
-    /// Whether there was no space for the next segment.
+    /// The earliest time of the next step of that preparation.
+    prepare_at: Instant,
+    /// Whether there was no space for the next segment, which is not complete yet.
     full: bool,
+    yields: bool,
+    /// The appends that wait for space, and the repairs behind them. The node bounds them, as on a slow disk.
+    waiting: VecDeque<WalJob>,
+    reported: Shortage,
     /// The time of the last write.
     last: Instant,
 }
 
 impl Writer {
     pub(super) fn new(wal: Wal<FsDisk>, times: Arc<DiskTimes>, metrics: Arc<Metrics>) -> Self {
-        Self { wal, times, metrics, sealed: true, unprepared: u64::MAX, full: false, last: Instant::now() }
+        let now = Instant::now();
+        Self {
+            wal,
+            times,
+            metrics,
+            sealed: true,
+            unprepared: u64::MAX,
+            prepare_at: now,
+            full: false,
+            yields: false,
+            waiting: VecDeque::new(),
+            reported: Shortage::None,
+            last: now,
+        }
     }
 
     /// Runs a job, and returns the sequence number to report as `Appended`, if any.
-    pub(super) fn work(&mut self, job: WalJob) -> Result<Option<u64>, WalError> {
+    pub(super) fn work(&mut self, job: WalJob, events: &Inbox) -> Result<Option<u64>, WalError> {
         match job {
-            WalJob::Release { index } => self.wal.release(index).map(|()| None),
-            WalJob::Repair { seq, entries } => self.wal.repair(&entries).map(|_| Some(seq)),
-            WalJob::Append { seq, append } => self.append(&append).map(|()| Some(seq)),
+            WalJob::Release { index } => {
+                let room = self.wal.room();
+                self.wal.release(index)?;
+                if self.wal.room() > room {
+                    self.prepare_at = Instant::now();
+                }
+            }
+            WalJob::Yield(yields) => (self.yields, self.unprepared) = (yields, u64::MAX),
+            job => self.waiting.push_back(job),
         }
+        if self.yields {
+            self.wal.remove_extra_spares()?;
+        }
+        let done = self.write_waiting()?;
+        let is_urgent = self.full || self.wal.room() < ROOM_WANTED_BYTES;
+        if is_urgent && (!self.full || Instant::now() >= self.prepare_at) {
+            self.prepare(events)?;
+        }
+        self.report_shortage(events, false);
+        Ok(done)
+    }
+
+    /// Writes the waiting jobs for which there is space, and returns the last one's sequence number.
+    fn write_waiting(&mut self) -> Result<Option<u64>, WalError> {
+        let mut done = None;
+        while let Some(job) = self.waiting.pop_front() {
+            match &job {
+                WalJob::Append { seq, append } => match self.wal.make_room(append) {
+                    Err(WalError::Io { kind: ErrorKind::StorageFull, .. }) => {
+                        self.unprepared = u64::MAX;
+                        self.waiting.push_front(job);
+                        break;
+                    }
+                    room => done = room.and_then(|()| self.append(append)).map(|()| Some(*seq))?,
+                },
+                WalJob::Repair { seq, entries } => done = self.wal.repair(entries).map(|_| Some(*seq))?,
+                WalJob::Release { .. } | WalJob::Yield(_) => unreachable!("only writes wait"),
+            }
+        }
+        Ok(done)
     }
 
     fn append(&mut self, append: &Append) -> Result<(), WalError> {
@@ -87,31 +158,28 @@ impl Writer {
     /// Returns how much longer the WAL must stay idle before [`Writer::maintain`] has work, or `None` if it has
     /// none.
     pub(super) fn idle_timeout(&self) -> Option<Duration> {
-        let after = match (self.unprepared >= PREPARE_CHECK_BYTES, self.sealed) {
-            (true, _) => self.prepare_after(),
-            (false, false) => SEAL_AFTER_IDLE,
-            (false, true) => return None,
-        };
-        Some(after.saturating_sub(self.last.elapsed()))
+        let due = self.prepare_due().into_iter().chain(self.seal_due()).min()?;
+        Some(due.saturating_duration_since(Instant::now()))
     }
 
-    fn prepare_after(&self) -> Duration {
-        if self.full { DISK_FULL_RETRY_INTERVAL } else { PREPARE_AFTER_IDLE }
+    fn prepare_due(&self) -> Option<Instant> {
+        (self.unprepared >= PREPARE_CHECK_BYTES).then(|| self.prepare_at.max(self.last + PREPARE_AFTER_IDLE))
+    }
+
+    fn seal_due(&self) -> Option<Instant> {
+        (!self.sealed).then(|| self.last + SEAL_AFTER_IDLE)
     }
 
     /// Uses idle time to prepare the next segment or to seal the WAL.
     pub(super) fn maintain(&mut self, events: &Inbox) -> Result<(), WalError> {
-        let idle = self.last.elapsed();
-        if self.unprepared >= PREPARE_CHECK_BYTES {
-            if idle >= self.prepare_after() {
-                if self.full && !self.sealed {
-                    self.seal()?;
-                }
-                let more = self.prepare(events)?;
-                self.unprepared = if more { self.unprepared } else { 0 };
-                self.last = Instant::now();
+        let now = Instant::now();
+        if self.prepare_due().is_some_and(|due| due <= now) {
+            if let Some(seq) = self.write_waiting()? {
+                let _ = events.send_without_running(Event::Input(Input::Appended { seq }));
             }
-        } else if !self.sealed && idle >= SEAL_AFTER_IDLE {
+            self.prepare(events)?;
+        }
+        if self.seal_due().is_some_and(|due| due <= now) {
             self.seal()?;
         }
         Ok(())
@@ -122,15 +190,45 @@ impl Writer {
         self.wal.seal()
     }
 
-    /// Performs one step of preparing the next segment, and returns whether more steps remain. Reports a full
-    /// disk to the node.
-    fn prepare(&mut self, events: &Inbox) -> Result<bool, WalError> {
-        let prepared = self.wal.prepare_next();
-        self.full = matches!(prepared, Err(WalError::Io { kind: ErrorKind::StorageFull, .. }));
-        if self.full {
-            let _ = events.send_without_running(Event::Input(Input::StorageFull));
-            return Ok(true);
+    /// Performs one step of preparing the next segment. Reports a full disk to the node.
+    fn prepare(&mut self, events: &Inbox) -> Result<(), WalError> {
+        let has_enough = self.yields && self.wal.room() >= ROOM_WANTED_BYTES;
+        let (failed, more) = match if has_enough { Ok(false) } else { self.wal.prepare_next() } {
+            Err(WalError::Io { kind: ErrorKind::StorageFull, .. }) => (true, true),
+            // An append that is larger than a segment waits even though the preparation is complete.
+            Ok(false) if !self.waiting.is_empty() => (true, true),
+            prepared => (false, prepared?),
+        };
+        self.full = failed || self.full && more;
+        self.unprepared = if more { u64::MAX } else { 0 };
+        self.prepare_at = Instant::now() + if failed { DISK_FULL_RETRY_INTERVAL } else { PREPARE_AFTER_IDLE };
+        self.report_shortage(events, failed);
+        Ok(())
+    }
+
+    /// Tells the node the WAL's shortage if it has changed, or if `repeat` is set.
+    fn report_shortage(&mut self, events: &Inbox, repeat: bool) {
+        let shortage = if !self.waiting.is_empty() || self.full && self.wal.room() < ROOM_KEPT_BYTES {
+            Shortage::Log
+        } else if self.full {
+            Shortage::Reserve
+        } else {
+            Shortage::None
+        };
+        let before = std::mem::replace(&mut self.reported, shortage);
+        if shortage > before {
+            let advice = match shortage {
+                Shortage::Log => "remove other files, or the volume must grow",
+                _ => "compact and defragment, or enlarge the volume",
+            };
+            tracing::error!(
+                "room-bytes" = self.wal.room(),
+                advice,
+                "no space left on device for the write-ahead log"
+            );
         }
-        prepared
+        if repeat || shortage != before {
+            let _ = events.send_without_running(Event::Input(Input::LogSpace { shortage }));
+        }
     }
 }

@@ -146,6 +146,19 @@ fn the_end_of_the_log_is_kept_for_restarts() {
 }
 
 #[test]
+fn writes_are_refused_even_if_the_alarm_cannot_be_committed() {
+    let (mut cluster, leader, _) = cluster(|_| {});
+    let before = last(&cluster, leader);
+    for id in cluster.others(leader) {
+        cluster.stall(id, Task::Append);
+        cluster.input(id, Input::LogSpace { shortage: Shortage::Log });
+    }
+    cluster.run(Duration::from_secs(10));
+    assert_eq!(cluster.put(leader, "a", "1"), Err(Error::NoSpace));
+    assert_eq!(last(&cluster, leader), before + 1);
+}
+
+#[test]
 fn a_member_whose_log_is_full_serves_after_a_restart() {
     let (mut cluster, _, follower) = cluster(|_| {});
     cluster.run(Duration::from_secs(1));

@@ -1,0 +1,73 @@
+//! The disk space that the log has allocated ahead.
+//!
+//! A failed append poisons the log, whereas a failed allocation does not. A caller that allocates before each append
+//! can therefore wait for space on a full disk.
+
+use super::{GROW_BYTES, Wal};
+use crate::disk::{Disk, DiskFile, SECTOR};
+use crate::wal::codec::{self, BATCHES_OFFSET, sectors};
+use crate::wal::segment::write_zeros;
+use crate::wal::{Append, WalError};
+
+impl<D: Disk> Wal<D> {
+    /// Returns about how many bytes the log can take without more disk space.
+    pub fn room(&self) -> u64 {
+        let reaches_spares = self.active.len >= self.options.segment_bytes;
+        let spares = self.spares.iter().filter(|_| reaches_spares).map(|spare| spare.len);
+        self.active.len.saturating_sub(self.active.offset) + spares.sum::<u64>()
+    }
+
+    /// Allocates the space that `append` needs, if it is the next append.
+    ///
+    /// # Errors
+    /// The disk failed. If it is only full, the log stays usable.
+    pub fn make_room(&mut self, append: &Append) -> Result<(), WalError> {
+        self.check_poison()?;
+        if !self.needs_cut(append) {
+            let end = self.end_of(append, self.active.offset);
+            let active = &mut self.active;
+            return grow(&active.file, &mut active.len, end, self.options.segment_bytes)
+                .map_err(WalError::io(&active.segment.name, "extend"));
+        }
+        self.ensure_spare()?;
+        // The header's padding may need a second block.
+        let end = self.end_of(append, BATCHES_OFFSET + self.options.block_bytes);
+        let spare = &mut self.spares[0];
+        grow(&spare.file, &mut spare.len, end, self.options.segment_bytes)
+            .map_err(WalError::io(&spare.name, "fill"))
+    }
+
+    /// Removes the spare files, except for the next segment's.
+    ///
+    /// # Errors
+    /// A file cannot be removed.
+    pub fn remove_extra_spares(&mut self) -> Result<(), WalError> {
+        for spare in self.spares.drain(self.spares.len().min(1)..) {
+            self.disk.remove(&spare.name).map_err(WalError::io(&spare.name, "remove"))?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether `append` belongs in the next segment.
+    pub(super) fn needs_cut(&self, append: &Append) -> bool {
+        self.end_of(append, self.active.offset) > self.options.segment_bytes
+            && self.active.offset > BATCHES_OFFSET.max(self.options.block_bytes)
+    }
+
+    /// Returns the length that a segment needs for `append` at `offset`. The padding of a promise and the end marker
+    /// each need a sector.
+    fn end_of(&self, append: &Append, offset: u64) -> u64 {
+        (offset + sectors(codec::batch_len(append)) + SECTOR).next_multiple_of(self.options.block_bytes)
+            + SECTOR
+    }
+}
+
+/// Extends a file of `len` bytes to at least `end`.
+fn grow(file: &impl DiskFile, len: &mut u64, end: u64, segment_bytes: u64) -> std::io::Result<()> {
+    if *len < end {
+        let grown = (end + GROW_BYTES).min(segment_bytes).max(end);
+        write_zeros(file, *len, grown)?;
+        *len = grown;
+    }
+    Ok(())
+}

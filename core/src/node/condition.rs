@@ -17,8 +17,8 @@ use crate::types::{Index, MemberId, Term};
 /// A report is ignored after this many election timeouts.
 const REPORT_AGE_MAX: u32 = 3;
 
-/// Identifies a report. A member's later reports have greater IDs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+/// Identifies a report. Numbers increase within a boot, but boots have no order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ReportId {
     term: Term,
     boot: u64,
@@ -61,7 +61,10 @@ impl Node {
     }
 
     pub(super) fn handle_condition(&mut self, from: MemberId, condition: Condition) {
-        let is_newer = self.conditions.received.get(&from).is_none_or(|(_, known)| known.id < condition.id);
+        // A report of another boot may be a delayed one. If the member has restarted, its known report soon expires.
+        let is_newer = self
+            .condition_of(from)
+            .is_none_or(|known| known.id.boot == condition.id.boot && known.id.number < condition.id.number);
         if self.is_leader() && condition.id.term == self.term && is_newer && self.peers.contains_key(&from) {
             self.conditions.received.insert(from, (self.now, condition));
             self.offer_defrag_turn(from);

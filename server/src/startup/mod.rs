@@ -243,10 +243,13 @@ fn wal_options(config: &Config) -> WalOptions {
     WalOptions { fsync: !config.unsafe_no_fsync, ..WalOptions::default() }
 }
 
-/// Returns the wall-clock time in nanoseconds, so that later starts have larger numbers.
+/// Returns a number that identifies this start. Only its uniqueness matters to this release, so the digits below a
+/// millisecond are random, in case the clock repeats itself. The rest is the time, because lease IDs begin with it, as in
+/// etcd, and because a leader of 0.2.0 ignores the reports of a lower number.
 fn boot_number() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    u64::try_from(since.as_nanos()).unwrap_or(u64::MAX)
+    let random = std::hash::BuildHasher::hash_one(&std::hash::RandomState::new(), ());
+    (since.as_millis() as u64).wrapping_mul(1_000_000).wrapping_add(1 + random % 999_999)
 }
 
 /// Returns the cluster that the flags describe, and this member's entry in it. Host names are resolved only

@@ -93,3 +93,13 @@ fn the_fence_of_a_migration_is_not_cleared() {
     cluster.run(Duration::from_secs(20));
     assert_eq!(cluster.put(leader, "a", "1"), Err(Error::NoSpace));
 }
+
+#[test]
+fn the_reports_of_a_member_count_after_a_restart_with_a_lower_boot_number() {
+    let (mut cluster, leader, follower) = cluster();
+    cluster.restart(follower);
+    cluster.member(follower).node.config.boot = 0;
+    cluster.announce_capabilities();
+    cluster.run(Duration::from_secs(10));
+    assert!(cluster.member(leader).node.all_conditions(|condition| condition.has_room));
+}

@@ -175,6 +175,20 @@ pub struct MemberStatus {
     pub removed_members: Vec<u64>,
     /// The wall-clock time of the last leader change.
     pub leader_since: Option<SystemTime>,
+    /// Whether the member is starting or stopping.
+    pub phase: Phase,
+}
+
+/// The phase of a member's process. Only while a member runs does its lack of a leader say anything about the cluster.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Phase {
+    /// The member has not had a leader yet, for example because it is repairing itself.
+    Starting,
+    /// The member has had a leader.
+    #[default]
+    Running,
+    /// The member is handing its leadership over, or closing its ports.
+    Stopping,
 }
 
 /// Runs its argument, and then has the member handle all calls that the argument submitted as one batch.

@@ -19,7 +19,7 @@ use cairn_net::audit::Audit;
 use cairn_net::auth::{AuthOptions, Authenticator, Jwt};
 use cairn_net::budget::Budget;
 use cairn_net::fair::RateLimits;
-use cairn_net::handle::{Handle, MemberStatus};
+use cairn_net::handle::{Handle, MemberStatus, Phase};
 use cairn_net::http::client_port::Scraper;
 use cairn_net::peer::{PeerConfig, Transport};
 use cairn_net::services::{Reports, ServerInfo};
@@ -70,6 +70,7 @@ pub(crate) struct Member {
     /// Notifications from the event loop.
     pub(crate) notices: mpsc::Receiver<Notice>,
     inbox: Inbox,
+    status: watch::Sender<MemberStatus>,
     serving: watch::Sender<bool>,
     threads: Vec<thread::JoinHandle<()>>,
     /// The scrub thread stops when this sender is dropped.
@@ -256,7 +257,7 @@ impl Member {
         ];
         tasks.push(tokio::spawn(follow_status(
             status,
-            member_status,
+            member_status.clone(),
             roster,
             peers.clone(),
             client_services.metrics.clone(),
@@ -284,6 +285,7 @@ impl Member {
             client_services,
             notices,
             inbox,
+            status: member_status,
             serving,
             threads,
             scrubbing,
@@ -295,6 +297,7 @@ impl Member {
     /// Transfers leadership if this member is the leader and another member can take over. Waits at most
     /// `limit`.
     pub(crate) async fn resign(&self, limit: Duration) {
+        self.status.send_modify(|status| status.phase = Phase::Stopping);
         let (done, resigned) = oneshot::channel();
         if self.inbox.send(Event::Resign(done)).is_ok() {
             let _ = tokio::time::timeout(limit, resigned).await;
@@ -303,6 +306,7 @@ impl Member {
 
     /// Ends all client streams. Unary requests can still complete.
     pub(crate) fn end_streams(&self) {
+        self.status.send_modify(|status| status.phase = Phase::Stopping);
         self.serving.send_replace(false);
     }
 
@@ -334,7 +338,8 @@ impl Member {
 /// Creates the handle through which services send calls to the node, and the channel that publishes its
 /// status to them.
 fn handle(inbox: &Inbox, log: &WalQueue) -> (watch::Sender<MemberStatus>, Handle) {
-    let (sender, receiver) = watch::channel(MemberStatus::default());
+    let (sender, receiver) =
+        watch::channel(MemberStatus { phase: Phase::Starting, ..MemberStatus::default() });
     let (calls, call_log) = (inbox.clone(), log.clone());
     let submit = move |call| {
         let mut sent = Ok(());
@@ -495,8 +500,12 @@ fn publish(status: &Status, member: &watch::Sender<MemberStatus>, roster: &RwLoc
         members: status.members.clone(),
         removed_members: status.removed_members.clone(),
         leader_since: member.borrow().leader_since,
+        phase: Phase::Running,
     };
     member.send_if_modified(|current| {
+        if next.leader == 0 || current.phase == Phase::Stopping {
+            next.phase = current.phase;
+        }
         if current.leader != next.leader {
             next.leader_since = Some(SystemTime::now());
         }

@@ -78,7 +78,7 @@ impl Auth for AuthService {
     ) -> Result<Response<pb::AuthenticateResponse>, Status> {
         let member = self.0.for_request(&request);
         let pb::AuthenticateRequest { name, password } = request.into_inner();
-        let (reply, token) = member.handle.login(&name, password).await.map_err(convert::status)?;
+        let (reply, token) = member.handle.login(&name, password).await.map_err(login_status)?;
         let header = Some(convert::header(reply.response.header));
         Ok(Response::new(pb::AuthenticateResponse { header, token: token.0 }))
     }
@@ -221,5 +221,16 @@ impl Auth for AuthService {
         let op = AuthOp::RoleRevokePermission { role, range: KeyRange::new(key, range_end) };
         let header = change(&member, op).await?;
         Ok(Response::new(pb::AuthRoleRevokePermissionResponse { header }))
+    }
+}
+
+/// Returns the status of a failed login. etcd's client logs in before it reopens a watch. If it knows the message of the error,
+/// it drops the code and ends the watch. The errors that a restart causes therefore get a longer message.
+pub(super) fn login_status(error: Error) -> Status {
+    match error {
+        Error::Stopped | Error::LeaderChanged | Error::TimeoutLeaderFail | Error::TimeoutConnectionLost => {
+            Status::unavailable(format!("{error}; log in again"))
+        }
+        error => convert::status(error),
     }
 }

@@ -20,11 +20,11 @@ use tonic::{Code, Status};
 use tower::{Layer, Service};
 
 use super::report::ActiveCall;
-use super::{METHODS, Member, methods};
+use super::{METHODS, Member, auth, methods};
 use crate::admission::ClientHandle;
 use crate::auth::Credentials;
 use crate::convert;
-use crate::handle::MemberStatus;
+use crate::handle::{MemberStatus, Phase};
 use crate::stages::{self, Timing};
 
 /// The metadata key by which a client asks to be rejected while the member has no leader.
@@ -39,8 +39,9 @@ const LEARNER_METHODS: [&str; 4] = [
     "/etcdserverpb.Maintenance/Status",
 ];
 
+const LOGIN: &str = "/etcdserverpb.Auth/Authenticate";
 /// A migration target serves only these methods and the operators' services.
-const TARGET_METHODS: [&str; 2] = ["/etcdserverpb.Auth/Authenticate", "/etcdserverpb.Auth/AuthStatus"];
+const TARGET_METHODS: [&str; 2] = [LOGIN, "/etcdserverpb.Auth/AuthStatus"];
 const OPERATORS_SERVICES: [&str; 4] = [
     "/etcdserverpb.Cluster/",
     "/etcdserverpb.Maintenance/",
@@ -106,7 +107,12 @@ where
         if let Some(error) =
             check_member_state(&self.status.borrow(), request.uri().path(), request.headers())
         {
-            return Box::pin(async move { Ok(convert::status(error).into_http()) });
+            let status = if request.uri().path() == LOGIN {
+                auth::login_status(error)
+            } else {
+                convert::status(error)
+            };
+            return Box::pin(async move { Ok(status.into_http()) });
         }
         let mut reporter = CallReporter::new(&self.member, &request);
         mirror_compression(request.headers_mut());
@@ -233,7 +239,17 @@ pub(super) fn check_member_state(status: &MemberStatus, path: &str, headers: &He
         return Some(Error::Migrating);
     }
     let required = || headers.get(REQUIRE_LEADER).is_some_and(|value| value == "true");
-    (status.leader == 0 && required()).then_some(Error::NoLeader)
+    if status.leader != 0 || !required() {
+        return None;
+    }
+    // etcd's client ends its watches and keepalives after "no leader", without trying another member.
+    match status.phase {
+        // The node has a leader by now, or refuses the call because of its repair.
+        Phase::Starting if !status.is_learner => None,
+        Phase::Running if status.is_recovering => None,
+        Phase::Stopping => Some(Error::Stopped),
+        Phase::Starting | Phase::Running => Some(Error::NoLeader),
+    }
 }
 
 /// Parses a `grpc-timeout`: at most eight digits and a unit.
@@ -379,5 +395,9 @@ mod tests {
         assert_eq!(check_member_state(&leaderless, "/etcdserverpb.KV/Put", &headers), None);
         headers.insert(REQUIRE_LEADER, "true".parse().unwrap());
         assert_eq!(check_member_state(&leaderless, "/etcdserverpb.KV/Put", &headers), Some(Error::NoLeader));
+        for (phase, expected) in [(Phase::Starting, None), (Phase::Stopping, Some(Error::Stopped))] {
+            let passing = MemberStatus { phase, ..MemberStatus::default() };
+            assert_eq!(check_member_state(&passing, "/etcdserverpb.Watch/Watch", &headers), expected);
+        }
     }
 }

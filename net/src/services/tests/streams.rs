@@ -249,3 +249,21 @@ async fn a_range_stream_is_the_range_in_chunks() {
     assert!(only.header.is_some() && only.kvs.is_empty() && only.count == 0);
     assert!(responses.message().await.unwrap().is_none());
 }
+
+#[tokio::test]
+async fn a_restart_fails_a_login_with_a_message_that_the_client_of_etcd_does_not_know() {
+    let served = serve().await;
+    let mut auth = pb::auth_client::AuthClient::new(served.channel.clone());
+    let mut expect_retry = async || {
+        let status =
+            auth.authenticate(requiring_leader(pb::AuthenticateRequest::default())).await.unwrap_err();
+        assert_eq!(status.code(), Code::Unavailable);
+        assert!(matches!(Error::from_message(status.message()), Error::Other(_)), "{status}");
+    };
+    for error in [Error::Stopped, Error::LeaderChanged, Error::TimeoutLeaderFail] {
+        served.member.fail(error);
+        expect_retry().await;
+    }
+    served.status.send_modify(|status| (status.leader, status.phase) = (0, crate::handle::Phase::Stopping));
+    expect_retry().await;
+}

@@ -18,11 +18,13 @@ pub enum Capability {
     Blank,
     /// Reports of how short of disk space a follower is.
     Space,
+    /// The leader's reports about the grace period of leases.
+    Grace,
 }
 
 impl Capability {
     /// All capabilities of this version.
-    pub const ALL: &[Self] = &[Self::Relay, Self::Condition, Self::Blank, Self::Space];
+    pub const ALL: &[Self] = &[Self::Relay, Self::Condition, Self::Blank, Self::Space, Self::Grace];
 
     /// Returns [`Capability::ALL`] as a set.
     pub fn all() -> BTreeSet<Self> {
@@ -36,6 +38,7 @@ impl Capability {
             Self::Condition => "condition",
             Self::Blank => "blank",
             Self::Space => "space",
+            Self::Grace => "grace",
         }
     }
 

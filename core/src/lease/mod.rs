@@ -8,13 +8,10 @@
 //! Invariant: without a renewal, a lease's remaining time never grows. This also holds across leader changes,
 //! up to the last applied checkpoint (etcd PR13508). An expired lease cannot be renewed.
 //!
-//! After an outage, a lease that is about to expire stays renewable for a grace period. The grace is neither
-//! reported nor checkpointed, and a lease whose last second is checkpointed gets none, so repeated outages do
-//! not add up.
-//!
 //! Regularly renewed leases are never checkpointed, because each renewal would then need a log entry.
 
 mod counts;
+mod grace;
 #[cfg(test)]
 mod tests;
 
@@ -27,18 +24,18 @@ use crate::backend::{RowChange, Table};
 use crate::error::{Error, Fatal};
 use crate::planted::{self, Bug};
 use crate::time::Time;
-use crate::types::{Index, LeaseId};
+use crate::types::{Index, LeaseId, Term};
 use crate::work;
 
 pub use counts::{LeaseCounts, TTL_BUCKETS};
+pub(crate) use grace::GRACE_SECONDS;
+pub use grace::Grace;
 
 /// The maximum TTL that a client may request, in seconds.
 pub const TTL_MAX: i64 = 9_000_000_000;
 
 const FORMAT: u8 = 1;
 const SECOND: Duration = Duration::from_secs(1);
-/// Seconds for which a lease stays renewable after an outage, unless its TTL is shorter.
-pub(crate) const GRACE_SECONDS: i64 = 10;
 /// Checkpoint times are rounded up to a multiple of this many nanoseconds.
 const CHECKPOINT_GRID: u64 = 100_000_000;
 
@@ -151,6 +148,8 @@ pub struct Renewal {
 #[derive(Debug)]
 struct Entry {
     lease: Lease,
+    /// The term of the last applied checkpoint. For a loaded lease, the latest term that it can be.
+    checkpoint_term: Term,
     /// The leadership in which the lease's clock was started. The fields below are valid only in that
     /// leadership.
     started_in: u64,
@@ -176,8 +175,8 @@ pub struct Lessor {
     /// Increases whenever this member gains or loses leadership.
     leadership: u64,
     promoted_at: Time,
-    /// Whether this leadership ended an outage.
-    after_outage: bool,
+    /// The grace periods that were running at the promotion.
+    graces: Vec<Grace>,
     /// The first lease whose clock may not have been started since the promotion.
     to_start: Option<LeaseId>,
     leases: BTreeMap<LeaseId, Entry>,
@@ -198,7 +197,7 @@ impl Lessor {
             primary: false,
             leadership: 0,
             promoted_at: Time(0),
-            after_outage: false,
+            graces: Vec::new(),
             to_start: None,
             leases: BTreeMap::new(),
             due: BTreeSet::new(),
@@ -208,16 +207,17 @@ impl Lessor {
         }
     }
 
-    /// Replaces all leases with the stored rows, after a restart or a snapshot, and demotes the lessor.
+    /// Replaces all leases with the stored rows, after a restart or a snapshot, and demotes the lessor. `term` is
+    /// the term of the last applied entry.
     ///
     /// # Errors
     /// A row cannot be decoded.
-    pub fn load(&mut self, rows: impl IntoIterator<Item = (Bytes, Bytes)>) -> Result<(), Fatal> {
+    pub fn load(&mut self, rows: impl IntoIterator<Item = (Bytes, Bytes)>, term: Term) -> Result<(), Fatal> {
         self.demote();
         self.leases.clear();
         for (key, value) in rows {
             let lease = Lease::decode(&key, &value)?;
-            self.leases.insert(lease.id, Entry::new(lease));
+            self.leases.insert(lease.id, Entry { checkpoint_term: term, ..Entry::new(lease) });
         }
         if planted::on(Bug::LeaseNotLoaded) {
             self.leases.pop_last();
@@ -280,13 +280,14 @@ impl Lessor {
         Ok(())
     }
 
-    /// Applies a checkpoint (0 clears it) and returns the lease to store, or `None` if it does not exist. The
+    /// Applies a checkpoint of `term` (0 seconds clear it) and returns the lease to store, or `None` if it does not exist. The
     /// leader keeps its own expiry time, which is more precise.
-    pub fn checkpoint(&mut self, id: LeaseId, remaining: i64) -> Option<Lease> {
+    pub fn checkpoint(&mut self, id: LeaseId, remaining: i64, term: Term) -> Option<Lease> {
         self.start(id);
         let entry = self.leases.get_mut(&id)?;
         // A remainder above the TTL would lengthen the lease.
         entry.lease.remaining_ttl = remaining.clamp(0, entry.lease.ttl);
+        entry.checkpoint_term = term;
         Some(entry.lease)
     }
 
@@ -308,9 +309,9 @@ impl Lessor {
     /// Makes this member primary. From `now`, every lease has its checkpointed remainder, or else its full
     /// TTL. If there are many leases, `due` starts their clocks in batches. Its rate limit also spreads out
     /// leases that expire at the same moment.
-    pub fn promote(&mut self, now: Time, after_outage: bool) {
+    pub fn promote(&mut self, now: Time, graces: &[Grace]) {
         self.demote();
-        self.after_outage = after_outage;
+        self.graces = graces.to_vec();
         (self.primary, self.promoted_at, self.to_start) = (true, now, Some(LeaseId::MIN));
         self.start_some();
     }
@@ -532,14 +533,12 @@ impl Lessor {
     fn start_clock(&mut self, id: LeaseId, seconds: i64, now: Time, inherited: bool) {
         work::add(10);
         let entry = self.leases.get_mut(&id).expect("only existing leases have an expiry time");
-        *entry = Entry { started_in: self.leadership, inherited, ..Entry::new(entry.lease) };
+        let Entry { lease, checkpoint_term, .. } = *entry;
+        *entry = Entry { started_in: self.leadership, inherited, checkpoint_term, ..Entry::new(lease) };
         entry.expiry = now + self::seconds(seconds);
-        let grace = if inherited && self.after_outage && seconds > 1 {
-            entry.lease.ttl.min(GRACE_SECONDS)
-        } else {
-            0
-        };
-        entry.deadline = now + self::seconds(seconds.max(grace));
+        let graces = self.graces.iter().filter(|_| inherited && seconds > 0);
+        entry.deadline =
+            graces.filter_map(|grace| grace.end_for(&lease, checkpoint_term)).fold(entry.expiry, Time::max);
         entry.due_at = entry.deadline;
         self.due.insert((entry.due_at, id));
         self.schedule_checkpoint(id, now);
@@ -603,6 +602,7 @@ impl Entry {
     fn new(lease: Lease) -> Self {
         Self {
             lease,
+            checkpoint_term: 0,
             started_in: 0,
             expiry: Time(0),
             deadline: Time(0),

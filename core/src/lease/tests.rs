@@ -13,7 +13,7 @@ fn lessor() -> Lessor {
 
 fn primary() -> Lessor {
     let mut lessor = lessor();
-    lessor.promote(Time(0), false);
+    lessor.promote(Time(0), &[]);
     lessor
 }
 
@@ -48,7 +48,7 @@ fn rows_survive_a_restart_with_negative_ids() {
     ];
     let mut l = primary();
     l.grant(5, 10, at(0)).unwrap();
-    l.load(rows(&leases)).unwrap();
+    l.load(rows(&leases), 1).unwrap();
     assert!(!l.is_primary() && !l.contains(5));
     for lease in leases {
         assert_eq!(l.lease(lease.id), Some(lease));
@@ -111,7 +111,7 @@ fn a_deposed_leader_neither_revokes_nor_renews() {
     assert_eq!(l.leases(), [1, 2, 3]);
     assert!(l.due(at(1000)).is_empty());
     l.invariants();
-    l.promote(at(1000), false);
+    l.promote(at(1000), &[]);
     l.invariants();
     assert_eq!(l.renew(1, at(1001), at(1001), 1), Some(Renewal { ttl: 10, reset_checkpoint: false }));
     assert_eq!(l.due(at(1010)), [3]);
@@ -161,23 +161,23 @@ fn checkpoints_survive_a_leader_change() {
     assert_eq!(l.next_deadline(), Some(at(300)));
     assert!(l.checkpoints_due(at(299), 1).is_empty());
     assert_eq!(l.checkpoints_due(at(300), 1), [(1, 700)], "only leases longer than the interval");
-    assert_eq!(l.checkpoint(1, 700), Some(Lease { id: 1, ttl: 1000, remaining_ttl: 700 }));
-    assert_eq!(l.checkpoint(9, 700), None);
+    assert_eq!(l.checkpoint(1, 700, 1), Some(Lease { id: 1, ttl: 1000, remaining_ttl: 700 }));
+    assert_eq!(l.checkpoint(9, 700, 1), None);
     assert_eq!(l.time_to_live(1, at(310)), Some((1000, 690)), "the leader's own timer keeps running");
     assert_eq!(l.checkpoints_due(at(605), 1), [(1, 395)]);
     l.demote();
     assert_eq!(l.time_to_live(1, at(700)), Some((1000, 700)));
-    l.promote(at(700), false);
+    l.promote(at(700), &[]);
     assert_eq!(l.time_to_live(1, at(700)), Some((1000, 700)), "not the full TTL again");
     // A renewal restores the full TTL. It requests a reset of the checkpoint until that reset is applied.
     assert_eq!(l.renew(1, at(800), at(800), 1), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
     assert_eq!(l.renew(1, at(801), at(801), 1), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
-    l.checkpoint(1, 0);
+    l.checkpoint(1, 0, 1);
     assert_eq!(l.renew(1, at(802), at(802), 1), Some(Renewal { ttl: 1000, reset_checkpoint: false }));
     l.demote();
-    l.promote(at(900), false);
+    l.promote(at(900), &[]);
     assert_eq!(l.time_to_live(1, at(900)), Some((1000, 1000)));
-    assert_eq!(l.checkpoint(1, 5000).unwrap().remaining_ttl, 1000, "never above the TTL");
+    assert_eq!(l.checkpoint(1, 5000, 1).unwrap().remaining_ttl, 1000, "never above the TTL");
     l.invariants();
 }
 
@@ -189,9 +189,9 @@ fn a_renewal_resets_a_checkpoint_that_is_still_in_flight() {
     for _ in 0..2 {
         assert_eq!(l.renew(1, at(301), at(301), 0), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
     }
-    l.checkpoint(1, 700);
+    l.checkpoint(1, 700, 1);
     assert_eq!(l.renew(1, at(301), at(301), 1), Some(Renewal { ttl: 1000, reset_checkpoint: true }));
-    l.checkpoint(1, 0);
+    l.checkpoint(1, 0, 1);
     assert_eq!(l.renew(1, at(301), at(301), 2), Some(Renewal { ttl: 1000, reset_checkpoint: false }));
     l.invariants();
     assert_eq!(l.checkpoints_due(at(800), 3), []);
@@ -205,7 +205,7 @@ fn a_new_leader_starts_the_timers_of_many_leases_in_slices() {
     for id in 1..=35 {
         l.grant(id, 10 + id, at(0)).unwrap();
     }
-    l.promote(at(100), false);
+    l.promote(at(100), &[]);
     l.invariants();
     assert_eq!((l.due.len(), l.next_deadline()), (10, Some(Time(0))));
     // Responses are the same whether or not a lease's timer has been started yet.
@@ -222,7 +222,7 @@ fn a_new_leader_starts_the_timers_of_many_leases_in_slices() {
     assert_eq!(l.time_to_live(30, at(102)), Some((40, 39)));
     assert_eq!(l.due(at(111)), [1]);
     l.demote();
-    l.promote(at(200), false);
+    l.promote(at(200), &[]);
     l.demote();
     assert!(l.due(at(1000)).is_empty());
     l.invariants();
@@ -231,7 +231,7 @@ fn a_new_leader_starts_the_timers_of_many_leases_in_slices() {
 #[test]
 fn short_leases_are_checkpointed_unless_they_are_renewed() {
     let mut l = Lessor::new(2, LessorOptions::default());
-    l.promote(at(0), false);
+    l.promote(at(0), &[]);
     for id in [1, 2] {
         l.grant(id, 25, at(0) + Duration::from_millis(250)).unwrap();
     }
@@ -247,7 +247,7 @@ fn short_leases_are_checkpointed_unless_they_are_renewed() {
         }
         for (id, seconds) in l.checkpoints_due(now, 1) {
             assert_eq!((id, seconds), (1, left - 1), "only the abandoned lease is checkpointed");
-            left = l.checkpoint(id, seconds).unwrap().remaining_ttl;
+            left = l.checkpoint(id, seconds, 1).unwrap().remaining_ttl;
         }
         let exact = l.time_to_live(1, now).unwrap().1;
         assert!((exact..=exact + 1).contains(&left), "{left} s are checkpointed, {exact} s are left");
@@ -269,8 +269,8 @@ fn checkpoints_are_bounded() {
 fn a_lease_stays_renewable_for_a_grace_period_after_an_outage() {
     for (ttl, after_outage, deadline) in [(60, false, 3), (60, true, 10), (6, true, 6)] {
         let mut l = lessor();
-        l.load(rows(&[1, 2].map(|id| Lease { id, ttl, remaining_ttl: 3 }))).unwrap();
-        l.promote(at(0), after_outage);
+        l.load(rows(&[1, 2].map(|id| Lease { id, ttl, remaining_ttl: 3 })), 1).unwrap();
+        l.promote(at(0), after_outage.then(|| Grace::starting(2, at(0))).as_slice());
         assert_eq!(l.time_to_live(1, at(0)), Some((ttl, 3)), "the grace period is not reported");
         let last = at(deadline - 1);
         assert!(l.due(last).is_empty());
@@ -285,14 +285,16 @@ fn a_lease_stays_renewable_for_a_grace_period_after_an_outage() {
 fn lifetime_between_outages(ttl: i64, term: u64) -> Option<u64> {
     let mut l = Lessor::new(2, LessorOptions::default());
     l.grant(1, ttl, at(0)).unwrap();
+    let mut graces = Vec::new();
     (0..10 * ttl.unsigned_abs()).find(|second| {
         let now = at(*second);
         for (id, left) in l.checkpoints_due(now, 1) {
-            l.checkpoint(id, left);
+            l.checkpoint(id, left, graces.len() as Term);
         }
         let expired = !l.due(now).is_empty();
         if second % term == 0 {
-            l.promote(now, true);
+            graces.push(Grace::starting(graces.len() as Term + 1, now));
+            l.promote(now, &graces[graces.len().saturating_sub(10)..]);
         }
         l.invariants();
         expired

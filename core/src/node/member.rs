@@ -4,6 +4,7 @@
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
+use super::health::Health;
 use super::peer_message::ProposalKind;
 use super::raft_types::RaftMessage;
 use super::request::{Pending, Wait};
@@ -82,7 +83,12 @@ impl Node {
     pub(super) fn recheck_change(&self, command: &[u8]) -> Result<(), Error> {
         match Command::decode(command).map(|command| command.op) {
             Ok(Op::Member(change)) => {
-                self.state.cluster().validate(&change, self.config.strict_reconfig, self.config.learners_max)
+                self.state.cluster().validate(
+                    &change,
+                    self.config.strict_reconfig,
+                    self.config.learners_max,
+                )?;
+                self.check_evidence(&change)
             }
             Ok(Op::EnableFeature(feature)) if !planted::on(Bug::FinishUnchecked) => {
                 self.check_feature(feature)
@@ -102,18 +108,21 @@ impl Node {
         if self.config.strict_reconfig && self.endangers_quorum(change) {
             return Err(Error::Unhealthy);
         }
-        Ok(())
+        // A leader that removes itself must know the answer before it resigns.
+        if self.is_leader() && !self.awaits_evidence() { self.check_evidence(change) } else { Ok(()) }
     }
 
     /// Applies the health rules of etcd 3.7. A member, even a learner, may be added only if the healthy voters
     /// would be a quorum with one more voter; a single voter may always add one. A connected voter may not be
     /// removed if fewer than a quorum of healthy voters would remain. A disconnected voter may always be
-    /// removed. A peer behind a relay counts as disconnected, because the change might remove the relay.
+    /// removed. A peer behind a relay counts as disconnected, because the change might remove the relay. So does
+    /// a peer under repair. The leader also requires [evidence](super::health), unless it runs an older release.
     ///
     /// Only the member that receives the request applies these rules, so they may differ between releases.
     fn endangers_quorum(&self, change: &MemberChange) -> bool {
         let own = self.config.member_id;
-        let is_direct = |id: MemberId| self.links.relay_to(id).is_none();
+        let is_direct =
+            |id: MemberId| self.links.relay_to(id).is_none() && !self.evidence.is_under_repair(id);
         let healthy = |id: &&MemberId| {
             **id == own
                 || is_direct(**id)
@@ -325,6 +334,13 @@ impl Node {
         if !self.voters().contains(&target) {
             return self.reply(id, Err(Error::BadLeaderTransferee));
         }
+        // A leader accepts no writes during a transfer, so it starts none that would fail or be undone.
+        if target != self.config.member_id
+            && !self.awaits_evidence()
+            && self.health_of(target) != Health::Healthy
+        {
+            return self.reply(id, Err(Error::Unhealthy));
+        }
         let deadline = pending.deadline.min(self.now + self.config.election_timeout());
         self.requests.insert(id, Pending { deadline, ..pending });
         self.consensus.transfer_leader(target);
@@ -347,13 +363,13 @@ impl Node {
         }
     }
 
-    /// Returns the most up-to-date connected voter. A voter with a full or stalled disk is chosen only if there is no
-    /// other.
+    /// Returns the most up-to-date voter that responds. An unhealthy voter is chosen only if there is no other.
     pub(super) fn best_successor(&self) -> Option<MemberId> {
         let own = self.config.member_id;
         self.voters()
             .into_iter()
             .filter(|id| *id != own && self.connected_to(*id))
-            .max_by_key(|id| (!self.has_full_disk(*id), !self.reports_lag(*id), self.consensus.matched(*id)))
+            .filter(|id| self.health_of(*id) != Health::Silent || self.awaits_evidence())
+            .max_by_key(|id| (!self.has_full_disk(*id), self.health_of(*id), self.consensus.matched(*id)))
     }
 }

@@ -17,6 +17,8 @@
 //! - `damage`: what a member with a damaged database serves.
 //! - `failover`: an early election when the leader's process has exited.
 //! - `quorum`: a leader that hears from no quorum steps down.
+//! - `health`: the leader's evidence that a member can vote and persist.
+//! - `grace`: the grace period of leases after an outage, across changes of leader.
 //! - `stall`: a leader with a slow or hung disk resigns.
 //! - `condition`, `auto_defrag`: followers' reports about their storage, and `--auto-defrag`.
 //! - `amnesia`: a member that lost its data directory does not vote.
@@ -51,7 +53,9 @@ mod failover;
 mod features;
 mod force;
 mod forward;
+mod grace;
 mod hash;
+mod health;
 mod input;
 mod invariants;
 mod job;
@@ -198,6 +202,8 @@ pub struct Node {
     reads: read::Reads,
     renewals: renewal::Renewals,
     silence: quorum::Silence,
+    evidence: health::Evidence,
+    graces: grace::Graces,
     stalls: stall::Stalls,
     conditions: condition::Conditions,
     auto_defrag: auto_defrag::AutoDefragState,
@@ -288,6 +294,8 @@ impl Node {
             reads: read::Reads::default(),
             renewals: renewal::Renewals::default(),
             silence: quorum::Silence::default(),
+            evidence: health::Evidence::default(),
+            graces: grace::Graces::default(),
             stalls: stall::Stalls::default(),
             conditions: condition::Conditions::default(),
             auto_defrag: auto_defrag::AutoDefragState::default(),
@@ -494,6 +502,9 @@ impl Node {
         }
         // After a send queue overflowed, only an incoming message shows that the peer is healthy again.
         self.handle_peer_connected(from);
+        if matches!(message, PeerMessage::RepairRequest { .. }) {
+            self.evidence.record_repair_request(from);
+        }
         match message {
             PeerMessage::Raft(message) => self.step(from, message),
             PeerMessage::Propose { term, id, kind, data } => {
@@ -524,6 +535,7 @@ impl Node {
             PeerMessage::Relay { to, message } => self.handle_relay(from, to, message),
             PeerMessage::Relayed { from: sender, message } => self.handle_peer(sender, Some(from), &message),
             PeerMessage::RelayLost { peer } => self.handle_relay_lost(from, peer),
+            PeerMessage::Graces { term, left } => self.handle_graces(term, left),
         }
     }
 
@@ -591,6 +603,7 @@ impl Node {
             self.timers.leader_contact = Some(self.now);
         }
         self.silence.reset(from);
+        self.evidence.record_message(&message);
         self.appends.1 += u64::from(message.is_append());
         if message.is_transfer() && self.snapshots.is_replacing_state() {
             return;

@@ -4,6 +4,8 @@
 //! proposals, and its read index can return stale data when a request is duplicated (etcd #20418). Here the
 //! leader creates a new context for every attempt.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -103,6 +105,8 @@ pub(super) enum PeerMessage {
     RelayLost { peer: MemberId },
     /// A follower is short of disk space, or has space again.
     Shortage(Shortage),
+    /// The leader of `term` reports the time left of each grace period of leases, with the term that started it.
+    Graces { term: Term, left: Vec<(Term, Duration)> },
 }
 
 /// The paths on which the sender hears the receiver.
@@ -139,6 +143,7 @@ pub fn required_capability(message: &[u8]) -> Option<Capability> {
         PeerMessage::Condition(_) | PeerMessage::DefragTurn(_) => Some(Capability::Condition),
         PeerMessage::Shortage(_) => Some(Capability::Space),
         PeerMessage::RaftFromBlank(_) | PeerMessage::AlreadyBootstrapped => Some(Capability::Blank),
+        PeerMessage::Graces { .. } => Some(Capability::Grace),
         _ => None,
     }
 }

@@ -56,7 +56,7 @@ pub(super) struct ProposalRouter {
     unknown: BTreeMap<u64, (Term, Proposal)>,
     /// Proposals that an installed snapshot may contain, or that went to etcd. Their outcome will never be known.
     hidden: BTreeSet<u64>,
-    /// On a leader: membership changes queued behind the change in progress.
+    /// On a leader: membership changes that wait for the change in progress, or for evidence of the members' health.
     member_queue: VecDeque<Proposal>,
     /// The last term that this member has led since startup. `accepted` holds the proposals of that term, and
     /// is kept after stepping down to prove which proposals were never accepted.
@@ -242,7 +242,11 @@ impl Node {
                     && let Err(error) = self.recheck_change(&proposal.data)
                     && !planted::on(Bug::QueuedChangeUnchecked)
                 {
-                    self.refuse_proposal(proposal.id, error);
+                    if matches!(error, Error::Unhealthy | Error::LearnerNotReady) && self.awaits_evidence() {
+                        self.routing.member_queue.push_back(proposal.clone());
+                    } else {
+                        self.refuse_proposal(proposal.id, error);
+                    }
                     return Ok(());
                 }
                 let kind = if is_finish { EntryKind::Normal } else { EntryKind::ConfChange };
@@ -270,7 +274,9 @@ impl Node {
             return;
         }
         if self.is_leader() && !self.consensus.has_pending_change() {
-            while let Some(proposal) = self.routing.member_queue.pop_front() {
+            // A change that waits for evidence returns to the queue.
+            for _ in 0..self.routing.member_queue.len() {
+                let Some(proposal) = self.routing.member_queue.pop_front() else { break };
                 if !self.is_wanted(&proposal) {
                     continue;
                 }

@@ -240,6 +240,10 @@ impl RaftMessage {
         self.kind == MessageType::MsgHeartbeatResponse as i32
     }
 
+    pub(super) fn is_append_response(&self) -> bool {
+        self.known_kind() == Some(MessageType::MsgAppendResponse)
+    }
+
     pub(super) fn is_vote_request(&self) -> bool {
         self.kind == MessageType::MsgRequestVote as i32
     }

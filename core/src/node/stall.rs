@@ -9,6 +9,7 @@
 
 use std::time::Duration;
 
+use super::health::Health;
 use super::{Node, NodeEvent};
 use crate::planted::{self, Bug};
 use crate::time::Time;
@@ -144,7 +145,7 @@ impl Node {
             && !planted::on(Bug::StalledLeaderRevokes);
         if may_resign
             && let Some(reason) = self.reason_to_resign()
-            && let Some(target) = self.best_successor().filter(|id| !self.reports_lag(*id))
+            && let Some(target) = self.best_successor().filter(|id| self.health_of(*id) == Health::Healthy)
         {
             self.stalls.slow_appends = None;
             self.stalls.next_transfer = self.now + 3 * self.config.election_timeout();

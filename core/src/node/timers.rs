@@ -257,6 +257,8 @@ impl Node {
             self.hand_over_to_etcd();
             self.check_quorum();
             self.drive_space();
+            self.age_evidence();
+            self.announce_graces();
             self.drive_auto_defrag();
             self.report_condition();
         }
@@ -268,16 +270,19 @@ impl Node {
             return;
         }
         if !self.timers.leases_promoted && self.is_leader() {
+            let timeout = self.config.election_timeout();
+            // A deposed leader of etcd confirms renewals until its quorum check fails.
+            let start = self.now + if self.state.is_in_transition() { 2 * timeout } else { Duration::ZERO };
+            if self.timers.leader_contact.is_none_or(|at| self.now.since(at) >= timeout) {
+                self.start_grace(start);
+            }
             // Wait until all entries of earlier leaders are applied.
             if !self.consensus.has_applied_in_term() {
                 return;
             }
             self.timers.leases_promoted = true;
-            let timeout = self.config.election_timeout();
-            let after_outage = self.timers.leader_contact.is_none_or(|at| self.now.since(at) >= timeout);
-            // A deposed leader of etcd confirms renewals until its quorum check fails.
-            let delay = if self.state.is_in_transition() { 2 * timeout } else { Duration::ZERO };
-            self.state.promote_leases(self.now + delay, after_outage);
+            self.state.promote_leases(start, &self.graces.running());
+            self.announce_graces();
         }
         if self.is_read_only() {
             return;

@@ -202,7 +202,7 @@ impl Replicated {
             }),
             Op::LeaseCheckpoint(checkpoints) => {
                 for (id, remaining) in checkpoints {
-                    let lease = self.lessor.checkpoint(id, remaining);
+                    let lease = self.lessor.checkpoint(id, remaining, self.applied.term);
                     self.write(lease.map(|lease| lease.row()));
                 }
                 Ok(ResponseBody::LeaseRevoke)

@@ -4,7 +4,7 @@
 use super::Replicated;
 use crate::backend::overlay::{Flush, RetiredRows};
 use crate::error::Fatal;
-use crate::lease::{Lease, Renewal};
+use crate::lease::{Grace, Lease, Renewal};
 use crate::mvcc::StoreView;
 use crate::time::Time;
 use crate::types::{Index, LeaseId};
@@ -54,8 +54,8 @@ impl Replicated {
     }
 
     /// Starts all lease clocks, because this member became the leader.
-    pub fn promote_leases(&mut self, now: Time, after_outage: bool) {
-        self.lessor.promote(now, after_outage);
+    pub fn promote_leases(&mut self, now: Time, graces: &[Grace]) {
+        self.lessor.promote(now, graces);
     }
 
     /// Stops all lease clocks, because this member lost its leadership.

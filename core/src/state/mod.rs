@@ -125,7 +125,7 @@ impl Replicated {
         let store = Store::open(backend.clone())?;
         let (applied, voters) = position::load(&store)?;
         let mut lessor = Lessor::new(options.lease_ttl_min, options.lessor.clone());
-        lessor.load(store.scan(Table::Leases)?)?;
+        lessor.load(store.scan(Table::Leases)?, applied.term)?;
         let auth = Auth::load(store.scan(Table::Auth)?)
             .map_err(|what| Fatal(format!("the backend's users and roles are damaged: {what}")))?;
         let auth = if planted::on(Bug::AuthNotLoaded) { Auth::default() } else { auth };
@@ -169,7 +169,7 @@ impl Replicated {
             next.applied.index = self.applied.index;
         }
         if planted::on(Bug::SnapshotForgetsLeases) {
-            next.lessor.load([])?;
+            next.lessor.load([], 0)?;
         }
         let auth_changed = next.auth != self.auth;
         *self = next;

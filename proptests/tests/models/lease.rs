@@ -45,8 +45,8 @@ fn op() -> impl Strategy<Value = Op> {
 fn leader(leases: &[Lease], now: Time) -> Lessor {
     let mut lessor = Lessor::new(2, LessorOptions { checkpoints_per_ttl: 1, ..LessorOptions::default() });
     let row = |lease: &Lease| (Bytes::copy_from_slice(&Lease::key(lease.id)), lease.encode().into());
-    lessor.load(leases.iter().map(row)).unwrap();
-    lessor.promote(now, false);
+    lessor.load(leases.iter().map(row), 1).unwrap();
+    lessor.promote(now, &[]);
     lessor
 }
 
@@ -115,7 +115,7 @@ impl Run<'_> {
 
     fn apply_checkpoints(&mut self, count: usize) {
         for (id, remaining) in self.proposed.drain(..count.min(self.proposed.len())) {
-            self.lessor.checkpoint(id, remaining);
+            self.lessor.checkpoint(id, remaining, 1);
         }
     }
 

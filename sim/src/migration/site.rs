@@ -57,7 +57,7 @@ impl Site {
             return;
         }
         if !self.state.lessor().is_primary() {
-            self.state.promote_leases(now, true);
+            self.state.promote_leases(now, &[cairn_core::lease::Grace::starting(u64::MAX, now)]);
         }
         for id in self.state.expired_leases(now) {
             // A fenced source rejects the revocation.

@@ -201,3 +201,53 @@ fn a_restart_of_the_cluster_adds_a_grace_period_and_a_transfer_does_not() {
         assert!(!lease_exists(&cluster, follower));
     }
 }
+
+/// Returns a cluster that has just recovered from an outage, at whose start lease 7 had three seconds left.
+fn after_outage() -> TestCluster {
+    let (mut cluster, ..) = with_lease(|_| {});
+    cluster.run(Duration::from_millis(27_300));
+    for id in cluster.ids() {
+        cluster.restart(id);
+    }
+    cluster.announce_capabilities();
+    while cluster.leader().is_none() {
+        cluster.run(Duration::from_millis(10));
+    }
+    cluster
+}
+
+/// Moves the leadership to a follower, which has restarted just before if `restarts` is set.
+fn change_leader(cluster: &mut TestCluster, restarts: bool) {
+    let (leader, target) = (cluster.leader().unwrap(), cluster.follower());
+    if restarts {
+        cluster.restart(target);
+        cluster.announce_capabilities();
+    }
+    cluster.run(Duration::from_millis(300));
+    cluster.call(leader, Request::MoveLeader { target }).unwrap();
+}
+
+#[test]
+fn the_grace_period_survives_changes_of_leader() {
+    for (first_change, restarts) in [(0, false), (4, false), (4, true)] {
+        let mut cluster = after_outage();
+        let end = cluster.now + Duration::from_millis(9500);
+        cluster.run(Duration::from_secs(first_change));
+        for _ in 0..2 {
+            change_leader(&mut cluster, restarts);
+            cluster.run(Duration::from_secs(1));
+        }
+        cluster.run(end.since(cluster.now));
+        assert_eq!(cluster.call(cluster.follower(), RENEW), Ok(RENEWED), "{first_change} s, {restarts}");
+    }
+}
+
+#[test]
+fn changes_of_leader_do_not_prolong_the_grace_period() {
+    let mut cluster = after_outage();
+    for _ in 0..8 {
+        change_leader(&mut cluster, true);
+        cluster.run(Duration::from_millis(1200));
+    }
+    assert_eq!(cluster.call(cluster.follower(), RENEW), Ok(ResponseBody::LeaseKeepAlive { id: 7, ttl: 0 }));
+}

@@ -1,7 +1,7 @@
 //! `member replace`: replaces a member with a new member.
 //!
 //! Each step is derived from the cluster's member list, so an interrupted command can simply be run again.
-//! While the old member is up, it is removed last. If it is down and the cluster therefore refuses to add a
+//! While the old member is up, it is removed last. If it is down or unhealthy and the cluster therefore refuses to add a
 //! learner, it is removed first.
 
 use std::time::Duration;
@@ -81,6 +81,11 @@ pub(crate) async fn run(client: &Client, args: &ReplaceArgs) -> Outcome {
             Ok(()) => failing_since = None,
             Err(error) => {
                 let is_late = failing_since.get_or_insert_with(Instant::now).elapsed() > RETRY_TIMEOUT;
+                // The old member may run but be unable to persist. If it is healthy, the cluster refuses its removal too.
+                if is_late && step == Step::Add && !refused && error.cause() == Some(Error::Unhealthy) {
+                    refused = true;
+                    continue;
+                }
                 if is_late || !(is_blocked(&error) || is_transient(&error)) {
                     return Err(error);
                 }

@@ -43,6 +43,7 @@ pub enum Point {
     DiskFull,
     TornTailCut,
     DamageFound,
+    LogRebuilt,
     DatabaseRepaired,
     MemberReplaced,
     Replayed,
@@ -55,7 +56,7 @@ pub enum Point {
 
 impl Point {
     /// All variants, in order.
-    pub const ALL: [Self; 38] = [
+    pub const ALL: [Self; 39] = [
         Self::MessageLost,
         Self::MessageDuplicated,
         Self::MessageReordered,
@@ -86,6 +87,7 @@ impl Point {
         Self::DiskFull,
         Self::TornTailCut,
         Self::DamageFound,
+        Self::LogRebuilt,
         Self::DatabaseRepaired,
         Self::MemberReplaced,
         Self::Replayed,

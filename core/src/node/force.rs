@@ -54,7 +54,7 @@ pub fn force_new_cluster(
         changes.push(MemberChange::Promote(own.id));
     }
     changes.extend(cluster.members().filter(|m| m.id != own.id).map(|m| MemberChange::Remove(m.id)));
-    let term = log.hard_state.term + 1;
+    let term = log.hard_state.term.max(log.promised.map_or(0, |promised| promised.term)) + 1;
     let first_index = log.log_start.index + 1 + kept as u64;
     let entries: Vec<LogEntry> =
         (first_index..).zip(changes).map(|(index, change)| entry(term, index, change)).collect();

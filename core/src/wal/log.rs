@@ -106,7 +106,7 @@ impl<D: Disk> Wal<D> {
         self.seal()
     }
 
-    /// Finishes the opening of a log: erases a torn write, and takes over the spare files.
+    /// Finishes the opening of a log: erases a torn write, fills the last block, and takes over the spare files.
     pub(super) fn resume(&mut self, torn: Range<u64>) -> Result<(), WalError> {
         // The torn batch may be the only evidence that its predecessor was durable, until the end record is.
         self.seal()?;
@@ -115,6 +115,11 @@ impl<D: Disk> Wal<D> {
             write_zeros(&active.file, torn.start, torn.end)
                 .map_err(WalError::io(&active.segment.name, "cut"))?;
             self.sync(&active.file, &active.segment.name)?;
+        }
+        if !self.active.offset.is_multiple_of(self.options.block_bytes) {
+            // The padding was torn, or an earlier release wrote none. It is added before the member relies on the block.
+            self.write_append(&Append::default())?;
+            self.write_end()?;
         }
         let mut names = self.disk.list().map_err(WalError::io(".", "list"))?;
         names.retain(|name| name.ends_with(SPARE_SUFFIX));

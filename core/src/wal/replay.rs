@@ -216,6 +216,7 @@ impl State {
             let is_followed = later.iter().any(|(_, head)| !head.is_padding());
             if !is_followed && !was_synced(link) || planted::on(Bug::WalCutsAtRot) {
                 let end = later.last().map_or(end, |(at, _)| at + SECTOR);
+                let what = what.or(later.first().map(|_| "only the padding of a batch was written"));
                 break (what, end.max(offset + what.map_or(0, |_| SECTOR)));
             }
             let what = format!(

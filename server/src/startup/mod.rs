@@ -71,6 +71,12 @@ pub(crate) struct InitialState {
 impl InitialState {
     /// Removes all other members from the cluster. The change is durable in the WAL when this returns.
     fn force_new_cluster(&mut self) -> Result<(), String> {
+        if self.recovered.promised.is_some() {
+            tracing::warn!(
+                "last-index" = self.recovered.last().index,
+                "this member had not caught up after a snapshot or a damaged log; the new cluster lacks later writes"
+            );
+        }
         let append = force_new_cluster(self.metadata, &mut self.recovered, self.backend.clone())
             .map_err(|fatal| fatal.0)?;
         self.wal.append(&append).map_err(|error| error.to_string())?;

@@ -13,14 +13,6 @@ pub(crate) struct DurableState {
     last_term: u64,
 }
 
-/// Returns the term and index of a recovered log's last entry.
-fn last_entry(found: &Recovered) -> (u64, u64) {
-    found
-        .entries
-        .last()
-        .map_or((found.log_start.term, found.log_start.index), |entry| (entry.term, entry.index))
-}
-
 impl DurableState {
     /// Records an append that was reported as durable.
     pub(crate) fn appended(&mut self, append: &Append) {
@@ -40,22 +32,24 @@ impl DurableState {
         self.hard_state.commit
     }
 
-    /// Returns whether a recovered log ends with an older entry than the durable log.
-    pub(crate) fn is_truncated(&self, found: &Recovered) -> bool {
-        last_entry(found) < (self.last_term, self.last_index)
-    }
-
-    /// Checks that a recovered log has lost nothing, and adopts it as the durable state.
-    pub(crate) fn check_recovered(&mut self, member: u64, found: &Recovered) -> Result<(), Violation> {
+    /// Checks that a recovered log has lost nothing, and adopts it as the durable state. A damaged log may have lost
+    /// its commit index, and entries that it has promised to regain.
+    pub(crate) fn check_recovered(
+        &mut self,
+        member: u64,
+        found: &Recovered,
+        is_damaged: bool,
+    ) -> Result<(), Violation> {
         let (before, after) = (self.hard_state, found.hard_state);
-        let (last_term, last_index) = last_entry(found);
+        let last = found.promised.filter(|_| is_damaged).unwrap_or(found.last());
         let regressed = after.term < before.term
-            || after.commit < before.commit
+            || after.commit < before.commit && !is_damaged
             || (after.term == before.term && before.vote != 0 && after.vote != before.vote);
         // An unreported append from a later term may have replaced the end of the log.
-        let replaced = after.term > before.term || last_term > self.last_term;
-        let recovered = Self { hard_state: after, last_index, last_term };
-        if regressed || (last_index < self.last_index && !replaced) {
+        let replaced = after.term > before.term && !is_damaged || last.term > self.last_term;
+        let recovered =
+            Self { hard_state: after, last_index: found.last().index, last_term: found.last().term };
+        if regressed || (last.index < self.last_index && !replaced) {
             return Rule::Durability.fail(format!("{member:x} had {self:?} and recovered {recovered:?}"));
         }
         *self = recovered;
@@ -69,15 +63,17 @@ mod tests {
 
     use super::*;
 
-    /// If a file loses its last batch, an entry that the batch had overwritten reappears at the same index.
     #[test]
-    fn a_log_that_ends_with_an_overwritten_entry_is_truncated() {
-        let entry = |term| LogEntry { term, index: 159, ..LogEntry::default() };
+    fn only_a_damaged_log_may_replace_its_last_entry_with_a_promise() {
+        let entry = LogEntry { term: 6, index: 159, ..LogEntry::default() };
         let mut durable = DurableState::default();
-        durable.appended(&Append { entries: vec![entry(6)], ..Append::default() });
-        durable.appended(&Append { entries: vec![entry(8)], ..Append::default() });
-        let found = |term| Recovered { entries: vec![entry(term)], ..Recovered::default() };
-        assert!(durable.is_truncated(&found(6)) && durable.is_truncated(&Recovered::default()));
-        assert!(!durable.is_truncated(&found(8)));
+        durable.appended(&Append { entries: vec![entry.clone()], ..Append::default() });
+        let check = |promised, is_damaged| {
+            { durable }
+                .check_recovered(1, &Recovered { promised, ..Recovered::default() }, is_damaged)
+                .is_ok()
+        };
+        assert!(check(Some(entry.position()), true));
+        assert!(!check(Some(entry.position()), false) && !check(None, true));
     }
 }

@@ -172,6 +172,8 @@ impl Checks {
     ) -> Result<(), Violation> {
         match output {
             Output::Append { append, .. } => {
+                // An installation begins with the promise of the snapshot's position.
+                observed.installing |= append.promised.is_some();
                 self.raft.check_append(id, progress, observed.committed, &observed.log, append)?;
                 if progress.role == Role::Leader {
                     self.note_revocations(now, progress.term, observed, append)?;
@@ -181,7 +183,6 @@ impl Checks {
                 observed.change_index = change.map_or(observed.change_index, |entry| entry.index);
             }
             Output::Repair { entries, .. } => observed.log.repair(entries.iter().map(|(_, entry)| entry)),
-            Output::InstallSnapshot => observed.installing = true,
             Output::Event(NodeEvent::SnapshotInstalled { index }) => {
                 // An append has already reset the log, unless the snapshot only replaces the log's damaged
                 // entries.

@@ -11,7 +11,7 @@ use cairn_core::backend::mem::MemBackend;
 use cairn_core::error::Fatal;
 use cairn_core::feature::Feature;
 use cairn_core::mvcc;
-use cairn_core::node::{Damage, Node, Recovered, check_continuity, transition_rows};
+use cairn_core::node::{Damage, Node, Recovered, check_continuity, open_log, transition_rows};
 use cairn_core::types::MemberId;
 use cairn_core::wal::{Append, HardState, LogStart, Metadata, TailReport, Wal};
 
@@ -47,7 +47,7 @@ impl Cluster {
     ) {
         let options = &world.options;
         let disk = SimDisk::new(disk_rng(world.seed, id));
-        disk.allow_garbling(options.garble);
+        disk.allow_garbling(options.garble.then_some(options.block_bytes()));
         let powered = disk.clone();
         let machine = world.runtime.create_machine(&name, Box::new(move || powered.power_off()));
         let metadata = Metadata { cluster_id: self.founders.id(), member_id: id };
@@ -133,8 +133,10 @@ impl Cluster {
         }
 
         let generation = disk.start_process();
-        let (wal, found) = Wal::open(WalDir::new(disk.clone(), generation), options.wal())?;
-        if let Err(violation) = member.durable.check_recovered(id, &found) {
+        let database = || Store::readable(options.engine, &disk, &member.memory);
+        let (wal, found) = open_log(WalDir::new(disk.clone(), generation), options.wal(), database, true)?;
+        world.coverage.add(Point::LogRebuilt, u64::from(matches!(found.tail, TailReport::Rebuilt { .. })));
+        if let Err(violation) = member.durable.check_recovered(id, &found, member.damage.is_some()) {
             world.fail(violation);
             return Ok(());
         }
@@ -365,9 +367,11 @@ fn check_exit(world: &mut World, member: &mut Member, error: &StorageError) {
             .fail(Rule::UnexpectedStop.violated(format!("{id:x} does not name what failed: {message}")));
     }
     let is_repairable = member.is_suspect && message.contains("the state database");
-    let is_log_unreadable =
-        is_damaged && message.contains("write-ahead log: ") && message.contains("cannot be read");
-    if !error.is_disk_full && !injected.io && !is_repairable || is_log_unreadable {
+    let is_log_lost = is_damaged && message.contains("is damaged at offset");
+    if is_log_lost && world.options.members > 1 {
+        return world.fail(Rule::Repair.violated(format!("{id:x} does not repair its log: {message}")));
+    }
+    if !error.is_disk_full && !injected.io && !is_repairable || is_log_lost {
         world.coverage.hit(Point::DamageFound);
         member.broken = true;
     }

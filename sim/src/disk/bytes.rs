@@ -117,21 +117,26 @@ impl FileBytes {
     }
 
     /// Simulates a power loss: a random subset of the dirty sectors reaches the platter. With `garble`, one
-    /// sector may be filled with garbage. Returns the numbers of lost and garbled sectors.
-    pub(super) fn power_off(&mut self, rng: &mut Rng, garble: bool) -> (u64, u64) {
+    /// physical sector of that size may be filled with garbage. Returns the numbers of lost and garbled sectors.
+    pub(super) fn power_off(&mut self, rng: &mut Rng, garble: Option<u64>) -> (u64, u64) {
         // The power may fail at the start, in the middle or at the end of the write-back.
         let kept_of_eight = [0, 1, 4, 7, 8][rng.below(5) as usize];
-        let (mut lost, mut garbled) = (0, 0);
+        let (mut lost, mut garbled) = (0, None);
         for sector in std::mem::take(&mut self.dirty) {
             if rng.chance(kept_of_eight, 8) {
                 self.flush(sector);
-            } else if garble && garbled == 0 && self.differs(sector) {
+            } else if let Some(bytes) = garble.filter(|_| garbled.is_none() && self.differs(sector)) {
                 self.flush(sector);
-                let span = span(sector, self.platter.len());
-                self.platter[span].iter_mut().for_each(|byte| *byte = rng.next_u64() as u8);
-                garbled += 1;
+                let first = sector - sector % (bytes / SECTOR);
+                garbled = Some(first..first + bytes / SECTOR);
             } else {
                 lost += u64::from(self.differs(sector));
+            }
+        }
+        for sector in garbled.clone().unwrap_or_default() {
+            let span = span(sector, self.platter.len());
+            if !span.is_empty() {
+                self.platter[span].iter_mut().for_each(|byte| *byte = rng.next_u64() as u8);
             }
         }
         if rng.chance(1, 2) {
@@ -139,7 +144,7 @@ impl FileBytes {
         }
         self.cached.clone_from(&self.platter);
         self.history.clear();
-        (lost, garbled)
+        (lost, u64::from(garbled.is_some()))
     }
 
     /// Returns whether a sector differs between the cache and the platter.
@@ -159,11 +164,6 @@ impl FileBytes {
     /// Makes a sector unreadable.
     pub(super) fn make_unreadable(&mut self, sector: u64) {
         self.unreadable.insert(sector);
-    }
-
-    /// Returns whether every sector is readable.
-    pub(super) fn is_readable(&self) -> bool {
-        self.unreadable.is_empty()
     }
 
     /// Returns a recently overwritten sector and its previous contents.

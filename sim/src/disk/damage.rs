@@ -1,20 +1,35 @@
 //! Damage to durable data: bit rot, lost and misdirected writes, and missing or modified files.
 //!
 //! This module does not interpret the data. The nemesis decides whether a good copy remains elsewhere. Damage
-//! is immediately visible to reads, as if the sectors had been evicted from the page cache.
+//! is immediately visible to reads, as if the sectors had been evicted from the page cache. It takes one sector, one
+//! block or a run of blocks.
 
-use cairn_core::disk::SECTOR;
+use std::ops::Range;
+
+use cairn_core::disk::{BLOCK, SECTOR};
+use cairn_core::wal::END_FILE;
 
 use super::device::{Directory, SimDisk, State};
 use super::store::DB;
 use crate::fault::Fault;
+
+/// The number of sectors in a block.
+const BLOCK_SECTORS: u64 = BLOCK / SECTOR;
 
 impl SimDisk {
     /// Damages a random file in a directory. Returns a description, or `None` if there was nothing to damage.
     pub fn damage(&self, fault: Fault, directory: Directory) -> Option<String> {
         let mut state = self.state();
         let names = state.list(directory);
-        let names: Vec<&String> = names.iter().filter(|name| name.ends_with(".wal") || *name == DB).collect();
+        // The kernel has written the end record back, or a later power loss would be a second fault of the same data.
+        if let Some(record) = state.id(Directory::Wal, END_FILE).ok().and_then(|id| state.files.get_mut(&id))
+        {
+            record.sync();
+        }
+        let hits_record = state.rng.chance(1, 8);
+        let is_target =
+            |name: &&String| name.ends_with(".wal") || *name == DB || *name == END_FILE && hits_record;
+        let names: Vec<&String> = names.iter().filter(is_target).collect();
         let name = names.get(state.rng.below(names.len() as u64) as usize)?.to_string();
         let id = state.id(directory, &name).ok()?;
         let what = match fault {
@@ -43,21 +58,20 @@ impl SimDisk {
     /// member must survive this, because flushed entries stay in the log until the other head covers them
     /// too.
     pub fn lose_head(&self) -> bool {
-        const BLOCK: u64 = 4096 / SECTOR;
         let mut state = self.state();
         let Ok(id) = state.id(Directory::Snap, DB) else { return false };
-        let Some(file) = state.files.get_mut(&id).filter(|file| file.sectors() >= 2 * BLOCK) else {
+        let Some(file) = state.files.get_mut(&id).filter(|file| file.sectors() >= 2 * BLOCK_SECTORS) else {
             return false;
         };
         // If one head is already lost, the other is needed until the next commit rewrites the lost head.
-        if [0, BLOCK].iter().any(|sector| !file.sector(*sector).starts_with(b"CAIRN-DB")) {
+        if [0, BLOCK_SECTORS].iter().any(|sector| !file.sector(*sector).starts_with(b"CAIRN-DB")) {
             return false;
         }
         // Reads the commit number from the first copy of a head.
         let number =
             |sector| file.sector(sector)[12..20].iter().rev().fold(0, |n, byte| (n << 8) | u64::from(*byte));
-        let newer = if number(0) > number(BLOCK) { 0 } else { BLOCK };
-        for sector in newer..newer + BLOCK {
+        let newer = if number(0) > number(BLOCK_SECTORS) { 0 } else { BLOCK_SECTORS };
+        for sector in newer..newer + BLOCK_SECTORS {
             file.damage(sector, |bytes| bytes.fill(0));
         }
         true
@@ -94,12 +108,28 @@ impl State {
     }
 
     fn make_sector_unreadable(&mut self, id: u64) -> Option<String> {
+        let sectors = self.used_sectors(id)?;
+        let file = self.files.get_mut(&id)?;
+        sectors.clone().for_each(|sector| file.make_unreadable(sector));
+        Some(format!("cannot be read at sectors {sectors:?}"))
+    }
+
+    /// Returns a used sector, its block, or a run that starts with its block.
+    fn used_sectors(&mut self, id: u64) -> Option<Range<u64>> {
         let sector = self.used_sector(id)?;
-        self.files.get_mut(&id)?.make_unreadable(sector);
-        Some(format!("cannot be read at sector {sector}"))
+        let block = sector - sector % BLOCK_SECTORS;
+        let end = |blocks: u64| (block + blocks * BLOCK_SECTORS).min(self.files[&id].sectors());
+        let choices = [sector..sector + 1, block..end(1), block..end(4), block..end(64)];
+        choices.into_iter().nth(self.rng.below(4) as usize)
     }
 
     fn rot(&mut self, id: u64) -> Option<String> {
+        if self.rng.chance(1, 3) {
+            let sectors = self.used_sectors(id)?;
+            let file = self.files.get_mut(&id)?;
+            sectors.clone().for_each(|sector| file.damage(sector, |bytes| bytes.fill(0)));
+            return Some(format!("reads as zeros at sectors {sectors:?}"));
+        }
         let sector = self.used_sector(id)?;
         let Self { files, rng, .. } = self;
         let file = files.get_mut(&id)?;

@@ -57,7 +57,8 @@ pub(super) struct State {
     syncs_to_fail: u64,
     reads_to_misdirect: u64,
     capacity: Option<u64>,
-    garble: bool,
+    /// The size of the unit that a power loss may garble.
+    garble: Option<u64>,
     /// The number of writes that failed because the disk was full.
     full_errors: u64,
     /// The kinds of errors that the current process has received.
@@ -178,7 +179,7 @@ impl SimDisk {
             syncs_to_fail: 0,
             reads_to_misdirect: 0,
             capacity: None,
-            garble: false,
+            garble: None,
             full_errors: 0,
             errors: Errors::default(),
             coverage: Coverage::default(),
@@ -248,18 +249,16 @@ impl SimDisk {
         }
         let live: BTreeSet<u64> = directories.iter().flat_map(|names| names.now.values().copied()).collect();
         files.retain(|id, _| live.contains(id));
-        // Only the log is garbled, because the database relies on atomic writes of the sector with its head.
-        let log: BTreeSet<u64> = directories[Directory::Wal as usize].now.values().copied().collect();
-        for (id, file) in files {
-            let (lost, garbled) = file.power_off(rng, *garble && log.contains(id));
+        for file in files.values_mut() {
+            let (lost, garbled) = file.power_off(rng, *garble);
             coverage.add(Point::WriteNotSynced, lost);
             coverage.add(Point::SectorGarbled, garbled);
         }
     }
 
-    /// Sets whether a power loss may garble a sector that is being written.
-    pub fn allow_garbling(&self, garble: bool) {
-        self.state().garble = garble;
+    /// Lets a power loss garble the whole physical sector, of `sector_bytes`, that is being written.
+    pub fn allow_garbling(&self, sector_bytes: Option<u64>) {
+        self.state().garble = sector_bytes;
     }
 
     /// Makes the next `syncs` file syncs fail.
@@ -312,13 +311,6 @@ impl SimDisk {
     /// Returns the coverage points that this disk has reached.
     pub fn coverage(&self) -> Coverage {
         self.state().coverage.clone()
-    }
-
-    /// Returns whether every sector of the log's files is readable, including unused sectors.
-    pub fn is_log_readable(&self) -> bool {
-        let state = self.state();
-        let mut ids = state.directories[Directory::Wal as usize].now.values();
-        ids.all(|id| state.files.get(id).is_none_or(FileBytes::is_readable))
     }
 
     /// Returns the names of the files in a directory.

@@ -134,6 +134,15 @@ impl Store {
         diagnose(open_file(&copy, DB, generation, engine).map(Arc::new), ids, log).0
     }
 
+    /// Returns the database on a copy of the disk, unless it is too damaged to be opened.
+    pub(crate) fn readable(engine: Engine, disk: &SimDisk, memory: &MemBackend) -> Option<Arc<dyn Backend>> {
+        let copy = disk.duplicate();
+        let generation = copy.start_process();
+        copy.clear_faults();
+        copy.limit_free_space(None);
+        Self::open(engine, &copy, generation, memory).ok().map(|store| store.backend())
+    }
+
     /// Returns whether a read has found damage.
     pub(crate) fn is_damaged(&self) -> bool {
         matches!(self, Self::Tree { backend, .. } if backend.damage().is_some())

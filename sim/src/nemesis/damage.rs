@@ -2,22 +2,18 @@
 //!
 //! Recovery requires a good copy of every committed entry. For that reason, at most one member is damaged at
 //! a time, all others are healthy voters, and no membership change is in progress. The damaged member must
-//! repair its database. It must also repair its log, or refuse to start and name the file, so that the operator
-//! replaces it. A single-member cluster has no other copy, and must never return a wrong result.
-//!
-//! No member can distinguish damage to the last batch of its log from a write that was never acknowledged.
-//! Each damage is first tried on a copy of the disk, and skipped if it is of that kind.
+//! repair its database and its log. Only without any log may it refuse to start, so that the operator replaces it. A
+//! single-member cluster has no other copy, and must never return a wrong result.
 
 use cairn_core::backend::mem::MemBackend;
 use cairn_core::types::MemberId;
-use cairn_core::wal::{Wal, WalOptions};
 
 use crate::cluster::{Cluster, Damage, Member, Members};
-use crate::disk::{Directory, Engine, WalDir};
+use crate::disk::{Directory, Engine};
 use crate::fault::Fault;
 use crate::world::World;
 
-/// The number of attempts to find damage that a member can detect.
+/// The number of attempts to find something to damage.
 const TRIALS: usize = 4;
 
 /// Decides whether a member may be damaged.
@@ -79,34 +75,10 @@ pub(crate) fn inject(world: &mut World, cluster: &mut Cluster, fault: Fault, id:
             }
             _ => None,
         },
-        _ if (0..TRIALS).any(|_| try_on_copy(member, fault, directory, world.options.wal())) => {
-            member.disk.damage(fault, directory)
-        }
-        _ => None,
+        _ => (0..TRIALS).find_map(|_| member.disk.damage(fault, directory)),
     };
     let Some(description) = description else { return false };
     world.log(|| format!("{id:16x} DAMAGE {description}"));
     member.damage = Some(Damage { at: world.now, directory });
     true
-}
-
-/// Damages a copy of the member's disk, which makes the same random choices as the original would. Returns
-/// whether a restart can detect the damage. If it cannot, advances the original's generator for the next
-/// attempt.
-fn try_on_copy(member: &Member, fault: Fault, directory: Directory, options: WalOptions) -> bool {
-    let copy = member.disk.duplicate();
-    copy.end_process();
-    let is_detectable = || {
-        let open = || Wal::open(WalDir::new(copy.clone(), copy.start_process()), options);
-        // An injected bug must not influence which damage is allowed.
-        let Ok((_, found)) = cairn_core::planted::without(open) else { return true };
-        let mut durable = member.durable;
-        !durable.is_truncated(&found) && durable.check_recovered(member.id, &found).is_ok()
-    };
-    let is_usable =
-        copy.damage(fault, directory).is_some() && (directory == Directory::Snap || is_detectable());
-    if !is_usable {
-        member.disk.advance_rng();
-    }
-    is_usable
 }

@@ -1,7 +1,6 @@
 //! Decides whether a damaged member has recovered, needs more time, or must be replaced.
 
-use cairn_core::node::Damage;
-use cairn_core::wal::Wal;
+use cairn_core::node::{Damage, open_log};
 
 use crate::cluster::{Cluster, Member};
 use crate::disk::{Directory, Store, WalDir};
@@ -52,7 +51,10 @@ pub(crate) fn diagnose(member: &Member, options: &Options) -> Health {
     let has_restarted = member.process.as_ref().is_some_and(|process| process.started > damage.at);
     let copy = member.disk.duplicate();
     let generation = copy.start_process();
-    let open = || Wal::open(WalDir::new(copy.clone(), generation), options.wal());
+    copy.clear_faults();
+    copy.limit_free_space(None);
+    let database = || Store::readable(options.engine, &member.disk, &member.memory);
+    let open = || open_log(WalDir::new(copy.clone(), generation), options.wal(), database, true);
     let Ok((_, found)) = cairn_core::planted::without(open) else { return Health::Broken };
     if damage.directory == Directory::Snap {
         let is_intact = Store::diagnose(options.engine, &copy, found.metadata, &found.into()) == Damage::Gone;
@@ -64,16 +66,14 @@ pub(crate) fn diagnose(member: &Member, options: &Options) -> Health {
             Some(_) => Health::Unnoticed,
         };
     }
-    // An unreadable sector of the database that is not in use does no harm.
-    let is_repairable = copy.is_log_readable();
     match &member.process {
-        _ if !is_repairable => Health::Broken,
         // Only a restart shows whether the database needs entries that are missing from the front of the log.
         None => Health::Repairing,
         Some(_) if member.is_suspect => Health::Repairing,
         // Only a restart repairs the log. Damage that looks like a torn tail now becomes a hole after the
         // next append.
         Some(_) if !has_restarted => Health::Unnoticed,
+        Some(_) if found.promised.is_some() => Health::Repairing,
         // The database already contains any damaged entries that the node does not repair.
         Some(process) if found.damaged.is_empty() || !process.node.is_repairing() => Health::Recovered,
         Some(process) if process.is_unrepairable => Health::Broken,

@@ -144,7 +144,7 @@ pub struct Options {
     pub drift: u64,
     /// The probability that a crash is also a power loss, in percent.
     pub power_loss: u64,
-    /// A power loss may garble a log sector that is being written.
+    /// A power loss may garble a sector that is being written.
     pub garble: bool,
     /// Faults may damage durable data. Old disk images are kept for rollbacks.
     pub damage: bool,

@@ -61,7 +61,7 @@ fn acknowledged_appends_survive_a_power_loss_at_any_point() {
     for seed in 0..300 {
         let mut rng = Rng::new(seed);
         let disk = SimDisk::new(Rng::derive(seed, &[1]));
-        disk.allow_garbling(seed % 2 == 0);
+        disk.allow_garbling((seed % 2 == 0).then_some(512));
         let mut wal = log(&disk, 10);
         disk.kill_after(Some(rng.below(60)));
         let mut acknowledged = 10;
@@ -160,7 +160,6 @@ fn writing_an_unreadable_sector_repairs_it() {
     disk.damage(Fault::ReadFails, Directory::Wal).unwrap();
     let mut bytes = [0; 512];
     assert!(file.read_at(0, &mut bytes).is_err() && file.read_at(0, &mut bytes).is_err());
-    assert!(!disk.is_log_readable());
     file.write_all_at(0, &[8; 512]).unwrap();
     assert_eq!(file.read_at(0, &mut bytes).unwrap(), 512);
     assert_eq!(bytes, [8; 512]);

@@ -36,6 +36,7 @@ struct State {
     changes_left: Option<u64>,
     syncs_to_fail: u64,
     syncs: u64,
+    crashes: u64,
     /// Whether the disk is full, so that writes cannot extend a file.
     full: bool,
 }
@@ -182,6 +183,7 @@ impl MemDisk {
             data.crash(rng);
         }
         state.changes_left = None;
+        state.crashes += 1;
         state.syncs_to_fail = 0;
     }
 
@@ -242,6 +244,7 @@ impl MemDisk {
             changes_left: state.changes_left,
             syncs_to_fail: state.syncs_to_fail,
             syncs: state.syncs,
+            crashes: state.crashes,
             full: state.full,
         })))
     }
@@ -249,6 +252,10 @@ impl MemDisk {
 
 impl Disk for MemDisk {
     type File = MemFile;
+
+    fn cache_id(&self) -> u64 {
+        self.state().crashes + 1
+    }
 
     fn list(&self) -> io::Result<Vec<String>> {
         Ok(self.state().names.keys().cloned().collect())

@@ -62,6 +62,9 @@ pub trait Disk: Send + Debug {
     /// # Errors
     /// Any of those changes may or may not be durable.
     fn sync_dir(&self) -> io::Result<()>;
+
+    /// Returns a nonzero number that changes whenever unsynced writes may have been lost, as in a power loss.
+    fn cache_id(&self) -> u64;
 }
 
 /// One open file.

@@ -605,7 +605,7 @@ impl Node {
         self.silence.reset(from);
         self.evidence.record_message(&message);
         self.appends.1 += u64::from(message.is_append());
-        if message.is_transfer() && self.snapshots.is_replacing_state() {
+        if message.is_transfer() && (self.snapshots.is_replacing_state() || self.consensus.has_snapshot()) {
             return;
         }
         if message.may_elect() && self.must_not_campaign() {

@@ -361,8 +361,10 @@ impl Node {
             return None;
         }
         if !self.consensus.has_entry(id.index, id.term) {
-            // The term in the reply is a promise only once it is durable. A lost entry is not absent.
-            let is_certain = self.append.durable == self.append.emitted && self.promised().is_none();
+            // The term in the reply is a promise only once it is durable, and Raft's term changes before its append is
+            // emitted. A lost entry is not absent.
+            let is_durable = self.append.durable == self.append.emitted && !self.consensus.has_ready();
+            let is_certain = is_durable && self.promised().is_none();
             return is_certain.then_some(RepairResponse::Absent(id.index));
         }
         log.entry(id.index).map(|entry| RepairResponse::Have(entry.clone()))

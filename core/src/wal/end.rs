@@ -6,7 +6,7 @@
 //!
 //! ```text
 //! magic 8, version 4, cluster 8, member 8, seq 8, batches 8, chain 4, term 8, vote 8, commit 8,
-//! last: index 8, term 8, promised: index 8, term 8, crc 4, zeros to the end of the block
+//! last: index 8, term 8, promised: index 8, term 8, cache 8, crc 4, zeros to the end of the block
 //! ```
 //!
 //! Invariant: the record is never ahead of the durable log. An intact log therefore needs no record, and releases
@@ -21,9 +21,12 @@ use crate::disk::{Disk, DiskFile};
 /// The name of the record's file in the log's directory.
 pub const END_FILE: &str = "log.end";
 
+/// Marks the record of a log that was closed, and therefore had no later append.
+pub(super) const CLOSED: u64 = 0;
+
 const MAGIC: &[u8; 8] = b"CAIRNEND";
 const VERSION: u32 = 1;
-const LEN: usize = 108;
+const LEN: usize = 116;
 
 /// A position between two batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +59,8 @@ pub(super) struct EndRecord {
     pub(super) hard_state: HardState,
     pub(super) last: LogStart,
     pub(super) promised: Option<LogStart>,
+    /// The [`Disk::cache_id`] of the write, or [`CLOSED`].
+    pub(super) cache: u64,
 }
 
 impl EndRecord {
@@ -80,7 +85,13 @@ impl EndRecord {
             hard_state: take_hard_state(&mut fields),
             last: position(&mut fields),
             promised: Some(position(&mut fields)).filter(|promised| promised.index != 0),
+            cache: fields.get_u64_le(),
         })
+    }
+
+    /// Returns whether no append has returned since this record was written.
+    pub(super) fn is_latest<D: Disk>(&self, disk: &D) -> bool {
+        self.cache == CLOSED || self.cache == disk.cache_id()
     }
 
     /// Replaces the contents of `out` with the record. A whole block is written, so that Linux need not read it first.
@@ -97,6 +108,7 @@ impl EndRecord {
             out.put_u64_le(position.index);
             out.put_u64_le(position.term);
         }
+        out.put_u64_le(self.cache);
         out.put_u32_le(crc32fast::hash(out));
         assert_eq!(out.len(), LEN);
         out.resize(block_bytes as usize, 0);

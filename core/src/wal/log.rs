@@ -16,7 +16,7 @@ use std::io;
 use std::ops::Range;
 
 use super::codec::{self, Link, SegmentHeader};
-use super::end::{END_FILE, EndRecord};
+use super::end::{CLOSED, END_FILE, EndRecord};
 use super::extent::Extent;
 use super::replay::{self, ReplayedLog};
 use super::segment::{ActiveSegment, Segment, segment_name, segment_names, void_replaced, write_zeros};
@@ -64,6 +64,10 @@ pub struct Wal<D: Disk> {
     end: Option<D::File>,
     /// Whether the end record is durable.
     sealed: bool,
+    /// Whether the durable end record lacks the latest term or vote.
+    has_unsealed_vote: bool,
+    /// The value of [`EndRecord::cache`].
+    cache: u64,
     poisoned: Option<String>,
     buf: Vec<u8>,
 }
@@ -77,6 +81,8 @@ impl<D: Disk> Wal<D> {
     pub(super) fn new(disk: D, options: WalOptions, log: ReplayedLog<D::File>) -> Self {
         let ReplayedLog { recovered, extent, full, active, superseded, .. } = log;
         Self {
+            cache: disk.cache_id(),
+            has_unsealed_vote: false,
             disk,
             options,
             metadata: recovered.metadata,
@@ -152,6 +158,10 @@ impl<D: Disk> Wal<D> {
     /// log unreadable or break a Raft promise.
     pub fn append(&mut self, append: &Append) -> Result<AppendStats, WalError> {
         self.poison_on_error(|wal| {
+            if wal.has_unsealed_vote {
+                // The vote's own append does not wait for this sync, which would slow down elections on slow disks.
+                wal.seal()?;
+            }
             if wal.needs_cut(append) {
                 wal.cut()?;
             }
@@ -196,10 +206,20 @@ impl<D: Disk> Wal<D> {
             }
             if let Some(file) = wal.end.as_ref().filter(|_| !wal.sealed) {
                 wal.sync(file, END_FILE)?;
-                wal.sealed = true;
+                (wal.sealed, wal.has_unsealed_vote) = (true, false);
             }
             Ok(())
         })
+    }
+
+    /// Seals the log for the last time, so that its end is certain even after a restart of the machine.
+    ///
+    /// # Errors
+    /// As [`Wal::append`].
+    pub fn close(mut self) -> Result<(), WalError> {
+        self.cache = CLOSED;
+        self.poison_on_error(Self::write_end)?;
+        self.seal()
     }
 
     /// Releases the segments whose entries are all at or below `index`, and keeps their files for reuse. The
@@ -315,6 +335,8 @@ impl<D: Disk> Wal<D> {
         self.check_append(append, &hard_state);
         let previous_term =
             self.extent.previous_term(append).expect("an append must not leave a gap in the log");
+        self.has_unsealed_vote |=
+            (hard_state.term, hard_state.vote) != (self.hard_state.term, self.hard_state.vote);
         self.hard_state = hard_state;
         self.extent.apply(append, previous_term);
         self.promised = self.extent.last.unmet([self.promised, append.promised]);
@@ -326,13 +348,14 @@ impl<D: Disk> Wal<D> {
 
     /// Overwrites the end record, without a sync.
     fn write_end(&mut self) -> Result<(), WalError> {
-        let Self { metadata, hard_state, promised, .. } = *self;
+        let Self { metadata, hard_state, promised, cache, .. } = *self;
         let record = EndRecord {
             metadata,
             place: self.active.link.into(),
             hard_state,
             last: self.extent.last,
             promised,
+            cache,
         };
         record.encode(&mut self.buf, self.options.block_bytes);
         self.sealed = false;

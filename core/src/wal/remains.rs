@@ -75,6 +75,7 @@ pub struct Remains {
     entries: BTreeMap<u64, LogEntry>,
     /// The place after the last record that was read.
     place: Option<Place>,
+    is_record_latest: bool,
 }
 
 impl Remains {
@@ -85,7 +86,8 @@ impl Remains {
     pub fn read<D: Disk>(disk: &D) -> Result<Self, WalError> {
         // A running member writes the record after the batch that it describes.
         let mut record = EndRecord::read(disk);
-        let mut remains = Self::default();
+        let mut remains =
+            Self { is_record_latest: record.is_some_and(|record| record.is_latest(disk)), ..Self::default() };
         let (mut last_seq, mut is_end_visible) = (0, false);
         for name in segment_names(disk).map_err(WalError::io(".", "list"))? {
             let segment = Segment::read(disk, &name)?;
@@ -192,7 +194,12 @@ impl Remains {
 
     fn add_record(&mut self, record: &EndRecord) {
         self.metadata.get_or_insert(record.metadata);
+        let follows_damage = self.place != Some(record.place);
         self.add_position(record.place, record.hard_state, record.last);
+        if follows_damage && !self.is_record_latest {
+            // The damage may have taken later batches too.
+            self.end = LogEnd::InTerm;
+        }
         self.add_promise(record.promised);
     }
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::codec::{BATCHES_OFFSET, BatchHead, batch_len, sectors};
 use super::segment::{parse_segment_name, segment_name, segment_names};
 use super::*;
-use crate::disk::{BLOCK, Disk, DiskFile as _, MemDisk, SECTOR};
+use crate::disk::{BLOCK, Disk, MemDisk, SECTOR};
 use crate::rng::Rng;
 use crate::testing::{Log as _, MemLog};
 
@@ -366,7 +366,7 @@ fn the_formats_of_padding_and_of_the_end_record_are_pinned() {
     let hex = |name: &str, range: Range<usize>| -> String {
         disk.bytes(name).unwrap()[range].iter().map(|byte| format!("{byte:02x}")).collect()
     };
-    assert_eq!([hex(&segment_name(1, 1), 7680..7812), hex(END_FILE, 0..108)], GOLDEN_ADDITIONS);
+    assert_eq!([hex(&segment_name(1, 1), 7680..7812), hex(END_FILE, 0..116)], GOLDEN_ADDITIONS);
 }
 
 const GOLDEN_ADDITIONS: [&str; 2] = [
@@ -375,7 +375,7 @@ const GOLDEN_ADDITIONS: [&str; 2] = [
      0300000000000000b20000000000000001000000000000000000000043454e44538e4dd9",
     "434149524e454e4401000000c100000000000000a10000000000000001000000000000000e00000000000000538e4dd9\
      0300000000000000b2000000000000000100000000000000010000000000000002000000000000000900000000000000\
-     030000000000000072bae882",
+     03000000000000000100000000000000e923c9f2",
 ];
 
 #[test]

@@ -150,6 +150,10 @@ where
 {
     type File = CowFile<D::File>;
 
+    fn cache_id(&self) -> u64 {
+        self.below.cache_id()
+    }
+
     fn list(&self) -> io::Result<Vec<String>> {
         let names = lock(&self.names);
         let mut list = self.below.list()?;

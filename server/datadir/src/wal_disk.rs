@@ -5,11 +5,12 @@
 //! and its only interpretation of an error is that an exceeded quota is a full disk.
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
+use std::hash::{BuildHasher as _, RandomState};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use cairn_core::disk::{Disk, DiskFile};
@@ -82,6 +83,17 @@ impl FsDisk {
 
 impl Disk for FsDisk {
     type File = FsFile;
+
+    /// The page cache lasts as long as the kernel's boot ID. Without that ID, each process counts as a new boot.
+    fn cache_id(&self) -> u64 {
+        static ID: LazyLock<u64> = LazyLock::new(|| {
+            let boot =
+                fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().replace('-', "");
+            let id = boot.get(..16).and_then(|digits| u64::from_str_radix(digits, 16).ok());
+            id.unwrap_or_else(|| RandomState::new().hash_one(0)) | 1
+        });
+        *ID
+    }
 
     fn list(&self) -> io::Result<Vec<String>> {
         let mut names = Vec::new();

@@ -268,11 +268,7 @@ impl WalQueue {
                     continue;
                 }
                 WakeReason::Time => writer.maintain(&self.0.events),
-                WakeReason::Closed => {
-                    let sealed = writer.seal();
-                    *slot = None;
-                    sealed
-                }
+                WakeReason::Closed => slot.take().map_or(Ok(()), Writer::close),
             };
             if let Err(error) = result {
                 *slot = None;

@@ -185,7 +185,11 @@ impl Writer {
         Ok(())
     }
 
-    pub(super) fn seal(&mut self) -> Result<(), WalError> {
+    pub(super) fn close(self) -> Result<(), WalError> {
+        self.wal.close()
+    }
+
+    fn seal(&mut self) -> Result<(), WalError> {
         self.sealed = true;
         self.wal.seal()
     }

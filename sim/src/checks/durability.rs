@@ -49,7 +49,7 @@ impl DurableState {
         let replaced = after.term > before.term && !is_damaged || last.term > self.last_term;
         let recovered =
             Self { hard_state: after, last_index: found.last().index, last_term: found.last().term };
-        if regressed || (last.index < self.last_index && !replaced) {
+        if regressed || ((last.index < self.last_index || last.term < self.last_term) && !replaced) {
             return Rule::Durability.fail(format!("{member:x} had {self:?} and recovered {recovered:?}"));
         }
         *self = recovered;

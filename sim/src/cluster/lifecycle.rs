@@ -86,6 +86,7 @@ impl Cluster {
             broken: false,
             is_suspect: false,
             applied_max: 0,
+            power_losses_at_start: 0,
             old_image: None,
         };
         self.members.insert(id, member);
@@ -140,6 +141,7 @@ impl Cluster {
             world.fail(violation);
             return Ok(());
         }
+        member.power_losses_at_start = disk.power_losses();
         let metadata = found.metadata;
         let is_torn = matches!(found.tail, TailReport::Torn { .. });
         let recovered = Recovered::from(found);

@@ -43,6 +43,8 @@ pub(crate) struct Member {
     pub(crate) is_suspect: bool,
     /// The highest index that any process of the member has applied.
     pub(crate) applied_max: u64,
+    /// The number of power losses before the log was last opened.
+    pub(crate) power_losses_at_start: u64,
     /// The time of an earlier start and a copy of the disk at that time, for a rollback.
     pub(crate) old_image: Option<(u64, SimDisk)>,
 }

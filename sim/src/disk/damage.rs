@@ -21,11 +21,7 @@ impl SimDisk {
     pub fn damage(&self, fault: Fault, directory: Directory) -> Option<String> {
         let mut state = self.state();
         let names = state.list(directory);
-        // The kernel has written the end record back, or a later power loss would be a second fault of the same data.
-        if let Some(record) = state.id(Directory::Wal, END_FILE).ok().and_then(|id| state.files.get_mut(&id))
-        {
-            record.sync();
-        }
+        state.keeps_end_record |= directory == Directory::Wal;
         let hits_record = state.rng.chance(1, 8);
         let is_target =
             |name: &&String| name.ends_with(".wal") || *name == DB || *name == END_FILE && hits_record;

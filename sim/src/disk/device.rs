@@ -13,6 +13,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use cairn_core::disk::SECTOR;
 use cairn_core::error::Fatal;
 use cairn_core::rng::Rng;
+use cairn_core::wal::END_FILE;
 
 use super::StorageError;
 use super::bytes::FileBytes;
@@ -51,6 +52,9 @@ pub(super) struct State {
     pub(super) files: BTreeMap<u64, FileBytes>,
     next_id: u64,
     generation: u64,
+    power_losses: u64,
+    /// Whether the log is damaged, so that a power loss must not take the end record as well.
+    pub(super) keeps_end_record: bool,
     pub(super) rng: Rng,
     /// The number of modifications that succeed before the process dies, or `None` for no limit.
     changes_left: Option<u64>,
@@ -180,6 +184,8 @@ impl SimDisk {
             reads_to_misdirect: 0,
             capacity: None,
             garble: None,
+            power_losses: 0,
+            keeps_end_record: false,
             full_errors: 0,
             errors: Errors::default(),
             coverage: Coverage::default(),
@@ -234,6 +240,11 @@ impl SimDisk {
     /// Discards a random subset of the unsynced state.
     pub fn power_off(&self) {
         let mut state = self.state();
+        state.power_losses += 1;
+        let record = state.id(Directory::Wal, END_FILE).ok().filter(|_| state.keeps_end_record);
+        if let Some(record) = record.and_then(|id| state.files.get_mut(&id)) {
+            record.sync();
+        }
         let State { directories, files, rng, garble, coverage, .. } = &mut *state;
         for names in &mut *directories {
             let mut durable = std::mem::take(&mut names.durable);
@@ -254,6 +265,11 @@ impl SimDisk {
             coverage.add(Point::WriteNotSynced, lost);
             coverage.add(Point::SectorGarbled, garbled);
         }
+    }
+
+    /// Returns the number of power losses so far.
+    pub fn power_losses(&self) -> u64 {
+        self.state().power_losses
     }
 
     /// Lets a power loss garble the whole physical sector, of `sector_bytes`, that is being written.

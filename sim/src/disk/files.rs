@@ -27,6 +27,10 @@ pub struct OpenFile(pub(super) Handle);
 impl Disk for WalDir {
     type File = OpenFile;
 
+    fn cache_id(&self) -> u64 {
+        self.disk.power_losses() + 1
+    }
+
     fn list(&self) -> io::Result<Vec<String>> {
         Ok(self.disk.list(Directory::Wal))
     }

@@ -4,16 +4,21 @@
 //! a time, all others are healthy voters, and no membership change is in progress. The damaged member must
 //! repair its database and its log. Only without any log may it refuse to start, so that the operator replaces it. A
 //! single-member cluster has no other copy, and must never return a wrong result.
+//!
+//! After a power loss, the log's end record may be outdated or torn until the next start. Damage to the last batches
+//! then looks like an interrupted write. Each damage is first tried on a copy of the disk, and skipped if it is of that kind.
 
 use cairn_core::backend::mem::MemBackend;
+use cairn_core::node::open_log;
 use cairn_core::types::MemberId;
 
 use crate::cluster::{Cluster, Damage, Member, Members};
-use crate::disk::{Directory, Engine};
+use crate::disk::{Directory, Engine, Store, WalDir};
 use crate::fault::Fault;
+use crate::options::Options;
 use crate::world::World;
 
-/// The number of attempts to find something to damage.
+/// The number of attempts to find damage that a member can detect.
 const TRIALS: usize = 4;
 
 /// Decides whether a member may be damaged.
@@ -75,10 +80,40 @@ pub(crate) fn inject(world: &mut World, cluster: &mut Cluster, fault: Fault, id:
             }
             _ => None,
         },
-        _ => (0..TRIALS).find_map(|_| member.disk.damage(fault, directory)),
+        _ if (0..TRIALS).any(|_| try_on_copy(member, fault, directory, &world.options)) => {
+            member.disk.damage(fault, directory)
+        }
+        _ => None,
     };
     let Some(description) = description else { return false };
     world.log(|| format!("{id:16x} DAMAGE {description}"));
     member.damage = Some(Damage { at: world.now, directory });
     true
+}
+
+/// Damages a copy of the member's disk, which makes the same random choices as the original would. Returns
+/// whether a restart can detect the damage. If it cannot, advances the original's generator for the next
+/// attempt.
+fn try_on_copy(member: &Member, fault: Fault, directory: Directory, options: &Options) -> bool {
+    let copy = member.disk.duplicate();
+    copy.end_process();
+    let is_detectable = || {
+        let generation = copy.start_process();
+        copy.clear_faults();
+        copy.limit_free_space(None);
+        let database = || Store::readable(options.engine, &member.disk, &member.memory);
+        let open = || open_log(WalDir::new(copy.clone(), generation), options.wal(), database, true);
+        // An injected bug must not influence which damage is allowed.
+        match cairn_core::planted::without(open) {
+            Ok((_, found)) => { member.durable }.check_recovered(member.id, &found, true).is_ok(),
+            Err(_) => options.members == 1,
+        }
+    };
+    let is_record_exact = member.disk.power_losses() == member.power_losses_at_start;
+    let is_usable = copy.damage(fault, directory).is_some()
+        && (directory == Directory::Snap || is_record_exact || is_detectable());
+    if !is_usable {
+        member.disk.advance_rng();
+    }
+    is_usable
 }

@@ -110,12 +110,12 @@ fn a_write_that_is_torn_on_large_sectors_costs_no_earlier_append() {
 #[test]
 fn a_rebuild_is_atomic_and_keeps_the_damaged_segments_until_the_promise_is_met() {
     let (disk, model) = sample();
+    Wal::open(disk.clone(), OPTIONS).unwrap().0.close().unwrap();
     let names = segment_names(&disk).unwrap();
     disk.damage(&names[2], |bytes| bytes[2 * BLOCK as usize..].fill(0));
     let last = model.entries.last().unwrap().position();
     for (changes, seed) in (0..12).flat_map(|changes| (0..8).map(move |seed| (changes, seed))) {
         let copy = disk.duplicate();
-        copy.open(END_FILE).unwrap().sync_data().unwrap();
         copy.stop_after(changes);
         let _ = Wal::open_or_rebuild(copy.clone(), OPTIONS, last_run);
         copy.crash(&mut Rng::new(seed));
@@ -148,4 +148,26 @@ fn a_promise_outlives_its_segment_and_the_end_record() {
     disk.remove(END_FILE).unwrap();
     let found = reopen(&disk, OPTIONS);
     assert!(found.log_start.index > 20 && found.promised == promised, "{found:?}");
+}
+
+#[test]
+fn after_a_power_loss_only_a_closed_log_knows_how_much_of_its_end_is_lost() {
+    for is_closed in [false, true] {
+        let disk = MemDisk::new();
+        let mut wal = write(&disk, OPTIONS, &[Append::default(), hard_state(4, 9, 0), entries(4, 1..=3, 10)]);
+        if is_closed {
+            wal.close().unwrap();
+        } else {
+            wal.append(&entries(4, 4..=4, 10)).unwrap();
+        }
+        for seed in 0..10 {
+            let copy = disk.duplicate();
+            copy.crash(&mut Rng::new(seed));
+            copy.damage(&segment_name(1, 1), |bytes| bytes.truncate(2 * BLOCK as usize));
+            let Remains { hard_state, end, .. } = Remains::read(&copy).unwrap();
+            let expected =
+                if is_closed { LogEnd::At(LogStart { index: 3, term: 4 }) } else { LogEnd::InTerm };
+            assert_eq!((hard_state.term, hard_state.vote, end), (4, 9, expected));
+        }
+    }
 }

@@ -12,7 +12,7 @@
 //! - `browse`, `scan`: queries for the key browser, and scans of the whole store.
 //! - `compact`: physical removal of old revisions.
 //! - `import`, `external_sort`: building a store from another store's changes.
-//! - `salvage`: building a store from a damaged database.
+//! - `salvage`, `logged_puts`: building a store from a damaged database.
 //! - `hash`: etcd's HashKV.
 //!
 //! **Invariant:** the state after a command is a pure function of the command and the previous state. No
@@ -27,6 +27,7 @@ mod hash;
 mod import;
 mod key_count;
 mod large;
+mod logged_puts;
 mod meta;
 mod record;
 mod salvage;
@@ -46,8 +47,9 @@ pub use counts::StoreCounts;
 pub use hash::{CompactedHash, HASH_METHOD, HashKv};
 pub use import::{HistoryPass, Import, KeyPass};
 pub use large::has_ranges;
+pub use logged_puts::LoggedPuts;
 pub use meta::{META_COMPACT_REVISION, META_COMPACTED, META_REVISION};
-pub use salvage::{KeyLoss, SalvagedKeys, salvage_keys};
+pub use salvage::{KeyLoss, SalvagedKeys, Span, compare_history, is_index_leaf, salvage_keys};
 #[cfg(test)]
 pub(crate) use scan::HistoryRow;
 pub use select::{Selected, SelectedRow};

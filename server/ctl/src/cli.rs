@@ -131,6 +131,9 @@ pub(crate) enum Command {
     /// Creates a new member from what is readable in a damaged data directory
     #[command(display_order = BEYOND_ETCDCTL)]
     Salvage(Box<crate::salvage::SalvageArgs>),
+    /// Creates a new member from the survivors of a cluster that has lost its quorum
+    #[command(override_usage = "<data directory or export>... [options]", display_order = BEYOND_ETCDCTL)]
+    Recover(Box<crate::salvage::RecoverArgs>),
     /// Prints the flags of all commands
     #[command(display_order = SINCE_3_7)]
     Options(Words),

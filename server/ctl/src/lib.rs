@@ -169,6 +169,7 @@ async fn dispatch(mut cli: Cli, line: &[OsString]) -> Outcome {
         Command::Hashkv(args) => utl::hashkv(&client.global.write_out, &args),
         Command::Verify(args) => utl::verify(&args),
         Command::Salvage(args) => salvage::run(*args),
+        Command::Recover(args) => salvage::recover(*args),
         Command::Version(_) | Command::Help(_) | Command::Options(_) | Command::Completion(_) => Ok(()),
     }
 }

@@ -84,7 +84,9 @@ pub(crate) fn export(args: &ExportArgs) -> Outcome {
     let (path, failed) = (Path::new(path), |error: String| CtlError::new(EXIT_ERROR, error));
     if args.database.is_empty() {
         let dir = DataDir::new(&args.data_dir, Some(args.wal_dir.as_str()).filter(|dir| !dir.is_empty()));
-        let unconfirmed = export::from_member(&dir, path).map_err(failed)?;
+        let position = export::from_member(&dir, path).map_err(failed)?;
+        eprintln!("exported {position}");
+        let unconfirmed = position.last().index.saturating_sub(position.committed);
         if unconfirmed > 0 {
             eprintln!(
                 "note: included {unconfirmed} log entries that the member had not yet recorded as committed"

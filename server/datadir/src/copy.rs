@@ -72,7 +72,7 @@ pub(crate) fn replace_database(
 /// # Errors
 /// The data is damaged, or the new directory is not empty. No partial copy remains.
 pub fn backup(from: &DataDir, to: &DataDir) -> Result<(), String> {
-    MemberFiles::read(from, |MemberFiles { ids, backend, log }| {
+    MemberFiles::read(from, |MemberFiles { ids, backend, log, .. }| {
         let (member, file) = NewMember::create(to, |dir| {
             format!("{} is not empty; back up to a new directory", dir.display())
         })?;

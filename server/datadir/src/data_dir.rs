@@ -183,6 +183,15 @@ impl DataDir {
         Ok(DirLock { _files: files })
     }
 
+    /// Keeps members and other writers out while a tool reads the directory, which may be read-only.
+    pub(crate) fn lock_stopped(&self) -> Result<DirLock, String> {
+        match self.lock_directories(&[], Access::Shared) {
+            // A member of an earlier release holds only the lock file.
+            Ok(files) if !self.is_in_use() => Ok(DirLock { _files: files }),
+            _ => Err(format!("{} is in use; stop the member first", self.root.display())),
+        }
+    }
+
     /// Locks `others` and the directories of the database and of the WAL, as far as they exist.
     pub(crate) fn lock_directories(&self, others: &[&Path], access: Access) -> Result<Vec<File>, String> {
         let snap = self.snap();

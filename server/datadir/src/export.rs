@@ -2,6 +2,7 @@
 //!
 //! Invariant: a snapshot gets its name only after it was synced, read back and verified.
 
+use std::borrow::Cow;
 use std::fs::{self, File};
 use std::io::{BufWriter, Write as _};
 use std::path::Path;
@@ -9,29 +10,24 @@ use std::path::Path;
 use cairn_core::bolt::export::Snapshot;
 use cairn_core::bolt::write::{Plan, Rows, WriteError};
 use cairn_core::mvcc::StoreView;
-use cairn_core::node::apply_offline;
 use sha2::{Digest as _, Sha256};
 
 use crate::data_dir::{DataDir, new_private_file, sync_parent};
 use crate::member_files::MemberFiles;
+use crate::position::{self, Position};
 use crate::snapshot::{SnapshotFile, SnapshotStatus, is_cairn_database};
 
 /// The number of bytes between syncs. Frequent syncs keep a WAL on the same disk from stalling.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Writes the state in a member's database and log. Returns how many of the applied entries the log does not
-/// record as committed.
+/// Writes the state in a member's database and log, with the log's position. Returns that position.
 ///
 /// # Errors
 /// The member's files are missing or damaged, or the snapshot cannot be written.
-pub fn from_member(dir: &DataDir, path: &Path) -> Result<usize, String> {
-    MemberFiles::read(dir, |MemberFiles { ids, backend, log }| {
-        if log.log_start.index == 0 && log.entries.is_empty() {
-            return Err(format!("the member in {} has not received any data", dir.root().display()));
-        }
-        let view = apply_offline(ids, backend, &log.entries).map_err(|fatal| fatal.0)?;
-        from_view(view, path)?;
-        Ok(log.entries.iter().filter(|entry| entry.index > log.hard_state.commit).count())
+pub fn from_member(dir: &DataDir, path: &Path) -> Result<Position, String> {
+    MemberFiles::read(dir, |files| {
+        let (view, position) = (files.state(dir)?, files.position()?);
+        write_snapshot(view, path, &position.encode()).map(|_| position)
     })
 }
 
@@ -40,6 +36,10 @@ pub fn from_member(dir: &DataDir, path: &Path) -> Result<usize, String> {
 /// # Errors
 /// The view cannot be read, or the snapshot cannot be written. No partial file remains.
 pub fn from_view(view: StoreView, path: &Path) -> Result<SnapshotStatus, String> {
+    write_snapshot(view, path, &[])
+}
+
+fn write_snapshot(view: StoreView, path: &Path, position: &[u8]) -> Result<SnapshotStatus, String> {
     if path.exists() && (!path.is_file() || is_cairn_database(path)) {
         return Err(format!("{} exists and is not a snapshot; choose another file name", path.display()));
     }
@@ -47,7 +47,7 @@ pub fn from_view(view: StoreView, path: &Path) -> Result<SnapshotStatus, String>
     let unfinished = path.with_added_extension("part");
     let failed = |error: std::io::Error| format!("cannot write {}: {error}", unfinished.display());
     let mut file = new_private_file(&unfinished).map_err(failed)?;
-    let written = write_database(&file, &unfinished, &rows.buckets(), &rows).and_then(|digest| {
+    let written = write_pages(&file, &unfinished, (&rows.buckets(), &rows), position).and_then(|digest| {
         file.write_all(&digest).and_then(|()| file.sync_all()).map_err(failed)?;
         let status = crate::backups::verify(&unfinished)?;
         fs::rename(&unfinished, path).and_then(|()| sync_parent(path)).map_err(failed)?;
@@ -74,12 +74,27 @@ pub(crate) fn write_database(
     buckets: &[&str],
     rows: &dyn Rows,
 ) -> Result<[u8; 32], String> {
+    write_pages(file, path, (buckets, rows), &[])
+}
+
+/// Like [`write_database`], with an encoded [`Position`] in the first page.
+fn write_pages(
+    file: &File,
+    path: &Path,
+    (buckets, rows): (&[&str], &dyn Rows),
+    mut position: &[u8],
+) -> Result<[u8; 32], String> {
     let sink = |error: std::io::Error| WriteError::Sink(error.to_string());
     let (mut out, mut digest, mut unsynced) = (BufWriter::with_capacity(CHUNK_BYTES, file), Sha256::new(), 0);
     let written = Plan::new(buckets, rows).and_then(|plan| {
         plan.write(buckets, rows, &mut |pages| {
-            digest.update(pages);
-            out.write_all(pages).map_err(sink)?;
+            let mut pages = Cow::Borrowed(pages);
+            if !position.is_empty() {
+                pages.to_mut()[position::OFFSET..][..position.len()].copy_from_slice(position);
+                position = &[];
+            }
+            digest.update(&pages);
+            out.write_all(&pages).map_err(sink)?;
             unsynced += pages.len();
             if unsynced >= CHUNK_BYTES {
                 unsynced = 0;

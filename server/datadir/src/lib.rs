@@ -9,7 +9,7 @@
 //! - [`snapshot`] reads a snapshot file in etcd's format, [`export`] writes one, and [`backups`] manages a
 //!   directory of them.
 //! - [`restore`] creates a new member from a snapshot, using [`import`]. [`salvage`] creates one from a damaged
-//!   directory.
+//!   directory, and [`recover`] from the survivor of a cluster with the best [`position`].
 //! - [`takeover`] converts a directory that etcd wrote, and can undo that. [`etcd`] reads etcd's WAL and
 //!   snapshot files.
 //! - [`verify`] checks a directory without changing it, and [`copy`] defragments or copies one.
@@ -30,6 +30,8 @@ mod lock;
 mod member_files;
 mod new_member;
 pub mod peer_urls;
+pub mod position;
+pub mod recover;
 pub mod reserve;
 pub mod restore;
 pub mod salvage;

@@ -9,12 +9,15 @@ use std::time::Duration;
 
 use cairn_core::backend::Backend as _;
 use cairn_core::backend::tree::TreeBackend;
+use cairn_core::command::{Command, Op};
 use cairn_core::error::Fatal;
-use cairn_core::mvcc::Store;
-use cairn_core::node::{Recovered, applied_position, unapplied_log};
-use cairn_core::wal::Metadata;
+use cairn_core::mvcc::{Store, StoreView};
+use cairn_core::node::{Recovered, applied_position, apply_offline, unapplied_log};
+use cairn_core::state::stored_cluster;
+use cairn_core::wal::{EntryKind, LogStart, Metadata};
 
 use crate::data_dir::DataDir;
+use crate::position::Position;
 use crate::verify::{check_owner, open_read_only, read_log, refuse_etcd};
 
 const ATTEMPTS_MAX: u32 = 20;
@@ -28,6 +31,8 @@ pub(crate) struct MemberFiles {
     pub(crate) backend: Arc<TreeBackend>,
     /// The entries that the database lacks.
     pub(crate) log: Recovered,
+    /// The terms of the whole log; see [`Position`].
+    terms: Vec<LogStart>,
 }
 
 impl MemberFiles {
@@ -57,6 +62,44 @@ impl MemberFiles {
         check_owner(dir, log.metadata.member_id, &*backend.view().map_err(described)?)?;
         let view = Store::open(backend.clone()).map_err(described)?.view();
         let applied = applied_position(&view).map_err(described)?;
-        Ok(Self { ids: log.metadata, backend, log: unapplied_log(log.into(), applied).map_err(described)? })
+        let (ids, whole) = (log.metadata, Recovered::from(log));
+        let log = unapplied_log(whole.clone(), applied).map_err(described)?;
+        // The entries before a snapshot may belong to another history.
+        let terms = match whole
+            .entries
+            .iter()
+            .any(|entry| (entry.index, entry.term) == (applied.index, applied.term))
+        {
+            true => Position::terms_of(whole.log_start, whole.entries.iter()),
+            false => Position::terms_of(applied, log.entries.iter()),
+        };
+        Ok(Self { ids, backend, log, terms })
+    }
+
+    /// Returns the state after the last entry of the log.
+    pub(crate) fn state(&self, dir: &DataDir) -> Result<StoreView, String> {
+        if self.log.log_start.index == 0 && self.log.entries.is_empty() {
+            return Err(format!("the member in {} has not received any data", dir.root().display()));
+        }
+        apply_offline(self.ids, self.backend.clone(), &self.log.entries).map_err(|fatal| fatal.0)
+    }
+
+    /// Returns where the log ends.
+    pub(crate) fn position(&self) -> Result<Position, String> {
+        let mut cluster =
+            stored_cluster(&*self.backend, self.ids.cluster_id).ok_or("the members are unreadable")?;
+        let committed = self.log.hard_state.commit;
+        let parts =
+            self.log.entries.split_at(self.log.entries.partition_point(|entry| entry.index <= committed));
+        let voters = <[_; 2]>::from(parts).map(|entries| {
+            for entry in entries.iter().filter(|entry| entry.kind == EntryKind::ConfChange) {
+                if let Ok(Command { op: Op::Member(change), .. }) = Command::decode(&entry.data) {
+                    // A change that fails here also fails when it is applied.
+                    let _ = cluster.apply(&change);
+                }
+            }
+            cluster.voters().map(|member| member.id).collect()
+        });
+        Ok(Position { ids: self.ids, committed, promised: None, terms: self.terms.clone(), voters })
     }
 }

@@ -96,7 +96,7 @@ pub fn parse_version(text: &str) -> Option<Version> {
 /// The files are missing or damaged.
 pub fn find_v2_content(dir: &DataDir) -> Result<V2Content, String> {
     if !is_etcd_data(dir)? {
-        return MemberFiles::read(dir, |MemberFiles { ids, backend, log }| {
+        return MemberFiles::read(dir, |MemberFiles { ids, backend, log, .. }| {
             let view = apply_offline(ids, backend, &log.entries).map_err(|fatal| fatal.0)?;
             let mut rows = MemoryRows::default();
             for row in view.rows(Some((Table::V2, Bytes::new()))) {

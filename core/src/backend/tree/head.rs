@@ -91,6 +91,11 @@ impl Head {
         }
     }
 
+    /// Returns the readable heads.
+    pub(super) fn all(file: &dyn DiskFile) -> impl Iterator<Item = Self> {
+        [0, BLOCK].into_iter().filter_map(|start| Self::read_slot(file, start).ok())
+    }
+
     /// Returns the newer copy of the head in the block at `start`. The copies can differ after a crash.
     fn read_slot(file: &dyn DiskFile, start: usize) -> io::Result<Self> {
         let [first, second] = COPY_OFFSETS.map(|copy| {

@@ -34,6 +34,7 @@ mod read_ahead;
 mod remains;
 mod scrub;
 mod space;
+mod strays;
 #[cfg(test)]
 mod tests;
 mod view;
@@ -41,6 +42,7 @@ mod view;
 pub use self::head::{is_database, is_newer_format};
 pub use self::remains::{Gap, Remains};
 pub use self::scrub::Scrub;
+pub use self::strays::Stray;
 
 /// The batch size of [`TreeBackend::copy_to`], in bytes.
 const COPY_BYTES: usize = 8 << 20;

@@ -121,6 +121,15 @@ pub(super) enum Damage {
 pub(super) struct Node(Bytes);
 
 impl Node {
+    /// The size of the header and of the first slot's low bytes.
+    pub(super) const START_BYTES: usize = HEADER_BYTES + SLOT_BYTES;
+
+    /// Returns whether the first item follows the slots, which rules out most other data without reading further.
+    pub(super) fn may_start_with(start: &[u8; Self::START_BYTES]) -> bool {
+        let items_offset = HEADER_BYTES + usize::from(u16_at(start, 2)) * slot_len(start[0]);
+        u16_at(start, HEADER_BYTES) == items_offset as u16
+    }
+
     /// Verifies and wraps the node in `blocks`, which must contain at least one block.
     pub(super) fn check(blocks: Bytes, sum: u32) -> Result<Self, Damage> {
         let len = u32_at(&blocks, 4) as usize;

@@ -1,14 +1,16 @@
-//! Reads what is left of a damaged database, for a salvage. It needs only one copy of one head, and never
-//! writes.
+//! Reads what is left of a damaged database, for a salvage. It needs no particular block, and never writes.
 //!
-//! **Invariant:** every row of the commit is either returned intact or lies in a reported gap.
+//! **Invariant:** every row of the commit is either returned intact or lies in a reported gap. The rows of a gap may
+//! still be found in a [`Stray`].
+
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
-use super::fatal;
 use super::head::Head;
 use super::node::Pointer;
 use super::pages::{Pages, check_level};
+use super::strays::{self, Stray};
 use crate::backend::Table;
 use crate::disk::DiskFile;
 use crate::error::Fatal;
@@ -31,23 +33,42 @@ impl Gap {
     }
 }
 
-/// The last readable commit of a database that may be damaged.
-#[derive(Debug)]
+/// One commit of a database that may be damaged.
+#[derive(Clone, Debug)]
 pub struct Remains {
-    pages: Pages,
-    head: Head,
+    pages: Arc<Pages>,
+    /// The commit's head, or the reason why each table is one gap.
+    head: Result<Head, String>,
+    strays: Arc<OnceLock<Vec<Stray>>>,
 }
 
 type Visit<'a> = dyn FnMut(Bytes, Bytes) -> Result<(), Fatal> + 'a;
 
 impl Remains {
-    /// Opens a database file.
-    ///
-    /// # Errors
-    /// No copy of a head is readable.
-    pub fn open(file: impl DiskFile + 'static) -> Result<Self, Fatal> {
-        let (head, _) = Head::find(&file).map_err(|error| fatal("opening", &error))?;
-        Ok(Self { pages: Pages::new(Box::new(file), 0), head })
+    /// Opens the last commit that has a readable head.
+    pub fn open(file: impl DiskFile + 'static) -> Self {
+        let head = Head::find(&file).map(|(head, _)| head).map_err(|error| error.to_string());
+        Self { pages: Arc::new(Pages::new(Box::new(file), 0)), head, strays: Arc::default() }
+    }
+
+    /// Returns the commit of the older head.
+    pub fn previous(&self) -> Option<Self> {
+        let number = self.head.as_ref().ok()?.number;
+        Head::all(&*self.pages.file).find(|head| head.number < number).map(|head| self.at(Ok(head)))
+    }
+
+    /// Returns the same file without its heads, so that all of its leaves are strays.
+    pub fn without_heads(&self, reason: &str) -> Self {
+        self.at(Err(reason.to_owned()))
+    }
+
+    fn at(&self, head: Result<Head, String>) -> Self {
+        Self { pages: self.pages.clone(), head, strays: Arc::default() }
+    }
+
+    /// Returns why the commit has no head.
+    pub fn missing_head(&self) -> Option<&str> {
+        self.head.as_ref().err().map(String::as_str)
     }
 
     /// Passes a table's readable rows to `visit` in ascending order, and returns the gaps between them.
@@ -56,10 +77,23 @@ impl Remains {
     /// The error that `visit` returns.
     pub fn rows(&self, table: Table, visit: &mut Visit<'_>) -> Result<Vec<Gap>, Fatal> {
         let mut gaps = Vec::new();
-        if let Some(root) = self.head.roots[table as usize] {
-            self.walk((root, None), (b"", None), visit, &mut gaps)?;
+        match self.head.as_ref().map(|head| head.roots[table as usize]) {
+            Ok(Some(root)) => self.walk((root, None), (b"", None), visit, &mut gaps)?,
+            Ok(None) => {}
+            Err(error) => gaps.push(Gap { from: Bytes::new(), to: None, error: error.clone() }),
         }
         Ok(gaps)
+    }
+
+    /// Returns the leaves that the commit's readable branches do not lead to. The first call reads the whole file.
+    pub fn strays(&self) -> &[Stray] {
+        self.strays.get_or_init(|| strays::find(&self.pages, self.head.as_ref().ok()))
+    }
+
+    /// Returns the rows of a stray in ascending order. There are none if the leaf has become unreadable.
+    pub fn stray_rows(&self, stray: &Stray) -> Vec<(Bytes, Bytes)> {
+        let Ok(leaf) = self.pages.read(stray.at) else { return Vec::new() };
+        (0..leaf.len()).map(|at| leaf.row(at)).map(|(key, row)| (leaf.share(key), leaf.share(row))).collect()
     }
 
     fn walk(

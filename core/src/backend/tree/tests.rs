@@ -447,7 +447,7 @@ fn a_scrub_finds_the_damage_that_the_cache_hides() {
         assert_eq!(result.is_ok(), reread.is_ok(), "at offset {offset}");
         found += usize::from(result.is_err());
 
-        let remains = Remains::open(disk.open(NAME).unwrap()).unwrap();
+        let remains = Remains::open(disk.open(NAME).unwrap());
         for table in Table::ALL {
             let mut read = Rows::new();
             let mut keep = |key, value| {

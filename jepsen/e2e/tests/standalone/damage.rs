@@ -119,14 +119,24 @@ fn a_single_member_raises_an_alarm_and_is_salvaged() {
 
     let database = member.data_dir.join("member/snap/db");
     let before = fs::read(&database).unwrap();
-    let findings = salvage(member, &to, &[]).unwrap();
+    let (damaged, replayed) = (member.data_dir.clone(), to.with_extension("replayed"));
+    let findings = salvage(member, &replayed, &[]).unwrap();
+    assert!(
+        findings.lines().all(|line| line.starts_with("unreadable:")),
+        "the log has all values: {findings}"
+    );
+    member.data_dir = damaged;
+    let findings = salvage(member, &to, &["--from-wal-dir=lost"]).unwrap();
     assert!(fs::read(&database).unwrap() == before);
     assert!(findings.contains("lost: key \"new\", written at revision 6"), "{findings}");
     assert!(findings.contains("key \"old\" at revision 5; it has its value of revision 4"), "{findings}");
     assert!(!findings.contains("\"dead\""), "{findings}");
     member.start().unwrap();
     let values = as_root("get a z --print-value-only").unwrap();
-    assert_eq!(values.lines().collect::<Vec<_>>(), [&large("live"), "write", &large("older")]);
+    assert_eq!(
+        values.lines().filter(|value| *value != "write").collect::<Vec<_>>(),
+        [&large("live"), &large("older")]
+    );
     assert!(as_root("get dead --rev 1000000000").unwrap_err().contains("compacted"));
     assert!(try_ctl(&url, "get dead").is_err());
     as_root("put a b").unwrap();
@@ -146,6 +156,8 @@ fn a_salvage_drops_damaged_users_only_on_request() {
     assert!(try_ctl(&url, "--command-timeout=300ms get key").is_err());
     member.kill();
 
+    // The log would restore the users.
+    fs::remove_dir_all(member.data_dir.join("member/wal")).unwrap();
     assert!(salvage(member, &to, &[]).unwrap_err().contains("--discard-auth") && !to.exists());
     assert!(salvage(member, &to, &["--discard-auth"]).unwrap().contains("AUTHENTICATION IS OFF"));
     member.start().unwrap();

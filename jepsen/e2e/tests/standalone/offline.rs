@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use cairn_e2e::ctl::{Tool, cairnctl_as, output, run};
+use cairn_e2e::ctl::{Tool, cairnctl_as, output, run, try_ctl};
 use cairn_e2e::servers::Side;
 use cairn_e2e::wait::wait_until;
 use cairn_harness::{Ports, http, programs};
@@ -61,6 +61,39 @@ fn a_stopped_member_is_verified_defragmented_and_backed_up() {
     cluster.members[0].restart().unwrap();
     let after = ctl(&["endpoint", "hashkv"]);
     assert!(after.trim().ends_with(&hash), "{after}, and before the backup {hash}");
+}
+
+#[test]
+fn a_recovery_chooses_among_directories_and_exports() {
+    let mut cluster = Side::Cairn.start(3, &["--heartbeat-interval=50", "--election-timeout=500"]);
+    let url = cluster.client_url(0);
+    cluster.members[2].kill();
+    wait_until("the put succeeds", || try_ctl(&url, "put key value").is_ok());
+    cluster.kill_all();
+    let (export, to) = (cluster.directory().join("export.db"), cluster.directory().join("recovered"));
+    let exported = run(Tool::Cairnctl
+        .command("snapshot export")
+        .arg(&export)
+        .arg("--data-dir")
+        .arg(&cluster.members[1].data_dir));
+    assert!(exported.stderr.contains("last term"), "{exported:?}");
+
+    let behind = cluster.members[2].data_dir.clone();
+    let member = &mut cluster.members[0];
+    member.initial_cluster = format!("{}={}", member.name, member.peer_url());
+    let recover = |sources: &[&Path], to: &Path| {
+        let mut command = Tool::Cairnctl.command("recover");
+        command.args(sources).arg("--data-dir").arg(to);
+        command.args(["--name", &member.name, "--initial-cluster", &member.initial_cluster]);
+        output(command.args(["--initial-advertise-peer-urls", &member.peer_url()]))
+    };
+    assert!(recover(&[&behind], &to.with_extension("alone")).contains("may be lost"));
+    let findings = recover(&[&export, &behind], &to);
+    assert!(findings.starts_with(&format!("chosen: {}", export.display())), "{findings}");
+    assert!(!findings.contains("may be lost"), "{findings}");
+    member.data_dir = to;
+    member.start().unwrap();
+    assert_eq!(try_ctl(&url, "get key").unwrap(), "key\nvalue\n");
 }
 
 #[test]

@@ -1,0 +1,109 @@
+//! Where a member's log ended, which decides between the survivors of a cluster.
+//!
+//! An export carries the position in the unused part of its first page. No row changes, so the file has the hash of any
+//! other snapshot of that state, and etcd erases the record with its first writes.
+
+use std::fmt;
+
+use bytes::{Buf as _, BufMut as _};
+use cairn_core::bolt::read::ReadAt as _;
+use cairn_core::wal::{LogEntry, LogStart, Metadata};
+
+use crate::snapshot::SnapshotFile;
+
+/// The record's place in the file, after bbolt's meta data.
+pub(crate) const OFFSET: usize = 512;
+const BYTES_MAX: usize = 4096 - OFFSET;
+const MAGIC: u64 = u64::from_le_bytes(*b"CAIRNPOS");
+/// The number of terms that are recorded.
+const TERMS_MAX: usize = 64;
+
+/// The end of a member's log, and what is needed to compare it with another log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Position {
+    /// The member and its cluster.
+    pub ids: Metadata,
+    /// The last entry that is known to be committed.
+    pub committed: u64,
+    /// The last entry that the member may have acknowledged, if its log has lost that entry.
+    pub promised: Option<LogStart>,
+    /// The entry before the recorded part of the log, followed by the last entry of each term. It is never empty.
+    pub(crate) terms: Vec<LogStart>,
+    /// The voters at `committed`, and at the end of the log.
+    pub(crate) voters: [Vec<u64>; 2],
+}
+
+impl Position {
+    /// Returns the value of `terms` for a log.
+    pub(crate) fn terms_of<'a>(
+        start: LogStart,
+        entries: impl Iterator<Item = &'a LogEntry>,
+    ) -> Vec<LogStart> {
+        let mut terms = vec![start];
+        for entry in entries {
+            if terms.len() > 1 {
+                terms.pop_if(|last| last.term == entry.term);
+            }
+            terms.push(LogStart { index: entry.index, term: entry.term });
+        }
+        terms.split_off(terms.len().saturating_sub(TERMS_MAX))
+    }
+
+    /// Returns the log's last entry.
+    pub fn last(&self) -> LogStart {
+        self.terms.last().copied().unwrap_or_default()
+    }
+
+    /// Returns the term of an entry in the recorded part of the log.
+    pub(crate) fn term(&self, index: u64) -> Option<u64> {
+        let is_recorded = self.terms.first().is_some_and(|start| start.index <= index);
+        self.terms.iter().find(|last| is_recorded && index <= last.index).map(|last| last.term)
+    }
+
+    /// Encodes the record as lists of numbers, each after its length.
+    pub(crate) fn encode(&self) -> Vec<u8> {
+        let pairs = |positions: &[LogStart]| positions.iter().flat_map(|at| [at.index, at.term]).collect();
+        let head = vec![self.ids.cluster_id, self.ids.member_id, self.committed];
+        let [old, new] = self.voters.clone();
+        let mut out = MAGIC.to_le_bytes().to_vec();
+        for list in [head, pairs(self.promised.as_slice()), pairs(&self.terms), old, new] {
+            out.put_u64_le(list.len() as u64);
+            list.into_iter().for_each(|number| out.put_u64_le(number));
+        }
+        // Only a cluster with more than a hundred voters needs more room.
+        if out.len() <= BYTES_MAX { out } else { Vec::new() }
+    }
+
+    /// Reads the record of an export.
+    pub(crate) fn read(file: &SnapshotFile) -> Option<Self> {
+        let mut bytes = [0; BYTES_MAX];
+        file.read_at(OFFSET as u64, &mut bytes).ok()?;
+        let mut rest = bytes.strip_prefix(&MAGIC.to_le_bytes())?;
+        let mut list = || -> Option<Vec<u64>> {
+            (0..rest.try_get_u64_le().ok()?).map(|_| rest.try_get_u64_le().ok()).collect()
+        };
+        let pairs = |numbers: Vec<u64>| -> Vec<_> {
+            numbers
+                .as_chunks()
+                .0
+                .iter()
+                .map(|[index, term]| LogStart { index: *index, term: *term })
+                .collect()
+        };
+        let [cluster_id, member_id, committed] = list()?[..] else { return None };
+        let (promised, terms) = (pairs(list()?).pop(), pairs(list()?));
+        let ids = Metadata { cluster_id, member_id };
+        (!terms.is_empty()).then_some(Self { ids, committed, promised, terms, voters: [list()?, list()?] })
+    }
+}
+
+impl fmt::Display for Position {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (LogStart { index, term }, Metadata { cluster_id, member_id }) = (self.last(), self.ids);
+        write!(
+            out,
+            "member {member_id:x} of cluster {cluster_id:x}: last term {term}, last index {index}, committed index {}",
+            self.committed
+        )
+    }
+}

@@ -1,0 +1,210 @@
+//! `cairnctl recover`: creates a member of a new cluster from the survivors of a cluster that has lost its quorum.
+//!
+//! The survivor whose log has the highest last term, and then the highest last index, has every committed entry that
+//! any survivor has (Raft, section 5.4.1). Revisions say nothing about that, because a deposed leader can have any
+//! number of entries that were never committed.
+//!
+//! Invariant: if there is no finding that starts with `lost:` or `may be lost:`, the new cluster has every acknowledged
+//! write.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+
+use cairn_core::wal::LogStart;
+
+use crate::data_dir::DataDir;
+use crate::export;
+use crate::import::Progress;
+use crate::member_files::MemberFiles;
+use crate::position::Position;
+use crate::restore::{RestoreOptions, RestoreSummary, restore_from};
+use crate::snapshot::SnapshotFile;
+
+/// The result of a recovery.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RecoverSummary {
+    /// The new member.
+    pub restored: RestoreSummary,
+    /// One line for each survivor, and for everything that is left out or may be lost.
+    pub findings: Vec<String>,
+}
+
+/// Creates the member that `options` describes from the best of `sources`, which are data directories or exports.
+///
+/// # Errors
+/// A source is unusable or belongs to another cluster, or the new member cannot be written. No partial files remain.
+pub fn recover(
+    sources: &[PathBuf],
+    options: &RestoreOptions,
+    progress: Progress<'_>,
+) -> Result<RecoverSummary, String> {
+    let (mut survivors, mut locks) = (Vec::new(), Vec::new());
+    for path in sources {
+        let position = match data_dir(path) {
+            Some(dir) => {
+                locks.push(dir.lock_stopped()?);
+                MemberFiles::read(&dir, |files| files.position()).map_err(|error| {
+                    format!(
+                        "{error}. If the member has a --wal-dir, give the result of snapshot export instead. If it is \
+                         damaged, leave it out, or run cairnctl salvage on it"
+                    )
+                })?
+            }
+            None => {
+                let file = SnapshotFile::open(path)?;
+                let position = Position::read(&file).ok_or_else(|| {
+                    file.describe(&"the file has no log position; write it with this release's snapshot export --data-dir")
+                })?;
+                file.verify().map(|()| position)?
+            }
+        };
+        survivors.push((path.as_path(), position));
+    }
+    let (chosen, findings) = choose(&survivors)?;
+    let open = |new: &DataDir| match data_dir(chosen) {
+        Some(dir) => MemberFiles::read(&dir, |files| export::temporary(files.state(&dir)?, &new.snap())),
+        None => SnapshotFile::open(chosen),
+    };
+    Ok(RecoverSummary { restored: restore_from(options, open, progress)?, findings })
+}
+
+fn data_dir(path: &Path) -> Option<DataDir> {
+    path.is_dir().then(|| DataDir::new(&path.to_string_lossy(), None))
+}
+
+/// Orders log positions as an election does.
+fn rank(at: LogStart) -> (u64, u64) {
+    (at.term, at.index)
+}
+
+/// Returns the best survivor and the findings. The order of the survivors does not affect the chosen log.
+fn choose<'a>(survivors: &[(&'a Path, Position)]) -> Result<(&'a Path, Vec<String>), String> {
+    let best = survivors.iter().max_by_key(|(_, position)| (rank(position.last()), position.committed));
+    let (chosen, best) = best.ok_or("no survivor is given")?;
+    let (last, mut findings) = (best.last(), vec![format!("chosen: {} ({best})", chosen.display())]);
+    let is_in_best = |position: &Position| best.term(position.committed) == position.term(position.committed);
+    let known = survivors.iter().filter(|(_, position)| is_in_best(position));
+    let committed = known.map(|(_, position)| position.committed).max().unwrap_or(best.committed);
+    let mut witnesses = BTreeSet::new();
+    for (path, other) in survivors {
+        let name = path.display();
+        let conflict = first_conflict(other, best);
+        if other.ids.cluster_id != best.ids.cluster_id
+            || conflict.is_some_and(|index| index <= other.committed)
+        {
+            return Err(format!(
+                "{name} ({other}) and {} ({best}) have different histories; give only the members of one cluster",
+                chosen.display()
+            ));
+        }
+        if path != chosen {
+            findings.push(format!("not chosen: {name} ({other})"));
+        }
+        if let Some(first) = conflict {
+            let verdict = if first <= committed { "never committed" } else { "left out" };
+            let last = other.last().index;
+            findings.push(format!(
+                "{verdict}: entries {first} to {last} of {name}, which a later leader has replaced"
+            ));
+        }
+        match other.promised.filter(|promised| rank(*promised) > rank(last)) {
+            Some(promised) => findings.push(format!(
+                "may be lost: entries up to term {} that {name} had acknowledged before its log was damaged",
+                promised.term
+            )),
+            None => drop(witnesses.insert(other.ids.member_id)),
+        }
+    }
+    // A write is safe if the voters that are not here cannot have formed a quorum among themselves.
+    let absent = |voters: &Vec<u64>| voters.iter().filter(|id| !witnesses.contains(id)).count();
+    if let Some(voters) = best.voters.iter().find(|voters| absent(voters) > voters.len() / 2) {
+        findings.push(format!(
+            "may be lost: acknowledged writes after entry {committed}, because {} of {} voters are missing or \
+             incomplete, and they are a quorum",
+            absent(voters),
+            voters.len()
+        ));
+    }
+    if committed < last.index {
+        findings.push(format!(
+            "doubtful: entries {} to {} are included, because they may have been acknowledged, although no survivor \
+             knows them as committed",
+            committed + 1,
+            last.index
+        ));
+    }
+    Ok((chosen, findings))
+}
+
+/// Returns the first recorded entry of `other` that the best log contradicts.
+fn first_conflict(other: &Position, best: &Position) -> Option<u64> {
+    let first = other.terms.first()?.index.max(best.terms.first()?.index);
+    // A term changes only after one of the recorded entries.
+    let changes = other.terms.iter().chain(&best.terms).map(|last| last.index + 1);
+    let compared = changes.chain([first]).filter(|index| (first..=other.last().index).contains(index));
+    compared.filter(|index| other.term(*index) != best.term(*index)).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use cairn_core::wal::Metadata;
+
+    use super::*;
+
+    /// Returns a survivor of a cluster with `voters` members. `ends` has the last index and the term of each term.
+    fn survivor(id: u64, voters: u64, committed: u64, ends: &[(u64, u64)]) -> (&'static Path, Position) {
+        let terms = [(5, 1)].iter().chain(ends).map(|(index, term)| LogStart { index: *index, term: *term });
+        let position = Position {
+            ids: Metadata { cluster_id: 9, member_id: id },
+            committed,
+            promised: None,
+            terms: terms.collect(),
+            voters: [(1..=voters).collect(), (1..=voters).collect()],
+        };
+        (Path::new(["", "a", "b", "c", "d"][usize::try_from(id).unwrap()]), position)
+    }
+
+    fn kinds(survivors: &[(&Path, Position)]) -> String {
+        let (chosen, findings) = choose(survivors).unwrap();
+        let kinds: Vec<_> = findings[1..].iter().filter_map(|line| line.split(':').next()).collect();
+        format!("{}: {}", chosen.display(), kinds.join(", "))
+    }
+
+    #[test]
+    fn a_later_term_wins_against_a_longer_log() {
+        let (deposed, later) = (survivor(1, 5, 20, &[(50, 2)]), survivor(2, 5, 30, &[(20, 2), (31, 3)]));
+        let (_, findings) = choose(&[deposed.clone(), later.clone()]).unwrap();
+        assert!(findings[2].starts_with("never committed: entries 21 to 50 of a"), "{findings:?}");
+        assert_eq!(kinds(&[later, deposed.clone()]), "b: not chosen, never committed, may be lost, doubtful");
+        let undecided = survivor(2, 3, 20, &[(20, 2), (21, 3)]);
+        assert_eq!(kinds(&[deposed, undecided]), "b: not chosen, left out, doubtful");
+    }
+
+    #[test]
+    fn nothing_is_lost_only_if_the_survivors_meet_every_quorum() {
+        let member = |id, voters| survivor(id, voters, 30, &[(30, 2)]);
+        assert_eq!(kinds(&[member(1, 2)]), "a: ");
+        assert_eq!(kinds(&[member(1, 3)]), "a: may be lost");
+        assert_eq!(kinds(&[member(1, 3), member(1, 3)]), "a: may be lost");
+        assert_eq!(kinds(&[member(1, 3), member(2, 3)]), "b: not chosen");
+        assert_eq!(
+            kinds(&[member(4, 3), member(2, 3)]),
+            "b: not chosen, may be lost",
+            "a learner is no witness"
+        );
+        let mut damaged = survivor(1, 3, 20, &[(20, 2)]);
+        damaged.1.promised = Some(LogStart { index: 30, term: 2 });
+        assert_eq!(kinds(&[damaged.clone(), member(2, 3)]), "b: not chosen");
+        damaged.1.promised = Some(LogStart { index: 31, term: 2 });
+        assert_eq!(kinds(&[damaged, member(2, 3)]), "b: not chosen, may be lost, may be lost");
+    }
+
+    #[test]
+    fn members_with_different_histories_are_refused() {
+        let (own, mut foreign) = (survivor(1, 3, 30, &[(30, 2)]), survivor(2, 3, 30, &[(30, 2)]));
+        foreign.1.ids.cluster_id = 8;
+        for other in [foreign, survivor(2, 3, 30, &[(20, 2), (30, 3)])] {
+            assert!(choose(&[own.clone(), other]).unwrap_err().contains("different histories"));
+        }
+    }
+}

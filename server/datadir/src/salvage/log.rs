@@ -1,0 +1,143 @@
+//! The intact entries of a log that may be damaged.
+
+use std::ops::RangeInclusive;
+
+use cairn_core::command::{Command, Op};
+use cairn_core::mvcc::LoggedPuts;
+use cairn_core::wal::{LogEntry, LogStart, Metadata};
+
+use super::loosen::loosen;
+use crate::data_dir::DataDir;
+use crate::verify::read_log;
+
+/// What is left of a log.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Log {
+    pub(super) ids: Metadata,
+    /// The entry before the first one, if it is known.
+    pub(super) start: Option<LogStart>,
+    /// The intact entries in ascending order. Their indexes may have gaps.
+    pub(super) entries: Vec<LogEntry>,
+    /// The last index that the log is known to have had.
+    pub(super) last: u64,
+    /// Why the log may have had entries after `last`.
+    pub(super) open_end: Option<String>,
+}
+
+impl Log {
+    pub(super) fn read(dir: &DataDir) -> Self {
+        let found = match dir.wal() {
+            wal if wal.exists() => read_log(dir),
+            wal => {
+                Err(format!("{} does not exist; pass --from-wal-dir if the member has one", wal.display()))
+            }
+        };
+        match found {
+            Ok(mut log) => {
+                let last = log.entries.last().map_or(log.log_start.index, |entry| entry.index);
+                log.entries
+                    .retain(|entry| !log.damaged.iter().any(|damaged| damaged.id.index == entry.index));
+                Self {
+                    ids: log.metadata,
+                    start: Some(log.log_start),
+                    entries: log.entries,
+                    last,
+                    open_end: None,
+                }
+            }
+            Err(error) => Self { open_end: Some(error), ..Self::default() },
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.entries.is_empty()
+    }
+
+    /// Returns the log's start if no entry was ever written before it. The first leader has term 2.
+    pub(super) fn cluster_start(&self) -> Option<LogStart> {
+        self.start.filter(|start| start.term <= 1)
+    }
+
+    pub(super) fn has_all(&self, indexes: RangeInclusive<u64>) -> bool {
+        let count = self.entries.iter().filter(|entry| indexes.contains(&entry.index)).count();
+        count as u64 == (indexes.end() + 1).saturating_sub(*indexes.start())
+    }
+
+    /// Returns whether the log has the entry after `applied`, or has ended there.
+    pub(super) fn continues(&self, applied: LogStart) -> bool {
+        self.is_complete_after(applied) || self.has_all(applied.index + 1..=applied.index + 1)
+    }
+
+    /// Returns whether the log has had the entry at `applied`.
+    pub(super) fn reaches(&self, applied: LogStart) -> bool {
+        self.last >= applied.index
+    }
+
+    /// Returns whether every entry after `applied` is intact.
+    pub(super) fn is_complete_after(&self, applied: LogStart) -> bool {
+        self.open_end.is_none() && self.has_all(applied.index + 1..=self.last)
+    }
+
+    /// Returns the entries to apply to a state at `applied` and `revision`, numbered without gaps, and reports the missing
+    /// entries. Without a position, these are all entries.
+    pub(super) fn after(
+        &self,
+        applied: Option<LogStart>,
+        revision: i64,
+        findings: &mut Vec<String>,
+    ) -> Vec<LogEntry> {
+        let start = applied.unwrap_or_default();
+        let mut entries = Vec::new();
+        // A snapshot has replaced a log that conflicts with the database.
+        if self.entries.iter().any(|entry| {
+            entry.index == start.index && entry.term != start.term
+                || entry.index > start.index && entry.term < start.term
+        }) {
+            return entries;
+        }
+        let (mut next, mut first_gap) =
+            (applied.or(self.cluster_start()).unwrap_or_default().index + 1, None);
+        let mut lose = |from: u64, to: u64| {
+            findings.push(format!("lost: the writes in log entries {from} to {to}, also to users and roles"));
+        };
+        for entry in self.entries.iter().filter(|entry| entry.index > start.index) {
+            if entry.index > next && (applied.is_some() || !entries.is_empty()) {
+                lose(next, entry.index - 1);
+                first_gap.get_or_insert(entries.len());
+            }
+            next = entry.index + 1;
+            entries.push(entry.clone());
+        }
+        if next <= self.last {
+            lose(next, self.last);
+        }
+        if let Some(first) = first_gap {
+            findings.push(format!(
+                "doubtful: {} log entries were applied after lost ones, on which they may have depended",
+                entries.len() - first
+            ));
+        }
+        if let Some(error) = &self.open_end {
+            findings
+                .push(format!("lost: any change that was only in the log, also to users and roles: {error}"));
+        }
+        if let Some(first) = applied.map_or(Some(0), |_| first_gap) {
+            entries = loosen(entries, first, revision);
+        }
+        (start.index + 1..).zip(entries).map(|(index, entry)| LogEntry { index, ..entry }).collect()
+    }
+
+    /// Returns the puts in the entries up to index `applied`.
+    pub(super) fn puts(&self, applied: u64) -> LoggedPuts {
+        let mut puts = LoggedPuts::default();
+        for entry in self.entries.iter().take_while(|entry| entry.index <= applied) {
+            match Command::decode(&entry.data).map(|command| command.op) {
+                Ok(Op::Put(put)) => puts.put(&put),
+                Ok(Op::DeleteRange(delete)) => puts.delete(&delete),
+                Ok(Op::Txn(txn)) => puts.txn(&txn),
+                _ => {}
+            }
+        }
+        puts
+    }
+}

@@ -1,0 +1,98 @@
+//! Rebuilds the whole state from a log that reaches back to the start of the cluster.
+//!
+//! A restored cluster has the same log as a new one, but starts with data. The result therefore counts only if it
+//! agrees with all that is readable in the database.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cairn_core::auth::Auth;
+use cairn_core::backend::mem::MemBackend;
+use cairn_core::backend::tree::Remains;
+use cairn_core::backend::{Backend as _, Table};
+use cairn_core::caller::Caller;
+use cairn_core::cluster::Cluster;
+use cairn_core::command::Command;
+use cairn_core::error::Fatal;
+use cairn_core::mvcc::{StoreView, compare_history};
+use cairn_core::node::{apply_offline, cluster_batch};
+use cairn_core::wal::{LogEntry, LogStart};
+
+use super::log::Log;
+use super::meta::{MetaRows, table_rows};
+
+/// Returns the state after the log, or `None` if the log alone does not determine it.
+pub(super) fn from_start(
+    remains: &Remains,
+    meta: Option<&MetaRows>,
+    log: &Log,
+    findings: &mut Vec<String>,
+) -> Option<StoreView> {
+    let start = log.cluster_start()?;
+    let mut found = Vec::new();
+    let entries = log.after(Some(start), meta.map_or(1, |meta| meta.revision), &mut found);
+    let flushed = meta.map_or(start, |meta| meta.applied).index.checked_sub(start.index)?;
+    let flushed = entries.get(..usize::try_from(flushed).ok()?)?;
+    // Entries that are missing in the log may be intact in the database.
+    let has_flushed =
+        meta.is_some_and(|meta| !meta.is_stray && log.has_all(start.index + 1..=meta.applied.index));
+    if !has_flushed && !log.is_complete_after(start) {
+        return None;
+    }
+    let (before, view) = (apply(log, start, flushed).ok()?, apply(log, start, &entries).ok()?);
+    let history = compare_history(remains, &view).ok()?;
+    if history == Some(false)
+        || meta.is_some_and(|meta| meta.revision != before.revision())
+        || !other_tables_agree(remains, meta.filter(|meta| !meta.is_stray).map(|_| &before), &view, &entries)
+            .ok()?
+    {
+        return None;
+    }
+    if meta.is_none() && history.is_none() {
+        findings.push(
+            "doubtful: all data is from the log; if the cluster began with a snapshot or with etcd's data, those keys, \
+             leases and users are lost"
+                .to_owned(),
+        );
+    }
+    findings.extend(found);
+    Some(view)
+}
+
+fn apply(log: &Log, start: LogStart, entries: &[LogEntry]) -> Result<StoreView, Fatal> {
+    let backend = Arc::new(MemBackend::new());
+    backend.commit(&cluster_batch(&Cluster::default(), start))?;
+    apply_offline(log.ids, backend, entries)
+}
+
+/// Checks the tables that a snapshot without keys can fill. `before` is the state at the database's position.
+fn other_tables_agree(
+    remains: &Remains,
+    before: Option<&StoreView>,
+    after: &StoreView,
+    entries: &[LogEntry],
+) -> Result<bool, Fatal> {
+    if let Some(before) = before {
+        for table in [Table::Leases, Table::Auth, Table::V2] {
+            let replayed = rows(before, table)?;
+            let is_replayed =
+                |(key, _): &(Bytes, Bytes)| replayed.binary_search_by_key(&key, |row| &row.0).is_ok();
+            if !table_rows(remains, table)?.0.iter().all(is_replayed) {
+                return Ok(false);
+            }
+        }
+    }
+    let (stored, is_complete) = table_rows(remains, Table::Auth)?;
+    let has_user =
+        |entry: &LogEntry| Command::decode(&entry.data).is_ok_and(|c| matches!(c.caller, Caller::User(_)));
+    let had_auth = !is_complete && remains.missing_head().is_none() || entries.iter().any(has_user);
+    let replayed = rows(after, Table::Auth)?;
+    let revision = |rows| Auth::load(rows).map(|auth| auth.revision()).map_err(Fatal);
+    Ok(!(had_auth && replayed.is_empty()) && revision(stored)? <= revision(replayed)?)
+}
+
+fn rows(view: &StoreView, table: Table) -> Result<Vec<(Bytes, Bytes)>, Fatal> {
+    let rows = view.rows(Some((table, Bytes::new())));
+    let rows = rows.take_while(|row| !row.as_ref().is_ok_and(|(of, ..)| *of != table));
+    rows.map(|row| row.map(|(_, key, value)| (key, value))).collect()
+}

@@ -86,6 +86,11 @@ pub(crate) fn export(args: &ExportArgs) -> Outcome {
         let dir = DataDir::new(&args.data_dir, Some(args.wal_dir.as_str()).filter(|dir| !dir.is_empty()));
         let position = export::from_member(&dir, path).map_err(failed)?;
         eprintln!("exported {position}");
+        if position.promised.is_some() {
+            eprintln!(
+                "warning: the member lacks later entries that it may have acknowledged; export another member too"
+            );
+        }
         let unconfirmed = position.last().index.saturating_sub(position.committed);
         if unconfirmed > 0 {
             eprintln!(

@@ -248,7 +248,7 @@ mod tests {
         };
         commit(0);
         let size = writer.size().total;
-        let reader = crate::verify::open_database(&path).unwrap();
+        let reader = crate::read_only::open_database(&path).unwrap();
         (1..40).for_each(commit);
         let view = reader.view().unwrap();
         for key in 0..200 {

@@ -13,9 +13,9 @@ use crate::backend_file::{self, BackendFile};
 use crate::data_dir::{DataDir, new_private_file, sync_dir};
 use crate::member_files::MemberFiles;
 use crate::new_member::NewMember;
+use crate::read_only::open_read_only;
 use crate::reserve::Reserve;
 use crate::snapshot::SnapshotFile;
-use crate::verify::open_read_only;
 use crate::{etcd, export, lock};
 
 /// Rewrites the database without its unused space. An etcd database keeps etcd's format.
@@ -72,7 +72,10 @@ pub(crate) fn replace_database(
 /// # Errors
 /// The data is damaged, or the new directory is not empty. No partial copy remains.
 pub fn backup(from: &DataDir, to: &DataDir) -> Result<(), String> {
-    MemberFiles::read(from, |MemberFiles { ids, backend, log, .. }| {
+    MemberFiles::read(from, |MemberFiles { ids, backend, log, loss, .. }| {
+        if let Some(loss) = loss {
+            return Err(format!("{loss}; back up another member, or run cairnctl salvage"));
+        }
         let (member, file) = NewMember::create(to, |dir| {
             format!("{} is not empty; back up to a new directory", dir.display())
         })?;
@@ -81,7 +84,7 @@ pub fn backup(from: &DataDir, to: &DataDir) -> Result<(), String> {
             log_start: Some(log.log_start),
             entries: log.entries,
             hard_state: Some(log.hard_state),
-            ..Append::default()
+            promised: log.promised,
         };
         member.finish(ids, &first)
     })

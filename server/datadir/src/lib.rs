@@ -12,6 +12,7 @@
 //!   directory, and [`recover`] from the survivor of a cluster with the best [`position`].
 //! - [`takeover`] converts a directory that etcd wrote, and can undo that. [`etcd`] reads etcd's WAL and
 //!   snapshot files.
+//! - [`restart`] decides how a member starts on its files.
 //! - [`verify`] checks a directory without changing it, and [`copy`] defragments or copies one.
 //! - [`shadow`] imports and compares the snapshots of an etcd cluster that the member follows.
 //! - [`schema`] prepares etcd's directory for another etcd release.
@@ -31,8 +32,10 @@ mod member_files;
 mod new_member;
 pub mod peer_urls;
 pub mod position;
+mod read_only;
 pub mod recover;
 pub mod reserve;
+pub mod restart;
 pub mod restore;
 pub mod salvage;
 pub mod schema;

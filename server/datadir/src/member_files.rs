@@ -14,11 +14,11 @@ use cairn_core::error::Fatal;
 use cairn_core::mvcc::{Store, StoreView};
 use cairn_core::node::{Recovered, applied_position, apply_offline, unapplied_log};
 use cairn_core::state::stored_cluster;
-use cairn_core::wal::{EntryKind, LogStart, Metadata};
+use cairn_core::wal::{EntryKind, LogStart, Metadata, TailReport};
 
 use crate::data_dir::DataDir;
 use crate::position::Position;
-use crate::verify::{check_owner, open_read_only, read_log, refuse_etcd};
+use crate::read_only::{check_owner, open_read_only, read_log, refuse_etcd};
 
 const ATTEMPTS_MAX: u32 = 20;
 /// The delay grows by this much with each attempt, so that the member notices that the previous attempt has
@@ -31,6 +31,8 @@ pub(crate) struct MemberFiles {
     pub(crate) backend: Arc<TreeBackend>,
     /// The entries that the database lacks.
     pub(crate) log: Recovered,
+    /// The damage that has cost entries which the member may have acknowledged.
+    pub(crate) loss: Option<String>,
     /// The terms of the whole log; see [`Position`].
     terms: Vec<LogStart>,
 }
@@ -62,18 +64,24 @@ impl MemberFiles {
         check_owner(dir, log.metadata.member_id, &*backend.view().map_err(described)?)?;
         let view = Store::open(backend.clone()).map_err(described)?.view();
         let applied = applied_position(&view).map_err(described)?;
-        let (ids, whole) = (log.metadata, Recovered::from(log));
+        let (ids, tail, whole) = (log.metadata, log.tail.clone(), Recovered::from(log));
         let log = unapplied_log(whole.clone(), applied).map_err(described)?;
+        let loss = match tail {
+            TailReport::Rebuilt { damage } if log.promised.is_some() => {
+                Some(format!("the log in {} has lost entries: {damage}", dir.wal().display()))
+            }
+            _ => None,
+        };
+        // A running member's writes can look like damage.
+        if let Some(loss) = loss.as_ref().filter(|_| dir.is_in_use()) {
+            return Err(loss.clone());
+        }
         // The entries before a snapshot may belong to another history.
-        let terms = match whole
-            .entries
-            .iter()
-            .any(|entry| (entry.index, entry.term) == (applied.index, applied.term))
-        {
+        let terms = match whole.entries.iter().any(|entry| entry.position() == applied) {
             true => Position::terms_of(whole.log_start, whole.entries.iter()),
             false => Position::terms_of(applied, log.entries.iter()),
         };
-        Ok(Self { ids, backend, log, terms })
+        Ok(Self { ids, backend, log, loss, terms })
     }
 
     /// Returns the state after the last entry of the log.
@@ -100,6 +108,12 @@ impl MemberFiles {
             }
             cluster.voters().map(|member| member.id).collect()
         });
-        Ok(Position { ids: self.ids, committed, promised: None, terms: self.terms.clone(), voters })
+        Ok(Position {
+            ids: self.ids,
+            committed,
+            promised: self.log.promised,
+            terms: self.terms.clone(),
+            voters,
+        })
     }
 }

@@ -11,11 +11,11 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 
-use cairn_core::wal::{Append, Metadata, Wal, WalOptions};
+use cairn_core::wal::{Append, END_FILE, Metadata, Wal, WalOptions};
 
 use crate::backend_file::BackendFile;
 use crate::data_dir::{DataDir, DirLock, private_file, sync_dir};
-use crate::verify::read_log;
+use crate::read_only::read_log;
 use crate::wal_disk::FsDisk;
 
 /// A locked directory that is being filled. Dropping it before [`NewMember::finish`] removes what was created.
@@ -93,7 +93,9 @@ fn leftovers(dir: &DataDir) -> Result<Vec<PathBuf>, PathBuf> {
     if dir.unfinished_backend().exists() {
         leftovers = files(&dir.snap(), "tmp");
         // A log with entries belongs to a member that has run.
-        if files(dir.wal(), "wal").is_empty() || read_log(dir).is_ok_and(|log| log.entries.is_empty()) {
+        if files(dir.wal(), "wal").is_empty()
+            || read_log(dir).is_ok_and(|log| log.entries.is_empty() && log.promised.is_none())
+        {
             leftovers.extend(log_files(dir));
         }
     }
@@ -126,7 +128,8 @@ fn lock_file(dir: &DataDir) -> PathBuf {
 }
 
 fn log_files(dir: &DataDir) -> Vec<PathBuf> {
-    [files(dir.wal(), "wal"), files(dir.wal(), "spare")].concat()
+    let end = Some(dir.wal().join(END_FILE)).filter(|path| path.exists());
+    [files(dir.wal(), "wal"), files(dir.wal(), "spare"), Vec::from_iter(end)].concat()
 }
 
 fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {

@@ -25,7 +25,7 @@ pub struct Position {
     pub ids: Metadata,
     /// The last entry that is known to be committed.
     pub committed: u64,
-    /// The last entry that the member may have acknowledged, if its log has lost that entry.
+    /// The last entry that the member may have acknowledged, if its log does not reach that entry.
     pub promised: Option<LogStart>,
     /// The entry before the recorded part of the log, followed by the last entry of each term. It is never empty.
     pub(crate) terms: Vec<LogStart>,
@@ -44,7 +44,7 @@ impl Position {
             if terms.len() > 1 {
                 terms.pop_if(|last| last.term == entry.term);
             }
-            terms.push(LogStart { index: entry.index, term: entry.term });
+            terms.push(entry.position());
         }
         terms.split_off(terms.len().saturating_sub(TERMS_MAX))
     }

@@ -107,9 +107,9 @@ fn choose<'a>(survivors: &[(&'a Path, Position)]) -> Result<(&'a Path, Vec<Strin
                 "{verdict}: entries {first} to {last} of {name}, which a later leader has replaced"
             ));
         }
-        match other.promised.filter(|promised| rank(*promised) > rank(last)) {
+        match other.promised.filter(|promised| last.is_behind(*promised)) {
             Some(promised) => findings.push(format!(
-                "may be lost: entries up to term {} that {name} had acknowledged before its log was damaged",
+                "may be lost: entries up to term {} that {name} may have acknowledged, and that no survivor has",
                 promised.term
             )),
             None => drop(witnesses.insert(other.ids.member_id)),

@@ -226,7 +226,7 @@ impl SnapshotFile {
         if !is_cairn_database(&self.path) {
             return Ok(None);
         }
-        let backend = crate::verify::open_database(&self.path)?;
+        let backend = crate::read_only::open_database(&self.path)?;
         // This also refuses a database that uses a feature of a newer version.
         let view = apply_offline(Metadata::default(), backend, &[]);
         view.map(Some).map_err(|fatal| self.describe(&fatal.0))

@@ -1,100 +1,53 @@
-//! Opens the database of a member that has a log, and decides how the member starts if the database is damaged.
-//!
-//! The whole file is examined if it cannot be opened, or if the last run found damage. A file that turns out to be
-//! intact is used, so a transient read error costs no data.
-//!
-//! Invariant: a damaged file is never changed or removed here. Only a complete state from a peer replaces it.
+//! Opens a member's files for writing, and records the damage that `cairn_datadir::restart` has found.
 
 use std::sync::Arc;
 
-use cairn_core::backend::Backend as _;
-use cairn_core::backend::tree::{TreeBackend, is_newer_format};
-use cairn_core::command::{Command, MemberChange, Op};
-use cairn_core::error::Fatal;
-use cairn_core::node::{Damage, Recovered, check_continuity, diagnose};
-use cairn_core::types::MemberId;
-use cairn_core::wal::{LogEntry, Metadata};
-use cairn_datadir::backend_file::{self, BackendFile, FileState};
+use cairn_core::backend::tree::TreeBackend;
+use cairn_core::node::Damage;
+use cairn_core::wal::WalOptions;
+use cairn_datadir::backend_file::{self, BackendFile};
 use cairn_datadir::data_dir::{self, DataDir};
-use cairn_datadir::verify;
+use cairn_datadir::restart::{Database, Files, Options, open_files};
+use cairn_datadir::wal_disk::FsDisk;
 
 use crate::config::Config;
 
-/// An open database with its file's status.
-pub(super) type Database = (Arc<TreeBackend>, FileState);
-
-/// Returns the backend for the node, and the damage that the node must know of.
+/// Opens the files of a member that has a log.
 ///
 /// # Errors
-/// The file is unusable for a reason other than damage: its permissions, its format or its owner.
+/// The files are unusable, and no peer can repair them.
 pub(super) fn open_existing(
     config: &Config,
     dir: &DataDir,
-    ids: Metadata,
-    log: &Recovered,
-) -> Result<(Database, Option<Damage>), String> {
+    disk: FsDisk,
+    wal: WalOptions,
+) -> Result<Files<FsDisk>, String> {
     let path = dir.backend();
     let described =
         |error: &dyn std::fmt::Display| format!("cannot open backend {}: {error}", path.display());
-    let exists = path.try_exists().map_err(|error| described(&error))?;
-    if exists && is_newer_format(&BackendFile::open(&path).map_err(|error| described(&error))?.0) {
-        return Err(described(&"a later release has written it in an unsupported format"));
+    // A file that this user cannot write is not damaged.
+    if path.exists() {
+        BackendFile::open(&path).map_err(|error| described(&error))?;
     }
-    let attempt = || {
-        let (backend, file) = open(config, dir).map_err(Failure::MaybeDamage)?;
-        if let Err(error) = check_owner(dir, ids.member_id, &backend, &log.entries) {
-            return Err(if backend.damage().is_some() {
-                Failure::MaybeDamage(error)
-            } else {
-                Failure::Owner(error)
-            });
-        }
-        check_continuity(backend.clone(), log).map_err(|error| Failure::MaybeDamage(described(&error)))?;
-        Ok((backend, file))
-    };
-    if exists && !dir.is_suspect() {
-        match attempt() {
-            Ok(database) => return Ok((database, None)),
-            Err(Failure::Owner(error)) => return Err(error),
-            Err(Failure::MaybeDamage(error)) => tracing::warn!(error, "cannot use the database"),
-        }
-    }
-
-    tracing::info!(path = %path.display(), "verifying the whole database");
-    let opened = verify::open_read_only(dir).map_err(Fatal);
-    let (damage, error) = diagnose(opened.clone(), ids, log);
-    let Some(Fatal(error)) = error else {
-        let database = attempt().map_err(|(Failure::Owner(error) | Failure::MaybeDamage(error))| error)?;
-        return Ok((database, Some(damage)));
-    };
-    let backend = if let Damage::Lost { .. } = damage {
-        if config.force_new_cluster {
-            return Err(described(&format!("{error}; --force-new-cluster needs an intact database")));
-        }
-        tracing::error!(
-            path = %path.display(),
-            error,
-            "the database is damaged; fetching a state from other members before serving"
-        );
-        TreeBackend::in_memory(backend_file::options(false)).map(Arc::new)
-    } else {
+    let options = Options { wal, force_new_cluster: config.force_new_cluster, verify_all: false };
+    let files = open_files(dir, disk, options, &|| open(config, dir))?;
+    let Some(error) = &files.error else { return Ok(files) };
+    if files.damage == Some(Damage::ReadOnly) {
         tracing::error!(
             path = %path.display(),
             error,
             "the database of the only member is damaged; raising the CORRUPT alarm and serving only reads"
         );
-        opened
-    };
+    } else {
+        tracing::error!(
+            path = %path.display(),
+            error,
+            "the database is damaged; fetching a state from other members before serving"
+        );
+    }
     dir.set_suspect(true)
         .map_err(|failure| described(&format!("{error}; cannot record the damage: {failure}")))?;
-    Ok(((backend.map_err(|error| described(&error))?, FileState::default()), Some(damage)))
-}
-
-/// Why a database cannot be used.
-enum Failure {
-    /// The file belongs to another member, and must not be replaced.
-    Owner(String),
-    MaybeDamage(String),
+    Ok(files)
 }
 
 /// Opens or creates the database.
@@ -113,22 +66,4 @@ pub(super) fn open(config: &Config, dir: &DataDir) -> Result<Database, String> {
         tracing::warn!(path = %path.display(), error = damage, "a head block of the backend is lost; the lost block may have recorded the last commit");
     }
     Ok((Arc::new(backend), state))
-}
-
-/// Checks that the WAL and the database belong to the same member. A wrong mount can pair those of two
-/// members.
-pub(super) fn check_owner(
-    dir: &DataDir,
-    id: MemberId,
-    backend: &TreeBackend,
-    log: &[LogEntry],
-) -> Result<(), String> {
-    // An etcd member joins by replaying the log, so its database may be older than its own addition.
-    let adds_it = |entry: &LogEntry| {
-        let op = Command::decode(&entry.data).map(|command| command.op);
-        matches!(op, Ok(Op::Member(MemberChange::Add(member))) if member.id == id)
-    };
-    let view = backend.view().map_err(|fatal| fatal.0)?;
-    verify::check_owner(dir, id, &*view)
-        .or_else(|error| if log.iter().any(adds_it) { Ok(()) } else { Err(error) })
 }

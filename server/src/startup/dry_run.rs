@@ -6,11 +6,10 @@ use std::io::Write as _;
 use std::process::ExitCode;
 
 use cairn_client::dial::Dialer;
-use cairn_core::node::{self, Node};
-use cairn_core::time::Time;
 use cairn_datadir::data_dir::DataDir;
+use cairn_datadir::etcd;
+use cairn_datadir::restart::{Outcome, Rehearsal, rehearse};
 use cairn_datadir::takeover::{self as files, TakeoverState};
-use cairn_datadir::{etcd, verify};
 
 use super::first_start::{self, Plan};
 use super::preflight::{Report, Verdict};
@@ -92,7 +91,7 @@ async fn check_data(
             report.add(Verdict::Unchecked, "the files of the running Cairn")
         }
         TakeoverState::Nothing if has_log => {
-            report.check("the log is consistent with the database", check_member(dir));
+            check_member(report, config, dir)?;
         }
         TakeoverState::Nothing => match missing_wal::find(dir)? {
             Some(_) if config.force_new_cluster => {
@@ -123,12 +122,25 @@ fn inspect(report: &mut Report, config: &Config, dir: &DataDir) -> Result<Option
     Ok(None)
 }
 
-/// Starts a node on Cairn's files. The node does no I/O, and repairs of the files stay in memory.
-fn check_member(dir: &DataDir) -> Result<(), String> {
-    let (log, backend) = (verify::read_log(dir)?, verify::open_read_only(dir)?);
-    super::database::check_owner(dir, log.metadata.member_id, &backend, &log.entries)?;
-    let config = node::Config::new(log.metadata.member_id, log.metadata.cluster_id, 0, 0);
-    Node::start(config, log.into(), backend, Time(0)).map(drop).map_err(|fatal| fatal.0)
+/// Rehearses the start on Cairn's files.
+fn check_member(report: &mut Report, config: &Config, dir: &DataDir) -> Result<(), String> {
+    super::check_transition(config, dir)?;
+    if !config.force_new_cluster {
+        super::founder::check(config, dir)?;
+    }
+    let has_peers = super::configured_cluster(config).is_ok_and(|(cluster, _)| cluster.members().len() > 1);
+    let Rehearsal { outcome, harmless, .. } = rehearse(dir, config.force_new_cluster, has_peers)?;
+    harmless.into_iter().for_each(|damage| report.add(Verdict::Warning, damage));
+    match outcome {
+        Outcome::Serves => report.add(Verdict::Passed, "the log is consistent with the database"),
+        Outcome::Repairs(damage) => {
+            report.add(Verdict::Warning, damage);
+            report.add(Verdict::Unchecked, "whether another member has intact data");
+        }
+        Outcome::ServesReads(damage) => report.add(Verdict::Warning, damage),
+        Outcome::ServesNothing(damage) => report.add(Verdict::Failed, damage),
+    }
+    Ok(())
 }
 
 async fn check_new_member(report: &mut Report, config: &Config, dialer: &Dialer) -> Result<(), String> {

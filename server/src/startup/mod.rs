@@ -28,13 +28,13 @@ use cairn_core::backend::Table;
 use cairn_core::backend::tree::TreeBackend;
 use cairn_core::cluster::Cluster;
 use cairn_core::mvcc::Store;
-use cairn_core::node::{Damage, Recovered, applied_position, force_new_cluster, open_log};
-use cairn_core::wal::{Append, HardState, LogStart, Metadata, TailReport, Wal, WalOptions};
+use cairn_core::node::{Damage, Recovered, applied_position, force_new_cluster};
+use cairn_core::wal::{Append, HardState, LogStart, Metadata, Wal, WalOptions};
 use cairn_datadir::backend_file::FileState;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::peer_urls::{resolve_host, same_urls};
+use cairn_datadir::restart::Files;
 use cairn_datadir::shadow::{read_marker, write_marker};
-use cairn_datadir::verify;
 use cairn_datadir::wal_disk::{DiskTimes, FsDisk};
 
 use crate::config::{Config, Url};
@@ -110,23 +110,13 @@ pub(crate) async fn open_member(
     for leftover in ["incoming", "defrag"] {
         let _ = fs::remove_file(dir.backend_with_suffix(leftover));
     }
-    let marker = read_marker(dir)?;
-    if marker.is_some() && config.force_new_cluster {
-        return Err(
-            "--force-new-cluster does not work before \"cairnctl convert finish\"; use a member of etcd, or restore a snapshot".to_owned()
-        );
-    }
+    let marker = check_transition(config, dir)?;
     if config.force_new_cluster {
         founder::clear(dir)?;
     }
     if exists {
         let founder_wait = founder::check(config, dir)?;
-        // etcd's leader must not be disturbed, and a forced member has no leader to fetch from.
-        let state = restart(config, dir, disk, marker.is_none() && !config.force_new_cluster)?;
-        if marker.is_some() {
-            shadow::check_files(state.damage.as_ref(), &state.recovered)?;
-        }
-        Ok(InitialState { shadow: marker, founder_wait, ..state })
+        Ok(InitialState { shadow: marker, founder_wait, ..restart(config, dir, disk)? })
     } else {
         if let Some(found) = missing_wal::clear(dir)? {
             if config.force_new_cluster {
@@ -147,25 +137,25 @@ pub(crate) async fn open_member(
     }
 }
 
-fn restart(config: &Config, dir: &DataDir, disk: FsDisk, may_fetch: bool) -> Result<InitialState, String> {
+/// Returns the marker of a directory in a transition, if the flags are allowed there.
+fn check_transition(config: &Config, dir: &DataDir) -> Result<Option<String>, String> {
+    let marker = read_marker(dir)?;
+    if marker.is_some() && config.force_new_cluster {
+        return Err(
+            "--force-new-cluster does not work before \"cairnctl convert finish\"; use a member of etcd, or restore a snapshot".to_owned()
+        );
+    }
+    Ok(marker)
+}
+
+fn restart(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<InitialState, String> {
     let wal_times = disk.times();
     tracing::info!(
         data_dir = %dir.root().display(),
         "the server is already initialized as member before, starting as etcd member"
     );
-    let (wal, found) = open_log(disk, wal_options(config), || verify::readable_database(dir), may_fetch)
-        .map_err(|error| error.to_string())?;
-    match &found.tail {
-        TailReport::Clean => {}
-        TailReport::Torn { .. } => tracing::warn!(tail = ?found.tail, "repaired the torn end of the log"),
-        TailReport::Rebuilt { damage } => tracing::error!(
-            wal_dir = %dir.wal().display(),
-            error = damage,
-            "the log is damaged; rebuilt it from its intact entries"
-        ),
-    }
-    let (metadata, recovered) = (found.metadata, Recovered::from(found));
-    let ((backend, backend_file), mut damage) = database::open_existing(config, dir, metadata, &recovered)?;
+    let Files { ids: metadata, wal, log: recovered, database: (backend, backend_file), mut damage, .. } =
+        database::open_existing(config, dir, disk, wal_options(config))?;
     // Peers of release 0.1.0 do not announce their URLs, so the flags replace an unreadable membership.
     if let Some(Damage::Lost { members, .. }) = &mut damage
         && members.is_empty()

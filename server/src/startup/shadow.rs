@@ -7,7 +7,6 @@ use cairn_client::dial::Dialer;
 use cairn_client::peers::{PeerKind, probe_peers};
 use cairn_core::api::Member;
 use cairn_core::cluster::Cluster;
-use cairn_core::node::{Damage, Recovered};
 use cairn_rafthttp::peer;
 
 use crate::config::decode_text;
@@ -41,14 +40,6 @@ pub(super) async fn joins_etcd(
     let urls = cluster.members().filter(|member| member.id != own.id).flat_map(|member| &member.peer_urls);
     let releases = futures::future::join_all(urls.map(|url| peer::release(dialer, url))).await;
     releases.iter().flatten().try_for_each(|release| release.check()).map(|()| true)
-}
-
-/// Checks that a member in a transition can start on its files. etcd cannot send the repairs that Cairn's members send each other.
-pub(super) fn check_files(damage: Option<&Damage>, log: &Recovered) -> Result<(), String> {
-    if damage.is_some_and(|damage| *damage != Damage::Gone) || !log.damaged.is_empty() {
-        return Err("the files are damaged, and cannot be repaired before \"cairnctl convert finish\": remove this member, and add it again with an empty data directory".to_owned());
-    }
-    Ok(())
 }
 
 /// Returns the user and the password in `--shadow-login-file`.

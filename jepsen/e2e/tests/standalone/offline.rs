@@ -6,7 +6,14 @@ use std::path::Path;
 use cairn_e2e::ctl::{Tool, cairnctl_as, output, run, try_ctl};
 use cairn_e2e::servers::Side;
 use cairn_e2e::wait::wait_until;
-use cairn_harness::{Ports, http, programs};
+use cairn_harness::{Member, Ports, http, programs};
+
+/// Flags with which a dry run needs no particular port.
+const NO_PORTS: [&str; 3] = [
+    "--listen-peer-urls=http://127.0.0.1:0",
+    "--listen-client-urls=http://127.0.0.1:0",
+    "--advertise-client-urls=http://127.0.0.1:0",
+];
 
 fn run_tool(program: &Path, args: &[&str]) -> String {
     output(programs::command(program).args(args))
@@ -144,6 +151,81 @@ fn verify_reports_a_damaged_log() {
     assert!(found.contains("is damaged"), "{found}");
     assert_eq!(verify(), found, "verify must not modify the files");
     assert!(std::fs::read(&segments[0]).unwrap() == bytes);
+}
+
+/// Overwrites the block of the member's log that contains `text`.
+fn lose_log_block(member: &Member, text: &str) {
+    let files =
+        std::fs::read_dir(member.data_dir.join("member/wal")).unwrap().map(|file| file.unwrap().path());
+    let segment = files.filter(|path| path.extension().is_some_and(|kind| kind == "wal")).min().unwrap();
+    let mut bytes = std::fs::read(&segment).unwrap();
+    let block = bytes.windows(text.len()).position(|part| part == text.as_bytes()).unwrap() / 4096 * 4096;
+    bytes[block..block + 4096].fill(0);
+    std::fs::write(segment, bytes).unwrap();
+}
+
+#[test]
+fn the_tools_judge_a_damaged_log_as_a_start_does() {
+    let mut cluster = Side::Cairn.start(1, &[]);
+    let (url, directory) = (cluster.client_url(0), cluster.directory().to_owned());
+    let member = &mut cluster.members[0];
+    let database = member.data_dir.join("member/snap/db");
+    try_ctl(&url, "put a unneeded").unwrap();
+    member.terminate().unwrap();
+    let flushed = std::fs::read(&database).unwrap();
+    member.start().unwrap();
+    for line in ["put b needed-value", "put c intact"] {
+        try_ctl(&url, line).unwrap();
+    }
+    member.kill();
+    std::fs::write(&database, flushed).unwrap();
+    let data = member.data_dir.clone();
+    let tool = |line: &str| run(Tool::Cairnctl.command(line).arg(&data).current_dir(&directory));
+    let dry_run = || {
+        run(programs::command(programs::cairn().unwrap())
+            .arg("--dry-run")
+            .arg("--data-dir")
+            .arg(&data)
+            .args(NO_PORTS))
+    };
+
+    lose_log_block(member, "unneeded");
+    for line in
+        ["verify --data-dir", "snapshot export a.db --data-dir", "utl backup --backup-dir b --data-dir"]
+    {
+        tool(line).into_result().unwrap();
+    }
+    assert!(dry_run().into_result().unwrap().contains("the start rebuilds it"));
+
+    lose_log_block(member, "needed-value");
+    for refused in [tool("verify --data-dir"), tool("snapshot export c.db --data-dir"), dry_run()] {
+        assert!(!refused.success() && refused.text().contains("cairnctl salvage"), "{refused:?}");
+    }
+    let salvaged = tool("salvage --data-dir salvaged --from-data-dir");
+    assert!(
+        salvaged.stderr.contains("salvaged 2 keys") && salvaged.stdout.starts_with("lost:"),
+        "{salvaged:?}"
+    );
+}
+
+#[test]
+fn a_dry_run_announces_a_repair_only_if_there_are_peers() {
+    for size in [1, 2] {
+        let mut cluster = Side::Cairn.start(size, &["--heartbeat-interval=50", "--election-timeout=500"]);
+        try_ctl(&cluster.client_url(size - 1), "put key value").unwrap();
+        cluster.kill_all();
+        let data = &cluster.members[0].data_dir;
+        std::fs::write(data.join("member/snap/db"), [0; 5000]).unwrap();
+        let dry_run = run(programs::command(programs::cairn().unwrap())
+            .arg("--dry-run")
+            .arg("--data-dir")
+            .arg(data)
+            .args(NO_PORTS));
+        let verify = run(Tool::Cairnctl.command("verify --data-dir").arg(data));
+        let expected = if size == 1 { "serves no data" } else { "fetches the state of another member" };
+        assert!(dry_run.success() == (size > 1) && dry_run.text().contains(expected), "{dry_run:?}");
+        assert!(!verify.success() && verify.text().contains(expected), "{verify:?}");
+    }
 }
 
 #[test]

@@ -4,11 +4,11 @@ use std::ops::RangeInclusive;
 
 use cairn_core::command::{Command, Op};
 use cairn_core::mvcc::LoggedPuts;
-use cairn_core::wal::{LogEntry, LogStart, Metadata};
+use cairn_core::wal::{LogEnd, LogEntry, LogStart, Metadata, Recovered, Remains, Wal, WalOptions};
 
 use super::loosen::loosen;
 use crate::data_dir::DataDir;
-use crate::verify::read_log;
+use crate::read_only::log_copy;
 
 /// What is left of a log.
 #[derive(Clone, Debug, Default)]
@@ -26,27 +26,53 @@ pub(super) struct Log {
 
 impl Log {
     pub(super) fn read(dir: &DataDir) -> Self {
-        let found = match dir.wal() {
-            wal if wal.exists() => read_log(dir),
-            wal => {
-                Err(format!("{} does not exist; pass --from-wal-dir if the member has one", wal.display()))
-            }
-        };
-        match found {
-            Ok(mut log) => {
-                let last = log.entries.last().map_or(log.log_start.index, |entry| entry.index);
-                log.entries
-                    .retain(|entry| !log.damaged.iter().any(|damaged| damaged.id.index == entry.index));
-                Self {
-                    ids: log.metadata,
-                    start: Some(log.log_start),
-                    entries: log.entries,
-                    last,
-                    open_end: None,
-                }
-            }
-            Err(error) => Self { open_end: Some(error), ..Self::default() },
+        if !dir.wal().exists() {
+            let error =
+                format!("{} does not exist; pass --from-wal-dir if the member has one", dir.wal().display());
+            return Self { open_end: Some(error), ..Self::default() };
         }
+        let options = WalOptions { fsync: false, ..WalOptions::default() };
+        let read = || -> Result<Self, String> {
+            let error = match Wal::open(log_copy(dir)?, options) {
+                Ok((_, log)) => return Ok(Self::intact(log)),
+                Err(error) => error.to_string(),
+            };
+            Remains::read(&log_copy(dir)?)
+                .map(|remains| Self::damaged(&remains, error))
+                .map_err(|e| e.to_string())
+        };
+        read().unwrap_or_else(|error| Self { open_end: Some(error), ..Self::default() })
+    }
+
+    fn intact(mut log: Recovered) -> Self {
+        let last = log.last();
+        log.entries.retain(|entry| !log.damaged.iter().any(|damaged| damaged.id.index == entry.index));
+        let found =
+            Self { ids: log.metadata, start: Some(log.log_start), entries: log.entries, ..Self::default() };
+        found.ending(last, log.promised)
+    }
+
+    fn damaged(remains: &Remains, error: String) -> Self {
+        let mut found = Self {
+            ids: remains.metadata.unwrap_or_default(),
+            start: remains.runs.first().map(|run| run.start),
+            entries: remains.entries_after(LogStart::default()),
+            ..Self::default()
+        };
+        let LogEnd::At(end) = remains.end else {
+            let last = found.entries.last().map_or(0, |entry| entry.index);
+            return Self { last, open_end: Some(error), ..found };
+        };
+        // Later entries were replaced, or were never acknowledged.
+        found.entries.retain(|entry| entry.index <= end.index);
+        found.ending(end, remains.promised)
+    }
+
+    fn ending(self, last: LogStart, promised: Option<LogStart>) -> Self {
+        let open_end = last
+            .unmet([promised])
+            .map(|_| format!("the member had not yet regained the entries after {}", last.index));
+        Self { last: last.index, open_end, ..self }
     }
 
     pub(super) fn is_empty(&self) -> bool {
@@ -117,7 +143,9 @@ impl Log {
                 entries.len() - first
             ));
         }
-        if let Some(error) = &self.open_end {
+        let is_behind = (!self.reaches(start))
+            .then(|| format!("the log ends at entry {}, before the database", self.last));
+        if let Some(error) = self.open_end.as_ref().or(is_behind.as_ref()) {
             findings
                 .push(format!("lost: any change that was only in the log, also to users and roles: {error}"));
         }

@@ -45,8 +45,8 @@ use crate::backend_file::{self, BackendFile};
 use crate::data_dir::DataDir;
 use crate::export;
 use crate::import::Progress;
+use crate::read_only::refuse_etcd;
 use crate::restore::{RestoreOptions, RestoreSummary, restore_from};
-use crate::verify::refuse_etcd;
 
 /// The TTL of a lease whose row is lost, in seconds.
 const LOST_LEASE_TTL: i64 = 300;

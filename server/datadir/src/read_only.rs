@@ -1,0 +1,97 @@
+//! Opens a member's log and database without changing them. Repairs stay in memory.
+
+use std::ops::Bound;
+use std::path::Path;
+use std::sync::Arc;
+
+use cairn_core::backend::tree::TreeBackend;
+use cairn_core::backend::{Backend, Table, View};
+use cairn_core::error::Fatal;
+use cairn_core::node::open_log;
+use cairn_core::wal::{Recovered, WalOptions};
+
+use crate::backend_file::{self, BackendFile};
+use crate::copy_on_write::{CowDisk, CowFile};
+use crate::data_dir::DataDir;
+use crate::wal_disk::FsDisk;
+
+/// Reads a member's WAL as a start would, without changing it. [`Recovered::promised`] shows whether entries that
+/// the database needs are lost.
+///
+/// # Errors
+/// The WAL cannot be read, or a start would refuse it.
+pub fn read_log(dir: &DataDir) -> Result<Recovered, String> {
+    let options = WalOptions { fsync: false, ..WalOptions::default() };
+    let opened = open_log(log_copy(dir)?, options, || readable_database(dir), true);
+    opened.map(|(_, log)| log).map_err(|error| error.to_string())
+}
+
+/// Returns the WAL directory with all changes kept in memory.
+pub(crate) fn log_copy(dir: &DataDir) -> Result<CowDisk<FsDisk>, String> {
+    if !dir.wal().exists() {
+        return Err(format!("{} does not exist; pass --wal-dir if the member has one", dir.wal().display()));
+    }
+    FsDisk::read_only(dir.wal())
+        .map(CowDisk::over)
+        .map_err(|error| format!("{}: {error}", dir.wal().display()))
+}
+
+/// Opens a member's database without changing it. Any repairs stay in memory.
+///
+/// # Errors
+/// The database cannot be read or is damaged.
+pub fn open_read_only(dir: &DataDir) -> Result<Arc<TreeBackend>, String> {
+    open_database(&dir.backend())
+}
+
+/// Returns a member's database for [`cairn_core::node::open_log`], unless it is too damaged to be opened.
+pub(crate) fn readable_database(dir: &DataDir) -> Option<Arc<dyn Backend>> {
+    open_read_only(dir).ok().map(|backend| backend as Arc<dyn Backend>)
+}
+
+pub(crate) fn open_database(path: &Path) -> Result<Arc<TreeBackend>, String> {
+    if !path.exists() {
+        return Err(format!("{} does not exist", path.display()));
+    }
+    let file = BackendFile::read_only(path).and_then(CowFile::over);
+    let file = file.map_err(|error| format!("{}: {error}", path.display()))?;
+    let backend = TreeBackend::open(file, backend_file::options(false));
+    backend.map(Arc::new).map_err(|fatal| format!("{}: {}", path.display(), fatal.0))
+}
+
+/// Refuses a directory that etcd wrote, for commands that read Cairn's log.
+pub(crate) fn refuse_etcd(dir: &DataDir) -> Result<(), String> {
+    if crate::etcd::is_etcd_data(dir).unwrap_or(false) {
+        return Err(format!(
+            "{} was written by etcd; snapshot status, snapshot restore --skip-hash-check and hashkv accept its \
+             database {}",
+            dir.root().display(),
+            dir.backend().display()
+        ));
+    }
+    Ok(())
+}
+
+/// Checks that the database knows `member`, which wrote the log.
+///
+/// # Errors
+/// The files belong to different members, or the database cannot be read.
+pub(crate) fn check_owner(dir: &DataDir, member: u64, view: &dyn View) -> Result<(), String> {
+    let described = |error: Fatal| format!("{}: {}", dir.backend().display(), error.0);
+    if !knows_member(view, member).map_err(described)? {
+        return Err(format!(
+            "the log in {} belongs to member {:x}, which the database {} does not know: they do not belong together",
+            dir.wal().display(),
+            member,
+            dir.backend().display()
+        ));
+    }
+    Ok(())
+}
+
+fn knows_member(view: &dyn View, member: u64) -> Result<bool, Fatal> {
+    let key = member.to_be_bytes();
+    // A member that has just joined has an empty member table.
+    let is_new = view.range(Table::Members, Bound::Unbounded, Bound::Unbounded)?.next().is_none();
+    Ok(is_new || view.get(Table::Members, &key)?.is_some() || view.get(Table::Removed, &key)?.is_some())
+}

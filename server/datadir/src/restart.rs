@@ -1,0 +1,283 @@
+//! Opens the files of a member that has a log, and decides how it starts if they are damaged.
+//!
+//! The server runs [`open_files`] on the real files. [`rehearse`] runs it on copies in memory, for `--dry-run` and
+//! `cairnctl verify`.
+//!
+//! The whole database is examined if it cannot be opened, or if the last run found damage. A file that turns out to be
+//! intact is used, so a transient read error costs no data.
+//!
+//! Invariant: a damaged database is never changed or removed here. Only a complete state from a peer replaces it.
+
+use std::sync::Arc;
+
+use cairn_core::backend::Backend as _;
+use cairn_core::backend::tree::{TreeBackend, is_newer_format};
+use cairn_core::command::{Command, MemberChange, Op};
+use cairn_core::disk::Disk;
+use cairn_core::error::Fatal;
+use cairn_core::node::{
+    self, Damage, Node, Recovered, check_continuity, diagnose, force_new_cluster, open_log, unapplied_log,
+};
+use cairn_core::time::Time;
+use cairn_core::wal::{LogEntry, Metadata, TailReport, Wal, WalOptions};
+
+use crate::backend_file::{self, BackendFile, FileState};
+use crate::data_dir::DataDir;
+use crate::read_only::{self, log_copy, open_read_only, readable_database};
+use crate::shadow::read_marker;
+
+/// An open database with its file's status.
+pub type Database = (Arc<TreeBackend>, FileState);
+
+/// How the files are opened.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// The settings of the log.
+    pub wal: WalOptions,
+    /// `--force-new-cluster`, which leaves no member to fetch data from.
+    pub force_new_cluster: bool,
+    /// Whether every block of the database is verified, even if no damage is suspected.
+    pub verify_all: bool,
+}
+
+/// The files that a node starts from.
+pub struct Files<D: Disk> {
+    /// The member and its cluster.
+    pub ids: Metadata,
+    /// The log, ready for appends.
+    pub wal: Wal<D>,
+    /// The contents of the log.
+    pub log: Recovered,
+    /// What was repaired in the log.
+    pub tail: TailReport,
+    /// The backend for the node. It is empty if the database is [`Damage::Lost`], and read-only if it is
+    /// [`Damage::ReadOnly`].
+    pub database: Database,
+    /// The condition of the database, which the node must know of.
+    pub damage: Option<Damage>,
+    /// The first error of a damaged database.
+    pub error: Option<String>,
+}
+
+/// Opens the log on `disk` and the database. `open` opens the database for writing.
+///
+/// # Errors
+/// The start is refused. The message has the reason and the remedy.
+pub fn open_files<D: Disk>(
+    dir: &DataDir,
+    disk: D,
+    options: Options,
+    open: &dyn Fn() -> Result<Database, String>,
+) -> Result<Files<D>, String> {
+    // etcd cannot send the repairs that Cairn's members send each other, and its leader must not be disturbed.
+    let in_transition = read_marker(dir)?.is_some();
+    let may_fetch = !in_transition && !options.force_new_cluster;
+    let (wal, found) = open_log(disk, options.wal, || readable_database(dir), may_fetch)
+        .map_err(|error| error.to_string())?;
+    match &found.tail {
+        TailReport::Clean => {}
+        TailReport::Torn { .. } => tracing::warn!(tail = ?found.tail, "repaired the torn end of the log"),
+        TailReport::Rebuilt { damage } => tracing::error!(
+            wal_dir = %dir.wal().display(),
+            error = damage,
+            "the log is damaged; rebuilt it from its intact entries"
+        ),
+    }
+    let (ids, tail, log) = (found.metadata, found.tail.clone(), Recovered::from(found));
+    let (database, damage, error) = open_database(dir, ids, &log, options, open)?;
+    if in_transition && (error.is_some() || !log.damaged.is_empty()) {
+        return Err(
+            "the files are damaged, and cannot be repaired before \"cairnctl convert finish\": remove this member, and \
+             add it again with an empty data directory"
+                .to_owned(),
+        );
+    }
+    Ok(Files { ids, wal, log, tail, database, damage, error })
+}
+
+/// Why a database cannot be used.
+enum Failure {
+    /// The file belongs to another member, and must not be replaced.
+    Owner(String),
+    MaybeDamage(String),
+}
+
+/// Returns the last three fields of [`Files`].
+fn open_database(
+    dir: &DataDir,
+    ids: Metadata,
+    log: &Recovered,
+    options: Options,
+    open: &dyn Fn() -> Result<Database, String>,
+) -> Result<(Database, Option<Damage>, Option<String>), String> {
+    let path = dir.backend();
+    let described =
+        |error: &dyn std::fmt::Display| format!("cannot open backend {}: {error}", path.display());
+    let exists = path.try_exists().map_err(|error| described(&error))?;
+    if exists && is_newer_format(&BackendFile::read_only(&path).map_err(|error| described(&error))?) {
+        return Err(described(&"a later release has written it in an unsupported format"));
+    }
+    let attempt = || {
+        let (backend, file) = open().map_err(Failure::MaybeDamage)?;
+        if let Err(error) = check_owner(dir, ids.member_id, &backend, &log.entries) {
+            return Err(if backend.damage().is_some() {
+                Failure::MaybeDamage(error)
+            } else {
+                Failure::Owner(error)
+            });
+        }
+        check_continuity(backend.clone(), log).map_err(|error| Failure::MaybeDamage(described(&error)))?;
+        Ok((backend, file))
+    };
+    if exists && !dir.is_suspect() {
+        match attempt() {
+            Ok(database) if !options.verify_all => return Ok((database, None, None)),
+            Ok(_) => {}
+            Err(Failure::Owner(error)) => return Err(error),
+            Err(Failure::MaybeDamage(error)) => tracing::warn!(error, "cannot use the database"),
+        }
+    }
+
+    tracing::info!(path = %path.display(), "verifying the whole database");
+    let opened = open_read_only(dir).map_err(Fatal);
+    let (damage, error) = diagnose(opened.clone(), ids, log);
+    let Some(Fatal(error)) = error else {
+        let database = attempt().map_err(|(Failure::Owner(error) | Failure::MaybeDamage(error))| error)?;
+        return Ok((database, Some(damage), None));
+    };
+    let backend = match damage {
+        Damage::Lost { .. } if options.force_new_cluster => {
+            return Err(described(&format!("{error}; --force-new-cluster needs an intact database")));
+        }
+        Damage::Lost { .. } => TreeBackend::in_memory(backend_file::options(false)).map(Arc::new),
+        Damage::ReadOnly | Damage::Gone => opened,
+    };
+    Ok(((backend.map_err(|error| described(&error))?, FileState::default()), Some(damage), Some(error)))
+}
+
+/// Checks that the WAL and the database belong to the same member. A wrong mount can pair those of two members.
+fn check_owner(dir: &DataDir, id: u64, backend: &TreeBackend, log: &[LogEntry]) -> Result<(), String> {
+    // An etcd member joins by replaying the log, so its database may be older than its own addition.
+    let adds_it = |entry: &LogEntry| {
+        let op = Command::decode(&entry.data).map(|command| command.op);
+        matches!(op, Ok(Op::Member(MemberChange::Add(member))) if member.id == id)
+    };
+    let view = backend.view().map_err(|fatal| fatal.0)?;
+    read_only::check_owner(dir, id, &*view)
+        .or_else(|error| if log.iter().any(adds_it) { Ok(()) } else { Err(error) })
+}
+
+/// What a start that is not refused does. Each text describes the damage and the next step.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// The member has all of its data.
+    Serves,
+    /// The member lacks data, and fetches it from other members.
+    Repairs(String),
+    /// The only member's database is damaged.
+    ServesReads(String),
+    /// The database is unusable, and no other member is known.
+    ServesNothing(String),
+}
+
+/// The result of [`rehearse`].
+#[derive(Debug)]
+pub struct Rehearsal {
+    /// The member and its cluster.
+    pub ids: Metadata,
+    /// The contents of the log.
+    pub log: Recovered,
+    /// The backend that the node starts with.
+    pub backend: Arc<TreeBackend>,
+    /// What the member does.
+    pub outcome: Outcome,
+    /// The damage that costs no data.
+    pub harmless: Vec<String>,
+}
+
+/// Starts a node on the files without changing them. All blocks are verified, because a running member would soon find
+/// their damage and start again. `has_peers` tells whether the member's flags name other members.
+///
+/// # Errors
+/// The start is refused.
+pub fn rehearse(dir: &DataDir, force: bool, has_peers: bool) -> Result<Rehearsal, String> {
+    // The log lines of a start would claim repairs that do not happen.
+    let _quiet = tracing::subscriber::set_default(tracing::subscriber::NoSubscriber::new());
+    let wal = WalOptions { fsync: false, ..WalOptions::default() };
+    let options = Options { wal, force_new_cluster: force, verify_all: true };
+    let open = || Ok((open_read_only(dir)?, FileState::default()));
+    let Files { ids, log, tail, database: (backend, _), damage, error, .. } =
+        open_files(dir, log_copy(dir)?, options, &open)?;
+    let mut started = log.clone();
+    if force && damage != Some(Damage::ReadOnly) {
+        force_new_cluster(ids, &mut started, backend.clone()).map_err(|fatal| fatal.0)?;
+    }
+    let config =
+        node::Config { damage: damage.clone(), ..node::Config::new(ids.member_id, ids.cluster_id, 0, 0) };
+    Node::start(config, started, backend.clone(), Time(0)).map_err(|fatal| fatal.0)?;
+
+    let damaged = |consequence: &str| {
+        format!("{} is damaged, so {consequence}: {}", dir.backend().display(), error.unwrap_or_default())
+    };
+    let outcome = match damage {
+        Some(Damage::Lost { members, removed }) => {
+            let is_peer = |id: u64| ![0, ids.member_id].contains(&id) && !removed.contains(&id);
+            let origins =
+                log.entries.iter().filter_map(|entry| Some(Command::decode(&entry.data).ok()?.id.origin));
+            let is_unknown = !members.iter().any(|member| member.id == ids.member_id);
+            if members.iter().any(|member| is_peer(member.id))
+                || is_unknown && (has_peers || origins.into_iter().any(is_peer))
+            {
+                Outcome::Repairs(damaged("the start fetches the state of another member"))
+            } else {
+                Outcome::ServesNothing(damaged(
+                    "the member serves no data, because no other member is known; run cairnctl salvage",
+                ))
+            }
+        }
+        Some(Damage::ReadOnly) => {
+            Outcome::ServesReads(damaged("the member serves only reads; run cairnctl salvage"))
+        }
+        Some(Damage::Gone) | None => log_outcome(dir, &log, &backend)?,
+    };
+    let mut harmless = Vec::from_iter(match tail {
+        TailReport::Clean => None,
+        TailReport::Torn { file, offset, what } => {
+            Some(format!("the last write to {file} at {offset} was torn ({what}); it was never acknowledged"))
+        }
+        TailReport::Rebuilt { damage } => {
+            Some(format!("the log is damaged in {damage}; the start rebuilds it"))
+        }
+    });
+    harmless.extend(log.damaged.iter().map(|damaged| {
+        let (id, file) = (damaged.id, &damaged.file);
+        format!("entry {} of term {} is damaged in {file}; the database has it", id.index, id.term)
+    }));
+    harmless.extend(backend.damaged_head().map(|damage| format!("a head of the database is lost: {damage}")));
+    harmless.retain(|_| outcome == Outcome::Serves);
+    Ok(Rehearsal { ids, log, backend, outcome, harmless })
+}
+
+/// Returns the outcome for a node that has started with an intact database.
+fn log_outcome(dir: &DataDir, log: &Recovered, backend: &Arc<TreeBackend>) -> Result<Outcome, String> {
+    let applied = check_continuity(backend.clone(), log).map_err(|fatal| fatal.0)?;
+    let lacks = |what: String| {
+        Outcome::Repairs(format!(
+            "the log in {} {what}; the start fetches them from other members",
+            dir.wal().display()
+        ))
+    };
+    Ok(match unapplied_log(log.clone(), applied) {
+        Ok(rest) if rest.promised.is_none() => Outcome::Serves,
+        Ok(rest) => {
+            lacks(format!("lacks entries after {} that the member may have acknowledged", rest.last().index))
+        }
+        Err(_) => {
+            let needed = log.damaged.iter().filter(|damaged| damaged.id.index > applied.index);
+            let needed: Vec<_> = needed
+                .map(|damaged| format!("entry {} is damaged in {}", damaged.id.index, damaged.file))
+                .collect();
+            lacks(format!("has lost entries ({})", needed.join(", ")))
+        }
+    })
+}

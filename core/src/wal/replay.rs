@@ -18,7 +18,7 @@ use bytes::Bytes;
 use super::codec::{
     self, BATCHES_OFFSET, Batch, BatchHead, HEAD_LEN, HeaderDamage, Link, NUMBER_MAX, SegmentHeader, sectors,
 };
-use super::end::{EndRecord, Place};
+use super::end::{END_FILE, EndRecord, Place};
 use super::extent::Extent;
 use super::repair::{Hole, RepairedBatch, repair};
 use super::segment::{
@@ -102,6 +102,7 @@ pub(super) fn replay<D: Disk>(disk: &D, options: WalOptions) -> Result<ReplayedL
         extent: Extent::empty(first.header.log_start),
         full: VecDeque::new(),
         holes: BTreeMap::new(),
+        has_end_file: disk.open(END_FILE).is_ok(),
     };
     let last = segments.pop().expect("there is at least one segment");
     for (at, segment) in segments.iter().enumerate() {
@@ -119,6 +120,8 @@ struct State {
     full: VecDeque<Segment>,
     /// The damaged entries that are still part of the log, by index.
     holes: BTreeMap<u64, Damaged>,
+    /// False for the log of a release before 0.3.0. A power loss can tear the record, but leaves its file.
+    has_end_file: bool,
 }
 
 impl State {
@@ -229,8 +232,8 @@ impl State {
                 .ok_or_else(|| WalError::corrupt(&opened.name, offset, what, entry))?;
             unproven = None;
         };
-        // A file is extended well ahead of its batches, so only a cut brings its end this close.
-        if record.is_none() && opened.len < options.segment_bytes && opened.ends_within(offset, &link)? {
+        // Without an end record, the file's length is the only evidence. A file is extended well ahead of its batches.
+        if !self.has_end_file && opened.len < options.segment_bytes && opened.ends_within(offset, &link)? {
             return Err(WalError::corrupt(&opened.name, opened.len, "the file is cut short", None));
         }
         if let Some(start) = unproven {

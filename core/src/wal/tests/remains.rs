@@ -171,3 +171,14 @@ fn after_a_power_loss_only_a_closed_log_knows_how_much_of_its_end_is_lost() {
         }
     }
 }
+
+/// Simulator seed 492: the power fails while an append extends the file, and tears the end record too.
+#[test]
+fn a_torn_end_record_does_not_turn_a_torn_write_into_damage() {
+    let disk = MemDisk::new();
+    let appends = [entries(1, 1..=1, 10), entries(1, 2..=2, 9000)];
+    write(&disk, OPTIONS, &appends);
+    disk.damage(&segment_name(1, 1), |bytes| bytes.truncate(3 * BLOCK as usize));
+    disk.damage(END_FILE, |bytes| bytes.fill(0x5a));
+    assert!(expected(&appends[..1]).matches(&reopen(&disk, OPTIONS)));
+}

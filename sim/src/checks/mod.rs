@@ -25,7 +25,7 @@ use cairn_core::api::{AlarmAction, AlarmKind, Request};
 use cairn_core::command::{Command, Op as CommandOp};
 use cairn_core::node::{AuthUpdate, Input, Node, NodeEvent, Output, Progress, Role};
 use cairn_core::types::MemberId;
-use cairn_core::wal::{Append, EntryKind, LogEntry};
+use cairn_core::wal::{Append, EntryKind, LogEntry, LogStart};
 
 use self::linearizability::Linearizability;
 use self::raft::{LogMirror, RaftChecks};
@@ -50,6 +50,8 @@ pub(crate) struct ObservedProcess {
     pub(crate) applied_range: (u64, u64),
     /// A snapshot is being installed, and `log` does not reflect it yet.
     pub(crate) installing: bool,
+    /// The position that a rebuilt log must regain, until an append reaches it.
+    pub(crate) promised: Option<LogStart>,
     pub(crate) snapshots_installed: u64,
     /// The index of the last membership change that the process has appended.
     pub(crate) change_index: u64,
@@ -62,8 +64,8 @@ pub(crate) struct ObservedProcess {
 }
 
 impl ObservedProcess {
-    pub(crate) fn new(log: LogMirror, applied: u64) -> Self {
-        Self { log, applied_range: (applied, applied), auth_revision: 1, ..Self::default() }
+    pub(crate) fn new(log: LogMirror, promised: Option<LogStart>, applied: u64) -> Self {
+        Self { log, promised, applied_range: (applied, applied), auth_revision: 1, ..Self::default() }
     }
 }
 
@@ -143,6 +145,7 @@ impl Checks {
                 self.check_output(world.now, id, &progress, observed, output)?;
             }
             self.raft.check_leader(id, &progress, &observed.log)?;
+            repair::check_campaign(id, node, observed.promised, observed.log.last())?;
             if !observed.installing {
                 for entry in self.raft.check_commit(id, &progress, observed.committed, &observed.log)? {
                     self.apply(world, &entry)?;
@@ -174,6 +177,9 @@ impl Checks {
             Output::Append { append, .. } => {
                 // An installation begins with the promise of the snapshot's position.
                 observed.installing |= append.promised.is_some();
+                if let Some(last) = append.entries.last().map(LogEntry::position).or(append.log_start) {
+                    observed.promised = last.unmet([observed.promised]);
+                }
                 self.raft.check_append(id, progress, observed.committed, &observed.log, append)?;
                 if progress.role == Role::Leader {
                     self.note_revocations(now, progress.term, observed, append)?;

@@ -1,10 +1,10 @@
-//! Checks that the repair of a database takes nothing from a member: not its vote, not its log, and not the
+//! Checks that the repair of a database or a log takes nothing from a member: not its vote, not its log, and not the
 //! state that it has shown to clients.
 
 use cairn_checkers::Violation;
 use cairn_core::node::{Node, Output, Recovered, Role};
 use cairn_core::types::MemberId;
-use cairn_core::wal::HardState;
+use cairn_core::wal::{HardState, LogStart};
 
 use crate::rule::Rule;
 
@@ -58,4 +58,19 @@ impl BeforeRepair {
         }
         Ok(())
     }
+}
+
+/// Checks that a member does not campaign before it has regained the entries that its log lost.
+pub(super) fn check_campaign(
+    id: MemberId,
+    node: &Node,
+    promised: Option<LogStart>,
+    appended: u64,
+) -> Result<(), Violation> {
+    let Some(promised) = promised else { return Ok(()) };
+    // A node with a backlog may hold entries that it has not appended yet.
+    if matches!(node.progress().role, Role::Follower | Role::Learner) || node.status().last != appended {
+        return Ok(());
+    }
+    Rule::Repair.fail(format!("{id:x} campaigns at entry {appended} without {promised:?}"))
 }

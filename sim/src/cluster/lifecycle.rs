@@ -143,6 +143,7 @@ impl Cluster {
         }
         member.power_losses_at_start = disk.power_losses();
         let metadata = found.metadata;
+        let promised = found.promised;
         let is_torn = matches!(found.tail, TailReport::Torn { .. });
         let recovered = Recovered::from(found);
         let (store, damage) = open_store(member, options.engine, generation, metadata, &recovered)?;
@@ -210,7 +211,7 @@ impl Cluster {
             storage: Storage::new(wal, store),
             peers: Peers { known, ..Peers::default() },
             calls: Calls::default(),
-            observed: ObservedProcess::new(log, status.applied),
+            observed: ObservedProcess::new(log, promised, status.applied),
             is_unrepairable: false,
             before_repair,
             recent_activities: BTreeMap::new(),
@@ -369,7 +370,8 @@ fn check_exit(world: &mut World, member: &mut Member, error: &StorageError) {
             .fail(Rule::UnexpectedStop.violated(format!("{id:x} does not name what failed: {message}")));
     }
     let is_repairable = member.is_suspect && message.contains("the state database");
-    let is_log_lost = is_damaged && message.contains("is damaged at offset");
+    let is_log_lost =
+        is_damaged && ["is damaged at offset", "rolled back"].iter().any(|text| message.contains(text));
     if is_log_lost && world.options.members > 1 {
         return world.fail(Rule::Repair.violated(format!("{id:x} does not repair its log: {message}")));
     }

@@ -17,7 +17,7 @@ use cairn_core::backend::{Backend, Batch};
 use cairn_core::cluster::Cluster;
 use cairn_core::node::{bootstrap_batch, transition_rows};
 use cairn_core::types::MemberId;
-use cairn_core::wal::{LogStart, Metadata};
+use cairn_core::wal::{END_FILE, LogStart, Metadata};
 use cairn_datadir::backend_file::FileState;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::peer_urls::same_urls;
@@ -84,7 +84,8 @@ pub(crate) fn discard(dir: &DataDir) {
     // The WAL goes first. A database without a WAL is deleted by the next start if it was never used.
     let log = fs::read_dir(dir.wal()).into_iter().flatten().flatten().map(|entry| entry.path());
     let log = log.filter(|path| path.extension().is_some_and(|kind| kind == "wal" || kind == "spare"));
-    for path in log.chain([dir.backend()]) {
+    let end = Some(dir.wal().join(END_FILE)).filter(|path| path.exists());
+    for path in end.into_iter().chain(log).chain([dir.backend()]) {
         if let Err(error) = fs::remove_file(&path) {
             return tracing::warn!(path = %path.display(), %error, "cannot delete a file of the refused start");
         }

@@ -3,8 +3,10 @@
 mod support;
 mod testbed;
 
+use std::num::NonZeroU16;
+
 use cairn_harness::Binary;
-use cairn_jepsen::scenario::{Check, Environment, Leasing, Upgrade};
+use cairn_jepsen::scenario::{Accidents, BlockDamage, Check, Environment, Leasing, Upgrade};
 
 use self::support::{MACHINE, binary, check_running_cluster, passes};
 
@@ -33,6 +35,20 @@ async fn leasing_proxies_of_cairn_and_etcd_keep_keys_linearizable() {
 async fn a_full_disk_is_reported_and_loses_no_writes() {
     let _shared = MACHINE.read().await;
     let scenario = Environment { disk_mib: 160, written_mib: 80, checks: vec![Check::FullDisk] };
+    passes(scenario.run(&binary()).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_sample_of_damaged_blocks_loses_no_writes() {
+    let _shared = MACHINE.read().await;
+    let scenario = BlockDamage { seed: 1, sample: Some(10), only: None, jobs: NonZeroU16::new(4).unwrap() };
+    passes(scenario.run(&binary()).await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_accident_of_the_manual_has_its_way_back() {
+    let _shared = MACHINE.read().await;
+    let scenario = Accidents { etcd: None, only: None, jobs: NonZeroU16::new(6).unwrap(), seed: 1 };
     passes(scenario.run(&binary()).await);
 }
 

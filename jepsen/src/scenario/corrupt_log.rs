@@ -95,7 +95,7 @@ fn corrupt_log(member: &Member) -> Result<()> {
     let segment = segments.last().ok_or_else(|| Error::new("the log has no segments"))?;
     let mut bytes = fs::read(segment)?;
     let padding = [b'.'; VALUE_BYTES];
-    // Skip the last values: corruption in the final batch looks like a torn write.
+    // Skip the last values: the SIGKILL may have interrupted their append, which then needs no repair.
     let offset = (0..bytes.len()).rev().filter(|at| bytes[*at..].starts_with(&padding)).nth(20);
     let offset = offset.ok_or_else(|| Error::new("the log contains no values"))?;
     bytes[offset + 5] ^= 4;

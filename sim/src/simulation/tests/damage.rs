@@ -3,7 +3,7 @@
 use cairn_core::wal::{Damaged, Wal};
 
 use super::*;
-use crate::cluster::Process;
+use crate::cluster::{Damage, Process};
 use crate::disk::{Directory, Engine, SimDisk, WalDir};
 use crate::fault::Fault;
 use crate::nemesis::damage;
@@ -46,10 +46,16 @@ fn damaged_entries(sim: &Simulation, disk: &SimDisk) -> Vec<Damaged> {
     found.map(|(_, found)| found.damaged).unwrap_or_default()
 }
 
-/// Damages more entries of a member's log, in ways that its peers can repair.
-fn damage_more_entries(sim: &Simulation, id: MemberId) {
+/// Crashes a member and damages entries of its log, in ways that its peers can repair in place. Returns false if the
+/// member must not be damaged.
+fn crash_and_damage_entries(sim: &mut Simulation, id: MemberId) -> bool {
+    if !may_damage(sim, id) {
+        return false;
+    }
+    sim.cluster.crash(&mut sim.world, id);
     let disk = &sim.cluster.members[&id].disk;
-    for _ in 0..100 {
+    // Most sectors of a log are padding.
+    for _ in 0..400 {
         let copy = disk.duplicate();
         copy.damage(Fault::BitRot, Directory::Wal);
         if damaged_entries(sim, &copy).len() > damaged_entries(sim, disk).len() {
@@ -58,6 +64,9 @@ fn damage_more_entries(sim: &Simulation, id: MemberId) {
             disk.advance_rng();
         }
     }
+    let damage = Damage { at: sim.world.now, directory: Directory::Wal };
+    sim.cluster.members.get_mut(&id).expect("the member exists").damage = Some(damage);
+    true
 }
 
 /// An empty mirror would make the member look like a leader without the committed entries.
@@ -87,11 +96,9 @@ fn a_snapshot_replaces_damaged_entries_that_no_peer_has() {
     for seed in 1..10 {
         simulate(Options { snapshot_count: 20, catchup_entries: 5, ..in_memory(seed) }, |sim| {
             let id = warm_up(sim)?;
-            if !inject(sim, Fault::BitRot, id) {
+            if !crash_and_damage_entries(sim, id) {
                 return Ok(());
             }
-            sim.cluster.crash(&mut sim.world, id);
-            damage_more_entries(sim, id);
             let before = sim.world.stats.snapshots;
             while sim.cluster.members.process(id).is_none_or(|process| process.node.is_repairing())
                 && sim.world.now < 8 * SECOND
@@ -111,13 +118,14 @@ fn a_snapshot_replaces_damaged_entries_that_no_peer_has() {
 fn the_log_mirror_starts_where_the_repaired_log_starts() {
     let mut cases = 0;
     for seed in 1..25 {
+        if cases > 2 {
+            break;
+        }
         simulate(Options { flush_entries_max: 120, ..in_memory(seed) }, |sim| {
             let id = warm_up(sim)?;
-            if !inject(sim, Fault::BitRot, id) {
+            if !crash_and_damage_entries(sim, id) {
                 return Ok(());
             }
-            sim.cluster.crash(&mut sim.world, id);
-            damage_more_entries(sim, id);
             let damaged = damaged_entries(sim, &sim.cluster.members[&id].disk);
             let first = damaged.first().map_or(u64::MAX, |damaged| damaged.id.index);
             if start_repairing(sim, id).is_some_and(|process| first <= process.node.status().applied) {

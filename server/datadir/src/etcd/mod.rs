@@ -14,19 +14,23 @@ use crate::data_dir::DataDir;
 const MAGIC_OFFSET: u64 = 16;
 const MAGIC: [u8; 4] = 0xED0C_DAED_u32.to_le_bytes();
 
-/// Returns whether etcd wrote this member's files.
+/// Returns whether etcd wrote this member's files. If the first block of the database or of the log is unreadable, the
+/// other file decides.
 ///
 /// # Errors
-/// The files cannot be read.
+/// Access to a file is denied, or neither file can be read.
 pub fn is_etcd_data(dir: &DataDir) -> io::Result<bool> {
     let absent =
         |error: io::Error| if error.kind() == io::ErrorKind::NotFound { Ok(false) } else { Err(error) };
-    if is_database(&dir.backend()).or_else(absent)? {
-        return Ok(true);
-    }
-    match log::segment_names(dir.wal()) {
-        Ok(names) => names.first().map_or(Ok(false), |name| log::is_segment(&dir.wal().join(name))),
-        Err(error) => absent(error),
+    let by_database = is_database(&dir.backend()).or_else(absent);
+    let by_log = log::segment_names(dir.wal())
+        .and_then(|names| names.first().map_or(Ok(false), |name| log::is_segment(&dir.wal().join(name))))
+        .or_else(absent);
+    match (by_database, by_log) {
+        (Ok(true), _) | (_, Ok(true)) => Ok(true),
+        (Err(error), _) | (_, Err(error)) if error.kind() == io::ErrorKind::PermissionDenied => Err(error),
+        (Err(error), Err(_)) => Err(error),
+        _ => Ok(false),
     }
 }
 

@@ -170,7 +170,7 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
             tracing::warn!(
                 "last-index" = index,
                 "the log lacks entries that this member may have acknowledged; waiting for a leader to send them. \
-                 If the other members cannot elect one, stop all members and use \"cairnctl salvage\""
+                 If the other members cannot elect one, stop all members and use \"cairnctl recover\""
             );
         }
         NodeEvent::LogCaughtUp { index } => tracing::info!("last-index" = index, "the log is complete again"),

@@ -5,7 +5,8 @@
 //! name only after its header is durable, and the name is durable before the first batch is written. A file
 //! with a segment name therefore always has a header.
 //!
-//! Each write ends at a block boundary, so a torn write cannot damage an earlier one.
+//! Each write ends at a block boundary, so a torn write cannot damage an earlier one. The file is durably longer than a
+//! write before that write starts, so no crash explains a file that ends at or inside a batch.
 //!
 //! This module never reads the log. `open` does that once, at startup.
 
@@ -21,13 +22,13 @@ use super::extent::Extent;
 use super::replay::{self, ReplayedLog};
 use super::segment::{ActiveSegment, Segment, segment_name, segment_names, void_replaced, write_zeros};
 use super::{Append, AppendStats, Damaged, HardState, LogEntry, LogStart, Metadata, WalError, WalOptions};
-use crate::disk::{Disk, DiskFile};
+use crate::disk::{Disk, DiskFile, SECTOR};
 use crate::planted::{self, Bug};
 
 /// The number of released files that are kept for future segments.
 const SPARES_MAX: usize = 4;
 /// The number of zero bytes that are preallocated per step.
-const GROW_BYTES: u64 = 1 << 20;
+pub(super) const GROW_BYTES: u64 = 1 << 20;
 
 pub(super) const SPARE_SUFFIX: &str = ".spare";
 
@@ -116,12 +117,10 @@ impl<D: Disk> Wal<D> {
     pub(super) fn resume(&mut self, torn: Range<u64>) -> Result<(), WalError> {
         // The torn batch may be the only evidence that its predecessor was durable, until the end record is.
         self.seal()?;
-        if !torn.is_empty() {
-            let active = &self.active;
-            write_zeros(&active.file, torn.start, torn.end)
-                .map_err(WalError::io(&active.segment.name, "cut"))?;
-            self.sync(&active.file, &active.segment.name)?;
-        }
+        let active = &self.active;
+        write_zeros(&active.file, torn.start, torn.end).map_err(WalError::io(&active.segment.name, "cut"))?;
+        // This sync also covers a length that the previous process has left in the page cache.
+        self.sync(&active.file, &active.segment.name)?;
         if !self.active.offset.is_multiple_of(self.options.block_bytes) {
             // The padding was torn, or an earlier release wrote none. It is added before the member relies on the block.
             self.write_append(&Append::default())?;
@@ -306,6 +305,11 @@ impl<D: Disk> Wal<D> {
         Ok(())
     }
 
+    /// Returns a damaged segment that a rebuilt log has replaced, and that is kept for a salvage.
+    pub fn superseded(&self) -> Option<&str> {
+        self.superseded.last().map(String::as_str)
+    }
+
     /// Returns the IDs of the log's cluster and member.
     pub fn metadata(&self) -> Metadata {
         self.metadata
@@ -425,12 +429,9 @@ impl<D: Disk> Wal<D> {
         let bytes = self.buf.len() as u64;
         let next = active.offset + bytes;
         let name = &active.segment.name;
+        room::grow(&active.file, &mut active.len, next + if end { 0 } else { SECTOR }, self.options)
+            .map_err(WalError::io(name, "extend"))?;
         active.file.write_all_at(active.offset, &self.buf).map_err(WalError::io(name, "write"))?;
-        if next > active.len {
-            let len = (next + GROW_BYTES).min(self.options.segment_bytes).max(next);
-            write_zeros(&active.file, next, len).map_err(WalError::io(name, "extend"))?;
-            active.len = len;
-        }
         if self.options.fsync && !planted::on(Bug::WalWithoutSync) {
             active.file.sync_data().map_err(WalError::io(name, "sync"))?;
         }
@@ -451,7 +452,9 @@ impl<D: Disk> Wal<D> {
             previous_batches: self.active.link.number,
             previous_chain: self.active.link.chain,
         };
-        let next = start_segment(spare, &header, self.promised, self.options)?;
+        let mut next = start_segment(spare, &header, self.promised, self.options)?;
+        room::grow(&next.file, &mut next.len, next.offset + SECTOR, self.options)
+            .map_err(WalError::io(&next.segment.name, "extend"))?;
         self.sync(&next.file, &next.segment.name)?;
         let name = segment_name(seq, self.extent.last.index + 1);
         self.name_segment(&next.segment.name, &name)?;

@@ -58,6 +58,17 @@ pub enum LogEnd {
     Unknown,
 }
 
+/// What follows the last intact batch of a segment.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Tail {
+    /// Readable bytes, so that nothing suggests a later batch.
+    Visible,
+    /// Unreadable bytes, or another segment.
+    Hidden,
+    /// The end of the file, at once or inside the next batch.
+    Cut,
+}
+
 /// The intact parts of a log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Remains {
@@ -88,7 +99,7 @@ impl Remains {
         let mut record = EndRecord::read(disk);
         let mut remains =
             Self { is_record_latest: record.is_some_and(|record| record.is_latest(disk)), ..Self::default() };
-        let (mut last_seq, mut is_end_visible) = (0, false);
+        let (mut last_seq, mut tail) = (0, Tail::Hidden);
         for name in segment_names(disk).map_err(WalError::io(".", "list"))? {
             let segment = Segment::read(disk, &name)?;
             if let Some((header, _)) = segment.header {
@@ -96,15 +107,22 @@ impl Remains {
                 record = record.filter(|record| record.metadata == header.metadata);
             }
             last_seq = segment.seq;
-            is_end_visible = remains.add_segment(&segment, &mut record);
+            tail = remains.add_segment(&segment, &mut record);
         }
         if let Some(record) = record {
             remains.add_record(&record);
         }
-        let has_record = EndRecord::read(disk)
-            .is_some_and(|record| Some(record.metadata) == remains.metadata && record.place.seq >= last_seq);
-        if !has_record && !is_end_visible {
-            remains.end = LogEnd::Unknown;
+        let record = EndRecord::read(disk)
+            .filter(|record| Some(record.metadata) == remains.metadata && record.place.seq >= last_seq);
+        match record {
+            None if tail != Tail::Visible => remains.end = LogEnd::Unknown,
+            Some(record)
+                if tail == Tail::Cut
+                    && !(remains.is_record_latest && remains.place == Some(record.place)) =>
+            {
+                remains.end = LogEnd::InTerm;
+            }
+            _ => {}
         }
         if let (LogEnd::At(end), Some(run)) = (remains.end, remains.runs.last_mut())
             && run.last() == end
@@ -123,6 +141,11 @@ impl Remains {
             LogEnd::Unknown => return None,
         };
         Some(self.promised.filter(|promised| end.is_behind(*promised)).unwrap_or(end))
+    }
+
+    /// Returns [`Remains::required`] if its index is known.
+    pub fn exact_end(&self) -> Option<LogStart> {
+        self.required().filter(|end| end.index < NUMBER_MAX)
     }
 
     /// Returns every intact entry after `applied`, in order but possibly with gaps, for a salvage. Unlike the runs,
@@ -144,9 +167,8 @@ impl Remains {
         }
     }
 
-    /// Adds a segment, and the end record when its turn comes. Returns whether readable bytes follow the last intact
-    /// batch, so that nothing suggests a later batch.
-    fn add_segment(&mut self, segment: &Segment, record: &mut Option<EndRecord>) -> bool {
+    /// Adds a segment, and the end record when its turn comes.
+    fn add_segment(&mut self, segment: &Segment, record: &mut Option<EndRecord>) -> Tail {
         let mut add_record_before = |remains: &mut Self, place: Place| {
             if let Some(record) = record.take_if(|record| !record.place.is_after(place)) {
                 remains.add_record(&record);
@@ -162,9 +184,10 @@ impl Remains {
             }
             end = Some(BATCHES_OFFSET as usize);
         }
-        let mut loose_from = 0;
+        let (mut loose_from, mut longest) = (0, 0);
         for (range, head) in segment.heads().into_values() {
             add_record_before(self, head.link.into());
+            longest = range.end.max(longest);
             let batch = segment.batch(range.clone(), &head);
             if batch.is_some() {
                 self.add_loose_entries(segment, loose_from..range.start);
@@ -189,7 +212,11 @@ impl Remains {
             }
         }
         self.add_loose_entries(segment, loose_from..segment.bytes.len());
-        end.is_some_and(|end| end < segment.bytes.len() && segment.unreadable_end <= end)
+        match end {
+            Some(end) if longest.max(end + SECTOR as usize) > segment.bytes.len() => Tail::Cut,
+            Some(end) if segment.unreadable_end <= end => Tail::Visible,
+            _ => Tail::Hidden,
+        }
     }
 
     fn add_record(&mut self, record: &EndRecord) {

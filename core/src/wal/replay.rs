@@ -18,8 +18,9 @@ use bytes::Bytes;
 use super::codec::{
     self, BATCHES_OFFSET, Batch, BatchHead, HEAD_LEN, HeaderDamage, Link, NUMBER_MAX, SegmentHeader, sectors,
 };
-use super::end::{END_FILE, EndRecord, Place};
+use super::end::{EndRecord, Place};
 use super::extent::Extent;
+use super::log::GROW_BYTES;
 use super::repair::{Hole, RepairedBatch, repair};
 use super::segment::{
     ActiveSegment, Segment, parse_segment_name, read_up_to, segment_name, segment_names, void_replaced,
@@ -102,7 +103,6 @@ pub(super) fn replay<D: Disk>(disk: &D, options: WalOptions) -> Result<ReplayedL
         extent: Extent::empty(first.header.log_start),
         full: VecDeque::new(),
         holes: BTreeMap::new(),
-        has_end_file: disk.open(END_FILE).is_ok(),
     };
     let last = segments.pop().expect("there is at least one segment");
     for (at, segment) in segments.iter().enumerate() {
@@ -120,8 +120,6 @@ struct State {
     full: VecDeque<Segment>,
     /// The damaged entries that are still part of the log, by index.
     holes: BTreeMap<u64, Damaged>,
-    /// False for the log of a release before 0.3.0. A power loss can tear the record, but leaves its file.
-    has_end_file: bool,
 }
 
 impl State {
@@ -183,6 +181,8 @@ impl State {
         let was_synced = |link: Link| synced.is_some_and(|synced| synced.is_after(link.into()));
         // The start of the last write, unless that write is known to be durable.
         let mut unproven = None;
+        // The length that release 0.1.0 gives a first segment. It extends the file only after a batch has passed its end.
+        let mut grown = BATCHES_OFFSET;
         let (what, torn_end) = loop {
             if synced.is_some_and(|synced| {
                 Place { chain: synced.chain, ..link.into() } == synced && synced.chain != link.chain
@@ -209,6 +209,9 @@ impl State {
                         unproven = (!was_synced(link)).then_some(offset);
                     }
                     (offset, link) = (offset + sectors(head.len), link.after(&batch));
+                    if offset > grown {
+                        grown = offset + GROW_BYTES;
+                    }
                     continue;
                 }
                 BatchProbe::Damaged { what, entry, len } => (Some(what), entry, len),
@@ -232,8 +235,10 @@ impl State {
                 .ok_or_else(|| WalError::corrupt(&opened.name, offset, what, entry))?;
             unproven = None;
         };
-        // Without an end record, the file's length is the only evidence. A file is extended well ahead of its batches.
-        if !self.has_end_file && opened.len < options.segment_bytes && opened.ends_within(offset, &link)? {
+        // The end record may be lost or outdated, so the file's length is checked too.
+        let is_filled = opened.len >= options.segment_bytes
+            || record.is_none() && [offset, grown] == [opened.len; 2] && grown > GROW_BYTES;
+        if !is_filled && opened.ends_within(offset, &link)? {
             return Err(WalError::corrupt(&opened.name, opened.len, "the file is cut short", None));
         }
         if let Some(start) = unproven {

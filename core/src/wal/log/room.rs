@@ -7,7 +7,7 @@ use super::{GROW_BYTES, Wal};
 use crate::disk::{Disk, DiskFile, SECTOR};
 use crate::wal::codec::{self, BATCHES_OFFSET, sectors};
 use crate::wal::segment::write_zeros;
-use crate::wal::{Append, WalError};
+use crate::wal::{Append, WalError, WalOptions};
 
 impl<D: Disk> Wal<D> {
     /// Returns about how many bytes the log can take without more disk space.
@@ -26,15 +26,14 @@ impl<D: Disk> Wal<D> {
         if !self.needs_cut(append) {
             let end = self.end_of(append, self.active.offset);
             let active = &mut self.active;
-            return grow(&active.file, &mut active.len, end, self.options.segment_bytes)
+            return grow(&active.file, &mut active.len, end, self.options)
                 .map_err(WalError::io(&active.segment.name, "extend"));
         }
         self.ensure_spare()?;
         // The header's padding may need a second block.
         let end = self.end_of(append, BATCHES_OFFSET + self.options.block_bytes);
         let spare = &mut self.spares[0];
-        grow(&spare.file, &mut spare.len, end, self.options.segment_bytes)
-            .map_err(WalError::io(&spare.name, "fill"))
+        grow(&spare.file, &mut spare.len, end, self.options).map_err(WalError::io(&spare.name, "fill"))
     }
 
     /// Removes the spare files, except for the next segment's.
@@ -62,11 +61,19 @@ impl<D: Disk> Wal<D> {
     }
 }
 
-/// Extends a file of `len` bytes to at least `end`.
-fn grow(file: &impl DiskFile, len: &mut u64, end: u64, segment_bytes: u64) -> std::io::Result<()> {
+/// Extends a file of `len` bytes durably to at least `end`.
+pub(super) fn grow(
+    file: &impl DiskFile,
+    len: &mut u64,
+    end: u64,
+    options: WalOptions,
+) -> std::io::Result<()> {
     if *len < end {
-        let grown = (end + GROW_BYTES).min(segment_bytes).max(end);
+        let grown = (end + GROW_BYTES).min(options.segment_bytes).max(end);
         write_zeros(file, *len, grown)?;
+        if options.fsync {
+            file.sync_data()?;
+        }
         *len = grown;
     }
     Ok(())

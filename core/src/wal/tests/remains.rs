@@ -172,13 +172,36 @@ fn after_a_power_loss_only_a_closed_log_knows_how_much_of_its_end_is_lost() {
     }
 }
 
-/// Simulator seed 492: the power fails while an append extends the file, and tears the end record too.
 #[test]
-fn a_torn_end_record_does_not_turn_a_torn_write_into_damage() {
+fn a_file_that_is_cut_short_is_damage_whatever_its_end_record_says() {
     let disk = MemDisk::new();
-    let appends = [entries(1, 1..=1, 10), entries(1, 2..=2, 9000)];
-    write(&disk, OPTIONS, &appends);
-    disk.damage(&segment_name(1, 1), |bytes| bytes.truncate(3 * BLOCK as usize));
-    disk.damage(END_FILE, |bytes| bytes.fill(0x5a));
-    assert!(expected(&appends[..1]).matches(&reopen(&disk, OPTIONS)));
+    let mut wal = write(&disk, OPTIONS, &[hard_state(1, 7, 0), entries(1, 1..=1, 10)]);
+    // An earlier release leaves such a record behind.
+    let outdated = disk.bytes(END_FILE).unwrap();
+    for index in 2..=3 {
+        wal.append(&entries(1, index..=index, 5000)).unwrap();
+    }
+    let cases = [(outdated, LogEnd::InTerm), (vec![0x5a; 100], LogEnd::Unknown), (vec![], LogEnd::Unknown)];
+    for (record, expected) in cases {
+        for blocks in 5..=7 {
+            let copy = disk.duplicate();
+            copy.damage(&segment_name(1, 1), |bytes| bytes.truncate(blocks * BLOCK as usize));
+            copy.damage(END_FILE, |bytes| bytes.clone_from(&record));
+            assert_eq!(Remains::read(&copy).unwrap().end, expected, "{blocks} blocks");
+            assert!(matches!(Wal::open(copy, OPTIONS), Err(WalError::Corrupt { .. })), "{blocks} blocks");
+        }
+    }
+}
+
+#[test]
+fn a_first_segment_that_release_0_1_0_has_filled_exactly_is_intact() {
+    let (disk, options) = (MemDisk::new(), WalOptions { block_bytes: SECTOR, ..WalOptions::default() });
+    let appends: Vec<_> = (1..=2049).map(|index| entries(1, index..=index, 10)).collect();
+    write(&disk, options, &appends);
+    disk.remove(END_FILE).unwrap();
+    for (sectors, is_intact) in [(2050, false), (2051, true)] {
+        let copy = disk.duplicate();
+        copy.damage(&segment_name(1, 1), |bytes| bytes.truncate(sectors * SECTOR as usize));
+        assert_eq!(Wal::open(copy, options).is_ok(), is_intact);
+    }
 }

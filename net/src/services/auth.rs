@@ -11,6 +11,7 @@ use tonic::{Response, Status};
 
 use super::{Member, expect_body};
 use crate::convert;
+use crate::handle::Phase;
 use pb::auth_server::Auth;
 
 /// Implements `etcdserverpb.Auth`.
@@ -79,6 +80,9 @@ impl Auth for AuthService {
         let member = self.0.for_request(&request);
         let pb::AuthenticateRequest { name, password } = request.into_inner();
         let (reply, token) = member.handle.login(&name, password).await.map_err(login_status)?;
+        if member.handle.status().borrow().phase == Phase::Stopping {
+            return Err(login_status(Error::Stopped));
+        }
         let header = Some(convert::header(reply.response.header));
         Ok(Response::new(pb::AuthenticateResponse { header, token: token.0 }))
     }

@@ -238,6 +238,10 @@ pub(super) fn check_member_state(status: &MemberStatus, path: &str, headers: &He
     if status.is_migrating && !for_operators() && !TARGET_METHODS.contains(&path) {
         return Some(Error::Migrating);
     }
+    // The token would be invalid after the restart, and etcd's client would end the watch that it reopens with it.
+    if status.phase == Phase::Stopping && path == LOGIN {
+        return Some(Error::Stopped);
+    }
     let required = || headers.get(REQUIRE_LEADER).is_some_and(|value| value == "true");
     if status.leader != 0 || !required() {
         return None;
@@ -398,6 +402,8 @@ mod tests {
         for (phase, expected) in [(Phase::Starting, None), (Phase::Stopping, Some(Error::Stopped))] {
             let passing = MemberStatus { phase, ..MemberStatus::default() };
             assert_eq!(check_member_state(&passing, "/etcdserverpb.Watch/Watch", &headers), expected);
+            let led = MemberStatus { leader: 1, ..passing };
+            assert_eq!(check_member_state(&led, LOGIN, &HeaderMap::new()), expected);
         }
     }
 }

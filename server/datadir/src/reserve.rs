@@ -35,7 +35,8 @@ pub struct Reserve {
     directory: PathBuf,
     /// The size of the volume; 0 if it is unknown.
     volume_bytes: u64,
-    held_bytes: u64,
+    /// False once the file system has refused to allocate space ahead.
+    is_supported: bool,
 }
 
 impl Reserve {
@@ -48,8 +49,7 @@ impl Reserve {
     /// Like [`Reserve::new`], for a volume of the given size.
     pub fn for_volume(dir: &DataDir, volume_bytes: u64) -> Self {
         let path = dir.backend_with_suffix("reserve");
-        let held_bytes = path.metadata().map_or(0, |file| file.blocks() * 512);
-        Self { path, directory: dir.snap(), volume_bytes, held_bytes }
+        Self { path, directory: dir.snap(), volume_bytes, is_supported: true }
     }
 
     /// Returns the size of a flush that is small enough for the volume. The reserve must have room for the changes
@@ -65,28 +65,28 @@ impl Reserve {
         if volume.f_blocks == 0 { u64::MAX } else { blocks.saturating_mul(volume.f_frsize) }
     }
 
-    /// Returns the space that the reserve holds.
+    /// Returns the space that the reserve holds. Another thread may have released it.
     pub fn held_bytes(&self) -> u64 {
-        self.held_bytes
+        self.path.metadata().map_or(0, |file| file.blocks() * 512)
     }
 
     /// Allocates as much of the reserve as possible, and returns whether the reserve is complete.
     pub fn refill(&mut self) -> bool {
-        let free = self.free_bytes();
+        let (free, mut held) = (self.free_bytes(), self.held_bytes());
         let wanted =
             bytes_max(self.volume_bytes).min(if free < PLENTY_BYTES { u64::MAX } else { IDLE_BYTES_MAX });
-        let len = wanted.min(self.held_bytes.saturating_add(free.saturating_sub(SLACK_BYTES)));
-        if len > self.held_bytes {
+        let len = wanted.min(held.saturating_add(free.saturating_sub(SLACK_BYTES)));
+        if len > held && self.is_supported {
             match self.allocate(len).map_err(quota_as_full) {
-                Ok(()) => self.held_bytes = len,
+                Ok(()) => held = len,
                 Err(error) if error.kind() == ErrorKind::StorageFull => {}
                 Err(error) => {
                     tracing::warn!(path = %self.path.display(), %error, "cannot reserve space for a full disk");
-                    self.held_bytes = BYTES_MAX;
+                    self.is_supported = false;
                 }
             }
         }
-        self.held_bytes >= wanted
+        held >= wanted || !self.is_supported
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
@@ -94,8 +94,7 @@ impl Reserve {
     }
 
     /// Returns the reserve to the file system. Returns false if nothing was reserved.
-    pub fn release(&mut self) -> bool {
-        self.held_bytes = 0;
+    pub fn release(&self) -> bool {
         // Some file systems free the blocks of a removed file only later.
         let _ = fs::File::options().write(true).truncate(true).open(&self.path);
         fs::remove_file(&self.path).is_ok()
@@ -121,8 +120,8 @@ mod tests {
         let dir = DataDir::new(root.path().to_str().unwrap(), None);
         drop(dir.open().unwrap());
         assert!(Reserve::for_volume(&dir, 8 << 20).refill());
-        let mut reserve = Reserve::for_volume(&dir, 8 << 20);
-        assert!(reserve.held_bytes >= 1 << 20 && reserve.path.metadata().unwrap().len() == 0);
+        let reserve = Reserve::for_volume(&dir, 8 << 20);
+        assert!(reserve.held_bytes() >= 1 << 20 && reserve.path.metadata().unwrap().len() == 0);
         assert!(reserve.release() && !reserve.release());
     }
 

@@ -17,6 +17,7 @@ use cairn_core::types::MemberId;
 use cairn_core::wal::Metadata;
 use cairn_datadir::backend_file::{self, BackendFile, FileState};
 use cairn_datadir::data_dir::DataDir;
+use cairn_datadir::reserve::Reserve;
 use cairn_net::peer::{PeerEvents, SnapshotSink, Transport};
 use futures::future::BoxFuture;
 
@@ -250,6 +251,8 @@ impl Receiver {
         let _ = fs::remove_file(&path);
         let (file, state) =
             BackendFile::for_copy(&path).map_err(|error| format!("{}: {error}", path.display()))?;
+        // The storage thread leaves the reserve alone while this file exists.
+        Reserve::new(&self.dir).release();
         // The file is synced once, when it is complete.
         let backend = TreeBackend::open(file, backend_file::options(false)).map_err(|fatal| {
             let _ = fs::remove_file(&path);
@@ -559,6 +562,15 @@ mod tests {
         assert!(refused.contains("does not know member"), "{refused}");
         assert!(receiver.incoming.lock().unwrap().complete.is_none());
         assert!(!receiver.dir.backend_with_suffix("incoming").exists());
+    }
+
+    #[test]
+    fn a_transfer_may_use_the_reserve() {
+        let (receiver, _files) = receiver();
+        let mut reserve = Reserve::for_volume(&receiver.dir, 8 << 20);
+        assert!(reserve.refill() && reserve.held_bytes() > 0);
+        let _sink = receiver.begin_snapshot(2, Bytes::new()).unwrap();
+        assert_eq!(reserve.held_bytes(), 0);
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The storage thread's handling of a full disk.
 //!
-//! A commit that finds the disk full gets the reserve, and so does a defragmentation. Between jobs the thread takes back
+//! A commit that finds the disk full gets the reserve, and so do a defragmentation and an incoming snapshot. Between jobs the thread takes back
 //! what is left, and returns the database's free blocks to the file system. The node refuses new data until the
 //! reserve is complete again, which a compaction usually achieves.
 
@@ -55,8 +55,8 @@ impl Worker {
 
     /// Takes back the reserve, and tells the node if it is incomplete or complete again.
     pub(super) fn keep_reserve(&mut self) -> Result<(), Interrupt> {
-        // A member with a damaged database needs the space for the state of a peer.
-        if self.storage.dir.is_suspect() {
+        // The state of a peer needs the space.
+        if self.storage.dir.is_suspect() || self.storage.dir.backend_with_suffix("incoming").exists() {
             self.storage.reserve.release();
             return Ok(());
         }

@@ -182,8 +182,8 @@ pub(crate) fn log(event: &NodeEvent, member_id: u64, cluster_id: u64) {
         }
         NodeEvent::StateUnavailable { index } => tracing::error!(
             "required-index" = index,
-            "no reachable member can replace the damaged database; waiting for the others. Check whether this \
-             member was removed. If no other member is left, restore a snapshot or run cairnctl salvage"
+            "no reachable member can replace the damaged database; waiting for one. Check whether this \
+             member was removed. If there is no other member, restore a snapshot or run cairnctl salvage"
         ),
         NodeEvent::DatabaseRepaired { index } => {
             tracing::info!("applied-index" = index, "the database is intact again and has caught up");

@@ -30,6 +30,8 @@ const REMOVED_LINGER: Duration = Duration::from_secs(1);
 /// How long a member without a state keeps its client ports closed. Clients do not notice a shorter repair, and
 /// probes learn the reason for a longer one.
 const REPAIR_QUIET_TIME: Duration = Duration::from_secs(1);
+/// The interval of the warning of a member that is not ready yet, as in etcd.
+const NOT_READY_INTERVAL: Duration = Duration::from_secs(7);
 
 /// The reason for a shutdown.
 enum End {
@@ -192,6 +194,8 @@ async fn wait(
     let quiet_until = tokio::time::Instant::now() + REPAIR_QUIET_TIME;
     let mut signals = Signals::new()?;
     let (member_id, cluster_id) = (member.member_id, member.cluster_id);
+    let mut reminders =
+        tokio::time::interval_at(tokio::time::Instant::now() + NOT_READY_INTERVAL, NOT_READY_INTERVAL);
     let mut fatal_end: fn(Fatal) -> End = End::Fatal;
     loop {
         let event = tokio::select! {
@@ -205,6 +209,14 @@ async fn wait(
                 Some(Notice::Node(event)) => event,
             },
             signal = signals.next() => return Ok(End::Signal(signal)),
+            _ = reminders.tick(), if !listeners.serves_clients() => {
+                tracing::warn!(
+                    "local-member-id" = hex(member_id),
+                    "failed to publish local member to cluster through raft; it serves no clients until it has caught up \
+                     with a leader"
+                );
+                continue;
+            }
             () = tokio::time::sleep_until(quiet_until), if lacks_state => {
                 lacks_state = false;
                 listeners.serve_clients(&member.client_services)?;

@@ -35,14 +35,15 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 /// must not depend on other members.
 ///
 /// # Errors
-/// As [`Wal::open`]. A log that cannot be rebuilt safely is not changed.
+/// As [`Wal::open`]. A log that cannot be rebuilt safely is not changed. Without `may_fetch`, a log that an earlier start
+/// has rebuilt is refused too while it lacks entries, because only its damaged files have the entries after the gap.
 pub fn open_log<D: Disk>(
     disk: D,
     options: WalOptions,
-    database: impl FnOnce() -> Option<Arc<dyn Backend>>,
+    database: impl Fn() -> Option<Arc<dyn Backend>>,
     may_fetch: bool,
 ) -> Result<(Wal<D>, wal::Recovered), WalError> {
-    Wal::open_or_rebuild(disk, options, |remains| {
+    let (wal, log) = Wal::open_or_rebuild(disk, options, |remains| {
         let (ids, database) = (remains.metadata?, database());
         let applied = database.clone().and_then(|backend| stored_position(backend).ok());
         let mut log = continuation(remains, ids, applied)?;
@@ -58,7 +59,15 @@ pub fn open_log<D: Disk>(
             log.hard_state = HardState { term, vote: 0, ..log.hard_state };
         }
         (may_fetch && !is_only_voter).then_some(log)
-    })
+    })?;
+    if let Some(file) = wal.superseded().filter(|_| !may_fetch) {
+        let applied = database().and_then(|backend| stored_position(backend).ok());
+        if lacking(Recovered::from(log.clone()), applied).flatten().is_some() {
+            let what = format!("the member has not regained the entries after {}", log.last().index);
+            return Err(WalError::Corrupt { file: file.to_owned(), offset: 0, what, entry: None });
+        }
+    }
+    Ok((wal, log))
 }
 
 /// Returns the log that consists of the latest run which the database can continue with, or `None` if the member may

@@ -12,6 +12,9 @@ use std::path::{Path, PathBuf};
 
 use crate::lock::{self, Access};
 
+/// The suffix of the file which records that a peer has shown that the cluster existed before this directory.
+pub const REFUSED: &str = "refused";
+
 /// A member's directories.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DataDir {
@@ -152,6 +155,23 @@ impl DataDir {
         Ok(())
     }
 
+    /// Refuses the directory of a wiped member that has founded a second cluster with the ID of its old one.
+    ///
+    /// # Errors
+    /// A member of the old cluster has connected to this member.
+    pub fn check_not_refused(&self) -> Result<(), String> {
+        if !self.backend_with_suffix(REFUSED).exists() {
+            return Ok(());
+        }
+        Err(format!(
+            "this member has already been bootstrapped: {} began as a new cluster, but members of an earlier cluster \
+             with the same ID have connected. Mount the earlier data directory, or remove this member from that cluster \
+             and add it again with an empty data directory. To keep this data as a cluster of its own, start once with \
+             --force-new-cluster",
+            self.root.display()
+        ))
+    }
+
     /// Refuses a directory that both a member and a proxy have used.
     ///
     /// # Errors
@@ -188,7 +208,7 @@ impl DataDir {
         match self.lock_directories(&[], Access::Shared) {
             // A member of an earlier release holds only the lock file.
             Ok(files) if !self.is_in_use() => Ok(DirLock { _files: files }),
-            _ => Err(format!("{} is in use; stop the member first", self.root.display())),
+            _ => Err(format!("{} is in use by another process; stop the member first", self.root.display())),
         }
     }
 

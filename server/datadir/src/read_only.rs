@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use cairn_core::backend::tree::TreeBackend;
 use cairn_core::backend::{Backend, Table, View};
+use cairn_core::command::{Command, MemberChange, Op};
 use cairn_core::error::Fatal;
 use cairn_core::node::open_log;
-use cairn_core::wal::{Recovered, WalOptions};
+use cairn_core::wal::{LogEntry, Recovered, WalOptions};
 
 use crate::backend_file::{self, BackendFile};
 use crate::copy_on_write::{CowDisk, CowFile};
@@ -79,14 +80,27 @@ pub(crate) fn refuse_etcd(dir: &DataDir) -> Result<(), String> {
 pub(crate) fn check_owner(dir: &DataDir, member: u64, view: &dyn View) -> Result<(), String> {
     let described = |error: Fatal| format!("{}: {}", dir.backend().display(), error.0);
     if !knows_member(view, member).map_err(described)? {
-        return Err(format!(
-            "the log in {} belongs to member {:x}, which the database {} does not know: they do not belong together",
-            dir.wal().display(),
-            member,
-            dir.backend().display()
-        ));
+        return Err(foreign_log(dir, member));
     }
     Ok(())
+}
+
+/// Returns the error for a log of `member` beside the database of another cluster.
+pub(crate) fn foreign_log(dir: &DataDir, member: u64) -> String {
+    format!(
+        "the log in {} belongs to member {member:x}, which the database {} does not know: they do not belong together",
+        dir.wal().display(),
+        dir.backend().display()
+    )
+}
+
+/// Returns whether the log adds `member`. An etcd member joins by replaying the log, so its database may be older than
+/// its own addition.
+pub(crate) fn adds_member(log: &[LogEntry], member: u64) -> bool {
+    log.iter().any(|entry| {
+        let op = Command::decode(&entry.data).map(|command| command.op);
+        matches!(op, Ok(Op::Member(MemberChange::Add(added))) if added.id == member)
+    })
 }
 
 fn knows_member(view: &dyn View, member: u64) -> Result<bool, Fatal> {

@@ -17,7 +17,7 @@ use crate::export;
 use crate::import::Progress;
 use crate::member_files::MemberFiles;
 use crate::position::Position;
-use crate::restore::{RestoreOptions, RestoreSummary, restore_from};
+use crate::restore::{RestoreOptions, RestoreSummary, new_cluster, restore_from};
 use crate::snapshot::SnapshotFile;
 
 /// The result of a recovery.
@@ -43,11 +43,15 @@ pub fn recover(
         let position = match data_dir(path) {
             Some(dir) => {
                 locks.push(dir.lock_stopped()?);
+                dir.check_not_refused()?;
+                if dir.has_member() && !dir.wal().exists() {
+                    return Err(format!(
+                        "{} does not exist. If the member has a --wal-dir, give the result of snapshot export instead",
+                        dir.wal().display()
+                    ));
+                }
                 MemberFiles::read(&dir, |files| files.position()).map_err(|error| {
-                    format!(
-                        "{error}. If the member has a --wal-dir, give the result of snapshot export instead. If it is \
-                         damaged, leave it out, or run cairnctl salvage on it"
-                    )
+                    format!("{error}. If the member is damaged, leave it out, or run cairnctl salvage on it")
                 })?
             }
             None => {
@@ -61,6 +65,14 @@ pub fn recover(
         survivors.push((path.as_path(), position));
     }
     let (chosen, findings) = choose(&survivors)?;
+    let (old, new) = (&survivors[0].1, new_cluster(options)?.0);
+    if new.id() == old.ids.cluster_id && survivors.iter().any(|(_, position)| position.voters[1].len() > 1) {
+        return Err(format!(
+            "the new cluster would have the old cluster's ID {:x}, so a lost member that returns could join it with other \
+             data; give each new member the same, unused --initial-cluster-token",
+            new.id()
+        ));
+    }
     let open = |new: &DataDir| match data_dir(chosen) {
         Some(dir) => MemberFiles::read(&dir, |files| export::temporary(files.state(&dir)?, &new.snap())),
         None => SnapshotFile::open(chosen),
@@ -109,9 +121,12 @@ fn choose<'a>(survivors: &[(&'a Path, Position)]) -> Result<(&'a Path, Vec<Strin
         }
         match other.promised.filter(|promised| last.is_behind(*promised)) {
             Some(promised) => findings.push(format!(
-                "may be lost: entries up to term {} that {name} may have acknowledged, and that no survivor has",
+                "may be lost: entries up to term {} that {name} may have acknowledged, and that no survivor has; \
+                 cairnctl salvage on its data directory saves the intact entries after a damaged part of its log",
                 promised.term
             )),
+            // A wiped member can create its initial state again. The first leader has term 2.
+            None if other.last().term <= 1 => {}
             None => drop(witnesses.insert(other.ids.member_id)),
         }
     }
@@ -191,6 +206,11 @@ mod tests {
             kinds(&[member(4, 3), member(2, 3)]),
             "b: not chosen, may be lost",
             "a learner is no witness"
+        );
+        assert_eq!(
+            kinds(&[member(1, 3), survivor(2, 3, 5, &[])]),
+            "a: not chosen, may be lost",
+            "a wiped member"
         );
         let mut damaged = survivor(1, 3, 20, &[(20, 2)]);
         damaged.1.promised = Some(LogStart { index: 30, term: 2 });

@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use cairn_core::backend::Backend as _;
 use cairn_core::backend::tree::{TreeBackend, is_newer_format};
-use cairn_core::command::{Command, MemberChange, Op};
+use cairn_core::command::Command;
 use cairn_core::disk::Disk;
 use cairn_core::error::Fatal;
 use cairn_core::node::{
@@ -157,14 +157,9 @@ fn open_database(
 
 /// Checks that the WAL and the database belong to the same member. A wrong mount can pair those of two members.
 fn check_owner(dir: &DataDir, id: u64, backend: &TreeBackend, log: &[LogEntry]) -> Result<(), String> {
-    // An etcd member joins by replaying the log, so its database may be older than its own addition.
-    let adds_it = |entry: &LogEntry| {
-        let op = Command::decode(&entry.data).map(|command| command.op);
-        matches!(op, Ok(Op::Member(MemberChange::Add(member))) if member.id == id)
-    };
     let view = backend.view().map_err(|fatal| fatal.0)?;
     read_only::check_owner(dir, id, &*view)
-        .or_else(|error| if log.iter().any(adds_it) { Ok(()) } else { Err(error) })
+        .or_else(|error| if read_only::adds_member(log, id) { Ok(()) } else { Err(error) })
 }
 
 /// What a start that is not refused does. Each text describes the damage and the next step.

@@ -134,7 +134,7 @@ pub(crate) fn restore_from(
 }
 
 /// Returns the cluster that the options describe, and this member's ID.
-fn new_cluster(options: &RestoreOptions) -> Result<(Cluster, u64), String> {
+pub(crate) fn new_cluster(options: &RestoreOptions) -> Result<(Cluster, u64), String> {
     let initial = parse_initial_cluster(&options.initial_cluster).map_err(|error| error.to_string())?;
     let cluster =
         Cluster::from_initial(&options.initial_cluster_token, &initial).map_err(|e| e.to_string())?;

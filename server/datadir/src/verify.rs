@@ -45,7 +45,12 @@ pub struct VerifySummary {
 /// next start does.
 pub fn verify(dir: &DataDir) -> Result<VerifySummary, String> {
     refuse_etcd(dir)?;
-    let _locked = dir.open_existing()?;
+    if !dir.has_member() {
+        return Err(format!("{} is not a member's data directory", dir.root().display()));
+    }
+    let _locked = dir.lock_stopped()?;
+    dir.check_complete()?;
+    dir.check_not_refused()?;
     let Rehearsal { ids, log, backend, outcome, harmless } = rehearse(dir, false, false)?;
     if let Outcome::Repairs(damage) | Outcome::ServesReads(damage) | Outcome::ServesNothing(damage) = outcome
     {

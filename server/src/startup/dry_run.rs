@@ -151,7 +151,15 @@ async fn check_new_member(report: &mut Report, config: &Config, dialer: &Dialer)
         return Ok(());
     }
     match first_start::plan(config, dialer).await? {
-        Plan::Create(..) => Ok(()),
+        Plan::Create(cluster, _) => {
+            if cluster.members().len() == 1 {
+                report.add(
+                    Verdict::Unchecked,
+                    "whether this is the wiped first member of a cluster that has grown",
+                );
+            }
+            Ok(())
+        }
         Plan::Join(described) => {
             if described.runs_etcd {
                 report

@@ -10,13 +10,11 @@ use std::fs;
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use cairn_datadir::data_dir::{DataDir, private_file, sync_parent};
+use cairn_datadir::data_dir::{DataDir, REFUSED, private_file, sync_parent};
 
 use crate::config::{Config, Url};
 
 const FOUNDED: &str = "founded";
-/// A peer has shown that the cluster existed before this directory.
-const REFUSED: &str = "refused";
 
 /// How long a founder waits before its first election: twice the longest pause between a peer's dials.
 const WAIT: Duration = Duration::from_secs(1);
@@ -47,15 +45,7 @@ pub(super) fn clear(dir: &DataDir) -> Result<(), String> {
 /// # Errors
 /// A peer has refused this member.
 pub(super) fn check(config: &Config, dir: &DataDir) -> Result<Option<Duration>, String> {
-    if dir.backend_with_suffix(REFUSED).exists() {
-        return Err(format!(
-            "this member has already been bootstrapped: {} began as a new cluster, but members of an earlier cluster \
-             with the same ID have connected. Mount the earlier data directory, or remove this member from that cluster \
-             and add it again with an empty data directory. To keep this data as a cluster of its own, start once with \
-             --force-new-cluster",
-            dir.root().display()
-        ));
-    }
+    dir.check_not_refused()?;
     let wait = if config.initial_advertise_peer_urls.iter().all(Url::is_local) { LOCAL_WAIT } else { WAIT };
     Ok(dir.backend_with_suffix(FOUNDED).exists().then_some(wait))
 }

@@ -51,7 +51,8 @@ pub(super) fn error_message(dir: &DataDir, found: &str) -> String {
         "there is no log in {}, but {} holds a member's data ({found}). Nothing was changed. Is the log's volume \
          mounted, and is --wal-dir the same as at the last start? If the log is lost, remove this member and add \
          it again with an empty data directory. A cluster of one member can continue from the database alone with \
-         --force-new-cluster; it may lose the last few seconds of writes",
+         --force-new-cluster; it may lose the last few seconds of writes and reuse their revisions, which \
+         \"cairnctl salvage\" avoids",
         dir.wal().display(),
         dir.backend().display()
     )

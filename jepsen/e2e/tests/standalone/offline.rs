@@ -87,7 +87,8 @@ fn a_recovery_chooses_among_directories_and_exports() {
 
     let behind = cluster.members[2].data_dir.clone();
     let member = &mut cluster.members[0];
-    member.initial_cluster = format!("{}={}", member.name, member.peer_url());
+    let alone = format!("{}={}", member.name, member.peer_url());
+    let whole_cluster = std::mem::replace(&mut member.initial_cluster, alone);
     let recover = |sources: &[&Path], to: &Path| {
         let mut command = Tool::Cairnctl.command("recover");
         command.args(sources).arg("--data-dir").arg(to);
@@ -98,6 +99,11 @@ fn a_recovery_chooses_among_directories_and_exports() {
     let findings = recover(&[&export, &behind], &to);
     assert!(findings.starts_with(&format!("chosen: {}", export.display())), "{findings}");
     assert!(!findings.contains("may be lost"), "{findings}");
+    let mut again = Tool::Cairnctl.command("recover --data-dir again");
+    again.arg(&export).args(["--name", &member.name, "--initial-cluster", &whole_cluster]);
+    again.args(["--initial-advertise-peer-urls", &member.peer_url(), "--initial-cluster-token=etcd-cluster"]);
+    let refused = run(again.current_dir(to.parent().unwrap()));
+    assert!(refused.stderr.contains("the old cluster's ID"), "{refused:?}");
     member.data_dir = to;
     member.start().unwrap();
     assert_eq!(try_ctl(&url, "get key").unwrap(), "key\nvalue\n");
@@ -206,6 +212,46 @@ fn the_tools_judge_a_damaged_log_as_a_start_does() {
         salvaged.stderr.contains("salvaged 2 keys") && salvaged.stdout.starts_with("lost:"),
         "{salvaged:?}"
     );
+}
+
+#[test]
+fn a_start_keeps_the_entries_after_a_gap_for_a_salvage() {
+    let mut cluster = Side::Cairn.start(2, &["--heartbeat-interval=50", "--election-timeout=500"]);
+    let (url, directory) = (cluster.client_url(0), cluster.directory().to_owned());
+    let database = cluster.members[0].data_dir.join("member/snap/db");
+    cluster.members[0].terminate().unwrap();
+    let flushed = std::fs::read(&database).unwrap();
+    cluster.members[0].start().unwrap();
+    for line in ["put a before", "put b lost-value", "put c after"] {
+        wait_until("the put succeeds", || try_ctl(&url, line).is_ok());
+    }
+    cluster.kill_all();
+    let member = &mut cluster.members[0];
+    std::fs::write(&database, flushed).unwrap();
+    lose_log_block(member, "lost-value");
+    member.spawn().unwrap();
+    wait_until("the log is rebuilt", || member.log().contains("the log lacks entries"));
+    member.kill();
+
+    member.spawn_with(&["--force-new-cluster"]).unwrap();
+    assert_eq!(member.process().wait_exit().unwrap().code(), Some(1));
+    assert!(member.log().contains("has not regained the entries"), "{}", member.log_tail());
+    let mut salvage = Tool::Cairnctl.command("salvage --data-dir salvaged --from-data-dir");
+    let salvaged = run(salvage.arg(&member.data_dir).current_dir(&directory));
+    assert!(salvaged.stdout.contains("applied after lost ones"), "{salvaged:?}");
+}
+
+#[test]
+fn a_salvage_refuses_the_log_of_another_cluster() {
+    let mut clusters = [(); 2].map(|()| Side::Cairn.start(1, &[]));
+    for cluster in &mut clusters {
+        cluster.members[0].terminate().unwrap();
+    }
+    let [own, other] = [0, 1].map(|at| clusters[at].members[0].data_dir.clone());
+    let mut salvage = Tool::Cairnctl.command("salvage --data-dir salvaged --from-data-dir");
+    salvage.arg(own).arg("--from-wal-dir").arg(other.join("member/wal"));
+    let refused = run(salvage.current_dir(clusters[0].directory()));
+    assert!(!refused.success() && refused.stderr.contains("do not belong together"), "{refused:?}");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use cairn_core::command::{Command, Op};
 use cairn_core::mvcc::LoggedPuts;
-use cairn_core::wal::{LogEnd, LogEntry, LogStart, Metadata, Recovered, Remains, Wal, WalOptions};
+use cairn_core::wal::{LogEntry, LogStart, Metadata, Recovered, Remains, Wal, WalOptions};
 
 use super::loosen::loosen;
 use crate::data_dir::DataDir;
@@ -34,6 +34,12 @@ impl Log {
         let options = WalOptions { fsync: false, ..WalOptions::default() };
         let read = || -> Result<Self, String> {
             let error = match Wal::open(log_copy(dir)?, options) {
+                // The damaged files of a rebuilt log still have the entries after the gap.
+                Ok((wal, log))
+                    if wal.superseded().is_some() && log.last().unmet([log.promised]).is_some() =>
+                {
+                    format!("the member had not yet regained the entries after {}", log.last().index)
+                }
                 Ok((_, log)) => return Ok(Self::intact(log)),
                 Err(error) => error.to_string(),
             };
@@ -47,9 +53,16 @@ impl Log {
     fn intact(mut log: Recovered) -> Self {
         let last = log.last();
         log.entries.retain(|entry| !log.damaged.iter().any(|damaged| damaged.id.index == entry.index));
-        let found =
-            Self { ids: log.metadata, start: Some(log.log_start), entries: log.entries, ..Self::default() };
-        found.ending(last, log.promised)
+        let open_end = last
+            .unmet([log.promised])
+            .map(|_| format!("the member had not yet regained the entries after {}", last.index));
+        Self {
+            ids: log.metadata,
+            start: Some(log.log_start),
+            entries: log.entries,
+            last: last.index,
+            open_end,
+        }
     }
 
     fn damaged(remains: &Remains, error: String) -> Self {
@@ -59,20 +72,13 @@ impl Log {
             entries: remains.entries_after(LogStart::default()),
             ..Self::default()
         };
-        let LogEnd::At(end) = remains.end else {
+        let Some(end) = remains.exact_end() else {
             let last = found.entries.last().map_or(0, |entry| entry.index);
             return Self { last, open_end: Some(error), ..found };
         };
         // Later entries were replaced, or were never acknowledged.
         found.entries.retain(|entry| entry.index <= end.index);
-        found.ending(end, remains.promised)
-    }
-
-    fn ending(self, last: LogStart, promised: Option<LogStart>) -> Self {
-        let open_end = last
-            .unmet([promised])
-            .map(|_| format!("the member had not yet regained the entries after {}", last.index));
-        Self { last: last.index, open_end, ..self }
+        Self { last: end.index, ..found }
     }
 
     pub(super) fn is_empty(&self) -> bool {

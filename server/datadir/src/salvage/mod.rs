@@ -45,7 +45,7 @@ use crate::backend_file::{self, BackendFile};
 use crate::data_dir::DataDir;
 use crate::export;
 use crate::import::Progress;
-use crate::read_only::refuse_etcd;
+use crate::read_only::{adds_member, foreign_log, refuse_etcd};
 use crate::restore::{RestoreOptions, RestoreSummary, restore_from};
 
 /// The TTL of a lease whose row is lost, in seconds.
@@ -77,6 +77,9 @@ pub fn salvage(
     let (path, log) = (source.backend(), Log::read(source));
     let failed = |error: std::io::Error| format!("{}: {error}", path.display());
     let remains = match BackendFile::read_only(&path) {
+        Ok(file) if file.len().is_ok_and(|len| len == 0) => {
+            Remains::open(file).without_heads("the file is empty")
+        }
         Ok(file) => Remains::open(file),
         Err(error) if error.kind() == ErrorKind::NotFound && !log.is_empty() => {
             Remains::open(MemDisk::new().create("db").map_err(failed)?).without_heads(&failed(error))
@@ -84,6 +87,9 @@ pub fn salvage(
         Err(error) => return Err(failed(error)),
     };
     let mut salvage = Salvage { remains, log, findings: Vec::new() };
+    if salvage.has_foreign_log().map_err(|fatal| fatal.0)? {
+        return Err(foreign_log(source, salvage.log.ids.member_id));
+    }
     let open = |dir: &DataDir| {
         let view = salvage.run(&|| temporary_file(dir), discard_auth).map_err(|fatal| fatal.0)?;
         export::temporary(view, &dir.snap())
@@ -149,6 +155,15 @@ impl Salvage {
             ));
         }
         apply_offline(self.log.ids, Arc::new(backend), &entries)
+    }
+
+    /// Returns whether the database's tables of members are intact, and neither they nor the log know the log's owner.
+    fn has_foreign_log(&self) -> Result<bool, Fatal> {
+        let (id, (members, has_members)) = (self.log.ids.member_id, self.rows(Table::Members)?);
+        let (removed, has_removed) = self.rows(Table::Removed)?;
+        let is_known = members.iter().chain(&removed).any(|(key, _)| **key == id.to_be_bytes());
+        let is_decidable = id != 0 && has_members && has_removed && !members.is_empty();
+        Ok(is_decidable && !is_known && !adds_member(&self.log.entries, id))
     }
 
     /// Fills `backend` with the keys of `keys` and with the other tables.

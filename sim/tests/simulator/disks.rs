@@ -242,6 +242,8 @@ fn the_engine_detects_all_damage() {
                     assert!(text.contains("snap/db") || text.contains("state database"), "{fault:?}: {text}");
                     detected += 1;
                 }
+                // A file of zero bytes is a new database. The node finds that it is behind the log.
+                Ok(found) if found.is_empty() => assert_eq!(fault, Fault::FileTruncated),
                 Ok(found) => {
                     // A rollback, or the loss of the last write, leaves a valid older state.
                     let step = found[0].1[0];

@@ -77,9 +77,6 @@ pub fn salvage(
     let (path, log) = (source.backend(), Log::read(source));
     let failed = |error: std::io::Error| format!("{}: {error}", path.display());
     let remains = match BackendFile::read_only(&path) {
-        Ok(file) if file.len().is_ok_and(|len| len == 0) => {
-            Remains::open(file).without_heads("the file is empty")
-        }
         Ok(file) => Remains::open(file),
         Err(error) if error.kind() == ErrorKind::NotFound && !log.is_empty() => {
             Remains::open(MemDisk::new().create("db").map_err(failed)?).without_heads(&failed(error))
@@ -114,6 +111,10 @@ impl Salvage {
         scratch: &dyn Fn() -> Result<F, Fatal>,
         discard_auth: bool,
     ) -> Result<StoreView, Fatal> {
+        // A start turns a file of zero bytes into an empty database, which would read as "authentication is off".
+        if matches!(self.rows(Table::Meta)?, (rows, true) if rows.is_empty()) {
+            self.remains = self.remains.clone().without_heads("the database is empty");
+        }
         let is_damaged = self.note_gaps()?;
         let mut meta = MetaRows::find(&self.remains)?;
         if is_damaged {

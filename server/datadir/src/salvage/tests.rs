@@ -134,6 +134,9 @@ impl Fixture {
                 add(format!("cut at {at}"), 0..0, &|bytes| bytes.truncate(at));
             }
         }
+        let empty = MemDisk::new();
+        TreeBackend::open(empty.create("db").unwrap(), backend_file::options(false)).unwrap();
+        add("emptied".to_owned(), 0..0, &|bytes| *bytes = empty.bytes("db").unwrap());
         add("no heads".to_owned(), 0..0, &|bytes| bytes[..2 * BLOCK].fill(0));
         files
     }

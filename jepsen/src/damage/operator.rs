@@ -26,7 +26,7 @@ pub(crate) type Damaged<'a> = Option<(&'a Image, &'a Effect)>;
 pub(crate) async fn salvage(cluster: &mut Cluster, data: &mut Data, damaged: Damaged<'_>) -> Result<usize> {
     let target = cluster.directory().join("salvaged");
     let member = &mut cluster.members[VICTIM];
-    check_advice(member, &["cairnctl salvage"])?;
+    check_advice(member, &["cairnctl salvage"]).await?;
     member.kill();
     let mut command = programs::command(programs::cairnctl()?);
     command.arg("salvage").arg("--from-data-dir").arg(&member.data_dir);
@@ -95,7 +95,7 @@ fn check_loss(
 
 /// Replaces the victim by a new member with `cairnctl member replace`, and checks that the new member serves.
 pub(crate) async fn replace(cluster: &mut Cluster, data: &mut Data) -> Result<()> {
-    check_advice(&cluster.members[VICTIM], &["replace", "remove this member"])?;
+    check_advice(&mut cluster.members[VICTIM], &["replace", "remove this member"]).await?;
     cluster.members[VICTIM].kill();
     let peer = VICTIM + 1;
     cluster.members[peer].wait_healthy_async(TIMEOUT).await?;
@@ -135,12 +135,21 @@ pub(crate) async fn check_serves(member: &mut Member, data: &mut Data) -> Result
     }
 }
 
-fn check_advice(member: &Member, wordings: &[&str]) -> Result<()> {
-    let log = member.log();
-    if control::error_lines(&log).any(|line| wordings.iter().any(|words| line.to_lowercase().contains(words)))
-    {
-        return Ok(());
+/// Waits for the advice while the member runs. A member that has lost its database first looks for peers.
+async fn check_advice(member: &mut Member, wordings: &[&str]) -> Result<()> {
+    let deadline = Deadline::after(TIMEOUT);
+    let advises = |line: &str| wordings.iter().any(|words| line.to_lowercase().contains(words));
+    loop {
+        let (is_running, log) = (member.is_running(), member.log());
+        if control::error_lines(&log).any(advises) {
+            return Ok(());
+        }
+        if !is_running || deadline.pause_async("the advice").await.is_err() {
+            let last = log.lines().last().unwrap_or_default();
+            return Err(Error::new(format!(
+                "the member refuses without the advice {:?}: {last}",
+                wordings[0]
+            )));
+        }
     }
-    let last = log.lines().last().unwrap_or_default();
-    Err(Error::new(format!("the member refuses without the advice {:?}: {last}", wordings[0])))
 }

@@ -26,12 +26,9 @@ struct Progress {
 
 impl Progress {
     fn line(&self, budget: Budget) -> String {
-        let (seconds, states, features) =
-            (budget.elapsed_seconds(), self.explorer.states(), self.explorer.features());
-        format!(
-            "{seconds} s: {} runs, {states} states, {features} features, {} failures",
-            self.runs, self.failures
-        )
+        let (seconds, states, pairs) =
+            (budget.elapsed_seconds(), self.explorer.states(), self.explorer.pairs());
+        format!("{seconds} s: {} runs, {states} states, {pairs} pairs, {} failures", self.runs, self.failures)
     }
 }
 

@@ -30,7 +30,7 @@ pub(super) fn run(pages: Pages<'_>, jobs: u64) -> Outcome {
     let mut table = String::from(
         "| Scenario | Relay | Median downtime | Longest downtime | Members that serve in the end |\n|---|---|---|---|---|\n",
     );
-    let mut series = ["without a relay", "with a relay"].map(|name| (name.to_owned(), Vec::new()));
+    let mut series = ["without a relay", "with a relay"].map(|name| plot::Dots::new(name.to_owned()));
     let seconds = |time: u64| time as f64 / SECOND as f64;
     for (row, (scenario, name, members)) in SCENARIOS.into_iter().enumerate() {
         for (can_relay, relay) in [(false, "no"), (true, "yes")] {
@@ -40,7 +40,7 @@ pub(super) fn run(pages: Pages<'_>, jobs: u64) -> Outcome {
             let results = results.into_iter().collect::<Outcome<Vec<_>>>()?;
             for (seed, Availability { downtime, serving }) in results.iter().enumerate() {
                 writeln!(data, "{name},{relay},{seed},{},{serving}", downtime / MS)?;
-                series[usize::from(can_relay)].1.push((seconds(*downtime), row as f64));
+                series[usize::from(can_relay)].points.push((seconds(*downtime), row as f64));
             }
             let mut downtimes: Vec<u64> = results.iter().map(|result| result.downtime).collect();
             downtimes.sort_unstable();

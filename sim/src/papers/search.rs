@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use super::plot::{self, Panel};
+use super::plot::{self, Dots, Panel};
 use super::{Outcome, Pages};
 use crate::options::{Options, Route};
 use crate::parallel::map_in_parallel;
@@ -17,7 +17,7 @@ const STEPS: u64 = 20;
 /// The duration of the faults in a run of `swarm`.
 const SWARM_SECONDS: u64 = 20;
 
-/// Returns the numbers of features and of states after each step.
+/// Returns the numbers of pairs and of states after each step.
 fn curve(method: Method, trial: u64) -> Outcome<Vec<[usize; 2]>> {
     let start = trial * 1_000_000;
     let (mut explorer, mut seeds) = (Explorer::new(start, method == Method::Explore), start..);
@@ -38,7 +38,7 @@ fn curve(method: Method, trial: u64) -> Outcome<Vec<[usize; 2]>> {
             cost += report.stats.cost();
             explorer.add(route, &report.moments);
         }
-        points.push([explorer.features(), explorer.states()]);
+        points.push([explorer.pairs(), explorer.states()]);
     }
     Ok(points)
 }
@@ -48,15 +48,15 @@ pub(super) fn coverage(pages: Pages<'_>, jobs: u64) -> Outcome {
         Method::ALL.into_iter().flat_map(|method| (1..=TRIALS).map(move |trial| (method, trial))).collect();
     let curves = map_in_parallel(&searches, jobs, |(method, trial)| curve(*method, *trial));
     let curves = curves.into_iter().collect::<Outcome<Vec<_>>>()?;
-    let mut data = String::from("method,trial,cost,features,states\n");
+    let mut data = String::from("method,trial,cost,pairs,states\n");
     for ((method, trial), curve) in searches.iter().zip(&curves) {
-        for (step, [features, states]) in (0..).zip(curve) {
-            writeln!(data, "{method},{trial},{},{features},{states}", step * COST_STEP)?;
+        for (step, [pairs, states]) in (0..).zip(curve) {
+            writeln!(data, "{method},{trial},{},{pairs},{states}", step * COST_STEP)?;
         }
     }
-    let mut table = String::from("| Method | Features | States |\n|---|---|---|\n");
-    let mut panels =
-        ["features", "abstract states"].map(|title| Panel { title: title.to_owned(), series: Vec::new() });
+    let mut table = String::from("| Method | Pairs | States |\n|---|---|---|\n");
+    let mut panels = ["pairs of facts", "abstract states"]
+        .map(|title| Panel { title: title.to_owned(), series: Vec::new() });
     for (method, trials) in Method::ALL.into_iter().zip(curves.chunks(TRIALS as usize)) {
         let mean = |step: u64, kind: usize| {
             trials.iter().map(|curve| curve[step as usize][kind]).sum::<usize>() as f64 / TRIALS as f64
@@ -106,15 +106,20 @@ pub(super) fn hard_bugs(pages: Pages<'_>, _jobs: u64) -> Outcome {
         methods.retain(|method| bugs.values().all(|attempts| attempts.contains_key(&**method)));
         let mut table =
             format!("| Bug | {} | Speed-up |\n|{}\n", methods.join(" | "), "---|".repeat(methods.len() + 2));
-        let mut series: Vec<_> = methods.iter().map(|method| (method.clone(), Vec::new())).collect();
+        // A method without trials keeps its place, so that each method has one colour in all plots.
+        let mut series = Method::ALL.map(|method| Dots::new(method.to_string()));
         for (row, (bug, attempts)) in bugs.iter().enumerate() {
             write!(table, "| `{bug}` |")?;
-            for (method, points) in &mut series {
+            for dots in series.iter_mut().filter(|dots| methods.contains(&dots.name)) {
+                let trials = &attempts[&*dots.name];
                 let cell = |Attempt { seconds, is_found }: &Attempt| {
                     if *is_found { format!("{seconds:.1}") } else { "miss".to_owned() }
                 };
-                write!(table, " {} |", attempts[&**method].iter().map(cell).collect::<Vec<_>>().join(", "))?;
-                points.extend(attempts[&**method].iter().map(|attempt| (attempt.seconds, row as f64)));
+                write!(table, " {} |", trials.iter().map(cell).collect::<Vec<_>>().join(", "))?;
+                for Attempt { seconds, is_found } in trials {
+                    let marks = if *is_found { &mut dots.points } else { &mut dots.misses };
+                    marks.push((*seconds, row as f64));
+                }
             }
             let mean =
                 |method: Method| geometric_mean(attempts.get(&*method.to_string()).into_iter().flatten());

@@ -1,6 +1,6 @@
-//! Remembers one moment for each feature, and prefers the rare and cheap ones.
+//! Remembers one moment for each pair, and prefers the rare and cheap ones.
 //!
-//! A *feature* is a fact that became true, together with one fact that held then. Whole abstract states are too many to
+//! A *pair* is a fact that became true, together with one fact that held then. Whole abstract states are too many to
 //! count, and most of them differ only in unrelated work.
 
 use std::collections::BTreeSet;
@@ -11,28 +11,28 @@ use cairn_core::rng::Rng;
 use super::state::{FACTS, Moment, Transition};
 use crate::options::{Detour, Route};
 
-/// The next detour starts from the best of this many random features.
+/// The next detour starts from the best of this many random pairs.
 const CANDIDATES: usize = 48;
 /// The typical cost of a run after its last detour.
 const COST_AFTER_DETOUR: u64 = 1500;
 
-/// A feature, and a run that reaches it.
+/// A pair, and a run that reaches it.
 #[derive(Debug)]
 struct Cell {
     route: Arc<Route>,
     moment: Moment,
-    /// The number of runs that have reached the feature, and the last of them.
+    /// The number of runs that have reached the pair, and the last of them.
     hits: u64,
     last_run: u64,
-    /// The number of detours from this feature, and from its current moment.
+    /// The number of detours from this pair, and from its current moment.
     detours: u64,
     detours_here: u64,
 }
 
-/// The features that the runs have reached.
+/// The pairs that the runs have reached.
 #[derive(Debug)]
 pub(super) struct Corpus {
-    /// The position in `cells` of each feature.
+    /// The position in `cells` of each pair.
     positions: Vec<Option<usize>>,
     cells: Vec<Cell>,
     states: BTreeSet<u64>,
@@ -47,7 +47,7 @@ fn bits(mut set: u64) -> impl Iterator<Item = usize> {
     })
 }
 
-fn features(Transition { gained, holding }: Transition) -> impl Iterator<Item = usize> {
+fn pairs(Transition { gained, holding }: Transition) -> impl Iterator<Item = usize> {
     bits(gained).flat_map(move |fact| bits(holding).map(move |other| fact * FACTS + other))
 }
 
@@ -56,7 +56,7 @@ impl Corpus {
         Self { positions: vec![None; FACTS * FACTS], cells: Vec::new(), states: BTreeSet::new(), runs: 0 }
     }
 
-    pub(super) fn features(&self) -> usize {
+    pub(super) fn pairs(&self) -> usize {
         self.cells.len()
     }
 
@@ -71,8 +71,8 @@ impl Corpus {
         self.runs += 1;
         for &moment in moments {
             self.states.insert(moment.transition.holding);
-            for feature in features(moment.transition) {
-                let position = *self.positions[feature].get_or_insert_with(|| {
+            for pair in pairs(moment.transition) {
+                let position = *self.positions[pair].get_or_insert_with(|| {
                     let route = route.clone();
                     self.cells.push(Cell {
                         route,

@@ -83,8 +83,8 @@ impl Explorer {
         self.corpus.states()
     }
 
-    /// Returns the number of distinct features that the runs have reached.
-    pub fn features(&self) -> usize {
-        self.corpus.features()
+    /// Returns the number of distinct pairs that the runs have reached.
+    pub fn pairs(&self) -> usize {
+        self.corpus.pairs()
     }
 }

@@ -7,7 +7,7 @@ use self::pages::{manual_pages, root};
 /// The `external` target would silently skip a shell block whose marker is missing or misspelled.
 #[test]
 fn every_code_block_has_a_known_marker() {
-    let markers = ["```sh", "```sh background", "```text", "```yaml"];
+    let markers = ["```sh", "```sh background", "```text", "```text output", "```yaml"];
     for page in manual_pages().into_iter().chain([root().join("README.md")]) {
         let text = std::fs::read_to_string(&page).unwrap();
         for opening in text.lines().filter(|line| line.starts_with("```")).step_by(2) {

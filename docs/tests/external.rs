@@ -3,6 +3,7 @@
 //! Each page is one script with its own directory and network namespace, in which all of 10.0.0.0/8 is local.
 //! Blocks marked `sh` run in order. A block marked `sh background` keeps running, as if in another terminal.
 //! Commands in `<!--sh ... -->` are hidden from readers; they set up what the page assumes, or wait.
+//! A block marked `text output` must equal the standard output of the commands directly above it.
 //!
 //! The binaries are already built, so `cargo` is a shell function that only checks the package names it is
 //! given.
@@ -45,6 +46,9 @@ const BLOCKS: [(&str, &str, &str, &str); 3] = [
     ("<!--sh ", "-->", "", "\n"),
 ];
 
+/// The start of a block with expected output, from the end of the commands that print it.
+const OUTPUT: &str = "\n```text output\n";
+
 /// Returns a page's script, and the number of blocks in it that readers see.
 fn script(page: &str) -> (String, usize) {
     let (mut script, mut shown, mut rest) = (String::new(), 0, page);
@@ -53,7 +57,13 @@ fn script(page: &str) -> (String, usize) {
             BLOCKS.iter().filter_map(|block| Some((rest.find(&format!("\n{}", block.0))?, block))).min();
         let Some((at, (open, close, before, after))) = next else { return (script, shown) };
         let (text, remainder) = rest[at + 1 + open.len()..].split_once(close).expect("a block ends");
-        script += &format!("{before}{text}{after}");
+        script += &match remainder.strip_prefix(OUTPUT) {
+            Some(output) => {
+                let (output, _) = output.split_once("\n```").expect("a block ends");
+                format!("{{ {text}\n}} >.output\ndiff -u - .output >&2 <<'OUTPUT'\n{output}\nOUTPUT\n")
+            }
+            None => format!("{before}{text}{after}"),
+        };
         shown += usize::from(open.starts_with('`'));
         rest = remainder;
     }
@@ -61,7 +71,10 @@ fn script(page: &str) -> (String, usize) {
 
 /// Runs a page, and returns the number of blocks in it that readers see.
 fn run(page: &Path) -> usize {
-    let (script, shown) = script(&fs::read_to_string(page).unwrap());
+    let text = fs::read_to_string(page).unwrap();
+    let (script, shown) = script(&text);
+    let compared = script.matches("<<'OUTPUT'").count();
+    assert_eq!(compared, text.matches(OUTPUT).count(), "{}: an output follows no commands", page.display());
     if shown == 0 {
         return 0;
     }

@@ -23,6 +23,7 @@ mod check;
 mod compact;
 mod counts;
 mod external_sort;
+mod fragments;
 mod hash;
 mod import;
 mod key_count;

@@ -1,8 +1,8 @@
 //! Copies the readable keys of a damaged database into a new store, and lists what is lost.
 //!
 //! The history and the index describe each key's latest change independently. Where one is unreadable, the
-//! other shows what is missing. A missing change is sought in the stray leaves, and then in the log. A history row
-//! never changes, so any copy of it is valid, but the index decides whether it is still the key's latest change.
+//! other shows what is missing. A missing change is sought in the stray leaves, in the intact blocks of its own leaf,
+//! and then in the log. A history row never changes, so any copy of it is valid, but the index decides whether it is still the key's latest change.
 //! Memory use grows with the number of keys.
 //!
 //! **Invariant:** a key that differs from its last flushed state is named by a [`KeyLoss`], or is missing and lies in
@@ -13,6 +13,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
+use super::fragments::Fragments;
 use super::record::{IndexRow, Meta, Record, corrupt};
 use super::{Import, LoggedPuts, StoreView};
 use crate::backend::Table;
@@ -79,7 +80,8 @@ enum Source {
     Tree,
     /// The position in [`Remains::strays`].
     Stray(usize),
-    Log(Bytes),
+    /// A value from the log, or from a damaged leaf.
+    Value(Bytes),
 }
 
 impl Evidence {
@@ -106,6 +108,7 @@ pub fn salvage_keys(
     let Search { keys, history_gaps, index_gaps, .. } = search;
     let revision = keys.values().filter_map(Evidence::latest).fold(span.revision, |max, at| max.max(at.main));
 
+    let fragments = Fragments::find(remains, &history_gaps);
     let (mut kept, mut losses) = (BTreeMap::new(), Vec::new());
     let is_unknown = |key: &[u8]| !history_gaps.is_empty() && is_in(&index_gaps, key);
     let unseen =
@@ -114,7 +117,7 @@ pub fn salvage_keys(
         // A revision of its own would shift the revisions that later entries compare with.
         let at = Revision::new(revision, i64::from(u32::MAX) + number);
         let meta = Meta { create_revision: revision, version: 1, lease: put.lease, ..Meta::default() };
-        kept.insert(put.key.clone(), Change { at, meta, source: Source::Log(put.value.clone()) });
+        kept.insert(put.key.clone(), Change { at, meta, source: Source::Value(put.value.clone()) });
         losses.push(KeyLoss::Logged { key: put.key.clone() });
     }
     for (key, evidence) in keys {
@@ -124,7 +127,7 @@ pub fn salvage_keys(
                 .last()
                 .is_none_or(|gap| gap.to.as_ref().is_some_and(|to| to[..] <= latest.to_bytes()[..]));
         let was_deleted = !evidence.is_indexed && (!is_in(&index_gaps, &key) || removed.contains(&latest));
-        if !was_deleted && let Some(change) = choose(&key, evidence, logged, &mut losses) {
+        if !was_deleted && let Some(change) = choose(&key, evidence, (&fragments, logged), &mut losses) {
             if matches!(change.source, Source::Stray(at) if !remains.strays()[at].is_verified) {
                 losses.push(KeyLoss::Unverified { key: key.clone() });
             }
@@ -268,7 +271,12 @@ impl Search<'_> {
 }
 
 /// Returns the change that becomes a key's latest, and reports how it may differ from the original.
-fn choose(key: &Bytes, evidence: Evidence, logged: &LoggedPuts, losses: &mut Vec<KeyLoss>) -> Option<Change> {
+fn choose(
+    key: &Bytes,
+    evidence: Evidence,
+    (fragments, logged): (&Fragments, &LoggedPuts),
+    losses: &mut Vec<KeyLoss>,
+) -> Option<Change> {
     let Evidence { change, row, .. } = evidence;
     let Some(row) = row.filter(|row| change.as_ref().is_none_or(|change| change.at < row.latest)) else {
         return change.filter(|change| !change.meta.tombstone || matches!(change.source, Source::Tree));
@@ -277,9 +285,13 @@ fn choose(key: &Bytes, evidence: Evidence, logged: &LoggedPuts, losses: &mut Vec
         return None;
     }
     let (key, revision) = (key.clone(), row.latest.main);
+    if let Some(value) = fragments.value(&key, &row) {
+        losses.push(KeyLoss::Unverified { key });
+        return Some(Change { at: row.latest, meta: row.meta, source: Source::Value(value) });
+    }
     if let Some(value) = logged.value(&key, &row) {
         losses.push(KeyLoss::Logged { key });
-        return Some(Change { at: row.latest, meta: row.meta, source: Source::Log(value) });
+        return Some(Change { at: row.latest, meta: row.meta, source: Source::Value(value) });
     }
     let older = change.filter(|change| change.meta.create_revision == row.meta.create_revision);
     losses.push(match &older {
@@ -310,7 +322,7 @@ fn kept_changes(
                 Fatal("a block has become unreadable; copy the file, and salvage the copy".to_owned())
             })
         }
-        Source::Log(value) => Ok(Record { key: key.clone(), value: value.clone(), meta: change.meta }),
+        Source::Value(value) => Ok(Record { key: key.clone(), value: value.clone(), meta: change.meta }),
         Source::Tree => unreachable!("the tree's changes are read in order"),
     };
     changes(remains, |at, record| {

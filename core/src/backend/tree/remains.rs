@@ -3,17 +3,21 @@
 //! **Invariant:** every row of the commit is either returned intact or lies in a reported gap. The rows of a gap may
 //! still be found in a [`Stray`].
 
+use std::ops::RangeInclusive;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 
 use super::head::Head;
-use super::node::Pointer;
+use super::node::{BLOCK, Pointer};
 use super::pages::{Pages, check_level};
 use super::strays::{self, Stray};
 use crate::backend::Table;
 use crate::disk::DiskFile;
 use crate::error::Fatal;
+
+/// The sizes of a leaf that has several blocks and several rows.
+const SHARED_LEAF_BLOCKS: RangeInclusive<u32> = 2..=16;
 
 /// A range of a table's keys whose rows cannot be read.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,6 +28,8 @@ pub struct Gap {
     pub to: Option<Bytes>,
     /// The error, with its file offset.
     pub error: String,
+    /// The unreadable nodes.
+    nodes: Vec<Pointer>,
 }
 
 impl Gap {
@@ -80,7 +86,9 @@ impl Remains {
         match self.head.as_ref().map(|head| head.roots[table as usize]) {
             Ok(Some(root)) => self.walk((root, None), (b"", None), visit, &mut gaps)?,
             Ok(None) => {}
-            Err(error) => gaps.push(Gap { from: Bytes::new(), to: None, error: error.clone() }),
+            Err(error) => {
+                gaps.push(Gap { from: Bytes::new(), to: None, error: error.clone(), nodes: Vec::new() })
+            }
         }
         Ok(gaps)
     }
@@ -94,6 +102,19 @@ impl Remains {
     pub fn stray_rows(&self, stray: &Stray) -> Vec<(Bytes, Bytes)> {
         let Ok(leaf) = self.pages.read(stray.at) else { return Vec::new() };
         (0..leaf.len()).map(|at| leaf.row(at)).map(|(key, row)| (leaf.share(key), leaf.share(row))).collect()
+    }
+
+    /// Returns the bytes of those nodes of a gap in which some rows may be intact. Unreadable blocks read as zeros.
+    pub fn damaged_leaves<'a>(&'a self, gap: &'a Gap) -> impl Iterator<Item = Bytes> + 'a {
+        gap.nodes.iter().filter(|at| SHARED_LEAF_BLOCKS.contains(&at.blocks)).map(|at| {
+            let mut bytes = vec![0; at.blocks as usize * BLOCK];
+            for (number, block) in (u64::from(at.block)..).zip(bytes.chunks_mut(BLOCK)) {
+                if self.pages.file.read_at(number * BLOCK as u64, block).ok() != Some(BLOCK) {
+                    block.fill(0);
+                }
+            }
+            bytes.into()
+        })
     }
 
     fn walk(
@@ -112,8 +133,11 @@ impl Remains {
             Err(error) => {
                 let (from, to) = (Bytes::copy_from_slice(from), to.map(Bytes::copy_from_slice));
                 match gaps.last_mut() {
-                    Some(last) if last.to.as_ref() == Some(&from) => last.to = to,
-                    _ => gaps.push(Gap { from, to, error: error.to_string() }),
+                    Some(last) if last.to.as_ref() == Some(&from) => {
+                        last.to = to;
+                        last.nodes.push(at);
+                    }
+                    _ => gaps.push(Gap { from, to, error: error.to_string(), nodes: vec![at] }),
                 }
                 return Ok(());
             }

@@ -48,6 +48,11 @@ fn values_of(view: &StoreView) -> Keys {
 
 impl Fixture {
     fn new() -> Self {
+        Self::with_values(|_| "v".repeat(100))
+    }
+
+    /// `filler` returns the text after the mark of a value.
+    fn with_values(filler: fn(&str) -> String) -> Self {
         let cluster = Cluster::from_initial("", &[("a".to_owned(), vec!["http://a:1".to_owned()])]).unwrap();
         let ((batch, start), disk, mut rng) = (bootstrap_batch(&cluster), MemDisk::new(), Rng::new(7));
         let backend =
@@ -64,7 +69,8 @@ impl Fixture {
                 (round == 2).then(|| Op::Compact { revision: view.revision() }).into_iter().collect();
             for step in 0..if round == 4 { 10 } else { 70 } {
                 let key = format!("{:03}{}", rng.below(120), "k".repeat(60));
-                let request = put(&key, format!("<{round}.{step:02}>{}", "v".repeat(100)));
+                let mark = format!("{round}.{step:02}");
+                let request = put(&key, format!("<{mark}>{}", filler(&mark)));
                 let key = request.key.clone();
                 ops.push(match (rng.below(5), revisions.remove(&key)) {
                     (0, Some(_)) => {
@@ -229,6 +235,36 @@ fn check_each_damage(fixture: &Fixture, log: &Log) {
 fn the_database_alone_loses_only_keys_without_a_copy() {
     let fixture = Fixture::new();
     check_each_damage(&fixture, &fixture.log_after(fixture.flushed));
+}
+
+#[test]
+fn a_leaf_of_several_blocks_loses_only_the_rows_in_the_damaged_blocks() {
+    let fixture =
+        Fixture::with_values(|mark| mark.repeat(if mark.ends_with(['0', '5']) { 1100 } else { 560 }));
+    let (log, mut saved) = (fixture.log_after(fixture.flushed), 0);
+    let places = |bytes: &[u8], value: &[u8]| -> Vec<usize> {
+        (0..bytes.len()).filter(|at| bytes[*at] == b'<' && bytes[*at..].starts_with(value)).collect()
+    };
+    let copies: Vec<_> = fixture.keys.values().map(|value| places(&fixture.database, value)).collect();
+    for (what, file) in fixture.damaged_files() {
+        let bytes = file.bytes.clone();
+        let (keys, findings) = run(file, log.clone());
+        saved += findings.iter().filter(|line| line.contains("whose checksum is lost")).count();
+        for value in keys.values() {
+            assert!(value[6..].chunks(4).all(|part| *part == value[1..5]), "{what}: {value:?}");
+        }
+        // Without its index row, a value has no known length.
+        if findings.iter().any(|line| line.contains("may be missing")) {
+            continue;
+        }
+        for ((key, value), copies) in fixture.keys.iter().zip(&copies) {
+            let row = |at: &usize| at - key.len() - 32..at + value.len();
+            let is_intact = |row: Range<usize>| bytes.get(row.clone()) == Some(&fixture.database[row]);
+            let has_copy = copies.iter().map(row).any(is_intact);
+            assert!(keys.get(key) == Some(value) || !has_copy, "{what}: {key:?}: {findings:#?}");
+        }
+    }
+    assert!(saved > 20, "{saved}");
 }
 
 #[test]

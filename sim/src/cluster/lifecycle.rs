@@ -136,7 +136,10 @@ impl Cluster {
         let generation = disk.start_process();
         let database = || Store::readable(options.engine, &disk, &member.memory);
         let (wal, found) = open_log(WalDir::new(disk.clone(), generation), options.wal(), database, true)?;
-        world.coverage.add(Point::LogRebuilt, u64::from(matches!(found.tail, TailReport::Rebuilt { .. })));
+        if let TailReport::Rebuilt { damage } = &found.tail {
+            world.coverage.hit(Point::LogRebuilt);
+            world.log(|| format!("{id:16x} rebuilds its log: {damage}"));
+        }
         if let Err(violation) = member.durable.check_recovered(id, &found, member.damage.is_some()) {
             world.fail(violation);
             return Ok(());

@@ -164,6 +164,8 @@ errors! {
         AuthOldRevision = InvalidArgument, "etcdserver: revision of auth store is old";
         /// Not even a deletion or a compaction can be stored.
         VolumeFull = ResourceExhausted, "etcdserver: no space left on device, and the reserve is used up: the volume must grow";
+        /// A physical compaction has taken effect, but cannot finish. [`Error::VolumeFull`] changes nothing.
+        CompactedButFull = ResourceExhausted, "etcdserver: compacted, but no space left on device to remove the revisions: the volume must grow";
         /// The cluster does not serve clients yet. Clients retry on this code.
         Migrating = Unavailable, "etcdserver: the cluster is the target of a migration and not open yet";
         NoMigration = FailedPrecondition, "etcdserver: the cluster is not the target of a migration, or is open already";

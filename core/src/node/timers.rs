@@ -441,7 +441,10 @@ impl Node {
 
     /// Fails the requests that wait for the storage thread, which cannot commit.
     pub(super) fn fail_storage_requests(&mut self) {
-        for id in self.requests.waiting(|wait| matches!(wait, Wait::Compaction(_) | Wait::Defragment)) {
+        for id in self.requests.waiting(|wait| matches!(wait, Wait::Compaction(_))) {
+            self.finish(id, Err(crate::error::Error::CompactedButFull));
+        }
+        for id in self.requests.waiting(|wait| *wait == Wait::Defragment) {
             self.finish(id, Err(crate::error::Error::VolumeFull));
         }
     }

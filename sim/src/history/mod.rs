@@ -82,5 +82,6 @@ pub fn is_unknown(error: &Error) -> bool {
             | Error::TimeoutWaitAppliedIndex
             | Error::Stopped
             | Error::LeaderChanged
+            | Error::CompactedButFull
     )
 }

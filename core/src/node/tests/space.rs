@@ -113,9 +113,8 @@ fn without_a_reserve_the_error_says_that_the_volume_must_grow() {
     let compaction = cluster.send(follower, Request::Compact { revision: 2, physical: true });
     let defragmentation = cluster.send(follower, Request::Defragment);
     fill(&mut cluster, &Input::StorageFull);
-    for request in [compaction, defragmentation] {
-        assert_eq!(cluster.take_reply(request), Some(Err(Error::VolumeFull)));
-    }
+    assert_eq!(cluster.take_reply(compaction), Some(Err(Error::CompactedButFull)));
+    assert_eq!(cluster.take_reply(defragmentation), Some(Err(Error::VolumeFull)));
     let before = last(&cluster, leader);
     assert_eq!(cluster.call(follower, delete("a")), Err(Error::VolumeFull));
     assert_eq!(last(&cluster, leader), before);

@@ -166,6 +166,10 @@ impl FileBytes {
         self.unreadable.insert(sector);
     }
 
+    pub(super) fn make_readable(&mut self) {
+        self.unreadable.clear();
+    }
+
     /// Returns a recently overwritten sector and its previous contents.
     pub(super) fn overwritten(&self, rng: &mut Rng) -> Option<(u64, Vec<u8>)> {
         let at = rng.below(self.history.len() as u64) as usize;

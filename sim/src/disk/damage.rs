@@ -73,6 +73,11 @@ impl SimDisk {
         true
     }
 
+    /// Makes all sectors readable again.
+    pub(crate) fn remap_sectors(&self) {
+        self.state().files.values_mut().for_each(|file| file.make_readable());
+    }
+
     /// Deletes all files.
     pub fn wipe(&self) {
         let mut state = self.state();

@@ -31,7 +31,11 @@ pub(super) fn inspect_damaged_members(world: &mut World, cluster: &mut Cluster) 
             continue;
         }
         match diagnose(member, &world.options) {
-            Health::Recovered => member.damage = None,
+            Health::Recovered => {
+                // An unreadable sector in a spare file would otherwise damage the member again, beside another member.
+                member.disk.remap_sectors();
+                member.damage = None;
+            }
             Health::Repairing => {}
             Health::Unnoticed => {
                 cluster.scrub(world, id);

@@ -75,13 +75,15 @@ pub(super) struct Space {
     has_grown: bool,
 }
 
-impl Space {
-    pub(super) fn record_commit(&mut self) {
-        self.failed_at = None;
-    }
-}
-
 impl Node {
+    /// Ends the shortage that a failed commit has caused. The leader would otherwise hold back writes until the last
+    /// report expires.
+    pub(super) fn record_commit(&mut self) {
+        if self.space.failed_at.take().is_some() {
+            self.send_shortage(self.shortage_of(self.config.member_id));
+        }
+    }
+
     pub(super) fn handle_storage_full(&mut self) {
         self.space.failed_at = Some(self.now);
         self.fail_storage_requests();
@@ -90,7 +92,7 @@ impl Node {
 
     pub(super) fn handle_database_space(&mut self, has_reserve: bool) {
         self.space.lacks_reserve = !has_reserve;
-        self.space.record_commit();
+        self.space.failed_at = None;
         self.report_shortage();
     }
 
@@ -137,6 +139,10 @@ impl Node {
             self.handle_full_disk(own);
         }
         self.serve_without_publishing();
+        self.send_shortage(shortage);
+    }
+
+    fn send_shortage(&mut self, shortage: Shortage) {
         if self.is_leader() {
             return;
         }

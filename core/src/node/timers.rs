@@ -467,7 +467,7 @@ impl Node {
 
     pub(super) fn handle_flushed(&mut self, size: Size) {
         self.size = size;
-        self.space.record_commit();
+        self.record_commit();
         if self.snapshots.installing.is_some() {
             // The backend may already have been replaced, and the store is about to be reopened.
             return;

@@ -107,9 +107,24 @@ fn commands_that_change_nothing_do_not_fill_the_log() {
 }
 
 #[test]
-fn without_a_reserve_the_error_says_that_the_volume_must_grow() {
+fn a_successful_flush_withdraws_the_report_of_a_full_disk() {
     let (mut cluster, leader, follower) = cluster(|_| {});
     cluster.stall(follower, Task::Flush);
+    cluster.put(leader, "unflushed", "1").unwrap();
+    cluster.run(Duration::from_secs(1));
+    cluster.input(follower, Input::StorageFull);
+    cluster.deliver();
+    assert!(cluster.members[&leader].node.has_full_disk(follower));
+    let flushed = cluster.member(follower).delayed.pop().unwrap();
+    cluster.input(follower, flushed);
+    cluster.deliver();
+    assert!(!cluster.members[&leader].node.has_full_disk(follower));
+}
+
+#[test]
+fn without_a_reserve_the_error_says_that_the_volume_must_grow() {
+    let (mut cluster, leader, follower) = cluster(|_| {});
+    cluster.others(leader).into_iter().for_each(|id| cluster.stall(id, Task::Flush));
     let compaction = cluster.send(follower, Request::Compact { revision: 2, physical: true });
     let defragmentation = cluster.send(follower, Request::Defragment);
     fill(&mut cluster, &Input::StorageFull);

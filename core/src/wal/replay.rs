@@ -238,7 +238,7 @@ impl State {
         // The end record may be lost or outdated, so the file's length is checked too.
         let is_filled = opened.len >= options.segment_bytes
             || record.is_none() && [offset, grown] == [opened.len; 2] && grown > GROW_BYTES;
-        if !is_filled && opened.ends_within(offset, &link)? {
+        if !is_filled && opened.ends_within(offset, &link)? && !planted::on(Bug::WalIgnoresEndRecord) {
             return Err(WalError::corrupt(&opened.name, opened.len, "the file is cut short", None));
         }
         if let Some(start) = unproven {

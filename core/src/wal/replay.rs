@@ -398,7 +398,7 @@ impl<F: DiskFile> OpenSegment<F> {
     /// Returns whether the file ends before the end of the batch that would start at `offset`.
     fn ends_within(&self, offset: u64, link: &Link) -> Result<bool, WalError> {
         let head = BatchHead::decode(&self.read(offset, HEAD_LEN)?).filter(|head| head.link == *link);
-        Ok(self.len.saturating_sub(offset) < head.map_or(SECTOR, |head| head.len))
+        Ok(self.len.saturating_sub(offset) < head.map_or(SECTOR, |head| head.len.max(SECTOR)))
     }
 
     /// Returns the offsets and heads of this segment's batches, at or after `from`, that follow `link`'s batch. The

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use cairn_e2e::servers::{Side, await_ready, spawn_with_variables};
+use cairn_e2e::wait::wait_until;
 use cairn_harness::{Ports, programs};
 
 use super::{output_in, run_in};
@@ -53,7 +54,10 @@ fn the_usual_recipe_works_and_rejections_have_a_reason() {
         run_in(programs::cairnctl().unwrap(), directory, &words(&line)).text()
     };
     assert_eq!(put("--cert=client.pem --key=client.key"), "OK\n");
-    assert!(put("").contains("remote error: tls: certificate required"), "{}", put(""));
+    // With TLS 1.3, the client may see the closed connection before it reads the alert.
+    wait_until("the client reports the alert", || {
+        put("").contains("remote error: tls: certificate required")
+    });
 
     for version in ["-tls1_2", "-tls1_3"] {
         let line = format!(

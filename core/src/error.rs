@@ -3,6 +3,9 @@
 //! Clients match on the messages, so they are part of the API. [`Fatal`] is the other kind of failure: a
 //! problem in the environment, such as the disk, that stops the process.
 
+use std::fmt::Display;
+use std::io;
+
 use serde::{Deserialize, Serialize};
 
 /// The gRPC status codes that etcd's errors use, with their wire numbers.
@@ -186,8 +189,80 @@ impl Error {
     }
 }
 
-/// An unrecoverable failure of the environment. The process stops with this message, which says what is
-/// wrong, where, and what to do. Clients never see it.
+/// A failure of the environment, above all of storage. Unless a caller handles its kind, the process stops with the
+/// message.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{0}")]
-pub struct Fatal(pub String);
+#[error("{message}")]
+pub struct Fatal {
+    /// What callers decide by.
+    pub kind: FatalKind,
+    /// What is wrong, where, and what to do.
+    pub message: String,
+}
+
+/// The cause of a [`Fatal`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FatalKind {
+    /// Stored data is damaged or missing.
+    Corrupt,
+    /// The disk has no space left, or a quota is exceeded.
+    Full,
+    /// Another system call failed, which says nothing about the data.
+    Io,
+    /// A later release has written the data.
+    Unsupported,
+    /// The files belong to different members.
+    Foreign,
+    /// None of the above, such as a refused operation.
+    Other,
+}
+
+impl From<io::ErrorKind> for FatalKind {
+    fn from(kind: io::ErrorKind) -> Self {
+        match kind {
+            io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => Self::Full,
+            // No system call returns these two. Readers use them for a failed check and for a truncated file.
+            io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof => Self::Corrupt,
+            _ => Self::Io,
+        }
+    }
+}
+
+impl Fatal {
+    /// Creates an error. `kind` may also be an [`io::ErrorKind`].
+    pub fn new(kind: impl Into<FatalKind>, message: impl Into<String>) -> Self {
+        Self { kind: kind.into(), message: message.into() }
+    }
+
+    /// Creates an error of the kind [`FatalKind::Corrupt`].
+    pub fn corrupt(message: impl Into<String>) -> Self {
+        Self::new(FatalKind::Corrupt, message)
+    }
+
+    /// Creates an error of the kind [`FatalKind::Unsupported`].
+    pub fn unsupported(message: impl Into<String>) -> Self {
+        Self::new(FatalKind::Unsupported, message)
+    }
+
+    /// Creates an error of the kind [`FatalKind::Other`].
+    pub fn other(message: impl Into<String>) -> Self {
+        Self::new(FatalKind::Other, message)
+    }
+
+    /// Creates the error `CONTEXT: ERROR`, of the kind that `error` implies.
+    pub fn io(context: impl Display, error: &io::Error) -> Self {
+        Self::new(error.kind(), format!("{context}: {error}"))
+    }
+
+    /// Puts `CONTEXT: ` before the message, and keeps the kind.
+    pub fn context(self, context: impl Display) -> Self {
+        Self::new(self.kind, format!("{context}: {self}"))
+    }
+}
+
+/// Drops the kind, for a caller that only prints the error.
+impl From<Fatal> for String {
+    fn from(fatal: Fatal) -> Self {
+        fatal.message
+    }
+}

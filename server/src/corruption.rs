@@ -56,8 +56,10 @@ impl Checks {
         let local = hex(self.status.borrow().member_id);
         tracing::info!("local-member-id" = local, "starting initial corruption check");
         let failed = |what: String| format!("{local} failed to fetch hash ({what})");
-        let own =
-            view.hash_kv(0).map_err(|fatal| failed(fatal.0))?.map_err(|error| failed(error.to_string()))?;
+        let own = view
+            .hash_kv(0)
+            .map_err(|fatal| failed(fatal.message))?
+            .map_err(|error| failed(error.to_string()))?;
         let deadline = Instant::now() + REACH_TIMEOUT;
         let mut hashes = self.peer_hashes(own.hash_revision).await;
         while hashes.iter().any(|(_, result)| result.is_err()) && Instant::now() < deadline {

@@ -42,7 +42,7 @@ pub(crate) fn has_restarted() -> bool {
 /// Records the damage durably and executes this program again. Returns only the reason why that failed.
 pub(crate) fn restart(dir: &DataDir, damage: &Fatal) -> String {
     let path = dir.backend();
-    tracing::error!(path = %path.display(), error = damage.0, "found damage in the database; restarting the member");
+    tracing::error!(path = %path.display(), error = damage.message, "found damage in the database; restarting the member");
     if let Err(error) = dir.set_suspect(true) {
         return format!("{}: {damage}; cannot record the damage: {error}", path.display());
     }

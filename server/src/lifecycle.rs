@@ -100,7 +100,7 @@ async fn start(mut config: Config) -> Result<End, String> {
     let lacks_state = matches!(initial_state.damage, Some(Damage::Lost { .. }));
     let watched = (initial_state.damage != Some(Damage::ReadOnly)).then(|| initial_state.backend.clone());
     let restart_if_damaged = |error: String| match watched.as_ref().and_then(|backend| backend.damage()) {
-        Some(_) => damage::restart(&dir, &Fatal(error)),
+        Some(_) => damage::restart(&dir, &Fatal::corrupt(error)),
         None => error,
     };
     let mut member =
@@ -147,9 +147,9 @@ async fn start(mut config: Config) -> Result<End, String> {
             } else {
                 startup::record_refusal(&dir);
             }
-            abort(&fatal.0);
+            abort(&fatal.message);
         }
-        End::Fatal(fatal) => abort(&restart_if_damaged(fatal.0.clone())),
+        End::Fatal(fatal) => abort(&restart_if_damaged(fatal.message.clone())),
     }
     // Peers are stopped after clients, because requests in flight need them to complete.
     drop(dns);
@@ -200,7 +200,7 @@ async fn wait(
     loop {
         let event = tokio::select! {
             notice = member.notices.recv() => match notice {
-                None => return Ok(End::Fatal(Fatal("the node's thread exited".to_owned()))),
+                None => return Ok(End::Fatal(Fatal::other("the node's thread exited".to_owned()))),
                 Some(Notice::Fatal(fatal)) => return Ok(fatal_end(fatal)),
                 Some(Notice::Missed(events)) => {
                     tracing::warn!(events, "events were not logged because the queue was full");

@@ -131,7 +131,7 @@ impl Member {
         let reserve = Reserve::new(dir);
         let node_config = fit_flushes(node_config, &reserve);
         let node = Node::start(node_config, initial_state.recovered, initial_state.backend.clone(), Time(0))
-            .map_err(|Fatal(what)| match initial_state.backend.damaged_head() {
+            .map_err(|Fatal { message: what, .. }| match initial_state.backend.damaged_head() {
                 Some(damage) => format!("{}: {damage}; {what}", dir.backend().display()),
                 None => what,
             })?;
@@ -147,7 +147,7 @@ impl Member {
                 peers.set_peer(member.id, member.peer_urls.clone());
             }
             let store = Store::open(initial_state.backend.clone());
-            checks.initial(&store.map_err(|fatal| fatal.0)?.view()).await?;
+            checks.initial(&store?.view()).await?;
         }
 
         let spawned = |error: std::io::Error| format!("cannot start a thread: {error}");

@@ -73,7 +73,7 @@ impl StoreViews {
 
     fn fatal(&self, fatal: Fatal) -> io::Error {
         tracing::error!(error = %fatal, "a view of the state database cannot be read");
-        let error = io::Error::other(fatal.0.clone());
+        let error = io::Error::other(fatal.message.clone());
         (self.on_fatal)(fatal);
         error
     }
@@ -143,7 +143,7 @@ impl StoreViews {
             WriteError::Sink(_) => io::Error::new(io::ErrorKind::BrokenPipe, error.to_string()),
             // A client can create a name that is too long for etcd's format.
             WriteError::RowSize { .. } => io::Error::other(error.to_string()),
-            _ => self.fatal(Fatal(error.to_string())),
+            _ => self.fatal(Fatal::other(error.to_string())),
         }
     }
 }

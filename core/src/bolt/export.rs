@@ -143,11 +143,11 @@ impl Snapshot {
 }
 
 fn damaged(table: Table, key: &[u8], what: &str) -> Fatal {
-    Fatal(format!("the state database's row {} of {table:?} is damaged: {what}", key.escape_ascii()))
+    Fatal::corrupt(format!("the state database's row {} of {table:?} is damaged: {what}", key.escape_ascii()))
 }
 
 fn source(fatal: Fatal) -> WriteError {
-    WriteError::Source(fatal.0)
+    WriteError::Source(fatal.message)
 }
 
 /// Calls `each` for every history row, with its key in etcd's `key` bucket and the change.

@@ -99,7 +99,7 @@ pub(super) fn export(view: &StoreView, header: Header, each: &mut EachRow<'_>) -
             result = each(&sequence.to_be_bytes(), &row);
             Ok(if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         });
-    scanned.map_err(|fatal| WriteError::Source(fatal.0)).and(result)
+    scanned.map_err(|fatal| WriteError::Source(fatal.message)).and(result)
 }
 
 pub(super) fn is_auth_enabled(view: &StoreView) -> Result<bool, Fatal> {

@@ -89,7 +89,7 @@ impl Lease {
         };
         match (value.first(), lease()) {
             (Some(&FORMAT), Some(lease)) => Ok(lease),
-            _ => Err(Fatal(format!(
+            _ => Err(Fatal::corrupt(format!(
                 "the lease row {key:02x?} is not of format {FORMAT}: the data was damaged or written by a \
                  newer version; restore this member from a peer"
             ))),

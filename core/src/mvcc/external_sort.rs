@@ -37,7 +37,7 @@ impl Scratch {
 }
 
 fn failed(error: &io::Error) -> Fatal {
-    Fatal(format!("cannot sort the rows of an import on the disk: {error}"))
+    Fatal::io("cannot sort the rows of an import on the disk", error)
 }
 
 /// A key and its payload. Rows sort by key, then by payload.

@@ -65,7 +65,10 @@ impl<'a> Import<'a> {
         let valid =
             if kv.key.is_empty() { !tombstone && kv.is_bump_marker() } else { tombstone || kv.version > 0 };
         if at <= last || at.sub < 0 || kv.create_revision < 0 || !valid {
-            return Err(Fatal(format!("the change at revision {}.{} is not valid", at.main, at.sub)));
+            return Err(Fatal::corrupt(format!(
+                "the change at revision {}.{} is not valid",
+                at.main, at.sub
+            )));
         }
         Ok(())
     }
@@ -223,7 +226,7 @@ impl HistoryPass<'_> {
     /// The change does not match the first pass, or the backend cannot be written.
     pub fn change(&mut self, at: Revision, tombstone: bool, kv: &KeyValue) -> Result<(), Fatal> {
         if at <= self.written || at > self.last {
-            return Err(Fatal("the source changed during the import".to_owned()));
+            return Err(Fatal::other("the source changed during the import".to_owned()));
         }
         self.written = at;
         let key = Bytes::copy_from_slice(&at.to_bytes());
@@ -245,10 +248,10 @@ impl HistoryPass<'_> {
     /// The revisions are inconsistent, changes are missing, or the backend cannot be written.
     pub fn finish(mut self, revision: i64, compacted: i64) -> Result<(), Fatal> {
         if self.written != self.last {
-            return Err(Fatal("the source changed during the import".to_owned()));
+            return Err(Fatal::other("the source changed during the import".to_owned()));
         }
         if revision < self.last.main.max(1) || compacted > revision {
-            return Err(Fatal(format!(
+            return Err(Fatal::corrupt(format!(
                 "an import cannot end at revision {revision}, compacted up to {compacted}"
             )));
         }

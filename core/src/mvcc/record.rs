@@ -196,7 +196,7 @@ impl<'a> Cursor<'a> {
 
 /// Builds the error for a corrupt row.
 pub(super) fn corrupt(table: Table, key: &[u8], what: &str) -> Fatal {
-    Fatal(format!(
+    Fatal::corrupt(format!(
         "the state database is corrupt: table {table:?}, key {}: {what}; restore the member from a snapshot, \
          or remove it from the cluster, delete its data directory and add it again",
         key.escape_ascii()
@@ -330,7 +330,7 @@ mod tests {
     #[test]
     fn a_corruption_error_names_the_row() {
         let error = IndexRow::decode(b"a\xff", b"\x03\x00").unwrap_err();
-        assert!(error.0.contains("table Index") && error.0.contains("a\\xff"), "{error}");
+        assert!(error.message.contains("table Index") && error.message.contains("a\\xff"), "{error}");
         assert!(Record::decode(b"r", &Bytes::from_static(b"\x01\x08")).is_err());
     }
 

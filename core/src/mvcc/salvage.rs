@@ -319,7 +319,9 @@ fn kept_changes(
             }
             let found = leaf.1.iter().find(|(at, _)| *at == change.at).map(|(_, record)| record.clone());
             found.ok_or_else(|| {
-                Fatal("a block has become unreadable; copy the file, and salvage the copy".to_owned())
+                Fatal::corrupt(
+                    "a block has become unreadable; copy the file, and salvage the copy".to_owned(),
+                )
             })
         }
         Source::Value(value) => Ok(Record { key: key.clone(), value: value.clone(), meta: change.meta }),

@@ -91,7 +91,7 @@ impl Store {
     /// The backend cannot be read, or its revisions are inconsistent.
     pub fn open(backend: Arc<dyn Backend>) -> Result<Self, Fatal> {
         let overlay = Overlay::new(&*backend)?;
-        let read = |key, empty| Ok(meta_number(overlay.view(), key)?.unwrap_or(empty));
+        let read = |key, empty| meta_number(overlay.view(), key).map(|number| number.unwrap_or(empty));
         let (revision, compact_revision) = (read(META_REVISION, 1)?, read(META_COMPACT_REVISION, -1)?);
         let compacted = read(META_COMPACTED, -1)?;
         if !(compacted <= compact_revision && compact_revision <= revision && revision >= 1) {

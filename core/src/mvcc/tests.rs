@@ -460,12 +460,12 @@ fn a_lost_row_is_reported_not_skipped() {
     fixture.store.set(Table::History, lost, None);
     let request = RangeRequest { revision: 2, ..range("a", "") };
     let error = fixture.store.view().range(&request, None).unwrap_err();
-    assert!(error.0.contains("table History"), "{error}");
+    assert!(error.message.contains("table History"), "{error}");
     let newest = Bytes::copy_from_slice(&Revision::new(3, 0).to_bytes());
     fixture.store.set(Table::History, newest, None);
     assert!(fixture.store.view().range(&range("a", ""), None).is_err());
     fixture.store.set(Table::Index, bytes("a"), Some(bytes("junk")));
-    assert!(fixture.store.put(&put("a", "3"), &|_| true).unwrap_err().0.contains("table Index, key a"));
+    assert!(fixture.store.put(&put("a", "3"), &|_| true).unwrap_err().message.contains("table Index, key a"));
 }
 
 #[test]
@@ -584,7 +584,7 @@ fn a_large_range_reports_a_missing_value() {
         fixture.backend.commit(&set(None)).unwrap();
         fixture.store.refresh().unwrap();
         let error = fixture.store.view().range(&all(), None).unwrap_err();
-        assert!(error.0.contains(&row.escape_ascii().to_string()), "{error}");
+        assert!(error.message.contains(&row.escape_ascii().to_string()), "{error}");
         fixture.backend.commit(&set(value)).unwrap();
     }
 }
@@ -633,7 +633,7 @@ fn a_wrong_value_length_in_the_index_is_reported() {
         change_index(&mut fixture, keys, |row| row.value_len = 4);
         let error = fixture.store.view().range(&all(), None).unwrap_err();
         assert!(
-            error.0.contains("the index records a value length of 4 bytes, but the value has 5"),
+            error.message.contains("the index records a value length of 4 bytes, but the value has 5"),
             "{error}"
         );
     }

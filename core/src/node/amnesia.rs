@@ -138,7 +138,7 @@ impl Node {
     }
 
     fn stop_as_bootstrapped(&mut self, witness: MemberId, evidence: &str) {
-        self.fail(Fatal(format!(
+        self.fail(Fatal::corrupt(format!(
             "member {:x} has already been bootstrapped: member {witness:x} {evidence}. Is the data directory mounted? If \
              the data is lost, remove this member and add it again with an empty data directory",
             self.config.member_id

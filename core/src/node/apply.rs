@@ -37,7 +37,7 @@ impl Node {
             return Ok(());
         }
         let mut command = Command::decode(&entry.data).map_err(|what| {
-            Fatal(format!(
+            Fatal::corrupt(format!(
                 "log entry {} cannot be applied: {what}; the member's log may be damaged or written by a \
                  newer version",
                 entry.index

@@ -84,7 +84,7 @@ impl Consensus {
         // The crate requires a logger. The node's events report everything that matters.
         let logger = slog::Logger::root(slog::Discard, slog::o!());
         let raw = RawNode::new(&raft_config, log, &logger)
-            .map_err(|error| Fatal(format!("the Raft state cannot be loaded: {error}")))?;
+            .map_err(|error| Fatal::corrupt(format!("the Raft state cannot be loaded: {error}")))?;
         let mut consensus = Self { raw, seed: config.seed, acknowledged: (0, 0) };
         consensus.set_election_timeout();
         Ok(consensus)
@@ -456,9 +456,9 @@ impl Consensus {
     /// not affect Raft.
     pub(super) fn apply_change(&mut self, change: &MemberChange) -> Result<Option<Voters>, Fatal> {
         let Some(change) = raft_types::conf_change(change) else { return Ok(None) };
-        let conf_state = self
-            .change(|raw| raw.apply_conf_change(&change))
-            .map_err(|error| Fatal(format!("a committed membership change cannot be applied: {error}")))?;
+        let conf_state = self.change(|raw| raw.apply_conf_change(&change)).map_err(|error| {
+            Fatal::corrupt(format!("a committed membership change cannot be applied: {error}"))
+        })?;
         let voters = from_conf_state(&conf_state);
         self.raw.mut_store().set_voters(voters.clone());
         Ok(Some(voters))

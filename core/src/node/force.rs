@@ -36,12 +36,12 @@ pub fn force_new_cluster(
     let state = Replicated::open(backend, options)?;
     let (mut log, first) = snapshot::recover_log(std::mem::take(recovered), state.applied())?;
     if let Some(damaged) = log.damaged.first() {
-        return Err(Fatal(damaged.error().to_string()));
+        return Err(damaged.error().into());
     }
     let mut cluster = state.cluster().clone();
     let kept = entries_to_keep(&log, state.applied().index, &mut cluster, ids.member_id);
     let own = cluster.member(ids.member_id).ok_or_else(|| {
-        Fatal(format!(
+        Fatal::other(format!(
             "member {:x} is not a member of the cluster that its data describes: it never joined it or was \
              removed from it, so this data cannot become a new cluster",
             ids.member_id

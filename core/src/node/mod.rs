@@ -352,7 +352,7 @@ impl Node {
         }
         match (lost, damaged) {
             (Some(members), _) => node.start_without_state(members),
-            (None, Some(damaged)) if node.peers.is_empty() => return Err(Fatal(damaged.error().to_string())),
+            (None, Some(damaged)) if node.peers.is_empty() => return Err(damaged.error().into()),
             (None, Some(_)) => node.report_damage(),
             (None, None) => node.first_election(),
         }
@@ -591,7 +591,7 @@ impl Node {
             // A heartbeat commits only entries that this member has acknowledged.
             self.handle_already_bootstrapped(from);
             if message.term >= self.consensus.term() {
-                return self.fail(Fatal(format!(
+                return self.fail(Fatal::corrupt(format!(
                     "the log ends at entry {}, but member {from:x} knows that this member has acknowledged later \
                      entries. Was the data directory rolled back to an older copy? Remove this member and add it \
                      again with an empty data directory",

@@ -21,7 +21,7 @@ use crate::wal::{LogEntry, LogStart, Metadata};
 pub fn unapplied_log(recovered: Recovered, applied: LogStart) -> Result<Recovered, Fatal> {
     let (mut log, _) = snapshot::recover_log(recovered, applied)?;
     if let Some(damaged) = log.damaged.first() {
-        return Err(Fatal(damaged.error().to_string()));
+        return Err(damaged.error().into());
     }
     log.entries.retain(|entry| entry.index > applied.index);
     log.log_start = applied;
@@ -46,7 +46,7 @@ pub fn apply_offline(
             continue;
         }
         let command = Command::decode(&entry.data)
-            .map_err(|what| Fatal(format!("log entry {} cannot be applied: {what}", entry.index)))?;
+            .map_err(|what| Fatal::corrupt(format!("log entry {} cannot be applied: {what}", entry.index)))?;
         if let Step::Large(command) = state.apply(at, command, Time(0))? {
             state.adopt(command.run()?);
         }

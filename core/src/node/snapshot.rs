@@ -34,7 +34,7 @@ pub(super) fn recover_log(
         recovered;
     check_age(applied, log_start)?;
     if records_snapshots && promised.unwrap_or(last).is_behind(applied) {
-        return Err(Fatal(format!(
+        return Err(Fatal::corrupt(format!(
             "the log ends at entry {}, but the database has applied entry {}, and no snapshot explains that: the log \
              was cut short or rolled back; {LOST_LOG_ADVICE}",
             last.index, applied.index
@@ -62,7 +62,7 @@ pub(super) fn recover_log(
     }
     let last = log_start.index + entries.len() as u64;
     if hard_state.commit > last {
-        return Err(Fatal(format!(
+        return Err(Fatal::corrupt(format!(
             "the log ends at {last} but {} was committed: entries are missing; {LOST_LOG_ADVICE}",
             hard_state.commit
         )));
@@ -89,7 +89,7 @@ pub(super) fn recover_log(
 /// Checks that a backend at `applied` needs no entry before the start of the log.
 pub(super) fn check_age(applied: LogStart, log_start: LogStart) -> Result<(), Fatal> {
     if applied.index < log_start.index {
-        return Err(Fatal(format!(
+        return Err(Fatal::corrupt(format!(
             "the backend has applied {} but the log begins after {}: the backend is older than the log",
             applied.index, log_start.index
         )));

@@ -100,7 +100,7 @@ pub fn decode_alarms(rows: &[(Bytes, Bytes)]) -> Result<BTreeSet<AlarmMember>, F
             };
             match (member_id, alarm) {
                 (Some(member_id), Some(alarm)) => Ok(AlarmMember { member_id, alarm }),
-                _ => Err(Fatal(format!("the backend's alarm row {key:?} is damaged"))),
+                _ => Err(Fatal::corrupt(format!("the backend's alarm row {key:?} is damaged"))),
             }
         })
         .collect()

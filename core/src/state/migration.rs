@@ -47,7 +47,7 @@ impl Migration {
             .filter(|(format, _)| **format == FORMAT)
             .and_then(|(_, body)| crate::decode::from_slice(body).ok().map(|(found, _)| found));
         let unknown = "the row of the migration is damaged or written by a newer version".to_owned();
-        decoded.map(Some).ok_or(Fatal(unknown))
+        decoded.map(Some).ok_or(Fatal::corrupt(unknown))
     }
 }
 

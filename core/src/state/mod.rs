@@ -127,7 +127,7 @@ impl Replicated {
         let mut lessor = Lessor::new(options.lease_ttl_min, options.lessor.clone());
         lessor.load(store.scan(Table::Leases)?, applied.term)?;
         let auth = Auth::load(store.scan(Table::Auth)?)
-            .map_err(|what| Fatal(format!("the backend's users and roles are damaged: {what}")))?;
+            .map_err(|what| Fatal::corrupt(format!("the backend's users and roles are damaged: {what}")))?;
         let auth = if planted::on(Bug::AuthNotLoaded) { Auth::default() } else { auth };
         let mut state = Self {
             cluster: load_cluster(&store, options.cluster_id)?,
@@ -158,7 +158,7 @@ impl Replicated {
     pub fn reopen(&mut self, index: Index) -> Result<bool, Fatal> {
         let mut next = Self::open(self.backend.clone(), self.options.clone())?;
         if next.applied.index != index {
-            return Err(Fatal(format!(
+            return Err(Fatal::corrupt(format!(
                 "the installed snapshot is at index {}, but its header says {index}",
                 next.applied.index
             )));
@@ -244,5 +244,6 @@ fn load_cluster(store: &Store, id: ClusterId) -> Result<Cluster, Fatal> {
     for table in [Table::Members, Table::Removed, Table::Meta] {
         rows.extend(store.scan(table)?.into_iter().map(|(key, value)| (table, key, value)));
     }
-    Cluster::load(id, rows).map_err(|what| Fatal(format!("the backend's membership is damaged: {what}")))
+    Cluster::load(id, rows)
+        .map_err(|what| Fatal::corrupt(format!("the backend's membership is damaged: {what}")))
 }

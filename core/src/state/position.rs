@@ -64,7 +64,7 @@ fn encode(value: &impl Serialize) -> Bytes {
 
 fn decode<T: for<'a> Deserialize<'a>>(name: &[u8], bytes: &[u8]) -> Result<T, Fatal> {
     crate::decode::from_slice(bytes).map(|(value, _)| value).map_err(|error| {
-        Fatal(format!("the backend's row {:?} is damaged: {error}", String::from_utf8_lossy(name)))
+        Fatal::corrupt(format!("the backend's row {:?} is damaged: {error}", String::from_utf8_lossy(name)))
     })
 }
 
@@ -82,7 +82,9 @@ pub(super) fn load(store: &Store) -> Result<(LogStart, Voters), Fatal> {
     let mut ids = BTreeSet::from([0]);
     let distinct = voters.voters.iter().chain(&voters.learners).all(|id| ids.insert(*id));
     if !distinct || applied.index.max(applied.term) > u64::MAX / 2 {
-        return Err(Fatal(format!("the backend's Raft position is damaged: {applied:?}, {voters:?}")));
+        return Err(Fatal::corrupt(format!(
+            "the backend's Raft position is damaged: {applied:?}, {voters:?}"
+        )));
     }
     Ok((applied, voters))
 }

@@ -40,8 +40,11 @@ pub(super) struct SwitchState {
 impl SwitchState {
     pub(super) fn load(store: &Store) -> Result<Self, Fatal> {
         let Some(row) = store.get(Table::Meta, META_ATTEMPT)? else { return Ok(Self::default()) };
-        let damaged =
-            || Fatal("a row of the migration's switch is damaged or written by a newer version".to_owned());
+        let damaged = || {
+            Fatal::corrupt(
+                "a row of the migration's switch is damaged or written by a newer version".to_owned(),
+            )
+        };
         let body = row.strip_prefix(&[FORMAT]).ok_or_else(damaged)?;
         let ((attempt, owner), _) = crate::decode::from_slice(body).map_err(|_| damaged())?;
         let rows = store.scan(Table::Meta)?;

@@ -96,7 +96,7 @@ impl Replay {
     /// # Errors
     /// The rows are damaged.
     pub fn new(cluster: Cluster, v2: Option<MemoryRows>) -> Result<Self, Fatal> {
-        let v2 = v2.map(|rows| Ok((V2Store::load(&rows)?, rows))).transpose()?;
+        let v2 = v2.map(|rows| V2Store::load(&rows).map(|store| (store, rows))).transpose()?;
         Ok(Self { cluster, v2 })
     }
 

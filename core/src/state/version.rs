@@ -56,7 +56,7 @@ pub(super) fn load_features(store: &Store) -> Result<BTreeSet<Feature>, Fatal> {
     let features = rows.iter().map(|(key, _)| {
         let name = String::from_utf8_lossy(key);
         Feature::from_name(&name).ok_or_else(|| {
-            Fatal(format!(
+            Fatal::unsupported(format!(
                 "the database uses the feature \"{name}\", which this version does not support: start a newer \
                  version"
             ))
@@ -112,7 +112,7 @@ impl Replicated {
     pub(super) fn use_feature(&mut self, feature: Feature, effects: &mut Vec<Effect>) -> Result<(), Fatal> {
         if !self.options.features.contains(&feature) {
             let name = feature.name();
-            return Err(Fatal(format!(
+            return Err(Fatal::unsupported(format!(
                 "a log entry uses the feature \"{name}\", which this version does not support: start a newer \
                  version"
             )));

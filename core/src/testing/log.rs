@@ -130,14 +130,14 @@ impl Log for MemLog {
 
 impl<D: Disk> Log for Wal<D> {
     fn append(&mut self, append: &Append) -> Result<(), Fatal> {
-        Wal::append(self, append).map(drop).map_err(|error| Fatal(error.to_string()))
+        Wal::append(self, append).map(drop).map_err(Fatal::from)
     }
 
     fn repair(&mut self, entries: &[(Damaged, LogEntry)]) -> Result<(), Fatal> {
-        Wal::repair(self, entries).map(drop).map_err(|error| Fatal(error.to_string()))
+        Wal::repair(self, entries).map(drop).map_err(Fatal::from)
     }
 
     fn release(&mut self, index: Index) -> Result<(), Fatal> {
-        Wal::release(self, index).map_err(|error| Fatal(error.to_string()))
+        Wal::release(self, index).map_err(Fatal::from)
     }
 }

@@ -192,7 +192,7 @@ pub(super) fn read<T: DeserializeOwned>(rows: &dyn Rows, key: &[u8]) -> Result<O
 }
 
 fn damaged(key: &[u8], what: &str) -> Fatal {
-    Fatal(format!(
+    Fatal::corrupt(format!(
         "the row {:?} of the v2 store cannot be read: {what}; the data was damaged or written by a newer \
          version; restore this member from a peer",
         String::from_utf8_lossy(key)

@@ -300,8 +300,9 @@ impl V2Store {
         let Some(summary) = self.history.range(from..).find(|summary| watch.wants(summary)) else {
             return Ok(Ok(HistorySearch::Nothing));
         };
-        let event = rows::read(rows, &rows::event_key(summary.index))?
-            .ok_or_else(|| Fatal(format!("the v2 store has lost the event at index {}", summary.index)))?;
+        let event = rows::read(rows, &rows::event_key(summary.index))?.ok_or_else(|| {
+            Fatal::corrupt(format!("the v2 store has lost the event at index {}", summary.index))
+        })?;
         Ok(Ok(HistorySearch::Event(Box::new(event))))
     }
 
@@ -313,8 +314,8 @@ impl V2Store {
         {
             let index = self.head.index + 1;
             let event = Change { rows, now, index }.remove(&path, Action::Expire, |_, _| Ok(None))?;
-            let event =
-                event.map_err(|error| Fatal(format!("the v2 store cannot expire a node: {error:?}")))?;
+            let event = event
+                .map_err(|error| Fatal::corrupt(format!("the v2 store cannot expire a node: {error:?}")))?;
             self.record(rows, &event);
             events.push(event);
         }

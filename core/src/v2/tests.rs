@@ -111,5 +111,5 @@ fn a_damaged_row_is_named() {
     let key = rows.0.keys().find(|key| key.ends_with(b"/k")).unwrap().clone();
     rows.set(key, Some(Bytes::from_static(b"\x09")));
     let error = get(&rows, &path("k"), false, 0).unwrap_err();
-    assert!(error.0.contains("/k") && error.0.contains("format"), "{error:?}");
+    assert!(error.message.contains("/k") && error.message.contains("format"), "{error:?}");
 }

@@ -33,6 +33,8 @@ use std::io;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
+use crate::error::{Fatal, FatalKind};
+
 pub use self::end::END_FILE;
 pub use self::log::Wal;
 pub use self::remains::{LogEnd, Remains, Run};
@@ -332,6 +334,19 @@ fn entry_text(entry: &Option<EntryId>) -> String {
     match entry {
         Some(EntryId { term, index }) => format!(" (entry at index {index}, term {term})"),
         None => String::new(),
+    }
+}
+
+impl From<WalError> for Fatal {
+    fn from(error: WalError) -> Self {
+        let kind = match error {
+            WalError::Io { kind, .. } => kind.into(),
+            WalError::Corrupt { .. } | WalError::Missing => FatalKind::Corrupt,
+            WalError::Version { .. } => FatalKind::Unsupported,
+            WalError::MetadataMismatch { .. } => FatalKind::Foreign,
+            WalError::Exists { .. } | WalError::Poisoned { .. } => FatalKind::Other,
+        };
+        Self::new(kind, error.to_string())
     }
 }
 

@@ -78,7 +78,7 @@ fn export(
     let announced = message.snapshot.as_mut().ok_or("the message announces no snapshot")?;
     let position = announced.position();
     let rows = export::Snapshot::new(view).and_then(|rows| rows.for_member_of_etcd(&position.voters));
-    let rows = rows.map_err(|fatal| fatal.0)?;
+    let rows = rows?;
     let failed = |error: WriteError| error.to_string();
     announced.store = store(&rows, position.index).map_err(failed)?.to_string().into();
     let plan = Plan::new(&rows.buckets(), &rows).map_err(failed)?;

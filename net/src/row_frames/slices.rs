@@ -72,7 +72,7 @@ impl RowSlices {
         let SharedRows { request, view, measured, .. } = &*self.shared;
         let selected = view.slice(request, measured.revision, &self.start, self.rows_left, FRAME_BYTES)?;
         let Some(last) = selected.len().checked_sub(1) else {
-            return Err(Fatal(format!("{} rows of a large response are missing", self.rows_left)));
+            return Err(Fatal::other(format!("{} rows of a large response are missing", self.rows_left)));
         };
         let slice = Slice {
             number: self.number,

@@ -338,7 +338,7 @@ fn hash_of(path: &Path, revision: i64) -> Result<HashKv, String> {
         // A member's database is at `member/snap/db` in its data directory.
         let root = path.ancestors().nth(3).filter(|_| path.ends_with("member/snap/db"));
         let Some(root) = root.filter(|root| root.join("member/wal").exists()) else {
-            return view.hash_kv(revision).map_err(|fatal| fatal.0)?.map_err(|error| error.to_string());
+            return view.hash_kv(revision)?.map_err(|error| error.to_string());
         };
         let root = if root.as_os_str().is_empty() { Path::new(".") } else { root };
         return hash_of_member(&DataDir::new(&text(root)?, None), revision);
@@ -365,13 +365,13 @@ fn hash_of(path: &Path, revision: i64) -> Result<HashKv, String> {
 fn hash_of_member(dir: &DataDir, revision: i64) -> Result<HashKv, String> {
     let _locked = dir.open_existing()?;
     let backend = verify::open_read_only(dir)?;
-    let view = Store::open(backend).map_err(|fatal| fatal.0)?.view();
-    let applied = applied_position(&view).map_err(|fatal| fatal.0)?.index;
+    let view = Store::open(backend)?.view();
+    let applied = applied_position(&view)?.index;
     let waiting = verify::read_log(dir)?.hard_state.commit.saturating_sub(applied);
     if waiting > 0 {
         eprintln!("{waiting} log entries are not in the database yet; start the member once to apply them");
     }
-    view.hash_kv(revision).map_err(|fatal| fatal.0)?.map_err(|error| error.to_string())
+    view.hash_kv(revision)?.map_err(|error| error.to_string())
 }
 
 /// Runs `verify`.

@@ -42,7 +42,7 @@ pub fn defragment(dir: &DataDir) -> Result<(), String> {
         let (file, state) = BackendFile::for_copy(copy).map_err(failed)?;
         let copied = source.copy_to(file, backend_file::options(false));
         copied.map(drop).map_err(|fatal| {
-            if state.was_full() { backend_file::NO_SPACE_FOR_COPY.to_owned() } else { fatal.0 }
+            if state.was_full() { backend_file::NO_SPACE_FOR_COPY.to_owned() } else { fatal.message }
         })
     })
 }
@@ -79,7 +79,7 @@ pub fn backup(from: &DataDir, to: &DataDir) -> Result<(), String> {
         let (member, file) = NewMember::create(to, |dir| {
             format!("{} is not empty; back up to a new directory", dir.display())
         })?;
-        backend.copy_to(file, backend_file::options(false)).map_err(|fatal| fatal.0)?;
+        backend.copy_to(file, backend_file::options(false))?;
         let first = Append {
             log_start: Some(log.log_start),
             entries: log.entries,

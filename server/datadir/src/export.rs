@@ -43,7 +43,7 @@ fn write_snapshot(view: StoreView, path: &Path, position: &[u8]) -> Result<Snaps
     if path.exists() && (!path.is_file() || is_cairn_database(path)) {
         return Err(format!("{} exists and is not a snapshot; choose another file name", path.display()));
     }
-    let rows = Snapshot::new(view).map_err(|fatal| fatal.0)?;
+    let rows = Snapshot::new(view)?;
     let unfinished = path.with_added_extension("part");
     let failed = |error: std::io::Error| format!("cannot write {}: {error}", unfinished.display());
     let mut file = new_private_file(&unfinished).map_err(failed)?;
@@ -58,7 +58,7 @@ fn write_snapshot(view: StoreView, path: &Path, position: &[u8]) -> Result<Snaps
 
 /// Writes a view to an unlinked temporary file in `directory`.
 pub(crate) fn temporary(view: StoreView, directory: &Path) -> Result<SnapshotFile, String> {
-    let rows = Snapshot::new(view).map_err(|fatal| fatal.0)?;
+    let rows = Snapshot::new(view)?;
     let path = directory.join("export.tmp");
     let file =
         new_private_file(&path).map_err(|error| format!("cannot write {}: {error}", path.display()))?;

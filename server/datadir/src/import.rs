@@ -168,7 +168,7 @@ impl<'a> Source<'a> {
         self.auth()?;
         let (mut last, mut bytes) = (Revision::default(), self.leases()?.len() * ROW_BYTES);
         self.changes(|at, tombstone, kv| {
-            Import::check(last, at, tombstone, kv).map_err(|fatal| self.describe(&fatal.0))?;
+            Import::check(last, at, tombstone, kv).map_err(|fatal| self.describe(&fatal.message))?;
             // A key is written to the history, the index and the scratch file.
             (last, bytes) = (at, bytes + 3 * (kv.key.len() + ROW_BYTES) + kv.value.len());
             Ok(())
@@ -243,7 +243,7 @@ pub(crate) fn fill(
         small.changes.extend(auth.rows().into_iter().map(|(key, value)| (Table::Auth, key, value)));
     }
     small.changes.sort();
-    backend.commit(&small).map_err(|fatal| fatal.0)?;
+    backend.commit(&small)?;
 
     let scratch = directory.join("import.tmp");
     let (file, _) =
@@ -262,13 +262,13 @@ pub(crate) fn fill(
     source.changes(|revision, tombstone, kv| {
         last = revision.main;
         count();
-        keys.change(revision, tombstone, kv).map_err(|fatal| source.describe(&fatal.0))
+        keys.change(revision, tombstone, kv).map_err(|fatal| source.describe(&fatal.message))
     })?;
     total.set(2 * done.get());
-    let mut history = keys.finish().map_err(|fatal| fatal.0)?;
+    let mut history = keys.finish()?;
     source.changes(|revision, tombstone, kv| {
         count();
-        history.change(revision, tombstone, kv).map_err(|fatal| source.describe(&fatal.0))
+        history.change(revision, tombstone, kv).map_err(|fatal| source.describe(&fatal.message))
     })?;
     progress(total.get(), total.get());
 
@@ -278,6 +278,6 @@ pub(crate) fn fill(
         compacted = revision;
     }
     (imported.keys, imported.revision) = (history.live_keys(), revision);
-    history.finish(revision, compacted).map_err(|fatal| fatal.0)?;
+    history.finish(revision, compacted)?;
     Ok(imported)
 }

@@ -58,7 +58,7 @@ impl MemberFiles {
     }
 
     fn open(dir: &DataDir) -> Result<Self, String> {
-        let described = |error: Fatal| format!("{}: {}", dir.root().display(), error.0);
+        let described = |error: Fatal| format!("{}: {}", dir.root().display(), error.message);
         let backend = open_read_only(dir)?;
         let log = read_log(dir)?;
         check_owner(dir, log.metadata.member_id, &*backend.view().map_err(described)?)?;
@@ -89,7 +89,7 @@ impl MemberFiles {
         if self.log.log_start.index == 0 && self.log.entries.is_empty() {
             return Err(format!("the member in {} has not received any data", dir.root().display()));
         }
-        apply_offline(self.ids, self.backend.clone(), &self.log.entries).map_err(|fatal| fatal.0)
+        apply_offline(self.ids, self.backend.clone(), &self.log.entries).map_err(String::from)
     }
 
     /// Returns where the log ends.

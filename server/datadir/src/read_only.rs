@@ -57,7 +57,7 @@ pub(crate) fn open_database(path: &Path) -> Result<Arc<TreeBackend>, String> {
     let file = BackendFile::read_only(path).and_then(CowFile::over);
     let file = file.map_err(|error| format!("{}: {error}", path.display()))?;
     let backend = TreeBackend::open(file, backend_file::options(false));
-    backend.map(Arc::new).map_err(|fatal| format!("{}: {}", path.display(), fatal.0))
+    backend.map(Arc::new).map_err(|fatal| format!("{}: {}", path.display(), fatal.message))
 }
 
 /// Refuses a directory that etcd wrote, for commands that read Cairn's log.
@@ -78,7 +78,7 @@ pub(crate) fn refuse_etcd(dir: &DataDir) -> Result<(), String> {
 /// # Errors
 /// The files belong to different members, or the database cannot be read.
 pub(crate) fn check_owner(dir: &DataDir, member: u64, view: &dyn View) -> Result<(), String> {
-    let described = |error: Fatal| format!("{}: {}", dir.backend().display(), error.0);
+    let described = |error: Fatal| format!("{}: {}", dir.backend().display(), error.message);
     if !knows_member(view, member).map_err(described)? {
         return Err(foreign_log(dir, member));
     }

@@ -139,9 +139,9 @@ fn open_database(
     }
 
     tracing::info!(path = %path.display(), "verifying the whole database");
-    let opened = open_read_only(dir).map_err(Fatal);
+    let opened = open_read_only(dir).map_err(Fatal::other);
     let (damage, error) = diagnose(opened.clone(), ids, log);
-    let Some(Fatal(error)) = error else {
+    let Some(error) = error.map(String::from) else {
         let database = attempt().map_err(|(Failure::Owner(error) | Failure::MaybeDamage(error))| error)?;
         return Ok((database, Some(damage), None));
     };
@@ -157,7 +157,7 @@ fn open_database(
 
 /// Checks that the WAL and the database belong to the same member. A wrong mount can pair those of two members.
 fn check_owner(dir: &DataDir, id: u64, backend: &TreeBackend, log: &[LogEntry]) -> Result<(), String> {
-    let view = backend.view().map_err(|fatal| fatal.0)?;
+    let view = backend.view()?;
     read_only::check_owner(dir, id, &*view)
         .or_else(|error| if read_only::adds_member(log, id) { Ok(()) } else { Err(error) })
 }
@@ -205,11 +205,11 @@ pub fn rehearse(dir: &DataDir, force: bool, has_peers: bool) -> Result<Rehearsal
         open_files(dir, log_copy(dir)?, options, &open)?;
     let mut started = log.clone();
     if force && damage != Some(Damage::ReadOnly) {
-        force_new_cluster(ids, &mut started, backend.clone()).map_err(|fatal| fatal.0)?;
+        force_new_cluster(ids, &mut started, backend.clone())?;
     }
     let config =
         node::Config { damage: damage.clone(), ..node::Config::new(ids.member_id, ids.cluster_id, 0, 0) };
-    Node::start(config, started, backend.clone(), Time(0)).map_err(|fatal| fatal.0)?;
+    Node::start(config, started, backend.clone(), Time(0))?;
 
     let damaged = |consequence: &str| {
         format!("{} is damaged, so {consequence}: {}", dir.backend().display(), error.unwrap_or_default())
@@ -255,7 +255,7 @@ pub fn rehearse(dir: &DataDir, force: bool, has_peers: bool) -> Result<Rehearsal
 
 /// Returns the outcome for a node that has started with an intact database.
 fn log_outcome(dir: &DataDir, log: &Recovered, backend: &Arc<TreeBackend>) -> Result<Outcome, String> {
-    let applied = check_continuity(backend.clone(), log).map_err(|fatal| fatal.0)?;
+    let applied = check_continuity(backend.clone(), log)?;
     let lacks = |what: String| {
         Outcome::Repairs(format!(
             "the log in {} {what}; the start fetches them from other members",

@@ -110,23 +110,23 @@ pub(crate) fn restore_from(
 
     // A small cache suffices, because each commit rereads only the nodes at which the previous commit ended.
     let tree = TreeOptions { cache_bytes: CACHE_BYTES, fsync: false, ..TreeOptions::default() };
-    let backend = TreeBackend::open(file, tree).map_err(|fatal| fatal.0)?;
+    let backend = TreeBackend::open(file, tree)?;
     let (batch, start) = bootstrap_batch(&cluster);
-    backend.commit(&batch).map_err(|fatal| fatal.0)?;
+    backend.commit(&batch)?;
     let revisions = Revisions { bump, mark_compacted: options.mark_compacted };
     let data = import::fill(&backend, &source, &dir.snap(), revisions, progress)?;
-    reset_leases(&backend).map_err(|fatal| fatal.0)?;
+    reset_leases(&backend)?;
     let v2 = v2::Header::read(&snapshot.reader()?).map_err(|error| snapshot.describe(&error))?;
     if v2.is_some_and(|header| !header.withheld) {
         import_v2(&backend, &source)?;
     }
     // Only the last of several commits holds the complete state, so a fallback to an earlier one must be
     // impossible.
-    backend.seal().map_err(|fatal| fatal.0)?;
+    backend.seal()?;
 
     let ids = Metadata { cluster_id: cluster.id(), member_id };
     // Load the state now, so that invalid data fails the restore instead of the member's first start.
-    apply_offline(ids, Arc::new(backend), &[]).map_err(|fatal| snapshot.describe(&fatal.0))?;
+    apply_offline(ids, Arc::new(backend), &[]).map_err(|fatal| snapshot.describe(&fatal.message))?;
     let hard_state = HardState { term: start.term, vote: 0, commit: start.index };
     member
         .finish(ids, &Append { log_start: Some(start), hard_state: Some(hard_state), ..Append::default() })?;
@@ -185,8 +185,8 @@ fn import_v2(backend: &TreeBackend, source: &Source<'_>) -> Result<(), String> {
         batch.changes.push((Table::V2, key, Some(value)));
         if bytes >= BATCH_BYTES {
             bytes = 0;
-            backend.commit(&std::mem::take(&mut batch)).map_err(|fatal| fatal.0)?;
+            backend.commit(&std::mem::take(&mut batch))?;
         }
     }
-    backend.commit(&batch).map_err(|fatal| fatal.0)
+    backend.commit(&batch).map_err(String::from)
 }

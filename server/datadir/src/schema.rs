@@ -97,10 +97,10 @@ pub fn parse_version(text: &str) -> Option<Version> {
 pub fn find_v2_content(dir: &DataDir) -> Result<V2Content, String> {
     if !is_etcd_data(dir)? {
         return MemberFiles::read(dir, |MemberFiles { ids, backend, log, .. }| {
-            let view = apply_offline(ids, backend, &log.entries).map_err(|fatal| fatal.0)?;
+            let view = apply_offline(ids, backend, &log.entries)?;
             let mut rows = MemoryRows::default();
             for row in view.rows(Some((Table::V2, Bytes::new()))) {
-                let (Table::V2, key, _) = row.map_err(|fatal| fatal.0)? else { break };
+                let (Table::V2, key, _) = row? else { break };
                 rows.0.insert(key, Bytes::new());
             }
             Ok(V2Content { in_store: rows.nodes() > 0, in_log: false })

@@ -162,7 +162,7 @@ impl SnapshotFile {
     /// The file is not a database, or a page is damaged.
     pub fn status(&self) -> Result<SnapshotStatus, String> {
         let status = if let Some(view) = self.cairn_view()? {
-            let rows = Snapshot::new(view).map_err(|fatal| self.describe(&fatal.0))?;
+            let rows = Snapshot::new(view).map_err(|fatal| self.describe(&fatal.message))?;
             let buckets = rows.buckets();
             Plan::new(&buckets, &rows).and_then(|plan| SnapshotStatus::of(&buckets, &rows, plan.size()))
         } else {
@@ -211,7 +211,7 @@ impl SnapshotFile {
     fn for_each_row(&self, bucket: &str, each: &mut EachRow<'_>) -> Result<(), String> {
         let read = match self.cairn_view()? {
             Some(view) => {
-                Snapshot::new(view).map_err(|fatal| self.describe(&fatal.0))?.for_each(bucket, each)
+                Snapshot::new(view).map_err(|fatal| self.describe(&fatal.message))?.for_each(bucket, each)
             }
             None => self.for_each(bucket, each),
         };
@@ -229,7 +229,7 @@ impl SnapshotFile {
         let backend = crate::read_only::open_database(&self.path)?;
         // This also refuses a database that uses a feature of a newer version.
         let view = apply_offline(Metadata::default(), backend, &[]);
-        view.map(Some).map_err(|fatal| self.describe(&fatal.0))
+        view.map(Some).map_err(|fatal| self.describe(&fatal.message))
     }
 
     pub(crate) fn reader(&self) -> Result<Reader<'_, Self>, String> {

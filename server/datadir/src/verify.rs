@@ -56,7 +56,7 @@ pub fn verify(dir: &DataDir) -> Result<VerifySummary, String> {
     {
         return Err(damage);
     }
-    let described = |error: Fatal| format!("{}: {}", dir.backend().display(), error.0);
+    let described = |error: Fatal| format!("{}: {}", dir.backend().display(), error.message);
     let rows = backend.view().and_then(|view| read_rows(&*view)).map_err(described)?;
     let store = Store::open(backend).map_err(described)?.view();
     let applied = applied_position(&store).map_err(described)?;

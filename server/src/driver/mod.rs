@@ -408,7 +408,7 @@ mod tests {
             send_notice(&sender, &mut missed, ordinary());
         }
         assert_eq!(missed as usize, NOTICES_MAX + NOTICES_RESERVED);
-        send_notice(&sender, &mut missed, Notice::Fatal(Fatal("the end".to_owned())));
+        send_notice(&sender, &mut missed, Notice::Fatal(Fatal::other("the end".to_owned())));
         let received: Vec<Notice> = std::iter::from_fn(|| notices.try_recv().ok()).collect();
         assert!(matches!(received.last(), Some(Notice::Fatal(_))), "{:?}", received.last());
         send_notice(&sender, &mut missed, ordinary());

@@ -149,7 +149,7 @@ impl Iterator for Chunks {
                 Ok(row) => row,
                 Err(fatal) => {
                     self.done = true;
-                    return Some(Err(fatal.0));
+                    return Some(Err(fatal.message));
                 }
             };
             out.put_u8(table as u8);
@@ -256,7 +256,7 @@ impl Receiver {
         // The file is synced once, when it is complete.
         let backend = TreeBackend::open(file, backend_file::options(false)).map_err(|fatal| {
             let _ = fs::remove_file(&path);
-            report_unsaved(&self.dir, from, &state, &fatal.0)
+            report_unsaved(&self.dir, from, &state, &fatal.message)
         })?;
         let number = transfers.started_count;
         drop(transfers);
@@ -406,7 +406,7 @@ impl Sink {
         self.uncommitted_bytes = 0;
         backend
             .commit(&std::mem::take(&mut self.uncommitted))
-            .map_err(|fatal| report_unsaved(&self.dir, self.from, &self.file, &fatal.0))
+            .map_err(|fatal| report_unsaved(&self.dir, self.from, &self.file, &fatal.message))
     }
 
     /// Refuses the state of a wiped member that has founded the cluster again. Its log position may match ours.
@@ -459,7 +459,7 @@ impl SnapshotSink for Sink {
         self.commit()?;
         let backend = self.backend.take().ok_or("the snapshot transfer has already finished")?;
         self.check_owner(&backend)?;
-        backend.seal().map_err(|fatal| report_unsaved(&self.dir, self.from, &self.file, &fatal.0))?;
+        backend.seal().map_err(|fatal| report_unsaved(&self.dir, self.from, &self.file, &fatal.message))?;
         drop(backend);
         let mut transfers = self.incoming.lock().unwrap_or_else(PoisonError::into_inner);
         if transfers.started_count != self.number {
@@ -467,7 +467,7 @@ impl SnapshotSink for Sink {
         }
         let path = self.dir.backend_with_suffix("incoming");
         let synced = Instant::now();
-        let (backend, file) = reopen_durable(&path, true).map_err(|fatal| fatal.0)?;
+        let (backend, file) = reopen_durable(&path, true)?;
         self.metrics.snapshot_saved(self.started.elapsed(), synced.elapsed());
         transfers.complete = Some(ReceivedSnapshot { backend, file });
         drop(transfers);

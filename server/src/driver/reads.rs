@@ -148,7 +148,7 @@ impl ReadPool {
             let _ = event.map(|event| events.send(event));
         };
         if let Err(error) = thread::Builder::new().name("job".to_owned()).spawn(run) {
-            let fatal = Fatal(format!("cannot start a thread for a large command: {error}"));
+            let fatal = Fatal::io("cannot start a thread for a large command", &error);
             let _ = self.0.events.send_without_running(Event::Fatal(fatal));
         }
     }

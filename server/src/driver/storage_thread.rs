@@ -314,7 +314,7 @@ impl Worker {
             let described = |fatal: Fatal| match (too_much, state.was_full()) {
                 (true, _) => TOO_MUCH.to_owned(),
                 (false, true) => backend_file::NO_SPACE_FOR_COPY.to_owned(),
-                (false, false) => fatal.0,
+                (false, false) => fatal.message,
             };
             (copied.map_err(described), interrupt)
         })
@@ -329,7 +329,7 @@ impl Storage {
     fn swap(&mut self, path: &Path, database: TreeBackend, file: FileState) -> Result<Duration, Fatal> {
         let place = self.dir.backend();
         let failed =
-            |error: std::io::Error| Fatal(format!("{}: cannot be replaced: {error}", place.display()));
+            |error: std::io::Error| Fatal::io(format!("{}: cannot be replaced", place.display()), &error);
         fs::rename(path, &place).map_err(failed)?;
         let renamed = Instant::now();
         data_dir::sync_dir(&self.dir.snap()).map_err(failed)?;
@@ -350,7 +350,7 @@ impl Storage {
                 self.metrics.snapshot_placed(started.elapsed(), sync);
                 Ok(())
             }
-            None => Err(Fatal("cannot install a snapshot: no snapshot has been received".to_owned())),
+            None => Err(Fatal::other("cannot install a snapshot: no snapshot has been received".to_owned())),
         }
     }
 
@@ -363,7 +363,7 @@ impl Storage {
 
 /// Syncs a file that was written without syncs, and reopens it for normal use.
 pub(super) fn reopen_durable(path: &Path, fsync: bool) -> Result<(TreeBackend, FileState), Fatal> {
-    let failed = |error: std::io::Error| Fatal(format!("{}: {error}", path.display()));
+    let failed = |error: std::io::Error| Fatal::io(path.display(), &error);
     data_dir::private_file(path).and_then(|file| file.sync_all()).map_err(failed)?;
     let (file, state) = BackendFile::open(path).map_err(failed)?;
     Ok((TreeBackend::open(file, backend_file::options(fsync))?, state))

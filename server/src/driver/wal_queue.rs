@@ -14,7 +14,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, TryLockError};
 use std::time::{Duration, Instant};
 
-use cairn_core::error::Fatal;
 use cairn_core::node::Input;
 use cairn_core::wal::{Append, Wal};
 use cairn_datadir::wal_disk::{DiskTimes, FsDisk};
@@ -203,7 +202,7 @@ impl WalQueue {
                 }
             }
             Ok(None) => Ok(()),
-            Err(error) => self.0.events.send(Event::Fatal(Fatal(error.to_string()))),
+            Err(error) => self.0.events.send(Event::Fatal(error.into())),
         };
         if sent.is_err() {
             lock(&self.0.queue).closed = true;
@@ -272,7 +271,7 @@ impl WalQueue {
             };
             if let Err(error) = result {
                 *slot = None;
-                let _ = self.0.events.send(Event::Fatal(Fatal(error.to_string())));
+                let _ = self.0.events.send(Event::Fatal(error.into()));
             }
         }
     }

@@ -61,7 +61,7 @@ pub(super) fn open(config: &Config, dir: &DataDir) -> Result<Database, String> {
         data_dir::sync_dir(&dir.snap()).map_err(|error| format!("{}: {error}", dir.snap().display()))?;
     }
     let backend = TreeBackend::open(file, backend_file::options(!config.unsafe_no_fsync))
-        .map_err(|fatal| format!("cannot open backend {}: {}", path.display(), fatal.0))?;
+        .map_err(|fatal| format!("cannot open backend {}: {}", path.display(), fatal.message))?;
     if let Some(damage) = backend.damaged_head() {
         tracing::warn!(path = %path.display(), error = damage, "a head block of the backend is lost; the lost block may have recorded the last commit");
     }

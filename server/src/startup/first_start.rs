@@ -185,7 +185,7 @@ fn create_backend(
 ) -> Result<(Arc<TreeBackend>, FileState), String> {
     let (backend, backend_file) = database::open(config, dir)?;
     // The WAL has no copy of the first commit, so sealing writes it to both heads of the database.
-    backend.commit(batch).and_then(|()| backend.seal()).map_err(|fatal| fatal.0)?;
+    backend.commit(batch).and_then(|()| backend.seal())?;
     Ok((backend, backend_file))
 }
 

@@ -42,7 +42,7 @@ pub(super) fn find(dir: &DataDir) -> Result<Option<String>, String> {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(format!("{}: {error}", path.display())),
     };
-    Ok(if len <= HEADS_BYTES { None } else { describe_use(dir).unwrap_or_else(|error| Some(error.0)) })
+    Ok(if len <= HEADS_BYTES { None } else { describe_use(dir).unwrap_or_else(|error| Some(error.message)) })
 }
 
 /// Returns the error message for a used database without a WAL.
@@ -60,7 +60,7 @@ pub(super) fn error_message(dir: &DataDir, found: &str) -> String {
 
 /// Describes the database's revision and applied index if they show that a member has run on it.
 fn describe_use(dir: &DataDir) -> Result<Option<String>, Fatal> {
-    let backend = cairn_datadir::verify::open_read_only(dir).map_err(Fatal)?;
+    let backend = cairn_datadir::verify::open_read_only(dir).map_err(Fatal::other)?;
     let rows = backend.view()?;
     let mut members = 0;
     for row in rows.range(Table::Members, Bound::Unbounded, Bound::Unbounded)? {

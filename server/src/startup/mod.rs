@@ -77,8 +77,7 @@ impl InitialState {
                 "this member had not caught up after a snapshot or a damaged log; the new cluster lacks later writes"
             );
         }
-        let append = force_new_cluster(self.metadata, &mut self.recovered, self.backend.clone())
-            .map_err(|fatal| fatal.0)?;
+        let append = force_new_cluster(self.metadata, &mut self.recovered, self.backend.clone())?;
         self.wal.append(&append).map_err(|error| error.to_string())?;
         tracing::info!(
             "cluster-id" = hex(self.metadata.cluster_id),
@@ -189,10 +188,10 @@ fn restart(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<InitialState,
 fn start_without_wal(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<InitialState, String> {
     let (initial, local) = configured_cluster(config)?;
     let (backend, backend_file) = database::open(config, dir)?;
-    let view = Store::open(backend.clone()).map_err(|fatal| fatal.0)?.view();
-    let log_start = applied_position(&view).map_err(|fatal| fatal.0)?;
+    let view = Store::open(backend.clone())?.view();
+    let log_start = applied_position(&view)?;
     let rows = view.rows(Some((Table::Members, Bytes::new()))).collect::<Result<Vec<_>, _>>();
-    let cluster = Cluster::load(initial.id(), rows.map_err(|fatal| fatal.0)?)?;
+    let cluster = Cluster::load(initial.id(), rows?)?;
     let own = cluster.members().find(|member| same_urls(&member.peer_urls, &local.peer_urls).is_ok());
     let own = own.ok_or("the database has no member with this member's peer URLs")?;
     let metadata = Metadata { cluster_id: cluster.id(), member_id: own.id };

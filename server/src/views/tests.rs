@@ -228,7 +228,7 @@ impl View for Broken {
         _: std::ops::Bound<&[u8]>,
     ) -> Result<Box<dyn Iterator<Item = Row> + 'a>, Fatal> {
         match table {
-            Table::History | Table::Index => Err(Fatal("the disk is gone".to_owned())),
+            Table::History | Table::Index => Err(Fatal::other("the disk is gone".to_owned())),
             _ => Ok(Box::new(std::iter::empty())),
         }
     }
@@ -257,7 +257,7 @@ fn an_unreadable_view_is_fatal() {
     assert!(views.export(store.view()).is_err());
     let fatals = fatals.lock().unwrap();
     assert_eq!(fatals.len(), 2);
-    assert!(fatals.iter().all(|fatal| fatal.0.contains("the disk is gone")), "{fatals:?}");
+    assert!(fatals.iter().all(|fatal| fatal.message.contains("the disk is gone")), "{fatals:?}");
 }
 
 #[test]

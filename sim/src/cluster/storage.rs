@@ -76,7 +76,7 @@ impl Storage {
                 Ok(Some(Input::CompactionAdvanced))
             }
             StorageJob::Defragment => {
-                let result = store.defragment().map_err(|fatal| fatal.0);
+                let result = store.defragment().map_err(String::from);
                 Ok(Some(Input::Defragmented { result, size: store.size() }))
             }
             StorageJob::Install => {

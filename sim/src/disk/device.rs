@@ -318,7 +318,7 @@ impl SimDisk {
         operation: impl FnOnce() -> Result<T, Fatal>,
     ) -> Result<T, StorageError> {
         let before = self.state().full_errors;
-        operation().map_err(|Fatal(message)| StorageError {
+        operation().map_err(|Fatal { message, .. }| StorageError {
             message,
             is_disk_full: self.state().full_errors > before,
         })

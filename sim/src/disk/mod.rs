@@ -44,7 +44,7 @@ impl From<WalError> for StorageError {
 
 /// Converts the error of an operation that does not write. Use [`SimDisk::classify`] for writes.
 impl From<Fatal> for StorageError {
-    fn from(Fatal(message): Fatal) -> Self {
+    fn from(Fatal { message, .. }: Fatal) -> Self {
         Self { message, is_disk_full: false }
     }
 }

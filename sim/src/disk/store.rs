@@ -59,7 +59,7 @@ pub enum ReceivedSnapshot {
 }
 
 fn io(action: &str, error: &std::io::Error) -> Fatal {
-    Fatal(format!("snap/db: cannot be {action}: {error}"))
+    Fatal::io(format!("snap/db: cannot be {action}"), error)
 }
 
 fn open_file(disk: &SimDisk, name: &str, generation: u64, engine: Engine) -> Result<TreeBackend, Fatal> {
@@ -241,7 +241,7 @@ impl Store {
             }
             (_, ReceivedSnapshot::Tree(received)) => self.swap(INCOMING, received),
             (Self::Tree { .. }, ReceivedSnapshot::Memory(_)) => {
-                Err(Fatal("the snapshot was received by another engine".to_owned()))
+                Err(Fatal::other("the snapshot was received by another engine".to_owned()))
             }
         }
     }

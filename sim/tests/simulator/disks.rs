@@ -47,12 +47,11 @@ fn batch(step: u8) -> Batch {
 type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
 fn rows(disk: &SimDisk) -> Result<Rows, String> {
-    let store =
-        Store::open(ENGINE, disk, disk.start_process(), &MemBackend::new()).map_err(|fatal| fatal.0)?;
-    let view = store.backend().view().map_err(|fatal| fatal.0)?;
+    let store = Store::open(ENGINE, disk, disk.start_process(), &MemBackend::new())?;
+    let view = store.backend().view()?;
     let (from, to) = (std::ops::Bound::Unbounded, std::ops::Bound::Unbounded);
-    let rows = view.range(Table::Index, from, to).map_err(|fatal| fatal.0)?;
-    rows.map(|row| row.map(|(key, value)| (key.to_vec(), value.to_vec())).map_err(|fatal| fatal.0)).collect()
+    let rows = view.range(Table::Index, from, to)?;
+    rows.map(|row| row.map(|(key, value)| (key.to_vec(), value.to_vec())).map_err(String::from)).collect()
 }
 
 #[test]

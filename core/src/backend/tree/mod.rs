@@ -11,7 +11,7 @@
 //!   file offset and never wrong data.
 //! - Blocks are not reused while the last durable commit or a view references them.
 
-use std::fmt::Display;
+use std::io;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
 
@@ -47,11 +47,14 @@ pub use self::strays::Stray;
 /// The batch size of [`TreeBackend::copy_to`], in bytes.
 const COPY_BYTES: usize = 8 << 20;
 
-fn fatal(doing: &str, error: &dyn Display) -> Fatal {
-    Fatal(format!(
-        "the state database failed while {doing}: {error}; check the disk and the permissions of the data \
+fn fatal(doing: &str, error: &io::Error) -> Fatal {
+    Fatal::new(
+        error.kind(),
+        format!(
+            "the state database failed while {doing}: {error}; check the disk and the permissions of the data \
          directory. If no other member has intact data, restore a snapshot or run cairnctl salvage"
-    ))
+        ),
+    )
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -166,7 +169,7 @@ impl TreeBackend {
     ///
     /// # Errors
     /// The file system cannot do that. The database stays usable.
-    pub fn trim(&self) -> std::io::Result<()> {
+    pub fn trim(&self) -> io::Result<()> {
         self.database().trim()
     }
 

@@ -25,7 +25,7 @@ pub(super) struct Pages {
     pub(super) file: Box<dyn DiskFile>,
     pub(super) cache: Cache,
     /// The first error of a block in use.
-    pub(super) damage: OnceLock<String>,
+    pub(super) damage: OnceLock<io::Error>,
     spare: Mutex<Vec<BytesMut>>,
 }
 
@@ -112,7 +112,7 @@ impl Pages {
 
     #[cold]
     fn record(&self, error: &io::Error) {
-        self.damage.get_or_init(|| error.to_string());
+        self.damage.get_or_init(|| io::Error::new(error.kind(), error.to_string()));
     }
 
     /// Calls `inspect` with the node at `at`.

@@ -88,7 +88,10 @@ fn a_flipped_byte_is_never_served() {
                 harmless += 1;
             }
             Err(fatal) => {
-                assert!(fatal.0.contains("offset") && fatal.0.contains("snapshot"), "{at}: {fatal}");
+                assert!(
+                    fatal.message.contains("offset") && fatal.message.contains("snapshot"),
+                    "{at}: {fatal}"
+                );
                 detected += 1;
             }
         }
@@ -201,7 +204,7 @@ fn lost_and_misdirected_writes_are_detected() {
             match open(&disk_with(&damaged)).and_then(|backend| read_all(&*backend.view()?)) {
                 Ok(rows) => assert!(rows == expected, "block {block}"),
                 Err(fatal) => {
-                    assert!(fatal.0.contains("damaged: its checksum is"), "{fatal}");
+                    assert!(fatal.message.contains("damaged: its checksum is"), "{fatal}");
                     detected += 1;
                 }
             }
@@ -220,13 +223,16 @@ fn damage_under_an_open_database_names_the_table_and_the_key() {
     let row = (0..image.len() - 9).find(|at| image[*at..].starts_with(b"Index-012")).unwrap();
     disk.damage(NAME, |bytes| bytes[row + 3] ^= 0x20);
     let fatal = view.get(Table::Index, b"Index-012").unwrap_err();
-    assert!(fatal.0.contains("table Index, key Index-012:") && fatal.0.contains("at offset"), "{fatal}");
+    assert!(
+        fatal.message.contains("table Index, key Index-012:") && fatal.message.contains("at offset"),
+        "{fatal}"
+    );
     let rows = view.range(Table::Index, Bound::Unbounded, Bound::Unbounded);
     let fatal = rows.and_then(|rows| rows.collect::<Result<Vec<_>, _>>()).unwrap_err();
-    assert!(fatal.0.contains("table Index, ") && fatal.0.contains("at offset"), "{fatal}");
+    assert!(fatal.message.contains("table Index, ") && fatal.message.contains("at offset"), "{fatal}");
     let changes = vec![(Table::Index, Bytes::from_static(b"Index-012"), None)];
     let fatal = backend.commit(&Batch { changes }).unwrap_err();
-    assert!(fatal.0.contains("committing") && fatal.0.contains("at offset"), "{fatal}");
+    assert!(fatal.message.contains("committing") && fatal.message.contains("at offset"), "{fatal}");
 }
 
 #[test]
@@ -236,7 +242,7 @@ fn foreign_truncated_and_unsupported_files_are_rejected() {
     for (byte, shown) in [(0x5a, "ZZZZ"), (0, "\\x00\\x00")] {
         let fatal = open(&disk_with(&[byte; 3 * BLOCK])).unwrap_err();
         let expected = format!("magic number is \"{shown}");
-        assert!(fatal.0.contains("while opening") && fatal.0.contains(&expected), "{fatal}");
+        assert!(fatal.message.contains("while opening") && fatal.message.contains(&expected), "{fatal}");
     }
     let disk = MemDisk::new();
     let backend = TreeBackend::open(create(&disk), options(0)).unwrap();
@@ -244,7 +250,7 @@ fn foreign_truncated_and_unsupported_files_are_rejected() {
     let image = disk.bytes(NAME).unwrap();
     for blocks in 1..image.len() / BLOCK {
         let fatal = open(&disk_with(&image[..blocks * BLOCK])).unwrap_err();
-        assert!(fatal.0.contains("truncated"), "{blocks}: {fatal}");
+        assert!(fatal.message.contains("truncated"), "{blocks}: {fatal}");
     }
     // Bytes after the last block belong to no commit and are ignored.
     let longer = [&image[..], &[7; 5000]].concat();
@@ -255,7 +261,7 @@ fn foreign_truncated_and_unsupported_files_are_rejected() {
     let mut other = image;
     (0..4).for_each(|copy| other[copy * BLOCK / 2 + 8] = 1);
     let fatal = open(&disk_with(&other)).unwrap_err();
-    assert!(fatal.0.contains("unsupported format 1 at offset 8 (supported: 2, 3)"), "{fatal}");
+    assert!(fatal.message.contains("unsupported format 1 at offset 8 (supported: 2, 3)"), "{fatal}");
 }
 
 /// A file with faults that a test can switch on and off.
@@ -350,7 +356,7 @@ fn nothing_is_written_after_a_commit_in_doubt() {
         disk.stop_after(u64::MAX);
         let before = disk.bytes(NAME).unwrap();
         if let Err(fatal) = backend.commit(&batch) {
-            assert!(fatal.0.contains("its outcome is unknown"), "{fatal}");
+            assert!(fatal.message.contains("its outcome is unknown"), "{fatal}");
             assert_eq!(disk.bytes(NAME).unwrap(), before);
             in_doubt += 1;
         }
@@ -424,7 +430,7 @@ fn a_large_scan_reads_adjacent_leaves_together_and_names_an_unreadable_leaf() {
     for offset in [100 * BLOCK as u64, 101 * BLOCK as u64] {
         hidden.store(offset, Ordering::Relaxed);
         let error = read_all(&*view).map(drop).unwrap_err();
-        assert!(error.0.contains(&format!("at offset {offset}:")), "{error}");
+        assert!(error.message.contains(&format!("at offset {offset}:")), "{error}");
     }
 }
 

@@ -1,6 +1,6 @@
 //! Read-only views of one commit.
 
-use std::fmt::{self, Display};
+use std::fmt;
 use std::io;
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -35,7 +35,7 @@ impl fmt::Debug for TreeView {
 }
 
 /// Builds the error for a failed read at or after `key`.
-fn unreadable(table: Table, location: &str, key: &[u8], error: &dyn Display) -> Fatal {
+fn unreadable(table: Table, location: &str, key: &[u8], error: &io::Error) -> Fatal {
     fatal(&format!("reading table {table:?}, {location} {}", key.escape_ascii()), error)
 }
 

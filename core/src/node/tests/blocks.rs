@@ -121,7 +121,7 @@ fn start(cluster: &mut RealCluster, id: u64, disk: &MemDisk) -> Result<(), Strin
             Arc::new(TreeBackend::in_memory(TreeOptions::default()).unwrap())
         }
     };
-    let driver = Driver::start(config, log, wal, backend, cluster.now).map_err(|Fatal(text)| text)?;
+    let driver = Driver::start(config, log, wal, backend, cluster.now)?;
     cluster.members.insert(id, driver);
     cluster.drain(id);
     Ok(())

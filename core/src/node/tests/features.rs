@@ -101,7 +101,7 @@ fn a_database_with_an_unknown_feature_is_not_opened() {
     backend.commit(&Batch { changes: vec![row] }).unwrap();
     let config = Config::new(id, cluster.membership.id(), 9, 7);
     let refused = Node::start(config, log.recovered(), backend, cluster.now).unwrap_err();
-    assert!(refused.0.contains("uses the feature \"later\""), "{refused}");
+    assert!(refused.message.contains("uses the feature \"later\""), "{refused}");
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn an_older_version_stops_before_it_applies_an_unsupported_entry() {
             break fatal;
         }
     };
-    assert!(fatal.0.contains("uses the feature \"v2\""), "{fatal}");
+    assert!(fatal.message.contains("uses the feature \"v2\""), "{fatal}");
 }
 
 /// Simulator seed 116: a member that had just joined knew no other members, so it found none that lacked the

@@ -108,7 +108,7 @@ fn a_member_that_was_removed_is_refused() {
     cluster.run(Duration::from_secs(1));
     assert!(cluster.members[&removed].node.status().removed);
     let error = cluster.force(removed).unwrap_err();
-    assert!(error.0.contains("was removed from it"), "{error}");
+    assert!(error.message.contains("was removed from it"), "{error}");
 }
 
 #[test]

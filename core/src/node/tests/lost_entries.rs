@@ -56,7 +56,7 @@ fn only_a_promise_explains_a_database_that_is_ahead_of_the_log() {
     let applied = LogStart { index: 50, term: 7 };
     let log = |promised| Recovered { promised, records_snapshots: true, ..Recovered::default() };
     for promised in [None, Some(LogStart { index: 49, term: 7 })] {
-        let Fatal(text) = recover_log(log(promised), applied).unwrap_err();
+        let text = recover_log(log(promised), applied).unwrap_err().message;
         assert!(text.contains("no snapshot explains") && text.contains("cairnctl salvage"), "{text}");
     }
     let (found, _) = recover_log(log(Some(applied)), applied).unwrap();

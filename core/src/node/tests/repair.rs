@@ -133,7 +133,7 @@ fn a_single_member_with_a_corrupt_entry_fails_to_start() {
     let config = Config::new(id, cluster.membership.id(), 9, 7);
     let error = Node::start(config, log.recovered(), backend, cluster.now).unwrap_err();
     assert!(
-        error.0.contains(&format!("index {last}")) && error.0.contains("is damaged at offset"),
+        error.message.contains(&format!("index {last}")) && error.message.contains("is damaged at offset"),
         "{error}"
     );
 }

@@ -146,7 +146,7 @@ fn invalid_databases_with_valid_checksums_are_refused() {
         let mut parts = valid(0);
         parts[block + 1].resize(BLOCK, 0);
         put(&mut parts[block + 1], at, bytes);
-        let Fatal(error) = read_and_write(&join(&parts)).expect_err(expected);
+        let error = read_and_write(&join(&parts)).expect_err(expected).message;
         assert!(error.contains(expected), "block {block}, offset {at}: {error}");
     }
     let mut parts = valid(0);

@@ -62,7 +62,7 @@ fn start(input: &[u8]) -> Result<(), Fatal> {
 #[test]
 fn contradictory_rows_are_refused() {
     let row = |table: Table, key: &[u8], value: &[u8]| [[&[table as u8], key].concat(), value.to_vec()];
-    let error = |rows: &[[Vec<u8>; 2]]| start(&join(rows.as_flattened())).unwrap_err().0;
+    let error = |rows: &[[Vec<u8>; 2]]| start(&join(rows.as_flattened())).unwrap_err().message;
     let last_index = [&[253][..], &[0xff; 8], &[1]].concat();
     assert!(error(&[row(Table::Meta, b"applied", &last_index)]).contains("position is damaged"));
     for voters in [&[2, 1, 0, 0][..], &[2, 1, 2, 1, 2]] {

@@ -84,11 +84,11 @@ pub fn salvage(
         Err(error) => return Err(failed(error)),
     };
     let mut salvage = Salvage { remains, log, findings: Vec::new() };
-    if salvage.has_foreign_log().map_err(|fatal| fatal.0)? {
+    if salvage.has_foreign_log()? {
         return Err(foreign_log(source, salvage.log.ids.member_id));
     }
     let open = |dir: &DataDir| {
-        let view = salvage.run(&|| temporary_file(dir), discard_auth).map_err(|fatal| fatal.0)?;
+        let view = salvage.run(&|| temporary_file(dir), discard_auth)?;
         export::temporary(view, &dir.snap())
     };
     let restored = restore_from(options, open, progress)?;
@@ -133,7 +133,7 @@ impl Salvage {
             }
         }
         if self.remains.missing_head().is_some() && self.remains.strays().is_empty() && self.log.is_empty() {
-            return Err(Fatal(format!("nothing is readable: {}", self.findings.join("; "))));
+            return Err(Fatal::corrupt(format!("nothing is readable: {}", self.findings.join("; "))));
         }
         let mut keys = self.remains.clone();
         if let Some(old) = meta.as_ref().filter(|meta| !self.log.continues(meta.applied))
@@ -234,14 +234,14 @@ impl Salvage {
     fn auth(&mut self, discard: bool) -> Result<Vec<RowChange>, Fatal> {
         let (rows, is_complete) = self.rows(Table::Auth)?;
         if !is_complete {
-            let auth = Auth::load(rows.clone()).map_err(Fatal)?;
+            let auth = Auth::load(rows.clone()).map_err(Fatal::corrupt)?;
             if discard {
                 self.note("lost: all users and roles; AUTHENTICATION IS OFF");
                 return Ok(Vec::new());
             }
             // A lost status row would read as "off", and a lost root user would lock the operator out.
             if !auth.is_enabled() || auth.user(ROOT).is_none() {
-                return Err(Fatal(
+                return Err(Fatal::corrupt(
                     "the users and roles are damaged, so authentication cannot be kept as it was. With \
                      --discard-auth, the new cluster has no users and authentication is off"
                         .to_owned(),
@@ -337,5 +337,5 @@ fn feature_row(feature: Feature) -> RowChange {
 fn temporary_file(dir: &DataDir) -> Result<BackendFile, Fatal> {
     let path = dir.snap().join("salvage.tmp");
     let created = BackendFile::open(&path).and_then(|(file, _)| fs::remove_file(&path).map(|()| file));
-    created.map_err(|error| Fatal(format!("{}: {error}", path.display())))
+    created.map_err(|error| Fatal::io(path.display(), &error))
 }

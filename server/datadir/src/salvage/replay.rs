@@ -87,7 +87,7 @@ fn other_tables_agree(
         |entry: &LogEntry| Command::decode(&entry.data).is_ok_and(|c| matches!(c.caller, Caller::User(_)));
     let had_auth = !is_complete && remains.missing_head().is_none() || entries.iter().any(has_user);
     let replayed = rows(after, Table::Auth)?;
-    let revision = |rows| Auth::load(rows).map(|auth| auth.revision()).map_err(Fatal);
+    let revision = |rows| Auth::load(rows).map(|auth| auth.revision()).map_err(Fatal::corrupt);
     Ok(!(had_auth && replayed.is_empty()) && revision(stored)? <= revision(replayed)?)
 }
 

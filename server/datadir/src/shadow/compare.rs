@@ -118,7 +118,7 @@ pub fn compare(
     their_members: &[Member],
     changed: &BTreeSet<Part>,
 ) -> Result<Comparison, String> {
-    let (source, exported) = (Source::open(theirs)?, Snapshot::new(ours.clone()).map_err(|fatal| fatal.0)?);
+    let (source, exported) = (Source::open(theirs)?, Snapshot::new(ours.clone())?);
     let mut our_members = Vec::new();
     for_each(&exported, "members", |_, value| {
         rows::decode_member(value).map(|member| our_members.push(member))
@@ -141,8 +141,7 @@ pub fn compare(
     }
     let compacted = compacted.max(ours.compact_revision());
     source.changes(|at, tombstone, kv| {
-        let (our_version, their_version) =
-            (ours.at(at).map_err(|fatal| fatal.0)?, Some(kv).filter(|_| !tombstone));
+        let (our_version, their_version) = (ours.at(at)?, Some(kv).filter(|_| !tombstone));
         // The two sides remove compacted rows at different times.
         if our_version.as_ref() != their_version && (at.main > compacted || our_version.is_some()) {
             let item = format!("revision {}.{}", at.main, at.sub);
@@ -166,7 +165,7 @@ pub fn latest_changes(ours: &StoreView, after: i64, until: i64) -> Result<(i64, 
     // Revision 1 is the empty store.
     while first - 1 > after.max(ours.compact_revision()).max(1) && count < CHANGES_MAX {
         let limits = HistoryLimits { rows: 1, bytes: 1, revision_rows: CHANGES_MAX - count };
-        let read = ours.changes(Revision::new(first - 1, 0), limits).map_err(|fatal| fatal.0)?;
+        let read = ours.changes(Revision::new(first - 1, 0), limits)?;
         let Some((changes, _)) = read else { break };
         count += changes.len().max(1);
         bytes += changes.iter().map(|change| change.kv.key.len() + change.kv.value.len()).sum::<usize>();

@@ -97,6 +97,6 @@ pub fn import_snapshot(
         source.value("cluster", CLUSTER_VERSION)?.map(|row| String::from_utf8_lossy(&row).into_owned());
     batch.changes.extend(transition_rows(version.as_deref()));
     batch.changes.sort();
-    backend.commit(&batch).map_err(|fatal| fatal.0)?;
+    backend.commit(&batch)?;
     import::fill(backend, &source, &dir.snap(), Revisions::default(), &mut |_, _| ())
 }

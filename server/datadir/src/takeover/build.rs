@@ -36,16 +36,16 @@ pub(super) fn build(
     let (backend_file, _) =
         BackendFile::open(&to.backend()).map_err(|error| failed(&to.backend(), error.to_string()))?;
     let tree = TreeOptions { cache_bytes: CACHE_BYTES, fsync: false, ..TreeOptions::default() };
-    let backend = TreeBackend::open(backend_file, tree).map_err(|fatal| fatal.0)?;
+    let backend = TreeBackend::open(backend_file, tree)?;
     let mut batch = cluster_batch(&replay.cluster, start);
     batch
         .changes
         .extend(alarms.into_iter().map(|alarm| (Table::Alarms, alarm_key(alarm), Some(Bytes::new()))));
     let v2_nodes = add_v2(&mut batch, replay.into_v2());
     batch.changes.sort();
-    backend.commit(&batch).map_err(|fatal| fatal.0)?;
+    backend.commit(&batch)?;
     let data = import::fill(&backend, &source, &to.snap(), Revisions::default(), progress)?;
-    backend.seal().map_err(|fatal| fatal.0)?;
+    backend.seal()?;
     drop(backend);
     std::fs::File::open(to.backend())
         .and_then(|file| file.sync_all())

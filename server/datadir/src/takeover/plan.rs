@@ -85,7 +85,7 @@ impl Plan {
                 None | Some(Op::Member(_) | Op::Publish { .. } | Op::ClusterVersion(_) | Op::V2(_))
             );
             if outside_database && index == start.index + 1 && index <= commit {
-                op.map_or(Ok(()), |op| replay.apply(&op)).map_err(|fatal| fatal.0)?;
+                op.map_or(Ok(()), |op| replay.apply(&op))?;
                 start = position(&source, &commands.log, &replay.cluster, index)?;
             }
         }
@@ -204,7 +204,7 @@ fn state_at(
         return Err(damaged(&commands.wal, &what));
     }
     if from_database {
-        return Replay::new(stored, None).map_err(|fatal| fatal.0);
+        return Replay::new(stored, None).map_err(String::from);
     }
     let (members, removed, v2) = match snap {
         Some(snap) => {
@@ -216,10 +216,10 @@ fn state_at(
         None => (Vec::new(), Vec::new(), v2_import::new_store()),
     };
     let initial = cluster(cluster_id, &members, &removed)?;
-    let mut replay = Replay::new(initial.clone(), has_v2.then_some(v2)).map_err(|fatal| fatal.0)?;
+    let mut replay = Replay::new(initial.clone(), has_v2.then_some(v2))?;
     for index in snapshot_index + 1..=applied.min(commands.log.last()) {
         if let Some(op) = commands.accepted_op(index, &replay.cluster)? {
-            replay.apply(&op).map_err(|fatal| fatal.0)?;
+            replay.apply(&op)?;
         }
     }
     // The database may list more members: a restore by etcd 3.4 leaves those of the old cluster in it.

@@ -259,7 +259,7 @@ fn loss(
 
 /// Returns the revision and the members in Cairn's database.
 fn read_state(dir: &DataDir, cluster_id: u64) -> Result<(i64, Cluster), String> {
-    let view = Store::open(verify::open_read_only(dir)?).map_err(|fatal| fatal.0)?.view();
+    let view = Store::open(verify::open_read_only(dir)?)?.view();
     let rows = view.rows(Some((Table::Members, Bytes::new()))).collect::<Result<Vec<_>, _>>();
-    Ok((view.revision(), Cluster::load(cluster_id, rows.map_err(|fatal| fatal.0)?)?))
+    Ok((view.revision(), Cluster::load(cluster_id, rows?)?))
 }

@@ -6,9 +6,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use self::pages::root;
 
 mod cycles;
+mod examples;
+mod pages;
 
 /// The maximum length of a source file.
 const LINES_MAX: usize = 1000;
@@ -59,10 +63,6 @@ const NOT_DETERMINISTIC: [&str; 21] = [
     "HashMap",
     "HashSet",
 ];
-
-fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
-}
 
 /// Returns the directories of the workspace's members.
 fn packages() -> Vec<String> {

@@ -1,6 +1,6 @@
 //! Finds binaries and runs commands.
 //!
-//! `cairn` and `cairnctl` come from the profile directory of the running executable, such as `target/release`. Cargo
+//! `cairn` and `cairnctl` come from the profile directory of the running executable, such as `target/debug`. Cargo
 //! does not rebuild another package's binaries for a test, so when it runs under cargo the harness does that itself,
 //! once per process. External programs come from the `PATH`; a missing program is an error that names it.
 
@@ -189,7 +189,7 @@ fn workspace_binary(name: &str) -> Result<PathBuf> {
         }
         Ok(directory.to_owned())
     });
-    existing(DIRECTORY.clone()?.join(name), "build it with `cargo build --release --workspace`")
+    existing(DIRECTORY.clone()?.join(name), "build it with `cargo build`, in the same profile")
 }
 
 /// Returns the directory that holds the binaries. Cargo puts test executables into its subdirectory `deps`.

@@ -162,6 +162,6 @@ fn the_configuration_reference_is_up_to_date() {
     assert!(
         std::fs::read_to_string(&path).is_ok_and(|stored| stored == page),
         "docs/configuration.md is out of date. Regenerate it with:\n\
-         {UPDATE}=1 cargo test --release -p cairn-server --lib configuration_reference"
+         {UPDATE}=1 cargo test -p cairn-server --lib configuration_reference"
     );
 }

@@ -22,6 +22,8 @@
 
 pub mod append;
 pub mod durability;
+#[cfg(test)]
+mod generated_tests;
 pub mod hash;
 pub mod history;
 pub mod lease;

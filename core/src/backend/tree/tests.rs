@@ -11,6 +11,8 @@ use super::*;
 use crate::disk::MemFile;
 use crate::rng::Rng;
 
+mod lost_head;
+
 type Rows = BTreeMap<(Table, Bytes), Bytes>;
 
 const NAME: &str = "db";

@@ -1,16 +1,14 @@
 //! A member survives the loss of the 4 KiB sector that holds the storage engine's newest head, even after it has
 //! released log segments. It recovers from the older head and the remaining log.
 
-#![allow(missing_docs, clippy::unwrap_used)]
-
 use std::sync::Arc;
 use std::time::Duration;
 
-use cairn_core::api::{PutRequest, Request};
-use cairn_core::backend::tree::{TreeBackend, TreeOptions};
-use cairn_core::disk::{Disk, MemDisk};
-use cairn_core::testing::{TestCluster, bootstrap};
-use cairn_core::wal::{Append, Metadata, Wal, WalOptions};
+use crate::api::{PutRequest, Request};
+use crate::backend::tree::{TreeBackend, TreeOptions};
+use crate::disk::{Disk, MemDisk};
+use crate::testing::{TestCluster, bootstrap};
+use crate::wal::{Append, Metadata, Wal, WalOptions};
 
 const BLOCK: usize = 4096;
 

@@ -1,12 +1,13 @@
 //! Histories from a sequential store must pass. After one corruption, the checker of the violated rule must
 //! reject them.
 
-use cairn_checkers::history::NEVER;
-use cairn_checkers::{
+use proptest::prelude::*;
+
+use crate::history::NEVER;
+use crate::{
     Action, Body, Change, Keys, Operation, Outcome, Replay, Violation, durability, hash, monotone, register,
     revision_order, serializable,
 };
-use proptest::prelude::*;
 
 /// A planned operation: its kind and key, the time from its call to its effect and from there to its return,
 /// and whether its response is lost.
@@ -39,10 +40,10 @@ fn action(number: u64, plan: &Planned) -> Action {
         5 => range(Keys::From("k".to_owned()), false),
         6 => range(one, true),
         7 => {
-            let compare = cairn_checkers::Compare {
+            let compare = crate::Compare {
                 key: format!("k{}", plan.key),
-                relation: cairn_checkers::history::Relation::Greater,
-                target: cairn_checkers::history::Target::Version(1),
+                relation: crate::history::Relation::Greater,
+                target: crate::history::Target::Version(1),
             };
             let other = Action::Put {
                 key: format!("k{}", (plan.key + 1) % 3),

@@ -1,0 +1,150 @@
+//! Configures the node, loads it from the member's files, and starts its event loop.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{io, mem, thread};
+
+use cairn_core::error::Fatal;
+use cairn_core::mvcc::Store;
+use cairn_core::node::{self, Node, Status};
+use cairn_core::time::Time;
+use cairn_core::types::MemberId;
+use cairn_datadir::reserve::Reserve;
+use cairn_net::auth::Authenticator;
+use crossbeam_channel::Sender;
+use tokio::sync::{mpsc, watch};
+
+use super::Context;
+use super::peers::Network;
+use crate::config::Config;
+use crate::corruption::Checks;
+use crate::driver::{self, Driver, Notice, Peers, ReadPool, SlownessMonitor, StorageJob, WalSender, Workers};
+use crate::startup::InitialState;
+use crate::version::CLUSTER_VERSION;
+
+/// A node that has not handled any input yet.
+pub(super) struct LoadedNode {
+    node: Node,
+    /// The zero of the node's clock.
+    started: Instant,
+    status: watch::Sender<Status>,
+}
+
+impl LoadedNode {
+    /// Creates the node, which takes the recovered log out of `initial_state`.
+    pub(super) fn load(
+        context: &Context<'_>,
+        initial_state: &mut InitialState,
+        network: &Network,
+        reserve: &Reserve,
+    ) -> Result<Self, String> {
+        let started = Instant::now();
+        let Network { created_at, undone_at, .. } = *network;
+        let config = node::Config { created_at, undone_at, ..node_config(context.config, initial_state) };
+        let (recovered, backend) = (mem::take(&mut initial_state.recovered), &initial_state.backend);
+        let node = Node::start(fit_flushes(config, reserve), recovered, backend.clone(), Time(0)).map_err(
+            |Fatal { message: what, .. }| match backend.damaged_head() {
+                Some(damage) => format!("{}: {damage}; {what}", context.dir.backend().display()),
+                None => what,
+            },
+        )?;
+        Ok(Self { status: watch::Sender::new(node.status()), node, started })
+    }
+
+    /// Returns a receiver of the node's status, for which every later status is a change.
+    pub(super) fn status(&self) -> watch::Receiver<Status> {
+        self.status.subscribe()
+    }
+
+    /// Compares the stored keys with those of the peers, if the gate `InitialCorruptCheck` asks for that.
+    pub(super) async fn check_against_peers(
+        &self,
+        context: &Context<'_>,
+        initial_state: &InitialState,
+        network: &Network,
+    ) -> Result<(), String> {
+        let is_comparable =
+            initial_state.restarted && initial_state.damage.is_none() && network.transition.is_none();
+        if !is_comparable || !context.config.features.enabled("InitialCorruptCheck") {
+            return Ok(());
+        }
+        for member in &self.status.borrow().members {
+            network.peers.set_peer(member.id, member.peer_urls.clone());
+        }
+        let checks = Checks {
+            peers: network.peers.clone(),
+            status: self.status(),
+            timeout: context.config.request_timeout(),
+        };
+        let store = Store::open(initial_state.backend.clone());
+        checks.initial(&store?.view()).await
+    }
+
+    /// Starts the read threads and the event loop. Returns the loop's notices and its thread.
+    pub(super) fn run(
+        self,
+        context: &Context<'_>,
+        log: WalSender,
+        storage: Sender<StorageJob>,
+        peers: Arc<Peers>,
+        auth: Arc<Authenticator>,
+    ) -> io::Result<(mpsc::Receiver<Notice>, thread::JoinHandle<()>)> {
+        let Context { config, metrics, inbox, budget, .. } = context;
+        let (notice_sender, notices) = mpsc::channel(driver::NOTICES_MAX);
+        let workers = Workers {
+            auth,
+            log,
+            storage,
+            reads: ReadPool::start_threads(2, budget.clone(), inbox, metrics)?,
+            peers,
+            slowness: SlownessMonitor::new(metrics.clone(), config),
+            notices: notice_sender,
+            status: self.status,
+        };
+        let thread = inbox.start("node", Driver::new(self.node, self.started, workers, metrics.clone()))?;
+        Ok((notices, thread))
+    }
+}
+
+fn node_config(config: &Config, initial_state: &InitialState) -> node::Config {
+    let ids = initial_state.metadata;
+    let size = |value: u64| usize::try_from(value).unwrap_or(usize::MAX);
+    node::Config {
+        name: config.name.clone(),
+        client_urls: config.advertise_client_urls.iter().map(ToString::to_string).collect(),
+        heartbeat: Duration::from_millis(config.heartbeat_ms),
+        election_ticks: size(config.election_ms / config.heartbeat_ms.max(1)),
+        initial_election_tick_advance: config.initial_election_tick_advance,
+        pre_vote: config.pre_vote,
+        snapshot_count: config.snapshot_count,
+        catchup_entries: config.snapshot_catchup_entries,
+        quota_bytes: config.quota_backend_bytes,
+        txn_ops_max: size(config.max_txn_ops),
+        request_bytes_max: size(config.max_request_bytes),
+        strict_reconfig: config.strict_reconfig_check,
+        learners_max: usize::try_from(config.max_learners).unwrap_or(0),
+        auto_compaction: config.auto_compaction,
+        auto_defrag: config.auto_defrag.then(node::AutoDefrag::default),
+        watch_progress_interval: config.watch_progress_notify_interval,
+        cluster_version: CLUSTER_VERSION.to_owned(),
+        flush_entries_max: flush_entries_max(ids.member_id),
+        damage: initial_state.damage.clone(),
+        has_diverged: initial_state.shadow.as_ref().is_some_and(|report| !report.is_empty()),
+        founder_wait: initial_state.founder_wait,
+        etcd_encoder: cairn_rafthttp::encode_command,
+        ..node::Config::new(ids.member_id, ids.cluster_id, initial_state.boot, initial_state.boot)
+    }
+}
+
+/// Returns the number of changes after which a member flushes. It varies by member, because all members apply
+/// the same changes, and a quorum is slow if they all flush at once.
+fn flush_entries_max(member: MemberId) -> usize {
+    50_000 - 5_000 * (member % 4) as usize
+}
+
+/// Makes the flushes smaller on a small volume, so that the log fits on it and the unflushed changes fit in the reserve.
+fn fit_flushes(config: node::Config, reserve: &Reserve) -> node::Config {
+    let bytes = reserve.flush_bytes_max().min(config.flush_bytes_max as u64);
+    let flush_appends_max = config.flush_appends_max * bytes / config.flush_bytes_max as u64;
+    node::Config { flush_bytes_max: bytes as usize, flush_appends_max, ..config }
+}

@@ -1,0 +1,131 @@
+//! Builds the services behind the client ports, and the handle through which they reach the node.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cairn_core::error::Error;
+use cairn_core::node::Status;
+use cairn_net::admission::Admission;
+use cairn_net::audit::Audit;
+use cairn_net::auth::{AuthOptions, Authenticator, Jwt};
+use cairn_net::fair::RateLimits;
+use cairn_net::handle::{Handle, MemberStatus};
+use cairn_net::services::{Reports, ServerInfo};
+use cairn_net::trace::{Exporter, Tracer};
+use tokio::sync::watch;
+
+use super::Context;
+use super::peers::Network;
+use super::status::{Publisher, scraper};
+use crate::audit::AuditLog;
+use crate::call_log::SlowCalls;
+use crate::config::Config;
+use crate::driver::{Event, Inbox, Stopped, WalQueue};
+use crate::metrics::Metrics;
+use crate::ports::{self, ClientServices};
+use crate::ui::Ui;
+use crate::version::{API_VERSION, CLUSTER_VERSION};
+use crate::views::StoreViews;
+
+/// The services, and their counterparts that the member keeps.
+pub(super) struct Services {
+    pub(super) client_services: ClientServices,
+    /// Client streams end when this value becomes false.
+    pub(super) serving: watch::Sender<bool>,
+    /// Sends the services' traces, if tracing is enabled.
+    pub(super) exporter: Option<Exporter>,
+}
+
+impl Services {
+    pub(super) fn build(
+        context: &Context<'_>,
+        network: &Network,
+        status: &watch::Receiver<Status>,
+        publisher: &Publisher,
+        log: &WalQueue,
+        auth: Arc<Authenticator>,
+    ) -> Result<Self, String> {
+        let Context { config, metrics, inbox, budget, .. } = context;
+        let handle = handle(inbox, log, publisher.subscribe());
+        let limits = RateLimits::new(config.client_rates, metrics.held_back().clone());
+        let admission = Admission::new(handle.clone(), auth.clone(), limits, audit_log(config, metrics)?);
+        let (reports, exporter) = reports(config, metrics)?;
+        let (serving, serving_status) = watch::channel(true);
+        let views = store_views(inbox, metrics);
+        let info = ServerInfo {
+            api_version: API_VERSION.to_owned(),
+            storage_version: CLUSTER_VERSION.to_owned(),
+            max_request_bytes: usize::try_from(config.max_request_bytes).unwrap_or(usize::MAX),
+            election_timeout: Duration::from_millis(config.election_ms),
+            budget: budget.clone(),
+            views: Arc::new(views.clone()),
+            serving: serving_status,
+            auth,
+            reports,
+        };
+        let client_services = ClientServices {
+            http: ports::pages(
+                config,
+                admission,
+                scraper(inbox, status, metrics),
+                metrics.clone(),
+                status.clone(),
+            ),
+            ui: Ui::new(config, &network.peers, status, metrics, views),
+            started_in_transition: network.transition.is_some(),
+            info,
+            handle,
+            metrics: metrics.clone(),
+        };
+        Ok(Self { client_services, serving, exporter })
+    }
+}
+
+/// Creates the authenticator, which the services share with the event loop.
+pub(super) fn authenticator(config: &Config) -> Result<Arc<Authenticator>, String> {
+    Ok(Arc::new(Authenticator::new(AuthOptions {
+        jwt: config.jwt.clone().map(Jwt::open).transpose()?,
+        token_ttl: config.auth_token_ttl,
+        bcrypt_cost: config.bcrypt_cost,
+        certificate_names: config.certificate_names,
+    })))
+}
+
+/// Creates the handle through which services send calls to the node.
+fn handle(inbox: &Inbox, log: &WalQueue, status: watch::Receiver<MemberStatus>) -> Handle {
+    let (calls, call_log) = (inbox.clone(), log.clone());
+    let submit = move |call| {
+        let mut sent = Ok(());
+        call_log.with_inline_write(|| sent = calls.send(Event::Call(call)));
+        sent.map_err(|Stopped| Error::Stopped)
+    };
+    let (batches, batch_log) = (inbox.clone(), log.clone());
+    let batch = move |work: &mut dyn FnMut()| batch_log.with_inline_write(|| batches.batch(work));
+    Handle::new(Arc::new(submit), status).with_batching(Arc::new(batch))
+}
+
+fn audit_log(config: &Config, metrics: &Arc<Metrics>) -> Result<Option<Arc<dyn Audit>>, String> {
+    let Some(path) = &config.audit_log else { return Ok(None) };
+    let log = AuditLog::open(path, metrics.clone())
+        .map_err(|error| format!("cannot open the audit log {}: {error}", path.display()))?;
+    Ok(Some(Arc::new(log)))
+}
+
+/// Creates the receivers of slow calls and of traces.
+fn reports(config: &Config, metrics: &Arc<Metrics>) -> Result<(Reports, Option<Exporter>), String> {
+    let (tracer, exporter) = config.tracing.as_ref().map(Tracer::new).transpose()?.unzip();
+    if let Some(tracer) = &tracer {
+        tracing::info!("distributed tracing setup enabled");
+        metrics.track_tracer(tracer.clone());
+    }
+    let log = Arc::new(SlowCalls::new(metrics.clone()));
+    Ok((Reports { slow_after: config.warning_request_duration, log, tracer }, exporter))
+}
+
+fn store_views(inbox: &Inbox, metrics: &Arc<Metrics>) -> StoreViews {
+    let inbox = inbox.clone();
+    let on_fatal = Arc::new(move |fatal| {
+        let _ = inbox.send(Event::ReadFailed { id: None, fatal });
+    });
+    StoreViews::new(on_fatal, metrics.clone())
+}

@@ -1,0 +1,110 @@
+//! Passes the node's status on to the services, the transport and the metrics.
+
+use std::sync::{Arc, PoisonError, RwLock};
+use std::time::{Duration, SystemTime};
+
+use cairn_core::node::{self, Status};
+use cairn_net::handle::{MemberStatus, Phase};
+use cairn_net::http::client_port::Scraper;
+use tokio::sync::watch;
+
+use super::peers::Network;
+use crate::driver::{Event, Inbox, Peers, Roster};
+use crate::metrics::Metrics;
+
+/// How long a scrape waits for a busy node before it reports the last published status.
+const SCRAPE_STATUS_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The writer of the status that the services and the transport read.
+#[derive(Clone)]
+pub(super) struct Publisher {
+    member: watch::Sender<MemberStatus>,
+    roster: Arc<RwLock<Roster>>,
+    peers: Arc<Peers>,
+}
+
+impl Publisher {
+    /// Publishes the first status.
+    pub(super) fn new(status: &Status, network: &Network) -> Self {
+        let member = watch::Sender::new(MemberStatus { phase: Phase::Starting, ..MemberStatus::default() });
+        let publisher = Self { member, roster: network.roster.clone(), peers: network.peers.clone() };
+        publisher.publish(status);
+        publisher
+    }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<MemberStatus> {
+        self.member.subscribe()
+    }
+
+    /// Tells the services that the member is stopping. No later status undoes that.
+    pub(super) fn announce_stop(&self) {
+        self.member.send_modify(|status| status.phase = Phase::Stopping);
+    }
+
+    /// Forwards each status of the node until the node stops.
+    pub(super) async fn follow(self, mut status: watch::Receiver<Status>, metrics: Arc<Metrics>) {
+        while status.changed().await.is_ok() {
+            let status = {
+                // The borrow keeps this status current, so it cannot replace a newer one that a scrape has stored.
+                let current = status.borrow_and_update();
+                metrics.observe(&current);
+                current.clone()
+            };
+            self.publish(&status);
+        }
+    }
+
+    /// Publishes a status to the services, and gives the transport the membership and this member's peer URLs.
+    fn publish(&self, status: &Status) {
+        if let Some(own) = status.members.iter().find(|member| member.id == status.member_id) {
+            self.peers.transport().set_own_urls(own.peer_urls.clone());
+        }
+        let mut next = MemberStatus {
+            cluster_id: status.cluster_id,
+            member_id: status.member_id,
+            leader: status.leader,
+            term: status.term,
+            is_learner: status.role == node::Role::Learner || status.is_shadow,
+            is_in_transition: status.is_in_transition,
+            is_shadow: status.is_shadow,
+            is_recovering: status.is_recovering,
+            is_migrating: status.is_migrating,
+            stall: status.stall,
+            cluster_version: status.cluster_version.clone().unwrap_or_default(),
+            alarms: status.alarms.clone(),
+            members: status.members.clone(),
+            removed_members: status.removed_members.clone(),
+            leader_since: self.member.borrow().leader_since,
+            phase: Phase::Running,
+        };
+        self.member.send_if_modified(|current| {
+            if next.leader == 0 || current.phase == Phase::Stopping {
+                next.phase = current.phase;
+            }
+            if current.leader != next.leader {
+                next.leader_since = Some(SystemTime::now());
+            }
+            let changed = *current != next;
+            *current = next;
+            changed
+        });
+        *self.roster.write().unwrap_or_else(PoisonError::into_inner) = Roster::from(status);
+    }
+}
+
+/// Returns the function that renders `/metrics`. It first asks the node for its status, so that the counters
+/// include every acknowledged request.
+pub(super) fn scraper(inbox: &Inbox, status: &watch::Receiver<Status>, metrics: &Arc<Metrics>) -> Scraper {
+    let shared = (inbox.clone(), status.clone(), metrics.clone());
+    Arc::new(move || {
+        let (inbox, mut status, metrics) = shared.clone();
+        Box::pin(async move {
+            status.mark_unchanged();
+            if inbox.send(Event::PublishStatus).is_ok() {
+                let _ = tokio::time::timeout(SCRAPE_STATUS_TIMEOUT, status.changed()).await;
+            }
+            metrics.observe(&status.borrow());
+            metrics.encode()
+        })
+    })
+}

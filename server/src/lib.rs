@@ -7,6 +7,7 @@
 //! 2. `discovery` finds the peers if the member is new.
 //! 3. `startup` opens or creates the WAL and the database, using [`cairn_datadir`].
 //! 4. `member::Member` starts the node and its workers, and connects them to the services of [`cairn_net`].
+//! 5. `readiness` opens the client ports, as a rule once the member has caught up with a leader.
 //!
 //! The `driver` module runs the node. Client calls, peer messages and I/O completions arrive in its `Inbox`.
 //! Its `Driver` feeds them to the node, and dispatches the node's outputs to the WAL thread, the storage
@@ -39,6 +40,7 @@ mod ports;
 mod profile;
 mod promote;
 mod proxy;
+mod readiness;
 mod sd_notify;
 mod security;
 mod settings_log;

@@ -7,7 +7,6 @@ use std::time::Duration;
 use cairn_core::error::Fatal;
 use cairn_core::node::{Damage, NodeEvent};
 use cairn_datadir::data_dir::DataDir;
-use cairn_net::follow;
 
 use crate::config::{ClusterState, Config};
 use crate::damage;
@@ -19,7 +18,7 @@ use crate::log::hex;
 use crate::member::Member;
 use crate::ports::{Listeners, Ports};
 use crate::proxy;
-use crate::sd_notify;
+use crate::readiness::{Gate, Trigger};
 use crate::security::Security;
 use crate::settings_log;
 use crate::signals::{self, Signals};
@@ -27,11 +26,6 @@ use crate::startup;
 
 /// How long a removed member keeps running, so that its peers learn the commit index from it.
 const REMOVED_LINGER: Duration = Duration::from_secs(1);
-/// How long a member without a state keeps its client ports closed. Clients do not notice a shorter repair, and
-/// probes learn the reason for a longer one.
-const REPAIR_QUIET_TIME: Duration = Duration::from_secs(1);
-/// The interval of the warning of a member that is not ready yet, as in etcd.
-const NOT_READY_INTERVAL: Duration = Duration::from_secs(7);
 
 /// The reason for a shutdown.
 enum End {
@@ -108,28 +102,9 @@ async fn start(mut config: Config) -> Result<End, String> {
     listeners.serve_peers(&member.peers, &member.client_services.handle)?;
     listeners.serve_metrics(&member.client_services)?;
     tracing::info!("local-member-id" = hex(member.member_id), "now serving peer/client/metrics");
-    let handle = member.client_services.handle.clone();
-    let in_transition = member.client_services.started_in_transition;
-    // A voter serves only after it has caught up, like any member.
-    if handle.status().borrow().is_shadow {
-        listeners.serve_clients(&member.client_services)?;
-        tracing::info!(
-            "the cluster may have members of etcd; this member is a shadow and serves only its status"
-        );
-        sd_notify::ready();
-    }
-    let (mut bound_dns, mut dns) = (dns, None);
-    let mut serve_dns = || -> Result<(), String> {
-        if let Some(bound) = bound_dns.take() {
-            dns = Some(bound.serve(|prefix, out| follow::member(handle.clone(), prefix.into(), out))?);
-        }
-        Ok(())
-    };
-    if !in_transition {
-        serve_dns()?;
-    }
-    let end = wait(&mut member, &mut listeners, &dir, lacks_state, &mut serve_dns).await?;
-    let has_stored_nothing = is_first_start && !listeners.serves_clients();
+    let mut gate = Gate::start(&member, &mut listeners, dns, lacks_state)?;
+    let end = wait(&mut member, &mut listeners, &mut gate, &dir).await?;
+    let has_stored_nothing = is_first_start && gate.is_closed();
     match &end {
         End::Signal(signal) => {
             tracing::info!(signal = signals::name(*signal), "received signal; shutting down");
@@ -152,7 +127,7 @@ async fn start(mut config: Config) -> Result<End, String> {
         End::Fatal(fatal) => abort(&restart_if_damaged(fatal.message.clone())),
     }
     // Peers are stopped after clients, because requests in flight need them to complete.
-    drop(dns);
+    drop(gate);
     member.end_streams();
     listeners.stop_clients().await;
     member.peers.stop();
@@ -182,20 +157,15 @@ async fn fall_back_to_proxy(config: &Config, dir: &DataDir, members: String) -> 
     proxy::run_http(config, Some(members)).await.map(End::Signal)
 }
 
-/// Logs the node's events until there is a reason to stop. Starts serving clients once the member has
-/// published its attributes, or earlier to report a slow repair.
+/// Logs the node's events and drives the `gate`, until there is a reason to stop.
 async fn wait(
     member: &mut Member,
     listeners: &mut Listeners,
+    gate: &mut Gate,
     dir: &DataDir,
-    mut lacks_state: bool,
-    serve_dns: &mut impl FnMut() -> Result<(), String>,
 ) -> Result<End, String> {
-    let quiet_until = tokio::time::Instant::now() + REPAIR_QUIET_TIME;
     let mut signals = Signals::new()?;
     let (member_id, cluster_id) = (member.member_id, member.cluster_id);
-    let mut reminders =
-        tokio::time::interval_at(tokio::time::Instant::now() + NOT_READY_INTERVAL, NOT_READY_INTERVAL);
     let mut fatal_end: fn(Fatal) -> End = End::Fatal;
     loop {
         let event = tokio::select! {
@@ -209,19 +179,8 @@ async fn wait(
                 Some(Notice::Node(event)) => event,
             },
             signal = signals.next() => return Ok(End::Signal(signal)),
-            _ = reminders.tick(), if !listeners.serves_clients() => {
-                tracing::warn!(
-                    "local-member-id" = hex(member_id),
-                    "failed to publish local member to cluster through raft; it serves no clients until it has caught up \
-                     with a leader"
-                );
-                continue;
-            }
-            () = tokio::time::sleep_until(quiet_until), if lacks_state => {
-                lacks_state = false;
-                listeners.serve_clients(&member.client_services)?;
-                // A service manager would otherwise kill a long repair, which would then start over.
-                sd_notify::ready();
+            trigger = gate.timer() => {
+                gate.handle(trigger, member, listeners)?;
                 continue;
             }
         };
@@ -233,12 +192,7 @@ async fn wait(
                     tracing::warn!(%error, "cannot record the repair; the next start verifies the database again");
                 }
             }
-            NodeEvent::Published { .. } => {
-                listeners.serve_clients(&member.client_services)?;
-                serve_dns()?;
-                tracing::info!("ready to serve client requests");
-                sd_notify::ready();
-            }
+            NodeEvent::Published { .. } => gate.handle(Trigger::Published, member, listeners)?,
             NodeEvent::AlreadyBootstrapped => fatal_end = End::AlreadyBootstrapped,
             NodeEvent::RemovedSelf => return Ok(End::Removed),
             _ => {}

@@ -2,7 +2,7 @@
 //!
 //! All ports are bound before the member's data is opened. Peer and metrics ports are served first, because a
 //! quorum needs the peers and a liveness probe must succeed without a quorum.
-//! As in etcd, client ports are served once the member has published its attributes.
+//! `readiness` decides when the client ports are served.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -269,11 +269,6 @@ impl Listeners {
             )?);
         }
         Ok(())
-    }
-
-    /// Returns whether the client ports are being served.
-    pub(crate) fn serves_clients(&self) -> bool {
-        self.waiting.is_none()
     }
 
     /// Returns the options that the client and metrics ports share.

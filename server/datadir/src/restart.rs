@@ -24,7 +24,7 @@ use cairn_core::wal::{LogEntry, Metadata, TailReport, Wal, WalOptions};
 use crate::backend_file::{self, BackendFile, FileState};
 use crate::data_dir::DataDir;
 use crate::read_only::{self, log_copy, open_read_only, readable_database};
-use crate::shadow::read_marker;
+use crate::shadow::Marker;
 
 /// An open database with its file's status.
 pub type Database = (Arc<TreeBackend>, FileState);
@@ -70,7 +70,7 @@ pub fn open_files<D: Disk>(
     open: &dyn Fn() -> Result<Database, String>,
 ) -> Result<Files<D>, String> {
     // etcd cannot send the repairs that Cairn's members send each other, and its leader must not be disturbed.
-    let in_transition = read_marker(dir)?.is_some();
+    let in_transition = Marker::read(dir)?.is_in_transition();
     let may_fetch = !in_transition && !options.force_new_cluster;
     let (wal, found) = open_log(disk, options.wal, || readable_database(dir), may_fetch)
         .map_err(|error| error.to_string())?;

@@ -53,8 +53,9 @@ impl Network {
         let transport = Transport::new(peer_config, receiver.clone(), runtime.clone());
         let urls: Vec<String> = config.initial_advertise_peer_urls.iter().map(ToString::to_string).collect();
         transport.set_own_urls(urls.clone());
-        let transition = initial_state.shadow.as_deref().map(|marker| {
-            let shadow = Arc::new(Shadow::new(receiver, transport.clone(), ids.cluster_id, marker));
+        let transition = initial_state.marker.is_in_transition().then(|| {
+            let report = initial_state.marker.report().cloned();
+            let shadow = Arc::new(Shadow::new(receiver, transport.clone(), ids.cluster_id, report));
             let dialer = security.dialer.clone();
             let options = cairn_rafthttp::Options { ids, urls, dialer, bcrypt_cost: config.bcrypt_cost };
             (shadow.clone(), cairn_rafthttp::Transport::new(options, shadow, runtime))

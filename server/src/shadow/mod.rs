@@ -17,7 +17,7 @@ use cairn_core::node::Input;
 use cairn_core::types::{ClusterId, Index, MemberId, Term};
 use cairn_core::v2::import::read_store;
 use cairn_core::wal::LogStart;
-use cairn_datadir::shadow as files;
+use cairn_datadir::shadow::{self as files, Marker, Report};
 use cairn_datadir::snapshot::SnapshotFile;
 use cairn_net::peer::PeerEvents as _;
 use cairn_rafthttp::{Events, Snapshot, USES_V2};
@@ -26,33 +26,6 @@ use tokio::sync::watch;
 pub(crate) use self::compare::Verifier;
 use self::journal::Journal;
 use crate::driver::Receiver;
-
-/// Why a member has stopped.
-#[derive(Clone, Debug)]
-struct Report {
-    /// One line, which any client may see.
-    reason: String,
-    /// The differences. They name keys and users, so they go to the log only.
-    details: Vec<String>,
-}
-
-impl Report {
-    fn new(reason: String) -> Self {
-        Self { reason, details: Vec::new() }
-    }
-
-    fn encode(&self) -> String {
-        std::iter::once(&self.reason)
-            .chain(&self.details)
-            .map(|line| line.replace('\n', " ") + "\n")
-            .collect()
-    }
-
-    fn decode(text: &str) -> Option<Self> {
-        let mut lines = text.lines().map(str::to_owned);
-        Some(Self { reason: lines.next()?, details: lines.collect() })
-    }
-}
 
 /// Receives etcd's messages and snapshots for the node.
 pub(crate) struct Shadow {
@@ -65,21 +38,15 @@ pub(crate) struct Shadow {
 }
 
 impl Shadow {
-    /// `marker` is the content of the directory's marker.
+    /// `report` is the stored report of a member that stopped before this start.
     pub(crate) fn new(
         receiver: Arc<Receiver>,
         cairn: cairn_net::peer::Transport,
         cluster_id: ClusterId,
-        marker: &str,
+        report: Option<Report>,
     ) -> Self {
         receiver.metrics.shadow().enable();
-        Self {
-            receiver,
-            cairn,
-            cluster_id,
-            journal: Journal::default(),
-            report: watch::Sender::new(Report::decode(marker)),
-        }
+        Self { receiver, cairn, cluster_id, journal: Journal::default(), report: watch::Sender::new(report) }
     }
 
     /// Compares with etcd until the transition ends. Returns whether the member is an ordinary one from then on.
@@ -115,7 +82,7 @@ impl Shadow {
         if self.report.borrow().is_some() {
             return false;
         }
-        if let Err(error) = files::write_marker(&self.receiver.dir, None) {
+        if let Err(error) = Marker::Absent.write(&self.receiver.dir) {
             tracing::warn!(error, "cannot record the end of the transition; the next start tries again");
         }
         self.receiver.metrics.shadow().disable();
@@ -124,9 +91,9 @@ impl Shadow {
 
     /// Stores the first report before the node applies anything further, and stops the node.
     fn stop(&self, report: Report) {
-        let text = report.encode();
+        let marker = Marker::Stopped(report.clone());
         if self.report.send_if_modified(|first| first.is_none() && first.replace(report).is_none()) {
-            if let Err(error) = files::write_marker(&self.receiver.dir, Some(&text)) {
+            if let Err(error) = marker.write(&self.receiver.dir) {
                 tracing::warn!(error, "cannot store the report; the next start follows etcd again");
             }
             self.receiver.input(Input::Diverged);

@@ -9,10 +9,10 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use cairn_core::api::Member;
+use cairn_datadir::shadow::Report;
 use cairn_rafthttp::peer;
 use tokio::time::sleep;
 
-use super::Report;
 use super::compare::{Kind, Verdict, Verifier, try_urls};
 use super::journal::Journal;
 use crate::metrics::{Check, Verified};

@@ -22,7 +22,7 @@ use cairn_datadir::backend_file::FileState;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::peer_urls::same_urls;
 use cairn_datadir::reserve::Reserve;
-use cairn_datadir::shadow::write_marker;
+use cairn_datadir::shadow::Marker;
 use cairn_datadir::wal_disk::FsDisk;
 
 use super::{InitialState, configured_cluster, create_wal, database, founder, shadow};
@@ -91,7 +91,7 @@ pub(crate) fn discard(dir: &DataDir) {
         }
     }
     // The next start deletes these records too.
-    let _ = (founder::clear(dir), write_marker(dir, None));
+    let _ = (founder::clear(dir), Marker::Absent.write(dir));
     Reserve::new(dir).release();
     dir.remove_empty_member();
 }
@@ -115,14 +115,14 @@ fn join(config: &Config, dir: &DataDir, disk: FsDisk, described: Described) -> R
     let Described { cluster, own, runs_etcd } = described;
     let metadata = Metadata { cluster_id: cluster.id(), member_id: own };
     let peers = cluster.members().filter(|member| member.id != own).cloned().collect();
-    let shadow = runs_etcd.then(String::new);
-    write_marker(dir, shadow.as_deref())?;
+    let marker = if runs_etcd { Marker::Following } else { Marker::Absent };
+    marker.write(dir)?;
     let backend = create_backend(
         config,
         dir,
         &Batch { changes: if runs_etcd { transition_rows(None) } else { Vec::new() } },
     )?;
-    Ok(InitialState { peers, shadow, ..create_wal(config, disk, metadata, LogStart::default(), backend)? })
+    Ok(InitialState { peers, marker, ..create_wal(config, disk, metadata, LogStart::default(), backend)? })
 }
 
 /// A running cluster, as a joining member finds it.

@@ -34,7 +34,7 @@ use cairn_datadir::backend_file::FileState;
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::peer_urls::{resolve_host, same_urls};
 use cairn_datadir::restart::Files;
-use cairn_datadir::shadow::{read_marker, write_marker};
+use cairn_datadir::shadow::Marker;
 use cairn_datadir::wal_disk::{DiskTimes, FsDisk};
 
 use crate::config::{Config, Url};
@@ -62,8 +62,8 @@ pub(crate) struct InitialState {
     pub(crate) restarted: bool,
     /// A number that no earlier start of this member used.
     pub(crate) boot: u64,
-    /// The marker of a directory in a transition; `None` for an ordinary member.
-    pub(crate) shadow: Option<String>,
+    /// The directory's part in a transition.
+    pub(crate) marker: Marker,
     /// The wait before the first election, if this member founded its cluster alone.
     pub(crate) founder_wait: Option<Duration>,
 }
@@ -115,7 +115,7 @@ pub(crate) async fn open_member(
     }
     if exists {
         let founder_wait = founder::check(config, dir)?;
-        Ok(InitialState { shadow: marker, founder_wait, ..restart(config, dir, disk)? })
+        Ok(InitialState { marker, founder_wait, ..restart(config, dir, disk)? })
     } else {
         if let Some(found) = missing_wal::clear(dir)? {
             if config.force_new_cluster {
@@ -129,17 +129,17 @@ pub(crate) async fn open_member(
                 "--force-new-cluster found no data; starting as a new member"
             );
         }
-        write_marker(dir, None)?;
+        Marker::Absent.write(dir)?;
         founder::clear(dir)?;
         let state = first_start::start(config, dir, disk, dialer).await?;
         Ok(InitialState { founder_wait: founder::check(config, dir)?, ..state })
     }
 }
 
-/// Returns the marker of a directory in a transition, if the flags are allowed there.
-fn check_transition(config: &Config, dir: &DataDir) -> Result<Option<String>, String> {
-    let marker = read_marker(dir)?;
-    if marker.is_some() && config.force_new_cluster {
+/// Returns the directory's marker, unless a transition forbids the flags.
+fn check_transition(config: &Config, dir: &DataDir) -> Result<Marker, String> {
+    let marker = Marker::read(dir)?;
+    if marker.is_in_transition() && config.force_new_cluster {
         return Err(
             "--force-new-cluster does not work before \"cairnctl convert finish\"; use a member of etcd, or restore a snapshot".to_owned()
         );
@@ -174,7 +174,7 @@ fn restart(config: &Config, dir: &DataDir, disk: FsDisk) -> Result<InitialState,
         peers: Vec::new(),
         restarted: true,
         boot: boot_number(),
-        shadow: None,
+        marker: Marker::Absent,
         founder_wait: None,
     };
     // A member that serves only reads has no other members to remove.
@@ -229,7 +229,7 @@ fn create_wal(
         damage: None,
         restarted: false,
         boot: boot_number(),
-        shadow: None,
+        marker: Marker::Absent,
         founder_wait: None,
     })
 }

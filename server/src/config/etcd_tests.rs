@@ -39,7 +39,7 @@ fn every_flag_and_variable_of_etcd_is_known() {
             let variable = format!("ETCD_{}", name.to_uppercase().replace('-', "_"));
             let mut values = Values::default();
             env::apply(&mut values, &[(variable, sample.to_owned())].into(), &mut Vec::new()).expect(name);
-            assert_eq!(values.str(name), sample, "{name}");
+            assert_eq!(values.text(flag), sample, "{name}");
         }
     }
 }

@@ -1,9 +1,9 @@
 //! The table of all flags.
 //!
 //! Parsing, environment variables, YAML keys, the help text and `docs/configuration.md` all derive from it.
-//! `Values` panics if code reads a flag that is not in the table.
+//! `Values` panics if code reads a flag whose status is not [`Status::Works`], so no flag in use can be listed as ignored.
 //!
-//! A flag for a missing feature is [`Status::Refused`] if starting without that feature would be worse than
+//! A flag for a missing function is [`Status::Refused`] if starting without that function would be worse than
 //! not starting.
 
 use cairn_core::go::{parse_duration, quote};
@@ -242,8 +242,8 @@ pub static FLAGS: &[Flag] = &[
     // Security
     flag("Security", "cert-file", "", Str, "3.4", Works, "Certificate for client connections."),
     flag("Security", "key-file", "", Str, "3.4", Works, "Key for client connections."),
-    flag("Security", "client-cert-file", "", Str, "3.5", NoOp("a member never connects to a client port; only --proxy on uses it"), "Certificate this server uses as a client."),
-    flag("Security", "client-key-file", "", Str, "3.5", NoOp("a member never connects to a client port; only --proxy on uses it"), "Key this server uses as a client."),
+    flag("Security", "client-cert-file", "", Str, "3.5", Works, "Certificate that a shadow or the v2 proxy presents to client ports, instead of --cert-file."),
+    flag("Security", "client-key-file", "", Str, "3.5", Works, "Key for --client-cert-file."),
     flag("Security", "client-cert-auth", "false", Bool, "3.4", Works, "Require a certificate from clients."),
     flag("Security", "client-crl-file", "", Str, "3.4", Works, "Revocation list for client certificates."),
     flag("Security", "client-cert-allowed-cn", "", Names, "cairn", Works, "Common names that are allowed in client certificates."),

@@ -7,12 +7,13 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use cairn_core::go::{parse_duration, quote};
+use cairn_core::go::{format_duration, parse_duration, quote};
 
 use super::syntax::{parse_bool, parse_int, parse_uint};
 use super::table::{self, Flag, Kind, Status};
 use super::urls::{self, Url};
 use super::{ConfigError, Notice, gates};
+use crate::log::LogLevel;
 
 /// Where a value came from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -60,7 +61,7 @@ impl Values {
     /// Sets a value. As in etcd, it replaces the earlier value, except that gates accumulate and a URL list stays
     /// if the new value is empty or one of its URLs.
     pub(super) fn insert(&mut self, flag: &'static Flag, source: Source, value: String) {
-        let earlier = self.str(flag.name);
+        let earlier = self.text(flag);
         let value = match flag.kind {
             Kind::Gates if !earlier.is_empty() => format!("{earlier},{value}"),
             Kind::Urls if value.is_empty() || earlier.split(',').any(|url| url == value) => {
@@ -151,10 +152,27 @@ impl Values {
         self.source(name).is_some_and(|source| !matches!(source, Source::File(..)))
     }
 
+    /// Returns the value of a flag that takes effect. All typed getters pass through here.
     pub(super) fn str(&self, name: &str) -> &str {
-        match self.set.get(name) {
-            Some((_, value)) => value,
-            None => table::find(name).expect("only table flags are read").default,
+        let flag = table::find(name).expect("only table flags are read");
+        assert_eq!(flag.status, Status::Works, "--{name} is read, so the table must list it as working");
+        self.text(flag)
+    }
+
+    /// Returns the value of any flag, whatever its status.
+    pub(super) fn text(&self, flag: &Flag) -> &str {
+        self.set.get(flag.name).map_or(flag.default, |(_, value)| value)
+    }
+
+    /// Warns if a duration is below `least`. It returns no value, so it may check a flag without effect.
+    pub(super) fn warn_below(&self, name: &str, least: Duration, notices: &mut Vec<Notice>) {
+        let given = duration(self.text(table::find(name).expect("only table flags are checked")));
+        if given < least {
+            notices.push(Notice::new(
+                LogLevel::Warn,
+                "value is below the minimum, using the minimum",
+                &[("flag", name), ("given", &format_duration(given)), ("minimum", &format_duration(least))],
+            ));
         }
     }
 
@@ -175,11 +193,8 @@ impl Values {
         parse_int(self.str(name)).expect("the value was validated when it was set")
     }
 
-    /// Returns a duration. A negative value becomes zero, because both mean "off" or "immediately" for every
-    /// flag.
     pub(super) fn duration(&self, name: &str) -> Duration {
-        let nanos = parse_duration(self.str(name)).expect("the value was validated when it was set");
-        Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))
+        duration(self.str(name))
     }
 
     /// Returns a number for which zero selects the default.
@@ -236,6 +251,12 @@ pub(super) fn typo_hint(value: &str) -> Option<String> {
     }
 }
 
+/// Parses a duration. A negative value becomes zero, because both mean "off" or "immediately" for every flag.
+fn duration(text: &str) -> Duration {
+    let nanos = parse_duration(text).expect("the value was validated when it was set");
+    Duration::from_nanos(u64::try_from(nanos).unwrap_or(0))
+}
+
 fn unsupported_flag_error(name: &str, why: &str, source: &Source) -> ConfigError {
     ConfigError::bare(format!("cairn does not support --{name} yet: {why}; remove the flag"))
         .note(format!("set by {source}"))
@@ -253,5 +274,16 @@ fn is_same_value(flag: &Flag, a: &str, b: &str) -> bool {
         Kind::Uint | Kind::Uint32 => parse_uint(a, 64) == parse_uint(b, 64),
         Kind::Int | Kind::Int64 => parse_int(a) == parse_int(b),
         _ => a == b,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic(expected = "--max-wals is read")]
+    fn a_flag_without_effect_cannot_be_read() {
+        Values::default().uint("max-wals");
     }
 }

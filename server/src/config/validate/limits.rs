@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cairn_core::go::{format_duration, quote};
+use cairn_core::go::quote;
 use cairn_net::peer::MESSAGE_BYTES_MAX;
 
 use super::super::values::Values;
@@ -59,22 +59,9 @@ pub(super) fn quota(values: &Values, notices: &mut Vec<Notice>) -> Option<u64> {
     }
 }
 
-pub(super) fn at_least(
-    values: &Values,
-    name: &'static str,
-    least: Duration,
-    notices: &mut Vec<Notice>,
-) -> Duration {
-    let given = values.duration(name);
-    if given >= least {
-        return given;
-    }
-    notices.push(Notice::new(
-        LogLevel::Warn,
-        "value is below the minimum, using the minimum",
-        &[("flag", name), ("given", &format_duration(given)), ("minimum", &format_duration(least))],
-    ));
-    least
+pub(super) fn at_least(values: &Values, name: &str, least: Duration, notices: &mut Vec<Notice>) -> Duration {
+    values.warn_below(name, least, notices);
+    values.duration(name).max(least)
 }
 
 pub(super) fn at_least_one(values: &Values, name: &str) -> Result<u64, ConfigError> {

@@ -70,7 +70,7 @@ pub(super) fn build(
     };
     // These values are unused, but an out-of-range value still deserves a warning.
     for name in ["raft-read-timeout", "raft-write-timeout"] {
-        limits::at_least(values, name, RAFT_TIMEOUT_MIN, notices);
+        values.warn_below(name, RAFT_TIMEOUT_MIN, notices);
     }
     let config = Config {
         data_dir,

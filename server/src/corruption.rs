@@ -106,7 +106,7 @@ impl Checks {
         if !config.corrupt_check_time.is_zero() {
             tasks.spawn(self.clone().monitor(handle.clone(), config.corrupt_check_time));
         }
-        if config.features.enabled("CompactHashCheck") {
+        if config.gates.enabled("CompactHashCheck") {
             tasks.spawn(self.monitor_compactions(handle, config.compact_hash_check_time));
         }
         while tasks.join_next().await.is_some() {}

@@ -69,14 +69,14 @@ use text::{Counter, Gauge, Kind, Page};
 use v2_keys::KeysMetrics;
 use watch::WatchMetrics;
 
-use crate::config::{Features, Stage};
+use crate::config::{FeatureGates, Stage};
 use crate::security::{CertificateExpiry, Security};
 
 /// All metrics of a member.
 #[derive(Debug)]
 pub(crate) struct Metrics {
     server_version: String,
-    features: Vec<(&'static str, &'static str, bool)>,
+    gates: Vec<(&'static str, &'static str, bool)>,
     storage: StorageMetrics,
     applies: ApplyMetrics,
     health: HealthMetrics,
@@ -109,11 +109,11 @@ pub(crate) struct Metrics {
 impl Metrics {
     /// Creates the metrics. `server_version` is the etcd version to report, and `extensive` (`--metrics
     /// extensive`) adds histograms of gRPC call durations.
-    pub(crate) fn new(server_version: &str, extensive: bool, features: &Features) -> Self {
+    pub(crate) fn new(server_version: &str, extensive: bool, gates: &FeatureGates) -> Self {
         let stage = |stage| if stage == Stage::Alpha { "ALPHA" } else { "BETA" };
         Self {
             server_version: server_version.to_owned(),
-            features: features.iter().map(|(name, maturity, on)| (name, stage(maturity), on)).collect(),
+            gates: gates.iter().map(|(name, maturity, on)| (name, stage(maturity), on)).collect(),
             storage: StorageMetrics::new(),
             applies: ApplyMetrics::new(),
             health: HealthMetrics::default(),
@@ -147,7 +147,7 @@ impl Metrics {
     /// Creates the metrics of a default configuration.
     #[cfg(test)]
     pub(crate) fn for_tests() -> Self {
-        Self::new("3.7.1", false, &Features::default())
+        Self::new("3.7.1", false, &FeatureGates::default())
     }
 
     /// Exports the usage of the memory budget for large responses.
@@ -386,7 +386,7 @@ impl Metrics {
         let help = "Which version of Go the server runs on.";
         let labels = [("server_go_version", "none")];
         page.sample("etcd_server_go_version", Kind::Gauge, help, &labels, 1);
-        for (name, stage, on) in &self.features {
+        for (name, stage, on) in &self.gates {
             let labels = [("name", *name), ("stage", *stage)];
             let help = "Whether a feature is enabled.";
             page.sample("etcd_server_feature_enabled", Kind::Gauge, help, &labels, u8::from(*on));

@@ -27,7 +27,7 @@ fn fields(config: &Config, is_initialized: bool) -> Vec<(&'static str, Value)> {
         Some(AutoCompaction::Revision(revisions)) => ("revision", json!(revisions.to_string())),
     };
     let is_new_cluster = config.initial_cluster_state == ClusterState::New;
-    let gates: Vec<String> = config.features.iter().map(|(name, _, on)| format!("{name}={on}")).collect();
+    let gates: Vec<String> = config.gates.iter().map(|(name, _, on)| format!("{name}={on}")).collect();
     vec![
         ("etcd-version", json!(version::API_VERSION)),
         ("cairn-version", json!(version::CAIRN_VERSION)),
@@ -61,7 +61,7 @@ fn fields(config: &Config, is_initialized: bool) -> Vec<(&'static str, Value)> {
         ("max-concurrent-streams", json!(config.max_concurrent_streams)),
         ("pre-vote", json!(config.pre_vote)),
         ("feature-gates", json!(gates.join(","))),
-        ("initial-corrupt-check", json!(config.features.enabled("InitialCorruptCheck"))),
+        ("initial-corrupt-check", json!(config.gates.enabled("InitialCorruptCheck"))),
         ("corrupt-check-time-interval", duration(config.corrupt_check_time)),
         ("compact-check-time-interval", duration(config.compact_hash_check_time)),
         ("auto-compaction-mode", json!(compaction_mode)),

@@ -92,7 +92,7 @@ fn repeated_flags_follow_etcd() {
          --listen-peer-urls= --v2-deprecation=write-only,gone",
     );
     let gates = ["InitialCorruptCheck", "CompactHashCheck", "LeaseCheckpoint"];
-    assert_eq!(gates.map(|gate| c.features.enabled(gate)), [true, true, false]);
+    assert_eq!(gates.map(|gate| c.gates.enabled(gate)), [true, true, false]);
     assert_eq!((c.name.as_str(), c.log.outputs), ("b", vec![crate::log::LogOutput::Stderr]));
     assert_eq!(join_urls(&c.advertise_client_urls), "http://a:1,http://b:1");
     assert_eq!(join_urls(&c.listen_peer_urls), "http://localhost:2380");

@@ -1,13 +1,13 @@
 //! Feature gates: their names, defaults and the `--feature-gates` grammar.
 //!
 //! Invariant: every gate of etcd 3.6 and 3.7 is accepted, so a configuration written for etcd starts. The
-//! code that a gate controls reads it from [`Features`].
+//! code that a gate controls reads it from [`FeatureGates`].
 
 use cairn_core::go::quote;
 
 use super::syntax::parse_bool;
 
-/// The maturity of a feature.
+/// The maturity of a gate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stage {
     /// Off by default.
@@ -31,15 +31,15 @@ pub(super) const GATES: [(&str, Stage); 9] = [
 
 /// The state of every gate.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Features(Vec<(&'static str, Stage, bool)>);
+pub struct FeatureGates(Vec<(&'static str, Stage, bool)>);
 
-impl Default for Features {
+impl Default for FeatureGates {
     fn default() -> Self {
-        Features(GATES.iter().map(|&(name, stage)| (name, stage, stage == Stage::Beta)).collect())
+        FeatureGates(GATES.iter().map(|&(name, stage)| (name, stage, stage == Stage::Beta)).collect())
     }
 }
 
-impl Features {
+impl FeatureGates {
     /// Returns whether the gate is enabled. Panics if the name is unknown.
     pub fn enabled(&self, gate: &str) -> bool {
         self.0
@@ -113,14 +113,14 @@ mod tests {
 
     #[test]
     fn single_gates_win_over_groups() {
-        let mut features = Features::default();
-        assert!(features.enabled("TxnModeWriteWithSharedBuffer") && !features.enabled("LeaseCheckpoint"));
-        features.apply(&parse("LeaseCheckpoint=false,AllAlpha=true,AllBeta=false").expect("legal"));
-        assert!(features.enabled("CompactHashCheck"));
+        let mut gates = FeatureGates::default();
+        assert!(gates.enabled("TxnModeWriteWithSharedBuffer") && !gates.enabled("LeaseCheckpoint"));
+        gates.apply(&parse("LeaseCheckpoint=false,AllAlpha=true,AllBeta=false").expect("legal"));
+        assert!(gates.enabled("CompactHashCheck"));
         assert!(
             no_effect("CompactHashCheck", true).is_none() && no_effect("PriorityRequest", true).is_some()
         );
-        assert!(!features.enabled("LeaseCheckpoint") && !features.enabled("FastLeaseKeepAlive"));
+        assert!(!gates.enabled("LeaseCheckpoint") && !gates.enabled("FastLeaseKeepAlive"));
     }
 
     #[test]

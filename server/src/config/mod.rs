@@ -50,7 +50,7 @@ use cairn_net::fair::Rates;
 use cairn_net::trace::TraceOptions;
 
 pub use self::document::decode as decode_text;
-pub use self::gates::{Features, Stage};
+pub use self::gates::{FeatureGates, Stage};
 pub use self::schedule::Schedule;
 pub use self::services::{BackupOptions, Discovery, ProxyMode, ProxyOptions, RegistryOptions};
 pub(crate) use self::syntax::parse_go_integer;
@@ -234,7 +234,7 @@ pub struct Config {
     pub certificate_names: bool,
     pub audit_log: Option<PathBuf>,
     pub metrics_extensive: bool,
-    pub features: Features,
+    pub gates: FeatureGates,
     pub client_tls: Tls,
     pub peer_tls: Tls,
     pub log: LogConfig,
@@ -256,7 +256,7 @@ impl Config {
     pub(crate) fn peer_source(&self) -> Option<IpAddr> {
         let mut addresses = self.initial_advertise_peer_urls.iter().filter_map(Url::ip);
         let found = addresses.find(|ip| !ip.is_loopback() && !ip.is_unspecified());
-        found.filter(|_| self.features.enabled("SetMemberLocalAddr"))
+        found.filter(|_| self.gates.enabled("SetMemberLocalAddr"))
     }
 
     /// Returns the time that etcd allows a request: five seconds plus two election timeouts.

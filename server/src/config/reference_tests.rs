@@ -6,7 +6,7 @@ use std::path::Path;
 use clap::CommandFactory as _;
 
 use super::table::{FLAGS, Flag, Kind, Status};
-use super::{Features, args, env, gates, yaml_keys};
+use super::{FeatureGates, args, env, gates, yaml_keys};
 
 /// Setting this variable makes the test rewrite the page.
 const UPDATE: &str = "CAIRN_UPDATE_DOCS";
@@ -121,7 +121,7 @@ fn write_gates(page: &mut String) -> std::fmt::Result {
         "Set gates with `--feature-gates`. `AllAlpha` and `AllBeta` set all gates of that stage.\n"
     )?;
     writeln!(page, "| Gate | Stage | Default | Status |\n|---|---|---|---|")?;
-    for (name, stage, default) in Features::default().iter() {
+    for (name, stage, default) in FeatureGates::default().iter() {
         let ignored = [true, false].into_iter().find_map(|on| Some((on, gates::no_effect(name, on)?)));
         let status = ignored.map_or("works".to_owned(), |(on, why)| format!("`{on}` is **ignored**: {why}"));
         writeln!(page, "| `{name}` | {stage:?} | `{default}` | {status} |")?;

@@ -419,7 +419,7 @@ fn aliases_reach_their_target() {
         &[],
     ));
     assert_eq!(c.compaction_batch_limit, 7);
-    assert!(c.features.enabled("LeaseCheckpoint"));
+    assert!(c.gates.enabled("LeaseCheckpoint"));
     assert_eq!(c.log.outputs, [crate::log::LogOutput::Stdout]);
     assert!(notices.iter().any(|n| n.msg.contains("use --compaction-batch-limit")));
     let (code, text) =

@@ -143,7 +143,7 @@ impl Member {
 
 impl<'a> Context<'a> {
     fn new(config: &'a Config, dir: &'a DataDir, security: &'a Security) -> Self {
-        let metrics = Arc::new(Metrics::new(API_VERSION, config.metrics_extensive, &config.features));
+        let metrics = Arc::new(Metrics::new(API_VERSION, config.metrics_extensive, &config.gates));
         metrics.track_certificates(security.clone());
         Self {
             config,

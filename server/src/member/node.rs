@@ -65,7 +65,7 @@ impl LoadedNode {
     ) -> Result<(), String> {
         let is_comparable =
             initial_state.restarted && initial_state.damage.is_none() && network.transition.is_none();
-        if !is_comparable || !context.config.features.enabled("InitialCorruptCheck") {
+        if !is_comparable || !context.config.gates.enabled("InitialCorruptCheck") {
             return Ok(());
         }
         for member in &self.status.borrow().members {

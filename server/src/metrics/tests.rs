@@ -134,7 +134,7 @@ fn value(metrics: &Metrics, name: &str) -> f64 {
 
 /// Returns extensive metrics with a node status and a connected peer.
 fn full() -> Metrics {
-    let metrics = Metrics::new("3.7.1", true, &Features::default());
+    let metrics = Metrics::new("3.7.1", true, &FeatureGates::default());
     metrics.observe(&status());
     metrics.peer(0xcd).connected();
     metrics

@@ -8,7 +8,7 @@ use cairn_net::handle::{Handle, MemberStatus};
 use http_body_util::BodyExt as _;
 
 use super::*;
-use crate::config::Features;
+use crate::config::FeatureGates;
 
 /// Returns a gateway that accepts requests with a token, and responds with the request path.
 fn gateway() -> Router {
@@ -31,7 +31,7 @@ fn page() -> Router {
         cluster: Arc::new(|| Box::pin(std::future::ready("{}".into()))),
         views: StoreViews::new(
             Arc::new(|fatal| panic!("{fatal}")),
-            Arc::new(Metrics::new("3.7.1", false, &Features::default())),
+            Arc::new(Metrics::new("3.7.1", false, &FeatureGates::default())),
         ),
         scan: Arc::new(Semaphore::new(1)),
     };

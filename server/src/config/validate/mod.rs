@@ -23,7 +23,7 @@ use cairn_net::fair::Rates;
 use super::services;
 use super::urls::join;
 use super::values::Values;
-use super::{ClusterState, Config, ConfigError, Features, Notice};
+use super::{ClusterState, Config, ConfigError, FeatureGates, Notice};
 use crate::log::LogLevel;
 
 const RAFT_TIMEOUT_MIN: Duration = Duration::from_secs(5);
@@ -46,7 +46,7 @@ pub(super) fn build(
     let (heartbeat_ms, election_ms) = limits::intervals(values)?;
     check_client_advertise(values)?;
     let auto_compaction = compaction::auto_compaction(values, notices)?;
-    let features = features(values)?;
+    let gates = feature_gates(values)?;
     let positive = values.duration("compact-hash-check-time");
     if positive.is_zero() {
         let text = format!("--compact-hash-check-time must be >0 (set to {})", format_duration(positive));
@@ -159,7 +159,7 @@ pub(super) fn build(
         certificate_names: values.bool("client-cert-auth"),
         audit_log: Some(values.str("audit-log")).filter(|path| !path.is_empty()).map(PathBuf::from),
         metrics_extensive: values.str("metrics") == "extensive",
-        features,
+        gates,
         client_tls: tls.client,
         peer_tls: tls.peer,
         log,
@@ -238,15 +238,15 @@ fn check_client_advertise(values: &Values) -> Result<(), ConfigError> {
     Ok(())
 }
 
-fn features(values: &Values) -> Result<Features, ConfigError> {
-    let mut features = Features::default();
-    features.apply(values.gates());
-    if features.enabled("LeaseCheckpointPersist") && !features.enabled("LeaseCheckpoint") {
+fn feature_gates(values: &Values) -> Result<FeatureGates, ConfigError> {
+    let mut gates = FeatureGates::default();
+    gates.apply(values.gates());
+    if gates.enabled("LeaseCheckpointPersist") && !gates.enabled("LeaseCheckpoint") {
         return Err(ConfigError::new(
             "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint",
         ));
     }
-    Ok(features)
+    Ok(gates)
 }
 
 /// Parses an allow list. An empty string or `*` allows everything, which is represented by an empty list.

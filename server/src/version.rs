@@ -1,6 +1,6 @@
 //! The version numbers that clients and operators see.
 //!
-//! Clients read [`API_VERSION`] from `/version` and `Status.version` to decide which etcd features they may
+//! Clients read [`API_VERSION`] from `/version` and `Status.version` to decide which of etcd's APIs they may
 //! use. Cairn's own release number is separate, and has no effect on compatibility between members.
 
 /// The etcd release whose client contract this server implements.

@@ -10,7 +10,7 @@
 //!   output, after [`normalise`] has masked the values that may differ.
 //! - [`side_by_side`] compares `cairnctl` with `etcdctl` against one server.
 //! - [`matrix`] selects the [`clients`] that `cairnctl` is compared with, and [`recording`] keeps their outputs.
-//! - [`certificates`], [`metrics`], [`ranges`] and [`websocket`] support the tests of those features.
+//! - [`certificates`], [`metrics`], [`ranges`] and [`websocket`] support the tests of those topics.
 
 mod background;
 pub mod certificates;

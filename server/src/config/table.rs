@@ -3,7 +3,7 @@
 //! Parsing, environment variables, YAML keys, the help text and `docs/configuration.md` all derive from it.
 //! `Values` panics if code reads a flag whose status is not [`Status::Works`], so no flag in use can be listed as ignored.
 //!
-//! A flag for a missing function is [`Status::Refused`] if starting without that function would be worse than
+//! A flag that Cairn does not implement is [`Status::Refused`] if starting without its effect would be worse than
 //! not starting.
 
 use cairn_core::go::{parse_duration, quote};

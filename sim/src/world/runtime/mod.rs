@@ -7,7 +7,8 @@
 //! notifies a plugin when a machine loses power. `cargo sim speed` prints what madsim's network and tasks
 //! would cost in addition.
 //!
-//! **Invariant:** a seed has the same trace hash on both runtimes.
+//! A seed must have the same trace hash on both runtimes, so that `cargo sim` replays a seed that fails in a test. No test
+//! compares them, because a build contains only one.
 
 #[cfg(madsim)]
 mod on_madsim;

@@ -1,9 +1,7 @@
 //! The database file: positioned reads, writes and syncs for the storage engine.
 //!
-//! The file records when the disk is full, so that the storage thread can distinguish that temporary
-//! condition from a permanent failure. It takes no lock, because the data directory's lock keeps other
-//! members out. A tool that copies a running member holds a shared lock on the file, and the engine then
-//! preserves the blocks that the tool reads.
+//! The file takes no lock, because the data directory's lock keeps other members out. A tool that copies a
+//! running member holds a shared lock on the file, and the engine then preserves the blocks that the tool reads.
 //!
 //! Large operations run in small steps, so that they do not delay the WAL. A copy is synced while it is
 //! written, and a replaced file is truncated gradually.
@@ -18,6 +16,7 @@ use std::time::{Duration, Instant};
 
 use cairn_core::backend::tree::TreeOptions;
 use cairn_core::disk::DiskFile;
+use cairn_core::error::{Fatal, FatalKind};
 use rustix::fs::{FallocateFlags, fallocate};
 
 use crate::data_dir::private_file;
@@ -26,18 +25,12 @@ use crate::reserve::quota_as_full;
 /// A file's I/O status, shared between the file and the storage thread.
 #[derive(Clone, Debug, Default)]
 pub struct FileState {
-    full: Arc<AtomicBool>,
     busy_nanoseconds: Arc<AtomicU64>,
     abandoned: Arc<AtomicBool>,
     replaced: Arc<AtomicBool>,
 }
 
 impl FileState {
-    /// Returns whether a write has failed for lack of space since the last call.
-    pub fn was_full(&self) -> bool {
-        self.full.swap(false, Ordering::Relaxed)
-    }
-
     /// Returns the total time spent in writes and syncs.
     pub fn busy(&self) -> Duration {
         Duration::from_nanos(self.busy_nanoseconds.load(Ordering::Relaxed))
@@ -62,9 +55,12 @@ const AHEAD_BYTES: u64 = 1 << 20;
 /// cached pages, which takes 5 to 12 ms for 16 MiB.
 const SHRINK_BYTES: u64 = 256 << 10;
 
-/// The error of a defragmentation whose copy does not fit on the disk.
-pub const NO_SPACE_FOR_COPY: &str = "no space left on device for a copy of the database: compact the history first; if \
-                                     the current keys alone are too large, the volume must grow";
+/// Returns the error of a defragmentation whose copy has failed. A full disk gets its own advice.
+pub fn copy_failed(error: Fatal) -> Fatal {
+    const NO_SPACE: &str = "no space left on device for a copy of the database: compact the history first; if the \
+                            current keys alone are too large, the volume must grow";
+    if error.kind == FatalKind::Full { Fatal::new(error.kind, NO_SPACE) } else { error }
+}
 
 /// Returns the engine options that a member uses.
 pub fn options(fsync: bool) -> TreeOptions {
@@ -132,11 +128,7 @@ impl BackendFile {
         let changed = change(&self.file).map_err(quota_as_full);
         let took = u64::try_from(started.elapsed().as_nanos()).unwrap_or(u64::MAX);
         self.state.busy_nanoseconds.fetch_add(took, Ordering::Relaxed);
-        changed.inspect_err(|error| {
-            if error.kind() == io::ErrorKind::StorageFull {
-                self.state.full.store(true, Ordering::Relaxed);
-            }
-        })
+        changed
     }
 }
 

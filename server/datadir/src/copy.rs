@@ -39,11 +39,9 @@ pub fn defragment(dir: &DataDir) -> Result<(), String> {
     // The member allocates its reserve again when it starts.
     Reserve::new(dir).release();
     replace_database(dir, |_, copy| {
-        let (file, state) = BackendFile::for_copy(copy).map_err(failed)?;
+        let (file, _) = BackendFile::for_copy(copy).map_err(failed)?;
         let copied = source.copy_to(file, backend_file::options(false));
-        copied.map(drop).map_err(|fatal| {
-            if state.was_full() { backend_file::NO_SPACE_FOR_COPY.to_owned() } else { fatal.message }
-        })
+        copied.map(drop).map_err(|fatal| backend_file::copy_failed(fatal).message)
     })
 }
 

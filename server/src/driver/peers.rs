@@ -10,12 +10,13 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use cairn_core::backend::tree::TreeBackend;
 use cairn_core::backend::{Backend, Batch, Table};
 use cairn_core::capability::Capability;
+use cairn_core::error::{Fatal, FatalKind};
 use cairn_core::feature::Feature;
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::{Input, Status, may_overtake, stored_cluster};
 use cairn_core::types::MemberId;
 use cairn_core::wal::Metadata;
-use cairn_datadir::backend_file::{self, BackendFile, FileState};
+use cairn_datadir::backend_file::{self, BackendFile};
 use cairn_datadir::data_dir::DataDir;
 use cairn_datadir::reserve::Reserve;
 use cairn_net::peer::{PeerEvents, SnapshotSink, Transport};
@@ -249,14 +250,14 @@ impl Receiver {
         transfers.started_count += 1;
         let path = self.dir.backend_with_suffix("incoming");
         let _ = fs::remove_file(&path);
-        let (file, state) =
+        let (file, _) =
             BackendFile::for_copy(&path).map_err(|error| format!("{}: {error}", path.display()))?;
         // The storage thread leaves the reserve alone while this file exists.
         Reserve::new(&self.dir).release();
         // The file is synced once, when it is complete.
         let backend = TreeBackend::open(file, backend_file::options(false)).map_err(|fatal| {
             let _ = fs::remove_file(&path);
-            report_unsaved(&self.dir, from, &state, &fatal.message)
+            report_unsaved(&self.dir, from, fatal)
         })?;
         let number = transfers.started_count;
         drop(transfers);
@@ -267,7 +268,6 @@ impl Receiver {
         Ok(Box::new(Sink {
             number,
             owner: Some(self.ids),
-            file: state,
             started: Instant::now(),
             metrics,
             complete: false,
@@ -362,9 +362,9 @@ impl PeerEvents for Receiver {
 }
 
 /// Logs why a snapshot cannot be stored, with the remedy for a full disk. Returns the error for the sender.
-fn report_unsaved(dir: &DataDir, from: MemberId, file: &FileState, cause: &str) -> String {
-    let mut error = cause.to_owned();
-    if file.was_full() {
+fn report_unsaved(dir: &DataDir, from: MemberId, cause: Fatal) -> String {
+    let mut error = cause.message;
+    if cause.kind == FatalKind::Full {
         error = "No space left on device: the disk needs room for a second copy of the database; free space or enlarge the \
                  volume".to_owned();
         if dir.is_suspect() && dir.backend().exists() {
@@ -383,7 +383,6 @@ struct Sink {
     number: u64,
     /// The member that the snapshot must know.
     owner: Option<Metadata>,
-    file: FileState,
     started: Instant,
     metrics: Arc<Metrics>,
     complete: bool,
@@ -406,7 +405,7 @@ impl Sink {
         self.uncommitted_bytes = 0;
         backend
             .commit(&std::mem::take(&mut self.uncommitted))
-            .map_err(|fatal| report_unsaved(&self.dir, self.from, &self.file, &fatal.message))
+            .map_err(|fatal| report_unsaved(&self.dir, self.from, fatal))
     }
 
     /// Refuses the state of a wiped member that has founded the cluster again. Its log position may match ours.
@@ -420,7 +419,7 @@ impl Sink {
         let cause = format!(
             "the state does not know member {member_id:x}; its sender may have lost its data directory"
         );
-        Err(report_unsaved(&self.dir, self.from, &self.file, &cause))
+        Err(report_unsaved(&self.dir, self.from, Fatal::new(FatalKind::Foreign, cause)))
     }
 }
 
@@ -459,7 +458,7 @@ impl SnapshotSink for Sink {
         self.commit()?;
         let backend = self.backend.take().ok_or("the snapshot transfer has already finished")?;
         self.check_owner(&backend)?;
-        backend.seal().map_err(|fatal| report_unsaved(&self.dir, self.from, &self.file, &fatal.message))?;
+        backend.seal().map_err(|fatal| report_unsaved(&self.dir, self.from, fatal))?;
         drop(backend);
         let mut transfers = self.incoming.lock().unwrap_or_else(PoisonError::into_inner);
         if transfers.started_count != self.number {

@@ -311,11 +311,8 @@ impl Worker {
                 }
             };
             let copied = copy.join().expect("a panic aborts the process");
-            let described = |fatal: Fatal| match (too_much, state.was_full()) {
-                (true, _) => TOO_MUCH.to_owned(),
-                (false, true) => backend_file::NO_SPACE_FOR_COPY.to_owned(),
-                (false, false) => fatal.message,
-            };
+            let described =
+                |fatal| if too_much { TOO_MUCH.to_owned() } else { backend_file::copy_failed(fatal).message };
             (copied.map_err(described), interrupt)
         })
     }
@@ -371,9 +368,12 @@ pub(super) fn reopen_durable(path: &Path, fsync: bool) -> Result<(TreeBackend, F
 
 #[cfg(test)]
 mod tests {
+    use std::io::{self, ErrorKind};
+
     use bytes::Bytes;
     use cairn_core::api::PutRequest;
-    use cairn_core::disk::DiskFile as _;
+    use cairn_core::disk::DiskFile;
+    use cairn_core::error::FatalKind;
     use cairn_core::mvcc::Store;
     use crossbeam_channel::Sender;
 
@@ -383,7 +383,40 @@ mod tests {
     /// Longer than any test may take.
     const FOREVER: Duration = Duration::from_secs(3600);
 
+    /// A database file whose next write fails if `error` is set.
+    #[derive(Debug)]
+    struct Failing {
+        file: BackendFile,
+        error: Arc<Mutex<Option<ErrorKind>>>,
+    }
+
+    impl DiskFile for Failing {
+        fn len(&self) -> io::Result<u64> {
+            self.file.len()
+        }
+
+        fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
+            self.file.read_at(offset, buf)
+        }
+
+        fn write_all_at(&self, offset: u64, buf: &[u8]) -> io::Result<()> {
+            match self.error.lock().unwrap().take() {
+                Some(kind) => Err(kind.into()),
+                None => self.file.write_all_at(offset, buf),
+            }
+        }
+
+        fn set_len(&self, len: u64) -> io::Result<()> {
+            self.file.set_len(len)
+        }
+
+        fn sync_data(&self) -> io::Result<()> {
+            self.file.sync_data()
+        }
+    }
+
     struct Running {
+        write_error: Arc<Mutex<Option<ErrorKind>>>,
         _dir: tempfile::TempDir,
         incoming: Arc<Mutex<Transfers>>,
         layout: DataDir,
@@ -404,6 +437,8 @@ mod tests {
         let layout = DataDir::new(root.path().to_str().unwrap(), None);
         drop(layout.open().unwrap());
         let (file, state) = BackendFile::open(&layout.backend()).unwrap();
+        let write_error = Arc::new(Mutex::new(None));
+        let file = Failing { file, error: write_error.clone() };
         let backend = Arc::new(TreeBackend::open(file, backend_file::options(false)).unwrap());
         let mut store = Store::open(backend.clone()).unwrap();
         for _ in 0..10 {
@@ -428,7 +463,7 @@ mod tests {
         let events = Inbox::new();
         events.take_waiting();
         let thread = spawn(storage, waiting, events.clone()).unwrap();
-        Running { _dir: root, incoming, layout, jobs, events, thread }
+        Running { write_error, _dir: root, incoming, layout, jobs, events, thread }
     }
 
     impl Running {
@@ -520,17 +555,25 @@ mod tests {
 
     #[test]
     fn retries_on_a_full_disk_stop_with_the_node() {
-        // Commits fail, and the status of another file attributes the first failure to a full disk.
-        let running = start_with(|state| {
-            state.abandon();
+        let running = start();
+        *running.write_error.lock().unwrap() = Some(ErrorKind::StorageFull);
+        running.jobs.send(compact()).unwrap();
+        running.until(|event| matches!(event, Event::Input(Input::DatabaseSpace { has_reserve: false })));
+        let reported = running.end();
+        assert!(!reported.iter().any(|event| matches!(event, Event::Fatal(_))), "{reported:?}");
+    }
+
+    /// A trim can find the disk full, and its error is ignored.
+    #[test]
+    fn an_io_error_is_fatal_although_an_earlier_write_found_the_disk_full() {
+        let running = start_with(|_| {
             let (full, state) = BackendFile::open(Path::new("/dev/full")).unwrap();
             full.write_all_at(0, b"x").unwrap_err();
             state
         });
+        *running.write_error.lock().unwrap() = Some(ErrorKind::Other);
         running.jobs.send(compact()).unwrap();
-        running.until(|event| matches!(event, Event::Input(Input::DatabaseSpace { has_reserve: false })));
-        // A retry would fail with a different, fatal error.
-        let reported = running.end();
-        assert!(reported.is_empty(), "{reported:?}");
+        running.until(|event| matches!(event, Event::Fatal(Fatal { kind: FatalKind::Io, .. })));
+        running.end();
     }
 }

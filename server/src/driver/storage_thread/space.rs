@@ -8,6 +8,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::time::{Duration, Instant};
 
 use cairn_core::backend::{Backend as _, Batch};
+use cairn_core::error::FatalKind;
 use cairn_core::node::Input;
 
 use super::{Interrupt, StorageJob, Worker};
@@ -26,7 +27,7 @@ impl Worker {
     pub(super) fn commit(&mut self, batch: &Batch) -> Result<(), Interrupt> {
         let mut waits = 0;
         while let Err(fatal) = self.storage.backend.commit(batch) {
-            if !self.storage.file.was_full() {
+            if fatal.kind != FatalKind::Full {
                 return Err(fatal.into());
             }
             if waits == 0 {

@@ -213,7 +213,7 @@ impl Cluster {
             // Only the checks use this output.
             Output::Auth(_) => {}
             Output::Event(event) => self.handle_node_event(world, id, boot, &event),
-            Output::Fatal(fatal) => self.exit(world, id, &fatal.into()),
+            Output::Fatal(fatal) => self.exit(world, id, &fatal),
         }
         None
     }
@@ -292,7 +292,7 @@ impl Cluster {
         process.calls.background_reads -= 1;
         match task.run() {
             Err(_) if process.node.is_read_only() => Some(Err(Error::Corrupt)),
-            result => result.map_err(|fatal| self.exit(world, id, &fatal.into())).ok(),
+            result => result.map_err(|fatal| self.exit(world, id, &fatal)).ok(),
         }
     }
 
@@ -304,7 +304,7 @@ impl Cluster {
         match job.run() {
             Ok(Some(done)) => self.feed(world, id, boot, Input::JobDone { done }),
             Ok(None) => {}
-            Err(fatal) => self.exit(world, id, &fatal.into()),
+            Err(fatal) => self.exit(world, id, &fatal),
         }
     }
 }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cairn_checkers::page::Kind;
 use cairn_core::backend::Batch;
 use cairn_core::backend::mem::MemBackend;
-use cairn_core::error::Fatal;
+use cairn_core::error::{Fatal, FatalKind};
 use cairn_core::feature::Feature;
 use cairn_core::mvcc;
 use cairn_core::node::{Damage, Node, Recovered, check_continuity, open_log, transition_rows};
@@ -23,7 +23,7 @@ use crate::checks::raft::LogMirror;
 use crate::checks::repair::BeforeRepair;
 use crate::checks::{ObservedProcess, state};
 use crate::coverage::Point;
-use crate::disk::{Engine, SimDisk, StorageError, Store, WalDir};
+use crate::disk::{Engine, SimDisk, Store, WalDir};
 use crate::model::Model;
 use crate::rule::Rule;
 use crate::time::{MS, SECOND};
@@ -120,7 +120,7 @@ impl Cluster {
         }
     }
 
-    fn try_start(&mut self, world: &mut World, model: &Model, id: MemberId) -> Result<(), StorageError> {
+    fn try_start(&mut self, world: &mut World, model: &Model, id: MemberId) -> Result<(), Fatal> {
         let (boot, now, features) = (self.boots, world.now, self.supported_features(world, id));
         let (options, rng) = (&world.options, &mut world.fault_rng);
         let keep_image = options.damage && (rng.chance(1, 4) || options.rare_states);
@@ -228,7 +228,7 @@ impl Cluster {
     }
 
     /// Ends a process that has hit a fatal error.
-    pub(super) fn exit(&mut self, world: &mut World, id: MemberId, error: &StorageError) {
+    pub(super) fn exit(&mut self, world: &mut World, id: MemberId, error: &Fatal) {
         let Some(member) = self.members.get_mut(&id) else { return };
         member.is_suspect |=
             member.process.as_ref().is_some_and(|process| process.storage.store.is_damaged());
@@ -244,7 +244,7 @@ impl Cluster {
     pub(crate) fn scrub(&mut self, world: &mut World, id: MemberId) {
         let Some(member) = self.members.get(&id) else { return };
         let Some(process) = &member.process else { return };
-        if let Err(error) = member.disk.classify(|| process.storage.store.verify()) {
+        if let Err(error) = process.storage.store.verify() {
             self.exit(world, id, &error);
         }
     }
@@ -335,13 +335,13 @@ fn open_store(
     generation: u64,
     ids: Metadata,
     log: &Recovered,
-) -> Result<(Store, Option<Damage>), StorageError> {
+) -> Result<(Store, Option<Damage>), Fatal> {
     let (disk, memory) = (&member.disk, &member.memory);
     let open = || {
         let store = Store::open(engine, disk, generation, memory)?;
         check_continuity(store.backend(), log).map(|_| store)
     };
-    let failure = match (!member.is_suspect).then(|| disk.classify(open)) {
+    let failure = match (!member.is_suspect).then(open) {
         Some(Ok(store)) => return Ok((store, None)),
         Some(Err(error)) => Some(error),
         None => None,
@@ -350,7 +350,7 @@ fn open_store(
     let store = match (&damage, failure) {
         (Damage::Gone, Some(error)) => return Err(error),
         (Damage::Lost { .. }, _) => Store::empty(engine, disk, generation)?,
-        _ => disk.classify(open)?,
+        _ => open()?,
     };
     member.is_suspect = true;
     Ok((store, Some(damage)))
@@ -358,12 +358,13 @@ fn open_store(
 
 /// Checks that a disk error or damage explains a fatal error, and marks the member as broken if a restart
 /// cannot help.
-fn check_exit(world: &mut World, member: &mut Member, error: &StorageError) {
+fn check_exit(world: &mut World, member: &mut Member, error: &Fatal) {
     let (id, message) = (member.id, &error.message);
     world.log(|| format!("{id:16x} STOPS {message}"));
     let (injected, is_damaged) = (member.disk.errors(), member.damage.is_some());
     // The error must match its cause: a full disk does not explain an I/O error.
-    let is_explained = if error.is_disk_full { injected.full } else { injected.io || is_damaged };
+    let is_disk_full = error.kind == FatalKind::Full;
+    let is_explained = if is_disk_full { injected.full } else { injected.io || is_damaged };
     if !is_explained {
         return world.fail(Rule::UnexpectedStop.violated(format!("{id:x} stops without a cause: {message}")));
     }
@@ -378,7 +379,7 @@ fn check_exit(world: &mut World, member: &mut Member, error: &StorageError) {
     if is_log_lost && world.options.members > 1 {
         return world.fail(Rule::Repair.violated(format!("{id:x} does not repair its log: {message}")));
     }
-    if !error.is_disk_full && !injected.io && !is_repairable || is_log_lost {
+    if !is_disk_full && !injected.io && !is_repairable || is_log_lost {
         world.coverage.hit(Point::DamageFound);
         member.broken = true;
     }

@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use cairn_core::error::Fatal;
+use cairn_core::error::{Fatal, FatalKind};
 use cairn_core::node::{Input, Recovered, check_continuity};
 use cairn_core::rng::Rng;
 use cairn_core::types::MemberId;
@@ -164,10 +164,10 @@ impl Cluster {
             return world
                 .fail(Rule::Assertion.violated(format!("{id:x} installs a snapshot that it does not have")));
         }
-        let report = match member.disk.classify(|| storage.perform(job, world.options.compact_rows)) {
+        let report = match storage.perform(job, world.options.compact_rows) {
             Ok(report) => report,
             // The thread notifies the node of a full disk and retries. Any other error stops the process.
-            Err(error) if error.is_disk_full && !member.disk.is_dead() => {
+            Err(error) if error.kind == FatalKind::Full && !member.disk.is_dead() => {
                 world.schedule(SECOND, Event::StorageDone { member: id, boot });
                 return world.feed_later(id, boot, Input::StorageFull);
             }

@@ -205,7 +205,7 @@ impl Cluster {
             let rows = view.rows(None).map(|row| row.map(|(table, key, value)| (table, key, Some(value))));
             let batch = match rows.collect() {
                 Ok(changes) => Batch { changes },
-                Err(fatal) => return self.exit(world, from, &fatal.into()),
+                Err(fatal) => return self.exit(world, from, &fatal),
             };
             match process.storage.store.receive(world.options.engine, &batch) {
                 Ok(incoming) => {

@@ -11,11 +11,9 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use cairn_core::disk::SECTOR;
-use cairn_core::error::Fatal;
 use cairn_core::rng::Rng;
 use cairn_core::wal::END_FILE;
 
-use super::StorageError;
 use super::bytes::FileBytes;
 use crate::coverage::{Coverage, Point};
 
@@ -63,8 +61,6 @@ pub(super) struct State {
     capacity: Option<u64>,
     /// The size of the unit that a power loss may garble.
     garble: Option<u64>,
-    /// The number of writes that failed because the disk was full.
-    full_errors: u64,
     /// The kinds of errors that the current process has received.
     pub(super) errors: Errors,
     pub(super) coverage: Coverage,
@@ -162,7 +158,6 @@ impl State {
         let Some(capacity) = self.capacity.filter(|_| growth > 0) else { return Ok(()) };
         if self.used() + growth > capacity {
             self.errors.full = true;
-            self.full_errors += 1;
             self.coverage.hit(Point::DiskFull);
             return Err(io::Error::new(io::ErrorKind::StorageFull, "no space left on device"));
         }
@@ -186,7 +181,6 @@ impl SimDisk {
             garble: None,
             power_losses: 0,
             keeps_end_record: false,
-            full_errors: 0,
             errors: Errors::default(),
             coverage: Coverage::default(),
         })))
@@ -309,19 +303,6 @@ impl SimDisk {
     /// Returns the kinds of errors that the current process has received.
     pub fn errors(&self) -> Errors {
         self.state().errors
-    }
-
-    /// Runs a database operation. The core's errors have no kind, so the disk reports whether it was full, as
-    /// the server's database file does.
-    pub(crate) fn classify<T>(
-        &self,
-        operation: impl FnOnce() -> Result<T, Fatal>,
-    ) -> Result<T, StorageError> {
-        let before = self.state().full_errors;
-        operation().map_err(|Fatal { message, .. }| StorageError {
-            message,
-            is_disk_full: self.state().full_errors > before,
-        })
     }
 
     /// Returns the coverage points that this disk has reached.

@@ -13,7 +13,6 @@ mod store;
 use std::io::ErrorKind;
 
 use cairn_core::backend::Batch;
-use cairn_core::error::Fatal;
 use cairn_core::mvcc::CompactionPass;
 use cairn_core::node::Input;
 use cairn_core::rng::Rng;
@@ -27,27 +26,6 @@ pub use store::{DB, Engine, ReceivedSnapshot, Store};
 /// it.
 const LOG_CHANGES: u64 = 7;
 const STORE_CHANGES: u64 = 40;
-
-/// An error of the log or the database.
-#[derive(Debug)]
-pub(crate) struct StorageError {
-    pub(crate) message: String,
-    pub(crate) is_disk_full: bool,
-}
-
-impl From<WalError> for StorageError {
-    fn from(error: WalError) -> Self {
-        let is_disk_full = matches!(error, WalError::Io { kind: ErrorKind::StorageFull, .. });
-        Self { message: error.to_string(), is_disk_full }
-    }
-}
-
-/// Converts the error of an operation that does not write. Use [`SimDisk::classify`] for writes.
-impl From<Fatal> for StorageError {
-    fn from(Fatal { message, .. }: Fatal) -> Self {
-        Self { message, is_disk_full: false }
-    }
-}
 
 /// A job for the log thread.
 #[derive(Debug)]

@@ -260,6 +260,12 @@ impl Fatal {
     }
 }
 
+impl From<io::Error> for Fatal {
+    fn from(error: io::Error) -> Self {
+        Self::new(error.kind(), error.to_string())
+    }
+}
+
 /// Drops the kind, for a caller that only prints the error.
 impl From<Fatal> for String {
     fn from(fatal: Fatal) -> Self {

@@ -131,7 +131,7 @@ impl Backups {
             let _ = done.send(result);
         };
         cairn_background::spawn("backup", work).map_err(|error| format!("cannot start a thread: {error}"))?;
-        written.await.map_err(|_| "the backup thread exited".to_owned())?
+        written.await.map_err(|_| "the backup thread exited".to_owned())?.map_err(String::from)
     }
 
     /// Runs the operator's command with the backup's path in `CAIRN_BACKUP`.

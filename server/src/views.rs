@@ -143,7 +143,7 @@ impl StoreViews {
             WriteError::Sink(_) => io::Error::new(io::ErrorKind::BrokenPipe, error.to_string()),
             // A client can create a name that is too long for etcd's format.
             WriteError::RowSize { .. } => io::Error::other(error.to_string()),
-            _ => self.fatal(Fatal::other(error.to_string())),
+            _ => self.fatal(error.into()),
         }
     }
 }
@@ -154,7 +154,7 @@ type Chunk = io::Result<Bytes>;
 fn write(plan: &Plan, rows: &Snapshot, sender: &Sender<Chunk>) -> Result<(), WriteError> {
     let send = |chunk: Vec<u8>| {
         let sent = sender.blocking_send(Ok(chunk.into()));
-        sent.map_err(|_| WriteError::Sink("the reader was dropped".to_owned()))
+        sent.map_err(|_| WriteError::Sink(Fatal::other("the reader was dropped")))
     };
     let mut chunk = Vec::with_capacity(CHUNK_BYTES);
     plan.write(&rows.buckets(), rows, &mut |bytes| {

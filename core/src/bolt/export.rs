@@ -146,10 +146,6 @@ fn damaged(table: Table, key: &[u8], what: &str) -> Fatal {
     Fatal::corrupt(format!("the state database's row {} of {table:?} is damaged: {what}", key.escape_ascii()))
 }
 
-fn source(fatal: Fatal) -> WriteError {
-    WriteError::Source(fatal.message)
-}
-
 /// Calls `each` for every history row, with its key in etcd's `key` bucket and the change.
 fn for_each_change(
     view: &StoreView,
@@ -163,7 +159,7 @@ fn for_each_change(
             each(&key, if tombstone { KeyValueRef { key: kv.key, ..KeyValueRef::default() } } else { kv });
         if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     });
-    scanned.map_err(source).and(result)
+    scanned.map_err(WriteError::Source).and(result)
 }
 
 impl Rows for Snapshot {
@@ -186,11 +182,11 @@ impl Rows for Snapshot {
             }
             "lease" => {
                 for row in self.view.rows(Some((Table::Leases, Bytes::new()))) {
-                    let (table, key, value) = row.map_err(source)?;
+                    let (table, key, value) = row.map_err(WriteError::Source)?;
                     if table != Table::Leases {
                         break;
                     }
-                    let lease = Lease::decode(&key, &value).map_err(source)?;
+                    let lease = Lease::decode(&key, &value).map_err(WriteError::Source)?;
                     // By default etcd never clears a remaining TTL, and would use it for every renewal.
                     let row = LeaseRow { id: lease.id, ttl: lease.ttl, remaining: 0 };
                     each(&rows::lease_key(lease.id), &rows::encode_lease(row))?;

@@ -12,6 +12,7 @@ use super::{
     BUCKET_HEADER_BYTES, ELEMENT_BYTES, FLAG_BRANCH, FLAG_BUCKET, FLAG_LEAF, FLAG_META, MAGIC, META_BYTES,
     META_CHECKSUMMED_BYTES, PAGE_HEADER_BYTES, VERSION, fnv1a,
 };
+use crate::error::{Fatal, FatalKind};
 
 /// The maximum tree depth. No valid file reaches it.
 const DEPTH_MAX: usize = 32;
@@ -22,12 +23,12 @@ const PAGE_SIZES: std::ops::RangeInclusive<u32> = 9..=24;
 /// An error while reading a bbolt file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// The underlying file failed with this message.
+    /// The underlying file failed.
     #[error("reading the database file: {0}")]
-    Source(String),
-    /// Neither meta page is valid.
+    Source(Fatal),
+    /// Neither meta page is readable and valid.
     #[error("not a database file: {0}")]
-    Meta(String),
+    Meta(Fatal),
     /// A page violates the format.
     #[error("the database file is corrupt at page {page}: {reason}")]
     Page {
@@ -38,23 +39,32 @@ pub enum ReadError {
     },
 }
 
+impl From<ReadError> for Fatal {
+    fn from(error: ReadError) -> Self {
+        let kind = match &error {
+            ReadError::Source(cause) | ReadError::Meta(cause) => cause.kind,
+            ReadError::Page { .. } => FatalKind::Corrupt,
+        };
+        Self::new(kind, error.to_string())
+    }
+}
+
 /// Random access to the bytes of a file.
 pub trait ReadAt {
     /// Fills `out` with the bytes at `offset`. The range is within [`ReadAt::size`].
     ///
     /// # Errors
-    /// The read failed, with this message.
-    fn read_at(&self, offset: u64, out: &mut [u8]) -> Result<(), String>;
+    /// The read failed.
+    fn read_at(&self, offset: u64, out: &mut [u8]) -> Result<(), Fatal>;
 
     /// Returns the file's length, including any trailing checksum.
     fn size(&self) -> u64;
 }
 
 impl ReadAt for [u8] {
-    fn read_at(&self, offset: u64, out: &mut [u8]) -> Result<(), String> {
-        let start = usize::try_from(offset).map_err(|error| error.to_string())?;
-        let end = start.checked_add(out.len()).ok_or("the offset overflows")?;
-        out.copy_from_slice(self.get(start..end).ok_or("offset is past the end of the file")?);
+    fn read_at(&self, offset: u64, out: &mut [u8]) -> Result<(), Fatal> {
+        let bytes = usize::try_from(offset).ok().and_then(|start| self.get(start..)?.get(..out.len()));
+        out.copy_from_slice(bytes.ok_or_else(|| Fatal::corrupt("offset is past the end of the file"))?);
         Ok(())
     }
 
@@ -86,7 +96,7 @@ impl<'a, F: ReadAt + ?Sized> Reader<'a, F> {
                 .map(|bits| 1 << bits)
                 .filter_map(|size| Meta::read(file, size).ok().filter(|meta| meta.page_size == size))
                 .next()
-                .ok_or_else(|| "the second meta page was not found".to_owned()),
+                .ok_or_else(|| Fatal::corrupt("the second meta page was not found")),
         };
         let meta = match (first, second) {
             (Ok(first), Ok(second)) if second.transaction > first.transaction => second,
@@ -96,10 +106,10 @@ impl<'a, F: ReadAt + ?Sized> Reader<'a, F> {
         let size = meta
             .pages
             .checked_mul(meta.page_size)
-            .ok_or(ReadError::Meta("the page count is too large".into()))?;
+            .ok_or_else(|| ReadError::Meta(Fatal::corrupt("the page count is too large")))?;
         if size > file.size() {
             let reason = format!("the file has only {} of {size} bytes", file.size());
-            return Err(ReadError::Meta(reason));
+            return Err(ReadError::Meta(Fatal::corrupt(reason)));
         }
         Ok(Self {
             file,
@@ -209,25 +219,28 @@ struct Meta {
 }
 
 impl Meta {
-    fn read<F: ReadAt + ?Sized>(file: &F, offset: u64) -> Result<Self, String> {
+    fn read<F: ReadAt + ?Sized>(file: &F, offset: u64) -> Result<Self, Fatal> {
         let mut bytes = [0; PAGE_HEADER_BYTES + META_BYTES];
         if offset + bytes.len() as u64 > file.size() {
-            return Err("the file is too short".to_owned());
+            return Err(Fatal::corrupt("the file is too short"));
         }
         file.read_at(offset, &mut bytes)?;
         let (header, meta) = bytes.split_at(PAGE_HEADER_BYTES);
         if u16_at(header, 8) & FLAG_META == 0 || u32_at(meta, 0) != MAGIC {
-            return Err("invalid meta page flags or magic number".to_owned());
+            return Err(Fatal::corrupt("invalid meta page flags or magic number"));
         }
         if u32_at(meta, 4) != VERSION {
-            return Err(format!("unsupported bbolt version {} (expected {VERSION})", u32_at(meta, 4)));
+            return Err(Fatal::corrupt(format!(
+                "unsupported bbolt version {} (expected {VERSION})",
+                u32_at(meta, 4)
+            )));
         }
         if u64_at(meta, META_CHECKSUMMED_BYTES) != fnv1a(&meta[..META_CHECKSUMMED_BYTES]) {
-            return Err("the meta page's checksum is wrong".to_owned());
+            return Err(Fatal::corrupt("the meta page's checksum is wrong"));
         }
         let page_size = u32_at(meta, 8);
         if !page_size.is_power_of_two() || !PAGE_SIZES.contains(&page_size.trailing_zeros()) {
-            return Err(format!("invalid page size {page_size}"));
+            return Err(Fatal::corrupt(format!("invalid page size {page_size}")));
         }
         Ok(Self {
             page_size: u64::from(page_size),

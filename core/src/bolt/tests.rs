@@ -10,6 +10,7 @@ use super::rows::{self, LeaseRow};
 use super::write::{EachRow, Plan, Rows, WriteError};
 use super::*;
 use crate::api::{AlarmKind, Member};
+use crate::error::Fatal;
 use crate::types::{KeyValue, Revision};
 
 type Bucket = Vec<(Vec<u8>, Vec<u8>)>;
@@ -141,9 +142,9 @@ fn a_source_that_changes_and_a_sink_that_fails_are_reported() {
     let mut taken = 0;
     let result = plan.write(&["b"], &before, &mut |_| {
         taken += 1;
-        if taken == 5 { Err(WriteError::Sink("gone".to_owned())) } else { Ok(()) }
+        if taken == 5 { Err(WriteError::Sink(Fatal::other("gone"))) } else { Ok(()) }
     });
-    assert_eq!((result, taken), (Err(WriteError::Sink("gone".to_owned())), 5));
+    assert_eq!((result, taken), (Err(WriteError::Sink(Fatal::other("gone"))), 5));
 }
 
 #[test]
@@ -158,7 +159,7 @@ fn one_damaged_meta_page_is_tolerated_but_not_two() {
     let mut file = good.clone();
     file[PAGE_HEADER_BYTES + 20] ^= 1;
     file[PAGE_SIZE + PAGE_HEADER_BYTES + 20] ^= 1;
-    let wrong = ReadError::Meta("the meta page's checksum is wrong".to_owned());
+    let wrong = ReadError::Meta(Fatal::corrupt("the meta page's checksum is wrong"));
     assert_eq!(read(&file, "b"), Err(wrong));
     assert!(matches!(read(&good[..good.len() - 1], "b"), Err(ReadError::Meta(_))));
     assert!(matches!(read(&[], "b"), Err(ReadError::Meta(_))));

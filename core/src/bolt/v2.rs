@@ -11,7 +11,7 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 
 use super::message::{Field, fields, put_bytes, put_int};
-use super::read::{ReadAt, ReadError, Reader};
+use super::read::{ReadAt, Reader};
 use super::rows::CONSISTENT_INDEX;
 use super::write::{EachRow, TRANSACTION, WriteError};
 use crate::backend::Table;
@@ -40,24 +40,26 @@ impl Header {
     ///
     /// # Errors
     /// A page is damaged, or the bucket has a newer format.
-    pub fn read<F: ReadAt + ?Sized>(reader: &Reader<'_, F>) -> Result<Option<Self>, String> {
-        let text = |error: ReadError| error.to_string();
-        let first = reader.bucket(BUCKET).map_err(text)?.and_then(|mut rows| rows.next());
+    pub fn read<F: ReadAt + ?Sized>(reader: &Reader<'_, F>) -> Result<Option<Self>, Fatal> {
+        let first = reader.bucket(BUCKET)?.and_then(|mut rows| rows.next());
         let Some(row) = first.filter(|_| reader.transaction() <= TRANSACTION) else { return Ok(None) };
         let (mut format, mut header) = (0, Self::default());
-        fields(&row.map_err(text)?.1, |field, value| match (field, value) {
+        fields(&row?.1, |field, value| match (field, value) {
             (1, Field::Int(number)) => format = number.cast_unsigned(),
             (2, Field::Int(number)) => header.applied = number.cast_unsigned(),
             (3, Field::Int(number)) => header.index = number.cast_unsigned(),
             (4, Field::Int(number)) => header.withheld = number != 0,
             _ => {}
-        })?;
+        })
+        .map_err(Fatal::corrupt)?;
         if format != FORMAT {
-            return Err(format!("unsupported v2 data format {format} (expected {FORMAT})"));
+            return Err(Fatal::unsupported(format!(
+                "unsupported v2 data format {format} (expected {FORMAT})"
+            )));
         }
         // A defragmentation resets the transaction ID, so the ID alone does not prove that the file is unchanged.
-        for row in reader.bucket("meta").map_err(text)?.into_iter().flatten() {
-            let (key, value) = row.map_err(text)?;
+        for row in reader.bucket("meta")?.into_iter().flatten() {
+            let (key, value) = row?;
             if key == CONSISTENT_INDEX && value[..] == header.applied.to_be_bytes() {
                 return Ok(Some(header));
             }
@@ -99,7 +101,7 @@ pub(super) fn export(view: &StoreView, header: Header, each: &mut EachRow<'_>) -
             result = each(&sequence.to_be_bytes(), &row);
             Ok(if result.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
         });
-    scanned.map_err(|fatal| WriteError::Source(fatal.message)).and(result)
+    scanned.map_err(WriteError::Source).and(result)
 }
 
 pub(super) fn is_auth_enabled(view: &StoreView) -> Result<bool, Fatal> {

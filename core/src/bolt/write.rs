@@ -14,6 +14,7 @@ use super::{
     BUCKET_HEADER_BYTES, ELEMENT_BYTES, FLAG_BRANCH, FLAG_BUCKET, FLAG_FREELIST, FLAG_LEAF, FLAG_META, MAGIC,
     META_BYTES, META_CHECKSUMMED_BYTES, PAGE_HEADER_BYTES, PAGE_SIZE, VERSION, fnv1a,
 };
+use crate::error::{Fatal, FatalKind};
 
 /// bbolt's limits on one row.
 const KEY_BYTES_MAX: usize = 32_768;
@@ -28,12 +29,12 @@ pub(super) const TRANSACTION: u64 = 2;
 /// An error while writing a bbolt file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteError {
-    /// The row source failed with this message.
+    /// The row source failed.
     #[error("reading the rows: {0}")]
-    Source(String),
-    /// The sink failed with this message.
+    Source(Fatal),
+    /// The sink failed.
     #[error("writing the file: {0}")]
-    Sink(String),
+    Sink(Fatal),
     /// Rows, or buckets, are not in strictly ascending order.
     #[error("key {key:02x?} of bucket {bucket:?} is not greater than the previous key")]
     Order {
@@ -55,6 +56,16 @@ pub enum WriteError {
     /// The source returned different rows in the second pass.
     #[error("the rows changed between the two passes")]
     Changed,
+}
+
+impl From<WriteError> for Fatal {
+    fn from(error: WriteError) -> Self {
+        let kind = match &error {
+            WriteError::Source(cause) | WriteError::Sink(cause) => cause.kind,
+            _ => FatalKind::Other,
+        };
+        Self::new(kind, error.to_string())
+    }
 }
 
 /// Receives one row. The caller must propagate an error immediately.

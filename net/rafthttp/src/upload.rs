@@ -9,6 +9,7 @@ use bytes::Bytes;
 use cairn_core::bolt::export;
 use cairn_core::bolt::rows::{self, decode_member};
 use cairn_core::bolt::write::{Plan, Rows, WriteError};
+use cairn_core::error::Fatal;
 use cairn_core::mvcc::StoreView;
 use futures::StreamExt as _;
 use http::Method;
@@ -85,7 +86,7 @@ fn export(
     let send = |chunk: Vec<u8>| {
         chunks
             .blocking_send(Ok(chunk.into()))
-            .map_err(|_| WriteError::Sink("the transfer has ended".to_owned()))
+            .map_err(|_| WriteError::Sink(Fatal::other("the transfer has ended")))
     };
     let mut chunk = frames::encode(&message).to_vec();
     let written = plan.write(&rows.buckets(), &rows, &mut |bytes| {
@@ -100,7 +101,8 @@ fn store(database: &dyn Rows, index: u64) -> Result<Value, WriteError> {
     let mut files = Vec::new();
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     database.for_each("members", &mut |id, value| {
-        let (member, id) = (decode_member(value).map_err(WriteError::Source)?, text(id));
+        let (member, id) =
+            (decode_member(value).map_err(|what| WriteError::Source(Fatal::corrupt(what)))?, text(id));
         let raft = json!({ "peerURLs": member.peer_urls, "isLearner": member.is_learner });
         let attributes = json!({ "name": member.name, "clientURLs": member.client_urls });
         files.push((format!("0/members/{id}/raftAttributes"), raft.to_string()));

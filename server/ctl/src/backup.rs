@@ -36,7 +36,7 @@ pub(crate) fn run(client: &Client, command: BackupCommand) -> Outcome {
     }
 }
 
-fn failed(error: String) -> CtlError {
+fn failed(error: impl Into<String>) -> CtlError {
     CtlError::new(EXIT_ERROR, error)
 }
 

@@ -5,7 +5,7 @@
 
 use std::io::IsTerminal as _;
 
-use cairn_core::error::Error;
+use cairn_core::error::{Error, Fatal};
 use tonic::{Code, Status};
 
 use crate::compat::{Compat, Tool};
@@ -157,6 +157,12 @@ impl From<Status> for CtlError {
     fn from(status: Status) -> Self {
         let text = status_text(&status);
         Self { status: Some(status), ..Self::new(EXIT_ERROR, text) }
+    }
+}
+
+impl From<Fatal> for CtlError {
+    fn from(fatal: Fatal) -> Self {
+        Self::new(EXIT_ERROR, fatal)
     }
 }
 

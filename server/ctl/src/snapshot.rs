@@ -81,10 +81,10 @@ pub(crate) fn export(args: &ExportArgs) -> Outcome {
     if args.data_dir.is_empty() == args.database.is_empty() {
         return Err(CtlError::args("snapshot export requires either --data-dir or --database"));
     }
-    let (path, failed) = (Path::new(path), |error: String| CtlError::new(EXIT_ERROR, error));
+    let path = Path::new(path);
     if args.database.is_empty() {
         let dir = DataDir::new(&args.data_dir, Some(args.wal_dir.as_str()).filter(|dir| !dir.is_empty()));
-        let position = export::from_member(&dir, path).map_err(failed)?;
+        let position = export::from_member(&dir, path)?;
         eprintln!("exported {position}");
         if position.promised.is_some() {
             eprintln!(
@@ -98,11 +98,10 @@ pub(crate) fn export(args: &ExportArgs) -> Outcome {
             );
         }
     } else {
-        let view = SnapshotFile::open(Path::new(&args.database))
-            .and_then(|file| file.cairn_view())
-            .map_err(failed)?;
-        let view = view.ok_or_else(|| failed(format!("{} is not a Cairn database", args.database)))?;
-        export::from_view(view, path).map_err(failed)?;
+        let view = SnapshotFile::open(Path::new(&args.database)).and_then(|file| file.cairn_view())?;
+        let view = view
+            .ok_or_else(|| CtlError::new(EXIT_ERROR, format!("{} is not a Cairn database", args.database)))?;
+        export::from_view(view, path)?;
         eprintln!("{WITHOUT_LOG}");
     }
     output::print_line(&format!("Snapshot saved at {}", path.display()))
@@ -114,11 +113,10 @@ pub(crate) fn status(format: &str, words: &Words) -> Outcome {
     let [path] = words.args.as_slice() else {
         return Err(CtlError::args("snapshot status requires exactly one argument"));
     };
-    let failed = |error| CtlError::new(EXIT_ERROR, error);
-    let file = SnapshotFile::open(Path::new(path)).map_err(failed)?;
-    let status = file.status().map_err(failed)?;
+    let file = SnapshotFile::open(Path::new(path))?;
+    let status = file.status()?;
     let (keys, version) = if Compat::V3_6.applies() {
-        (file.live_keys().map_err(failed)?, Some(file.storage_version().map_err(failed)?.unwrap_or_default()))
+        (file.live_keys()?, Some(file.storage_version()?.unwrap_or_default()))
     } else {
         (status.rows, None)
     };

@@ -239,7 +239,7 @@ pub(crate) fn run(format: &str, locking: &Locking, command: UtlCommand) -> Outco
     }
 }
 
-fn failed(error: String) -> CtlError {
+fn failed(error: impl Into<String>) -> CtlError {
     CtlError::new(EXIT_ERROR, error)
 }
 

@@ -13,6 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cairn_core::bolt::rows::parse_revision_key;
 use cairn_core::bolt::v2;
+use cairn_core::error::Fatal;
 use time::UtcDateTime;
 
 use crate::data_dir::{private_file, sync_parent};
@@ -58,12 +59,12 @@ impl Position {
     ///
     /// # Errors
     /// These pages cannot be read.
-    pub fn of(path: &Path) -> Result<Self, String> {
+    pub fn of(path: &Path) -> Result<Self, Fatal> {
         let file = SnapshotFile::open(path)?;
         let (source, reader) = (Source::open(&file)?, file.reader()?);
-        let last = reader.last_key("key").map_err(|error| file.describe(&error))?;
+        let last = reader.last_key("key").map_err(|error| file.describe(error))?;
         let last = last.and_then(|key| parse_revision_key(&key)).map_or(1, |(revision, _)| revision.main);
-        let v2 = v2::Header::read(&reader).map_err(|error| file.describe(&error))?;
+        let v2 = v2::Header::read(&reader).map_err(|error| file.describe(error))?;
         Ok(Self {
             revision: last.max(source.compacted()?),
             auth_revision: source.auth()?.revision(),
@@ -104,8 +105,8 @@ fn is_name(name: &str) -> bool {
 ///
 /// # Errors
 /// The directory cannot be read.
-pub fn list(directory: &Path) -> Result<Vec<Backup>, String> {
-    let failed = |error: io::Error| format!("cannot read {}: {error}", directory.display());
+pub fn list(directory: &Path) -> Result<Vec<Backup>, Fatal> {
+    let failed = |error: io::Error| Fatal::io(format!("cannot read {}", directory.display()), &error);
     let mut found = Vec::new();
     for entry in fs::read_dir(directory).map_err(failed)? {
         let entry = entry.map_err(failed)?;
@@ -125,7 +126,7 @@ pub fn list(directory: &Path) -> Result<Vec<Backup>, String> {
 ///
 /// # Errors
 /// The backup is unreadable or damaged.
-pub fn verify(path: &Path) -> Result<SnapshotStatus, String> {
+pub fn verify(path: &Path) -> Result<SnapshotStatus, Fatal> {
     let file = SnapshotFile::open(path)?;
     file.verify()?;
     file.status()
@@ -135,7 +136,7 @@ pub fn verify(path: &Path) -> Result<SnapshotStatus, String> {
 ///
 /// # Errors
 /// The new backup cannot be read, or a marker cannot be written.
-pub fn protect(directory: &Path, newest: &str) -> Result<Vec<String>, String> {
+pub fn protect(directory: &Path, newest: &str) -> Result<Vec<String>, Fatal> {
     let position = Position::of(&directory.join(newest))?;
     let mut ahead = list(directory)?;
     ahead.retain(|backup| {
@@ -143,7 +144,7 @@ pub fn protect(directory: &Path, newest: &str) -> Result<Vec<String>, String> {
     });
     for marker in ahead.iter().map(Backup::marker) {
         let written = private_file(&marker).and_then(|_| sync_parent(&marker));
-        written.map_err(|error| format!("cannot write {}: {error}", marker.display()))?;
+        written.map_err(|error| Fatal::io(format!("cannot write {}", marker.display()), &error))?;
     }
     Ok(ahead.into_iter().map(|backup| backup.name).collect())
 }
@@ -153,13 +154,13 @@ pub fn protect(directory: &Path, newest: &str) -> Result<Vec<String>, String> {
 ///
 /// # Errors
 /// A backup cannot be deleted.
-pub fn prune(directory: &Path, newest: &str, keep: usize) -> Result<Vec<String>, String> {
+pub fn prune(directory: &Path, newest: &str, keep: usize) -> Result<Vec<String>, Fatal> {
     let mut all = list(directory)?;
     all.retain(|backup| backup.name.as_str() <= newest && !backup.is_protected());
     let old = &all[..all.len().saturating_sub(keep.max(1))];
     for backup in old {
         fs::remove_file(&backup.path)
-            .map_err(|error| format!("cannot delete {}: {error}", backup.path.display()))?;
+            .map_err(|error| Fatal::io(format!("cannot delete {}", backup.path.display()), &error))?;
     }
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let name = entry.file_name().into_string().unwrap_or_default();

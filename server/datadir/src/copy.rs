@@ -7,6 +7,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt as _, fchown};
 use std::path::Path;
 
+use cairn_core::error::Fatal;
 use cairn_core::wal::Append;
 
 use crate::backend_file::{self, BackendFile};
@@ -22,9 +23,9 @@ use crate::{etcd, export, lock};
 ///
 /// # Errors
 /// The database is in use or damaged, or there is no space for a copy. The old database is unchanged.
-pub fn defragment(dir: &DataDir) -> Result<(), String> {
+pub fn defragment(dir: &DataDir) -> Result<(), Fatal> {
     let path = dir.backend();
-    let failed = |error: io::Error| format!("{}: {error}", path.display());
+    let failed = |error: io::Error| Fatal::io(path.display(), &error);
     if etcd::is_etcd_data(dir).map_err(failed)? {
         let _locked = lock::lock_database(&path)?;
         let source = SnapshotFile::open(&path)?;
@@ -41,27 +42,27 @@ pub fn defragment(dir: &DataDir) -> Result<(), String> {
     replace_database(dir, |_, copy| {
         let (file, _) = BackendFile::for_copy(copy).map_err(failed)?;
         let copied = source.copy_to(file, backend_file::options(false));
-        copied.map(drop).map_err(|fatal| backend_file::copy_failed(fatal).message)
+        copied.map(drop).map_err(backend_file::copy_failed)
     })
 }
 
 /// Replaces the database with the file that `fill` writes. The owner stays the same, also when root runs the tool.
 pub(crate) fn replace_database(
     dir: &DataDir,
-    fill: impl Fn(&File, &Path) -> Result<(), String>,
-) -> Result<(), String> {
+    fill: impl Fn(&File, &Path) -> Result<(), Fatal>,
+) -> Result<(), Fatal> {
     let (path, copy) = (dir.backend(), dir.backend_with_suffix("defrag"));
-    let replaced = new_private_file(&copy).and_then(|file| {
-        fill(&file, &copy).map_err(io::Error::other)?;
+    let replaced = new_private_file(&copy).map_err(Fatal::from).and_then(|file| {
+        fill(&file, &copy)?;
         let old = fs::metadata(&path)?;
         let _ = fchown(&file, Some(old.uid()), Some(old.gid()));
         file.sync_all()?;
         fs::rename(&copy, &path)?;
-        sync_dir(&dir.snap())
+        Ok(sync_dir(&dir.snap())?)
     });
     replaced.map_err(|error| {
         let _ = fs::remove_file(&copy);
-        format!("cannot replace {}: {error}", path.display())
+        error.context(format!("cannot replace {}", path.display()))
     })
 }
 
@@ -69,10 +70,10 @@ pub(crate) fn replace_database(
 ///
 /// # Errors
 /// The data is damaged, or the new directory is not empty. No partial copy remains.
-pub fn backup(from: &DataDir, to: &DataDir) -> Result<(), String> {
+pub fn backup(from: &DataDir, to: &DataDir) -> Result<(), Fatal> {
     MemberFiles::read(from, |MemberFiles { ids, backend, log, loss, .. }| {
         if let Some(loss) = loss {
-            return Err(format!("{loss}; back up another member, or run cairnctl salvage"));
+            return Err(Fatal::corrupt(format!("{loss}; back up another member, or run cairnctl salvage")));
         }
         let (member, file) = NewMember::create(to, |dir| {
             format!("{} is not empty; back up to a new directory", dir.display())

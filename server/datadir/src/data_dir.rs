@@ -10,6 +10,8 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
+use cairn_core::error::Fatal;
+
 use crate::lock::{self, Access};
 
 /// The suffix of the file which records that a peer has shown that the cluster existed before this directory.
@@ -117,9 +119,9 @@ impl DataDir {
     ///
     /// # Errors
     /// The directory is not a member's, or is in use.
-    pub fn open_existing(&self) -> Result<DirLock, String> {
+    pub fn open_existing(&self) -> Result<DirLock, Fatal> {
         if !self.has_member() {
-            return Err(format!("{} is not a member's data directory", self.root.display()));
+            return Err(Fatal::other(format!("{} is not a member's data directory", self.root.display())));
         }
         let locked = self.lock_existing()?;
         self.check_complete()?;
@@ -130,7 +132,7 @@ impl DataDir {
     ///
     /// # Errors
     /// A directory cannot be created, another process holds the lock, or a restore was interrupted.
-    pub fn open(&self) -> Result<DirLock, String> {
+    pub fn open(&self) -> Result<DirLock, Fatal> {
         let locked = self.lock()?;
         self.check_complete()?;
         Ok(locked)
@@ -145,12 +147,12 @@ impl DataDir {
     ///
     /// # Errors
     /// A restore was interrupted.
-    pub fn check_complete(&self) -> Result<(), String> {
+    pub fn check_complete(&self) -> Result<(), Fatal> {
         if self.unfinished_backend().exists() && !self.backend().exists() {
-            return Err(format!(
+            return Err(Fatal::other(format!(
                 "a restore into {} has not finished; run the restore again",
                 self.root.display()
-            ));
+            )));
         }
         Ok(())
     }
@@ -159,75 +161,78 @@ impl DataDir {
     ///
     /// # Errors
     /// A member of the old cluster has connected to this member.
-    pub fn check_not_refused(&self) -> Result<(), String> {
+    pub fn check_not_refused(&self) -> Result<(), Fatal> {
         if !self.backend_with_suffix(REFUSED).exists() {
             return Ok(());
         }
-        Err(format!(
+        Err(Fatal::other(format!(
             "this member has already been bootstrapped: {} began as a new cluster, but members of an earlier cluster \
              with the same ID have connected. Mount the earlier data directory, or remove this member from that cluster \
              and add it again with an empty data directory. To keep this data as a cluster of its own, start once with \
              --force-new-cluster",
             self.root.display()
-        ))
+        )))
     }
 
     /// Refuses a directory that both a member and a proxy have used.
     ///
     /// # Errors
     /// Both directories exist. The message matches etcd's.
-    pub fn check_single_role(&self) -> Result<(), String> {
+    pub fn check_single_role(&self) -> Result<(), Fatal> {
         if self.has_member() && self.root.join("proxy").exists() {
-            return Err("invalid datadir. Both member and proxy directories exist.".to_owned());
+            return Err(Fatal::other("invalid datadir. Both member and proxy directories exist."));
         }
         Ok(())
     }
 
-    pub(crate) fn lock(&self) -> Result<DirLock, String> {
+    pub(crate) fn lock(&self) -> Result<DirLock, Fatal> {
         self.check_single_role()?;
         if let Ok(root) = fs::metadata(&self.root) {
             warn_about_permissions(&self.root, root.permissions().mode());
         }
         for dir in [self.root.clone(), self.root.join("member"), self.snap(), self.wal.clone()] {
             create_dir(&dir)
-                .map_err(|error| format!("cannot create directory {}: {error}", dir.display()))?;
+                .map_err(|error| Fatal::io(format!("cannot create directory {}", dir.display()), &error))?;
         }
         self.lock_existing()
     }
 
-    fn lock_existing(&self) -> Result<DirLock, String> {
+    fn lock_existing(&self) -> Result<DirLock, Fatal> {
         let mut files = self.lock_directories(&[], Access::Exclusive)?;
         let path = self.lock_file();
-        private_file(&path).map_err(|error| format!("cannot open {}: {error}", path.display()))?;
+        private_file(&path).map_err(|error| Fatal::io(format!("cannot open {}", path.display()), &error))?;
         files.push(lock::try_lock(&path, Access::Exclusive)?.ok_or_else(|| self.in_use(&path))?);
         Ok(DirLock { _files: files })
     }
 
     /// Keeps members and other writers out while a tool reads the directory, which may be read-only.
-    pub(crate) fn lock_stopped(&self) -> Result<DirLock, String> {
+    pub(crate) fn lock_stopped(&self) -> Result<DirLock, Fatal> {
         match self.lock_directories(&[], Access::Shared) {
             // A member of an earlier release holds only the lock file.
             Ok(files) if !self.is_in_use() => Ok(DirLock { _files: files }),
-            _ => Err(format!("{} is in use by another process; stop the member first", self.root.display())),
+            _ => Err(Fatal::other(format!(
+                "{} is in use by another process; stop the member first",
+                self.root.display()
+            ))),
         }
     }
 
     /// Locks `others` and the directories of the database and of the WAL, as far as they exist.
-    pub(crate) fn lock_directories(&self, others: &[&Path], access: Access) -> Result<Vec<File>, String> {
+    pub(crate) fn lock_directories(&self, others: &[&Path], access: Access) -> Result<Vec<File>, Fatal> {
         let snap = self.snap();
         lock::lock_directories(&[others, &[&snap, &self.wal]].concat(), access)
             .map_err(|held| self.in_use(held))
     }
 
-    fn in_use(&self, held: &Path) -> String {
+    fn in_use(&self, held: &Path) -> Fatal {
         let (what, path, flag) = match held == self.wal {
             true => ("WAL", &self.wal, "--wal-dir"),
             false => ("data", &self.root, "--data-dir"),
         };
-        format!(
+        Fatal::other(format!(
             "{what} directory {} is in use by another process; stop it, or give this member its own {flag}",
             path.display()
-        )
+        ))
     }
 }
 
@@ -332,12 +337,12 @@ mod tests {
         assert_eq!(fs::read_dir(path("wal")).unwrap().count(), 0, "a restore needs an empty directory");
 
         let second = dir("second", "wal");
-        assert!(second.is_in_use() && second.open().unwrap_err().contains("its own --wal-dir"));
+        assert!(second.is_in_use() && second.open().unwrap_err().message.contains("its own --wal-dir"));
         let options = crate::takeover::Options { translate: |_, _| Ok(None), learners_max: 1 };
         assert!(crate::takeover::begin(&second, options).unwrap_err().contains("its own --wal-dir"));
         fs::create_dir_all(path("third/member")).unwrap();
         std::os::unix::fs::symlink(path("first/member/snap"), path("third/member/snap")).unwrap();
-        assert!(dir("third", "other").open().unwrap_err().contains("its own --data-dir"));
+        assert!(dir("third", "other").open().unwrap_err().message.contains("its own --data-dir"));
 
         drop(locked);
         second.open().unwrap();

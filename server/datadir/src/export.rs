@@ -9,6 +9,7 @@ use std::path::Path;
 
 use cairn_core::bolt::export::Snapshot;
 use cairn_core::bolt::write::{Plan, Rows, WriteError};
+use cairn_core::error::Fatal;
 use cairn_core::mvcc::StoreView;
 use sha2::{Digest as _, Sha256};
 
@@ -24,7 +25,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 ///
 /// # Errors
 /// The member's files are missing or damaged, or the snapshot cannot be written.
-pub fn from_member(dir: &DataDir, path: &Path) -> Result<Position, String> {
+pub fn from_member(dir: &DataDir, path: &Path) -> Result<Position, Fatal> {
     MemberFiles::read(dir, |files| {
         let (view, position) = (files.state(dir)?, files.position()?);
         write_snapshot(view, path, &position.encode()).map(|_| position)
@@ -35,17 +36,20 @@ pub fn from_member(dir: &DataDir, path: &Path) -> Result<Position, String> {
 ///
 /// # Errors
 /// The view cannot be read, or the snapshot cannot be written. No partial file remains.
-pub fn from_view(view: StoreView, path: &Path) -> Result<SnapshotStatus, String> {
+pub fn from_view(view: StoreView, path: &Path) -> Result<SnapshotStatus, Fatal> {
     write_snapshot(view, path, &[])
 }
 
-fn write_snapshot(view: StoreView, path: &Path, position: &[u8]) -> Result<SnapshotStatus, String> {
+fn write_snapshot(view: StoreView, path: &Path, position: &[u8]) -> Result<SnapshotStatus, Fatal> {
     if path.exists() && (!path.is_file() || is_cairn_database(path)) {
-        return Err(format!("{} exists and is not a snapshot; choose another file name", path.display()));
+        return Err(Fatal::other(format!(
+            "{} exists and is not a snapshot; choose another file name",
+            path.display()
+        )));
     }
     let rows = Snapshot::new(view)?;
     let unfinished = path.with_added_extension("part");
-    let failed = |error: std::io::Error| format!("cannot write {}: {error}", unfinished.display());
+    let failed = |error: std::io::Error| Fatal::io(format!("cannot write {}", unfinished.display()), &error);
     let mut file = new_private_file(&unfinished).map_err(failed)?;
     let written = write_pages(&file, &unfinished, (&rows.buckets(), &rows), position).and_then(|digest| {
         file.write_all(&digest).and_then(|()| file.sync_all()).map_err(failed)?;
@@ -57,11 +61,11 @@ fn write_snapshot(view: StoreView, path: &Path, position: &[u8]) -> Result<Snaps
 }
 
 /// Writes a view to an unlinked temporary file in `directory`.
-pub(crate) fn temporary(view: StoreView, directory: &Path) -> Result<SnapshotFile, String> {
+pub(crate) fn temporary(view: StoreView, directory: &Path) -> Result<SnapshotFile, Fatal> {
     let rows = Snapshot::new(view)?;
     let path = directory.join("export.tmp");
-    let file =
-        new_private_file(&path).map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+    let file = new_private_file(&path)
+        .map_err(|error| Fatal::io(format!("cannot write {}", path.display()), &error))?;
     let opened = write_database(&file, &path, &rows.buckets(), &rows).and_then(|_| SnapshotFile::open(&path));
     let _ = fs::remove_file(&path);
     opened
@@ -73,7 +77,7 @@ pub(crate) fn write_database(
     path: &Path,
     buckets: &[&str],
     rows: &dyn Rows,
-) -> Result<[u8; 32], String> {
+) -> Result<[u8; 32], Fatal> {
     write_pages(file, path, (buckets, rows), &[])
 }
 
@@ -83,8 +87,8 @@ fn write_pages(
     path: &Path,
     (buckets, rows): (&[&str], &dyn Rows),
     mut position: &[u8],
-) -> Result<[u8; 32], String> {
-    let sink = |error: std::io::Error| WriteError::Sink(error.to_string());
+) -> Result<[u8; 32], Fatal> {
+    let sink = |error: std::io::Error| WriteError::Sink(error.into());
     let (mut out, mut digest, mut unsynced) = (BufWriter::with_capacity(CHUNK_BYTES, file), Sha256::new(), 0);
     let written = Plan::new(buckets, rows).and_then(|plan| {
         plan.write(buckets, rows, &mut |pages| {
@@ -105,6 +109,6 @@ fn write_pages(
         })?;
         out.flush().map_err(sink)
     });
-    written.map_err(|error| format!("cannot write {}: {error}", path.display()))?;
+    written.map_err(|error| Fatal::from(error).context(format!("cannot write {}", path.display())))?;
     Ok(digest.finalize().into())
 }

@@ -16,6 +16,7 @@ use cairn_core::backend::{Backend, Batch, Table};
 use cairn_core::bolt::read::Reader;
 use cairn_core::bolt::{auth, rows};
 use cairn_core::cluster::{Cluster, encode_member};
+use cairn_core::error::Fatal;
 use cairn_core::feature::Feature;
 use cairn_core::lease::Lease;
 use cairn_core::mvcc::Import;
@@ -65,37 +66,37 @@ pub struct Source<'a> {
     reader: Reader<'a, SnapshotFile>,
 }
 
-type Row = Result<(Bytes, Bytes), String>;
+type Row = Result<(Bytes, Bytes), Fatal>;
 
 impl<'a> Source<'a> {
     /// Opens an etcd database.
     ///
     /// # Errors
     /// The file is not an etcd database.
-    pub fn open(file: &'a SnapshotFile) -> Result<Self, String> {
-        let reader = Reader::open(file).map_err(|error| file.describe(&error))?;
+    pub fn open(file: &'a SnapshotFile) -> Result<Self, Fatal> {
+        let reader = Reader::open(file).map_err(|error| file.describe(error))?;
         file.check_buckets(&reader)?;
         Ok(Self { file, reader })
     }
 
-    pub(crate) fn describe(&self, error: &dyn std::fmt::Display) -> String {
-        self.file.describe(error)
+    pub(crate) fn damaged(&self, what: impl std::fmt::Display) -> Fatal {
+        self.file.damaged(what)
     }
 
     /// Returns the rows of a bucket. A missing bucket has no rows.
-    pub(crate) fn rows(&self, bucket: &str) -> Result<impl Iterator<Item = Row> + use<'_, 'a>, String> {
-        let rows = self.reader.bucket(bucket).map_err(|error| self.describe(&error))?;
-        Ok(rows.into_iter().flatten().map(|row| row.map_err(|error| self.describe(&error))))
+    pub(crate) fn rows(&self, bucket: &str) -> Result<impl Iterator<Item = Row> + use<'_, 'a>, Fatal> {
+        let rows = self.reader.bucket(bucket).map_err(|error| self.file.describe(error))?;
+        Ok(rows.into_iter().flatten().map(|row| row.map_err(|error| self.file.describe(error))))
     }
 
     /// Returns the value of one key in a bucket.
-    pub(crate) fn value(&self, bucket: &str, key: &[u8]) -> Result<Option<Bytes>, String> {
+    pub(crate) fn value(&self, bucket: &str, key: &[u8]) -> Result<Option<Bytes>, Fatal> {
         let found = self.rows(bucket)?.find(|row| row.as_ref().map_or(true, |(found, _)| found == key));
         Ok(found.transpose()?.map(|(_, value)| value))
     }
 
     /// Returns the etcd version that wrote the database, such as `3.4`, if it is recorded.
-    pub(crate) fn version(&self) -> Result<Option<String>, String> {
+    pub(crate) fn version(&self) -> Result<Option<String>, Fatal> {
         let storage = self.value("meta", rows::STORAGE_VERSION)?;
         let version =
             storage.map_or_else(|| self.value("cluster", rows::CLUSTER_VERSION), |row| Ok(Some(row)))?;
@@ -108,13 +109,13 @@ impl<'a> Source<'a> {
     /// A row cannot be read, or `each` fails.
     pub fn changes(
         &self,
-        mut each: impl FnMut(Revision, bool, &KeyValue) -> Result<(), String>,
-    ) -> Result<(), String> {
+        mut each: impl FnMut(Revision, bool, &KeyValue) -> Result<(), Fatal>,
+    ) -> Result<(), Fatal> {
         for row in self.rows("key")? {
             let (key, value) = row?;
             let (revision, tombstone) = rows::parse_revision_key(&key)
-                .ok_or_else(|| self.describe(&"a key has an invalid revision"))?;
-            let kv = rows::decode_key_value(&value).map_err(|error| self.describe(&error))?;
+                .ok_or_else(|| self.damaged("a key has an invalid revision"))?;
+            let kv = rows::decode_key_value(&value).map_err(|error| self.damaged(error))?;
             each(revision, tombstone, &kv)?;
         }
         Ok(())
@@ -124,7 +125,7 @@ impl<'a> Source<'a> {
     ///
     /// # Errors
     /// A row cannot be read.
-    pub fn compacted(&self) -> Result<i64, String> {
+    pub fn compacted(&self) -> Result<i64, Fatal> {
         let mut compacted = -1;
         for name in [rows::SCHEDULED_COMPACT, rows::FINISHED_COMPACT] {
             let row = self.value("meta", name)?;
@@ -136,26 +137,26 @@ impl<'a> Source<'a> {
     }
 
     /// Returns the index of the last entry that the database records as applied.
-    pub(crate) fn consistent_index(&self) -> Result<u64, String> {
+    pub(crate) fn consistent_index(&self) -> Result<u64, Fatal> {
         let row = self.value("meta", rows::CONSISTENT_INDEX)?;
         let index = row.map_or(Ok(0), |row| row.as_ref().try_into().map(u64::from_be_bytes));
-        index.map_err(|_| self.describe(&"the consistent index is not a number"))
+        index.map_err(|_| self.damaged("the consistent index is not a number"))
     }
 
-    pub(crate) fn alarms(&self) -> Result<BTreeSet<AlarmMember>, String> {
+    pub(crate) fn alarms(&self) -> Result<BTreeSet<AlarmMember>, Fatal> {
         let alarm = |row: Row| {
-            let (member_id, alarm) = rows::parse_alarm_key(&row?.0).map_err(|error| self.describe(&error))?;
+            let (member_id, alarm) = rows::parse_alarm_key(&row?.0).map_err(|error| self.damaged(error))?;
             Ok(AlarmMember { member_id, alarm })
         };
         self.rows("alarm")?.map(alarm).collect()
     }
 
-    fn leases(&self) -> Result<Vec<Lease>, String> {
+    fn leases(&self) -> Result<Vec<Lease>, Fatal> {
         let lease = |row: Row| {
             let (key, value) = row?;
-            let lease = rows::decode_lease(&value).map_err(|error| self.describe(&error))?;
+            let lease = rows::decode_lease(&value).map_err(|error| self.damaged(error))?;
             if Lease::key(lease.id)[..] != key[..] {
-                return Err(self.describe(&"a lease is stored under the wrong ID"));
+                return Err(self.damaged("a lease is stored under the wrong ID"));
             }
             Ok(Lease { id: lease.id, ttl: lease.ttl, remaining_ttl: lease.remaining })
         };
@@ -164,11 +165,11 @@ impl<'a> Source<'a> {
 
     /// Reads and checks everything that [`fill`] reads. Returns the revision, and an estimate of the bytes that the new
     /// database and the scratch file take.
-    pub(crate) fn survey(&self) -> Result<(i64, u64), String> {
+    pub(crate) fn survey(&self) -> Result<(i64, u64), Fatal> {
         self.auth()?;
         let (mut last, mut bytes) = (Revision::default(), self.leases()?.len() * ROW_BYTES);
         self.changes(|at, tombstone, kv| {
-            Import::check(last, at, tombstone, kv).map_err(|fatal| self.describe(&fatal.message))?;
+            Import::check(last, at, tombstone, kv).map_err(|fatal| self.file.describe(fatal))?;
             // A key is written to the history, the index and the scratch file.
             (last, bytes) = (at, bytes + 3 * (kv.key.len() + ROW_BYTES) + kv.value.len());
             Ok(())
@@ -180,8 +181,8 @@ impl<'a> Source<'a> {
     ///
     /// # Errors
     /// A row cannot be read.
-    pub fn auth(&self) -> Result<Auth, String> {
-        let bad = |error: String| self.describe(&format!("the users and roles cannot be read: {error}"));
+    pub fn auth(&self) -> Result<Auth, Fatal> {
+        let bad = |error: String| self.damaged(format!("the users and roles cannot be read: {error}"));
         let revision = match self.value("auth", rows::AUTH_REVISION)? {
             Some(row) => row
                 .as_ref()
@@ -222,7 +223,7 @@ pub(crate) fn fill(
     directory: &Path,
     revisions: Revisions,
     progress: Progress<'_>,
-) -> Result<ImportSummary, String> {
+) -> Result<ImportSummary, Fatal> {
     let mut imported = ImportSummary::default();
     let mut small = Batch::default();
     for lease in source.leases()? {
@@ -246,10 +247,9 @@ pub(crate) fn fill(
     backend.commit(&small)?;
 
     let scratch = directory.join("import.tmp");
-    let (file, _) =
-        BackendFile::for_copy(&scratch).map_err(|error| format!("{}: {error}", scratch.display()))?;
+    let (file, _) = BackendFile::for_copy(&scratch).map_err(|error| Fatal::io(scratch.display(), &error))?;
     // Unlink the file now, so that its space is freed however the import ends.
-    fs::remove_file(&scratch).map_err(|error| format!("{}: {error}", scratch.display()))?;
+    fs::remove_file(&scratch).map_err(|error| Fatal::io(scratch.display(), &error))?;
     let import = Import::new(backend, file);
     let (done, total, mut last) = (Cell::new(0), Cell::new(0), 1);
     let mut count = || {
@@ -262,18 +262,21 @@ pub(crate) fn fill(
     source.changes(|revision, tombstone, kv| {
         last = revision.main;
         count();
-        keys.change(revision, tombstone, kv).map_err(|fatal| source.describe(&fatal.message))
+        keys.change(revision, tombstone, kv).map_err(|fatal| source.file.describe(fatal))
     })?;
     total.set(2 * done.get());
     let mut history = keys.finish()?;
     source.changes(|revision, tombstone, kv| {
         count();
-        history.change(revision, tombstone, kv).map_err(|fatal| source.describe(&fatal.message))
+        history.change(revision, tombstone, kv).map_err(|fatal| source.file.describe(fatal))
     })?;
     progress(total.get(), total.get());
 
     let mut compacted = source.compacted()?;
-    let revision = last.max(compacted).checked_add(revisions.bump).ok_or("--bump-revision is too large")?;
+    let revision = last
+        .max(compacted)
+        .checked_add(revisions.bump)
+        .ok_or_else(|| Fatal::other("--bump-revision is too large"))?;
     if revisions.mark_compacted {
         compacted = revision;
     }

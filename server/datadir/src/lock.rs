@@ -8,6 +8,7 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use cairn_core::error::Fatal;
 use rustix::fs::{FlockOperation, fcntl_lock};
 use rustix::io::Errno;
 
@@ -24,12 +25,12 @@ pub(crate) enum Access {
 ///
 /// # Errors
 /// The path cannot be opened, or its file system refuses the lock.
-pub(crate) fn try_lock(path: &Path, access: Access) -> Result<Option<File>, String> {
+pub(crate) fn try_lock(path: &Path, access: Access) -> Result<Option<File>, Fatal> {
     // A directory or a read-only file cannot be opened for writing. A local file system locks it nevertheless.
     let file = OpenOptions::new().read(true).write(access == Access::Exclusive).open(path);
     let file = file
         .or_else(|_| File::open(path))
-        .map_err(|error| format!("cannot open {}: {error}", path.display()))?;
+        .map_err(|error| Fatal::io(format!("cannot open {}", path.display()), &error))?;
     let locked = match access {
         Access::Shared => file.try_lock_shared(),
         Access::Exclusive => file.try_lock(),
@@ -37,7 +38,7 @@ pub(crate) fn try_lock(path: &Path, access: Access) -> Result<Option<File>, Stri
     match locked {
         Ok(()) => Ok(Some(file)),
         Err(TryLockError::WouldBlock) => Ok(None),
-        Err(TryLockError::Error(error)) => Err(format!("cannot lock {}: {error}", path.display())),
+        Err(TryLockError::Error(error)) => Err(Fatal::io(format!("cannot lock {}", path.display()), &error)),
     }
 }
 
@@ -45,9 +46,9 @@ pub(crate) fn try_lock(path: &Path, access: Access) -> Result<Option<File>, Stri
 ///
 /// # Errors
 /// The lock is held or fails.
-pub(crate) fn lock_database(path: &Path) -> Result<File, String> {
+pub(crate) fn lock_database(path: &Path) -> Result<File, Fatal> {
     try_lock(path, Access::Exclusive)?
-        .ok_or_else(|| format!("{} is in use by another process", path.display()))
+        .ok_or_else(|| Fatal::other(format!("{} is in use by another process", path.display())))
 }
 
 /// Locks directories themselves, which adds no file to them. A directory that is missing or cannot be locked is
@@ -89,13 +90,13 @@ mod tests {
     fn a_lock_has_the_descriptor_that_nfs_needs_and_a_failure_is_not_a_holder() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("db");
-        assert!(lock_database(&path).unwrap_err().contains("cannot open") && !is_held(&path));
+        assert!(lock_database(&path).unwrap_err().message.contains("cannot open") && !is_held(&path));
         File::create(&path).unwrap();
         let reader = try_lock(&path, Access::Shared).unwrap().unwrap();
         assert!(!is_held(&path), "the probe must be a shared lock");
         drop(reader);
         let locked = lock_database(&path).unwrap();
         assert!(fcntl_getfl(&locked).unwrap().contains(OFlags::RDWR));
-        assert!(lock_database(&path).unwrap_err().contains("in use") && is_held(&path));
+        assert!(lock_database(&path).unwrap_err().message.contains("in use") && is_held(&path));
     }
 }

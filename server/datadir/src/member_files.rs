@@ -39,12 +39,12 @@ pub(crate) struct MemberFiles {
 
 impl MemberFiles {
     /// Runs `work` on the files until it succeeds or fails twice in the same way.
-    pub(crate) fn read<T>(dir: &DataDir, work: impl Fn(Self) -> Result<T, String>) -> Result<T, String> {
+    pub(crate) fn read<T>(dir: &DataDir, work: impl Fn(Self) -> Result<T, Fatal>) -> Result<T, Fatal> {
         if !dir.has_member() {
-            return Err(format!("{} is not a member's data directory", dir.root().display()));
+            return Err(Fatal::other(format!("{} is not a member's data directory", dir.root().display())));
         }
         refuse_etcd(dir)?;
-        let mut previous = String::new();
+        let mut previous = Fatal::other("");
         for attempt in 0..ATTEMPTS_MAX {
             std::thread::sleep(RETRY_PAUSE * attempt);
             match Self::open(dir).and_then(&work) {
@@ -52,13 +52,13 @@ impl MemberFiles {
                 result => return result,
             }
         }
-        Err(format!(
+        Err(Fatal::other(format!(
             "the files kept changing; use snapshot save, or stop the member (last error: {previous})"
-        ))
+        )))
     }
 
-    fn open(dir: &DataDir) -> Result<Self, String> {
-        let described = |error: Fatal| format!("{}: {}", dir.root().display(), error.message);
+    fn open(dir: &DataDir) -> Result<Self, Fatal> {
+        let described = |error: Fatal| error.context(dir.root().display());
         let backend = open_read_only(dir)?;
         let log = read_log(dir)?;
         check_owner(dir, log.metadata.member_id, &*backend.view().map_err(described)?)?;
@@ -74,7 +74,7 @@ impl MemberFiles {
         };
         // A running member's writes can look like damage.
         if let Some(loss) = loss.as_ref().filter(|_| dir.is_in_use()) {
-            return Err(loss.clone());
+            return Err(Fatal::corrupt(loss));
         }
         // The entries before a snapshot may belong to another history.
         let terms = match whole.entries.iter().any(|entry| entry.position() == applied) {
@@ -85,17 +85,20 @@ impl MemberFiles {
     }
 
     /// Returns the state after the last entry of the log.
-    pub(crate) fn state(&self, dir: &DataDir) -> Result<StoreView, String> {
+    pub(crate) fn state(&self, dir: &DataDir) -> Result<StoreView, Fatal> {
         if self.log.log_start.index == 0 && self.log.entries.is_empty() {
-            return Err(format!("the member in {} has not received any data", dir.root().display()));
+            return Err(Fatal::other(format!(
+                "the member in {} has not received any data",
+                dir.root().display()
+            )));
         }
-        apply_offline(self.ids, self.backend.clone(), &self.log.entries).map_err(String::from)
+        apply_offline(self.ids, self.backend.clone(), &self.log.entries)
     }
 
     /// Returns where the log ends.
-    pub(crate) fn position(&self) -> Result<Position, String> {
-        let mut cluster =
-            stored_cluster(&*self.backend, self.ids.cluster_id).ok_or("the members are unreadable")?;
+    pub(crate) fn position(&self) -> Result<Position, Fatal> {
+        let mut cluster = stored_cluster(&*self.backend, self.ids.cluster_id)
+            .ok_or_else(|| Fatal::corrupt("the members are unreadable"))?;
         let committed = self.log.hard_state.commit;
         let parts =
             self.log.entries.split_at(self.log.entries.partition_point(|entry| entry.index <= committed));

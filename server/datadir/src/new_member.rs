@@ -11,6 +11,7 @@ use std::io::{self, ErrorKind};
 use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 
+use cairn_core::error::Fatal;
 use cairn_core::wal::{Append, END_FILE, Metadata, Wal, WalOptions};
 
 use crate::backend_file::BackendFile;
@@ -33,15 +34,15 @@ impl NewMember {
     pub(crate) fn create(
         dir: &DataDir,
         not_empty: fn(&Path) -> String,
-    ) -> Result<(Self, BackendFile), String> {
-        leftovers(dir).map_err(|path| not_empty(&path))?;
+    ) -> Result<(Self, BackendFile), Fatal> {
+        leftovers(dir).map_err(|path| Fatal::other(not_empty(&path)))?;
         let missing = |path: &&Path| !path.as_os_str().is_empty() && path.symlink_metadata().is_err();
         let mut created: Vec<_> =
             dir.snap().ancestors().chain(dir.wal().ancestors()).filter(missing).map(Path::to_owned).collect();
         created.sort_by(|left, right| right.cmp(left));
         let locked = dir.lock().inspect_err(|_| remove_empty(&created))?;
         // Another process may have filled the directory before the lock was taken.
-        for path in leftovers(dir).map_err(|path| not_empty(&path))? {
+        for path in leftovers(dir).map_err(|path| Fatal::other(not_empty(&path)))? {
             fs::remove_file(&path).map_err(failed(&path))?;
         }
         let member = Self { dir: dir.clone(), created, finished: false, _locked: locked };
@@ -55,11 +56,11 @@ impl NewMember {
     }
 
     /// Syncs the database, creates the log and completes the directory.
-    pub(crate) fn finish(mut self, ids: Metadata, first: &Append) -> Result<(), String> {
+    pub(crate) fn finish(mut self, ids: Metadata, first: &Append) -> Result<(), Fatal> {
         let (dir, database) = (&self.dir, self.dir.unfinished_backend());
         File::open(&database).and_then(|file| file.sync_all()).map_err(failed(&database))?;
         let disk = FsDisk::open(dir.wal()).map_err(failed(dir.wal()))?;
-        Wal::create(disk, ids, first, WalOptions::default()).map_err(|error| error.to_string())?;
+        Wal::create(disk, ids, first, WalOptions::default())?;
         fs::rename(&database, dir.backend()).map_err(failed(&database))?;
         self.finished = true;
         // Root may restore into a directory that was prepared for the service user. Other users cannot change owners.
@@ -143,6 +144,6 @@ fn remove_empty(directories: &[PathBuf]) {
     }
 }
 
-fn failed(path: &Path) -> impl Fn(io::Error) -> String {
-    move |error| format!("{}: {error}", path.display())
+fn failed(path: &Path) -> impl Fn(io::Error) -> Fatal {
+    move |error| Fatal::io(path.display(), &error)
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use cairn_core::backend::tree::TreeBackend;
 use cairn_core::backend::{Backend, Table, View};
 use cairn_core::command::{Command, MemberChange, Op};
-use cairn_core::error::Fatal;
+use cairn_core::error::{Fatal, FatalKind};
 use cairn_core::node::open_log;
 use cairn_core::wal::{LogEntry, Recovered, WalOptions};
 
@@ -21,27 +21,27 @@ use crate::wal_disk::FsDisk;
 ///
 /// # Errors
 /// The WAL cannot be read, or a start would refuse it.
-pub fn read_log(dir: &DataDir) -> Result<Recovered, String> {
+pub fn read_log(dir: &DataDir) -> Result<Recovered, Fatal> {
     let options = WalOptions { fsync: false, ..WalOptions::default() };
-    let opened = open_log(log_copy(dir)?, options, || readable_database(dir), true);
-    opened.map(|(_, log)| log).map_err(|error| error.to_string())
+    Ok(open_log(log_copy(dir)?, options, || readable_database(dir), true)?.1)
 }
 
 /// Returns the WAL directory with all changes kept in memory.
-pub(crate) fn log_copy(dir: &DataDir) -> Result<CowDisk<FsDisk>, String> {
+pub(crate) fn log_copy(dir: &DataDir) -> Result<CowDisk<FsDisk>, Fatal> {
     if !dir.wal().exists() {
-        return Err(format!("{} does not exist; pass --wal-dir if the member has one", dir.wal().display()));
+        return Err(Fatal::corrupt(format!(
+            "{} does not exist; pass --wal-dir if the member has one",
+            dir.wal().display()
+        )));
     }
-    FsDisk::read_only(dir.wal())
-        .map(CowDisk::over)
-        .map_err(|error| format!("{}: {error}", dir.wal().display()))
+    FsDisk::read_only(dir.wal()).map(CowDisk::over).map_err(|error| Fatal::io(dir.wal().display(), &error))
 }
 
 /// Opens a member's database without changing it. Any repairs stay in memory.
 ///
 /// # Errors
 /// The database cannot be read or is damaged.
-pub fn open_read_only(dir: &DataDir) -> Result<Arc<TreeBackend>, String> {
+pub fn open_read_only(dir: &DataDir) -> Result<Arc<TreeBackend>, Fatal> {
     open_database(&dir.backend())
 }
 
@@ -50,25 +50,25 @@ pub(crate) fn readable_database(dir: &DataDir) -> Option<Arc<dyn Backend>> {
     open_read_only(dir).ok().map(|backend| backend as Arc<dyn Backend>)
 }
 
-pub(crate) fn open_database(path: &Path) -> Result<Arc<TreeBackend>, String> {
+pub(crate) fn open_database(path: &Path) -> Result<Arc<TreeBackend>, Fatal> {
     if !path.exists() {
-        return Err(format!("{} does not exist", path.display()));
+        return Err(Fatal::corrupt(format!("{} does not exist", path.display())));
     }
     let file = BackendFile::read_only(path).and_then(CowFile::over);
-    let file = file.map_err(|error| format!("{}: {error}", path.display()))?;
+    let file = file.map_err(|error| Fatal::io(path.display(), &error))?;
     let backend = TreeBackend::open(file, backend_file::options(false));
-    backend.map(Arc::new).map_err(|fatal| format!("{}: {}", path.display(), fatal.message))
+    backend.map(Arc::new).map_err(|fatal| fatal.context(path.display()))
 }
 
 /// Refuses a directory that etcd wrote, for commands that read Cairn's log.
-pub(crate) fn refuse_etcd(dir: &DataDir) -> Result<(), String> {
+pub(crate) fn refuse_etcd(dir: &DataDir) -> Result<(), Fatal> {
     if crate::etcd::is_etcd_data(dir).unwrap_or(false) {
-        return Err(format!(
+        return Err(Fatal::other(format!(
             "{} was written by etcd; snapshot status, snapshot restore --skip-hash-check and hashkv accept its \
              database {}",
             dir.root().display(),
             dir.backend().display()
-        ));
+        )));
     }
     Ok(())
 }
@@ -76,21 +76,23 @@ pub(crate) fn refuse_etcd(dir: &DataDir) -> Result<(), String> {
 /// Checks that the database knows `member`, which wrote the log.
 ///
 /// # Errors
-/// The files belong to different members, or the database cannot be read.
-pub(crate) fn check_owner(dir: &DataDir, member: u64, view: &dyn View) -> Result<(), String> {
-    let described = |error: Fatal| format!("{}: {}", dir.backend().display(), error.message);
-    if !knows_member(view, member).map_err(described)? {
+/// [`FatalKind::Foreign`], or the database cannot be read.
+pub(crate) fn check_owner(dir: &DataDir, member: u64, view: &dyn View) -> Result<(), Fatal> {
+    if !knows_member(view, member).map_err(|fatal| fatal.context(dir.backend().display()))? {
         return Err(foreign_log(dir, member));
     }
     Ok(())
 }
 
 /// Returns the error for a log of `member` beside the database of another cluster.
-pub(crate) fn foreign_log(dir: &DataDir, member: u64) -> String {
-    format!(
-        "the log in {} belongs to member {member:x}, which the database {} does not know: they do not belong together",
-        dir.wal().display(),
-        dir.backend().display()
+pub(crate) fn foreign_log(dir: &DataDir, member: u64) -> Fatal {
+    Fatal::new(
+        FatalKind::Foreign,
+        format!(
+            "the log in {} belongs to member {member:x}, which the database {} does not know: they do not belong together",
+            dir.wal().display(),
+            dir.backend().display()
+        ),
     )
 }
 

@@ -57,7 +57,7 @@ pub fn recover(
             None => {
                 let file = SnapshotFile::open(path)?;
                 let position = Position::read(&file).ok_or_else(|| {
-                    file.describe(&"the file has no log position; write it with this release's snapshot export --data-dir")
+                    file.damaged("the file has no log position; write it with this release's snapshot export --data-dir")
                 })?;
                 file.verify().map(|()| position)?
             }

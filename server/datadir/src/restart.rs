@@ -14,7 +14,7 @@ use cairn_core::backend::Backend as _;
 use cairn_core::backend::tree::{TreeBackend, is_newer_format};
 use cairn_core::command::Command;
 use cairn_core::disk::Disk;
-use cairn_core::error::Fatal;
+use cairn_core::error::{Fatal, FatalKind};
 use cairn_core::node::{
     self, Damage, Node, Recovered, check_continuity, diagnose, force_new_cluster, open_log, unapplied_log,
 };
@@ -56,7 +56,7 @@ pub struct Files<D: Disk> {
     /// The condition of the database, which the node must know of.
     pub damage: Option<Damage>,
     /// The first error of a damaged database.
-    pub error: Option<String>,
+    pub error: Option<Fatal>,
 }
 
 /// Opens the log on `disk` and the database. `open` opens the database for writing.
@@ -67,13 +67,12 @@ pub fn open_files<D: Disk>(
     dir: &DataDir,
     disk: D,
     options: Options,
-    open: &dyn Fn() -> Result<Database, String>,
-) -> Result<Files<D>, String> {
+    open: &dyn Fn() -> Result<Database, Fatal>,
+) -> Result<Files<D>, Fatal> {
     // etcd cannot send the repairs that Cairn's members send each other, and its leader must not be disturbed.
     let in_transition = Marker::read(dir)?.is_in_transition();
     let may_fetch = !in_transition && !options.force_new_cluster;
-    let (wal, found) = open_log(disk, options.wal, || readable_database(dir), may_fetch)
-        .map_err(|error| error.to_string())?;
+    let (wal, found) = open_log(disk, options.wal, || readable_database(dir), may_fetch)?;
     match &found.tail {
         TailReport::Clean => {}
         TailReport::Torn { .. } => tracing::warn!(tail = ?found.tail, "repaired the torn end of the log"),
@@ -86,20 +85,12 @@ pub fn open_files<D: Disk>(
     let (ids, tail, log) = (found.metadata, found.tail.clone(), Recovered::from(found));
     let (database, damage, error) = open_database(dir, ids, &log, options, open)?;
     if in_transition && (error.is_some() || !log.damaged.is_empty()) {
-        return Err(
+        return Err(Fatal::corrupt(
             "the files are damaged, and cannot be repaired before \"cairnctl convert finish\": remove this member, and \
-             add it again with an empty data directory"
-                .to_owned(),
-        );
+             add it again with an empty data directory",
+        ));
     }
     Ok(Files { ids, wal, log, tail, database, damage, error })
-}
-
-/// Why a database cannot be used.
-enum Failure {
-    /// The file belongs to another member, and must not be replaced.
-    Owner(String),
-    MaybeDamage(String),
 }
 
 /// Returns the last three fields of [`Files`].
@@ -108,55 +99,51 @@ fn open_database(
     ids: Metadata,
     log: &Recovered,
     options: Options,
-    open: &dyn Fn() -> Result<Database, String>,
-) -> Result<(Database, Option<Damage>, Option<String>), String> {
+    open: &dyn Fn() -> Result<Database, Fatal>,
+) -> Result<(Database, Option<Damage>, Option<Fatal>), Fatal> {
     let path = dir.backend();
-    let described =
-        |error: &dyn std::fmt::Display| format!("cannot open backend {}: {error}", path.display());
-    let exists = path.try_exists().map_err(|error| described(&error))?;
-    if exists && is_newer_format(&BackendFile::read_only(&path).map_err(|error| described(&error))?) {
-        return Err(described(&"a later release has written it in an unsupported format"));
+    let described = |error: Fatal| error.context(format!("cannot open backend {}", path.display()));
+    let exists = path.try_exists().map_err(|error| described(error.into()))?;
+    if exists && is_newer_format(&BackendFile::read_only(&path).map_err(|error| described(error.into()))?) {
+        return Err(described(Fatal::unsupported("a later release has written it in an unsupported format")));
     }
-    let attempt = || {
-        let (backend, file) = open().map_err(Failure::MaybeDamage)?;
-        if let Err(error) = check_owner(dir, ids.member_id, &backend, &log.entries) {
-            return Err(if backend.damage().is_some() {
-                Failure::MaybeDamage(error)
-            } else {
-                Failure::Owner(error)
-            });
-        }
-        check_continuity(backend.clone(), log).map_err(|error| Failure::MaybeDamage(described(&error)))?;
+    let attempt = || -> Result<Database, Fatal> {
+        let (backend, file) = open()?;
+        check_owner(dir, ids.member_id, &backend, &log.entries)?;
+        check_continuity(backend.clone(), log).map_err(described)?;
         Ok((backend, file))
     };
     if exists && !dir.is_suspect() {
         match attempt() {
             Ok(database) if !options.verify_all => return Ok((database, None, None)),
             Ok(_) => {}
-            Err(Failure::Owner(error)) => return Err(error),
-            Err(Failure::MaybeDamage(error)) => tracing::warn!(error, "cannot use the database"),
+            // The file belongs to another member, and must not be replaced.
+            Err(error) if error.kind == FatalKind::Foreign => return Err(error),
+            Err(error) => tracing::warn!(error = error.message, "cannot use the database"),
         }
     }
 
     tracing::info!(path = %path.display(), "verifying the whole database");
-    let opened = open_read_only(dir).map_err(Fatal::other);
+    let opened = open_read_only(dir);
     let (damage, error) = diagnose(opened.clone(), ids, log);
-    let Some(error) = error.map(String::from) else {
-        let database = attempt().map_err(|(Failure::Owner(error) | Failure::MaybeDamage(error))| error)?;
-        return Ok((database, Some(damage), None));
+    let Some(error) = error else {
+        return Ok((attempt()?, Some(damage), None));
     };
     let backend = match damage {
         Damage::Lost { .. } if options.force_new_cluster => {
-            return Err(described(&format!("{error}; --force-new-cluster needs an intact database")));
+            return Err(described(Fatal::new(
+                error.kind,
+                format!("{error}; --force-new-cluster needs an intact database"),
+            )));
         }
         Damage::Lost { .. } => TreeBackend::in_memory(backend_file::options(false)).map(Arc::new),
         Damage::ReadOnly | Damage::Gone => opened,
     };
-    Ok(((backend.map_err(|error| described(&error))?, FileState::default()), Some(damage), Some(error)))
+    Ok(((backend.map_err(described)?, FileState::default()), Some(damage), Some(error)))
 }
 
 /// Checks that the WAL and the database belong to the same member. A wrong mount can pair those of two members.
-fn check_owner(dir: &DataDir, id: u64, backend: &TreeBackend, log: &[LogEntry]) -> Result<(), String> {
+fn check_owner(dir: &DataDir, id: u64, backend: &TreeBackend, log: &[LogEntry]) -> Result<(), Fatal> {
     let view = backend.view()?;
     read_only::check_owner(dir, id, &*view)
         .or_else(|error| if read_only::adds_member(log, id) { Ok(()) } else { Err(error) })
@@ -195,7 +182,7 @@ pub struct Rehearsal {
 ///
 /// # Errors
 /// The start is refused.
-pub fn rehearse(dir: &DataDir, force: bool, has_peers: bool) -> Result<Rehearsal, String> {
+pub fn rehearse(dir: &DataDir, force: bool, has_peers: bool) -> Result<Rehearsal, Fatal> {
     // The log lines of a start would claim repairs that do not happen.
     let _quiet = tracing::subscriber::set_default(tracing::subscriber::NoSubscriber::new());
     let wal = WalOptions { fsync: false, ..WalOptions::default() };
@@ -212,7 +199,11 @@ pub fn rehearse(dir: &DataDir, force: bool, has_peers: bool) -> Result<Rehearsal
     Node::start(config, started, backend.clone(), Time(0))?;
 
     let damaged = |consequence: &str| {
-        format!("{} is damaged, so {consequence}: {}", dir.backend().display(), error.unwrap_or_default())
+        format!(
+            "{} is damaged, so {consequence}: {}",
+            dir.backend().display(),
+            error.map(String::from).unwrap_or_default()
+        )
     };
     let outcome = match damage {
         Some(Damage::Lost { members, removed }) => {
@@ -254,7 +245,7 @@ pub fn rehearse(dir: &DataDir, force: bool, has_peers: bool) -> Result<Rehearsal
 }
 
 /// Returns the outcome for a node that has started with an intact database.
-fn log_outcome(dir: &DataDir, log: &Recovered, backend: &Arc<TreeBackend>) -> Result<Outcome, String> {
+fn log_outcome(dir: &DataDir, log: &Recovered, backend: &Arc<TreeBackend>) -> Result<Outcome, Fatal> {
     let applied = check_continuity(backend.clone(), log)?;
     let lacks = |what: String| {
         Outcome::Repairs(format!(

@@ -85,7 +85,7 @@ pub fn restore(options: &RestoreOptions, progress: Progress<'_>) -> Result<Resto
             snapshot.verify()?;
         }
         if let Some(view) = snapshot.cairn_view()? {
-            snapshot = export::temporary(view, &dir.snap()).map_err(|error| snapshot.describe(&error))?;
+            snapshot = export::temporary(view, &dir.snap()).map_err(|error| snapshot.describe(error))?;
         }
         Ok(snapshot)
     };
@@ -95,7 +95,7 @@ pub fn restore(options: &RestoreOptions, progress: Progress<'_>) -> Result<Resto
 /// Restores the snapshot that `open` returns. `open` may put temporary files into the new directory.
 pub(crate) fn restore_from(
     options: &RestoreOptions,
-    open: impl FnOnce(&DataDir) -> Result<SnapshotFile, String>,
+    open: impl FnOnce(&DataDir) -> Result<SnapshotFile, Fatal>,
     progress: Progress<'_>,
 ) -> Result<RestoreSummary, String> {
     let (cluster, member_id) = new_cluster(options)?;
@@ -116,7 +116,7 @@ pub(crate) fn restore_from(
     let revisions = Revisions { bump, mark_compacted: options.mark_compacted };
     let data = import::fill(&backend, &source, &dir.snap(), revisions, progress)?;
     reset_leases(&backend)?;
-    let v2 = v2::Header::read(&snapshot.reader()?).map_err(|error| snapshot.describe(&error))?;
+    let v2 = v2::Header::read(&snapshot.reader()?).map_err(|error| snapshot.describe(error))?;
     if v2.is_some_and(|header| !header.withheld) {
         import_v2(&backend, &source)?;
     }
@@ -126,7 +126,7 @@ pub(crate) fn restore_from(
 
     let ids = Metadata { cluster_id: cluster.id(), member_id };
     // Load the state now, so that invalid data fails the restore instead of the member's first start.
-    apply_offline(ids, Arc::new(backend), &[]).map_err(|fatal| snapshot.describe(&fatal.message))?;
+    apply_offline(ids, Arc::new(backend), &[]).map_err(|fatal| snapshot.describe(fatal))?;
     let hard_state = HardState { term: start.term, vote: 0, commit: start.index };
     member
         .finish(ids, &Append { log_start: Some(start), hard_state: Some(hard_state), ..Append::default() })?;
@@ -171,14 +171,14 @@ fn reset_leases(backend: &TreeBackend) -> Result<(), Fatal> {
     backend.commit(&batch)
 }
 
-fn import_v2(backend: &TreeBackend, source: &Source<'_>) -> Result<(), String> {
+fn import_v2(backend: &TreeBackend, source: &Source<'_>) -> Result<(), Fatal> {
     let feature = Bytes::from_static(Feature::V2.name().as_bytes());
     let mut batch = Batch { changes: vec![(Table::Features, feature, Some(Bytes::new()))] };
     let (mut previous, mut bytes) = (Bytes::new(), 0);
     for row in source.rows(v2::BUCKET)?.skip(1) {
-        let (key, value) = v2::decode_row(&row?.1).map_err(|error| source.describe(&error))?;
+        let (key, value) = v2::decode_row(&row?.1).map_err(|error| source.damaged(error))?;
         if key <= previous {
-            return Err(source.describe(&"the rows of the v2 data are not in order"));
+            return Err(source.damaged("the rows of the v2 data are not in order"));
         }
         previous = key.clone();
         bytes += key.len() + value.len();
@@ -188,5 +188,5 @@ fn import_v2(backend: &TreeBackend, source: &Source<'_>) -> Result<(), String> {
             backend.commit(&std::mem::take(&mut batch))?;
         }
     }
-    backend.commit(&batch).map_err(String::from)
+    backend.commit(&batch)
 }

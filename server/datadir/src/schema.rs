@@ -96,7 +96,7 @@ pub fn parse_version(text: &str) -> Option<Version> {
 /// The files are missing or damaged.
 pub fn find_v2_content(dir: &DataDir) -> Result<V2Content, String> {
     if !is_etcd_data(dir)? {
-        return MemberFiles::read(dir, |MemberFiles { ids, backend, log, .. }| {
+        return Ok(MemberFiles::read(dir, |MemberFiles { ids, backend, log, .. }| {
             let view = apply_offline(ids, backend, &log.entries)?;
             let mut rows = MemoryRows::default();
             for row in view.rows(Some((Table::V2, Bytes::new()))) {
@@ -104,7 +104,7 @@ pub fn find_v2_content(dir: &DataDir) -> Result<V2Content, String> {
                 rows.0.insert(key, Bytes::new());
             }
             Ok(V2Content { in_store: rows.nodes() > 0, in_log: false })
-        });
+        })?);
     }
     let (mut log, mut found) = (EtcdLog::open(dir.wal())?, V2Content::default());
     if let Some(snap) = EtcdSnap::newest(&dir.snap(), &log.snapshots, log.hard_state.commit)? {

@@ -17,6 +17,7 @@ use cairn_core::bolt::has_checksum;
 use cairn_core::bolt::read::{ReadAt, ReadError, Reader};
 use cairn_core::bolt::rows::{BUCKETS, STORAGE_VERSION, decode_key_value, parse_revision_key};
 use cairn_core::bolt::write::{EachRow, Plan, Rows, WriteError};
+use cairn_core::error::Fatal;
 use cairn_core::mvcc::StoreView;
 use cairn_core::node::apply_offline;
 use cairn_core::wal::Metadata;
@@ -78,7 +79,7 @@ pub fn is_cairn_database(path: &Path) -> bool {
 
 impl Rows for SnapshotFile {
     fn for_each(&self, bucket: &str, each: &mut EachRow<'_>) -> Result<(), WriteError> {
-        let source = |error: ReadError| WriteError::Source(error.to_string());
+        let source = |error: ReadError| WriteError::Source(error.into());
         let reader = Reader::open(self).map_err(source)?;
         for row in reader.bucket(bucket).map_err(source)?.into_iter().flatten() {
             let (key, value) = row.map_err(source)?;
@@ -89,8 +90,8 @@ impl Rows for SnapshotFile {
 }
 
 impl ReadAt for SnapshotFile {
-    fn read_at(&self, offset: u64, out: &mut [u8]) -> Result<(), String> {
-        self.file.read_exact_at(out, offset).map_err(|error| error.to_string())
+    fn read_at(&self, offset: u64, out: &mut [u8]) -> Result<(), Fatal> {
+        Ok(self.file.read_exact_at(out, offset)?)
     }
 
     fn size(&self) -> u64 {
@@ -103,10 +104,12 @@ impl SnapshotFile {
     ///
     /// # Errors
     /// The file cannot be opened. A missing file gets Go's error message.
-    pub fn open(path: &Path) -> Result<Self, String> {
+    pub fn open(path: &Path) -> Result<Self, Fatal> {
         let failed = |error: io::Error| match error.kind() {
-            io::ErrorKind::NotFound => format!("stat {}: no such file or directory", path.display()),
-            _ => format!("open {}: {error}", path.display()),
+            io::ErrorKind::NotFound => {
+                Fatal::new(error.kind(), format!("stat {}: no such file or directory", path.display()))
+            }
+            _ => Fatal::io(format!("open {}", path.display()), &error),
         };
         Self::from_file(File::open(path).map_err(failed)?, path.to_owned())
     }
@@ -115,8 +118,9 @@ impl SnapshotFile {
     ///
     /// # Errors
     /// The file's size cannot be read.
-    pub fn from_file(file: File, path: PathBuf) -> Result<Self, String> {
-        let size = file.metadata().map_err(|error| format!("open {}: {error}", path.display()))?.len();
+    pub fn from_file(file: File, path: PathBuf) -> Result<Self, Fatal> {
+        let size =
+            file.metadata().map_err(|error| Fatal::io(format!("open {}", path.display()), &error))?.len();
         Ok(Self { file, path, size })
     }
 
@@ -125,13 +129,13 @@ impl SnapshotFile {
     ///
     /// # Errors
     /// The digest is missing or does not match.
-    pub fn verify(&self) -> Result<(), String> {
+    pub fn verify(&self) -> Result<(), Fatal> {
         let path = self.path.display();
         if !has_checksum(self.size) {
-            return Err(format!(
+            return Err(Fatal::corrupt(format!(
                 "snapshot missing hash but --skip-hash-check=false: {path} has no digest after its database; it was cut \
                  off, or it is a copy from a data directory, which --skip-hash-check accepts"
-            ));
+            )));
         }
         let mut left = self.size - DIGEST_BYTES;
         let (mut digest, mut at, mut chunk) = (Sha256::new(), 0, vec![0; CHUNK_BYTES]);
@@ -149,28 +153,28 @@ impl SnapshotFile {
             return Ok(());
         }
         let show = |bytes: &[u8]| bytes.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
-        Err(format!(
+        Err(Fatal::corrupt(format!(
             "expected sha256 [{}], got [{}]: {path} is damaged or cut off; use another copy of it",
             show(&expected),
             show(&found)
-        ))
+        )))
     }
 
     /// Reads every row and computes the file's status.
     ///
     /// # Errors
     /// The file is not a database, or a page is damaged.
-    pub fn status(&self) -> Result<SnapshotStatus, String> {
+    pub fn status(&self) -> Result<SnapshotStatus, Fatal> {
         let status = if let Some(view) = self.cairn_view()? {
-            let rows = Snapshot::new(view).map_err(|fatal| self.describe(&fatal.message))?;
+            let rows = Snapshot::new(view).map_err(|fatal| self.describe(fatal))?;
             let buckets = rows.buckets();
             Plan::new(&buckets, &rows).and_then(|plan| SnapshotStatus::of(&buckets, &rows, plan.size()))
         } else {
             SnapshotStatus::of(&self.buckets()?, self, self.reader()?.database_size())
         };
         status.map_err(|error| match error {
-            WriteError::Source(text) => self.describe(&text),
-            other => self.describe(&other),
+            WriteError::Source(cause) => self.describe(cause),
+            other => self.describe(other),
         })
     }
 
@@ -178,11 +182,13 @@ impl SnapshotFile {
     ///
     /// # Errors
     /// The file is not a database, or a page is damaged.
-    pub fn live_keys(&self) -> Result<u64, String> {
+    pub fn live_keys(&self) -> Result<u64, Fatal> {
         let mut keys = HashSet::new();
         self.for_each_row("key", &mut |revision, value| {
-            let key =
-                decode_key_value(&Bytes::copy_from_slice(value)).map_err(WriteError::Source)?.key.to_vec();
+            let key = decode_key_value(&Bytes::copy_from_slice(value))
+                .map_err(|what| WriteError::Source(Fatal::corrupt(what)))?
+                .key
+                .to_vec();
             match parse_revision_key(revision) {
                 Some((_, true)) => keys.remove(&key),
                 _ => keys.insert(key),
@@ -196,7 +202,7 @@ impl SnapshotFile {
     ///
     /// # Errors
     /// The file is not a database, or a page is damaged.
-    pub fn storage_version(&self) -> Result<Option<String>, String> {
+    pub fn storage_version(&self) -> Result<Option<String>, Fatal> {
         let mut version = None;
         self.for_each_row("meta", &mut |key, value| {
             if key == STORAGE_VERSION && !value.is_empty() {
@@ -208,58 +214,61 @@ impl SnapshotFile {
     }
 
     /// Reads a bucket, whichever format the file has.
-    fn for_each_row(&self, bucket: &str, each: &mut EachRow<'_>) -> Result<(), String> {
+    fn for_each_row(&self, bucket: &str, each: &mut EachRow<'_>) -> Result<(), Fatal> {
         let read = match self.cairn_view()? {
-            Some(view) => {
-                Snapshot::new(view).map_err(|fatal| self.describe(&fatal.message))?.for_each(bucket, each)
-            }
+            Some(view) => Snapshot::new(view).map_err(|fatal| self.describe(fatal))?.for_each(bucket, each),
             None => self.for_each(bucket, each),
         };
-        read.map_err(|error| self.describe(&error))
+        read.map_err(|error| self.describe(error))
     }
 
     /// Returns a view of the store if the file is a database in Cairn's format.
     ///
     /// # Errors
     /// The database is damaged.
-    pub fn cairn_view(&self) -> Result<Option<StoreView>, String> {
+    pub fn cairn_view(&self) -> Result<Option<StoreView>, Fatal> {
         if !is_cairn_database(&self.path) {
             return Ok(None);
         }
         let backend = crate::read_only::open_database(&self.path)?;
         // This also refuses a database that uses a feature of a newer version.
         let view = apply_offline(Metadata::default(), backend, &[]);
-        view.map(Some).map_err(|fatal| self.describe(&fatal.message))
+        view.map(Some).map_err(|fatal| self.describe(fatal))
     }
 
-    pub(crate) fn reader(&self) -> Result<Reader<'_, Self>, String> {
-        Reader::open(self).map_err(|error| self.describe(&error))
+    pub(crate) fn reader(&self) -> Result<Reader<'_, Self>, Fatal> {
+        Reader::open(self).map_err(|error| self.describe(error))
     }
 
-    pub(crate) fn buckets(&self) -> Result<Vec<String>, String> {
-        let names = self.reader()?.buckets().map_err(|error| self.describe(&error))?;
+    pub(crate) fn buckets(&self) -> Result<Vec<String>, Fatal> {
+        let names = self.reader()?.buckets().map_err(|error| self.describe(error))?;
         names
             .iter()
-            .map(|name| String::from_utf8(name.to_vec()).map_err(|error| self.describe(&error)))
+            .map(|name| String::from_utf8(name.to_vec()).map_err(|error| self.damaged(error)))
             .collect()
     }
 
     /// Prefixes an error with the file's path.
-    pub(crate) fn describe(&self, error: &dyn std::fmt::Display) -> String {
-        format!("{}: {error}", self.path.display())
+    pub(crate) fn describe(&self, error: impl Into<Fatal>) -> Fatal {
+        error.into().context(self.path.display())
+    }
+
+    /// Returns the error for invalid contents.
+    pub(crate) fn damaged(&self, what: impl std::fmt::Display) -> Fatal {
+        self.describe(Fatal::corrupt(what.to_string()))
     }
 
     /// Checks that the database has etcd's `key` bucket.
     ///
     /// # Errors
     /// The bucket is missing.
-    pub(crate) fn check_buckets(&self, reader: &Reader<'_, Self>) -> Result<(), String> {
-        let known = reader.buckets().map_err(|error| self.describe(&error))?;
+    pub(crate) fn check_buckets(&self, reader: &Reader<'_, Self>) -> Result<(), Fatal> {
+        let known = reader.buckets().map_err(|error| self.describe(error))?;
         // Only this bucket is required: later releases add buckets, and the first releases had none for
         // authentication.
         match known.iter().any(|name| name == BUCKETS[5].as_bytes()) {
             true => Ok(()),
-            false => Err(self.describe(&"the file is not an etcd database: there is no bucket \"key\"")),
+            false => Err(self.damaged("the file is not an etcd database: there is no bucket \"key\"")),
         }
     }
 }

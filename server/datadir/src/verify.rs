@@ -43,10 +43,10 @@ pub struct VerifySummary {
 /// # Errors
 /// The start would be refused, or the member lacks data, even if its peers can replace that. The message says what the
 /// next start does.
-pub fn verify(dir: &DataDir) -> Result<VerifySummary, String> {
+pub fn verify(dir: &DataDir) -> Result<VerifySummary, Fatal> {
     refuse_etcd(dir)?;
     if !dir.has_member() {
-        return Err(format!("{} is not a member's data directory", dir.root().display()));
+        return Err(Fatal::other(format!("{} is not a member's data directory", dir.root().display())));
     }
     let _locked = dir.lock_stopped()?;
     dir.check_complete()?;
@@ -54,13 +54,13 @@ pub fn verify(dir: &DataDir) -> Result<VerifySummary, String> {
     let Rehearsal { ids, log, backend, outcome, harmless } = rehearse(dir, false, false)?;
     if let Outcome::Repairs(damage) | Outcome::ServesReads(damage) | Outcome::ServesNothing(damage) = outcome
     {
-        return Err(damage);
+        return Err(Fatal::corrupt(damage));
     }
-    let described = |error: Fatal| format!("{}: {}", dir.backend().display(), error.message);
+    let described = |error: Fatal| error.context(dir.backend().display());
     let rows = backend.view().and_then(|view| read_rows(&*view)).map_err(described)?;
     let store = Store::open(backend).map_err(described)?.view();
     let applied = applied_position(&store).map_err(described)?;
-    let hash = store.hash_kv(0).map_err(described)?.map_err(|error| error.to_string())?;
+    let hash = store.hash_kv(0).map_err(described)?.map_err(|error| Fatal::other(error.to_string()))?;
     Ok(VerifySummary {
         owner: ids,
         log_start: log.log_start,

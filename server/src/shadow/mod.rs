@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use cairn_core::command::Op;
+use cairn_core::error::Fatal;
 use cairn_core::node::Input;
 use cairn_core::types::{ClusterId, Index, MemberId, Term};
 use cairn_core::v2::import::read_store;
@@ -82,7 +83,7 @@ impl Shadow {
         if self.report.borrow().is_some() {
             return false;
         }
-        if let Err(error) = Marker::Absent.write(&self.receiver.dir) {
+        if let Err(Fatal { message: error, .. }) = Marker::Absent.write(&self.receiver.dir) {
             tracing::warn!(error, "cannot record the end of the transition; the next start tries again");
         }
         self.receiver.metrics.shadow().disable();
@@ -93,7 +94,7 @@ impl Shadow {
     fn stop(&self, report: Report) {
         let marker = Marker::Stopped(report.clone());
         if self.report.send_if_modified(|first| first.is_none() && first.replace(report).is_none()) {
-            if let Err(error) = marker.write(&self.receiver.dir) {
+            if let Err(Fatal { message: error, .. }) = marker.write(&self.receiver.dir) {
                 tracing::warn!(error, "cannot store the report; the next start follows etcd again");
             }
             self.receiver.input(Input::Diverged);
@@ -131,7 +132,7 @@ impl Events for Shadow {
     }
 
     fn snapshot_file(&self) -> Result<File, String> {
-        files::scratch_file(&self.receiver.dir, "from-leader")
+        Ok(files::scratch_file(&self.receiver.dir, "from-leader")?)
     }
 
     fn snapshot(&self, Snapshot { from, header, position, store, database }: Snapshot) -> Result<(), String> {

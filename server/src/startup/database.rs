@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use cairn_core::backend::tree::TreeBackend;
+use cairn_core::error::Fatal;
 use cairn_core::node::Damage;
 use cairn_core::wal::WalOptions;
 use cairn_datadir::backend_file::{self, BackendFile};
@@ -21,17 +22,16 @@ pub(super) fn open_existing(
     dir: &DataDir,
     disk: FsDisk,
     wal: WalOptions,
-) -> Result<Files<FsDisk>, String> {
+) -> Result<Files<FsDisk>, Fatal> {
     let path = dir.backend();
-    let described =
-        |error: &dyn std::fmt::Display| format!("cannot open backend {}: {error}", path.display());
+    let described = |error: Fatal| error.context(format!("cannot open backend {}", path.display()));
     // A file that this user cannot write is not damaged.
     if path.exists() {
-        BackendFile::open(&path).map_err(|error| described(&error))?;
+        BackendFile::open(&path).map_err(|error| described(error.into()))?;
     }
     let options = Options { wal, force_new_cluster: config.force_new_cluster, verify_all: false };
     let files = open_files(dir, disk, options, &|| open(config, dir))?;
-    let Some(error) = &files.error else { return Ok(files) };
+    let Some(Fatal { message: error, .. }) = &files.error else { return Ok(files) };
     if files.damage == Some(Damage::ReadOnly) {
         tracing::error!(
             path = %path.display(),
@@ -46,22 +46,22 @@ pub(super) fn open_existing(
         );
     }
     dir.set_suspect(true)
-        .map_err(|failure| described(&format!("{error}; cannot record the damage: {failure}")))?;
+        .map_err(|failure| described(Fatal::io(format!("{error}; cannot record the damage"), &failure)))?;
     Ok(files)
 }
 
 /// Opens or creates the database.
-pub(super) fn open(config: &Config, dir: &DataDir) -> Result<Database, String> {
+pub(super) fn open(config: &Config, dir: &DataDir) -> Result<Database, Fatal> {
     let path = dir.backend();
     let (file, state) = BackendFile::open(&path)
-        .map_err(|error| format!("cannot open backend {}: {error}", path.display()))?;
+        .map_err(|error| Fatal::io(format!("cannot open backend {}", path.display()), &error))?;
     if !config.unsafe_no_fsync {
         // Make the file's name durable. It may come from a snapshot that was installed just before a crash,
         // and must not disappear in another crash.
-        data_dir::sync_dir(&dir.snap()).map_err(|error| format!("{}: {error}", dir.snap().display()))?;
+        data_dir::sync_dir(&dir.snap()).map_err(|error| Fatal::io(dir.snap().display(), &error))?;
     }
     let backend = TreeBackend::open(file, backend_file::options(!config.unsafe_no_fsync))
-        .map_err(|fatal| format!("cannot open backend {}: {}", path.display(), fatal.message))?;
+        .map_err(|fatal| fatal.context(format!("cannot open backend {}", path.display())))?;
     if let Some(damage) = backend.damaged_head() {
         tracing::warn!(path = %path.display(), error = damage, "a head block of the backend is lost; the lost block may have recorded the last commit");
     }

@@ -24,6 +24,6 @@ pub(crate) fn defragment_above(threshold: u64, dir: &DataDir) {
         if is_due { copy::defragment(dir) } else { Ok(()) }
     });
     if let Err(error) = done {
-        tracing::warn!(error, "cannot defragment the database before the start");
+        tracing::warn!(error = error.message, "cannot defragment the database before the start");
     }
 }

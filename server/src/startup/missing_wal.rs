@@ -60,7 +60,7 @@ pub(super) fn error_message(dir: &DataDir, found: &str) -> String {
 
 /// Describes the database's revision and applied index if they show that a member has run on it.
 fn describe_use(dir: &DataDir) -> Result<Option<String>, Fatal> {
-    let backend = cairn_datadir::verify::open_read_only(dir).map_err(Fatal::other)?;
+    let backend = cairn_datadir::verify::open_read_only(dir)?;
     let rows = backend.view()?;
     let mut members = 0;
     for row in rows.range(Table::Members, Bound::Unbounded, Bound::Unbounded)? {

@@ -118,10 +118,8 @@ fn export(view: StoreView) -> Vec<u8> {
 struct InMemory(Vec<u8>);
 
 impl ReadAt for InMemory {
-    fn read_at(&self, offset: u64, out: &mut [u8]) -> Result<(), String> {
-        let offset = usize::try_from(offset).unwrap();
-        out.copy_from_slice(self.0.get(offset..offset + out.len()).ok_or("beyond the end")?);
-        Ok(())
+    fn read_at(&self, offset: u64, out: &mut [u8]) -> Result<(), Fatal> {
+        self.0.as_slice().read_at(offset, out)
     }
 
     fn size(&self) -> u64 {

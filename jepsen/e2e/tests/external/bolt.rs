@@ -18,6 +18,7 @@ use cairn_core::bolt::read::{ReadAt, Reader};
 use cairn_core::bolt::rows::{self, BUCKETS, LeaseRow};
 use cairn_core::bolt::write::{EachRow, Plan, Rows, WriteError};
 use cairn_core::cluster::VERSION_KEY;
+use cairn_core::error::Fatal;
 use cairn_core::lease::Lease;
 use cairn_core::mvcc::Store;
 use cairn_core::node::bootstrap_batch;
@@ -79,8 +80,8 @@ impl Rows for Sample {
 struct OnDisk(File);
 
 impl ReadAt for OnDisk {
-    fn read_at(&self, offset: u64, out: &mut [u8]) -> Result<(), String> {
-        self.0.read_exact_at(out, offset).map_err(|error| error.to_string())
+    fn read_at(&self, offset: u64, out: &mut [u8]) -> Result<(), Fatal> {
+        Ok(self.0.read_exact_at(out, offset)?)
     }
 
     fn size(&self) -> u64 {
@@ -95,7 +96,7 @@ fn write_snapshot(path: &Path, buckets: &[&'static str], rows: &impl Rows) -> u6
     let mut hash = Sha256::new();
     plan.write(buckets, rows, &mut |bytes| {
         hash.update(bytes);
-        file.write_all(bytes).map_err(|error| WriteError::Sink(error.to_string()))
+        file.write_all(bytes).map_err(|error| WriteError::Sink(error.into()))
     })
     .unwrap();
     file.write_all(&hash.finalize()).unwrap();

@@ -10,6 +10,7 @@ use cairn_client::proto::etcdserverpb as pb;
 use cairn_client::proto::migrationpb as migration;
 use cairn_client::proto::mvccpb::KeyValue;
 use cairn_core::api::SourceAuth;
+use cairn_core::error::Fatal;
 use cairn_core::switch::{Failure, LeaseReading};
 use cairn_datadir::import::Source as Database;
 use cairn_datadir::snapshot::SnapshotFile;
@@ -245,7 +246,7 @@ fn read(path: &Path, changes: &Sender<Vec<migration::Change>>) -> Result<(i64, S
         part.push(migration::Change { sub: at.sub, deleted, kv: Some(kv) });
         if part.len() == PART_CHANGES {
             let sent = changes.blocking_send(std::mem::take(&mut part));
-            return sent.map_err(|_| "reading the snapshot was canceled".to_owned());
+            return sent.map_err(|_| Fatal::other("reading the snapshot was canceled"));
         }
         Ok(())
     })?;

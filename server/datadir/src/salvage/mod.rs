@@ -85,7 +85,7 @@ pub fn salvage(
     };
     let mut salvage = Salvage { remains, log, findings: Vec::new() };
     if salvage.has_foreign_log()? {
-        return Err(foreign_log(source, salvage.log.ids.member_id));
+        return Err(foreign_log(source, salvage.log.ids.member_id).into());
     }
     let open = |dir: &DataDir| {
         let view = salvage.run(&|| temporary_file(dir), discard_auth)?;

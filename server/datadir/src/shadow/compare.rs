@@ -12,6 +12,7 @@ use cairn_core::bolt::export::Snapshot;
 use cairn_core::bolt::write::{Rows, WriteError};
 use cairn_core::bolt::{auth, rows};
 use cairn_core::command::Op;
+use cairn_core::error::Fatal;
 use cairn_core::mvcc::{HistoryLimits, StoreView};
 use cairn_core::types::{KeyValue, LeaseId, MemberId, Revision};
 
@@ -217,7 +218,9 @@ fn for_each(
     bucket: &str,
     mut each: impl FnMut(&[u8], &[u8]) -> Result<(), String>,
 ) -> Result<(), String> {
-    let read = rows.for_each(bucket, &mut |key, value| each(key, value).map_err(WriteError::Source));
+    let read = rows.for_each(bucket, &mut |key, value| {
+        each(key, value).map_err(|what| WriteError::Source(Fatal::corrupt(what)))
+    });
     read.map_err(|error| format!("bucket {bucket}: {error}"))
 }
 

@@ -4,6 +4,8 @@ use std::fs;
 use std::io::{self, ErrorKind, Write as _};
 use std::path::PathBuf;
 
+use cairn_core::error::Fatal;
+
 use crate::data_dir::{DataDir, private_file, sync_parent};
 
 /// A data directory's part in a transition.
@@ -31,13 +33,13 @@ impl Marker {
     ///
     /// # Errors
     /// The file cannot be read.
-    pub fn read(dir: &DataDir) -> Result<Self, String> {
+    pub fn read(dir: &DataDir) -> Result<Self, Fatal> {
         match fs::read(path(dir)) {
             Ok(text) => {
                 Ok(Report::decode(&String::from_utf8_lossy(&text)).map_or(Self::Following, Self::Stopped))
             }
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(Self::Absent),
-            Err(error) => Err(format!("{}: {error}", path(dir).display())),
+            Err(error) => Err(Fatal::io(path(dir).display(), &error)),
         }
     }
 
@@ -45,7 +47,7 @@ impl Marker {
     ///
     /// # Errors
     /// The directory cannot be written.
-    pub fn write(&self, dir: &DataDir) -> Result<(), String> {
+    pub fn write(&self, dir: &DataDir) -> Result<(), Fatal> {
         let path = path(dir);
         let store = |text: &str| -> io::Result<()> {
             let mut file = private_file(&path)?;
@@ -59,7 +61,7 @@ impl Marker {
             Self::Following => store(""),
             Self::Stopped(report) => store(&report.encode()),
         };
-        changed.and_then(|()| sync_parent(&path)).map_err(|error| format!("{}: {error}", path.display()))
+        changed.and_then(|()| sync_parent(&path)).map_err(|error| Fatal::io(path.display(), &error))
     }
 
     /// Returns whether the member starts in a transition, and therefore speaks etcd's peer protocol too.

@@ -11,6 +11,7 @@ use cairn_core::backend::tree::TreeBackend;
 use cairn_core::backend::{Backend as _, Table};
 use cairn_core::bolt::rows::CLUSTER_VERSION;
 use cairn_core::cluster::Cluster;
+use cairn_core::error::Fatal;
 use cairn_core::node::{alarm_key, cluster_batch, transition_rows};
 use cairn_core::wal::LogStart;
 
@@ -24,10 +25,10 @@ use crate::snapshot::SnapshotFile;
 ///
 /// # Errors
 /// The directory cannot be written.
-pub fn scratch_file(dir: &DataDir, purpose: &str) -> Result<File, String> {
+pub fn scratch_file(dir: &DataDir, purpose: &str) -> Result<File, Fatal> {
     let path = dir.backend_with_suffix(purpose);
     let file = new_private_file(&path).and_then(|file| fs::remove_file(&path).map(|()| file));
-    file.map_err(|error| format!("{}: {error}", path.display()))
+    file.map_err(|error| Fatal::io(path.display(), &error))
 }
 
 /// Fills an empty backend with the snapshot that etcd's leader has sent. It covers the log up to `start`.
@@ -40,15 +41,15 @@ pub fn import_snapshot(
     database: &SnapshotFile,
     cluster: &Cluster,
     start: LogStart,
-) -> Result<ImportSummary, String> {
+) -> Result<ImportSummary, Fatal> {
     let source = Source::open(database)?;
     // A leader that has just restarted applies entries again that its database already covers.
     let applied = source.consistent_index()?;
     if applied > start.index {
-        return Err(format!(
+        return Err(Fatal::corrupt(format!(
             "the snapshot is at entry {}, but its database has applied entry {applied}",
             start.index
-        ));
+        )));
     }
     let mut batch = cluster_batch(cluster, start);
     let row = |alarm: AlarmMember| (Table::Alarms, alarm_key(alarm), Some(Bytes::new()));

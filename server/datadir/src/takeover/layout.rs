@@ -82,7 +82,7 @@ impl Layout {
 
 /// Locks a data directory against members, other takeovers and undos, until the result is dropped.
 pub(super) fn lock(dir: &DataDir) -> Result<Vec<File>, String> {
-    dir.lock_directories(&[dir.root()], Access::Exclusive)
+    Ok(dir.lock_directories(&[dir.root()], Access::Exclusive)?)
 }
 
 /// Returns the directory name for the kept files of an etcd version.

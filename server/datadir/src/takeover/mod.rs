@@ -225,8 +225,9 @@ pub fn inspect(dir: &DataDir, options: Options) -> Result<TakeoverState, String>
     }
     let unreadable = |error: String| format!("{error}. {ADVICE}");
     let plan = Plan::read(dir, options).map_err(unreadable)?;
-    let (revision, database_bytes) =
-        Source::open(&plan.database).and_then(|source| source.survey()).map_err(unreadable)?;
+    let (revision, database_bytes) = Source::open(&plan.database)
+        .and_then(|source| source.survey())
+        .map_err(|fatal| unreadable(fatal.message))?;
     if let Some((index, what)) = ambiguous::find(&plan).map_err(unreadable)? {
         return Err(format!(
             "entry {index} of the log in {} is not in etcd's database yet, and some releases of etcd apply it while others \

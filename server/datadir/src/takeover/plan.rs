@@ -237,12 +237,12 @@ fn state_at(
 pub(super) fn stored_cluster(source: &Source<'_>, cluster_id: u64) -> Result<Cluster, String> {
     let (mut members, mut removed) = (Vec::new(), Vec::new());
     for row in source.rows("members")? {
-        members.push(rows::decode_member(&row?.1).map_err(|error| source.describe(&error))?);
+        members.push(rows::decode_member(&row?.1).map_err(|error| source.damaged(error))?);
     }
     for row in source.rows("members_removed")? {
         removed.push(
             rows::parse_member_key(&row?.0)
-                .ok_or_else(|| source.describe(&"the ID of a removed member is not valid"))?,
+                .ok_or_else(|| source.damaged("the ID of a removed member is not valid"))?,
         );
     }
     cluster(cluster_id, &members, &removed)
@@ -261,10 +261,12 @@ fn position(source: &Source<'_>, log: &EtcdLog, cluster: &Cluster, applied: u64)
     if applied > log.last() && cluster.voters().count() == 1 {
         return Ok(LogStart { index: applied, term: log.hard_state.term });
     }
-    Err(source.describe(&format!(
-        "the database has applied entry {applied}, but the log has entries {} to {}: they do \
+    Err(source
+        .damaged(format!(
+            "the database has applied entry {applied}, but the log has entries {} to {}: they do \
          not belong together, or a part of the log is lost",
-        log.first(),
-        log.last()
-    )))
+            log.first(),
+            log.last()
+        ))
+        .into())
 }

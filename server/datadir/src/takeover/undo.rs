@@ -90,8 +90,11 @@ impl Undo {
         if etcd::is_etcd_data(dir).map_err(|error| format!("{root}: {error}"))? {
             return Err(format!("{root} holds the files of an etcd: there is no takeover to undo"));
         }
-        let log =
-            if dir.wal().exists() { verify::read_log(dir) } else { Err("the log is missing".to_owned()) };
+        let log = if dir.wal().exists() {
+            verify::read_log(dir).map_err(String::from)
+        } else {
+            Err("the log is missing".to_owned())
+        };
         let (layout, kept, old_log) = newest_kept(dir, log.as_ref().ok())?;
         let loss = loss(dir, &log, &layout.database(&kept), &old_log)?;
         Ok(Self { kept, loss: Some(loss), layout, dir: dir.clone(), _locks: locks })

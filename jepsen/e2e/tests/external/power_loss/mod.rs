@@ -247,7 +247,8 @@ fn during_a_backup_and_its_rotation() {
         let directory = root.join("backups");
         export::from_member(&data_dir(root, None), &directory.join(NEW))?;
         backups::protect(&directory, NEW)?;
-        backups::prune(&directory, NEW, 1).map(drop)
+        backups::prune(&directory, NEW, 1)?;
+        Ok(())
     };
     // Every backup is whole, and neither the latest data nor the data that the cluster has lost disappears.
     run(prepare, procedure, |root, has_finished, _| {

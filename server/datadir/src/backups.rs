@@ -13,7 +13,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use cairn_core::bolt::rows::parse_revision_key;
 use cairn_core::bolt::v2;
-use cairn_core::error::Fatal;
+use cairn_core::error::{Fatal, FatalKind};
 use time::UtcDateTime;
 
 use crate::data_dir::{private_file, sync_parent};
@@ -132,21 +132,32 @@ pub fn verify(path: &Path) -> Result<SnapshotStatus, Fatal> {
     file.status()
 }
 
-/// Protects the backups that are ahead of the new backup `newest`. Returns the names of those that were unprotected.
+/// Protects the backups that are ahead of the new backup `newest`, and those that cannot be read although no damage is
+/// evident. Returns the names of the backups that are ahead and were unprotected.
 ///
 /// # Errors
 /// The new backup cannot be read, or a marker cannot be written.
 pub fn protect(directory: &Path, newest: &str) -> Result<Vec<String>, Fatal> {
     let position = Position::of(&directory.join(newest))?;
-    let mut ahead = list(directory)?;
-    ahead.retain(|backup| {
-        !backup.is_protected() && Position::of(&backup.path).is_ok_and(|old| old.is_ahead_of(position))
-    });
-    for marker in ahead.iter().map(Backup::marker) {
+    let mut ahead = Vec::new();
+    for backup in list(directory)?.into_iter().filter(|backup| !backup.is_protected()) {
+        match Position::of(&backup.path) {
+            Ok(old) if old.is_ahead_of(position) => ahead.push(backup.name.clone()),
+            // The file may be intact and ahead, unless another member's rotation has just deleted it.
+            Err(error) if error.kind != FatalKind::Corrupt && backup.path.symlink_metadata().is_ok() => {
+                tracing::warn!(
+                    name = backup.name,
+                    error = error.message,
+                    "keeping a backup that cannot be read"
+                );
+            }
+            _ => continue,
+        }
+        let marker = backup.marker();
         let written = private_file(&marker).and_then(|_| sync_parent(&marker));
         written.map_err(|error| Fatal::io(format!("cannot write {}", marker.display()), &error))?;
     }
-    Ok(ahead.into_iter().map(|backup| backup.name).collect())
+    Ok(ahead)
 }
 
 /// Deletes all but the last `keep` unprotected backups up to `newest`, and the leftovers of interrupted
@@ -174,7 +185,27 @@ pub fn prune(directory: &Path, newest: &str, keep: usize) -> Result<Vec<String>,
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use cairn_core::backend::tree::{TreeBackend, TreeOptions};
+    use cairn_core::mvcc::Store;
+
     use super::*;
+
+    #[test]
+    fn an_unreadable_backup_is_kept_and_a_damaged_one_is_not() {
+        let directory = tempfile::tempdir().unwrap();
+        let names = [0, 1, 2].map(|second| name(UNIX_EPOCH + Duration::from_secs(second)));
+        let [unreadable, damaged, newest] = names.each_ref().map(|name| directory.path().join(name));
+        // Not even root can open a link to itself.
+        std::os::unix::fs::symlink(&unreadable, &unreadable).unwrap();
+        fs::write(&damaged, [7; 4096]).unwrap();
+        let store = Store::open(Arc::new(TreeBackend::in_memory(TreeOptions::default()).unwrap())).unwrap();
+        crate::export::from_view(store.view(), &newest).unwrap();
+
+        assert!(protect(directory.path(), &names[2]).unwrap().is_empty());
+        assert_eq!(prune(directory.path(), &names[2], 1).unwrap(), names[1..2]);
+    }
 
     #[test]
     fn names_encode_the_time_and_sort_by_it() {
